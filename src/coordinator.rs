@@ -6,6 +6,7 @@
 
 pub mod driver;
 pub mod group;
+pub mod memory;
 mod replay;
 pub mod runtime;
 pub mod transaction;

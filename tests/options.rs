@@ -71,7 +71,8 @@ fn agrees(option: &Opt, fact: &Fact<'_>) {
 #[test]
 fn broker_options_are_kafkas() {
     let facts = facts("broker");
-    for option in BROKER_OPTIONS {
+    let own = ["coordinator.memory.max.bytes"];
+    for option in BROKER_OPTIONS.iter().filter(|option| !own.contains(&option.name)) {
         agrees(option, facts.get(option.name).expect("Kafka has the option"));
     }
 }

@@ -1,23 +1,27 @@
-"""Ottla beside Apache Kafka on this machine, interleaved, driven by the same librdkafka.
+"""Ottla beside Apache Kafka on this machine, interleaved, driven by the same clients.
 
-Prints medians, spreads and ratios; with --write also docs/benchmark.md and the table between the markers of README.md.
+Prints medians, spreads and ratios; with --write they replace their sections of docs/benchmark.md and their rows of README.md.
 """
 
 import argparse
 import datetime
-import json
 import resource
 import sys
 import tempfile
 import time
 from pathlib import Path
 
+import coordinators
 import generator
+import go_programs
 import machine
 import report
+import scenarios
+import three_nodes
 from brokers import ROOT
 from contestants import contestants
-from scenarios import SCENARIOS
+
+SCENARIOS = scenarios.SCENARIOS + coordinators.SCENARIOS + three_nodes.SCENARIOS
 
 
 def arguments():
@@ -35,7 +39,7 @@ def arguments():
     parser.add_argument("--only", help="contestants, separated by commas")
     parser.add_argument("--force", action="store_true", help="measure on a busy machine, keep disturbed repetitions")
     parser.add_argument("--dir", default=str(ROOT / "target/bench"), help="where the brokers keep their data")
-    parser.add_argument("--add", action="store_true", help="keep what earlier runs measured of other scenarios")
+    parser.add_argument("--cold", action="store_true", help="do not fill the page cache first")
     parser.add_argument("--write", action="store_true", help="write docs/benchmark.md and README.md")
     return parser.parse_args()
 
@@ -45,15 +49,14 @@ def measure(scenario, make, directory, scale, force, cache):
     for _ in range(3):
         if cache:
             cache.top_up()
-        broker = make(tempfile.mkdtemp(dir=directory))
+        broker = make(tempfile.mkdtemp(dir=directory), scenario)
         try:
             broker.start()
             share = machine.Share()
             own = children_cpu() + broker.cpu_seconds()
-            pid = broker.process.pid
             figures = scenario.run(broker, scale)
-            lived = broker.cpu_seconds() if broker.process.pid == pid else None
-            others = share.of_others(children_cpu() + lived - own) if lived is not None else 0
+            # A broker that was restarted is one of the children.
+            others = share.of_others(children_cpu() + broker.cpu_seconds() - own)
             if force or others <= machine.OTHERS_SHARE_MAX:
                 return figures
             print(f"    others used {others:.0%} of the machine: once more", flush=True)
@@ -76,23 +79,23 @@ def main():
     if args.only:
         everyone = {label: everyone[label] for label in args.only.split(",")}
     generator.build()
+    go_programs.built("load")
     directory = Path(args.dir)
     directory.mkdir(parents=True, exist_ok=True)
     machine.wait_until_quiet(args.force or args.quick)
-    cache = None if args.quick else machine.PageCache(directory)
-    kept = directory / "results.json"
-    results, measured = json.loads(kept.read_text()) if args.add and kept.exists() else ({}, {})
+    cache = None if args.quick or args.cold else machine.PageCache(directory)
     try:
         for scenario in chosen:
-            results[scenario.number] = run(scenario, everyone, args, directory, scale, cache)
-            measured[scenario.number] = f"Measured on {datetime.date.today().isoformat()}, commit {machine.commit()}."
-            print(f"\n## {scenario.number}. {scenario.title}\n\n{report.table(results[scenario.number])}\n", flush=True)
-            kept.write_text(json.dumps([results, measured], indent=1))
+            results = run(scenario, everyone, args, directory, scale, cache)
+            measured = f"Measured on {datetime.date.today().isoformat()}, commit {machine.commit()}"
+            measured += "." if scale == 1 else f", with {scale:.0%} of the load."
+            section = f"## {scenario.number}. {scenario.title}\n\n{measured}\n\n{report.table(results)}\n"
+            print(f"\n{section}", flush=True)
+            if args.write:
+                write(scenario.number, section, results)
     finally:
         if cache:
             cache.remove()
-    if args.write:
-        write(results, measured)
 
 
 def run(scenario, everyone, args, directory, scale, cache):
@@ -120,11 +123,11 @@ def run(scenario, everyone, args, directory, scale, cache):
     return seen
 
 
-def write(results, measured):
-    (ROOT / "docs/benchmark.md").write_text(report.document(machine.facts(), SCENARIOS, results, measured))
-    readme = ROOT / "README.md"
-    if readme.exists():
-        readme.write_text(report.replace_between_markers(readme.read_text(), report.short(results)))
+def write(number, section, results):
+    page, readme = ROOT / "docs/benchmark.md", ROOT / "README.md"
+    sections = report.sections(page.read_text()) | {number: section}
+    page.write_text(report.document(machine.facts(), [sections[s.number] for s in SCENARIOS if s.number in sections]))
+    readme.write_text(report.with_rows(readme.read_text(), number, results))
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 an upper-bound broker."""
 
 import brokers
+from clusters import Cluster
 
 NEVER = {"log.flush.interval.messages": 2**63 - 1}
 ALWAYS = {"log.flush.interval.messages": 1}
@@ -28,18 +29,31 @@ class UpperBound(brokers.Broker):
         self.kill()
 
 
+def contestant(kind, own_settings, **options):
+    def make(directory, scenario):
+        settings = own_settings | scenario.settings
+        if scenario.nodes == 1:
+            return brokers.make(kind, directory, settings, **options)
+        cluster = Cluster(directory, [kind] * scenario.nodes, options=settings)
+        for node in cluster.nodes.values():
+            vars(node).update(options)
+        return cluster
+
+    return make
+
+
 def contestants(kb=None, before=None):
-    """By label, what makes one in a directory."""
+    """By label, what makes one in a directory, for a scenario."""
     heap = "-Xms1g -Xmx1g"
     everyone = {
-        "Ottla": lambda d: brokers.Ottla(d),
-        "Ottla relaxed": lambda d: brokers.Ottla(d, NEVER),
-        "Kafka": lambda d: brokers.Kafka(d, heap=heap),
-        "Kafka flush=1": lambda d: brokers.Kafka(d, ALWAYS, heap=heap),
+        "Ottla": contestant("ottla", {}),
+        "Ottla relaxed": contestant("ottla", NEVER),
+        "Kafka": contestant("kafka", {}, heap=heap),
+        "Kafka flush=1": contestant("kafka", ALWAYS, heap=heap),
     }
     if before:
-        everyone["Ottla before"] = lambda d: brokers.Ottla(d, binary=before)
+        everyone["Ottla before"] = contestant("ottla", {}, binary=before)
     if kb:
-        everyone["limit durable"] = lambda d: UpperBound(d, kb, "durable")
-        everyone["limit relaxed"] = lambda d: UpperBound(d, kb, "relaxed")
+        everyone["limit durable"] = lambda directory, _: UpperBound(directory, kb, "durable")
+        everyone["limit relaxed"] = lambda directory, _: UpperBound(directory, kb, "relaxed")
     return everyone

@@ -1,43 +1,17 @@
-"""librdkafka's own load generator, built from the source that the crate rdkafka-sys carries."""
+"""librdkafka's own load generator."""
 
-import json
-import os
 import re
-import shutil
 import subprocess
-from pathlib import Path
 
+import librdkafka_source
 from brokers import ROOT
 
-HERE = Path(__file__).resolve().parent
 BUILD = ROOT / "target/bench/librdkafka"
 PROGRAM = BUILD / "examples/rdkafka_performance"
 
 
 def build():
-    if PROGRAM.exists():
-        return
-    # zstd is left out of the build where its headers are missing.
-    if os.getuid() == 0 and shutil.which("apt-get"):
-        subprocess.run(
-            ["apt-get", "install", "-qq", "-y", "--no-install-recommends", "libzstd-dev", "zlib1g-dev"],
-            capture_output=True,
-        )
-    manifest = HERE / "librdkafka/Cargo.toml"
-    told = subprocess.run(
-        ["cargo", "metadata", "--format-version", "1", "--manifest-path", manifest], check=True, capture_output=True
-    ).stdout
-    [crate] = [p for p in json.loads(told)["packages"] if p["name"] == "rdkafka-sys"]
-    shutil.rmtree(BUILD, ignore_errors=True)
-    shutil.copytree(Path(crate["manifest_path"]).parent / "librdkafka", BUILD)
-    for command in (
-        ["./configure", "--disable-sasl"],
-        ["make", "-j", str(os.cpu_count()), "libs"],
-        ["make", "-C", "examples", "rdkafka_performance"],
-    ):
-        done = subprocess.run(command, cwd=BUILD, capture_output=True, text=True)
-        if done.returncode:
-            raise RuntimeError(f"{' '.join(command)}: {done.stdout[-2000:]}{done.stderr[-2000:]}")
+    librdkafka_source.build(BUILD, PROGRAM)
 
 
 def start(broker, mode, topic, *arguments):

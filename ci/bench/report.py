@@ -1,8 +1,7 @@
 """Medians, spreads and ratios as Markdown."""
 
+import re
 from statistics import median
-
-from scenarios import MORE_IS_BETTER
 
 RATIOS = [
     ("Ottla", "Kafka"),
@@ -11,7 +10,7 @@ RATIOS = [
     ("Ottla", "limit durable"),
     ("Ottla relaxed", "limit relaxed"),
 ]
-BEGIN, END = "<!-- benchmark: written by ci/bench/run -->", "<!-- end of benchmark -->"
+END = "<!-- end of benchmark -->"
 
 
 def number(value):
@@ -29,7 +28,8 @@ def spread(values):
 def ratio(figure, ours, theirs):
     """How many times better ours is."""
     first, second = median(ours), median(theirs)
-    if figure not in MORE_IS_BETTER:
+    # Of a rate more is better, of everything else less.
+    if not figure.endswith(("/s", "/CPU-s")):
         first, second = second, first
     return f"{number(first / second)}x" if second else "-"
 
@@ -48,23 +48,21 @@ def table(results):
     return "\n".join(lines)
 
 
-def document(facts, scenarios, results, measured):
-    """`measured`: when each scenario was, and which commit."""
+def sections(page):
+    """By the numbers of their scenarios."""
+    return {part[3:].partition(".")[0]: part for part in re.split(r"\n(?=## )", page)[1:]}
+
+
+def document(facts, sections):
     parts = [
         "# Benchmark\n",
         f"By `ci/bench/run`: {', '.join(f'{name} {value}' for name, value in facts.items())}; Apache Kafka 4.4.0 with a "
         "1 GB heap, as it ships and with `log.flush.interval.messages=1`; Ottla durable (its default) and relaxed.\n",
-        "Both brokers in turn on the same machine, driven by the same librdkafka. Median [least-most] of the repetitions after the first. "
+        "Both brokers in turn on the same machine, driven by the same client: franz-go for coordinators, else librdkafka. "
+        "Median [least-most] of the repetitions after the first; a number alone is a single measurement. "
         "A ratio above 1x is better for Ottla.\n",
     ]
-    for scenario in scenarios:
-        if scenario.number in results:
-            parts += [
-                f"## {scenario.number}. {scenario.title}\n",
-                f"{measured[scenario.number]}\n",
-                table(results[scenario.number]) + "\n",
-            ]
-    return "\n".join(parts)
+    return "\n".join(parts + sections)
 
 
 SHORT = [
@@ -80,6 +78,10 @@ SHORT = [
     ("8", "at rest MiB", "Memory at rest, MiB"),
     ("8", "start ms", "Start to first answer, ms"),
     ("9", "to first answer ms", "Restart after kill -9 with 10 GB, ms"),
+    ("11", "commits/s", "Offset commits of 64 clients, per second"),
+    ("15", "10 at once: transactions/s", "Transactions of 10 producers, per second"),
+    ("20", "CPU-s/GB", "Three replicas: CPU of all brokers, s/GB"),
+    ("21", "kill -9: median pause s", "Pause of a producer after kill -9 of its leader, s"),
 ]
 SHORT_LABELS = ["Ottla", "Kafka", "Kafka flush=1"]
 
@@ -88,25 +90,11 @@ def cell(result, label, figure):
     return number(median(result[label][figure])) if label in result else "-"
 
 
-def short(results):
-    """The part of README."""
-    rows = [
-        (title, figure, results[n])
-        for n, figure, title in SHORT
-        if n in results
-    ]
-    lines = ["| | Ottla, durable | Kafka as it ships | Kafka, durable |", "|---|---|---|---|"]
-    for title, figure, result in rows:
-        lines.append(
-            "| " + " | ".join([title, *(cell(result, label, figure) for label in SHORT_LABELS)]) + " |"
-        )
-    return (
-        "All of it, and when each was measured, in [docs/benchmark.md](docs/benchmark.md).\n\n"
-        + "\n".join(lines)
-    )
-
-
-def replace_between_markers(text, new):
-    before, marker, rest = text.partition(BEGIN)
-    _, end, after = rest.partition(END)
-    return f"{before}{BEGIN}\n{new}\n{END}{after}" if marker and end else text
+def with_rows(readme, scenario, results):
+    """The README with what one scenario has measured."""
+    for _, figure, title in (row for row in SHORT if row[0] == scenario):
+        row = "| " + " | ".join([title, *(cell(results, label, figure) for label in SHORT_LABELS)]) + " |"
+        readme, replaced = re.subn(rf"^\| {re.escape(title)} \|.*$", row, readme, flags=re.M)
+        if not replaced:
+            readme = readme.replace(END, f"{row}\n{END}")
+    return readme

@@ -3,7 +3,7 @@
 import json
 import random
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Callable
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
@@ -27,6 +27,8 @@ class Scenario:
     # The upper bound knows neither administration nor records that are not one after the other in one partition.
     with_limit: bool = True
     repetitions: int = 5
+    settings: dict = field(default_factory=dict)
+    nodes: int = 1
 
 
 class Measured:
@@ -321,6 +323,3 @@ SCENARIOS = [
     Scenario("10", "Produce JSON with lz4", compressed(3, lz4_blocks), with_limit=False, repetitions=3),
     Scenario("10z", "Produce JSON with zstd", compressed(4, zstandard.compress), with_limit=False, repetitions=3),
 ]
-
-# Figures of which more is better; of all others less is.
-MORE_IS_BETTER = {"MB/s", "M msg/s", "requests/s"}

@@ -5,12 +5,12 @@ import shutil
 import subprocess
 import tempfile
 import uuid
-from pathlib import Path
 
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import brokers
+import go_programs
 import kafka_jars
 from clusters import Cluster
 
@@ -98,6 +98,18 @@ def java():
         pytest.skip(reason)
 
 
+@pytest.fixture
+def tool(broker, java):
+    return lambda name, *arguments: run_tool(broker, name, *arguments)
+
+
+def run_tool(broker, name, *arguments):
+    """What one of Kafka's tools prints. It must succeed."""
+    done = kafka_jars.tool(name, "--bootstrap-server", broker.address, *arguments)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
 @pytest.fixture(scope="session")
 def kcat(broker):
     """Runs kcat against the broker, installing it first where that is possible."""
@@ -119,8 +131,7 @@ def franz(broker):
     """Runs the franz-go program against the broker."""
     if not shutil.which("go"):
         pytest.skip("go is not installed")
-    program = brokers.TARGET / "ci/franz"
-    subprocess.run(["go", "build", "-o", program, "."], cwd=Path(__file__).parent / "franz", check=True)
+    program = go_programs.built("franz")
 
     def run(*arguments):
         done = subprocess.run([program, broker.address, *arguments], capture_output=True, text=True, timeout=60)

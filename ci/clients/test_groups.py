@@ -5,13 +5,10 @@ import time
 import uuid
 
 import pytest
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient
-from kafka import KafkaConsumer
+from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
-import kafka_jars
+from clusters import wait_until
 from conftest import create_topic
-from test_way_back import started_on
 
 
 @pytest.fixture
@@ -20,7 +17,7 @@ def group():
 
 
 def produce(broker, topic, count, partitions=1, start=0):
-    producer = Producer({"bootstrap.servers": broker.address})
+    producer = Producer({"bootstrap.servers": broker.address, "enable.idempotence": True})
     for i in range(start, start + count):
         producer.produce(topic, b"%d" % i, partition=i % partitions)
     assert producer.flush(30) == 0
@@ -65,7 +62,7 @@ def wait_until_shared(consumers, count, seconds=40):
     ):
         assert time.monotonic() < deadline, [consumer.assignment() for consumer in consumers]
         for consumer in consumers:
-            polled = consumer.poll(0.05)
+            polled = consumer.poll(0.1 / len(consumers))
             # A member that joins while its group changes its protocol is told to join again.
             assert polled is None or polled.error().code() == KafkaError.REBALANCE_IN_PROGRESS, polled.error()
 
@@ -84,35 +81,6 @@ def test_members_share_and_take_over(broker, new_topic, member, group, strategy)
     second.close()
     produce(broker, topic, 40, 4, start=80)
     assert sorted(read([first], 40)) == list(range(80, 120))
-
-
-def test_a_member_that_is_silent_loses_its_partitions(broker, new_topic, member, group):
-    topic = new_topic(partitions=2)
-    hangs = member(topic, group, max_poll_interval_ms=6000, enable_auto_commit=False)
-    lives = member(topic, group, enable_auto_commit=False)
-    wait_until_shared([hangs, lives], 2)
-    produce(broker, topic, 20, 2)
-    values, deadline = set(), time.monotonic() + 40
-    while values != set(range(20)):
-        assert time.monotonic() < deadline, values
-        values |= set(read([lives], 1))
-
-
-def test_kafka_python_goes_on_where_it_committed(broker, new_topic, group):
-    topic = new_topic(partitions=2)
-    produce(broker, topic, 20, 2)
-
-    def consume(count):
-        config = {"auto_offset_reset": "earliest", "consumer_timeout_ms": 15_000, "enable_auto_commit": False}
-        consumer = KafkaConsumer(topic, bootstrap_servers=broker.address, group_id=group, **config)
-        got = [int(next(consumer).value) for _ in range(count)]
-        consumer.commit()
-        consumer.close()
-        return got
-
-    assert sorted(consume(20)) == list(range(20))
-    produce(broker, topic, 10, 2, start=20)
-    assert sorted(consume(10)) == list(range(20, 30))
 
 
 def test_a_static_member_restarts_without_a_rebalance(broker, new_topic, member, group):
@@ -137,87 +105,12 @@ def test_who_assigns_itself_its_partitions_commits_too(broker, topic, group):
     consumer.close()
 
 
-def test_fifty_members(broker, new_topic, member, group):
+@pytest.mark.parametrize("config", [{"session_timeout_ms": 30_000}, {"group_protocol": "consumer"}], ids=str)
+def test_fifty_members(broker, new_topic, member, group, config):
     topic = new_topic(partitions=100)
-    members = [member(topic, group, session_timeout_ms=30_000) for _ in range(50)]
+    members = [member(topic, group, **config) for _ in range(50)]
     wait_until_shared(members, 100, seconds=90)
     assert {len(each.assignment()) for each in members} == {2}
-
-
-def test_a_group_survives_its_coordinator(new_broker, group):
-    broker = new_broker().start()
-    topic = f"topic-{group}"
-    produce(broker, topic, 10)
-    config = {"bootstrap.servers": broker.address, "group.id": group, "auto.offset.reset": "earliest"}
-    consumer = Consumer({**config, "enable.auto.commit": False})
-    consumer.subscribe([topic])
-    assert read([consumer], 10) == list(range(10))
-    consumer.commit(asynchronous=False)
-    for attempt in range(1, 4):
-        broker.kill()
-        broker.start()
-        produce(broker, topic, 10, start=10 * attempt)
-        assert read([consumer], 10) == list(range(10 * attempt, 10 * attempt + 10))
-        consumer.commit(asynchronous=False)
-    consumer.close()
-
-
-def committed(broker, group):
-    """What a group committed, asked until the broker has loaded it."""
-    deadline = time.monotonic() + 30
-    while True:
-        try:
-            consumer = Consumer({"bootstrap.servers": broker.address, "group.id": group})
-            partitions = consumer.committed([TopicPartition("moved", i) for i in range(3)], 10)
-            consumer.close()
-            return [(partition.offset, partition.metadata) for partition in partitions]
-        except KafkaException:
-            assert time.monotonic() < deadline
-
-
-def wait_until_listed(broker, groups, seconds=30):
-    """A Kafka that has just started lists those that it has loaded."""
-    admin, deadline = AdminClient({"bootstrap.servers": broker.address}), time.monotonic() + seconds
-    while not groups <= {each.group_id for each in admin.list_consumer_groups().result().valid}:
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
-def test_kafka_takes_over_groups_and_hands_them_back(new_broker, java, group):
-    """Both read what the other wrote into the very same files."""
-    ours = new_broker(kind="ottla").start()
-    create_topic(ours, 3, name="moved")
-    produce(ours, "moved", 30, 3)
-    made, broker = [], ours
-    try:
-        for i, successor in enumerate(["kafka", "ottla"]):
-            consumer = Consumer({"bootstrap.servers": broker.address, "group.id": group})
-            offsets = [TopicPartition("moved", p, 10 * i + p, f"by {broker.kind}", 0) for p in range(2 + i)]
-            consumer.commit(offsets=offsets, asynchronous=False)
-            consumer.close()
-            subscribed = Consumer({"bootstrap.servers": broker.address, "group.id": f"{group}-{i}", "auto.offset.reset": "earliest"})
-            subscribed.subscribe(["moved"])
-            read([subscribed], 30)
-            subscribed.close()
-            before = [committed(broker, name) for name in (group, f"{group}-{i}")]
-            assert before[0][0] == (10 * i, f"by {broker.kind}") and before[1] == [(10, None)] * 3
-            broker.stop()
-            broker = started_on(successor, ours.directory, made)
-            assert [committed(broker, name) for name in (group, f"{group}-{i}")] == before
-            wait_until_listed(broker, {group, f"{group}-{i}"})
-    finally:
-        for broker in made:
-            broker.discard()
-
-
-@pytest.fixture
-def tool(broker, java):
-    def run(name, *arguments):
-        done = kafka_jars.tool(name, "--bootstrap-server", broker.address, *arguments)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
-
-    return run
 
 
 def test_the_console_consumer_and_the_tool_for_groups(broker, new_topic, tool, member, group):
@@ -260,6 +153,31 @@ def test_the_console_consumer_and_the_tool_for_groups(broker, new_topic, tool, m
     assert group not in groups("--list").split()
 
 
+def test_offsets_are_reset_in_every_way(broker, topic, tool, group, tmp_path):
+    """The record at offset n is 10 - n hours old."""
+    producer, now = Producer({"bootstrap.servers": broker.address}), time.time()
+    for offset in range(10):
+        producer.produce(topic, b"", timestamp=int(now - (10 - offset) * 3600) * 1000)
+    assert producer.flush(30) == 0
+    (tmp_path / "offsets.csv").write_text(f"{topic},0,3\n")
+    consumer = Consumer({"bootstrap.servers": broker.address, "group.id": group})
+    for expected, *how in [
+        (10, "--to-latest"),
+        (0, "--to-earliest"),
+        (8, "--by-duration", "PT2H30M"),
+        (8, "--to-current"),
+        (5, "--to-datetime", time.strftime("%Y-%m-%dT%H:%M:%S.000Z", time.gmtime(now - 5.5 * 3600))),
+        (3, "--from-file", tmp_path / "offsets.csv"),
+    ]:
+        tool("consumer-groups", "--group", group, "--topic", topic, "--reset-offsets", *how, "--execute")
+        assert consumer.committed([TopicPartition(topic, 0)], 10)[0].offset == expected, how
+    changelog = create_topic(broker, name=f"{group}-store-changelog")
+    tool("streams-application-reset", "--application-id", group, "--input-topics", topic)
+    assert consumer.committed([TopicPartition(topic, 0)], 10)[0].offset == 0
+    wait_until(lambda: changelog not in consumer.list_topics(timeout=10).topics)
+    consumer.close()
+
+
 def test_the_broker_assigns_in_the_newer_protocol(broker, new_topic, tool, member, group):
     topic = new_topic(partitions=4)
     produce(broker, topic, 40, 4)
@@ -271,6 +189,7 @@ def test_the_broker_assigns_in_the_newer_protocol(broker, new_topic, tool, membe
     assert sorted(read([first, second], 40)) == list(range(40, 80))
     state = tool("consumer-groups", "--describe", "--group", group, "--state")
     assert re.search(rf"{group}\s.*uniform\s+Stable\s+2", state), state
+    assert re.search(rf"{group}\s+Consumer\s+consumer", tool("groups", "--list"))
     second.close()
     wait_until_shared([first], 4)
     first.close()

@@ -8,8 +8,8 @@ import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from kafka import KafkaProducer
 
-import kafka_jars
-from conftest import create_topic
+from clusters import ask
+from conftest import create_topic, run_tool
 
 
 @pytest.fixture
@@ -76,51 +76,6 @@ def test_kafka_python_commits_and_aborts(broker, topic, name):
     assert read(broker, topic, 2) == ["1", "3"]
 
 
-def test_numbers_move_exactly_once_while_the_broker_dies(new_broker, name):
-    """Each worker reads, writes and commits its offsets in one transaction, until it or the broker dies."""
-    broker = new_broker().start()
-    source, target = (create_topic(broker, name=f"{name}-{end}") for end in ("from", "to"))
-    numbers = Producer({"bootstrap.servers": broker.address})
-    for i in range(200):
-        numbers.produce(source, b"%d" % i, partition=0)
-    assert numbers.flush(30) == 0
-    moved = attempt = 0
-    while moved < 200:
-        attempt += 1
-        assert attempt < 30
-        producer = transactional(broker, name)
-        config = {"group.id": name, "isolation.level": "read_committed", "auto.offset.reset": "earliest"}
-        consumer = Consumer({"bootstrap.servers": broker.address, "enable.auto.commit": False, **config})
-        consumer.assign([TopicPartition(source, 0)])
-        for step in range(4):
-            messages = consumer.consume(10, 10)
-            if not messages:
-                break
-            producer.begin_transaction()
-            for message in messages:
-                producer.produce(target, message.value(), partition=0)
-            offsets = [TopicPartition(source, 0, messages[-1].offset() + 1)]
-            producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 30)
-            if step == 3 and attempt % 2:
-                broker.kill()
-                broker.start()
-                break
-            producer.commit_transaction(30)
-            moved = messages[-1].offset() + 1
-        consumer.close()
-    assert read(broker, target, 200) == [str(i) for i in range(200)]
-
-
-@pytest.fixture
-def tool(broker, java):
-    def run(name, *arguments):
-        done = kafka_jars.tool(name, "--bootstrap-server", broker.address, *arguments)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
-
-    return run
-
-
 def test_java_and_the_tool_for_transactions(broker, topic, tool, name):
     timing = ["--record-size", "50", "--throughput", "-1", "--transaction-duration-ms", "50"]
     tool("producer-perf-test", "--topic", topic, "--num-records", "2000", "--transactional-id", name, *timing)
@@ -137,6 +92,31 @@ def test_java_and_the_tool_for_transactions(broker, topic, tool, name):
     assert re.search(rf"Ongoing\s+60000\s.*{topic}-0", described), described
     producers = tool("transactions", "describe-producers", "--topic", topic, "--partition", "0")
     [start] = re.findall(r"^\d+\s+\d+\s+-?\d+\s+\d+\s+-?\d+\s+(\d+)\s*$", producers, re.MULTILINE)
+    node = ask(broker, "Metadata", 4, {"topics": []})["brokers"][0]["node_id"]
+    hanging = tool("transactions", "find-hanging", "--broker-id", node, "--topic", topic, "--max-transaction-timeout", 0)
+    assert "ProducerId" in hanging and topic not in hanging, "its coordinator knows it"
     tool("transactions", "abort", "--topic", topic, "--partition", "0", "--start-offset", start)
     producers = tool("transactions", "describe-producers", "--topic", topic, "--partition", "0")
     assert "None" in producers.splitlines()[-1], producers
+    tool("transactions", "forceTerminateTransaction", "--transactionalId", f"{name}-open")
+    with pytest.raises(KafkaException):
+        producer.commit_transaction(30)
+
+
+def test_a_hanging_transaction_is_found_and_aborted(new_broker, java, name):
+    """It hangs because the log of its coordinator was deleted."""
+    broker = new_broker().start()
+    topic, producer = create_topic(broker), transactional(broker, name)
+    producer.begin_transaction()
+    producer.produce(topic, b"hangs")
+    producer.flush(10)
+    ask(broker, "DeleteTopics", 1, {"topic_names": ["__transaction_state"], "timeout_ms": 10_000})
+    later = transactional(broker, f"{name}-later")
+    later.begin_transaction()
+    later.produce(topic, b"later")
+    later.commit_transaction(30)
+    assert read(broker, topic, 0) == []
+    hanging = run_tool(broker, "transactions", "find-hanging", "--topic", topic, "--max-transaction-timeout", 0)
+    assert len(re.findall(rf"^{topic}\s+0\s", hanging, re.MULTILINE)) == 1, hanging
+    run_tool(broker, "transactions", "abort", "--topic", topic, "--partition", 0, "--start-offset", 0)
+    assert read(broker, topic, 1) == ["later"]

@@ -1,5 +1,7 @@
 """Groups: members that join, sync, commit and leave, rightly and wrongly, and what operators see of them."""
 
+import time
+
 GROUP, SHARE = 0, 2
 # The subscription of a consumer to the topic "t": version 0, one name, no data.
 SUBSCRIPTION = bytes.fromhex("0000" "00000001" "000174" "ffffffff")
@@ -7,12 +9,13 @@ SUBSCRIPTION = bytes.fromhex("0000" "00000001" "000174" "ffffffff")
 
 def _wait_for_coordinator(peer, group):
     """The first question creates the topic, and its partitions have to be loaded."""
-    for _ in range(200):
+    for _ in range(3000):
         [found] = peer.quietly("FindCoordinator", 4, key_type=GROUP, coordinator_keys=[group])["coordinators"]
         if found["error_code"] == 0:
             described = peer.quietly("DescribeGroups", 0, groups=[group])["groups"]
             if described[0]["error_code"] == 0:
                 return
+        time.sleep(0.01)
 
 
 def _join(peer, version, group, member="", note="", **more):
@@ -245,3 +248,16 @@ def lists(peer):
         ask(5, str(states), states_filter=states)
     for types in (["classic"], ["CLASSIC"], ["consumer"], ["no such"], ["consumer", "classic"]):
         ask(5, str(types), types_filter=types)
+
+
+def members_that_are_too_large(peer):
+    group = peer.name("group")
+    _wait_for_coordinator(peer, group)
+    many = [{"name": f"protocol-{number}", "metadata": b""} for number in range(10_000)]
+    member = _join(peer, 3, group, note="thousands of protocols", protocols=many[:5000])["member_id"]
+    _join(peer, 3, group, note="thousands of others", protocols=many[5000:])
+    _sync(peer, 3, group, member, 1, "more than a batch holds", assigned=bytes(2_000_000))
+    _heartbeat(peer, 3, group, member, 1, "after that")
+    _join(peer, 3, group, member, "huge metadata", protocols=[{"name": "protocol-0", "metadata": bytes(2_000_000)}])
+    _sync(peer, 3, group, member, 2, "with that metadata", assigned=b"")
+    _leave(peer, 3, group, member)

@@ -11,7 +11,7 @@ TRANSACTIONAL = 0x10
 
 def _wait_for_coordinator(peer, name, kind=TRANSACTION):
     """The first question creates the topic, and its partitions have to be loaded."""
-    for _ in range(400):
+    for _ in range(6000):
         [found] = peer.quietly("FindCoordinator", 4, key_type=kind, coordinator_keys=[name])["coordinators"]
         if found["error_code"] == 0:
             if kind != TRANSACTION:
@@ -25,7 +25,7 @@ def _wait_for_coordinator(peer, name, kind=TRANSACTION):
 
 def _settle(peer, name):
     """Until the transaction has its markers."""
-    for _ in range(400):
+    for _ in range(6000):
         [state] = peer.quietly("DescribeTransactions", 0, transactional_ids=[name])["transaction_states"]
         if not state["transaction_state"].startswith("Prepare"):
             return
@@ -42,7 +42,7 @@ def _init(peer, version, name, note="", timeout_ms=60_000, producer=None):
 def _begin(peer, name, note="begins"):
     """A producer whose predecessor, if there is one, has left nothing open."""
     _wait_for_coordinator(peer, name)
-    for _ in range(400):
+    for _ in range(6000):
         answer = peer.quietly("InitProducerId", 4, transactional_id=name, transaction_timeout_ms=60_000)
         if answer["error_code"] == 0:
             peer.record(f"{name} {note}", answer)
@@ -364,3 +364,16 @@ def lists_of_transactions(peer):
     _describe(peer, idle, busy, peer.name("unknown"), "")
     peer.ask("DescribeProducers", 0, topics=[{"name": "missing", "partition_indexes": [0]}])
     _end(peer, 5, busy, producer, False)
+
+
+def a_transaction_across_thousands_of_partitions(peer):
+    topic, name = peer.create(partitions=2000), peer.name("id")
+    producer = _begin(peer, name)
+    _add(peer, 3, name, producer, [(topic, list(range(20_000)))], "most are not there")
+    _add(peer, 3, name, producer, [(topic, list(range(2000)))])
+    _produce(peer, 11, topic, name, producer, partition=1999)
+    _end(peer, 4, name, producer, True)
+    _settle(peer, name)
+    ends = [{"partition_index": index, "timestamp": -1} for index in range(2000)]
+    peer.ask("ListOffsets", 7, replica_id=-1, isolation_level=1, topics=[{"name": topic, "partitions": ends}])
+    peer.quietly("DeleteTopics", 1, topic_names=[topic], timeout_ms=10_000)

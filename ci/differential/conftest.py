@@ -5,44 +5,51 @@ import pytest
 
 import brokers
 import kafka_jars
+from clusters import Cluster
 from compare import Accepted
 
 # Small limits, the same on both sides, so that cases can reach them.
 SETTINGS = {
-    "node.id": "1",
     "auto.create.topics.enable": "true",
     "num.partitions": "2",
     "group.initial.rebalance.delay.ms": "200",
+    "group.consumer.assignment.interval.ms": "0",
     "max.incremental.fetch.session.cache.slots": "50",
     # Records of the cases are years old: none may expire while it is asked for.
     "log.retention.check.interval.ms": "86400000",
 }
-# Kafka looks for old records soon after it started, too.
-MORE = {"ottla": {}, "kafka": {"log.initial.task.delay.ms": "86400000"}}
+# Kafka looks for old records soon after it started, too, and computes assignments in the background.
+MORE = {"ottla": {}, "kafka": {"log.initial.task.delay.ms": "86400000", "group.consumer.assignor.offload.enable": "false"}}
 
 
 def pytest_addoption(parser):
     parser.addoption("--broker", choices=["ottla", "kafka"], default="ottla", help="what is compared with Kafka")
 
 
-@pytest.fixture(scope="session")
-def pair(request):
-    """The broker under test and the Kafka beside it."""
+def side_by_side(request, make):
     if reason := kafka_jars.missing():
         (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(reason)
-    pair = []
+    kinds = (request.config.getoption("--broker"), "kafka")
+    pair = [make(kind, tempfile.mkdtemp(prefix=f"differential-{kind}-"), SETTINGS | MORE[kind]) for kind in kinds]
     try:
-        for kind in (request.config.getoption("--broker"), "kafka"):
-            settings = {**SETTINGS, **MORE[kind]}
-            pair.append(brokers.make(kind, tempfile.mkdtemp(prefix=f"differential-{kind}-"), settings))
+        yield [broker.start() for broker in pair]
         for broker in pair:
-            broker.start()
-        yield pair
-        for broker in pair:
-            assert broker.process.poll() is None, f"{broker.kind} died:\n{broker.log_tail()}"
+            assert broker.runs(), f"a broker died:\n{broker.log_tail()}"
     finally:
         for broker in pair:
             broker.discard()
+
+
+@pytest.fixture(scope="session")
+def pair(request):
+    """The broker under test and the Kafka beside it."""
+    yield from side_by_side(request, lambda kind, at, settings: brokers.make(kind, at, settings | {"node.id": 1}))
+
+
+@pytest.fixture(scope="session")
+def clusters(request):
+    """Three nodes of each."""
+    yield from side_by_side(request, lambda kind, at, settings: Cluster(at, [kind] * 3, options=settings))
 
 
 @pytest.fixture(scope="session")

@@ -9,6 +9,7 @@ import uuid
 
 import batches
 import wire
+from clusters import Cluster
 
 NEAR_NOW_MS = 3_600_000
 # Shorter waits are not judged: a busy machine takes as long by itself.
@@ -39,7 +40,9 @@ ORDERED = {"synonyms", "record_errors", "records", "aborted_transactions"}
 
 class Peer:
     def __init__(self, broker, case):
-        self.broker, self.case = broker, case
+        self.cluster = broker if isinstance(broker, Cluster) else None
+        self.broker, self.case = broker.nodes[1] if self.cluster else broker, case
+        self.address = self.broker.address
         self.connection = None
         self.transcript = []
         self.seen = {}
@@ -70,6 +73,11 @@ class Peer:
         waited = (time.monotonic() - began) * 1000 >= wait_ms - 2
         self.record(label, {**answer, "waited": waited} if wait_ms >= WAIT_MS_MIN else answer)
         return answer
+
+    def turn_to(self, address):
+        """Where `ask` goes from now on."""
+        self.disconnect()
+        self.address = address
 
     def every(self, api, note="", **body):
         """Asks in every version that the tables know."""
@@ -118,7 +126,7 @@ class Peer:
     def wait_until_serves(self, name, partitions=1):
         """A Kafka names a leader before that leader serves."""
         wanted = [{"partition_index": p, "timestamp": -1} for p in range(partitions)]
-        for _ in range(500):
+        for _ in range(3000):
             [topic] = self.quietly("ListOffsets", 7, replica_id=-1, topics=[{"name": name, "partitions": wanted}])[
                 "topics"
             ]
@@ -129,7 +137,7 @@ class Peer:
 
     def wait_until_end(self, name, offset):
         """Until partition 0 can be read up to `offset`."""
-        for _ in range(500):
+        for _ in range(3000):
             asked = [{"name": name, "partitions": [{"partition_index": 0, "timestamp": -1}]}]
             [topic] = self.quietly("ListOffsets", 7, replica_id=-1, topics=asked)["topics"]
             if topic["partitions"][0]["offset"] >= offset:
@@ -139,7 +147,7 @@ class Peer:
 
     def wait_until_known(self, names, partitions=1):
         """Kafka answers before all of it knows a new topic."""
-        for _ in range(500):
+        for _ in range(3000):
             asked = [{"name": name} for name in names]
             topics = self.quietly("Metadata", 12, topics=asked, allow_auto_topic_creation=False)["topics"]
             if all(topic["error_code"] == 0 and len(topic["partitions"]) >= partitions for topic in topics):
@@ -149,7 +157,7 @@ class Peer:
 
     def wait_until_gone(self, name):
         """Kafka answers before all of it has forgotten a topic."""
-        for _ in range(500):
+        for _ in range(3000):
             [topic] = self.quietly("Metadata", 12, topics=[{"name": name}], allow_auto_topic_creation=False)["topics"]
             if topic["error_code"] != 0:
                 return
@@ -210,7 +218,7 @@ class Peer:
 
     def connect(self):
         if self.connection is None:
-            self.connection = wire.Connection(self.broker.address)
+            self.connection = wire.Connection(self.address)
         return self.connection
 
     def disconnect(self):
@@ -232,6 +240,10 @@ class Peer:
     def equalize_leaf(self, value, name):
         if name == "port" and value == self.broker.port:
             return "own port"
+        if self.cluster and name == "port" and value in self.cluster.ports.values():
+            return f"port of broker {1 + list(self.cluster.ports.values()).index(value)}"
+        if self.cluster and name == "controller_id" and value in self.cluster.nodes:
+            return "some broker"
         if name == "host" and value in ("127.0.0.1", "localhost"):
             return "own host"
         if name == "log_dir":

@@ -3,7 +3,9 @@
 import pytest
 
 import cases_admin
+import cases_cluster
 import cases_connection
+import cases_consumer_groups
 import cases_fetch
 import cases_fetch_waits
 import cases_fields
@@ -16,9 +18,11 @@ import cases_waits
 from compare import differences
 from peer import Peer
 
+MODULES = [cases_connection, cases_metadata, cases_produce, cases_fetch, cases_fetch_waits, cases_fields, cases_groups]
+MODULES += [cases_consumer_groups, cases_admin, cases_options, cases_waits, cases_transactions, cases_cluster]
 CASES = {
     name: case
-    for module in (cases_connection, cases_metadata, cases_produce, cases_fetch, cases_fetch_waits, cases_fields, cases_groups, cases_admin, cases_options, cases_transactions, cases_waits)
+    for module in MODULES
     for name, case in vars(module).items()
     if callable(case) and getattr(case, "__module__", "") == module.__name__ and not name.startswith("_")
 }
@@ -29,7 +33,8 @@ ATTEMPTS = 3
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_agrees(name, pair, accepted):
+def test_agrees(name, request, accepted):
+    pair = request.getfixturevalue("clusters" if CASES[name].__module__ == cases_cluster.__name__ else "pair")
     for attempt in range(ATTEMPTS):
         transcripts = [transcript(CASES[name], broker, f"{name}-{attempt}" if attempt else name) for broker in pair]
         assert transcripts[1], "the case asked nothing"
@@ -37,7 +42,7 @@ def test_agrees(name, pair, accepted):
         if not found or any(not path.endswith(".waited") for path, *_ in found):
             break
     report = "\n".join(
-        f"  {path}\n      kafka {str(kafka)[:300]}\n      {pair[0].kind} {str(ours)[:300]}"
+        f"  {path}\n      kafka {str(kafka)[:300]}\n      ours  {str(ours)[:300]}"
         for path, kafka, ours in found[:40]
     )
     assert not found, f"{len(found)} fields differ\n{report}"

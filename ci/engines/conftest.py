@@ -38,12 +38,6 @@ class ThreeNodes(Cluster):
         others = [node for node in self.nodes.values() if node.runs()]
         wait_until(lambda: leaders(others[0], "__consumer_offsets")[0] not in (killed, -1))
 
-    def runs(self):
-        return all(node.runs() for node in self.nodes.values())
-
-    def log_tail(self):
-        return "\n".join(f"node {id}:\n{node.log_tail()}" for id, node in self.nodes.items())
-
 
 @pytest.fixture
 def broker(request):

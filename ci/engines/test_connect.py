@@ -48,8 +48,8 @@ def append(file, lines):
 class Worker:
     """The one worker of a Connect cluster, and its REST interface."""
 
-    def __init__(self, broker, program, directory):
-        self.program = program("connect", "org.apache.kafka.connect.cli.ConnectDistributed")
+    def __init__(self, broker, program, directory, engine="connect"):
+        self.program = program(engine, "org.apache.kafka.connect.cli.ConnectDistributed")
         self.url = f"http://127.0.0.1:{free_port()}"
         self.properties = directory / "worker.properties"
         converter = "org.apache.kafka.connect.storage.StringConverter"

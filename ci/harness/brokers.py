@@ -26,6 +26,9 @@ CLUSTER_ID = "b3R0bGFvdHRsYW90dGxhMA"
 class Broker:
     kind = ""
     start_seconds_max = 180
+    host = "127.0.0.1"
+    # A command that runs the broker's own, in another namespace for example.
+    launcher = ()
 
     def __init__(self, directory, settings=None):
         self.directory = Path(directory)
@@ -38,17 +41,17 @@ class Broker:
 
     @property
     def address(self):
-        return f"127.0.0.1:{self.port}"
+        return f"{self.host}:{self.port}"
 
     def start(self):
         began = time.monotonic()
         self.prepare()
         with open(self.log, "ab") as log:
-            command = self.command()
+            command = [*self.launcher, *self.command()]
             exec_at = time.monotonic()
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self.learn_port(began)
-        while not answers_metadata(self.port):
+        while not answers_metadata(self.port, self.host):
             self.fail_if_gone(began)
             time.sleep(0.002)
         self.start_seconds = time.monotonic() - exec_at
@@ -83,8 +86,8 @@ class Broker:
         return self.log.read_text(errors="replace")[-3000:]
 
     def cpu_seconds(self):
-        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
-        return (int(fields[11]) + int(fields[12])) / TICKS_PER_SECOND
+        """By the CPU clock of the process, whose id clock_getcpuclockid(3) computes this way."""
+        return time.clock_gettime(~self.process.pid << 3 | 2)
 
     def memory_mib(self, field="VmRSS"):
         status = Path(f"/proc/{self.process.pid}/status").read_text()
@@ -201,11 +204,11 @@ def free_ports(count):
     return ports
 
 
-def answers_metadata(port):
+def answers_metadata(port, host="127.0.0.1"):
     """True when a Metadata request (version 1, no topics) names a broker."""
     request = struct.pack(">hhih i", 3, 1, 7, -1, 0)
     try:
-        with socket.create_connection(("127.0.0.1", port), timeout=5) as connection:
+        with socket.create_connection((host, port), timeout=5) as connection:
             connection.sendall(struct.pack(">i", len(request)) + request)
             answer = connection.recv(12, socket.MSG_WAITALL)
     except OSError:

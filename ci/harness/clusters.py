@@ -23,7 +23,7 @@ class OttlaNode(brokers.Ottla):
             subprocess.run(command, check=True, capture_output=True)
 
     def command(self):
-        new = [] if self.data.exists() else ["--cluster-id", brokers.CLUSTER_ID]
+        new = [] if (self.data / "meta.properties").exists() else ["--cluster-id", brokers.CLUSTER_ID]
         return [self.binary, "--config", self.directory / "server.properties", "--ports-file", self.ports_file, *new]
 
 
@@ -43,9 +43,10 @@ class Cluster:
     The voters stand in the options, or, when they are `dynamic`, in the metadata log, where Kafka's tool puts them.
     """
 
-    def __init__(self, directory, kinds, dynamic=False, options=None):
+    def __init__(self, directory, kinds, dynamic=False, options=None, hosts=None):
         self.directory = Path(directory)
         ids = range(1, len(kinds) + 1)
+        self.hosts = hosts or dict.fromkeys(ids, "127.0.0.1")
         ports = brokers.free_ports(2 * len(ids))
         self.ports, self.controller_ports = dict(zip(ids, ports)), dict(zip(ids, ports[len(ids) :]))
         self.directory_ids = {id: random_id() for id in ids}
@@ -71,7 +72,7 @@ class Cluster:
         return {
             "process.roles": "broker,controller",
             "node.id": node,
-            "listeners": f"PLAINTEXT://127.0.0.1:{client},CONTROLLER://127.0.0.1:{controller}",
+            "listeners": f"PLAINTEXT://{self.hosts[node]}:{client},CONTROLLER://{self.hosts[node]}:{controller}",
             "controller.listener.names": "CONTROLLER",
             "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT",
             **self.voters,
@@ -83,13 +84,13 @@ class Cluster:
     def replace(self, node, kind):
         """Another kind of broker takes the place of a node that does not run: its options, its directory."""
         made = {"ottla": OttlaNode, "kafka": KafkaNode}[kind](self.directory / f"node{node}")
-        made.port = self.ports[node]
+        made.host, made.port = self.hosts[node], self.ports[node]
         made.format_options = self.format_options
         self.nodes[node] = made
         return made
 
     def controllers(self):
-        return {node: f"127.0.0.1:{port}" for node, port in self.controller_ports.items()}
+        return {node: f"{self.hosts[node]}:{port}" for node, port in self.controller_ports.items()}
 
     @property
     def address(self):
@@ -114,6 +115,22 @@ class Cluster:
             shutil.copytree(self.nodes[min(new)].data, node.data)
             whose = f"version=1\ncluster.id={brokers.CLUSTER_ID}\nnode.id={id}\ndirectory.id={self.directory_ids[id]}\n"
             (node.data / "meta.properties").write_text(whose)
+
+    def runs(self):
+        return all(node.runs() for node in self.nodes.values())
+
+    def log_tail(self):
+        return "\n".join(f"node {id}:\n{node.log_tail()}" for id, node in self.nodes.items())
+
+    @property
+    def start_seconds(self):
+        return max(node.start_seconds for node in self.nodes.values())
+
+    def cpu_seconds(self):
+        return sum(node.cpu_seconds() for node in self.nodes.values())
+
+    def memory_mib(self, field="VmRSS"):
+        return sum(node.memory_mib(field) for node in self.nodes.values())
 
     def discard(self):
         for node in self.nodes.values():
@@ -180,3 +197,11 @@ def wait_until(condition, seconds=60):
     while not condition():
         assert time.monotonic() < deadline, "it does not happen"
         time.sleep(0.02)
+
+
+def wait_for_each(things, condition, seconds=150):
+    """A failure names the first of them for which it does not happen."""
+    deadline = time.monotonic() + seconds
+    while things := [thing for thing in things if not condition(thing)]:
+        assert time.monotonic() < deadline, f"it does not happen for {things[0]}"
+        time.sleep(0.1)

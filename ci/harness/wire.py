@@ -313,9 +313,13 @@ class Connection:
         """The correlation id and the body of the next answer."""
         frame = self.receive_frame()
         flexible_header = version >= APIS[name].flexible and name != "ApiVersions"
-        if flexible_header:
-            assert frame[4] == 0, "tagged fields in a response header"
-        return struct.unpack(">i", frame[:4])[0], decode(name, version, frame[5 if flexible_header else 4 :])
+        header = Reader(frame, version, flexible_header)
+        correlation_id = header.number("i")
+        for _ in range(header.uvarint() if flexible_header else 0):
+            # Ottla's controllers say here where the records of their decision end.
+            header.uvarint()
+            header.take(header.uvarint())
+        return correlation_id, decode(name, version, frame[header.at :])
 
     def ask(self, name, version, body, client_id="differential"):
         sent = self.send(name, version, body, client_id)

@@ -84,8 +84,12 @@ invariants! {
         "who belongs to an older generation commits nothing",
     CommittedOffsetKept "I32"
         "a committed offset stays until a later one replaces it",
+    CoordinatorMatchesLog "I33"
+        "the next coordinator finds the same state in the log",
     OnlyCommittedIsRead "I22"
         "who reads committed records sees nothing of a transaction that is open or aborted",
+    EndDecidesOwnTransaction "I25"
+        "since transaction version 2, an EndTxn decides no other transaction than its own",
     TransactionsAtomic "I24"
         "a committed transaction is there in all its partitions, each record once, and no other is in any",
     TransactionsEnd "I26"

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::history::{Answer, Entry, HistoryEvent, Operation};
 
 /// All that should come about in some run of a batch.
-const NAMES: [&str; 57] = [
+const NAMES: [&str; 58] = [
     "produced",
     "produced, acks 1",
     "produced, not idempotent",
@@ -58,6 +58,7 @@ const NAMES: [&str; 57] = [
     "compared: recreate",
     "compared: unknown",
     "compared: table",
+    "compared: offsets",
     "compared: assignments",
     "transaction committed",
     "transaction not committed",

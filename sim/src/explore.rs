@@ -10,9 +10,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use self::groups::Group;
 use self::quorum::Quorum;
 use self::replicas::Partition;
 use self::search::{Limits, Outcome, World, search};
+use self::transactions::Cluster;
 use crate::run::Kind;
 
 /// How much may happen in a world. Each number is a bound for a whole path.
@@ -50,9 +52,12 @@ macro_rules! scope {
     };
 }
 
+mod coordinator;
+mod groups;
 mod quorum;
 mod replicas;
 mod search;
+mod transactions;
 
 #[derive(Args)]
 pub struct Arguments {
@@ -71,6 +76,12 @@ pub struct Arguments {
     /// Only this scope of a partition, such as `writes=2,crashes=1,lags=1,isr_min=2`
     #[arg(long)]
     replicas: Option<replicas::Scope>,
+    /// Only this scope of a group, such as `classic=1,consumers=2,leaves=1,failovers=1`
+    #[arg(long)]
+    groups: Option<groups::Scope>,
+    /// Only this scope of transactions, such as `version=2,producers=2,transactions=2,repeats=1`
+    #[arg(long)]
+    transactions: Option<transactions::Scope>,
 }
 
 /// Each of them looks closely at one thing.
@@ -89,6 +100,19 @@ const SCOPES_OF_REPLICAS: [&str; 6] = [
     "writes=1,crashes=1,lags=1,isr_min=1",
     "writes=1,crashes=2,isr_min=2",
     "writes=2,crashes=1,fencings=1,lags=1,terms=1,isr_min=2",
+];
+const SCOPES_OF_GROUPS: [&str; 4] = [
+    "consumers=3,leaves=1,failovers=1",
+    "classic=3,timeouts=1",
+    "classic=2,leaves=1,commits=1,failovers=1",
+    "classic=1,consumers=1,leaves=1,timeouts=1,failovers=1",
+];
+/// Before version 2 a message that arrives twice can end the next transaction: the protocol has that hole.
+const SCOPES_OF_TRANSACTIONS: [&str; 4] = [
+    "version=1,producers=2,transactions=2,timeouts=1,failovers=1",
+    "version=2,producers=2,transactions=2,timeouts=1,failovers=1,epochs=2",
+    "version=2,producers=2,transactions=2,aborts=1",
+    "version=2,producers=2,transactions=2,repeats=1,timeouts=1",
 ];
 
 /// A scope to explore, by its name, and how.
@@ -118,22 +142,34 @@ pub fn run(arguments: &Arguments) -> i32 {
 }
 
 fn tasks(arguments: &Arguments) -> Vec<Task> {
-    let quorum = |scope| task("--quorum", &scope, Quorum::new(scope));
-    let replicas = |scope| task("--replicas", &scope, Partition::new(scope));
-    match (arguments.quorum, arguments.replicas) {
-        (None, None) => {
-            let known = "the usual scopes are written as they are read";
-            let first = SCOPES_OF_QUORUM.iter().map(|scope| quorum(scope.parse().expect(known)));
-            let second =
-                SCOPES_OF_REPLICAS.iter().map(|scope| replicas(scope.parse().expect(known)));
-            first.chain(second).collect()
-        }
-        (first, second) => first.map(quorum).into_iter().chain(second.map(replicas)).collect(),
-    }
+    let Arguments { quorum, replicas, groups, transactions, .. } = *arguments;
+    let worlds = [
+        tasks_of("--transactions", transactions, &SCOPES_OF_TRANSACTIONS, Cluster::new),
+        tasks_of("--groups", groups, &SCOPES_OF_GROUPS, Group::new),
+        tasks_of("--quorum", quorum, &SCOPES_OF_QUORUM, Quorum::new),
+        tasks_of("--replicas", replicas, &SCOPES_OF_REPLICAS, Partition::new),
+    ];
+    let (chosen, usual): (Vec<_>, Vec<_>) = worlds.into_iter().unzip();
+    let chosen: Vec<Task> = chosen.into_iter().flatten().collect();
+    if chosen.is_empty() { usual.into_iter().flatten().collect() } else { chosen }
 }
 
-fn task<W: World + 'static>(option: &str, scope: &impl std::fmt::Display, world: W) -> Task {
-    (format!("{option} {scope}"), Box::new(move |limits| search(world.clone(), limits)))
+/// The chosen scope of a world, and its usual ones.
+fn tasks_of<S, W>(
+    option: &str,
+    chosen: Option<S>,
+    usual: &[&str],
+    world: fn(S) -> W,
+) -> (Option<Task>, Vec<Task>)
+where
+    S: Copy + std::fmt::Display + std::str::FromStr<Err = String> + 'static,
+    W: World + 'static,
+{
+    let task = |scope: S| -> Task {
+        (format!("{option} {scope}"), Box::new(move |limits| search(world(scope), limits)))
+    };
+    let usual = usual.iter().map(|scope| scope.parse().expect("the usual scopes can be read"));
+    (chosen.map(task), usual.map(task).collect())
 }
 
 fn describe(outcome: &Outcome, took: Duration) -> String {

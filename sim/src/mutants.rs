@@ -10,6 +10,8 @@
 //!     Catches: NoDuplicates, RecordsIntact  one of them must fire; what else fires does not count
 //!     Seeds max: 1000                so many may pass unharmed before it counts as missed
 //!     Seconds: 60                    of faults in each
+//!     Nodes: 3                       only clusters of this size
+//!     Explore: --groups classic=2    instead of `Catches`: the search of this scope must find a violation
 //!     Harmless: yes                  instead of `Catches`: all seeds must stay green
 //!
 //! Pure: `workshop` builds what is decided here, `trial` runs it, `table` tells what came of it.
@@ -17,6 +19,7 @@
 use serde::Serialize;
 
 use crate::check::Invariant;
+use crate::plan::Plan;
 use crate::run::{Failure, Kind};
 
 pub mod command;
@@ -42,6 +45,9 @@ pub struct Mutant {
     pub catches: Vec<Invariant>,
     pub seeds_max: u64,
     pub seconds: u64,
+    pub nodes: Option<usize>,
+    /// Arguments of `cargo sim explore`.
+    pub explore: Option<String>,
     pub harmless: bool,
     /// All of the file.
     pub patch: String,
@@ -103,6 +109,8 @@ impl Mutant {
                 "Catches" => mutant.catches = invariants(value)?,
                 "Seeds max" => mutant.seeds_max = number(key, value)?,
                 "Seconds" => mutant.seconds = number(key, value)?,
+                "Nodes" => mutant.nodes = Some(number(key, value)?.max(1) as usize),
+                "Explore" => mutant.explore = Some(value.to_string()),
                 "Harmless" => mutant.harmless = value == "yes",
                 _ => return Err(format!("`{key}` means nothing here")),
             }
@@ -113,7 +121,7 @@ impl Mutant {
         if mutant.bug.is_empty() {
             return Err("it does not say what is wrong with it (`Bug:`)".to_string());
         }
-        if mutant.catches.is_empty() != mutant.harmless {
+        if (mutant.catches.is_empty() && mutant.explore.is_none()) != mutant.harmless {
             return Err("it must be harmless, or else name what catches it".to_string());
         }
         Ok(mutant)
@@ -123,6 +131,13 @@ impl Mutant {
     pub fn bare(name: &str, patch: &str) -> Mutant {
         let (name, patch) = (name.to_string(), patch.to_string());
         Mutant { name, patch, seeds_max: SEEDS_MAX, seconds: SECONDS, ..Mutant::default() }
+    }
+
+    pub fn plan(&self, seed: u64, seconds: u64) -> Plan {
+        match self.nodes {
+            Some(nodes) => Plan::draw_cluster(seed, seconds * 1000, nodes),
+            None => Plan::draw_any(seed, seconds * 1000),
+        }
     }
 
     pub fn expected(&self) -> String {

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::clients::{
-    AdminPlan, ConsumerPlan, MemberPlan, ModelPlan, PeerPlan, ProducerPlan, TopicPlan,
-    TransactorPlan,
+    AdminPlan, CommitterStep, ConsumerPlan, MemberPlan, ModelPlan, PeerPlan, ProducerPlan,
+    TopicPlan, TransactorPlan,
 };
 use self::consumer_members::ConsumerMemberPlan;
 use self::fault::PlannedFault;
@@ -55,6 +55,8 @@ pub struct Plan {
     /// Of one group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<MemberPlan>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub committer: Vec<CommitterStep>,
     #[serde(default)]
     pub models: Vec<ModelPlan>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -226,7 +228,9 @@ impl Plan {
     /// The nodes, then the clients by their kinds, then who prepares.
     pub fn hosts(&self) -> usize {
         let Plan { nodes, producers, consumers, admins, peers, models, .. } = self;
-        let groups = self.members.len() + self.consumer_members.len();
+        let groups = self.members.len()
+            + self.consumer_members.len()
+            + usize::from(!self.committer.is_empty());
         let others = peers.len() + models.len() + self.tables.len() + groups;
         let others = others + self.transactors.len() + self.transaction_readers();
         let others = others + usize::from(self.has_dynamic_voters());

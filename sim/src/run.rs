@@ -275,8 +275,9 @@ async fn recover(
     workload: &Workload,
 ) -> Result<bool, Failure> {
     // To create a topic takes as many brokers as it has replicas.
-    let Plan { members, consumer_members, transactors, .. } = &*workload.plan;
+    let Plan { members, committer, consumer_members, transactors, .. } = &*workload.plan;
     let has_no_groups = members.is_empty()
+        && committer.is_empty()
         && consumer_members.is_empty()
         && !transactors.iter().any(|it| it.copies);
     let has_groups = has_no_groups || checker.has_topic(GROUP_TOPIC);

@@ -24,6 +24,7 @@ use crate::history::{History, HistoryEvent, incarnation};
 use crate::plan::Plan;
 
 mod admin;
+mod committer;
 mod consume;
 mod consumer_member;
 mod hostile;
@@ -56,6 +57,8 @@ pub enum Role {
     Peer(usize),
     /// Of a group.
     Member(usize),
+    /// Commits and deletes offsets of a group without members.
+    Committer,
     /// Is alone with its topics, and knows what every answer must be.
     Model(usize),
     /// Takes votes from controllers.
@@ -89,6 +92,7 @@ impl fmt::Display for Role {
             Role::Member(index) => write!(f, "member-{index}"),
             Role::Model(index) => write!(f, "model-{index}"),
             Role::VoterAdmin => f.write_str("voter-admin"),
+            Role::Committer => f.write_str("committer"),
             Role::Mover => f.write_str("mover"),
             Role::ConsumerMember(index) => write!(f, "consumer-member-{index}"),
             Role::Table(index) => write!(f, "table-{index}"),
@@ -119,7 +123,8 @@ pub fn roles(plan: &Plan) -> Vec<Role> {
     let tables = (0..plan.tables.len()).map(Role::Table);
     let consumer_members = (0..plan.consumer_members.len()).map(Role::ConsumerMember);
     let mover = (!plan.moves.is_empty()).then_some(Role::Mover);
-    let later = tables.chain(consumer_members).chain(voter_admin).chain(mover);
+    let committer = (!plan.committer.is_empty()).then_some(Role::Committer);
+    let later = tables.chain(consumer_members).chain(voter_admin).chain(mover).chain(committer);
     producers.chain(consumers).chain(others).chain(later).collect()
 }
 
@@ -135,6 +140,7 @@ pub async fn run_client<E: Env>(env: E, workload: Arc<Workload>, role: Role) {
         Role::Member(index) => member::run(&env, &workload, &name, index).await,
         Role::Model(index) => model::run(&env, &workload, &name, index).await,
         Role::VoterAdmin => voters::run(&env, &workload, &name).await,
+        Role::Committer => committer::run(&env, &workload, &name).await,
         Role::Mover => mover::run(&env, &workload, &name).await,
         Role::ConsumerMember(index) => {
             consumer_member::run(&env, &workload, &name, index).await;

@@ -13,7 +13,6 @@ use crate::coordinator::group::consumer::heartbeat::{HeartbeatClient, check};
 use crate::coordinator::group::consumer::regex;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
 use crate::protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
@@ -83,7 +82,6 @@ fn look_up_topics<E: Env>(
         let topics = image.clone();
         let matching = move || -> Vec<(Text, Vec<Text>)> {
             let names = || topics.topic_ids.keys().map(|name| &**name);
-            let names = || names().filter(|name| !Topic::is_internal(name));
             regexes.into_iter().map(|it| (it.clone(), regex::matching(&it, names()))).collect()
         };
         let found = broker.env().offload(matching).await;

@@ -116,6 +116,7 @@ pub(super) fn group_coordinator<E: Env>(
         compression: Compression::from(codec),
         commit_timeout: Duration::from_millis(at_least_0(config.offsets_commit_timeout_ms.into())),
         load_bytes: config.offsets_load_buffer_size.max(1) as u32,
+        memory_bytes_max: config.coordinator_memory_max_bytes as usize,
     };
     Arc::new(Coordinator::new(env, options))
 }

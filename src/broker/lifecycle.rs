@@ -118,13 +118,9 @@ impl<E: Env> Broker<E> {
             broker.track_task(env.spawn("watch-disk", broker.clone().watch_directory(directory)));
         }
         let timed = broker.clone();
-        broker.track_task(
-            env.spawn("group-timers", async move { timed.groups().run_timers().await }),
-        );
+        broker.track_task(env.spawn("group-timers", async move { timed.groups().run().await }));
         let timed = broker.clone();
-        broker.track_task(
-            env.spawn("txn-timers", async move { timed.transactions().run_timers().await }),
-        );
+        broker.track_task(env.spawn("txn-timers", async move { timed.transactions().run().await }));
         broker.track_task(env.spawn("end-transactions", broker.clone().end_transactions()));
         broker.track_task(env.spawn("alter-partitions", broker.clone().alter_partitions()));
         let checking = broker.clone().check_replicas_periodically();

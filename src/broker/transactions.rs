@@ -55,6 +55,7 @@ pub(super) fn transaction_coordinator<E: Env>(
             compression: Compression::default(),
             commit_timeout: COMMIT_TIMEOUT,
             load_bytes: config.transaction_state_log_load_buffer_size.max(1) as u32,
+            memory_bytes_max: config.coordinator_memory_max_bytes as usize,
         },
     ))
 }

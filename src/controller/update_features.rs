@@ -51,8 +51,10 @@ impl ControllerRequest for UpdateFeaturesRequest {
     /// Up to version 1 each feature has a result.
     fn complete(&self, response: &mut UpdateFeaturesResponse) {
         if response.error_code == ErrorCode::None.code() {
+            response.error_message = None;
             let result = |update: &FeatureUpdateKey| UpdatableFeatureResult {
                 feature: update.feature.clone(),
+                error_message: None,
                 ..UpdatableFeatureResult::default()
             };
             response.results = self.feature_updates.iter().map(result).collect();

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use tracing::{debug, error, warn};
 
+use crate::coordinator::memory::{Growth, MemoryLimit};
 use crate::coordinator::replay::{Replay, ReplayFailure};
 use crate::coordinator::runtime::{
     Context, Decided, InTransaction, Journal, Moment, Record, RequestId, Shard, StateMachine,
@@ -27,6 +28,8 @@ use crate::protocol::records::compression::Compression;
 use crate::types::{Instant, LeaderEpoch, Offset, VerificationGuard};
 
 const LOAD_RETRY: Duration = Duration::from_secs(1);
+/// The state is measured at most so often.
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A partition that this node leads, in one leader epoch. The broker implements this.
 pub trait Log: Send + Sync + 'static {
@@ -63,6 +66,8 @@ pub struct Options<C> {
     pub commit_timeout: Duration,
     /// The most bytes of the log that are read at a time.
     pub load_bytes: u32,
+    /// For the state of all shards.
+    pub memory_bytes_max: usize,
 }
 
 pub struct Coordinator<E: Env, S: StateMachine, L: Log> {
@@ -74,6 +79,8 @@ pub struct Coordinator<E: Env, S: StateMachine, L: Log> {
     wakes_at: AtomicU64,
     earlier_timer: Notify,
     has_work: Notify,
+    memory: MemoryLimit,
+    measurement_due: Notify,
 }
 
 /// By the partition's index.
@@ -135,6 +142,7 @@ impl<S: StateMachine, L> Led<S, L> {
 /// Puts records into batches, as Kafka's coordinators do.
 struct Batches<'a, L> {
     log: &'a L,
+    memory: &'a MemoryLimit,
     compression: Compression,
     wall_ms: i64,
 }
@@ -162,6 +170,10 @@ impl<L: Log> Journal for Batches<'_, L> {
     fn append_marker(&mut self, marker: &TxnMarker) -> Result<Offset, WriteError> {
         self.log.append_marker(marker)
     }
+
+    fn reserve(&mut self, growth: Growth) -> bool {
+        self.memory.reserve(growth)
+    }
 }
 
 impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
@@ -174,6 +186,8 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
             wakes_at: AtomicU64::new(u64::MAX),
             earlier_timer: Notify::new(),
             has_work: Notify::new(),
+            memory: MemoryLimit::new(options.memory_bytes_max),
+            measurement_due: Notify::new(),
         }
     }
 
@@ -217,6 +231,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
             Ok((mut shard, end)) => {
                 let moment = self.moment();
                 shard.on_loaded(end, moment, &mut self.journal(&led.log, moment));
+                self.memory.on_loaded(shard.machine().size_bytes());
                 self.wake_for(&shard);
                 *state = State::Active(Active { shard, waiting: BTreeMap::new() });
                 let took_ms = self.env.clock().now().since(begun).as_millis() as u64;
@@ -288,8 +303,13 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         Moment { now: clock.now(), wall_ms: clock.wall_ms() }
     }
 
-    fn journal<'a>(&self, log: &'a L, moment: Moment) -> Batches<'a, L> {
-        Batches { log, compression: self.options.compression, wall_ms: moment.wall_ms }
+    fn journal<'a>(&'a self, log: &'a L, moment: Moment) -> Batches<'a, L> {
+        Batches {
+            log,
+            memory: &self.memory,
+            compression: self.options.compression,
+            wall_ms: moment.wall_ms,
+        }
     }
 
     /// Handles an event in a shard, and sends the responses that follow from it.
@@ -394,14 +414,47 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         if shard.machine().has_work() {
             self.has_work.notify_one();
         }
+        if self.memory.is_measurement_due() {
+            self.measurement_due.notify_one();
+        }
         let Some(Instant(at)) = shard.next_deadline() else { return };
         if (at.as_nanos() as u64) < self.wakes_at.load(Ordering::Acquire) {
             self.earlier_timer.notify_one();
         }
     }
 
-    /// Runs the timers of all shards, for ever.
-    pub async fn run_timers(&self) {
+    /// Runs the timers of all shards and measures their memory, for ever.
+    pub async fn run(&self) {
+        tokio::select! {
+            biased;
+            () = self.run_timers() => {}
+            () = self.measure_memory() => {}
+        }
+    }
+
+    async fn measure_memory(&self) {
+        let mut was_full = false;
+        loop {
+            self.measurement_due.notified().await;
+            let shards: Vec<Arc<Led<S, L>>> = self.read_shards().values().cloned().collect();
+            let sizes = shards.into_iter().map(|led| match &*led.lock() {
+                State::Active(active) => active.shard.machine().size_bytes(),
+                State::Loading | State::Ended => 0,
+            });
+            let is_full = self.memory.measure(|| sizes.sum());
+            if is_full && !was_full {
+                warn!(
+                    bytes_max = self.options.memory_bytes_max,
+                    "a coordinator is out of memory and refuses new groups or transactional ids: \
+                     delete unused ones, or raise coordinator.memory.max.bytes"
+                );
+            }
+            was_full = is_full;
+            self.env.clock().sleep(MEASUREMENT_INTERVAL).await;
+        }
+    }
+
+    async fn run_timers(&self) {
         loop {
             let shards: Vec<Arc<Led<S, L>>> = self.read_shards().values().cloned().collect();
             self.wakes_at.store(u64::MAX, Ordering::Release);

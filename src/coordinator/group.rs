@@ -42,8 +42,9 @@ pub mod pending;
 mod rebalance;
 pub mod record;
 mod session;
+mod size;
 #[cfg(test)]
-mod tests;
+pub mod tests;
 
 /// The topic that keeps groups.
 pub const TOPIC: &str = "__consumer_offsets";
@@ -225,6 +226,10 @@ impl StateMachine for Groups {
         ctx.schedule(ctx.after_ms(ctx.config.expiration_interval_ms), GroupTimer::Expiration);
     }
 
+    fn size_bytes(&self) -> usize {
+        self.groups.values().map(size::of_group).sum()
+    }
+
     fn on_metadata(&mut self, image: &Arc<MetadataImage>) {
         self.image = Some(image.clone());
     }
@@ -298,16 +303,24 @@ impl Groups {
         joiner: &Joiner,
         ctx: &mut GroupContext<'_>,
     ) {
-        if let Some((consumer, image)) = self.consumer(&request.group_id) {
-            let response = consumer.on_classic_join(request, joiner, &image, ctx);
-            return ctx.respond(joiner.request, GroupResponse::Join(response));
-        }
         let response = |code: ErrorCode| {
             let (error_code, member_id) = (code.code(), request.member_id.clone());
             let response =
                 JoinGroupResponse { error_code, member_id, ..JoinGroupResponse::default() };
             GroupResponse::Join(response)
         };
+        let names = [&joiner.client_id, &request.protocol_type]
+            .into_iter()
+            .chain(&request.group_instance_id);
+        let bytes =
+            size::MEMBER_BYTES + size::of_names(names) + size::of_protocols(&request.protocols);
+        if let Err(error) = self.reserve(&request.group_id, bytes, ctx) {
+            return ctx.respond(joiner.request, response(error.code()));
+        }
+        if let Some((consumer, image)) = self.consumer(&request.group_id) {
+            let response = consumer.on_classic_join(request, joiner, &image, ctx);
+            return ctx.respond(joiner.request, GroupResponse::Join(response));
+        }
         if !self.groups.contains_key(&request.group_id) {
             if !request.member_id.is_empty() {
                 return ctx.respond(joiner.request, response(ErrorCode::UnknownMemberId));

@@ -92,3 +92,32 @@ impl<S: StateMachine> Replay<S> {
         (self.shard, self.skipped)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::coordinator::group::tests::CONFIG;
+    use crate::coordinator::group::{Groups, record};
+    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+
+    /// Replays this record, and an offset after it.
+    fn replay(key: Option<&'static [u8]>) -> Result<(Shard<Groups>, u64), ReplayFailure> {
+        let offset = record::offset(&"g".into(), &"t".into(), 0, &Default::default()).unwrap();
+        let mut batch = BatchBuilder::new(BatchOptions::default());
+        for key in [key.map(Bytes::from_static), Some(offset.key)] {
+            batch.push(NewRecord { key, value: offset.value.clone(), ..NewRecord::default() });
+        }
+        let replay = Replay::new(Shard::new(Groups::default(), CONFIG), Offset(0));
+        replay.read(batch.build()).map(Replay::finish)
+    }
+
+    #[test]
+    fn records_of_unknown_types_are_skipped_and_damaged_ones_are_reported() {
+        for key in [None, Some(&b"\x7f\x00 of a later version"[..])] {
+            let (shard, skipped) = replay(key).unwrap();
+            assert_eq!((shard.machine().get("g").unwrap().offsets.iter().count(), skipped), (1, 1));
+        }
+        let cut = replay(Some(b"\x00\x01\x00\x09g"));
+        assert!(matches!(cut, Err(ReplayFailure::Value { at: Offset(0), .. })));
+    }
+}

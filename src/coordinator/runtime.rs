@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::coordinator::memory::Growth;
 use crate::log::txn_marker::TxnMarker;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
@@ -35,6 +36,10 @@ pub trait Journal {
     ) -> Result<Offset, WriteError>;
     /// Ends a transaction in this partition. Returns the new end of the log.
     fn append_marker(&mut self, marker: &TxnMarker) -> Result<Offset, WriteError>;
+    /// Whether the state may grow by so much.
+    fn reserve(&mut self, _growth: Growth) -> bool {
+        true
+    }
 }
 
 /// The transaction of some records. They become valid when its marker commits them.
@@ -54,6 +59,8 @@ pub enum WriteError {
     Unavailable,
     #[error("the records are too large for one batch")]
     TooLarge,
+    #[error("the coordinator has reached coordinator.memory.max.bytes")]
+    MemoryFull,
     #[error("the records were not committed in time")]
     TimedOut,
     #[error("a later epoch of the producer has written")]
@@ -69,7 +76,9 @@ impl WriteError {
     pub fn code(self) -> ErrorCode {
         match self {
             WriteError::NotLeader => ErrorCode::NotCoordinator,
-            WriteError::Unavailable | WriteError::TimedOut => ErrorCode::CoordinatorNotAvailable,
+            WriteError::Unavailable | WriteError::MemoryFull | WriteError::TimedOut => {
+                ErrorCode::CoordinatorNotAvailable
+            }
             WriteError::TooLarge => ErrorCode::UnknownServerError,
             WriteError::ProducerFenced => ErrorCode::InvalidProducerEpoch,
             WriteError::CoordinatorFenced => ErrorCode::TransactionCoordinatorFenced,
@@ -123,6 +132,8 @@ pub trait StateMachine: Send + 'static {
     fn on_timer(&mut self, timer: Self::Timer, ctx: &mut Context<'_, Self>);
     /// Topics came, went or grew. Most kinds do not care.
     fn on_metadata(&mut self, _image: &Arc<MetadataImage>) {}
+    /// An estimate of the memory that the state takes. It looks at all of it.
+    fn size_bytes(&self) -> usize;
     /// Whether it waits for something to be done outside of it.
     fn has_work(&self) -> bool {
         false
@@ -271,6 +282,11 @@ impl<S: StateMachine> Context<'_, S> {
     pub fn append_marker(&mut self, marker: &TxnMarker) -> Result<(), WriteError> {
         *self.end = self.journal.append_marker(marker)?;
         Ok(())
+    }
+
+    /// To be called before a request makes the state larger.
+    pub fn reserve(&mut self, growth: Growth) -> Result<(), WriteError> {
+        self.journal.reserve(growth).then_some(()).ok_or(WriteError::MemoryFull)
     }
 
     pub fn after_ms(&self, wait_ms: u64) -> Instant {

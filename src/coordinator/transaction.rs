@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use self::partitions::AddPartitions;
 use self::state::{Transaction, TransactionState};
+use crate::coordinator::memory::Growth;
 use crate::coordinator::runtime::{
-    Context, Record, ReplayError, RequestId, StateMachine, WriteError,
+    Alarm, Context, Record, ReplayError, RequestId, StateMachine, WriteError,
 };
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::{EncodeError, Text};
@@ -57,12 +58,18 @@ pub struct Transactions {
     by_id: BTreeMap<Text, Transaction>,
     work: BTreeSet<Work>,
     /// Requests that wait because the previous transaction of the same id has not ended yet.
-    waiting: BTreeMap<Text, Vec<(RequestId, AddPartitions)>>,
+    waiting: BTreeMap<Text, Waiting>,
     /// `transaction.version` of the cluster.
     version: i16,
     /// Open transactions by their start, and when this coordinator first noticed them. The wall clock may
     /// go back, and then it says for a long time that a transaction has just begun.
     open_since: BTreeMap<Text, (i64, Instant)>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Waiting {
+    requests: Vec<(RequestId, AddPartitions)>,
+    deadline: Alarm,
 }
 
 /// Work that the broker has to do.
@@ -141,11 +148,15 @@ impl StateMachine for Transactions {
                 ctx.schedule(next, TransactionTimer::Expiration);
             }
             TransactionTimer::WaitForEnd(id) => {
-                for (request, _) in self.waiting.remove(&id).into_iter().flatten() {
+                for (request, _) in self.waiting.remove(&id).unwrap_or_default().requests {
                     ctx.respond(request, Err(ErrorCode::ConcurrentTransactions));
                 }
             }
         }
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.by_id.iter().map(|(id, transaction)| transaction.size_bytes(id)).sum()
     }
 
     fn has_work(&self) -> bool {
@@ -190,7 +201,10 @@ impl Transactions {
         next: Transaction,
         ctx: &mut TransactionContext<'_>,
     ) -> Result<(), WriteError> {
-        let before = self.by_id.get(id).map(|before| before.state);
+        let before = self.by_id.get(id);
+        let bytes = next.size_bytes(id).saturating_sub(before.map_or(0, |it| it.size_bytes(id)));
+        ctx.reserve(Growth { bytes, is_new: before.is_none() })?;
+        let before = before.map(|before| before.state);
         assert!(next.state.follows(before), "{id}: {:?} after {before:?}", next.state);
         ctx.append(vec![record::transaction(id, &next, self.version)?])?;
         if next.state.is_prepared() {

@@ -22,7 +22,7 @@ use crate::types::{DirectoryId, LeaderEpoch, NodeId, Offset, TopicId};
 
 pub mod voter_changes;
 
-const TOPIC: &str = "__cluster_metadata";
+pub const TOPIC: &str = "__cluster_metadata";
 const PARTITION: i32 = 0;
 /// Stands for no leader, no voter or no replica.
 const NO_NODE: i32 = -1;

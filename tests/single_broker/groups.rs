@@ -3,8 +3,11 @@
 use bytes::Bytes;
 
 use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
 use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
 use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
+use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
 use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
 use ottla::protocol::messages::join_group_response::JoinGroupResponse;
 use ottla::protocol::messages::offset_commit_request::{
@@ -191,5 +194,108 @@ fn a_topic_takes_its_offsets_with_it() {
     assert_eq!(wire.commit("t", 7, None), ErrorCode::UnknownTopicOrPartition);
     wire.create("t", 1, &[]);
     assert_eq!(wire.fetch_offsets(), Ok(vec![("u".to_owned(), 6)]));
+    node.stop().unwrap();
+}
+
+/// Creates a group or a transactional id of this name, and returns the error code.
+type Create = fn(&mut Wire, Text) -> i16;
+
+const BY_COMMIT: Create = |wire, group_id| {
+    let partitions = vec![OffsetCommitRequestPartition::default()];
+    let topics =
+        vec![OffsetCommitRequestTopic { name: "t".into(), partitions, ..Default::default() }];
+    let request = OffsetCommitRequest { group_id, topics, ..Default::default() };
+    wire.call(&request, 8).topics[0].partitions[0].error_code
+};
+
+fn join_with(
+    wire: &mut Wire,
+    group_id: Text,
+    protocols: impl Iterator<Item = u32>,
+) -> JoinGroupResponse {
+    let protocol =
+        |it: u32| JoinGroupRequestProtocol { name: it.to_string().into(), ..Default::default() };
+    let request = JoinGroupRequest {
+        group_id,
+        session_timeout_ms: 600_000,
+        rebalance_timeout_ms: 600_000,
+        protocol_type: Text::from("test"),
+        protocols: protocols.map(protocol).collect(),
+        ..JoinGroupRequest::default()
+    };
+    wire.call(&request, 3)
+}
+
+#[test]
+fn a_flood_of_new_names_ends_at_the_memory_limit_and_known_groups_go_on() {
+    let by_join: Create = |wire, group_id| join_with(wire, group_id, 0..1).error_code;
+    let by_heartbeat: Create = |wire, group_id| {
+        let request = ConsumerGroupHeartbeatRequest {
+            group_id,
+            rebalance_timeout_ms: 1,
+            subscribed_topic_names: Some(vec![]),
+            topic_partitions: Some(vec![]),
+            ..Default::default()
+        };
+        wire.call(&request, 0).error_code
+    };
+    let by_init: Create = |wire, id| {
+        wire.call(
+            &FindCoordinatorRequest { key: id.clone(), key_type: 1, ..Default::default() },
+            1,
+        );
+        let request = InitProducerIdRequest {
+            transactional_id: Some(id),
+            transaction_timeout_ms: 1,
+            ..Default::default()
+        };
+        wire.call(&request, 4).error_code
+    };
+    let options = [
+        ("coordinator.memory.max.bytes", "1048576"),
+        ("group.initial.rebalance.delay.ms", "0"),
+        ("offsets.topic.num.partitions", "1"),
+        ("transaction.state.log.num.partitions", "1"),
+    ];
+    let name = |number: u32| Text::from(format!("{number:020000}"));
+    for (create, is_deleted) in
+        [(BY_COMMIT, true), (by_join, false), (by_heartbeat, false), (by_init, false)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(dir.path(), &options);
+        let mut wire = node.connect();
+        wire.create("t", 1, &[]);
+        wire.find_coordinator();
+        assert_eq!(wire.commit("t", 1, None), ErrorCode::None);
+        eventually("its coordinator is loaded", || create(&mut wire, name(0)) == 0);
+        let codes: Vec<_> = (1..60).map(|number| code(create(&mut wire, name(number)))).collect();
+        let accepted = codes.iter().filter(|code| **code == ErrorCode::None).count();
+        assert!(
+            (25..40).contains(&accepted) && codes.contains(&ErrorCode::CoordinatorNotAvailable),
+            "{codes:?}"
+        );
+        assert_eq!(wire.commit("t", 2, None), ErrorCode::None);
+        assert_eq!(code(wire.join(&Text::default()).error_code), ErrorCode::None);
+        if is_deleted {
+            wire.call(&DeleteGroupsRequest { groups_names: (0..5).map(name).collect() }, 2);
+            eventually("there is room again", || create(&mut wire, name(60)) == 0);
+        }
+        node.stop().unwrap();
+    }
+}
+
+/// Comparing each protocol with each other would take minutes, and the client would give up.
+#[test]
+fn a_member_may_have_many_thousands_of_protocols() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(dir.path(), OPTIONS);
+    let mut wire = node.connect();
+    wire.find_coordinator();
+    assert_eq!(
+        join_with(&mut wire, GROUP.into(), 100_000..150_000).protocol_name.as_deref(),
+        Some("100000")
+    );
+    let refused = join_with(&mut wire, GROUP.into(), 150_000..200_000);
+    assert_eq!(code(refused.error_code), ErrorCode::InconsistentGroupProtocol);
     node.stop().unwrap();
 }

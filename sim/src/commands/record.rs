@@ -31,9 +31,9 @@ const TIME_FACTOR: u64 = 10;
 
 #[derive(Args, Clone)]
 pub struct Arguments {
-    /// Where the broker is: HOST:PORT
-    #[arg(long)]
-    address: String,
+    /// Where the brokers are: HOST:PORT, one for each
+    #[arg(long, required = true, value_delimiter = ',')]
+    address: Vec<String>,
     /// How long the clients work
     #[arg(long, default_value_t = 20)]
     seconds: u64,
@@ -52,6 +52,9 @@ pub struct Arguments {
     /// Deleted records may come back after a kill, as with Kafka
     #[arg(long)]
     start_forgotten: bool,
+    /// Members of groups take part. No earlier recording may have left its groups in the broker
+    #[arg(long)]
+    groups: bool,
 }
 
 pub fn record(arguments: &Arguments) -> i32 {
@@ -108,18 +111,20 @@ impl Harness for RealHarness {
 
 /// What a client found broken by itself, if anything. The history is written in any case.
 fn run_recording(arguments: &Arguments) -> io::Result<Option<Violation>> {
-    let (host, port) = arguments
-        .address
-        .rsplit_once(':')
-        .and_then(|(host, port)| Some((host.to_string(), port.parse().ok()?)))
-        .ok_or_else(|| io::Error::other(format!("{} is no HOST:PORT", arguments.address)))?;
+    let parse = |address: &String| {
+        let parsed = address
+            .rsplit_once(':')
+            .and_then(|(host, port)| Some((host.to_string(), port.parse().ok()?)));
+        parsed.ok_or_else(|| io::Error::other(format!("{address} is no HOST:PORT")))
+    };
+    let bootstrap = arguments.address.iter().map(parse).collect::<io::Result<_>>()?;
     let broken = Arc::new(Mutex::new(None));
     let recorder = RealHarness {
         begun: Instant::now(),
         broken: broken.clone(),
         start_forgotten: arguments.start_forgotten,
     };
-    let workload = Workload::new(plan(arguments), vec![(host, port)], Box::new(recorder));
+    let workload = Workload::new(plan(arguments), bootstrap, Box::new(recorder));
     let runtime = TokioEnv::runtime()?;
     let env = TokioEnv::new(runtime.handle().clone());
     let ended = runtime.block_on(run_workload(&env, &workload, arguments));
@@ -131,7 +136,11 @@ fn run_recording(arguments: &Arguments) -> io::Result<Option<Violation>> {
 
 /// The clients' part of a plan, in a hurry, under names that no other recording has used.
 fn plan(arguments: &Arguments) -> Arc<Plan> {
-    let mut plan = Plan::draw(arguments.seed, arguments.seconds * 1000 * TIME_FACTOR);
+    let mut plan = Plan::draw_cluster(
+        arguments.seed,
+        arguments.seconds * 1000 * TIME_FACTOR,
+        arguments.address.len(),
+    );
     speed_up(&mut plan);
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now_ms = now.map_or(0, |now| now.as_millis());
@@ -142,9 +151,13 @@ fn plan(arguments: &Arguments) -> Arc<Plan> {
     plan.options.clear();
     plan.nodes.iter_mut().for_each(|node| node.options.clear());
     plan.faults.clear();
-    // A group that was there before would tell of other members.
-    plan.members.clear();
-    plan.consumer_members.clear();
+    plan.voter_changes.clear();
+    plan.moves.clear();
+    if !arguments.groups {
+        plan.members.clear();
+        plan.committer.clear();
+        plan.consumer_members.clear();
+    }
     plan.tables.clear();
     Arc::new(plan)
 }
@@ -158,6 +171,11 @@ fn speed_up(plan: &mut Plan) {
     admins.for_each(|step| step.after_ms /= TIME_FACTOR);
     let transactors = plan.transactors.iter_mut().flat_map(|it| &mut it.transactions);
     transactors.for_each(|transaction| transaction.after_ms /= TIME_FACTOR);
+    let members = plan.members.iter_mut().flat_map(|it| &mut it.interruptions);
+    members.for_each(|(at_ms, _)| *at_ms /= TIME_FACTOR);
+    let members = plan.consumer_members.iter_mut().flat_map(|it| &mut it.turns);
+    members.for_each(|(at_ms, _)| *at_ms /= TIME_FACTOR);
+    plan.committer.iter_mut().for_each(|step| step.after_ms /= TIME_FACTOR);
     // It expects answers of a simulated broker.
     plan.models.clear();
     let peers = plan.peers.iter_mut().flat_map(|it| &mut it.visits);

@@ -56,7 +56,7 @@ impl Image {
                 self.allocated_pages += 1;
                 ZEROES.clone()
             });
-            if Arc::ptr_eq(page, &ZEROES) && data[part.clone()].iter().all(|byte| *byte == 0) {
+            if Arc::ptr_eq(page, &ZEROES) && data[part.clone()] == ZEROES[..part.len()] {
                 continue;
             }
             Arc::make_mut(page)[within..within + part.len()].copy_from_slice(&data[part]);

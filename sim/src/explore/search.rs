@@ -166,11 +166,20 @@ impl Fingerprint {
     }
 
     pub fn add_text(&mut self, text: &str) {
-        for part in text.as_bytes().chunks(8) {
+        self.add_bytes(text.as_bytes());
+    }
+
+    /// Adds all that `{:?}` shows.
+    pub fn add_debug(&mut self, value: &impl Debug) {
+        self.add_text(&format!("{value:?}"));
+    }
+
+    pub fn add_bytes(&mut self, bytes: &[u8]) {
+        for part in bytes.chunks(8) {
             let number = part.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
             self.add(number);
         }
-        self.add(text.len() as u64);
+        self.add(bytes.len() as u64);
     }
 
     pub fn finish(&self) -> u64 {

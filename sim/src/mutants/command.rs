@@ -105,14 +105,15 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
     };
     println!("{} mutants, searches begin with seed {first_seed}", mutants.len());
     let begun = Instant::now();
-    // A single one is built sooner by itself.
-    let planted = match mutants.len() {
-        0 | 1 => None,
-        _ => Planted::build(&workshop, &mutants).inspect_err(|error| eprintln!("{error}")).ok(),
-    };
+    // All are built, also those that do not run: then the next choice needs no other build.
+    let planted = arguments
+        .patch
+        .is_none()
+        .then(|| Planted::build(&workshop, &read_all(Path::new(PATCHES_DIR))?));
+    let planted = planted.and_then(|built| built.inspect_err(|error| eprintln!("{error}")).ok());
     if let Some(planted) = &planted {
         let seconds = begun.elapsed().as_secs();
-        println!("{} of them are built together, in {seconds} s", planted.count());
+        println!("{} are built together, in {seconds} s", planted.count());
     }
     let rows = try_all(&mutants, planted.as_ref(), &workshop, arguments, first_seed);
     let summary = Summary::new(first_seed, rows);
@@ -166,11 +167,6 @@ fn chosen(arguments: &Arguments) -> Result<Vec<Mutant>, String> {
     }
     if !arguments.only.is_empty() {
         all.retain(|mutant| arguments.only.contains(&mutant.name));
-    }
-    if arguments.only.is_empty() && !arguments.searches() {
-        let count = all.len();
-        all.retain(|mutant| mutant.harmless || kept::path_of(mutant).exists());
-        println!("{} mutants have no plan that catches them yet: see --refresh", count - all.len());
     }
     let third = arguments.third.map(|third| Share { index: third % 3, count: 3 });
     Ok(match third.or(arguments.share) {
@@ -240,9 +236,12 @@ fn try_out(
         Err(evidence) => return Row { evidence, ..row },
     };
     row.build_seconds = begun.elapsed().as_secs_f64();
-    let tried = match mutant.harmless || arguments.searches() {
-        true => search(mutant, &program, workshop, arguments, first_seed),
-        false => kept::read(mutant).and_then(|kept| kept::replay(mutant, &program, &kept)).map_err(
+    let tried = match &mutant.explore {
+        Some(scope) => trial::explore(&program, scope, arguments.minutes_max),
+        None if mutant.harmless || arguments.searches() => {
+            search(mutant, &program, workshop, arguments, first_seed)
+        }
+        None => kept::read(mutant).and_then(|kept| kept::replay(mutant, &program, &kept)).map_err(
             |why| format!("{why}; `--refresh --only {}` finds a plan to keep", mutant.name),
         ),
     };
@@ -299,7 +298,7 @@ fn search(
         if !arguments.refresh {
             return Ok(trial);
         }
-        let plan = Plan::draw_any(seed, effort.seconds * 1000);
+        let plan = mutant.plan(seed, effort.seconds);
         match kept::keep(mutant, program, &workshop.runs(), plan, effort.jobs) {
             Ok(catching) => {
                 println!("{}: kept a plan that catches it {catching} times", mutant.name);

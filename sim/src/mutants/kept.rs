@@ -35,7 +35,7 @@ const SHRINK_MINUTES: &str = "0.3";
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Kept {
-    /// So many of the variations caught the bug when the plan was found.
+    /// At least so many of the variations caught the bug when the plan was found.
     pub catching: u64,
     plan: Value,
 }
@@ -109,7 +109,7 @@ pub fn keep(
             let (verdict, _) = verdict(mutant, program, &variation(plan, *number));
             matches!(verdict, Verdict::Caught(_))
         };
-        (0..VARIATIONS).filter(catches).count() as u64
+        (0..VARIATIONS).filter(catches).take(CATCHING_MIN as usize).count() as u64
     };
     let mut seen = 0;
     let shrunk = shrunk(mutant, program, runs, &whole, jobs).inspect_err(|why| eprintln!("{why}"));

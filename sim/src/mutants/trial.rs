@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use super::{Mutant, Verdict};
 use crate::commands::process::{self, Program};
 use crate::plan::Plan;
+use crate::run::Kind;
 
 /// How long and how hard to try.
 #[derive(Clone, Copy)]
@@ -61,7 +62,7 @@ pub fn run(mutant: &Mutant, program: &Program, runs: &Path, effort: Effort) -> T
                 continue;
             }
             let decided = mutant.is_decided_by(&verdict);
-            if decided && fails_anyway(seed, effort.seconds) {
+            if decided && fails_anyway(&mutant.plan(seed, effort.seconds)) {
                 unsound.fetch_add(1, Ordering::Relaxed);
             } else {
                 alarms.lock().unwrap().push(Alarm { seed, verdict, evidence });
@@ -97,7 +98,7 @@ fn one(
     seed: u64,
     effort: Effort,
 ) -> (Verdict, String) {
-    let plan = Plan::draw_any(seed, effort.seconds * 1000);
+    let plan = mutant.plan(seed, effort.seconds);
     let limit = process::limit_of(&plan);
     let json = serde_json::to_string(&plan).expect("a plan is plain data");
     let dir = runs.join(&mutant.name).join(format!("seed-{seed}"));
@@ -112,8 +113,22 @@ fn one(
 }
 
 /// Does the broker fall over this seed as it is? This very program runs it.
-fn fails_anyway(seed: u64, seconds: u64) -> bool {
-    let plan = Plan::draw_any(seed, seconds * 1000);
-    let report = process::run(&plan, None, process::limit_of(&plan));
-    report.is_bad()
+fn fails_anyway(plan: &Plan) -> bool {
+    process::run(plan, None, process::limit_of(plan)).is_bad()
+}
+
+/// Walks through all states of a scope, which leaves nothing to luck.
+pub fn explore(program: &Program, scope: &str, minutes_max: u64) -> Result<Trial, String> {
+    let (begun, mut command) = (Instant::now(), program.command());
+    command
+        .args(["explore", "--jobs", "1", "--minutes", &minutes_max.to_string()])
+        .args(scope.split(' '));
+    let output = command.output().map_err(|error| format!("no process: {error}"))?;
+    let evidence = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.code() != Some(Kind::Safety as i32) {
+        return Err(evidence);
+    }
+    let alarm = Some(Alarm { seed: 0, verdict: Verdict::Caught("explore".to_string()), evidence });
+    let core_seconds = begun.elapsed().as_secs_f64();
+    Ok(Trial { alarm, seeds: 0, seen_by_others: 0, unsound: 0, core_seconds })
 }

@@ -25,8 +25,9 @@ const COMPLAINT_LINES: usize = 40;
 const ROUNDS_MAX: usize = 20;
 
 /// Settings that make a mutant sooner than they slow it down.
-const PROFILE: [&str; 3] = [
-    "profile.sim.debug=false",
+const PROFILE: [&str; 4] = [
+    "profile.sim.package.ottla-sim.debug=false",
+    "profile.sim.package.ottla.debug=false",
     "profile.sim.package.ottla.opt-level=1",
     "profile.sim.package.ottla.codegen-units=256",
 ];
@@ -104,6 +105,9 @@ impl Workshop {
     pub fn compile(&self) -> Result<Build, String> {
         let mut cargo = self.cargo("build", "build");
         cargo.args(["--config", "sim/cargo-sim.toml", "--profile", "sim", "-p", "ottla-sim"]);
+        // The dependencies were built there for this program. The copy's own crates have other settings, and so
+        // other names.
+        cargo.env("CARGO_BUILD_BUILD_DIR", self.dir.with_file_name("sim"));
         cargo.args(PROFILE.iter().flat_map(|setting| ["--config", setting]));
         let output = cargo.output().map_err(|error| format!("cargo does not run: {error}"))?;
         if output.status.success() {

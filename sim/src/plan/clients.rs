@@ -168,6 +168,9 @@ pub enum AdminAction {
 pub struct MemberPlan {
     /// It has an instance id, and comes back under it.
     pub is_static: bool,
+    /// It keeps its partitions while it joins, and joins again when it has given some up (KIP-429).
+    #[serde(default)]
+    pub is_cooperative: bool,
     /// Between two heartbeats.
     pub pause_ms: u64,
     /// When, in milliseconds since the run began, and what.
@@ -200,6 +203,35 @@ pub struct TransactorPlan {
     pub version: i16,
     pub timeout_ms: i32,
     pub transactions: Vec<TransactionPlan>,
+    /// How one that copies shares the partitions with the others. `None`: they share a transactional id.
+    #[serde(default)]
+    pub group_protocol: Option<GroupProtocol>,
+    /// Of the topics, if it is the first to create them.
+    #[serde(default)]
+    pub configs: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GroupProtocol {
+    Classic,
+    Consumer,
+}
+
+/// A change of the offsets of a group without members, in a partition of the first topic.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CommitterStep {
+    pub after_ms: u64,
+    pub partition: u32,
+    pub action: CommitterAction,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CommitterAction {
+    Commit { offset: i64 },
+    DeleteOffset,
+    DeleteGroup,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -210,6 +242,9 @@ pub struct TransactionPlan {
     /// How long it stays open when all is written, perhaps longer than it may.
     pub open_ms: u64,
     pub end: TransactionEnd,
+    /// While it is open, the last Produce and the EndTxn of the transaction before it arrive once more.
+    #[serde(default)]
+    pub repeats_previous: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

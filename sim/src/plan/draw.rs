@@ -60,6 +60,7 @@ impl Plan {
             admins: vec![],
             peers: vec![],
             members: vec![],
+            committer: vec![],
             voter_changes: vec![],
             moves: vec![],
             models: vec![],
@@ -100,12 +101,14 @@ impl Plan {
         plan.members = clients::members(&|number| stream(9, number), &plan);
         if !plan.members.is_empty() {
             plan.options.append(&mut clients::group_options(&mut stream(10, 0)));
+            plan.committer = clients::committer(&mut stream(10, 1), &plan);
         }
         plan.transactors = transactors::draw(&|number| stream(20, number), &plan);
         if !plan.transactors.is_empty() {
             plan.draw_transaction_options(&mut stream(21, 0));
         }
         plan.draw_tables(&|number| stream(31, number));
+        plan.draw_compacted_transactions(&mut stream(22, 0));
         plan.draw_consumer_members(&|number| stream(32, number));
         let relaxing = &mut stream(6, 0);
         if relaxing.happens(WITHOUT_FLUSH) {

@@ -70,9 +70,14 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
             }
         }
     }
-    // All that was acknowledged is there in the end.
-    while let Err(error) = member.check_offsets().await {
-        member.back_off(env, &error).await;
+    // In the end it is a member of a stable group, and all that was acknowledged is there.
+    loop {
+        let was_member = member.generation.is_some();
+        match member.step().await {
+            Ok(()) if was_member => return,
+            Ok(()) => {}
+            Err(error) => member.back_off(env, &error).await,
+        }
     }
 }
 
@@ -104,6 +109,7 @@ struct Member<'a, E: Env> {
 impl<E: Env> Member<'_, E> {
     fn forget(&mut self) {
         (self.id, self.generation) = (Text::default(), None);
+        self.partitions.clear();
     }
 
     /// That a group changes, or is not loaded yet, is no trouble.
@@ -190,7 +196,11 @@ impl<E: Env> Member<'_, E> {
     async fn join(&mut self) -> Result<(), CallError> {
         let topic = self.client.topic(&self.workload.plan.topics[0].name).await?;
         self.topic_id = topic.id;
-        let protocol = JoinGroupRequestProtocol { name: Text::from("share"), ..Default::default() };
+        if !self.plan.is_cooperative {
+            self.partitions.clear();
+        }
+        let metadata = self.partitions.iter().map(|&partition| partition as u8).collect();
+        let protocol = JoinGroupRequestProtocol { name: Text::from("share"), metadata };
         let request = JoinGroupRequest {
             group_id: Text::from(GROUP),
             session_timeout_ms: SESSION_MS,
@@ -212,6 +222,9 @@ impl<E: Env> Member<'_, E> {
         let (members, partitions) = (joined.members.len() as u32, topic.leaders.len() as u32);
         let shares = joined.members.iter().zip(0..).map(|(member, at)| {
             let share = (0..partitions).filter(|partition| partition % members == at);
+            let others = joined.members.iter().filter(|other| other.member_id != member.member_id);
+            let share = share
+                .filter(|&it| !others.clone().any(|other| other.metadata.contains(&(it as u8))));
             SyncGroupRequestAssignment {
                 member_id: member.member_id.clone(),
                 assignment: share.map(|partition| partition as u8).collect::<Bytes>(),
@@ -228,8 +241,9 @@ impl<E: Env> Member<'_, E> {
         };
         let synced = self.call(&request).await?;
         self.on_error(synced.error_code)?;
+        let keeps_all = self.partitions.iter().all(|&it| synced.assignment.contains(&(it as u8)));
         self.partitions = synced.assignment.iter().map(|&partition| partition.into()).collect();
-        self.generation = Some(joined.generation_id);
+        self.generation = keeps_all.then_some(joined.generation_id);
         // A static member that came back has another id, and is the same one.
         let who = if self.plan.is_static { self.name } else { &self.id };
         let assigned =

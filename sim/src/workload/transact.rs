@@ -19,6 +19,7 @@ use crate::plan::clients::{
 };
 
 mod copy;
+mod membership;
 mod producer;
 pub mod read;
 
@@ -55,7 +56,7 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
     let ours = &plan.transactors[index];
     let mut client = workload.client(env, name);
     for topic in [originals(plan), copies(plan)] {
-        while let Err(error) = create(&mut client, &topic).await {
+        while let Err(error) = create(&mut client, &topic, ours).await {
             workload.note(name, format!("cannot create {topic}: {error}"));
             env.clock().sleep(RETRY).await;
         }
@@ -82,8 +83,14 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
     }
 }
 
-async fn create<E: Env>(client: &mut Client<E>, topic: &str) -> Result<(), CallError> {
-    match client.create_topic(topic, PARTITIONS as i32, &[]).await {
+async fn create<E: Env>(
+    client: &mut Client<E>,
+    topic: &str,
+    ours: &TransactorPlan,
+) -> Result<(), CallError> {
+    let configs: Vec<_> =
+        ours.configs.iter().map(|(name, value)| (&name[..], &value[..])).collect();
+    match client.create_topic(topic, PARTITIONS as i32, &configs).await {
         Ok(_) | Err(CallError::ErrorResponse { code: ErrorCode::TopicAlreadyExists }) => Ok(()),
         Err(error) => Err(error),
     }
@@ -154,10 +161,13 @@ impl<'a, E: Env> Transactor<'a, E> {
         if !self.producer.is_ready() {
             self.producer.init().await?;
         }
-        if let Err(code) = self.fill(written, offsets).await {
+        if let Err(code) = self.fill(written, offsets, planned).await {
             // The brokers may have aborted it already. Then this gives the next epoch.
             let _ = self.producer.end(false, u32::MAX).await;
             return Err(code);
+        }
+        if planned.repeats_previous {
+            self.producer.repeat_previous().await;
         }
         self.sleep_ms(planned.open_ms).await;
         match planned.end {
@@ -179,13 +189,16 @@ impl<'a, E: Env> Transactor<'a, E> {
         &mut self,
         written: &[Written<'_>],
         offsets: Option<&copy::Offsets>,
+        planned: &TransactionPlan,
     ) -> Result<(), ErrorCode> {
+        let may_commit =
+            matches!(planned.end, TransactionEnd::Commit | TransactionEnd::CommitUnheard);
         for written in written {
-            self.producer.write(written).await?;
+            self.producer.write(written, may_commit).await?;
         }
         match offsets {
-            Some(copy::Offsets { group, topic, next }) => {
-                self.producer.commit_offsets(group, topic, next).await
+            Some(copy::Offsets { group, topic, next, committer }) => {
+                self.producer.commit_offsets(group, committer, topic, next).await
             }
             None => Ok(()),
         }

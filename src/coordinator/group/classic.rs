@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::coordinator::group::member::Member;
+use crate::coordinator::group::member::{Member, have_common_protocol};
 use crate::coordinator::group::{GroupContext, GroupTimer};
 use crate::coordinator::runtime::{Alarm, Record, WriteError};
 use crate::protocol::error::ErrorCode;
@@ -189,9 +189,9 @@ impl ClassicGroup {
         if self.is_empty() {
             return !kind.is_empty() && !protocols.is_empty();
         }
-        let is_common = |name: &str| self.members.values().all(|it| it.metadata(name).is_some());
+        let supported = self.members.values().map(|it| it.protocols.iter().map(|it| &it.name));
         self.protocol_type.as_ref().is_some_and(|known| *known == *kind)
-            && protocols.iter().any(|protocol| is_common(&protocol.name))
+            && have_common_protocol(protocols, supported)
     }
 
     /// Chooses the protocol: of those that all members support, the one that most members prefer.

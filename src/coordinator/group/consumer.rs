@@ -19,7 +19,7 @@ use siphasher::sip::SipHasher13;
 use self::assignor::{Assignor, Subscriber, TopicSizes};
 use self::reconcile::{CurrentAssignment, PartitionSet};
 use self::record::ConsumerRecord;
-use crate::coordinator::group::GroupTimer;
+use crate::coordinator::group::{GroupTimer, size};
 use crate::coordinator::runtime::Alarm;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::map::CowMap;
@@ -164,6 +164,22 @@ impl ConsumerGroup {
 
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
+    }
+
+    /// An estimate of its memory.
+    pub(super) fn size_bytes(&self) -> usize {
+        let of_member = |(id, ConsumerMember { about, .. }): (&Text, &ConsumerMember)| {
+            let optional = [&about.instance_id, &about.rack_id, &about.subscribed_topic_regex];
+            let names = about.subscribed_topic_names.iter().chain([id, &about.client_id]);
+            let protocols =
+                about.classic_member_metadata.iter().flat_map(|it| &it.supported_protocols);
+            size::MEMBER_BYTES
+                + size::of_names(names.chain(optional.into_iter().flatten()))
+                + protocols.map(|it| size::of_names([&it.name]) + it.metadata.len()).sum::<usize>()
+        };
+        self.members.iter().map(of_member).sum::<usize>()
+            + size::of_names(self.regexes.values().flat_map(|regex| &regex.topics))
+            + size::ENTRY_BYTES * self.owners.len()
     }
 
     pub fn state(&self) -> GroupState {

@@ -1,5 +1,7 @@
 //! A member of a classic group: its protocols, its pending requests and its session.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use crate::coordinator::runtime::{Alarm, RequestId};
@@ -28,6 +30,18 @@ pub struct Member {
     /// The member does not know its id yet, so it cannot send heartbeats.
     pub is_new: bool,
     pub session: Alarm,
+}
+
+/// Whether all members support one of the `requested` protocols. Each may have thousands.
+pub fn have_common_protocol<'a>(
+    requested: &'a [JoinGroupRequestProtocol],
+    members: impl Iterator<Item = impl Iterator<Item = &'a Text>>,
+) -> bool {
+    let mut common: BTreeSet<&Text> = requested.iter().map(|protocol| &protocol.name).collect();
+    for supported in members {
+        common = supported.filter(|name| common.contains(name)).collect();
+    }
+    !common.is_empty()
 }
 
 impl Member {
@@ -83,8 +97,9 @@ impl Member {
             known => known,
         };
         self.protocols.clear();
+        let mut names = BTreeSet::new();
         for protocol in &request.protocols {
-            if self.metadata(&protocol.name).is_none() {
+            if names.insert(&protocol.name) {
                 self.protocols.push(JoinGroupRequestProtocol {
                     name: protocol.name.detach(),
                     metadata: Bytes::copy_from_slice(&protocol.metadata),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::coordinator::group::classic::{ClassicGroup, State};
-use crate::coordinator::group::{Group, GroupContext, Groups, record};
+use crate::coordinator::group::{Group, GroupContext, Groups, record, size};
 use crate::coordinator::runtime::{InTransaction, Record, StateMachine, WriteError};
 use crate::log::txn_marker::TxnMarker;
 use crate::protocol::error::ErrorCode;
@@ -194,6 +194,10 @@ impl Groups {
         if committed.is_empty() {
             return Ok(codes);
         }
+        // The offsets of a transaction are kept beside the known ones.
+        let known = self.groups.get(&request.group_id).filter(|_| transaction.is_none());
+        let bytes = size::of_commit(request, known.map(|group| &group.offsets));
+        self.reserve(&request.group_id, bytes, ctx).map_err(WriteError::code)?;
         let records = committed
             .iter()
             .map(|(topic, index, value)| record::offset(&request.group_id, topic, *index, value));

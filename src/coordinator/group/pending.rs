@@ -22,6 +22,10 @@ impl PendingOffsets {
         self.0.values().any(|offsets| offsets.get(topic, partition).is_some())
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = &Offsets> {
+        self.0.values()
+    }
+
     pub(super) fn partitions(&self) -> impl Iterator<Item = (Text, i32)> {
         let offsets = self.0.values().flat_map(Offsets::iter);
         offsets.map(|(topic, partition, _)| (topic.clone(), partition))

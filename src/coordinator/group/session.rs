@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::coordinator::group::classic::{ClassicGroup, State};
 use crate::coordinator::group::{GroupContext, GroupResponse, GroupTimer};
+use crate::coordinator::memory::Growth;
 use crate::coordinator::runtime::RequestId;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
@@ -68,7 +69,9 @@ impl ClassicGroup {
             member.assignment = assignment.map_or_else(Bytes::new, |it| Bytes::copy_from_slice(it));
         }
         self.enter(State::Stable, ctx);
-        if let Err(error) = self.store(ctx) {
+        let bytes = self.members.values().map(|member| member.assignment.len()).sum();
+        let reserved = ctx.reserve(Growth { bytes, is_new: false });
+        if let Err(error) = reserved.and_then(|()| self.store(ctx)) {
             self.state = State::CompletingRebalance;
             self.withdraw_assignment(error.code(), ctx);
             return self.rebalance(ctx);

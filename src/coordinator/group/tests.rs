@@ -21,7 +21,7 @@ mod offsets;
 mod rebalances;
 mod walk;
 
-const CONFIG: GroupConfig = GroupConfig {
+pub const CONFIG: GroupConfig = GroupConfig {
     session_timeout_min_ms: 6000,
     session_timeout_max_ms: 1_800_000,
     initial_rebalance_delay_ms: 3000,

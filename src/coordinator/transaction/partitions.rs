@@ -38,19 +38,22 @@ impl Transactions {
             return ctx.respond(request, added);
         }
         let waiting = self.waiting.entry(requested.id.clone()).or_default();
-        if waiting.len() >= WAITING_MAX {
+        if waiting.requests.len() >= WAITING_MAX {
             return ctx.respond(request, added);
         }
-        if waiting.is_empty() {
+        if waiting.requests.is_empty() {
             let until = ctx.after_ms(ctx.config.wait_for_end_ms);
-            ctx.schedule(until, TransactionTimer::WaitForEnd(requested.id.clone()));
+            waiting.deadline.set(until, TransactionTimer::WaitForEnd(requested.id.clone()), ctx);
         }
-        waiting.push((request, requested));
+        waiting.requests.push((request, requested));
     }
 
     /// To be called when the previous transaction has ended.
     pub(super) fn on_next_may_begin(&mut self, id: &str, ctx: &mut TransactionContext<'_>) {
-        for (request, requested) in self.waiting.remove(id).into_iter().flatten() {
+        let Some((id, mut waiting)) = self.waiting.remove_entry(id) else { return };
+        // Else it would end the wait of a later transaction.
+        waiting.deadline.clear(&TransactionTimer::WaitForEnd(id), ctx);
+        for (request, requested) in waiting.requests {
             let added = self.add_partitions(&requested, ctx);
             ctx.respond(request, added);
         }

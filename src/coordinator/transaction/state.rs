@@ -130,6 +130,15 @@ impl Transaction {
         }
     }
 
+    /// An estimate of its memory, with its share of the nodes of the maps.
+    pub fn size_bytes(&self, id: &str) -> usize {
+        const ID_BYTES: usize = 300;
+        const TOPIC_BYTES: usize = 800;
+        const PARTITION_BYTES: usize = 12;
+        let topics = self.partitions.values().map(|it| TOPIC_BYTES + PARTITION_BYTES * it.len());
+        ID_BYTES + id.len() + topics.sum::<usize>()
+    }
+
     pub fn is_late(&self, now_ms: i64) -> bool {
         self.state == Ongoing && now_ms.saturating_sub(self.started_ms) > i64::from(self.timeout_ms)
     }

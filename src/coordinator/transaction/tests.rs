@@ -13,7 +13,6 @@ use crate::coordinator::runtime::{InTransaction, Journal, Moment, Shard};
 use crate::log::txn_marker::TxnMarker;
 use crate::types::{Instant, ProducerId, ProducerIdAndEpoch};
 
-mod search;
 mod walk;
 
 const CONFIG: TransactionConfig = TransactionConfig {
@@ -414,8 +413,12 @@ fn the_next_transaction_waits_for_the_end_of_the_last_one() {
     assert_eq!(world.state(), TransactionState::Ongoing);
 
     let producer = world.end(producer, false).unwrap();
+    world.now_ms += 1;
     let unlucky = world.begin_add(producer, 1);
-    world.now_ms += CONFIG.wait_for_end_ms;
+    world.now_ms += CONFIG.wait_for_end_ms - 1;
+    let decided = world.shard.on_time(moment(world.now_ms), &mut world.log);
+    assert_eq!(decided.responses, [], "the deadline of the first one is over, not its own");
+    world.now_ms += 1;
     let decided = world.shard.on_time(moment(world.now_ms), &mut world.log);
     assert_eq!(decided.responses, [(unlucky, Err(ErrorCode::ConcurrentTransactions))]);
 }

@@ -41,6 +41,12 @@ impl<E: Env> Shared<E> {
         let voter = replica.raft.voters().get(to).map(|voter| voter.key);
         let key = voter.unwrap_or(ReplicaKey { id: to, directory: None });
         let address = self.address_of(replica, to);
+        if let Request::Vote(vote) = &request
+            && !vote.pre_vote
+        {
+            // The request says that the candidate has voted for itself.
+            probes::vote_granted(&self.env, vote.epoch, vote.candidate.id);
+        }
         let shared = self.clone();
         self.env.spawn("quorum-request", async move {
             match (request, address) {

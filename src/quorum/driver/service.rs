@@ -26,7 +26,7 @@ use crate::protocol::messages::vote_response::VoteResponse;
 use crate::protocol::wire::Records;
 use crate::quorum::divergence::LogSummary;
 use crate::quorum::driver::peers::FETCH_WAIT_MAX_MS;
-use crate::quorum::driver::{Quorum, Replica, probes};
+use crate::quorum::driver::{PARTITION, Quorum, Replica, probes};
 use crate::quorum::raft::Effect;
 use crate::quorum::raft::Raft;
 use crate::quorum::raft::messages::{self, FetchCheck, Response, ResponseBody};
@@ -231,7 +231,10 @@ impl<E: Env> Quorum<E> {
             epoch: LeaderEpoch(requested.snapshot_id.epoch),
         };
         let theirs = LeaderEpoch(requested.current_leader_epoch);
-        let found = self.open_snapshot(id, theirs, requested.position, request.max_bytes);
+        let found = match topic.name == wire::TOPIC && requested.partition == PARTITION {
+            true => self.open_snapshot(id, theirs, requested.position, request.max_bytes),
+            false => Err(ErrorCode::UnknownTopicOrPartition),
+        };
         let known = self.shared.replica().raft.fetch_response(theirs, FetchCheck::Agrees);
         let mut partition = fetch_snapshot_response::PartitionSnapshot {
             index: requested.partition,

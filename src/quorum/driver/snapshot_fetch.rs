@@ -80,7 +80,7 @@ impl<E: Env> Shared<E> {
                 position: download.position() as i64,
                 replica_directory_id: self.options.me.directory.unwrap_or(DirectoryId::ZERO),
             };
-            let name = Text::new("__cluster_metadata");
+            let name = Text::new(crate::quorum::wire::TOPIC);
             let request = FetchSnapshotRequest {
                 cluster_id: Some(Text::new(&self.options.cluster_id)),
                 replica_id: self.options.me.id.0,

@@ -34,13 +34,13 @@ impl Raft {
         effects: &mut Vec<Effect>,
     ) -> Result<bool, RequestError> {
         let VoteRequest { candidate, epoch, log_end, last_epoch, pre_vote } = vote;
-        if epoch < self.epoch {
-            return Err(RequestError::FencedEpoch { theirs: epoch, ours: self.epoch });
-        }
         // In a pre-vote the sender has not raised its epoch yet, so its last record may be of this epoch.
         let too_new = if pre_vote { last_epoch > epoch } else { last_epoch >= epoch };
         if candidate.id.0 < 0 || log_end.0 < 0 || last_epoch.0 < 0 || too_new {
             return Err(RequestError::InvalidVote { candidate, last_epoch, log_end });
+        }
+        if epoch < self.epoch {
+            return Err(RequestError::FencedEpoch { theirs: epoch, ours: self.epoch });
         }
         if epoch > self.epoch {
             self.enter_epoch(epoch, None, now, effects);

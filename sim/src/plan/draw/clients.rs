@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use super::Plan;
 use crate::plan::clients::{
-    AdminAction, AdminPlan, AdminStep, Burst, ConsumerPlan, Interruption, MemberPlan, ModelAction,
-    ModelPlan, ModelStep, PeerBehavior, PeerConnection, PeerPlan, ProducerPlan, RecordShape,
-    ScheduledSeek, Seek, TopicPlan,
+    AdminAction, AdminPlan, AdminStep, Burst, CommitterAction, CommitterStep, ConsumerPlan,
+    Interruption, MemberPlan, ModelAction, ModelPlan, ModelStep, PeerBehavior, PeerConnection,
+    PeerPlan, ProducerPlan, RecordShape, ScheduledSeek, Seek, TopicPlan,
 };
 use crate::plan::fault::Class;
 use crate::prng::Prng;
@@ -311,7 +311,21 @@ fn member(prng: &mut Prng, plan: &Plan) -> MemberPlan {
         at_ms += takes_ms;
     }
     let (is_static, pause_ms) = (prng.happens(0.3), *prng.pick(&[100, 500, 2000]));
-    MemberPlan { is_static, pause_ms, interruptions }
+    MemberPlan { is_static, is_cooperative: prng.happens(0.4), pause_ms, interruptions }
+}
+
+pub fn committer(prng: &mut Prng, plan: &Plan) -> Vec<CommitterStep> {
+    let pause_ms = *prng.pick(&[200, 1000, 3000]);
+    let step = |_| {
+        let action = match prng.index(8) {
+            0 => CommitterAction::DeleteGroup,
+            1 | 2 => CommitterAction::DeleteOffset,
+            _ => CommitterAction::Commit { offset: prng.between(0..1 << 40) as i64 },
+        };
+        let partition = prng.index(plan.topics[0].partitions as usize) as u32;
+        CommitterStep { after_ms: prng.between(1..2 * pause_ms), partition, action }
+    };
+    (0..plan.lasts_ms / pause_ms).map(step).collect()
 }
 
 /// Offsets never expire: clocks jump by days.

@@ -1,10 +1,13 @@
 //! What transactional producers do, and how brokers keep their transactions.
 
+use std::collections::BTreeMap;
+
 use super::clients::PrngStreams;
 use crate::plan::Plan;
 use crate::plan::clients::{
-    TRANSACTION_PARTITIONS, TransactionEnd, TransactionPlan, TransactorPlan,
+    GroupProtocol, TRANSACTION_PARTITIONS, TransactionEnd, TransactionPlan, TransactorPlan,
 };
+use crate::plan::consumer_members::SESSION_MS;
 use crate::plan::fault::Class;
 use crate::prng::Prng;
 
@@ -20,14 +23,24 @@ pub fn draw(streams: PrngStreams, plan: &Plan) -> Vec<TransactorPlan> {
     }
     let (writing, copying) = (prng.between(1..4), prng.between(0..3));
     let copies = (0..writing).map(|_| false).chain((0..copying).map(|_| true));
-    copies.zip(1..).map(|(copies, number)| transactor(&mut streams(number), plan, copies)).collect()
+    let are_members = prng.happens(0.6);
+    let drawn = copies.zip(1..).map(|(copies, number)| {
+        let mut drawn = transactor(&mut streams(number), plan, copies);
+        if copies && are_members {
+            drawn.id = number as u32;
+            drawn.group_protocol =
+                Some(*prng.pick(&[GroupProtocol::Classic, GroupProtocol::Consumer]));
+        }
+        drawn
+    });
+    drawn.collect()
 }
 
 fn transactor(prng: &mut Prng, plan: &Plan, copies: bool) -> TransactorPlan {
     // In one epoch a request that comes late is known by its sequence, unless the broker forgot the producer.
     let versions = if plan.producers_expire() { &[2, 2][..] } else { &[2, 0][..] };
     let version = *prng.pick(versions);
-    // All that copy need the same id: it alone keeps them apart.
+    // Without a group, all that copy need the same id: it alone keeps them apart.
     let id = if copies { 0 } else { prng.between(0..2) as u32 };
     let timeout_ms = *prng.pick(&[1000, 5000, 20_000]);
     let pause_ms_max = *prng.pick(&[200, 1000, 5000]);
@@ -51,13 +64,42 @@ fn transactor(prng: &mut Prng, plan: &Plan, copies: bool) -> TransactorPlan {
             3 => TransactionEnd::Restart,
             _ => TransactionEnd::Commit,
         };
-        transactions.push(TransactionPlan { after_ms, batches, open_ms, end });
+        // The older protocol cannot tell a late request from a new one (KAFKA-17754).
+        let repeats_previous = version == 2 && prng.happens(0.3);
+        transactions.push(TransactionPlan { after_ms, batches, open_ms, end, repeats_previous });
         at_ms += after_ms + open_ms + 50;
     }
-    TransactorPlan { id, copies, version, timeout_ms, transactions }
+    TransactorPlan {
+        id,
+        copies,
+        version,
+        timeout_ms,
+        transactions,
+        group_protocol: None,
+        configs: BTreeMap::new(),
+    }
 }
 
 impl Plan {
+    /// The cleaner removes aborted records and markers from the topics of transactions.
+    pub(super) fn draw_compacted_transactions(&mut self, prng: &mut Prng) {
+        if !self.options.contains_key("log.cleaner.enable") || prng.happens(0.3) {
+            return;
+        }
+        // A replica that is away for longer than markers are kept would miss them, as in Kafka.
+        let kept_ms = if self.nodes.len() == 1 { *prng.pick(&[0, 3000]) } else { i64::MAX / 4 };
+        let configs = [
+            ("cleanup.policy", "compact".to_string()),
+            ("segment.index.bytes", prng.pick(&[48, 120]).to_string()),
+            ("index.interval.bytes", "0".to_string()),
+            ("delete.retention.ms", kept_ms.to_string()),
+        ];
+        for transactor in &mut self.transactors {
+            transactor.configs =
+                configs.clone().map(|(name, value)| (name.to_string(), value)).into();
+        }
+    }
+
     /// Ids and offsets never expire: clocks jump by days.
     pub(super) fn draw_transaction_options(&mut self, prng: &mut Prng) {
         let partitions = *prng.pick(&[1, 3]);
@@ -71,6 +113,10 @@ impl Plan {
         set("transaction.state.log.replication.factor", replicas);
         set("transaction.state.log.min.isr", replicas.min(2));
         set("transactional.id.expiration.ms", i32::MAX as usize);
+        set("group.consumer.min.session.timeout.ms", 1000);
+        set("group.consumer.session.timeout.ms", SESSION_MS as usize);
+        set("group.consumer.min.heartbeat.interval.ms", 100);
+        set("group.consumer.heartbeat.interval.ms", 500);
         set("offsets.topic.num.partitions", partitions);
         set("offsets.retention.minutes", i32::MAX as usize);
     }

@@ -108,7 +108,10 @@ impl<E: Env> Inspector<'_, E> {
             check_coordinator(answer.error_code)?;
             let about = (answer.error_code, answer.member_id.as_ref());
             expect_equal("answer of ConsumerGroupHeartbeat", about, (0, Some(&group.member)))?;
-            expect_equal("heartbeat interval", answer.heartbeat_interval_ms, interval)?;
+            // It is shorter after a change of the group, and doubles from there.
+            let mut intervals = (0..16).map(|doubled| interval.min(250 << doubled));
+            let is_expected = intervals.any(|it| it == answer.heartbeat_interval_ms);
+            expect_equal("heartbeat interval is a usual one", is_expected, true)?;
             expect_equal("epoch of a member", answer.member_epoch > JOIN, true)?;
             group.generation = answer.member_epoch;
             request = ConsumerGroupHeartbeatRequest {

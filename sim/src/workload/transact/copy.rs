@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use ottla::client::CallError;
 use ottla::client::fetch::LATEST;
+use ottla::client::group::Committer;
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::protocol::error::ErrorCode;
@@ -13,6 +14,7 @@ use ottla::protocol::messages::offset_fetch_request::{
 };
 use ottla::protocol::wire::{Request, Text};
 
+use super::membership::Membership;
 use super::producer::{Recipient, TransactionalProducer, Written};
 use super::read::{TopicReader, Visibility};
 use super::{PARTITIONS, Transactor, copies, group, originals};
@@ -24,6 +26,7 @@ pub struct Offsets {
     pub group: String,
     pub topic: String,
     pub next: BTreeMap<u32, i64>,
+    pub committer: Committer,
 }
 
 pub async fn run<E: Env>(transactor: &mut Transactor<'_, E>, index: usize) {
@@ -33,6 +36,7 @@ pub async fn run<E: Env>(transactor: &mut Transactor<'_, E>, index: usize) {
     let goes_on = plan.transactors.iter().position(|it| it.copies) == Some(index);
     let mut planned = transactor.ours.transactions.iter();
     let mut reader = TopicReader::new(transactor.workload, transactor.name, &from);
+    let mut membership = Membership::new(transactor.ours.group_protocol, &group, &from);
     let mut knows_position = false;
     loop {
         let is_healed = transactor.workload.is_healed();
@@ -40,6 +44,14 @@ pub async fn run<E: Env>(transactor: &mut Transactor<'_, E>, index: usize) {
             return;
         }
         let next = planned.next().filter(|_| !is_healed).cloned().unwrap_or_default();
+        match membership.refresh(&mut transactor.producer, transactor.name).await {
+            Ok(is_changed) => knows_position &= !is_changed,
+            Err(_) => {
+                transactor.env.clock().sleep(RETRY).await;
+                continue;
+            }
+        }
+        // Meanwhile it may lose its partitions.
         transactor.sleep_ms(next.after_ms).await;
         // Its predecessor may have committed offsets until `init` fenced it.
         if !transactor.producer.is_ready() {
@@ -51,14 +63,25 @@ pub async fn run<E: Env>(transactor: &mut Transactor<'_, E>, index: usize) {
         }
         if !knows_position {
             match committed_offsets(&mut transactor.producer, &group, &from).await {
-                Ok(offsets) => reader.seek(&offsets),
+                Ok(mut offsets) => {
+                    offsets.retain(|partition, _| membership.partitions.contains(partition));
+                    reader.seek(&offsets);
+                }
                 Err(code) => {
                     transactor.recover(code).await;
                     continue;
                 }
             }
         }
-        knows_position = match copy(transactor, &mut reader, (&group, &to), &next).await {
+        knows_position = match copy(
+            transactor,
+            &mut reader,
+            (&group, &to),
+            &membership.committer,
+            &next,
+        )
+        .await
+        {
             Ok(Copied::Some) => true,
             Ok(Copied::Nothing) if is_at_end(transactor, &reader).await => return,
             Ok(Copied::Nothing) => {
@@ -79,6 +102,7 @@ async fn copy<E: Env>(
     transactor: &mut Transactor<'_, E>,
     reader: &mut TopicReader<'_>,
     (group, to): (&str, &str),
+    committer: &Committer,
     planned: &TransactionPlan,
 ) -> Result<Copied, ErrorCode> {
     let read = match reader.read(&mut transactor.producer.client, Visibility::Committed).await {
@@ -101,7 +125,7 @@ async fn copy<E: Env>(
     });
     let written: Vec<_> = written.collect();
     let (group, topic) = (group.to_string(), reader.topic.to_string());
-    let offsets = Offsets { group, topic, next: reader.positions() };
+    let offsets = Offsets { group, topic, next: reader.positions(), committer: committer.clone() };
     let copied = transactor.transact(&written, Some(&offsets), planned).await;
     if let Err(code) = copied {
         transactor.recover(code).await;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ottla::client::group::Committer;
 use ottla::client::{CallError, Client, ClientOptions};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
@@ -73,6 +74,12 @@ pub struct TransactionalProducer<'a, E: Env> {
     transaction: u64,
     /// A request of this transaction may still be on its way.
     in_doubt: bool,
+    /// By partition, the last key of a record that may be committed.
+    keys: BTreeMap<u32, u64>,
+    /// The last acknowledged Produce of this transaction.
+    produced: Option<ProduceRequest>,
+    /// The same of the last transaction that has ended, and its EndTxn.
+    previous: Option<(ProduceRequest, EndTxnRequest)>,
 }
 
 /// The records of a transaction in one partition.
@@ -116,6 +123,9 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
             coordinator: None,
             transaction: 0,
             in_doubt: false,
+            keys: BTreeMap::new(),
+            produced: None,
+            previous: None,
         }
     }
 
@@ -164,8 +174,13 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         Ok(())
     }
 
-    /// Writes records in the current transaction, one batch for each partition.
-    pub async fn write(&mut self, written: &Written<'_>) -> Result<(), ErrorCode> {
+    /// Writes records in the current transaction, one batch for each partition. Each record that may be
+    /// committed has a key of its own, so compaction must keep it. The others repeat such a key.
+    pub async fn write(
+        &mut self,
+        written: &Written<'_>,
+        may_commit: bool,
+    ) -> Result<(), ErrorCode> {
         let Written { topic, partition, records, copied } = written;
         if self.version < EPOCHS_RAISED_SINCE {
             self.add_partition(topic, *partition).await?;
@@ -194,7 +209,11 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         let timestamp_ms = self.env.clock().wall_ms();
         for (at, number) in records.iter().enumerate() {
             let value = Some(encode_value(*number, copied.get(at)));
-            batch.push(NewRecord { timestamp_ms, value, ..NewRecord::default() });
+            if may_commit {
+                self.keys.insert(*partition, *number);
+            }
+            let key = Some(encode_value(*self.keys.get(partition).unwrap_or(number), None));
+            batch.push(NewRecord { timestamp_ms, key, value, ..NewRecord::default() });
         }
         let records = Some(Records::Bytes(batch.build()));
         let topic_id = self.topic_id(topic).await;
@@ -215,7 +234,19 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
             let partition = topic.and_then(|topic| topic.partition_responses.first());
             partition.map_or(ErrorCode::UnknownServerError.code(), |it| it.error_code)
         };
-        self.ask(to, &request, u32::MAX, code).await.map(drop)
+        self.ask(to, &request, u32::MAX, code).await?;
+        self.produced = Some(request);
+        Ok(())
+    }
+
+    /// Sends requests of an earlier transaction once more, as if the network had held copies of them.
+    pub async fn repeat_previous(&mut self) {
+        let Some((produce, end)) = self.previous.take() else { return };
+        let topic = &produce.topic_data[0];
+        let leader = Recipient::Leader(&topic.name, topic.partition_data[0].index as u32);
+        // Nobody waits for the responses.
+        let _ = self.ask(leader, &produce, 1, |_| 0).await;
+        let _ = self.ask(Recipient::TransactionCoordinator, &end, 1, |_| 0).await;
     }
 
     async fn add_partition(&mut self, topic: &str, partition: u32) -> Result<(), ErrorCode> {
@@ -241,6 +272,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
     pub async fn commit_offsets(
         &mut self,
         group: &str,
+        committer: &Committer,
         topic: &str,
         offsets: &BTreeMap<u32, i64>,
     ) -> Result<(), ErrorCode> {
@@ -276,6 +308,8 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
             producer_id: self.producer_id,
             producer_epoch: self.epoch,
             topics,
+            member_id: committer.member_id.clone(),
+            generation_id_or_member_epoch: committer.generation,
             ..TxnOffsetCommitRequest::default()
         };
         let code = |response: &<TxnOffsetCommitRequest as Request>::Response| {
@@ -301,6 +335,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         self.in_doubt = false;
         let to = Recipient::TransactionCoordinator;
         let ended = self.ask(to, &request, attempts_max, |response| response.error_code).await;
+        self.previous = self.produced.take().zip(ended.is_ok().then_some(request));
         let committed = match &ended {
             Ok(_) => Some(commits),
             Err(_) if self.in_doubt && commits => None,

@@ -12,6 +12,7 @@ use crate::coordinator::group::consumer::draft::Draft;
 use crate::coordinator::group::consumer::reconcile::{MemberState, PartitionSet, by_topic};
 use crate::coordinator::group::consumer::{ConsumerGroup, ConsumerMember};
 use crate::coordinator::group::join::{Joiner, MEMBER_ID_REQUIRED_SINCE};
+use crate::coordinator::group::member::have_common_protocol;
 use crate::coordinator::group::{GroupContext, GroupError};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
@@ -107,12 +108,9 @@ impl ConsumerGroup {
     /// Whether somebody with these protocols can be a member beside the other classic ones.
     fn supports(&self, request: &JoinGroupRequest) -> bool {
         let classic =
-            || self.members.values().filter_map(|it| it.about.classic_member_metadata.as_ref());
-        let is_common = |requested: &JoinGroupRequestProtocol| {
-            classic()
-                .all(|it| it.supported_protocols.iter().any(|known| known.name == requested.name))
-        };
-        request.protocol_type == CONSUMER && request.protocols.iter().any(is_common)
+            self.members.values().filter_map(|it| it.about.classic_member_metadata.as_ref());
+        let supported = classic.map(|it| it.supported_protocols.iter().map(|it| &it.name));
+        request.protocol_type == CONSUMER && have_common_protocol(&request.protocols, supported)
     }
 
     /// A classic member has to ask again within its rebalance timeout.

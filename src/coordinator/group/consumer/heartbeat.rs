@@ -29,6 +29,8 @@ const OWN_MEMBER_ID_SINCE: i16 = 1;
 const REGEX_INTERVAL: Duration = Duration::from_secs(10);
 /// New ones are looked up at most so often.
 const NEW_REGEX_INTERVAL: Duration = Duration::from_secs(1);
+/// The heartbeat interval just after a group has changed.
+const HEARTBEAT_INTERVAL_MS_MIN: u64 = 250;
 
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
@@ -142,8 +144,21 @@ impl ConsumerGroup {
         draft.commit(first, ctx)?;
         self.refresh(&member_id, settings.session_timeout_ms, before.as_ref(), ctx);
 
-        let response = self.response(&member_id, request, before.as_ref(), &settings);
+        let interval_ms = self.heartbeat_interval_ms(&settings, ctx.wall_ms);
+        let response = self.response(&member_id, request, before.as_ref(), interval_ms);
         Ok(Heartbeat { response, regexes: self.regexes_to_look_up(image, ctx) })
+    }
+
+    /// A partition moves with a heartbeat of each of its two owners, and changes often follow each other. So the
+    /// interval is short after a change, and doubles until it is the configured one (decision 0023).
+    fn heartbeat_interval_ms(&self, settings: &GroupSettings, now_ms: i64) -> i32 {
+        let stable_ms = match self.epoch > self.assignment_epoch {
+            true => 0,
+            false => now_ms.abs_diff(self.assigned_at_ms),
+        };
+        let doublings = (stable_ms / (2 * HEARTBEAT_INTERVAL_MS_MIN)).checked_ilog2().unwrap_or(0);
+        let interval_ms = i32::try_from(HEARTBEAT_INTERVAL_MS_MIN << doublings).unwrap_or(i32::MAX);
+        interval_ms.min(settings.heartbeat_interval_ms)
     }
 
     fn response(
@@ -151,7 +166,7 @@ impl ConsumerGroup {
         member_id: &Text,
         request: &ConsumerGroupHeartbeatRequest,
         before: Option<&CurrentAssignment>,
-        settings: &GroupSettings,
+        heartbeat_interval_ms: i32,
     ) -> ConsumerGroupHeartbeatResponse {
         // After an error a client sends everything, and wants to know everything.
         let is_full = request.rebalance_timeout_ms != -1
@@ -169,7 +184,7 @@ impl ConsumerGroup {
         ConsumerGroupHeartbeatResponse {
             member_id: Some(member_id.clone()),
             member_epoch: current.epoch,
-            heartbeat_interval_ms: settings.heartbeat_interval_ms,
+            heartbeat_interval_ms,
             assignment,
             ..ConsumerGroupHeartbeatResponse::default()
         }

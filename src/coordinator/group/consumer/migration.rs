@@ -15,7 +15,9 @@ use crate::coordinator::group::consumer::heartbeat::{Heartbeat, HeartbeatClient,
 use crate::coordinator::group::consumer::reconcile::{CurrentAssignment, PartitionSet};
 use crate::coordinator::group::consumer::record::ConsumerRecord;
 use crate::coordinator::group::member::Member;
-use crate::coordinator::group::{Group, GroupContext, GroupError, GroupTimer, Groups, record};
+use crate::coordinator::group::{
+    Group, GroupContext, GroupError, GroupTimer, Groups, record, size,
+};
 use crate::coordinator::runtime::{Record, WriteError};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
@@ -49,6 +51,7 @@ impl Groups {
             self.downgrade(group_id, ctx);
             return Ok(Heartbeat { response, regexes: Vec::new() });
         }
+        self.reserve(group_id, size::of_heartbeat(request, &client.client_id), ctx)?;
         if let Some(consumer) = self.groups.get_mut(group_id).and_then(|it| it.consumer.as_mut()) {
             return consumer.on_heartbeat(request, client, image, Vec::new(), ctx);
         }

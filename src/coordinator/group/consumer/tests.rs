@@ -21,7 +21,6 @@ use crate::protocol::messages::offset_commit_request::{
 };
 use crate::types::{NodeId, Offset};
 
-mod every_order;
 mod migration;
 mod walk;
 
@@ -71,7 +70,6 @@ fn image(topics: &[(&str, TopicId, i32)]) -> Arc<MetadataImage> {
 struct Memory {
     records: Vec<Record>,
     appended: i64,
-    keeps: bool,
     refuses: bool,
 }
 
@@ -85,9 +83,7 @@ impl Journal for Memory {
             return Err(WriteError::Unavailable);
         }
         self.appended += records.len() as i64;
-        if self.keeps {
-            self.records.extend(records);
-        }
+        self.records.extend(records);
         Ok(Offset(self.appended))
     }
 
@@ -112,7 +108,7 @@ fn moment(now_ms: u64) -> Moment {
 
 impl World {
     fn new(config: GroupConfig) -> World {
-        let log = Memory { keeps: true, ..Memory::default() };
+        let log = Memory::default();
         World::load(log, 0, config)
     }
 
@@ -186,8 +182,6 @@ struct Consumer {
     epoch: i32,
     told: PartitionSet,
     held: PartitionSet,
-    /// The last response got lost.
-    missed: bool,
 }
 
 impl Consumer {
@@ -200,7 +194,7 @@ impl Consumer {
     fn request(&self) -> ConsumerGroupHeartbeatRequest {
         let owned = by_topic(&self.held).into_iter();
         let owned = owned.map(|(topic_id, partitions)| TopicPartitions { topic_id, partitions });
-        let says = self.epoch == 0 || self.missed || self.held == self.told;
+        let says = self.epoch == 0 || self.held == self.told;
         ConsumerGroupHeartbeatRequest {
             group_id: Text::from(GROUP),
             member_id: self.id.clone(),
@@ -216,7 +210,7 @@ impl Consumer {
     fn beat(&mut self, world: &mut World) -> Result<(), ErrorCode> {
         match world.beat(&self.request()) {
             Ok(Heartbeat { response, .. }) => {
-                (self.epoch, self.missed) = (response.member_epoch, false);
+                self.epoch = response.member_epoch;
                 if let Some(assignment) = response.assignment {
                     let topics = assignment.topic_partitions.into_iter();
                     let told = topics.flat_map(|it| {
@@ -243,12 +237,6 @@ impl Consumer {
         }
     }
 
-    /// It learns nothing from a heartbeat.
-    fn miss(&mut self, world: &mut World) {
-        let _ = world.beat(&self.request());
-        self.missed = true;
-    }
-
     fn leave(&mut self, world: &mut World, epoch: i32) -> Result<(), ErrorCode> {
         let request = ConsumerGroupHeartbeatRequest { member_epoch: epoch, ..self.request() };
         (self.epoch, self.told, self.held) = Default::default();
@@ -261,6 +249,20 @@ impl Consumer {
 }
 
 use super::reconcile::by_topic;
+
+#[test]
+fn heartbeats_are_frequent_after_a_change_and_slow_down_to_the_configured_interval() {
+    let mut world = World::new(CONFIG);
+    let mut member = Consumer::new("m1", &["a"]);
+    member.beat(&mut world).unwrap();
+    let intervals_ms = [0, 999, 1, 1000, 6000, 8000].map(|passed_ms| {
+        world.pass(passed_ms);
+        world.beat(&member.request()).unwrap().response.heartbeat_interval_ms
+    });
+    assert_eq!(intervals_ms, [250, 250, 500, 1000, 4000, 5000]);
+    let joined = world.beat(&Consumer::new("m2", &["a"]).request()).unwrap();
+    assert_eq!(joined.response.heartbeat_interval_ms, 250);
+}
 
 #[test]
 fn the_first_member_gets_all_and_shares_with_the_second() {

@@ -112,13 +112,13 @@ def check(broker, topic, writers):
 class JavaWriter:
     """Kafka's verifiable producer: it counts, too, and prints what was acknowledged where."""
 
-    def __init__(self, broker, topic, directory):
+    def __init__(self, broker, topic, directory, records_per_second=500):
         self.topic, self.printed = topic, directory / "verifiable-producer"
         options = directory / "producer.properties"
         # The tool itself asks for no retries.
         options.write_text("enable.idempotence=true\nretries=2147483647\ndelivery.timeout.ms=600000\n")
         where = ["--bootstrap-server", broker.address, "--topic", topic, "--command-config", options]
-        command = kafka_jars.java("tools", "org.apache.kafka.tools.VerifiableProducer", *where, "--throughput", 500)
+        command = kafka_jars.java("tools", "org.apache.kafka.tools.VerifiableProducer", *where, "--throughput", records_per_second)
         with open(self.printed, "wb") as printed:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=printed)
 

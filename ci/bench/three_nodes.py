@@ -1,0 +1,158 @@
+"""Scenarios of a cluster: three nodes on this machine, three replicas, and Kafka's default timeouts."""
+
+import contextlib
+import signal
+import threading
+import time
+from statistics import median
+
+from confluent_kafka import Producer
+
+import generator
+import wire
+from clusters import ask, elect_preferred, leaders, wait_until
+from scenarios import GB, Measured, Scenario
+
+
+def create(cluster, topic, partitions):
+    asked = {"name": topic, "num_partitions": partitions, "replication_factor": 3}
+    wait_until(lambda: len(ask(cluster.nodes[1], "Metadata", 4, {"topics": []})["brokers"]) == 3)
+    [created] = ask(cluster.nodes[1], "CreateTopics", 4, {"topics": [asked], "timeout_ms": 60_000})["topics"]
+    assert created["error_code"] == 0, created
+
+
+def seconds_of(action):
+    began = time.monotonic()
+    action()
+    return time.monotonic() - began
+
+
+def replicate(cluster, scale):
+    def first_record():
+        create(cluster, "load", 3)
+        generator.produce(cluster, "load", 1, 100, "-a", -1)
+
+    figures = {"start to first record s": cluster.start_seconds + seconds_of(first_record)}
+    generator.produce(cluster, "load", int(300_000 * scale), 1024, "-a", -1)
+    with Measured(cluster) as used:
+        messages, ms = generator.produce(cluster, "load", int(600_000 * scale), 1024, "-a", -1, "-X", "linger.ms=5")
+    figures |= {"MB/s": messages * 1024 / ms / 1e3, "CPU-s/GB": used.cpu / (messages * 1024) * GB}
+    time.sleep(2)
+    with Measured(cluster) as idle:
+        time.sleep(8 * scale)
+    return figures | {"peak MiB": cluster.memory_mib("VmHWM"), "idle % of a core": 100 * idle.cpu / idle.seconds}
+
+
+class Pauses(threading.Thread):
+    """librdkafka with its defaults writes to all partitions. A pause is the longest time that a record waits."""
+
+    def __init__(self, cluster):
+        super().__init__(daemon=True)
+        self.producer = Producer({"bootstrap.servers": cluster.address, "enable.idempotence": True, "log_level": 0})
+        self.waits, self.errors, self.sent, self.stops = {}, [], 0, False
+        self.start()
+
+    def run(self):
+        while not self.stops:
+
+            def delivered(error, message, number=self.sent):
+                self.waits[number] = message.latency()
+                self.errors += [error] if error else []
+
+            self.producer.produce("load", b"record", partition=self.sent % 3, on_delivery=delivered)
+            self.sent += 1
+            self.producer.poll(0)
+            time.sleep(0.002)
+
+    def during(self, action):
+        first = self.sent
+        action()
+        numbers = range(first, self.sent + 100)
+        wait_until(lambda: all(number in self.waits for number in numbers), 120)
+        assert not self.errors, self.errors[0]
+        return max(self.waits[number] for number in numbers)
+
+
+def controller(node):
+    quorum = {"topics": [{"topic_name": "__cluster_metadata", "partitions": [{"partition_index": 0}]}]}
+    with contextlib.suppress(IndexError, TimeoutError, wire.Closed):
+        return ask(node, "DescribeQuorum", 0, quorum)["topics"][0]["partitions"][0]["leader_id"]
+
+
+def fail_over(cluster, scale):
+    create(cluster, "load", 3)
+    pauses, killed, stopped, elected, controllers = Pauses(cluster), [], [], [], []
+
+    def heal():
+        cluster.start().wait_until_in_sync("load")
+        elected.append(pauses.during(lambda: elect_preferred(cluster.nodes[1], "load")))
+
+    def kill_controller():
+        active = controller(cluster.nodes[1])
+        cluster.nodes[active].kill()
+        other = cluster.nodes[active % 3 + 1]
+        controllers.append(seconds_of(lambda: wait_until(lambda: controller(other) not in (active, -1, None))))
+
+    def standby():
+        return controller(cluster.nodes[1]) % 3 + 1
+
+    def silence():
+        silent = standby()
+        cluster.nodes[silent].process.send_signal(signal.SIGSTOP)
+        wait_until(lambda: silent not in leaders(cluster.nodes[silent % 3 + 1], "load").values())
+        cluster.nodes[silent].kill()
+
+    pauses.during(lambda: cluster.wait_until_in_sync("load"))
+    for _ in range(max(1, int(5 * scale))):
+        for seen, action in (
+            (killed, kill_controller),
+            (killed, lambda: cluster.nodes[standby()].kill()),
+            (stopped, lambda: cluster.nodes[standby()].stop()),
+        ):
+            seen.append(pauses.during(action))
+            heal()
+    silent_seconds = seconds_of(silence)
+    cluster.start().wait_until_in_sync("load")
+    pauses.stops = True
+    for node in cluster.nodes.values():
+        node.kill()
+    return {
+        "kill -9: median pause s": median(killed),
+        "kill -9: longest pause s": max(killed),
+        "clean stop: longest pause s": max(stopped),
+        "preferred election: longest pause s": max(elected),
+        "next controller: median s": median(controllers),
+        "silent node: next leader s": silent_seconds,
+        "all killed: in sync again s": seconds_of(lambda: cluster.start().wait_until_in_sync("load")),
+    }
+
+
+def many_partitions(cluster, scale):
+    empty_mib, topics = cluster.memory_mib(), [f"load-{number}" for number in range(int(100 * scale))]
+    for topic in topics:
+        create(cluster, topic, 1000)
+    cluster.wait_until_in_sync(topics[-1])
+    figures = {"KB a replica": (cluster.memory_mib() - empty_mib) * 2**20 / (3000 * len(topics)) / 1e3}
+    active = controller(cluster.nodes[1])
+    killed = active % 3 + 1
+
+    def fence():
+        cluster.nodes[killed].kill()
+        for topic in topics[:: max(1, len(topics) // 10)]:
+            wait_until(lambda: not {killed, -1} & set(leaders(cluster.nodes[active], topic).values()))
+
+    figures["kill -9 to new leaders s"] = seconds_of(fence)
+    for node in cluster.nodes.values():
+        node.kill()
+    return figures | {"start of all s": seconds_of(cluster.start)}
+
+
+def scenario(number, title, run):
+    return Scenario(number, title, run, with_limit=False, repetitions=3, settings={"min.insync.replicas": 2}, nodes=3)
+
+
+SCENARIOS = [
+    scenario("20", "Three nodes: produce 1 KB, three replicas, acks=all", replicate),
+    scenario("21", "Three nodes: failover, as a producer sees it", fail_over),
+    scenario("22", "Three nodes: 100,000 partitions, three replicas", many_partitions),
+]

@@ -1,0 +1,179 @@
+"""Three nodes, each with a network namespace and a small disk of its own, suffer one fault after another.
+
+librdkafka and Java write numbers, and each client library copies some in transactions: all must be there once, and in
+order. The simulator's clients work beside them, and its checkers judge their history. To be started by ci/chaos/run.
+"""
+
+import argparse
+import contextlib
+import os
+import random
+import signal
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+from applications import BROKER_OPTIONS, Copier
+from brokers import ROOT
+from clusters import Cluster, ask, wait_for_each
+from writers import JavaWriter, Writer, check, wait_until_all_advance
+
+SIMULATOR = os.environ.get("OTTLA_SIM", ROOT / "target/sim/sim/ottla-sim")
+# Addresses for documentation (RFC 5737), on a bridge that leads nowhere else.
+HOSTS = {node: f"192.0.2.{node}" for node in (1, 2, 3)}
+OPTIONS = BROKER_OPTIONS | {
+    "default.replication.factor": 3,
+    "min.insync.replicas": 2,
+    "offsets.topic.num.partitions": 3,
+    "transaction.state.log.num.partitions": 3,
+    # Shorter than most faults.
+    "broker.session.timeout.ms": 3000,
+    "broker.heartbeat.interval.ms": 500,
+    "replica.lag.time.max.ms": 3000,
+}
+
+
+def run(command):
+    subprocess.run(command.split(), check=True)
+
+
+def make_network():
+    run("mount -t tmpfs tmpfs /run")
+    run("ip link set lo up")
+    run("ip link add switch up type bridge")
+    run("ip address add 192.0.2.100/24 dev switch")
+    for node, host in HOSTS.items():
+        run(f"ip netns add node{node}")
+        run(f"ip link add port{node} up master switch type veth peer name eth0 netns node{node}")
+        for command in (f"address add {host}/24 dev eth0", "link set eth0 up", "link set lo up"):
+            run(f"ip -n node{node} {command}")
+
+
+# A fault strikes, calls `last`, and ends. Nodes that do not run then are started.
+
+
+def kill(cluster, node, last):
+    cluster.nodes[node].kill()
+    last()
+
+
+def kill_all(cluster, *_):
+    for node in cluster.nodes.values():
+        node.kill()
+
+
+def restart_in_turn(cluster, *_):
+    for node in cluster.nodes.values():
+        node.stop()
+        node.start()
+
+
+def pause(cluster, node, last):
+    cluster.nodes[node].process.send_signal(signal.SIGSTOP)
+    last()
+    cluster.nodes[node].process.send_signal(signal.SIGCONT)
+
+
+def cut_off(_, node, last):
+    run(f"ip link set port{node} nomaster")
+    last()
+    run(f"ip link set port{node} master switch")
+
+
+def mute_between_nodes(_, node, last):
+    """What it sends to the other nodes is lost. Clients still reach it."""
+    others = [host for other, host in HOSTS.items() if other != node]
+    for host in others:
+        run(f"ip -n node{node} neighbour replace {host} lladdr 02:00:00:00:00:00 dev eth0")
+    last()
+    for host in others:
+        run(f"ip -n node{node} neighbour delete {host} dev eth0")
+
+
+def fill_disk(cluster, node, last):
+    filler = cluster.nodes[node].data / "filler"
+    with open(filler, "wb", buffering=0) as file, contextlib.suppress(OSError):
+        while file.write(bytes(1 << 20)):
+            pass
+    last()
+    filler.unlink()
+
+
+FAULTS = [kill, kill_all, restart_in_turn, pause, cut_off, mute_between_nodes, fill_disk]
+
+
+def create_topic(cluster, name, partitions=1):
+    asked = {"name": name, "num_partitions": partitions, "replication_factor": 3}
+    [created] = ask(cluster.nodes[1], "CreateTopics", 4, {"topics": [asked], "timeout_ms": 30_000})["topics"]
+    assert created["error_code"] == 0, created
+    return name
+
+
+def one_round(seed, seconds):
+    chance, directory = random.Random(seed), Path(tempfile.mkdtemp(prefix="chaos-"))
+    print(f"ci/chaos/run --seed {seed} --seconds {seconds}   # logs of a failure stay in {directory}", flush=True)
+    cluster = Cluster(directory, ["ottla"] * 3, options=OPTIONS, hosts=HOSTS)
+    for id, node in cluster.nodes.items():
+        node.launcher = ["ip", "netns", "exec", f"node{id}"]
+        node.data.mkdir()
+        run(f"mount -t tmpfs -o size=512m tmpfs {node.data}")
+    cluster.start()
+    topic, original = create_topic(cluster, "numbers", 3), create_topic(cluster, "original")
+    writers = [Writer(cluster, topic, f"writer-{partition}", partition, pause=0.01) for partition in range(3)]
+    source = Writer(cluster, original, "source", 0, pause=0.2)
+    for writer in [*writers, source]:
+        writer.start()
+    in_java = JavaWriter(cluster, create_topic(cluster, "java", 3), directory, records_per_second=100)
+    copiers = [Copier(cluster, original, *kind, create_topic(cluster, f"copy-{kind[0]}")).start() for kind in Copier.KINDS]
+    history = directory / "history.jsonl"
+    recording = f"record --groups --address {cluster.address} --seconds {seconds} --seed {seed} --to {history}"
+    recorder = subprocess.Popen([SIMULATOR, *recording.split()])
+
+    faults, end = [], time.monotonic() + seconds
+    # The last reader of the history expects a cluster without faults.
+    while time.monotonic() < end - 10:
+        faults = faults or chance.sample(FAULTS, len(FAULTS))
+        fault, node, lasts = faults.pop(), chance.choice(list(HOSTS)), chance.uniform(0.5, 7)
+        assert cluster.runs(), f"a node has stopped by itself:\n{cluster.log_tail()}"
+        print(f"  {time.strftime('%T')} {fault.__name__}, node {node}, {lasts:.1f} s", flush=True)
+        fault(cluster, node, lambda: time.sleep(lasts))
+        assert fault in (kill, kill_all) or cluster.runs(), f"a node has stopped by itself:\n{cluster.log_tail()}"
+        cluster.start()
+        wait_until_all_advance(writers)
+        for copier in copiers:
+            copier.start()
+
+    assert recorder.wait() == 0
+    run(f"{SIMULATOR} judge {history} --leaders-change --excuse stale-metadata --excuse cut-off")
+    for writer in [*writers, source, in_java]:
+        writer.finish()
+    cluster.wait_until_in_sync(topic)
+    check(cluster, topic, writers)
+    in_java.check(cluster, 3)
+    expected = [value for _, value in sorted(source.acknowledged.items())]
+    wait_for_each(copiers, lambda copier: expected[-1] in copier.copied())
+    for copier in copiers:
+        assert copier.copied() == expected, copier
+        copier.kill()
+    acknowledged = sum(writer.sent for writer in writers) + len(in_java.acknowledged())
+    print(f"  {acknowledged} records are there once, and each client has copied {len(expected)} once", flush=True)
+    kill_all(cluster)
+    for node in cluster.nodes.values():
+        run(f"umount {node.data}")
+    cluster.discard()
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seed", type=int, default=random.randrange(2**32), help="decides the faults, not the timing")
+    parser.add_argument("--seconds", type=int, default=60, help="of one round")
+    parser.add_argument("--rounds", type=int, default=1, help="each with a new cluster and the next seed")
+    args = parser.parse_args()
+    make_network()
+    for number in range(args.rounds):
+        one_round(args.seed + number, args.seconds)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,138 @@
+//! A consumer without group membership, and its administrator: it commits offsets, also earlier ones, deletes
+//! them, and deletes the group. Nobody else uses its group, so it knows what each OffsetFetch may return.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ottla::client::group::Committer;
+use ottla::client::{CallError, Client, Topic, check_error_code};
+use ottla::env::Env;
+use ottla::env::clock::Clock;
+use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
+use ottla::protocol::messages::offset_delete_request::{
+    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
+use ottla::protocol::wire::Text;
+use ottla::types::Offset;
+
+use super::{RETRY, Workload};
+use crate::check::Invariant;
+use crate::history::HistoryEvent;
+use crate::plan::clients::{CommitterAction, CommitterStep};
+
+const GROUP: &str = "committer";
+
+/// The committed offset of one partition. `None`: it has none.
+#[derive(Debug, Default)]
+struct Register {
+    acknowledged: Option<Offset>,
+    /// These had no response, so they may take effect at any time.
+    in_doubt: BTreeSet<Option<Offset>>,
+}
+
+pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
+    workload.wait_for_topics(env).await;
+    let mut client = workload.client(env, name);
+    let planned = &workload.plan.topics[0];
+    let topic = loop {
+        match client.topic(&planned.name).await {
+            Ok(topic) => break topic,
+            Err(_) => env.clock().sleep(RETRY).await,
+        }
+    };
+    let mut registers: BTreeMap<u32, Register> = BTreeMap::new();
+    for step in workload.plan.committer.iter().take_while(|_| !workload.is_healed()) {
+        env.clock().sleep(Duration::from_millis(step.after_ms)).await;
+        // It waits for a coordinator, so that few changes are in doubt.
+        compare(workload, name, &mut client, &topic, &registers).await;
+        let result = change(&mut client, &topic, step).await;
+        workload.note(name, format!("{step:?}: {result:?}"));
+        let value = match step.action {
+            CommitterAction::Commit { offset } => Some(Offset(offset)),
+            CommitterAction::DeleteOffset | CommitterAction::DeleteGroup => None,
+        };
+        registers.entry(step.partition).or_default();
+        for (partition, register) in &mut registers {
+            match result {
+                _ if *partition != step.partition
+                    && step.action != CommitterAction::DeleteGroup => {}
+                Err(CallError::ErrorResponse { code: ErrorCode::GroupIdNotFound }) => {}
+                // A former coordinator that knows no such offset deletes it without writing.
+                Ok(()) if value.is_some() || workload.plan.nodes.len() == 1 => {
+                    register.acknowledged = value
+                }
+                _ => drop(register.in_doubt.insert(value)),
+            }
+        }
+    }
+    compare(workload, name, &mut client, &topic, &registers).await;
+}
+
+async fn change<E: Env>(
+    client: &mut Client<E>,
+    topic: &Topic,
+    step: &CommitterStep,
+) -> Result<(), CallError> {
+    match step.action {
+        CommitterAction::Commit { offset } => {
+            let offsets = [(topic.clone(), [(step.partition, Offset(offset))].into())];
+            client.commit_offsets(GROUP, &Committer::administrator(), &offsets).await
+        }
+        CommitterAction::DeleteOffset => {
+            let partitions =
+                vec![OffsetDeleteRequestPartition { partition_index: step.partition as i32 }];
+            let topics =
+                vec![OffsetDeleteRequestTopic { name: Text::new(&topic.name), partitions }];
+            let node = client.coordinator(GROUP).await?;
+            let response = client
+                .call(Some(node), &OffsetDeleteRequest { group_id: GROUP.into(), topics })
+                .await?;
+            check_error_code(response.error_code)?;
+            let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+            partitions.try_for_each(|partition| check_error_code(partition.error_code))
+        }
+        CommitterAction::DeleteGroup => {
+            let node = client.coordinator(GROUP).await?;
+            let response = client
+                .call(Some(node), &DeleteGroupsRequest { groups_names: vec![GROUP.into()] })
+                .await?;
+            check_error_code(
+                response.results.first().ok_or(CallError::IncompleteResponse)?.error_code,
+            )
+        }
+    }
+}
+
+/// Asks until the offsets are right. During faults a former coordinator may answer with old ones.
+async fn compare<E: Env>(
+    workload: &Workload,
+    name: &str,
+    client: &mut Client<E>,
+    topic: &Topic,
+    registers: &BTreeMap<u32, Register>,
+) {
+    let clock = client.env().clock().clone();
+    let mut patience = workload.former_coordinator_max();
+    loop {
+        if let Ok(mut topics) = client.committed_offsets(GROUP, Some(topic)).await {
+            let offsets = topics.pop().map(|(_, offsets)| offsets).unwrap_or_default();
+            let is_right = |(partition, register): (&u32, &Register)| {
+                let found = offsets.get(partition).copied();
+                found == register.acknowledged || register.in_doubt.contains(&found)
+            };
+            if registers.iter().all(is_right) {
+                return workload
+                    .add(name, HistoryEvent::Compared { action: "offsets".to_string() });
+            }
+            if patience.is_zero() {
+                let evidence = format!("{name} finds {offsets:?} after {registers:?}");
+                return workload.broken(Invariant::CommittedOffsetKept, evidence);
+            }
+            if workload.is_healed() {
+                patience = patience.saturating_sub(RETRY);
+            }
+        }
+        clock.sleep(RETRY).await;
+    }
+}
