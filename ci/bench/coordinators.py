@@ -1,6 +1,7 @@
 """Scenarios of groups, transactions and compaction. Their load comes from ci/clients/go/load."""
 
 import json
+import re
 import subprocess
 import time
 
@@ -12,6 +13,7 @@ from clusters import ask, wait_until
 from scenarios import GB, MB, Measured, Scenario, create
 
 GROUP, TRANSACTION = 0, 1
+CLEANS_SOON = {"log.cleaner.backoff.ms": 200, "log.flush.offset.checkpoint.interval.ms": 2000}
 # Enough names for each partition of a coordinator to have one.
 NAMES = [f"name-{number}" for number in range(500)]
 
@@ -93,10 +95,12 @@ def compaction(broker, scale):
         configure(broker, topic, "flush.messages", 2**62)
         load(broker, "keyed-records", 1, records * scale, topic=topic)
         closed_bytes = sum(file.stat().st_size for file in sorted((broker.data / f"{topic}-0").glob("*.log"))[:-1])
+        # Ottla cleans only below the recovery point, which moves with a checkpoint.
+        time.sleep(3)
         before_mib = broker.memory_mib()
         with Measured(broker) as used:
             configure(broker, topic, "cleanup.policy", "compact")
-            wait_until(lambda: checkpoint.exists() and topic in checkpoint.read_text(), 300)
+            wait_until(lambda: checkpoint.exists() and re.search(f"^{topic} 0 [1-9]", checkpoint.read_text(), re.M), 300)
     return {"MB/CPU-s": closed_bytes / MB / used.cpu, "MiB before": before_mib, "peak MiB": broker.memory_mib("VmHWM")}
 
 
@@ -140,8 +144,8 @@ def many_ids(broker, scale):
     return {"MiB": before_mib, "start and load s": restart(broker, TRANSACTION), "MiB then": broker.memory_mib()}
 
 
-def scenario(number, title, run):
-    settings = {"group.initial.rebalance.delay.ms": 0, "log.cleaner.backoff.ms": 200}
+def scenario(number, title, run, settings=None):
+    settings = settings or {"group.initial.rebalance.delay.ms": 0}
     return Scenario(number, title, run, with_limit=False, repetitions=3, settings=settings)
 
 
@@ -150,7 +154,7 @@ SCENARIOS = [
     scenario("12", "1,000,000 committed offsets", many_offsets),
     scenario("13", "10,000 classic groups of 5 members on 1,000 connections", heartbeats("classic")),
     scenario("13a", "10,000 KIP-848 groups of 5 members on 1,000 connections", heartbeats("consumer")),
-    scenario("14", "Compaction of 3,000,000 records of 200 B, five for each key", compaction),
+    scenario("14", "Compaction of 3,000,000 records of 200 B, five for each key", compaction, CLEANS_SOON),
     scenario("15", "Transactions of 10 records", transactions),
     scenario("16", "Catch-up read of transactions", committed_reads),
     scenario("17", "100,000 transactional ids", many_ids),

@@ -19,7 +19,7 @@ from brokers import ROOT
 from clusters import Cluster, ask, wait_for_each
 from writers import JavaWriter, Writer, check, wait_until_all_advance
 
-SIMULATOR = os.environ.get("OTTLA_SIM", ROOT / "target/sim/sim/ottla-sim")
+SIMULATOR = os.environ.get("SIMULATOR", ROOT / "target/sim/sim/ottla-sim")
 # Addresses for documentation (RFC 5737), on a bridge that leads nowhere else.
 HOSTS = {node: f"192.0.2.{node}" for node in (1, 2, 3)}
 OPTIONS = BROKER_OPTIONS | {

@@ -26,7 +26,7 @@ def librdkafka():
 
     if target:
         producer = Producer({"bootstrap.servers": brokers, "transactional.id": group, "reconnect.backoff.max.ms": 500})
-        producer.init_transactions()
+        producer.init_transactions(30)
     consumer = Consumer(CONFIG | ({"partition.assignment.strategy": "cooperative-sticky"} if assignor == "cooperative" else {}))
     # A copier may hold records from before a rebalance, so it starts anew.
     consumer.subscribe([topic], on_revoke=lambda *_: target and sys.exit("its partitions were revoked"))
@@ -38,8 +38,9 @@ def librdkafka():
                 producer.produce(target[0], message.value())
             ends = {message.partition(): message.offset() + 1 for message in messages}
             offsets = [TopicPartition(topic, partition, end) for partition, end in ends.items()]
-            producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
-            producer.commit_transaction()
+            # After it has lost all brokers, librdkafka may never find the coordinator again, with Kafka as well.
+            producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 10)
+            producer.commit_transaction(10)
         yield from (message.value() for message in messages)
     consumer.close()
 

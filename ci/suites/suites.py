@@ -51,6 +51,9 @@ class KafkaPython:
                 archive.extractall(WORK)
             # Without it Python takes its own package of this name.
             (self.source / "test/__init__.py").touch()
+            # The package lacks the module that starts a Kafka. Here the broker runs already.
+            stand_in = "from unittest.mock import Mock\nExternalService = SpawnedService = Mock()\n"
+            (self.source / "test/service.py").write_text(stand_in)
         # The tests of SASL and TLS start a Kafka of their own.
         files = [f"test_{part}_integration.py" for part in ("admin", "consumer", "producer")]
         texts = {file: (self.source / "test/integration" / file).read_text() for file in files}
@@ -62,6 +65,7 @@ class KafkaPython:
             [*command, f"test/integration/{test}"],
             self.source,
             KAFKA_VERSION="4.4.0",
+            KAFKA_ROOT=WORK,
             KAFKA_URI=f"kafka://{broker.address}",
             PYTHONDONTWRITEBYTECODE="",
         )

@@ -44,7 +44,10 @@ async fn heartbeat<E: Env>(
         version: ctx.version,
         client_id: ctx.client_id.clone().unwrap_or_default(),
         client_host: Text::from(format!("/{}", ctx.client.peer.ip())),
-        new_member_id: Text::from(Uuid::random(|| broker.env().random_u64()).to_string()),
+        new_member_id: match request.member_id.is_empty() {
+            true => Text::from(Uuid::random(|| broker.env().random_u64()).to_string()),
+            false => Text::default(),
+        },
     };
     let partition = broker.partition_of_group(&request.group_id);
     let decided = broker.groups().decide(partition, |groups, ctx| {

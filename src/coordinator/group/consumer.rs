@@ -58,7 +58,8 @@ pub struct ConsumerGroup {
     assignment_epoch: i32,
     /// When the targets were computed. 0: they may be computed again at once.
     assigned_at_ms: i64,
-    members: BTreeMap<Text, ConsumerMember>,
+    /// Boxed, because a node of the map has room for eleven, and most groups are smaller.
+    members: BTreeMap<Text, Box<ConsumerMember>>,
     /// What each member is to have.
     targets: BTreeMap<Text, PartitionSet>,
     /// The topics that match the regular expressions of members.
@@ -168,7 +169,7 @@ impl ConsumerGroup {
 
     /// An estimate of its memory.
     pub(super) fn size_bytes(&self) -> usize {
-        let of_member = |(id, ConsumerMember { about, .. }): (&Text, &ConsumerMember)| {
+        let of_member = |id: &Text, ConsumerMember { about, .. }: &ConsumerMember| {
             let optional = [&about.instance_id, &about.rack_id, &about.subscribed_topic_regex];
             let names = about.subscribed_topic_names.iter().chain([id, &about.client_id]);
             let protocols =
@@ -177,19 +178,17 @@ impl ConsumerGroup {
                 + size::of_names(names.chain(optional.into_iter().flatten()))
                 + protocols.map(|it| size::of_names([&it.name]) + it.metadata.len()).sum::<usize>()
         };
-        self.members.iter().map(of_member).sum::<usize>()
+        self.members.iter().map(|(id, member)| of_member(id, member)).sum::<usize>()
             + size::of_names(self.regexes.values().flat_map(|regex| &regex.topics))
             + size::ENTRY_BYTES * self.owners.len()
     }
 
     pub fn state(&self) -> GroupState {
-        let has_reached =
-            |member: &ConsumerMember| member.current.has_reached(self.assignment_epoch);
         if self.members.is_empty() {
             GroupState::Empty
         } else if self.epoch > self.assignment_epoch {
             GroupState::Assigning
-        } else if self.members.values().all(has_reached) {
+        } else if self.members.values().all(|it| it.current.has_reached(self.assignment_epoch)) {
             GroupState::Stable
         } else {
             GroupState::Reconciling
@@ -214,7 +213,7 @@ impl ConsumerGroup {
 
     /// The names of the topics that a member wants, whether they exist or not.
     fn subscription(&self, member_id: &str) -> BTreeSet<&Text> {
-        let Some(ConsumerMember { about, .. }) = self.members.get(member_id) else {
+        let Some(about) = self.members.get(member_id).map(|member| &member.about) else {
             return BTreeSet::new();
         };
         let regex = about.subscribed_topic_regex.as_ref().and_then(|it| self.regexes.get(it));
@@ -291,7 +290,7 @@ impl ConsumerGroup {
             ConsumerRecord::Member(id, Some(about)) => self.set_member(&id, &about),
             ConsumerRecord::Member(id, None) => self.remove_member(&id),
             ConsumerRecord::Target(id, Some(target)) => {
-                self.targets.insert(id.detach(), target);
+                self.targets.insert(self.shared_id(&id), target);
             }
             ConsumerRecord::Target(id, None) => {
                 self.targets.remove(&id);
@@ -319,8 +318,13 @@ impl ConsumerGroup {
         }
     }
 
+    /// A member id in the group's own memory. All maps share one copy.
+    fn shared_id(&self, id: &Text) -> Text {
+        self.members.get_key_value(id).map_or_else(|| id.detach(), |(known, _)| known.clone())
+    }
+
     fn set_member(&mut self, id: &Text, about: &ConsumerGroupMemberMetadataValue) {
-        let (id, about) = (id.detach(), detached(about));
+        let (id, about) = (self.shared_id(id), detached(about));
         self.forget_instance(&id);
         self.instances.extend(about.instance_id.clone().map(|instance| (instance, id.clone())));
         self.known_hash = None;
@@ -368,7 +372,7 @@ impl ConsumerGroup {
     }
 
     fn set_current(&mut self, id: &Text, current: CurrentAssignment) {
-        let id = id.detach();
+        let id = self.shared_id(id);
         let member = self.members.entry(id.clone()).or_default();
         let before = std::mem::replace(&mut member.current, current);
         for partition in before.held() {

@@ -129,7 +129,7 @@ impl ConsumerGroup {
         let settings = ctx.config.consumer.of_group(&self.id, image);
         let member_id = match request.member_id.is_empty() {
             true => client.new_member_id.clone(),
-            false => request.member_id.detach(),
+            false => self.shared_id(&request.member_id),
         };
         let is_known = self.members.contains_key(&member_id);
         if !is_known && self.members.len() >= ctx.config.consumer.size_max {
@@ -199,6 +199,7 @@ impl ConsumerGroup {
         before: Option<&CurrentAssignment>,
         ctx: &mut GroupContext<'_>,
     ) {
+        let id = &self.shared_id(id);
         let (session, rebalance) = (self.session_timer(id), self.rebalance_timer(id));
         let member = &self.members[id];
         let alarms = self.alarms.entry(id.clone()).or_default();
@@ -373,12 +374,17 @@ impl Draft<'_> {
             self.find(member_id, request.instance_id.as_ref())?;
             self.members[member_id].check_epoch(request.member_epoch, owned.as_ref())?;
         }
-        let member = self.members.get(member_id).cloned().unwrap_or_default();
-        let about = updated(member.about, request, client);
-        let is_changed = self.update_member(member_id, about);
+        let known = self.members.get(member_id);
+        let is_changed = known.is_none_or(|known| may_change(&known.about, request, client)) && {
+            let about = updated(known.cloned().unwrap_or_default().about, request, client);
+            self.update_member(member_id, about)
+        };
         self.update_epoch(is_changed);
         self.update_targets(settings, now_ms);
-        self.reconcile(member_id, owned.as_ref());
+        // Each change of a subscription or a topic raises the epoch of the group.
+        if !self.members[member_id].current.has_reached(self.epoch) {
+            self.reconcile(member_id, owned.as_ref());
+        }
         Ok(())
     }
 
@@ -456,6 +462,25 @@ impl ConsumerMember {
         );
         Err(GroupError::new(ErrorCode::FencedMemberEpoch, &what))
     }
+}
+
+/// Most heartbeats say nothing about their member.
+fn may_change(
+    about: &ConsumerGroupMemberMetadataValue,
+    request: &ConsumerGroupHeartbeatRequest,
+    client: &HeartbeatClient,
+) -> bool {
+    let texts = [
+        &request.instance_id,
+        &request.rack_id,
+        &request.subscribed_topic_regex,
+        &request.server_assignor,
+    ];
+    texts.iter().any(|text| text.is_some())
+        || request.subscribed_topic_names.is_some()
+        || request.rebalance_timeout_ms != -1
+        || (&about.client_id, &about.client_host) != (&client.client_id, &client.client_host)
+        || about.classic_member_metadata.is_some()
 }
 
 /// What a request leaves out stays as it was.
