@@ -114,6 +114,8 @@ pub struct Broker<E: Env> {
     disk_work: tokio::sync::RwLock<()>,
     /// Set when the broker stops. Tasks that wait for disk space give up then.
     stopping: AtomicBool,
+    /// Its controlled shutdown has begun. A heartbeat that did not say so would unfence it again.
+    wants_shut_down: AtomicBool,
 }
 
 /// The current options. The dynamic ones follow the metadata log.

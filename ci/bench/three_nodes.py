@@ -86,6 +86,8 @@ def fail_over(cluster, scale):
     def heal():
         cluster.start().wait_until_in_sync("load")
         elected.append(pauses.during(lambda: elect_preferred(cluster.nodes[1], "load")))
+        # While a node has just started, Ottla takes the death of another one for a restart of all, and waits.
+        time.sleep(3)
 
     def kill_controller():
         active = controller(cluster.nodes[1])
@@ -102,7 +104,7 @@ def fail_over(cluster, scale):
         wait_until(lambda: silent not in leaders(cluster.nodes[silent % 3 + 1], "load").values())
         cluster.nodes[silent].kill()
 
-    pauses.during(lambda: cluster.wait_until_in_sync("load"))
+    pauses.during(lambda: time.sleep(4))
     for _ in range(max(1, int(5 * scale))):
         for seen, action in (
             (killed, kill_controller),

@@ -76,7 +76,7 @@ def run(name, tests, kind, must_pass):
     """The result of each test, and its seconds."""
     suite, directory = SUITES[name], tempfile.mkdtemp(prefix=f"{kind}-")
     if suite.nodes == 1:
-        broker = brokers.make(kind, directory, SETTINGS)
+        broker = brokers.make(kind, directory, SETTINGS | {"node.id": 0, "group.min.session.timeout.ms": 1000, "group.initial.rebalance.delay.ms": 0})
     else:
         broker = Cluster(directory, [kind] * suite.nodes, options=SETTINGS)
 

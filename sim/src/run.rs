@@ -231,6 +231,9 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     if !recover(&world, &nodes, &nemesis, &operator, &budget, &checker, &workload).await? {
         return Ok(Summary::default());
     }
+    if budget.is_intact() {
+        wait_until_replicated(&world, &checker).await?;
+    }
     if plan.last_stop {
         stop_nodes(&world, &operator, &nodes).await?;
     }
@@ -475,6 +478,19 @@ async fn wait_for_clients(
         world.sleep(Duration::from_millis(50)).await;
     }
     Ok(true)
+}
+
+/// Waits until all replicas are in sync, and all reassignments have ended. A restart would hide a leader that is stuck.
+async fn wait_until_replicated(world: &World, checker: &StateChecker) -> Result<(), Failure> {
+    let until = world.now() + SETTLE_MAX;
+    while let Some(partition) = checker.under_replicated() {
+        if world.now() > until {
+            let evidence = format!("not in sync within {SETTLE_MAX:?} of healing: {partition}");
+            return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));
+        }
+        world.sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
 }
 
 /// Waits until every controller has its vote again.

@@ -96,6 +96,7 @@ impl<E: Env> Broker<E> {
             tasks: Mutex::default(),
             disk_work: tokio::sync::RwLock::default(),
             stopping: AtomicBool::new(false),
+            wants_shut_down: AtomicBool::new(false),
         })
     }
 

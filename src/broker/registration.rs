@@ -202,12 +202,12 @@ pub async fn send_heartbeats<E: Env>(
     }
 }
 
+/// Returns when there is a new controller, also if it is on this node.
 async fn controller_changed<E: Env>(broker: &Broker<E>) {
-    let quorum = broker.quorum();
-    let leader = || quorum.other_leader().map(|(leader, _)| leader);
-    let (mut status, known) = (quorum.status(), leader());
+    let mut status = broker.quorum().status();
+    let known = status.borrow().leader;
     while status.changed().await.is_ok() {
-        if leader().is_some_and(|leader| Some(leader) != known) {
+        if status.borrow().leader.is_some_and(|leader| Some(leader) != known) {
             return;
         }
     }
@@ -220,9 +220,9 @@ const SHUTDOWN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Asks for a controlled shutdown. Returns when other brokers lead the partitions of this one, as far as
 /// there are other replicas.
 pub async fn controlled_shutdown<E: Env>(broker: &Broker<E>) -> Result<(), RegisterError> {
+    broker.wants_shut_down.store(true, Ordering::Relaxed);
     loop {
-        let request = BrokerHeartbeatRequest { want_shut_down: true, ..heartbeat(broker) };
-        let response = broker.controller().handle(request).await;
+        let response = broker.controller().handle(heartbeat(broker)).await;
         accepted(response.error_code)?;
         if response.should_shut_down {
             return Ok(());
@@ -236,6 +236,7 @@ fn heartbeat<E: Env>(broker: &Broker<E>) -> BrokerHeartbeatRequest {
         broker_id: broker.node().0,
         broker_epoch: broker.epoch().0,
         current_metadata_offset: broker.metadata_end().0 - 1,
+        want_shut_down: broker.wants_shut_down.load(Ordering::Relaxed),
         ..BrokerHeartbeatRequest::default()
     }
 }

@@ -97,6 +97,8 @@ fn next_step(
     let (image, id) = (context.image, broker.id);
     match broker.fenced {
         true if request.want_fence || request.want_shut_down => Step::Stay,
+        // A heartbeat from before the shutdown may arrive after it.
+        true if broker.in_controlled_shutdown => Step::Stay,
         true if request.current_metadata_offset >= broker.epoch.0 => Step::Unfence,
         true => Step::Stay,
         false if request.want_fence => Step::Fence,

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -119,14 +120,22 @@ fn fails_anyway(plan: &Plan) -> bool {
 
 /// Walks through all states of a scope, which leaves nothing to luck.
 pub fn explore(program: &Program, scope: &str, minutes_max: u64) -> Result<Trial, String> {
-    let (begun, mut command) = (Instant::now(), program.command());
-    command
-        .args(["explore", "--jobs", "1", "--minutes", &minutes_max.to_string()])
-        .args(scope.split(' '));
-    let output = command.output().map_err(|error| format!("no process: {error}"))?;
-    let evidence = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    if output.status.code() != Some(Kind::Safety as i32) {
-        return Err(evidence);
+    let begun = Instant::now();
+    let search = |mut command: Command, limit: &str| -> Result<(bool, String), String> {
+        let arguments = format!("explore --jobs 1 --minutes {minutes_max} {scope} {limit}");
+        let output = command.args(arguments.split_whitespace()).output();
+        let output = output.map_err(|error| format!("no process: {error}"))?;
+        let printed =
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        Ok((output.status.code() == Some(Kind::Safety as i32), printed))
+    };
+    let (is_found, evidence) = search(program.command(), "")?;
+    let states = evidence.split(' ').find_map(|word| word.parse::<u64>().ok());
+    let Some(states) = states.filter(|_| is_found) else { return Err(evidence) };
+    // This program has no planted bug, and must get further than that.
+    let sound = Command::new(std::env::current_exe().map_err(|error| error.to_string())?);
+    if let (true, printed) = search(sound, &format!("--states-max {}", 2 * states + 1000))? {
+        return Err(format!("without the bug, too: {printed}"));
     }
     let alarm = Some(Alarm { seed: 0, verdict: Verdict::Caught("explore".to_string()), evidence });
     let core_seconds = begun.elapsed().as_secs_f64();

@@ -51,6 +51,8 @@ fn a_stop_goes_on_when_the_others_know_who_leads() {
     assert!(stopped.should_shut_down && stopped.is_fenced);
     assert!(controller.image.broker(NodeId(3)).unwrap().fenced);
     assert!(stop(&mut controller, 3).should_shut_down, "asked again, the answer is the same");
+    controller.beat(3);
+    assert!(controller.image.broker(NodeId(3)).unwrap().fenced, "a late heartbeat changes nothing");
 
     assert!(!stop(&mut controller, 2).should_shut_down);
     controller.beat(1);

@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
@@ -21,8 +22,10 @@ use crate::env::{Env, Task};
 use crate::metadata::image::MetadataImage;
 use crate::types::{BrokerEpoch, NodeId};
 
-/// The pause after a connection that failed without being refused.
-const RETRY_BACKOFF: std::time::Duration = std::time::Duration::from_millis(500);
+/// The pause after a connection that failed without being refused. It doubles, and is short at first: a process
+/// that is just ending resets new connections.
+const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(10);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// Bounds the lost brokers that are not handled yet.
 const QUEUE_LEN_MAX: usize = 64;
 
@@ -88,10 +91,11 @@ struct Watching<E: Env> {
 
 impl<E: Env> Watching<E> {
     async fn run(mut self) {
+        let mut backoff = RETRY_BACKOFF_MIN;
         loop {
             match connect(&self.env, &self.address).await {
                 Ok(conn) => {
-                    self.has_accepted = true;
+                    (self.has_accepted, backoff) = (true, RETRY_BACKOFF_MIN);
                     let (mut reader, _writer) = conn.split();
                     // The broker sends nothing, so this returns when the connection is closed.
                     let _ = reader.read_u8().await;
@@ -103,7 +107,10 @@ impl<E: Env> Watching<E> {
                     let _ = self.lost.send(self.broker).await;
                     return;
                 }
-                Err(_) => self.env.clock().sleep(RETRY_BACKOFF).await,
+                Err(_) => {
+                    self.env.clock().sleep(backoff).await;
+                    backoff = RETRY_BACKOFF_MAX.min(2 * backoff);
+                }
             }
         }
     }

@@ -35,13 +35,6 @@ impl Memory {
     fn end(&self) -> Offset {
         Offset(self.compacted + self.records.len() as i64)
     }
-
-    /// All records are of one id: the last one counts.
-    fn compact(&mut self) {
-        let obsolete = self.records.len().saturating_sub(1);
-        self.records.drain(..obsolete);
-        self.compacted += obsolete as i64;
-    }
 }
 
 impl Journal for Memory {

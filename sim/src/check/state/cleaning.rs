@@ -68,6 +68,8 @@ struct Whole {
     known: Batch,
     batch: batch::Batch,
     is_aborted: bool,
+    /// It belongs to a transaction whose marker is not in the log yet.
+    is_open: bool,
 }
 
 /// What a log holds for each key.
@@ -152,6 +154,9 @@ impl Latest<'_> {
         if before != after {
             return lacks(format!("segments that end at {before:?} are cleaned up to {after:?}"));
         }
+        if let Some(open) = old.iter().find(|whole| whole.is_open) {
+            return lacks(format!("the open transaction at {} is cleaned", open.known.base));
+        }
         let known: BTreeSet<Offset> = old.iter().map(|whole| whole.known.base).collect();
         if let Some(invented) = new.iter().find(|whole| !known.contains(&whole.known.base)) {
             return lacks(format!(
@@ -232,7 +237,7 @@ impl Whole {
         let mut bytes = bytes::BytesMut::new();
         image.read(known.position, known.size as usize, &mut bytes);
         let batch = batch::Batch::parse(&bytes.freeze()).ok()?;
-        Some(Whole { known: known.clone(), batch, is_aborted: false })
+        Some(Whole { known: known.clone(), batch, is_aborted: false, is_open: false })
     }
 
     fn records(&self) -> impl Iterator<Item = Record> {
@@ -260,6 +265,7 @@ fn read_known(batches: &Batches, volume: &Volume, dir: &Path) -> Vec<Whole> {
                 aborts.insert(producer, marker.aborts);
             }
             None => {
+                whole.is_open = !whole.known.is_control && !aborts.contains_key(&producer);
                 whole.is_aborted =
                     !whole.known.is_control && aborts.get(&producer).copied().unwrap_or(false);
             }

@@ -339,6 +339,18 @@ impl State {
 }
 
 impl StateChecker {
+    /// Describes a partition that has a replica out of sync, or is being reassigned.
+    pub fn under_replicated(&self) -> Option<String> {
+        let state = self.state.lock().unwrap();
+        state.metadata.image().topics.values().find_map(|topic| {
+            let (index, partition) = topic
+                .partitions
+                .iter()
+                .find(|(_, it)| it.is_reassigning() || it.isr.len() < it.replicas.len())?;
+            Some(format!("{}-{index} is {partition:?}", topic.name))
+        })
+    }
+
     /// The nodes that are to be enough, with `core` among them.
     pub fn core_with(&self, mut core: BTreeSet<usize>) -> BTreeSet<usize> {
         self.state.lock().unwrap().complete_core(&mut core);

@@ -21,7 +21,7 @@ pub fn draw(streams: PrngStreams, plan: &Plan) -> Vec<TransactorPlan> {
     if is_damaged || !prng.happens(SHARE) {
         return vec![];
     }
-    let (writing, copying) = (prng.between(1..4), prng.between(0..3));
+    let (writing, copying) = (prng.between(1..4), *prng.pick(&[0, 1, 2, 2, 3]));
     let copies = (0..writing).map(|_| false).chain((0..copying).map(|_| true));
     let are_members = prng.happens(0.6);
     let drawn = copies.zip(1..).map(|(copies, number)| {
@@ -30,10 +30,23 @@ pub fn draw(streams: PrngStreams, plan: &Plan) -> Vec<TransactorPlan> {
             drawn.id = number as u32;
             drawn.group_protocol =
                 Some(*prng.pick(&[GroupProtocol::Classic, GroupProtocol::Consumer]));
+            stall_past_session(&mut drawn, prng);
         }
         drawn
     });
     drawn.collect()
+}
+
+/// Now and then a member loses its partitions before a transaction, or while its offsets are pending.
+fn stall_past_session(member: &mut TransactorPlan, prng: &mut Prng) {
+    for planned in &mut member.transactions {
+        let stall_ms = SESSION_MS + prng.between(0..5000);
+        match prng.index(12) {
+            0 => planned.after_ms = stall_ms,
+            1 => planned.open_ms = stall_ms,
+            _ => {}
+        }
+    }
 }
 
 fn transactor(prng: &mut Prng, plan: &Plan, copies: bool) -> TransactorPlan {
