@@ -193,7 +193,11 @@ impl<E: Env> Log<E> {
             return Err(AppendError::BatchTooLarge { batch_bytes, segment_bytes });
         }
         if self.should_roll(batch, 0, now_ms) {
-            self.roll(batch.base_offset(), now_ms)?;
+            // A gap in the leader's log goes into the new segment if its index can hold that. Recovery takes a
+            // gap between two segments for lost records.
+            let end = self.offsets.end();
+            let fits = i32::try_from(batch.last_offset().0 - end.0).is_ok();
+            self.roll(if fits { end } else { batch.base_offset() }, now_ms)?;
         }
         Ok(())
     }

@@ -26,14 +26,12 @@ const TIMEOUT_MS: i32 = 60_000;
 #[derive(Clone, Default)]
 struct Memory {
     records: Vec<Record>,
-    /// Records that were before.
-    compacted: i64,
     refuses: bool,
 }
 
 impl Memory {
     fn end(&self) -> Offset {
-        Offset(self.compacted + self.records.len() as i64)
+        Offset(self.records.len() as i64)
     }
 }
 

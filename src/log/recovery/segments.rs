@@ -21,6 +21,9 @@ use crate::types::{LeaderEpoch, Offset};
 /// Up to this many files are synced one by one. More are synced with one sync of the whole file system.
 const SINGLE_MAX: usize = 4;
 
+/// More than a power loss can take, and less than the gap that a follower cannot put into one segment.
+const UNSYNCED_RECORDS_MAX: i64 = 1 << 30;
+
 impl<E: Env> Opening<'_, E> {
     /// Loads the segments. Afterwards everything after the recovery point is complete and synced.
     pub(super) async fn load(
@@ -254,7 +257,9 @@ impl<E: Env> Opening<'_, E> {
         let mut scanned: Vec<LoadedSegment> = Vec::new();
         for (base, files) in &all[first..] {
             if let Some(before) = scanned.last() {
-                let lost = *base > before.end && *base > point && !trust.gaps;
+                let lost = *base > before.end
+                    && *base > point
+                    && !(trust.gaps && self.is_compacted_gap(before.end, *base));
                 let overlap = *base < before.end;
                 // Bytes after the last batch do no harm if the next segment continues there. They are the
                 // remains of a failed write, or of `make_sizes_durable`.
@@ -280,6 +285,13 @@ impl<E: Env> Opening<'_, E> {
             synced.map_err(|error| self.io(error))?;
         }
         Ok((count, scanned.pop().expect("looked at above"), index_files))
+    }
+
+    /// Whether compaction explains a gap between two segments. If not, a power loss has taken the end of the first,
+    /// or whole segments, and other replicas may have these records.
+    fn is_compacted_gap(&self, from: Offset, to: Offset) -> bool {
+        let is_cleaned = self.known.cleaned_end.is_some_and(|end| to <= end);
+        self.known.clean_shutdown || is_cleaned || to.0 - from.0 > UNSYNCED_RECORDS_MAX
     }
 
     /// Syncs the records, and drops them from the page cache, so that they are read from the disk. After a

@@ -419,3 +419,28 @@ proptest! {
         run(says_the_same(steps));
     }
 }
+
+#[test]
+fn recovery_keeps_the_gaps_of_the_leader_and_ends_the_log_where_a_segment_was_lost() {
+    run(async {
+        let env = memory();
+        let (mut log, _) = open(&env, &compacted(), unclean(Offset(0))).await.unwrap();
+        // Each fills a segment.
+        for base in [0, 10, 20, 1 << 40] {
+            let (base_offset, leader_epoch) = (Offset(base), LeaderEpoch(0));
+            let mut batch = BatchBuilder::new(BatchOptions {
+                base_offset,
+                leader_epoch,
+                ..BatchOptions::default()
+            });
+            batch.push(NewRecord { value: Some(vec![0; 1500].into()), ..NewRecord::default() });
+            log.append_as_follower(&[batch.build_batch()], leader_epoch, 0).unwrap();
+            sync(&mut log).await;
+        }
+        drop(log);
+        let end = async || open(&env, &compacted(), unclean(Offset(0))).await.unwrap().0.end();
+        assert_eq!(end().await, Offset((1 << 40) + 1));
+        env.disk().remove(&segment_path(Path::new(DIR), Offset(1), FileKind::Log)).unwrap();
+        assert_eq!(end().await, Offset(1));
+    });
+}

@@ -74,7 +74,6 @@ impl<E: Env> Member<'_, E> {
     }
 
     pub(super) async fn beat_classic(&mut self, generation: i32) -> Result<(), CallError> {
-        let sent = self.now();
         let request = HeartbeatRequest {
             group_id: Text::from(GROUP),
             generation_id: generation,
@@ -82,9 +81,8 @@ impl<E: Env> Member<'_, E> {
             group_instance_id: self.instance(),
         };
         let response = self.call(&request).await?;
-        self.on_error(response.error_code)?;
-        self.on_assigned(None, sent, REBALANCE_MS as u64);
-        Ok(())
+        // Success does not show that it is still a member: a coordinator that is loading says so to anybody.
+        self.on_error(response.error_code)
     }
 
     pub(super) async fn leave_classic(&mut self) -> Result<(), CallError> {
