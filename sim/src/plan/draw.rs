@@ -98,23 +98,28 @@ impl Plan {
         if nodes > 1 {
             plan.draw_ends(&mut stream(8, 0));
         }
-        plan.members = clients::members(&|number| stream(9, number), &plan);
-        if !plan.members.is_empty() {
-            plan.options.append(&mut clients::group_options(&mut stream(10, 0)));
-            plan.committer = clients::committer(&mut stream(10, 1), &plan);
-        }
-        plan.transactors = transactors::draw(&|number| stream(20, number), &plan);
-        if !plan.transactors.is_empty() {
-            plan.draw_transaction_options(&mut stream(21, 0));
-        }
-        plan.draw_tables(&|number| stream(31, number));
-        plan.draw_compacted_transactions(&mut stream(22, 0));
-        plan.draw_consumer_members(&|number| stream(32, number));
+        plan.draw_coordinated(&stream);
         let relaxing = &mut stream(6, 0);
         if relaxing.happens(WITHOUT_FLUSH) {
             plan.disable_flush(*relaxing.pick(&[2, 100, i64::MAX]));
         }
         plan
+    }
+
+    /// Groups, transactions, and compacted topics.
+    fn draw_coordinated(&mut self, stream: &dyn Fn(u64, u64) -> Prng) {
+        self.members = clients::members(&|number| stream(9, number), self);
+        if !self.members.is_empty() {
+            self.options.append(&mut clients::group_options(&mut stream(10, 0)));
+            self.committer = clients::committer(&mut stream(10, 1), self);
+        }
+        self.transactors = transactors::draw(&|number| stream(20, number), self);
+        if !self.transactors.is_empty() {
+            self.draw_transaction_options(&mut stream(21, 0));
+        }
+        self.draw_tables(&|number| stream(31, number));
+        self.draw_compacted_transactions(&mut stream(22, 0));
+        self.draw_consumer_members(&|number| stream(32, number));
     }
 
     /// Who commits the metadata, how many replicas there are, and how soon a silent node is given up.

@@ -323,7 +323,7 @@ mod tests {
             ..super::super::tests::batch(offset, offset + 1, 0, 0)
         };
         let known = Batch { max_timestamp_ms: offset, ..known };
-        Whole { known, batch: batch.build_batch(), is_aborted: false }
+        Whole { known, batch: batch.build_batch(), is_aborted: false, is_open: false }
     }
 
     /// Cleans all but the last, which is in the active segment.
