@@ -10,6 +10,7 @@ import time
 import pytest
 
 import brokers
+from applications import BROKER_OPTIONS
 
 SECONDS = 15
 
@@ -21,10 +22,11 @@ KAFKA_EXCUSES = [f"--excuse={hole}" for hole in ("stale-metadata", "start-forgot
 def sim():
     """Runs the simulator's program and returns what it said."""
     build = ["cargo", "build", "--config", "sim/cargo-sim.toml", "--profile", "sim", "-p", "ottla-sim"]
-    subprocess.run(build, cwd=brokers.ROOT, check=True)
+    if "SIMULATOR" not in os.environ:
+        subprocess.run(build, cwd=brokers.ROOT, check=True)
 
     def run(*arguments):
-        program = brokers.ROOT / "target/sim/sim/ottla-sim"
+        program = os.environ.get("SIMULATOR", brokers.ROOT / "target/sim/sim/ottla-sim")
         done = subprocess.run([program, *map(str, arguments)], capture_output=True, text=True, timeout=300)
         assert done.returncode == 0, f"{arguments} ended with {done.returncode}:\n{done.stdout}{done.stderr}"
         return done.stdout
@@ -66,13 +68,13 @@ def killer():
 
 
 def test_a_broker_that_is_left_alone(sim, new_broker, tmp_path):
-    record_and_judge(sim, new_broker().start(), tmp_path, judging=["--calm"])
+    record_and_judge(sim, new_broker(BROKER_OPTIONS).start(), tmp_path, judging=["--calm"])
 
 
 def test_a_broker_that_is_killed(sim, new_broker, killer, tmp_path):
-    broker = new_broker().start()
+    broker = new_broker(BROKER_OPTIONS).start()
     record_and_judge(sim, broker, tmp_path, recording=["--kill", killer(broker), "--kills", 5])
 
 
 def test_a_real_kafka(sim, java, new_broker, tmp_path):
-    record_and_judge(sim, new_broker(kind="kafka").start(), tmp_path, judging=["--calm"])
+    record_and_judge(sim, new_broker(BROKER_OPTIONS, kind="kafka").start(), tmp_path, judging=["--calm"])

@@ -562,7 +562,7 @@ impl<E: Env> Broker<E> {
                     warn!(log = %name, renamed = %renamed.display(), "stray log renamed");
                     // It may be of an earlier topic, beside the log of this one.
                     if let Some(topic) = image.topic(&name.topic)
-                        && self.partitions.directory_of((topic.id, name.partition)).is_none()
+                        && !is_known(&name)
                     {
                         let (topic, partition) = (topic.id, name.partition);
                         self.env.probe(|| probe::Event::LogDeleted { topic, partition });
