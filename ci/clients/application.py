@@ -24,13 +24,20 @@ CONFIG = {
 def librdkafka():
     from confluent_kafka import Consumer, Producer, TopicPartition
 
+    def watchdog():
+        """After it has lost all brokers, librdkafka may never find the coordinator again, with Kafka as well. The
+        timeouts of its calls do not end that, so a copier that is stuck is ended by a signal and started anew."""
+        signal.alarm(10 if target else 0)
+
+    watchdog()
     if target:
         producer = Producer({"bootstrap.servers": brokers, "transactional.id": group, "reconnect.backoff.max.ms": 500})
-        producer.init_transactions(30)
+        producer.init_transactions()
     consumer = Consumer(CONFIG | ({"partition.assignment.strategy": "cooperative-sticky"} if assignor == "cooperative" else {}))
     # A copier may hold records from before a rebalance, so it starts anew.
     consumer.subscribe([topic], on_revoke=lambda *_: target and sys.exit("its partitions were revoked"))
     while not stopping.is_set():
+        watchdog()
         messages = [message for message in consumer.consume(200, 0.1) if not message.error()]
         if target and messages:
             producer.begin_transaction()
@@ -38,9 +45,8 @@ def librdkafka():
                 producer.produce(target[0], message.value())
             ends = {message.partition(): message.offset() + 1 for message in messages}
             offsets = [TopicPartition(topic, partition, end) for partition, end in ends.items()]
-            # After it has lost all brokers, librdkafka may never find the coordinator again, with Kafka as well.
-            producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), 10)
-            producer.commit_transaction(10)
+            producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
+            producer.commit_transaction()
         yield from (message.value() for message in messages)
     consumer.close()
 
