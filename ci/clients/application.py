@@ -24,12 +24,6 @@ CONFIG = {
 def librdkafka():
     from confluent_kafka import Consumer, Producer, TopicPartition
 
-    def watchdog():
-        """After it has lost all brokers, librdkafka may never find the coordinator again, with Kafka as well. The
-        timeouts of its calls do not end that, so a copier that is stuck is ended by a signal and started anew."""
-        signal.alarm(10 if target else 0)
-
-    watchdog()
     if target:
         producer = Producer({"bootstrap.servers": brokers, "transactional.id": group, "reconnect.backoff.max.ms": 500})
         producer.init_transactions()
@@ -37,7 +31,6 @@ def librdkafka():
     # A copier may hold records from before a rebalance, so it starts anew.
     consumer.subscribe([topic], on_revoke=lambda *_: target and sys.exit("its partitions were revoked"))
     while not stopping.is_set():
-        watchdog()
         messages = [message for message in consumer.consume(200, 0.1) if not message.error()]
         if target and messages:
             producer.begin_transaction()
@@ -72,5 +65,10 @@ def kafka_python():
     consumer.close()
 
 
+# A copier that has lost all brokers may wait for ever with no request under way, whatever the timeouts of its calls
+# (librdkafka does so with Kafka as well). So one that copies nothing is ended by a signal, and started anew.
+IDLE_SECONDS_MAX = 20 if target else 0
+signal.alarm(IDLE_SECONDS_MAX)
 for value in {"librdkafka": librdkafka, "kafka-python": kafka_python}[client]():
+    signal.alarm(IDLE_SECONDS_MAX)
     print(value.decode(), flush=True)

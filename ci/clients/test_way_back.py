@@ -106,6 +106,7 @@ def read(broker, topic, partition, offset, isolation):
             "group.id": uuid.uuid4().hex,
             "enable.auto.commit": False,
             "enable.partition.eof": True,
+            "fetch.wait.max.ms": 10,
             "isolation.level": isolation,
             "auto.offset.reset": "error",
         }
