@@ -157,8 +157,10 @@ def brokers_with_wrong_ids_and_epochs(peer):
         _controller(peer, is_active)
         for broker_id in (1, 9):
             note = f"of {broker_id} at the {'active' if is_active else 'standby'} controller"
-            for api in ("BrokerHeartbeat", "AlterPartition", "AllocateProducerIds", "AssignReplicasToDirs"):
+            for api in ("BrokerHeartbeat", "AllocateProducerIds", "AssignReplicasToDirs"):
                 _codes(peer, api, note, broker_id=broker_id, broker_epoch=1 << 40)
+            topics = [{"topic_id": SOME_ID, "partitions": [{"partition_index": 0}]}]
+            _codes(peer, "AlterPartition", note, broker_id=broker_id, broker_epoch=1 << 40, topics=topics)
             for cluster_id in ("another", CLUSTER_ID):
                 broker = {"broker_id": broker_id, "cluster_id": cluster_id, "incarnation_id": SOME_ID, "log_dirs": [SOME_ID]}
                 features = [{"name": "metadata.version", "min_supported_version": 7, "max_supported_version": 7}]

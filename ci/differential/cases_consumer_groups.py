@@ -115,7 +115,10 @@ def a_regular_expression_matches_whole_names_and_internal_topics(peer):
         if answer["assignment"]:
             break
         time.sleep(0.02)
-    _describe(peer, group, "resolved")
+    # The names alone: the order of the topics follows their random ids.
+    [member] = peer.ask("ConsumerGroupDescribe", 1, group_ids=[group])["groups"][0]["members"]
+    names = sorted(each["topic_name"] for each in member["assignment"]["topic_partitions"])
+    peer.transcript[-1] = (peer.transcript[-1][0], {"names": names})
 
 
 def groups_of_other_systems_stay_classic(peer):
