@@ -155,7 +155,8 @@ def nodes_that_nobody_knows(peer):
 def brokers_with_wrong_ids_and_epochs(peer):
     for is_active in (True, False):
         _controller(peer, is_active)
-        for broker_id in (1, 9):
+        # One of the three is in the process of the active controller.
+        for broker_id in (1, 2, 3, 9):
             note = f"of {broker_id} at the {'active' if is_active else 'standby'} controller"
             for api in ("BrokerHeartbeat", "AllocateProducerIds", "AssignReplicasToDirs"):
                 _codes(peer, api, note, broker_id=broker_id, broker_epoch=1 << 40)

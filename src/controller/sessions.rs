@@ -124,8 +124,12 @@ impl Sessions {
     pub fn is_taken(&self, id: NodeId, now: Instant) -> bool {
         let Some(session) = self.brokers.get(&id) else { return false };
         let limit = if session.was_heard { self.timeout } else { self.timeout / 4 };
-        let has_time = !session.has_ended && now.since(session.heard) < limit;
-        id != self.local && !session.is_fenced && has_time
+        let may_live = match id == self.local {
+            // Without a heartbeat it is the registration of the process before this one.
+            true => session.was_heard,
+            false => now.since(session.heard) < limit,
+        };
+        may_live && !session.has_ended && !session.is_fenced
     }
 
     /// Whether all other active brokers have read that this one is in controlled shutdown.
@@ -257,5 +261,7 @@ mod tests {
         sessions.on_heartbeat(&heartbeat(2), at(2));
         assert!(sessions.is_taken(NodeId(2), at(10)) && !sessions.is_taken(NodeId(2), at(11)));
         assert!(!sessions.is_taken(NodeId(1), at(0)), "this process is the only one of its id");
+        sessions.on_heartbeat(&heartbeat(1), at(1));
+        assert!(sessions.is_taken(NodeId(1), at(60)), "and no other one takes it");
     }
 }

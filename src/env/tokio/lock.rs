@@ -55,7 +55,11 @@ impl TokioLock {
 impl Drop for TokioLock {
     fn drop(&mut self) {
         let mut held = LOCKS_HELD.lock().expect("nothing panics while it holds the list");
-        drop(self.file.take());
+        if let Some(file) = self.file.take() {
+            // Closing is not enough. A child process that another thread is starting has a copy of the
+            // descriptor until it executes its program, and the copy would keep the lock.
+            let _ = rustix::fs::flock(&file, FlockOperation::Unlock);
+        }
         held.remove(&self.path);
     }
 }
@@ -91,5 +95,15 @@ mod tests {
         let inode = format!(":{} ", fs::metadata(&path).unwrap().ino());
         let held = |kind| locks.lines().any(|line| line.contains(&inode) && line.contains(kind));
         assert!(held("FLOCK") && held("POSIX"), "{locks}");
+    }
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_the_lock() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(".lock");
+        let lock = TokioLock::take(&path).unwrap();
+        let _inherited = lock.file.as_ref().unwrap().try_clone().unwrap();
+        drop(lock);
+        TokioLock::take(&path).unwrap();
     }
 }
