@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use crate::api::RequestContext;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
-use crate::partition::list_offsets::ListedOffset;
+use crate::partition::list_offsets::{ListOffsetsParams, ListedOffset};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest};
 use crate::protocol::messages::list_offsets_response::{
@@ -32,13 +32,15 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 const EPOCHS_SINCE: i16 = 4;
 const OFFSET_NOT_AVAILABLE_SINCE: i16 = 5;
 const READ_COMMITTED: i8 = 1;
+const CONSUMER_REPLICA_ID: i32 = -1;
+/// Sent by tools that compare replicas. Followers answer them, too.
+const DEBUGGING_REPLICA_ID: i32 = -2;
 
 pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
     request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
     let image = ctx.broker.image();
-    let committed_only = request.isolation_level == READ_COMMITTED;
     let twice = duplicates(&request);
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut answered = BTreeSet::new();
@@ -51,8 +53,13 @@ pub async fn handle<E: Env>(
             let found = if twice.contains(&(&*topic.name, requested.partition_index)) {
                 Err(ErrorCode::InvalidRequest)
             } else {
-                let reader = (committed_only, request.replica_id >= 0);
-                find(&ctx, &image, &topic.name, requested, reader).await
+                let params = ListOffsetsParams {
+                    current_epoch: LeaderEpoch(requested.current_leader_epoch),
+                    leader_only: request.replica_id != DEBUGGING_REPLICA_ID,
+                    from_consumer: request.replica_id == CONSUMER_REPLICA_ID,
+                    read_committed: request.isolation_level == READ_COMMITTED,
+                };
+                find(&ctx, &image, &topic.name, requested, params).await
             };
             partitions.push(answer(ctx.version, requested.partition_index, found));
         }
@@ -89,21 +96,19 @@ async fn find<E: Env>(
     image: &MetadataImage,
     topic: &str,
     requested: &ListOffsetsPartition,
-    (committed_only, is_follower): (bool, bool),
+    params: ListOffsetsParams,
 ) -> Result<Option<ListedOffset>, ErrorCode> {
     if requested.timestamp < 0 && ctx.version < place_version_min(requested.timestamp) {
         return Err(ErrorCode::UnsupportedVersion);
     }
     let topic = image.topic(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     let partition = ctx.partition(topic, requested.partition_index)?;
-    let epoch = LeaderEpoch(requested.current_leader_epoch);
     let found = match requested.timestamp {
-        LATEST if is_follower => partition.log_end_offset(epoch).map(Some),
-        LATEST => partition.latest_offset(epoch, committed_only).map(Some),
-        EARLIEST | EARLIEST_LOCAL => partition.earliest_offset(epoch).map(Some),
-        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => partition.latest_tiered_offset(epoch),
-        MAX_TIMESTAMP => partition.max_timestamp_offset(epoch, committed_only).await,
-        timestamp_ms => partition.offset_for_timestamp(timestamp_ms, epoch, committed_only).await,
+        LATEST => partition.latest_offset(params).map(Some),
+        EARLIEST | EARLIEST_LOCAL => partition.earliest_offset(params).map(Some),
+        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => partition.latest_tiered_offset(params),
+        MAX_TIMESTAMP => partition.max_timestamp_offset(params).await,
+        timestamp_ms => partition.offset_for_timestamp(timestamp_ms, params).await,
     };
     found.map_err(|error| match ErrorCode::from(&error) {
         ErrorCode::OffsetNotAvailable if ctx.version < OFFSET_NOT_AVAILABLE_SINCE => {

@@ -25,6 +25,7 @@ mod cleaned_segment;
 pub mod cleaning;
 mod dirty_keys;
 mod filter;
+mod hashed_records;
 mod offset_map;
 pub mod replacement;
 pub mod throttle;

@@ -122,14 +122,21 @@ impl<E: Env> State<E> {
         Ok(self.replica.check_leader(current)?)
     }
 
-    fn read(&self, params: &FetchParams) -> Result<LogReadInfo<E>, FetchError> {
-        match params.leader_only {
-            true => self.check_readable(params.current_epoch)?,
-            false => {
-                self.check_available()?;
-                self.replica.check_epoch(params.current_epoch)?;
-            }
+    /// The same for a reader that may also ask a follower.
+    pub(super) fn check_readable_by(
+        &self,
+        current: LeaderEpoch,
+        leader_only: bool,
+    ) -> Result<(), FetchError> {
+        if leader_only {
+            return self.check_readable(current);
         }
+        self.check_available()?;
+        Ok(self.replica.check_epoch(current)?)
+    }
+
+    fn read(&self, params: &FetchParams) -> Result<LogReadInfo<E>, FetchError> {
+        self.check_readable_by(params.current_epoch, params.leader_only)?;
         let high_watermark = self.replica.high_watermark();
         let last_stable_offset = self.log.last_stable_offset(high_watermark);
         let mut read = LogReadInfo {

@@ -7,6 +7,17 @@ use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State};
 use crate::types::{LeaderEpoch, Offset};
 
+/// Who asks for an offset.
+#[derive(Clone, Copy, Debug)]
+pub struct ListOffsetsParams {
+    /// The leader epoch that the client knows; -1 if the client does not send it.
+    pub current_epoch: LeaderEpoch,
+    pub leader_only: bool,
+    /// Others see everything that was written.
+    pub from_consumer: bool,
+    pub read_committed: bool,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListedOffset {
     pub offset: Offset,
@@ -40,31 +51,22 @@ impl From<OffsetAndTimestamp> for ListedOffset {
 }
 
 impl<E: Env> Partition<E> {
-    /// The end for consumers: the high watermark or the last stable offset.
+    /// The end for this reader: the last stable offset, the high watermark, or the end of the log.
     pub fn latest_offset(
         &self,
-        requested: LeaderEpoch,
-        committed_only: bool,
+        params: ListOffsetsParams,
     ) -> Result<ListedOffset, ListOffsetsError> {
         let state = self.lock();
-        let offset = state.last_fetchable_offset(requested, committed_only)?;
+        let offset = state.last_fetchable_offset(params)?;
         Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch: state.log.latest_epoch() })
-    }
-
-    /// The end of the log, for followers.
-    pub fn log_end_offset(&self, requested: LeaderEpoch) -> Result<ListedOffset, ListOffsetsError> {
-        let state = self.lock();
-        state.check_readable(requested)?;
-        let (offset, leader_epoch) = (state.log.end(), state.log.latest_epoch());
-        Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch })
     }
 
     pub fn earliest_offset(
         &self,
-        requested: LeaderEpoch,
+        params: ListOffsetsParams,
     ) -> Result<ListedOffset, ListOffsetsError> {
         let state = self.lock();
-        state.check_readable(requested)?;
+        state.check_listable(params)?;
         let offset = state.log.start();
         let leader_epoch = state.log.epochs().epoch_for_offset(offset);
         Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch })
@@ -73,9 +75,9 @@ impl<E: Env> Partition<E> {
     /// Tiered storage is not supported.
     pub fn latest_tiered_offset(
         &self,
-        requested: LeaderEpoch,
+        params: ListOffsetsParams,
     ) -> Result<Option<ListedOffset>, ListOffsetsError> {
-        self.lock().check_readable(requested)?;
+        self.lock().check_listable(params)?;
         Ok(None)
     }
 
@@ -83,12 +85,11 @@ impl<E: Env> Partition<E> {
     pub async fn offset_for_timestamp(
         &self,
         timestamp_ms: i64,
-        requested: LeaderEpoch,
-        committed_only: bool,
+        params: ListOffsetsParams,
     ) -> Result<Option<ListedOffset>, ListOffsetsError> {
         let (limit, lookup) = {
             let state = self.lock();
-            (state.last_fetchable_offset(requested, committed_only)?, state.log.timestamp_lookup())
+            (state.last_fetchable_offset(params)?, state.log.timestamp_lookup())
         };
         let found = lookup.at_or_after(timestamp_ms, limit).await;
         let found = found.map_err(|error| self.on_read_error(lookup.start(), &error))?;
@@ -98,12 +99,11 @@ impl<E: Env> Partition<E> {
     /// The first record with the largest timestamp.
     pub async fn max_timestamp_offset(
         &self,
-        requested: LeaderEpoch,
-        committed_only: bool,
+        params: ListOffsetsParams,
     ) -> Result<Option<ListedOffset>, ListOffsetsError> {
         let (limit, lookup) = {
             let state = self.lock();
-            (state.last_fetchable_offset(requested, committed_only)?, state.log.timestamp_lookup())
+            (state.last_fetchable_offset(params)?, state.log.timestamp_lookup())
         };
         let found = lookup.largest_timestamp(limit).await;
         let found = found.map_err(|error| self.on_read_error(lookup.start(), &error))?;
@@ -112,19 +112,22 @@ impl<E: Env> Partition<E> {
 }
 
 impl<E: Env> State<E> {
+    fn check_listable(&self, params: ListOffsetsParams) -> Result<(), FetchError> {
+        self.check_readable_by(params.current_epoch, params.leader_only)
+    }
+
     /// Not available while the high watermark is behind the start of the leader's epoch: the previous
     /// leader may have answered a higher offset (KIP-207).
-    fn last_fetchable_offset(
-        &self,
-        requested: LeaderEpoch,
-        committed_only: bool,
-    ) -> Result<Offset, ListOffsetsError> {
-        self.check_readable(requested)?;
+    fn last_fetchable_offset(&self, params: ListOffsetsParams) -> Result<Offset, ListOffsetsError> {
+        self.check_listable(params)?;
+        if !params.from_consumer {
+            return Ok(self.log.end());
+        }
         if self.replica.is_behind_epoch_start() {
             return Err(ListOffsetsError::OffsetNotAvailable);
         }
         let high_watermark = self.replica.high_watermark();
-        Ok(if committed_only {
+        Ok(if params.read_committed {
             self.log.last_stable_offset(high_watermark)
         } else {
             high_watermark

@@ -141,7 +141,7 @@ impl<E: Env> Partition<E> {
     /// The state of all producers of the log.
     pub fn active_producers(&self) -> Result<Vec<(ProducerId, ProducerState)>, FetchError> {
         let state = self.lock();
-        state.check_readable(LeaderEpoch(-1))?;
+        state.check_available()?;
         let producers = state.log.producers().iter();
         Ok(producers.map(|(id, producer)| (id, producer.clone())).collect())
     }

@@ -15,7 +15,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite};
 
 use super::Shared;
 use super::close_reason::CloseReason;
@@ -425,12 +425,7 @@ impl<E: Env> Connection<E> {
 
     async fn write_all(&mut self, slices: &mut VecDeque<Bytes>) -> Result<(), CloseReason> {
         while !slices.is_empty() {
-            let mut vector = [IoSlice::new(&[]); SLICES_MAX];
-            let count = slices.len().min(SLICES_MAX);
-            for (slot, slice) in vector.iter_mut().zip(slices.iter()) {
-                *slot = IoSlice::new(slice);
-            }
-            let mut written = self.write_some(&vector[..count]).await?;
+            let mut written = self.write_some(slices).await?;
             while let Some(front) = slices.front_mut() {
                 if front.len() > written {
                     front.advance(written);
@@ -443,13 +438,29 @@ impl<E: Env> Connection<E> {
         Ok(())
     }
 
-    async fn write_some(&mut self, vector: &[IoSlice<'_>]) -> Result<usize, CloseReason> {
-        let writing = self.writer.write_vectored(vector);
+    async fn write_some(&mut self, slices: &VecDeque<Bytes>) -> Result<usize, CloseReason> {
+        let writing = poll_fn(|cx| poll_write(Pin::new(&mut self.writer), slices, cx));
         match until_stalled(&self.shared, !self.unsent_permits.is_empty(), writing).await? {
             0 => Err(io::Error::from(io::ErrorKind::WriteZero).into()),
             written => Ok(written),
         }
     }
+}
+
+/// No `async fn`: the vector would be a part of each connection, and seldom in the cache of the processor.
+fn poll_write(
+    writer: Pin<&mut impl AsyncWrite>,
+    slices: &VecDeque<Bytes>,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<usize>> {
+    if slices.len() == 1 {
+        return writer.poll_write(cx, &slices[0]);
+    }
+    let mut vector = [IoSlice::new(&[]); SLICES_MAX];
+    for (slot, slice) in vector.iter_mut().zip(slices) {
+        *slot = IoSlice::new(slice);
+    }
+    writer.poll_write_vectored(cx, &vector[..slices.len().min(SLICES_MAX)])
 }
 
 /// Waits until the peer has read some bytes. Closes the connection if the peer reads nothing for long, and

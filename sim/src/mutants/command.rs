@@ -54,7 +54,7 @@ pub struct Arguments {
     /// Simulated seconds of faults per seed, instead of what it says itself
     #[arg(long)]
     time: Option<u64>,
-    /// Minutes for the seeds of each
+    /// Minutes for the seeds of each planted bug, or of all generated changes together
     #[arg(long, default_value_t = 10)]
     minutes_max: u64,
     /// Processes at once

@@ -14,7 +14,8 @@ use std::process::Command;
 use clap::Args;
 
 use self::equivalent::Equivalents;
-use self::report::Summary;
+use self::pool::Pool;
+use self::report::{Judged, Summary};
 use self::sites::Change;
 use super::command::Limits;
 use super::weave::{self, Numbered, Woven};
@@ -23,6 +24,7 @@ use crate::prng::{Prng, Subsystem};
 
 mod cargo_test;
 mod equivalent;
+mod pool;
 mod reached;
 mod report;
 mod simulated;
@@ -62,16 +64,17 @@ pub fn run(arguments: &Generated, count: usize, limits: &Limits) -> Result<Summa
         Some(revision) => changed_since(revision)?,
         None => BTreeSet::new(),
     };
-    let candidates = candidates(&sources, &equivalents, &first, limits.first_seed)?;
+    let candidates = candidates(&sources, &first, limits.first_seed)?;
     println!("{} places to change in {} files", candidates.len(), sources.len());
     let chosen = weave::choose(candidates.into_iter(), count);
     let (program, chosen, refused) = build(&workshop, &sources, chosen)?;
     println!("{} changes built, {refused} refused by the compiler", chosen.len());
-    let mut judged = simulated::judge(chosen, program, &workshop, limits)?;
-    if !arguments.without_tests {
-        cargo_test::judge(&workshop, &mut judged, limits.jobs)?;
+    let pool = Pool::new(chosen.into_iter().map(|each| Judged::new(each, &equivalents)).collect());
+    let seeds = simulated::judge(&pool, &program, &workshop.runs(), limits)?;
+    if !arguments.without_tests && pool.unnoticed() > 0 {
+        cargo_test::judge(&pool, &workshop, limits.jobs)?;
     }
-    Ok(Summary { first_seed: limits.first_seed, refused, judged })
+    Ok(Summary { first_seed: limits.first_seed, seeds, refused, judged: pool.into_judged() })
 }
 
 /// Files of `src/`, by their paths below the repository.
@@ -113,20 +116,22 @@ fn git(arguments: &[&str]) -> Result<String, String> {
 }
 
 /// All changes that may be made, in the order of `seed`; those of the files in `first` come first.
+/// The place of a change depends on its own words alone, so a seed chooses the same ones when other code changes.
 fn candidates(
     sources: &BTreeMap<String, String>,
-    equivalents: &Equivalents,
     first: &BTreeSet<String>,
     seed: u64,
 ) -> Result<Vec<(String, Change)>, String> {
-    let mut chance = Prng::stream(seed, Subsystem::Plan, u64::MAX, 0);
+    let prng = Prng::stream(seed, Subsystem::Plan, u64::MAX, 0);
     let mut all = vec![];
     for (path, source) in sources {
         let found = sites::find(source).map_err(|error| format!("{path}: {error}"))?;
+        let mut streams = BTreeMap::new();
         for change in found {
-            if !equivalents.has(path, &change) {
-                all.push((!first.contains(path), chance.next_u64(), path.clone(), change));
-            }
+            let stream = streams.entry(equivalent::key(path, &change)).or_insert_with_key(|key| {
+                key.bytes().fold(prng.fork(0), |stream, byte| stream.fork(byte.into()))
+            });
+            all.push((!first.contains(path), stream.next_u64(), path.clone(), change));
         }
     }
     all.sort_by_key(|(is_late, draw, ..)| (*is_late, *draw));

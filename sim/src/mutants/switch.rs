@@ -1,32 +1,34 @@
-//! Which of the changes in this copy is in force, and which of them a process comes by.
+//! Which of the changes in this copy are in force, and which of them a process comes by.
 
-use std::collections::BTreeSet;
 use std::env::var;
 use std::fs::File;
 use std::io::Write;
-use std::sync::{LazyLock, Mutex};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-static IN_FORCE: LazyLock<u32> =
-    LazyLock::new(|| var("OTTLA_MUTANT").ok().and_then(|number| number.parse().ok()).unwrap_or(0));
+const NUMBERS: usize = 1 << 16;
 
-/// The file for them, and those that are in it.
-static REACHED: LazyLock<Option<(File, Mutex<BTreeSet<u32>>)>> = LazyLock::new(|| {
-    let path = var("OTTLA_MUTANTS_REACHED").ok()?;
-    let file = File::options().append(true).create(true).open(path).ok()?;
-    Some((file, Mutex::default()))
+static IN_FORCE: LazyLock<Vec<bool>> = LazyLock::new(|| {
+    let mut in_force = vec![false; NUMBERS];
+    for number in var("OTTLA_MUTANT").unwrap_or_default().split(',') {
+        in_force[number.parse().unwrap_or(0)] = true;
+    }
+    in_force
 });
 
-#[inline]
-pub fn is(number: u32) -> bool {
-    if let Some((file, written)) = &*REACHED {
-        write_down(file, written, number);
+static IS_REACHED: [AtomicBool; NUMBERS] = [const { AtomicBool::new(false) }; NUMBERS];
+
+pub fn is(number: usize) -> bool {
+    if !IS_REACHED[number].load(Ordering::Relaxed) {
+        IS_REACHED[number].store(true, Ordering::Relaxed);
+        write_down(number);
     }
-    *IN_FORCE == number
+    IN_FORCE[number]
 }
 
-fn write_down(mut file: &File, written: &Mutex<BTreeSet<u32>>, number: u32) {
-    let is_new = written.lock().expect("nobody panics with it").insert(number);
-    if is_new {
-        file.write_all(format!("{number}\n").as_bytes()).expect("the file takes a line");
-    }
+fn write_down(number: usize) {
+    let Ok(path) = var("OTTLA_MUTANTS_REACHED") else { return };
+    let file = File::options().append(true).create(true).open(path);
+    let written = file.and_then(|mut file| file.write_all(format!("{number}\n").as_bytes()));
+    written.expect("the file takes a line");
 }

@@ -1,6 +1,7 @@
 //! The first pass over a log that is cleaned: finds the latest offset of each key in its dirty part. Pure.
 
 use crate::log::cleaner::filter::UnreadableBatch;
+use crate::log::cleaner::hashed_records::HashedRecords;
 use crate::log::cleaner::offset_map::OffsetMap;
 use crate::log::cleaner::transactions::Transactions;
 use crate::protocol::records::batch::Batch;
@@ -44,10 +45,10 @@ impl DirtyKeys {
     }
 
     fn map(&mut self, batch: &Batch) -> Result<bool, UnreadableBatch> {
-        for record in UnreadableBatch::records(batch) {
-            let record = record?;
+        let mut records = HashedRecords::new(UnreadableBatch::records(batch));
+        while let Some((record, key)) = records.next(&self.latest)? {
             let offset = batch.offset_of(&record);
-            if let Some(key) = &record.key
+            if let Some(key) = key
                 && offset >= self.from
                 && !self.latest.put(key, offset)
             {

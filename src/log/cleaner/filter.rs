@@ -8,7 +8,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::log::cleaner::offset_map::OffsetMap;
+use crate::log::cleaner::hashed_records::HashedRecords;
+use crate::log::cleaner::offset_map::{KeyHash, OffsetMap};
 use crate::log::cleaner::transactions::Transactions;
 use crate::protocol::records::batch::{Batch, BatchHeader};
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
@@ -103,9 +104,9 @@ impl Filter {
         let is_over = horizon.is_some_and(|horizon| horizon <= self.now_ms);
         let (mut kept, mut has_tombstone) = (Vec::new(), false);
         if !is_unneeded || batch.is_control() && !is_over {
-            for record in UnreadableBatch::records(batch) {
-                let record = record?;
-                if batch.is_control() || self.stays(batch, &record, is_over) {
+            let mut records = HashedRecords::new(UnreadableBatch::records(batch));
+            while let Some((record, key)) = records.next(&self.latest)? {
+                if batch.is_control() || self.stays(batch, &record, key, is_over) {
                     has_tombstone |= record.value.is_none();
                     kept.push(record);
                 }
@@ -128,12 +129,12 @@ impl Filter {
         Ok(Filtered::Rewritten(with_records(batch, kept, horizon)))
     }
 
-    fn stays(&self, batch: &Batch, record: &Record, is_over: bool) -> bool {
+    fn stays(&self, batch: &Batch, record: &Record, key: Option<KeyHash>, is_over: bool) -> bool {
         let offset = batch.offset_of(record);
         if offset >= self.mapped_end {
             return true;
         }
-        let Some(key) = &record.key else { return false };
+        let Some(key) = key else { return false };
         let is_latest = self.latest.latest(key).is_none_or(|latest| offset >= latest);
         is_latest && (record.value.is_some() || !is_over)
     }

@@ -12,6 +12,10 @@ type Entry = [u64; 3];
 
 const ENTRY_BYTES: usize = size_of::<Entry>();
 
+/// Valid only for the map that computed it.
+#[derive(Clone, Copy)]
+pub struct KeyHash(Hash128);
+
 pub struct OffsetMap {
     entries: Vec<Entry>,
     len: usize,
@@ -33,8 +37,7 @@ impl OffsetMap {
 
     /// Sets the latest offset of a key. Returns false if the map is full.
     #[must_use]
-    pub fn put(&mut self, key: &[u8], offset: Offset) -> bool {
-        let hash = self.hash(key);
+    pub fn put(&mut self, KeyHash(hash): KeyHash, offset: Offset) -> bool {
         let at = self.find(hash);
         let next = u64::try_from(offset.0).expect("a record has an offset") + 1;
         let [.., known] = self.entries[at];
@@ -49,19 +52,29 @@ impl OffsetMap {
         true
     }
 
-    pub fn latest(&self, key: &[u8]) -> Option<Offset> {
-        let [.., next] = self.entries[self.find(self.hash(key))];
+    pub fn latest(&self, KeyHash(hash): KeyHash) -> Option<Offset> {
+        let [.., next] = self.entries[self.find(hash)];
         next.checked_sub(1).map(|offset| Offset(offset as i64))
     }
 
-    fn hash(&self, key: &[u8]) -> Hash128 {
-        self.hasher.hash(key)
+    pub fn hash(&self, key: &[u8]) -> KeyHash {
+        KeyHash(self.hasher.hash(key))
+    }
+
+    /// Loads the entries of these keys into the cache of the processor. An entry may span two of its lines.
+    pub fn prefetch(&self, keys: impl Iterator<Item = KeyHash>) {
+        let entries = keys.map(|KeyHash(hash)| &self.entries[self.first_index(hash)]);
+        std::hint::black_box(entries.fold(0, |all, [first, _, last]| all ^ first ^ last));
+    }
+
+    fn first_index(&self, hash: Hash128) -> usize {
+        ((u128::from(hash.h1) * self.entries.len() as u128) >> 64) as usize
     }
 
     /// The index of the key's entry, or of the free entry for it.
     fn find(&self, hash: Hash128) -> usize {
         let len = self.entries.len();
-        let mut at = ((u128::from(hash.h1) * len as u128) >> 64) as usize;
+        let mut at = self.first_index(hash);
         while self.entries[at][2] != 0 && self.entries[at][..2] != [hash.h1, hash.h2] {
             at = if at + 1 == len { 0 } else { at + 1 };
         }
@@ -81,29 +94,33 @@ mod tests {
         let mut model = BTreeMap::new();
         for offset in 0..50_000u64 {
             let key = (offset * offset % 20_011).to_be_bytes();
-            assert!(map.put(&key, Offset(offset as i64)));
+            assert!(map.put(map.hash(&key), Offset(offset as i64)));
             model.insert(key, offset as i64);
         }
         assert_eq!(map.len, model.len());
-        assert!(model.iter().all(|(key, &offset)| map.latest(key) == Some(Offset(offset))));
-        assert_eq!(map.latest(b"another"), None);
+        assert!(
+            model.iter().all(|(key, &offset)| map.latest(map.hash(key)) == Some(Offset(offset)))
+        );
+        assert_eq!(map.latest(map.hash(b"another")), None);
     }
 
     #[test]
     fn it_takes_no_more_than_it_was_allowed() {
         let mut map = OffsetMap::new(1000, 100 * ENTRY_BYTES, 0.5, [7; 16]);
-        let taken = (0..100u8).take_while(|key| map.put(&[*key], Offset(i64::from(*key)))).count();
+        let taken = (0..100u8)
+            .take_while(|key| map.put(map.hash(&[*key]), Offset(i64::from(*key))))
+            .count();
         assert_eq!(taken, 50);
-        assert!(map.put(&[7], Offset(1000)), "a key that it has needs no room");
-        assert_eq!(map.latest(&[7]), Some(Offset(1000)));
+        assert!(map.put(map.hash(&[7]), Offset(1000)), "a key that it has needs no room");
+        assert_eq!(map.latest(map.hash(&[7])), Some(Offset(1000)));
     }
 
     #[test]
     fn odd_options_still_leave_room_for_a_key_and_an_end_of_the_search() {
         for load_factor in [-1.0, 0.0, 1.0, 5.0, f64::NAN] {
             let mut map = OffsetMap::new(1, 0, load_factor, [7; 16]);
-            assert!(map.put(b"a", Offset(0)), "{load_factor}");
-            assert_eq!(map.latest(b"b"), None);
+            assert!(map.put(map.hash(b"a"), Offset(0)), "{load_factor}");
+            assert_eq!(map.latest(map.hash(b"b")), None);
         }
     }
 }

@@ -3,107 +3,65 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use super::pool::Pool;
 use super::reached::Reached;
-use super::report::{Judged, Noticed};
-use super::simulated::for_each;
+use super::report::Noticed;
+use super::simulated::{for_each, time_limit};
 use crate::mutants::weave::{REACHED_VARIABLE, VARIABLE};
 use crate::mutants::workshop::Workshop;
 
-/// A changed test may run for ever: how much longer than all of them together without a change.
-const TIMES_SLOWER_MAX: u32 = 2;
-const SECONDS_MORE: u64 = 10;
+const UNCHANGED_TEST_MAX: Duration = Duration::from_secs(120);
 
-struct Suite {
-    program: PathBuf,
-    tests: Vec<Passing>,
-}
+/// Tests that start nodes wait for much of their time.
+const TESTS_PER_JOB: u64 = 2;
 
-/// A test that passes as long as nothing is changed. Some do not: the copy itself breaks a rule of the house.
-struct Passing {
-    name: String,
-    reached: Reached,
-    lasts: Duration,
-}
-
-/// Completes `judged`: runs the tests for those that nobody noticed yet.
-pub fn judge(workshop: &Workshop, judged: &mut [Judged], jobs: u64) -> Result<(), String> {
-    let mut missed: Vec<&mut Judged> =
-        judged.iter_mut().filter(|judged| judged.noticed.is_none()).collect();
-    if missed.is_empty() {
-        return Ok(());
-    }
-    println!("{} go to the ordinary tests", missed.len());
-    let tree = workshop.tree();
-    let programs = workshop.compile_tests()?.into_iter();
-    let suites = programs.map(|program| Suite::new(program, workshop, jobs));
-    let suites: Vec<Suite> = suites.collect::<Result<_, String>>()?;
-    let numbers: Vec<u32> = missed.iter().map(|judged| judged.number).collect();
-    let failures = for_each(numbers, jobs, |number| {
-        let failure = suites.iter().find_map(|suite| suite.failure(&tree, *number));
-        println!("{number}: {}", failure.as_deref().unwrap_or("no test fails"));
-        failure
-    });
-    for (judged, failure) in missed.iter_mut().zip(failures) {
-        if let Some(first_failed) = failure {
-            judged.noticed = Some(Noticed::Tests { first_failed });
-            println!("{}", judged.line());
-        }
-    }
-    Ok(())
-}
-
-impl Suite {
-    /// Runs each test in a process of its own without a change, and sees what it comes by.
-    fn new(program: PathBuf, workshop: &Workshop, jobs: u64) -> Result<Suite, String> {
+/// Runs each test in a process of its own: without a change, and then with those that it comes by.
+pub fn judge(pool: &Pool, workshop: &Workshop, jobs: u64) -> Result<(), String> {
+    println!("{} go to the ordinary tests", pool.unnoticed());
+    for program in workshop.compile_tests()? {
         let listed = Command::new(&program).args(["--list", "--format", "terse"]).output();
         let listed = listed.map_err(|error| format!("{}: {error}", program.display()))?;
         let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
         let names = listed.lines().filter_map(|line| line.strip_suffix(": test"));
-        let names: Vec<(usize, String)> = names.map(str::to_string).enumerate().collect();
-        let tests = for_each(names, jobs, |(number, name)| {
-            let written = workshop.runs().join(format!("reached-by-test-{number}"));
-            let _ = std::fs::remove_file(&written);
-            let begun = Instant::now();
-            let mut command = Command::new(&program);
-            command.args(["--exact", name]).env(REACHED_VARIABLE, &written);
-            let passes = run(&mut command, &workshop.tree()).is_empty();
-            let (name, lasts) = (name.clone(), begun.elapsed());
-            let passing = Reached::read(&written).map(|reached| Passing { name, reached, lasts });
-            passes.then_some(passing).transpose()
+        let judged = for_each((0..).zip(names).collect(), TESTS_PER_JOB * jobs, |test| {
+            judge_with(*test, pool, &program, workshop)
         });
-        let tests = tests.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
-        Ok(Suite { program, tests })
+        judged.into_iter().collect::<Result<(), _>>()?;
     }
-
-    /// The first test that fails with change `number`.
-    fn failure(&self, tree: &Path, number: u32) -> Option<String> {
-        let tests = self.tests.iter().filter(|test| test.reached.has(number));
-        let lasts: Duration = tests.clone().map(|test| test.lasts).sum();
-        if lasts.is_zero() {
-            return None;
-        }
-        let lasts_max = TIMES_SLOWER_MAX * lasts + Duration::from_secs(SECONDS_MORE);
-        let mut command = Command::new("timeout");
-        command.arg(lasts_max.as_secs().to_string()).arg(&self.program).arg("--exact");
-        command.args(tests.map(|test| &test.name)).env(VARIABLE, number.to_string());
-        run(&mut command, tree).into_iter().next()
-    }
+    Ok(())
 }
 
-/// The names of the tests that fail.
-fn run(command: &mut Command, tree: &Path) -> Vec<String> {
-    let command = command.args(["--test-threads", "4"]).current_dir(tree);
-    let Ok(output) = command.stdin(Stdio::null()).output() else { return vec![] };
-    let text = String::from_utf8_lossy(&output.stdout);
-    let failed =
-        text.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
-    let mut failed: Vec<String> = failed.map(str::to_string).collect();
-    if failed.is_empty() && !output.status.success() {
-        failed.push(format!("the test program: {}", output.status));
+fn judge_with(
+    (index, name): (u64, &str),
+    pool: &Pool,
+    program: &Path,
+    workshop: &Workshop,
+) -> Result<(), String> {
+    let passes = |variable: &str, value: &str, limit: Duration| {
+        let mut command = Command::new("timeout");
+        command.arg(limit.as_secs().to_string()).arg(program).args(["--exact", name]);
+        command.env(variable, value).current_dir(workshop.tree());
+        // A property test would first shrink its input, and then keep it for the next change.
+        command.env("PROPTEST_MAX_SHRINK_ITERS", "0");
+        command.env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1");
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.status().is_ok_and(|status| status.success())
+    };
+    let written = workshop.runs().join(format!("reached-by-test-{index}"));
+    let _ = std::fs::remove_file(&written);
+    let begun = Instant::now();
+    // The woven copy itself breaks some rules of `tests/tidy.rs`.
+    if !passes(REACHED_VARIABLE, &written.to_string_lossy(), UNCHANGED_TEST_MAX) {
+        println!("fails unchanged: {name}");
+        return Ok(());
     }
-    failed
+    let limit = time_limit(begun.elapsed());
+    pool.judge(&Reached::read(&written)?, index, |numbers| {
+        (!passes(VARIABLE, numbers, limit)).then(|| Noticed::Tests { first_failed: name.into() })
+    });
+    Ok(())
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 #[derive(Debug, Default, PartialEq)]
-pub struct Reached(BTreeSet<u32>);
+pub struct Reached(pub BTreeSet<u32>);
 
 impl Reached {
     /// Reads what `switch.rs` has written.

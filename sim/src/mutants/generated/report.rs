@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::equivalent::key;
+use super::equivalent::{Equivalents, key};
 use super::sites::Rule;
 use crate::mutants::weave::Numbered;
 
@@ -12,7 +12,7 @@ use crate::mutants::weave::Numbered;
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Noticed {
-    Simulator { by: String, seeds: usize, seed: u64, core_seconds: f64 },
+    Simulator { by: String, seed: u64 },
     Tests { first_failed: String },
 }
 
@@ -24,8 +24,10 @@ pub struct Judged {
     pub rule: Rule,
     /// As `sim/mutants/equivalent.txt` would name it.
     pub key: String,
-    /// Simulated runs that come by the changed code.
-    pub runs: usize,
+    /// Whether that list has it. It is judged like the others, because the list may be wrong.
+    pub is_listed: bool,
+    /// Simulated runs and tests that came by the change, and passed.
+    pub runs: u32,
     /// `None`: nobody. It is equivalent, or a check is missing.
     pub noticed: Option<Noticed>,
 }
@@ -33,6 +35,7 @@ pub struct Judged {
 #[derive(Debug, Serialize)]
 pub struct Summary {
     pub first_seed: u64,
+    pub seeds: usize,
     /// Changes that do not compile.
     pub refused: usize,
     pub judged: Vec<Judged>,
@@ -43,26 +46,29 @@ struct Counts {
     all: usize,
     simulator: usize,
     tests: usize,
+    equivalent: usize,
 }
 
 impl Judged {
-    pub fn new(numbered: Numbered, runs: usize, noticed: Option<Noticed>) -> Judged {
+    pub fn new(numbered: Numbered, equivalents: &Equivalents) -> Judged {
         let Numbered { number, path, change } = numbered;
-        let key = key(&path, &change);
-        Judged { number, line: change.line, rule: change.rule, path, key, runs, noticed }
+        let (key, is_listed) = (key(&path, &change), equivalents.has(&path, &change));
+        let (line, rule) = (change.line, change.rule);
+        Judged { number, line, rule, path, key, is_listed, runs: 0, noticed: None }
     }
 
     pub fn line(&self) -> String {
-        let Judged { number, path, line, rule, key, runs, noticed } = self;
+        let Judged { number, path, line, rule, key, is_listed, runs, noticed } = self;
         let noticed = match noticed {
-            Some(Noticed::Simulator { by, seeds, core_seconds, .. }) => {
-                format!("simulator, {by} after {seeds} seeds, {core_seconds:.1} s")
+            Some(Noticed::Simulator { by, seed }) => {
+                format!("simulator, {by} with seed {seed} after {runs} others")
             }
             Some(Noticed::Tests { first_failed }) => format!("tests, {first_failed}"),
             None => format!("NOT NOTICED in {runs} runs that come by"),
         };
         let change = key.splitn(3, " | ").nth(2).unwrap_or_default();
-        format!("{number}: {path}:{line} {rule:?}: {change}: {noticed}")
+        let listed = if *is_listed { ", LISTED AS EQUIVALENT" } else { "" };
+        format!("{number}: {path}:{line} {rule:?}: {change}: {noticed}{listed}")
     }
 
     fn layer(&self) -> &str {
@@ -81,35 +87,38 @@ impl Summary {
                 match judged.noticed {
                     Some(Noticed::Simulator { .. }) => counts.simulator += 1,
                     Some(Noticed::Tests { .. }) => counts.tests += 1,
-                    None => {}
+                    None => counts.equivalent += usize::from(judged.is_listed),
                 }
             }
         }
-        let mut text = "| layer | changes | simulator | tests | not noticed |\n".to_string();
-        text += "|---|---|---|---|---|\n";
-        for (layer, Counts { all, simulator, tests }) in layers {
-            let percent = |part: usize| format!("{part} ({} %)", 100 * part / all.max(1));
-            let survivors = percent(all - simulator - tests);
+        let mut text = format!("{} seeds from {} on\n\n", self.seeds, self.first_seed);
+        text += "| layer | changes | equivalent | simulator | tests | not noticed |\n";
+        text += "|---|---|---|---|---|---|\n";
+        for (layer, Counts { all, simulator, tests, equivalent }) in layers {
+            let others = all - equivalent;
+            let percent = |part: usize| format!("{part} ({} %)", 100 * part / others.max(1));
+            let survivors = percent(others - simulator - tests);
             text += &format!(
-                "| {layer} | {all} | {} | {} | {survivors} |\n",
+                "| {layer} | {all} | {equivalent} | {} | {} | {survivors} |\n",
                 percent(simulator),
                 percent(tests)
             );
         }
         text += "\nNot noticed: each is equivalent (then it belongs into the list of those), or a \
                  check is missing\n";
-        for judged in self.judged.iter().filter(|judged| judged.noticed.is_none()) {
-            text += &format!("  line {}, {} runs: {}\n", judged.line, judged.runs, judged.key);
+        for judged in self.judged.iter().filter(|it| it.noticed.is_none() && !it.is_listed) {
+            let Judged { number, line, runs, key, .. } = judged;
+            text += &format!("  {number}: line {line}, {runs} runs: {key}\n");
         }
         text
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
 
-    fn judged(path: &str, noticed: Option<Noticed>) -> Judged {
+    pub fn judged(path: &str, noticed: Option<Noticed>) -> Judged {
         let key = format!("{path} | f | a => b");
         Judged {
             number: 1,
@@ -117,6 +126,7 @@ mod tests {
             line: 7,
             rule: Rule::Bound,
             key,
+            is_listed: false,
             runs: 3,
             noticed,
         }
@@ -128,11 +138,12 @@ mod tests {
         let judged = vec![
             judged("src/log/append.rs", Some(caught)),
             judged("src/log.rs", None),
+            Judged { is_listed: true, ..judged("src/log/append.rs", None) },
             judged("src/api/fetch.rs", None),
         ];
-        let text = Summary { first_seed: 1, refused: 0, judged }.text();
-        assert!(text.contains("| log | 2 | 0 (0 %) | 1 (50 %) | 1 (50 %) |"), "{text}");
-        assert!(text.contains("| together | 3 |") && text.contains("src/log.rs | f | a => b"));
+        let text = Summary { first_seed: 1, seeds: 3, refused: 0, judged }.text();
+        assert!(text.contains("| log | 3 | 1 | 0 (0 %) | 1 (50 %) | 1 (50 %) |"), "{text}");
+        assert!(text.contains("| together | 4 |") && text.contains("src/log.rs | f | a => b"));
         assert!(!text.contains("append.rs"));
     }
 }

@@ -2,63 +2,41 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::pool::Pool;
 use super::reached::Reached;
-use super::report::{Judged, Noticed};
+use super::report::Noticed;
 use crate::commands::process::{self, Program};
 use crate::mutants::command::Limits;
-use crate::mutants::weave::{Numbered, REACHED_VARIABLE, VARIABLE};
-use crate::mutants::workshop::Workshop;
+use crate::mutants::weave::{REACHED_VARIABLE, VARIABLE};
 use crate::mutants::{Mutant, Verdict};
 use crate::plan::Plan;
 
-const SEEDS: u64 = 100;
+const SEEDS: u64 = 300;
 
 /// A changed broker may take all the memory there is.
 const MEMORY_KIB_MAX: u64 = 6 << 20;
 
-/// A changed broker may run for ever.
-const RUN_MAX: Duration = Duration::from_secs(30);
-
-/// A seed that passes as long as nothing is changed.
-struct Passing {
-    seed: u64,
-    plan: String,
-    reached: Reached,
+/// A changed broker may run for ever. This is its limit, where the unchanged one took `unchanged`.
+pub fn time_limit(unchanged: Duration) -> Duration {
+    5 * unchanged + Duration::from_secs(5)
 }
 
-pub fn judge(
-    chosen: Vec<Numbered>,
-    program: PathBuf,
-    workshop: &Workshop,
-    limits: &Limits,
-) -> Result<Vec<Judged>, String> {
+/// Returns the number of seeds that judged.
+pub fn judge(pool: &Pool, program: &Path, runs: &Path, limits: &Limits) -> Result<usize, String> {
     let seconds = limits.seconds.unwrap_or(Mutant::bare("", "").seconds);
-    let count = limits.seeds_max.unwrap_or(SEEDS);
-    let seeds: Vec<u64> = (limits.first_seed..).take(count as usize).collect();
-    let begun = Instant::now();
-    let passing = for_each(seeds, limits.jobs, |seed| {
-        passing(*seed, seconds, &program, &workshop.runs()).transpose()
+    let seeds = (limits.first_seed..).take(limits.seeds_max.unwrap_or(SEEDS) as usize);
+    let deadline = Instant::now() + Duration::from_secs(60 * limits.minutes_max);
+    let judged = for_each(seeds.collect(), limits.jobs, |seed| {
+        let goes_on = Instant::now() < deadline && pool.unnoticed() > 0;
+        Ok(goes_on && judge_with(&Plan::draw_any(*seed, seconds * 1000), pool, program, runs)?)
     });
-    let passing: Vec<Passing> = passing.into_iter().flatten().collect::<Result<_, String>>()?;
-    println!(
-        "{} of {count} seeds pass without a change, in {} s",
-        passing.len(),
-        begun.elapsed().as_secs()
-    );
-    let judged = for_each(chosen, limits.jobs, |numbered| {
-        let reaching = passing.iter().filter(|each| each.reached.has(numbered.number));
-        let noticed = notice(numbered.number, reaching.clone(), &program, limits);
-        let judged = Judged::new(numbered.clone(), reaching.count(), noticed);
-        println!("{}", judged.line());
-        judged
-    });
-    Ok(judged)
+    judged.into_iter().map(|judged| judged.map(usize::from)).sum()
 }
 
 /// Does something with each, `jobs` at once, and keeps their order.
@@ -82,50 +60,29 @@ pub fn for_each<T: Sync, R: Send>(all: Vec<T>, jobs: u64, does: impl Fn(&T) -> R
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-/// `None`: it fails as it is, and would prove nothing.
-fn passing(
-    seed: u64,
-    seconds: u64,
-    program: &Path,
-    runs: &Path,
-) -> Result<Option<Passing>, String> {
-    let plan = Plan::draw_any(seed, seconds * 1000);
-    let limit = process::limit_of(&plan);
-    let plan = serde_json::to_string(&plan).expect("a plan is plain data");
+/// Returns false if the plan fails without a change, and so proves nothing.
+fn judge_with(plan: &Plan, pool: &Pool, program: &Path, runs: &Path) -> Result<bool, String> {
+    let json = serde_json::to_string(plan).expect("a plan is plain data");
+    let run = |variable, limit| {
+        let (path, memory_kib_max) = (program.to_owned(), Some(MEMORY_KIB_MAX));
+        let program = Program { path, variables: vec![variable], memory_kib_max };
+        process::run_program(&program, json.clone(), None, limit)
+    };
+    let (seed, begun) = (plan.seed, Instant::now());
     let written = runs.join(format!("reached-{seed}"));
     let _ = std::fs::remove_file(&written);
-    let variables = vec![(REACHED_VARIABLE, written.display().to_string())];
-    let program = Program { path: program.to_owned(), variables, memory_kib_max: None };
-    let report = process::run_program(&program, plan.clone(), None, limit)?;
-    let reached = Reached::read(&written)?;
-    Ok((!report.is_bad()).then_some(Passing { seed, plan, reached }))
-}
-
-/// Runs seeds until one fails.
-fn notice<'a>(
-    number: u32,
-    seeds: impl Iterator<Item = &'a Passing>,
-    program: &Path,
-    limits: &Limits,
-) -> Option<Noticed> {
-    let mutant = Mutant::bare("", "");
-    let variables = vec![(VARIABLE, number.to_string())];
-    let memory_kib_max = Some(MEMORY_KIB_MAX);
-    let program = Program { path: program.to_owned(), variables, memory_kib_max };
-    let (begun, lasts_max) = (Instant::now(), Duration::from_secs(60 * limits.minutes_max));
-    for (earlier, Passing { seed, plan, .. }) in seeds.enumerate() {
-        if begun.elapsed() > lasts_max {
-            break;
-        }
-        // One that dies without a word or turns in circles has noticed it, too.
-        let verdict = match process::run_program(&program, plan.clone(), None, RUN_MAX) {
+    if run((REACHED_VARIABLE, written.display().to_string()), process::limit_of(plan))?.is_bad() {
+        println!("fails unchanged: cargo sim replay {seed} --time {}", plan.lasts_ms / 1000);
+        return Ok(false);
+    }
+    let (mutant, limit) = (Mutant::bare("", ""), time_limit(begun.elapsed()));
+    pool.judge(&Reached::read(&written)?, seed, |numbers| {
+        let verdict = match run((VARIABLE, numbers.to_string()), limit) {
             Err(_) => mutant.judge_silence(),
             Ok(report) => mutant.judge(report.failure.as_ref()),
         };
-        if let Verdict::Caught(by) = verdict {
-            let core_seconds = begun.elapsed().as_secs_f64();
-            return Some(Noticed::Simulator { by, seeds: earlier + 1, seed: *seed, core_seconds });
-        }
-    }
-    None
+        let Verdict::Caught(by) = verdict else { return None };
+        Some(Noticed::Simulator { by, seed })
+    });
+    Ok(true)
 }
