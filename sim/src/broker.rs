@@ -38,7 +38,7 @@ fn first_controller(node: usize) -> InitialController {
     InitialController { id, host, port: CONTROLLER_PORT, directory: DirectoryId([id as u8; 16]) }
 }
 
-fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
+pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
     let mut settings = ConfigBuilder::default();
     let mut set = |name: &str, value: &str| settings.set(name, value, Origin::CommandLine);
     let is_alone = plan.nodes.len() == 1;

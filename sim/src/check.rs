@@ -15,6 +15,8 @@ pub mod failed_syncs;
 pub mod fetch_sessions;
 pub mod groups;
 pub mod history;
+pub mod latency;
+pub mod partition_changes;
 pub mod state;
 pub mod tables;
 
@@ -147,12 +149,24 @@ invariants! {
         "a decision that somebody was told of is committed",
     CompactionKeepsLatest "I70"
         "compaction removes only what a later record of the key replaces, and tombstones after their time",
+    BackgroundWorkDone "I71"
+        "an idle cluster finishes its checkpoints, snapshots and compactions, and removes what is deleted",
+    CommitsWithoutDelay "I60"
+        "where nothing is broken a commit waits for no timer",
+    DeadBrokerFenced "I72"
+        "a broker whose process has ended is fenced before its session ends",
 }
 
 impl Invariant {
     /// Something good did not happen, rather than something bad.
     pub fn is_liveness(self) -> bool {
-        matches!(self, Invariant::ServesOnceHealed | Invariant::TransactionsEnd)
+        matches!(
+            self,
+            Invariant::ServesOnceHealed
+                | Invariant::TransactionsEnd
+                | Invariant::BackgroundWorkDone
+                | Invariant::DeadBrokerFenced
+        )
     }
 }
 

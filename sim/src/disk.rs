@@ -327,6 +327,9 @@ impl SimDisk {
         let is_whole = path.extension().is_some_and(|kind| kind == "tmp" || kind == "part");
         let window = if is_whole { Window::Replacing } else { Window::Renaming };
         self.node.triggers.fire(window);
+        if path.extension().is_some_and(|kind| kind == "cleaned" || kind == "swap") {
+            self.node.triggers.fire(Window::Swapping);
+        }
     }
 }
 

@@ -93,12 +93,13 @@ const SCOPES_OF_QUORUM: [&str; 6] = [
     "epochs=1,timeouts=1,writes=1,repeats=1",
     "epochs=3,timeouts=4,writes=1,crashes=1,voter_changes=1",
 ];
-const SCOPES_OF_REPLICAS: [&str; 6] = [
+const SCOPES_OF_REPLICAS: [&str; 7] = [
     "writes=2,isr_min=2",
     "writes=1,lags=1,isr_min=1",
     "writes=1,fencings=1,isr_min=2",
     "writes=1,crashes=1,lags=1,isr_min=1",
     "writes=1,crashes=2,isr_min=2",
+    "writes=1,fencings=1,lags=1,repeats=1,isr_min=1",
     "writes=2,crashes=1,fencings=1,lags=1,terms=1,isr_min=2",
 ];
 const SCOPES_OF_GROUPS: [&str; 4] = [

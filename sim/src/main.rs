@@ -27,6 +27,8 @@ mod harness;
 #[cfg(madsim)]
 mod history;
 #[cfg(madsim)]
+mod idle;
+#[cfg(madsim)]
 mod mutants;
 #[cfg(madsim)]
 mod nemesis;

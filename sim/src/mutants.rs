@@ -340,8 +340,10 @@ mod tests {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("mutants");
         let all = workshop::read_all(&dir).unwrap();
         let ids: BTreeSet<u32> = all.iter().filter_map(|mutant| mutant.issue_id).collect();
-        let known =
-            [1, 5, 6, 7, 12, 13, 16, 18, 19, 20, 22, 28, 30, 31, 32, 33, 34, 36, 38, 48, 50];
+        let known = [
+            1, 2, 5, 6, 7, 8, 10, 12, 13, 16, 18, 19, 20, 22, 28, 30, 31, 32, 33, 34, 36, 38, 48,
+            50,
+        ];
         assert_eq!(ids, BTreeSet::from(known));
         let own = all.iter().filter(|m| m.issue_id.is_none() && !m.harmless).count();
         assert!(own >= 14, "{own} of our own");

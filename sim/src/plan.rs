@@ -83,6 +83,9 @@ pub struct Plan {
     /// Whether the nodes are stopped in order, one after the other, before the last kill.
     #[serde(default)]
     pub last_stop: bool,
+    /// Whether the cluster must finish its background work before that, and survive the death of a broker.
+    #[serde(default)]
+    pub idles: bool,
     /// What happens to nodes, at the same moment, before the last reading.
     pub last_kill: Option<LastKill>,
     /// The disk breaks a promise then: it loses the end of a log that was synced. Such a run must

@@ -19,6 +19,7 @@ use crate::budget::Budget;
 use crate::check::damage::{self, DamageChecker};
 use crate::check::failed_syncs::FailedSyncChecker;
 use crate::check::history::{self, Conditions, Excuse, Summary};
+use crate::check::latency::LatencyChecker;
 use crate::check::state::StateChecker;
 use crate::check::{Invariant, Violation};
 use crate::coverage;
@@ -27,6 +28,7 @@ use crate::env::SimEnv;
 use crate::fields::{Fields, Seen};
 use crate::harness::SimHarness;
 use crate::history::Entry;
+use crate::idle;
 use crate::nemesis::Nemesis;
 use crate::net::address_of;
 use crate::operator::{Operator, Restart};
@@ -233,6 +235,13 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     }
     if budget.is_intact() {
         wait_until_replicated(&world, &checker).await?;
+        if plan.idles {
+            idle::wait_for_background_work(&world, &checker, &plan)
+                .await
+                .map_err(violation_failure)?;
+            idle::fail_over(&world, &checker, &plan).await.map_err(violation_failure)?;
+            wait_until_replicated(&world, &checker).await?;
+        }
     }
     if plan.last_stop {
         stop_nodes(&world, &operator, &nodes).await?;
@@ -261,6 +270,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         start_client(&world, &workload, Role::Inspector);
         wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
         wait_until_idle(&world, &plan).await;
+        idle::wait_for_background_work(&world, &checker, &plan).await.map_err(violation_failure)?;
         checker.finish(&world, plan.nodes.len());
         check_not_vacuous(&plan, &checker, &summary, &nemesis)?;
     }
@@ -324,8 +334,10 @@ fn install_hooks(
 ) {
     let (checker, watch) = (checker.clone(), DamageChecker::new(budget.clone()));
     let (observing, seed, syncs) = (operator.clone(), plan.seed, FailedSyncChecker::default());
+    let latency = LatencyChecker::of(plan);
     world.set_observer(Arc::new(move |world, node, event| {
         syncs.observe(world, node, event);
+        latency.observe(world.now(), event).unwrap_or_else(|violation| violation.raise());
         if let Event::LogNotOpened { .. } = event {
             observing.on_log_refused(world, node);
         }

@@ -21,9 +21,12 @@ pub enum Window {
     Renaming,
     /// A small file is being replaced: a checkpoint, a snapshot, the vote.
     Replacing,
+    /// A compacted segment takes the place of others.
+    Swapping,
 }
 
 impl Window {
+    /// Those that every run has.
     pub const ALL: [Window; 5] = [
         Window::Unsynced,
         Window::Syncing,

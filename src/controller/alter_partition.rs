@@ -23,6 +23,7 @@ use crate::protocol::messages::alter_partition_request::{
 use crate::protocol::messages::alter_partition_response::{
     AlterPartitionResponse, PartitionData, TopicData,
 };
+use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
 use crate::types::{LeaderEpoch, NodeId};
 
 #[cfg(test)]
@@ -90,7 +91,11 @@ fn alter_one(
 ) -> Result<PartitionData, ErrorCode> {
     let index = proposal.partition_index;
     let partition = topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    let target = check(context, sender, partition, proposal)?;
+    let target = check(context, sender, partition, proposal).inspect_err(|error| {
+        if *error == ErrorCode::IneligibleReplica {
+            records.push(next_partition_epoch(topic, index));
+        }
+    })?;
     let mut next = PartitionRegistration::clone(partition);
     let election = elections.election(partition);
     if let Some(record) = elections.change(index, partition, target, election) {
@@ -166,4 +171,11 @@ fn members(proposal: &Proposal) -> Vec<BrokerState> {
 fn is_eligible(context: &Context<'_>, member: &BrokerState) -> bool {
     let registered = context.image.active_epoch(NodeId(member.broker_id));
     registered.is_some_and(|epoch| [epoch.0, ANY_EPOCH].contains(&member.broker_epoch))
+}
+
+/// A change of nothing but the partition epoch. After INELIGIBLE_REPLICA the leader commits records without
+/// that replica. An earlier attempt of the proposal may still be on its way, and must not add it then
+/// (docs/decisions/0025).
+fn next_partition_epoch(topic: &Topic, partition_id: i32) -> MetadataRecord {
+    PartitionChangeRecord { topic_id: topic.id, partition_id, ..Default::default() }.into()
 }

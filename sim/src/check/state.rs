@@ -33,6 +33,7 @@ use crate::disk::volume::Volume;
 use crate::plan::{DATA_DIR, Plan, SECOND_DIR};
 use crate::world::World;
 
+mod background;
 mod batches;
 mod cleaning;
 mod committed_log;

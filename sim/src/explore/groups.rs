@@ -115,6 +115,8 @@ pub enum Event {
     CoordinatorFails,
     /// Nothing goes wrong any more.
     Settle,
+    /// The same, but the last member is never heard again.
+    SettleWithoutLast,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -175,6 +177,7 @@ impl World for Group {
         }
         add(timeouts > 0 && !self.coordinator.is_timer_due(), Event::RebalanceTimesOut);
         add(self.coordinator.is_timer_due(), Event::InitialDelayEnds);
+        add(self.members.len() > 1 && self.remaining.consumers > 0, Event::SettleWithoutLast);
         add(failovers > 0, Event::CoordinatorFails);
         events
     }
@@ -211,6 +214,11 @@ impl World for Group {
             }
             Event::InitialDelayEnds => self.end_initial_delay(),
             Event::CoordinatorFails => self.fail_over()?,
+            Event::SettleWithoutLast => {
+                self.abandoned.insert(Text::from((self.members.len() - 1).to_string()));
+                self.members.pop();
+                return self.settle().map(|()| false);
+            }
             Event::Settle => return self.settle().map(|()| false),
         }
         let offsets =

@@ -26,6 +26,7 @@ use ottla::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use ottla::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 use super::search::{Fingerprint, World};
+use crate::check::partition_changes::broken_rule;
 
 const TOPIC: &str = "t";
 const BROKERS: [i32; 3] = [1, 2, 3];
@@ -41,6 +42,8 @@ scope! {
         pub lags: u8,
         /// Controllers that take over, and have not heard any broker yet.
         pub terms: u8,
+        /// Proposals whose first attempt arrives at any time after the second.
+        pub repeats: u8,
         /// `min.insync.replicas`
         pub isr_min: u8,
     }
@@ -88,6 +91,10 @@ pub enum Event {
     /// The broker reads the next change of the metadata.
     Read(u8),
     Deliver(u8),
+    /// A proposal is delivered, and an earlier attempt is still on its way.
+    Overtake(u8),
+    /// That attempt arrives. Nobody waits for its response.
+    DeliverLate,
     /// The message is lost, and its sender learns that.
     Lose(u8),
     /// The leader looks for followers that lag.
@@ -111,6 +118,7 @@ pub struct Partition {
     metadata: Vec<(Arc<MetadataImage>, u64)>,
     brokers: Vec<Arc<Broker>>,
     messages: Vec<Arc<Message>>,
+    overtaken: Option<Arc<Message>>,
     config: Arc<TopicConfig>,
     /// The records that consumers could read.
     committed: Vec<Record>,
@@ -121,6 +129,7 @@ pub struct Partition {
     fencings: u8,
     lags: u8,
     terms: u8,
+    repeats: u8,
 }
 
 fn place(id: NodeId) -> usize {
@@ -205,6 +214,7 @@ impl Partition {
             metadata: vec![],
             brokers,
             messages: vec![],
+            overtaken: None,
             config: Arc::new(config),
             committed: vec![],
             unheard: 0,
@@ -213,6 +223,7 @@ impl Partition {
             fencings: 0,
             lags: 0,
             terms: 0,
+            repeats: 0,
         };
         partition.publish();
         for at in 0..BROKERS.len() {
@@ -238,14 +249,35 @@ impl Partition {
     }
 
     /// The clean election of a replica that lacks committed records would lose them.
-    fn check_leader(&self) -> Result<(), String> {
+    fn check_electable(&self) -> Result<(), String> {
         let (image, _) = self.metadata.last().expect("there is always some");
-        let Some(leader) = registration(image).leader else { return Ok(()) };
-        let broker = &self.brokers[place(leader)];
-        if broker.log.starts_with(&self.committed) {
-            return Ok(());
+        let PartitionRegistration { isr, elr, .. } = registration(image);
+        let lacks = |id: &&NodeId| !self.brokers[place(**id)].log.starts_with(&self.committed);
+        let Some(id) = isr.iter().chain(elr).find(lacks) else { return Ok(()) };
+        Err(format!("broker {} may lead without all committed records", id.0))
+    }
+
+    /// Checks what the controller has decided since the metadata had so many `versions`.
+    fn check_changes(&self, versions: usize) -> Result<(), String> {
+        let broken = self.metadata[versions - 1..].windows(2).find_map(|step| {
+            let (old, new) = (&step[0].0, &step[1].0);
+            broken_rule(new, registration(old), registration(new))
+        });
+        broken.map_or(Ok(()), |rule| Err(rule.to_string()))
+    }
+
+    /// A pending proposal holds up all later ones, so something must be on its way that ends it.
+    fn check_proposals(&self) -> Result<(), String> {
+        let (newest, _) = self.metadata.last().expect("there is always some");
+        for broker in &self.brokers {
+            let Some(proposal) = broker.replica.isr_proposal() else { continue };
+            let is_sent =
+                self.messages.iter().any(|it| it.requester() == broker.id && !it.is_fetch());
+            if !is_sent && proposal.partition_epoch == registration(newest).partition_epoch {
+                return Err(format!("broker {} waits for ever for {proposal:?}", broker.id.0));
+            }
         }
-        Err(format!("broker {} leads without all committed records", leader.0))
+        Ok(())
     }
 
     fn read(&mut self, at: usize, version: usize) -> Result<(), String> {
@@ -435,6 +467,14 @@ impl Partition {
         self.read(at, self.metadata.len() - 1)
     }
 
+    fn look_for_lag(&mut self, at: usize) -> Result<(), String> {
+        self.lags += 1;
+        self.run(at, &[], |broker, effects| {
+            broker.now = broker.now.after(Duration::from_millis(1));
+            broker.replica.on_tick(Duration::ZERO, broker.now, effects);
+        })
+    }
+
     fn heartbeat(&mut self, at: usize) {
         let broker = &self.brokers[at];
         let read = self.metadata[broker.read].0.provenance.end.0 - 1;
@@ -467,8 +507,16 @@ impl Partition {
             || leader.replica.high_watermark() > fetch.high_watermark
     }
 
-    fn used(&self) -> [u8; 6] {
-        [self.writes, self.crashes, self.fencings, self.lags, self.terms, self.unheard]
+    fn used(&self) -> [u8; 7] {
+        [
+            self.writes,
+            self.crashes,
+            self.fencings,
+            self.lags,
+            self.terms,
+            self.repeats,
+            self.unheard,
+        ]
     }
 }
 
@@ -485,11 +533,15 @@ impl World for Partition {
             if !is_waiting {
                 events.push(Event::Deliver(at));
             }
-            // A lost fetch is sent again as it was, but a lost proposal may have been decided.
-            if let Message::Altered { .. } = &**message {
+            // A lost fetch is sent again as it was, but a lost proposal may have been decided or not.
+            if !message.is_fetch() {
                 events.push(Event::Lose(at));
             }
+            if self.repeats < scope.repeats && matches!(**message, Message::Alter { .. }) {
+                events.push(Event::Overtake(at));
+            }
         }
+        events.extend(self.overtaken.is_some().then_some(Event::DeliverLate));
         let (newest, _) = self.metadata.last().expect("there is always some");
         for (at, broker) in (0..).zip(&self.brokers) {
             let unsynced = broker.log.len() - broker.durable_len;
@@ -527,6 +579,7 @@ impl World for Partition {
     }
 
     fn happen(&mut self, event: Event) -> Result<bool, String> {
+        let versions = self.metadata.len();
         match event {
             Event::Write(at) => {
                 self.writes += 1;
@@ -548,20 +601,30 @@ impl World for Partition {
                 let message = self.messages.remove(at.into());
                 self.deliver(&message)?;
             }
+            Event::Overtake(at) => {
+                self.repeats += 1;
+                self.overtaken = Some(self.messages[usize::from(at)].clone());
+                return self.happen(Event::Deliver(at));
+            }
+            Event::DeliverLate => {
+                if let Some(Message::Alter { from, epoch, proposal }) =
+                    self.overtaken.take().as_deref()
+                {
+                    self.alter(*from, *epoch, proposal);
+                }
+            }
             Event::Lose(at) => {
                 let message = self.messages.remove(at.into());
-                let Message::Altered { to, proposal, .. } = &*message else { return Ok(false) };
+                let (Message::Alter { from: to, proposal, .. }
+                | Message::Altered { to, proposal, .. }) = &*message
+                else {
+                    return Ok(false);
+                };
                 let (to, proposal) = (*to, proposal.clone());
                 let result = IsrProposalResult::Unknown;
                 self.deliver(&Message::Altered { to, proposal, result })?;
             }
-            Event::Lag(at) => {
-                self.lags += 1;
-                self.run(at.into(), &[], |broker, effects| {
-                    broker.now = broker.now.after(Duration::from_millis(1));
-                    broker.replica.on_tick(Duration::ZERO, broker.now, effects);
-                })?;
-            }
+            Event::Lag(at) => self.look_for_lag(at.into())?,
             Event::Fence(at) => {
                 self.fencings += 1;
                 self.fence(at.into());
@@ -574,7 +637,9 @@ impl World for Partition {
                 Arc::make_mut(&mut self.controller).begin_term();
             }
         }
-        self.check_leader()?;
+        self.check_changes(versions)?;
+        self.check_electable()?;
+        self.check_proposals()?;
         Ok(true)
     }
 
@@ -593,6 +658,7 @@ impl World for Partition {
             hash.finish()
         });
         hash.add(messages.fold(0, u64::wrapping_add));
+        self.overtaken.iter().for_each(|message| message.add_to(&mut hash));
         for (epoch, number) in &self.committed {
             hash.add(epoch.0 as u64 * 100 + u64::from(*number));
         }

@@ -22,6 +22,9 @@ mod transactors;
 /// Runs that end with a stop in order, and then with the power.
 const STOPS_AT_END: f64 = 0.3;
 
+/// Runs that are idle before the last power loss, which then finds nothing unsynced.
+const IDLES_AT_END: f64 = 0.3;
+
 /// Runs in which nobody waits for the syncs of topics.
 const WITHOUT_FLUSH: f64 = 0.15;
 
@@ -70,6 +73,7 @@ impl Plan {
             faults: vec![],
             core: vec![],
             last_stop: configuration.happens(STOPS_AT_END),
+            idles: stream(16, 0).happens(IDLES_AT_END),
             last_kill: Some(LastKill {
                 how: faults::kill(configuration, Class::PowerLoss),
                 nodes: vec![0],
@@ -102,6 +106,9 @@ impl Plan {
         let relaxing = &mut stream(6, 0);
         if relaxing.happens(WITHOUT_FLUSH) {
             plan.disable_flush(*relaxing.pick(&[2, 100, i64::MAX]));
+            for topic in plan.topics.iter_mut().filter(|_| relaxing.happens(0.5)) {
+                topic.configs.insert("flush.ms".to_string(), "700".to_string());
+            }
         }
         plan
     }

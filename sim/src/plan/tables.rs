@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Plan;
 use super::fault::Class;
 use crate::prng::Prng;
+use crate::triggers::Window;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TablePlan {
@@ -54,6 +55,11 @@ impl Plan {
         set(options, "log.cleaner.min.cleanable.ratio", prng.pick(&["0", "0.1", "0.5"]));
         self.tables =
             (1..=count).map(|number| table(&mut streams(number), self.lasts_ms)).collect();
+        let triggers = self.faults.iter_mut().filter_map(|planned| planned.trigger.as_mut());
+        for trigger in triggers.filter(|_| count > 0 && prng.happens(0.4)) {
+            // A swap takes several syncs.
+            (trigger.window, trigger.into_micros) = (Window::Swapping, 4 * trigger.into_micros);
+        }
     }
 }
 

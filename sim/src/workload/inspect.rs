@@ -516,6 +516,11 @@ impl<E: Env> Inspector<'_, E> {
             expect_equal("caught up after the last fetch", is_later, false)?;
             let node = replica.replica_id as usize - 1;
             let is_told = replica.replica_directory_id != DirectoryId::ZERO;
+            expect_equal(
+                "directory of a replica",
+                is_told || !self.workload.plan.has_dynamic_voters(),
+                true,
+            )?;
             if let Some(properties) = self.workload.harness.file(node, META_PROPERTIES)
                 && is_told
             {

@@ -87,7 +87,6 @@ fn what_cannot_be_is_refused_with_kafkas_codes() {
         (Proposal { leader_recovery_state: 1, ..good() }, InvalidRequest),
         (Proposal { leader_recovery_state: 1, ..proposal(&[(1, 1)]) }, InvalidRequest),
         (Proposal { leader_recovery_state: 2, ..good() }, InvalidRequest),
-        (proposal(&[(1, 1), (2, 2), (3, 2)]), IneligibleReplica),
     ];
     for (proposal, error) in table {
         let mut controller = controller();
@@ -155,4 +154,15 @@ fn a_leader_that_completes_its_own_removal_hears_of_the_next_one() {
     let partition = controller.topic("t").partition(0).unwrap();
     assert_eq!((partition.leader, partition.replicas.len()), (Some(NodeId(2)), 2));
     assert!(!partition.is_reassigning());
+}
+
+#[test]
+fn a_proposal_that_was_refused_is_not_accepted_later() {
+    let mut controller = controller();
+    let refused = alter(&mut controller, proposal(&[(1, 1), (2, 2), (3, 2)]));
+    assert_eq!(refused.error_code, ErrorCode::IneligibleReplica.code());
+    let late = alter(&mut controller, proposal(&[(1, 1), (2, 2), (3, 3)]));
+    assert_eq!(late.error_code, ErrorCode::InvalidUpdateVersion.code());
+    let partition = controller.topic("t").partition(0).unwrap();
+    assert_eq!((partition.leader_epoch.0, partition.isr.len()), (5, 2));
 }

@@ -175,7 +175,9 @@ impl ClassicGroup {
         for id in self.members.keys().cloned().collect::<Vec<Text>>() {
             self.refresh(&id, ctx);
         }
-        if self.members.len() > ctx.config.size_max {
+        // A group that was a consumer group has no leader until its first rebalance has assigned.
+        let is_downgraded = self.leader.is_none() && !self.members.is_empty();
+        if is_downgraded || self.members.len() > ctx.config.size_max {
             self.rebalance(ctx);
         }
     }

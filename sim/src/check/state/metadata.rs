@@ -25,6 +25,7 @@ use crate::check::Invariant::{
     AnsweredDecisionKept, CommittedMetadataKept, MetadataChangesValid, ProducerIdsUnique,
     SnapshotMatchesLog,
 };
+use crate::check::partition_changes::broken_rule;
 use crate::disk::volume::Volume;
 
 /// What it was, if it was there, and what it is.
@@ -141,8 +142,8 @@ impl Metadata {
         }
         for change in &delta.partitions_changed {
             check_partition(log, end, change)?;
-            if let Some(rule) = broken_rule(&image, change) {
-                let PartitionChange { topic, index, old, new } = change;
+            let PartitionChange { topic, index, old, new } = change;
+            if let Some(rule) = old.as_ref().and_then(|old| broken_rule(&image, old, new)) {
                 let evidence = format!("{rule}: {}-{index} was {old:?}, is {new:?}", topic.name);
                 return broken(MetadataChangesValid, evidence);
             }
@@ -264,37 +265,6 @@ fn check_partition(log: Log, end: Offset, change: &PartitionChange) -> Verdict {
         return broken(MetadataChangesValid, evidence);
     }
     Ok(())
-}
-
-/// Who may lead, join the in-sync set, and be dropped. `image` has the change already.
-fn broken_rule(image: &MetadataImage, change: &PartitionChange) -> Option<&'static str> {
-    let new = &change.new;
-    // Where one batch changes a partition several times, the steps in between are not known.
-    let old = change.old.as_ref().filter(|old| old.partition_epoch + 1 == new.partition_epoch)?;
-    let is_active = |id: &NodeId| image.active_epoch(*id).is_some();
-    let elected = new.leader.filter(|leader| old.leader != Some(*leader));
-    // The last complete replica may come back from a crash with this change. Then the last leader is taken.
-    let is_last_resort = |id| old.isr.len() + old.elr.len() <= 1 && old.last_known_elr == [id];
-    // The change that adds the last new replica to the in-sync set also ends the reassignment.
-    let is_eligible = |id: &NodeId| {
-        old.isr.contains(id) || old.elr.contains(id) || is_last_resort(*id) || old.is_reassigning()
-    };
-    let is_completed =
-        !new.is_reassigning() && old.removing_replicas.iter().any(|id| !new.replicas.contains(id));
-    let lags = |id: &NodeId| new.replicas.contains(id) && !new.isr.contains(id);
-    let rules = [
-        (elected.iter().all(is_eligible), "only an in-sync or eligible replica is elected"),
-        (elected.iter().all(is_active), "only an active broker is elected"),
-        (
-            new.isr.iter().all(|id| old.isr.contains(id) || is_active(id)),
-            "only an active broker joins the in-sync set",
-        ),
-        (
-            !is_completed || !old.adding_replicas.iter().any(lags),
-            "a reassignment waits for its new replicas",
-        ),
-    ];
-    rules.into_iter().find(|(holds, _)| !holds).map(|(_, rule)| rule)
 }
 
 /// A log that does not begin at 0 has a snapshot of what was before.

@@ -339,6 +339,10 @@ impl State {
 }
 
 impl StateChecker {
+    pub fn is_fenced(&self, node: usize) -> bool {
+        self.state.lock().unwrap().metadata.image().broker(id_of(node)).is_some_and(|it| it.fenced)
+    }
+
     /// Describes a partition that has a replica out of sync, or is being reassigned.
     pub fn under_replicated(&self) -> Option<String> {
         let state = self.state.lock().unwrap();
@@ -358,10 +362,10 @@ impl StateChecker {
     }
 }
 
-fn id_of(node: usize) -> NodeId {
+pub fn id_of(node: usize) -> NodeId {
     NodeId(node as i32 + 1)
 }
 
-fn node_of(id: NodeId) -> usize {
+pub fn node_of(id: NodeId) -> usize {
     id.0 as usize - 1
 }

@@ -158,6 +158,15 @@ impl FaultDraw<'_> {
         prng.between(brokers..self.plan.hosts() as u64) as usize
     }
 
+    /// Another node, or a client.
+    fn peer_of(&self, prng: &mut Prng, node: usize) -> usize {
+        let nodes = self.plan.nodes.len();
+        match nodes > 1 && prng.happens(0.6) {
+            true => (node + 1 + prng.index(nodes - 1)) % nodes,
+            false => self.client(prng),
+        }
+    }
+
     fn fault(&self, prng: &mut Prng, class: Class, node: usize) -> Fault {
         match class {
             Class::Crash | Class::PowerLoss => kills(prng, class, node),
@@ -200,18 +209,18 @@ impl FaultDraw<'_> {
             }
             Class::Connections => self.connection(prng),
             Class::Partition => {
-                let client = self.client(prng);
-                let (from, to) = either_way(prng, node, client);
+                let peer = self.peer_of(prng, node);
+                let (from, to) = either_way(prng, node, peer);
                 let ms = ms(prng, 200, 60_000);
                 if prng.happens(0.3) {
-                    Fault::ConnectsHang { from: client, to: node, ms }
+                    Fault::ConnectsHang { from: peer, to: node, ms }
                 } else {
                     Fault::Cut { from, to, port: None, ms }
                 }
             }
             Class::SlowLinks => {
-                let client = self.client(prng);
-                let (from, to) = either_way(prng, node, client);
+                let peer = self.peer_of(prng, node);
+                let (from, to) = either_way(prng, node, peer);
                 let latency_ms = ms(prng, 1, 10_000);
                 let bytes_per_second = *prng.pick(&[1 << 10, 16 << 10, 1 << 20]);
                 let ms = ms(prng, 500, 30_000);

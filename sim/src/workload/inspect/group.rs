@@ -134,6 +134,11 @@ impl<E: Env> Inspector<'_, E> {
             reason: self.random_bool().then(|| Text::new("to look at it")),
             ..JoinGroupRequest::default()
         };
+        let session_timeout_ms = *self.prng.pick(&[-1, 1, i32::MAX]);
+        let answer =
+            self.ask(&group, &JoinGroupRequest { session_timeout_ms, ..request.clone() }).await?;
+        let code = ErrorCode::InvalidSessionTimeout.code();
+        expect_equal("error for a session out of bounds", answer.error_code, code)?;
         if group.instance.is_none() {
             let answer = self.ask(&group, &request).await?;
             check_coordinator(answer.error_code)?;

@@ -5,6 +5,9 @@ use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
+use ottla::protocol::messages::alter_replica_log_dirs_request::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
 use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
 use ottla::protocol::messages::list_partition_reassignments_request::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsTopics,
@@ -25,6 +28,7 @@ impl<E: Env> Inspector<'_, E> {
         topics: &[MetadataResponseTopic],
     ) -> Result<(), InspectError> {
         let Some(topic) = topics.iter().find(|topic| !topic.is_internal) else { return Ok(()) };
+        self.move_nowhere(topic).await?;
         self.elect(topic, PREFERRED).await?;
         self.elect(topic, UNCLEAN).await?;
         for partition in &topic.partitions {
@@ -94,5 +98,17 @@ impl<E: Env> Inspector<'_, E> {
         });
         let known = vec![(&name, partition_index, code.code())];
         expect_equal("reassigned partition", got.collect::<Vec<_>>(), known)
+    }
+
+    async fn move_nowhere(&mut self, topic: &MetadataResponseTopic) -> Result<(), InspectError> {
+        let name = topic.name.clone().unwrap_or_default();
+        let topics = vec![AlterReplicaLogDirTopic { name: name.clone(), partitions: vec![0] }];
+        let dirs = vec![AlterReplicaLogDir { path: "/nowhere".into(), topics }];
+        let answer = self.client.call(None, &AlterReplicaLogDirsRequest { dirs }).await?;
+        let got = answer.results.iter().flat_map(|of| {
+            of.partitions.iter().map(move |it| (&of.topic_name, it.partition_index, it.error_code))
+        });
+        let known = vec![(&name, 0, ErrorCode::LogDirNotFound.code())];
+        expect_equal("move to an unknown directory", got.collect::<Vec<_>>(), known)
     }
 }

@@ -135,8 +135,6 @@ impl Groups {
         group.members = ClassicGroup::from_record(consumer.id.clone(), value);
         group.consumer = None;
         group.members.on_loaded(ctx);
-        // They have to choose a leader who assigns.
-        group.members.rebalance(ctx);
     }
 }
 
@@ -264,7 +262,8 @@ impl ConsumerGroup {
             // Members that are up to date hear of a rebalance, not that they are gone.
             generation: generations.max().unwrap_or(0),
             protocol: first.map(|(_, member)| member.protocol().name),
-            leader: first.map(|(id, _)| id.clone()),
+            // Nobody has the partitions of the member that left. So whoever loads this must rebalance.
+            leader: None,
             current_state_timestamp: now_ms,
             members: members.collect(),
         }

@@ -118,6 +118,8 @@ fn a_classic_group_is_updated_member_by_member_and_back() {
     new.leave(&mut world, -1).unwrap();
     assert!(world.group().is_none(), "its members are classic ones");
     assert_eq!(old.beat(&mut world), Err(ErrorCode::RebalanceInProgress));
+    world = world.fail_over();
+    assert_eq!(old.beat(&mut world), Err(ErrorCode::RebalanceInProgress), "2 and 3 have no owner");
     old.join(&mut world);
     assert_eq!((old.0.generation_id, &old.0.leader), (3, &old.0.member_id));
     assert_eq!(old.sync(&mut world, Some(all_of_a())), [0, 1, 2, 3]);

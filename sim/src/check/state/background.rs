@@ -1,0 +1,185 @@
+//! Work that no client waits for: checkpoints, snapshots, compaction, the removal of files. A broker that
+//! never does it gives the right responses for a long time. So a cluster without clients and faults must reach
+//! a state in which none of it is left (`BackgroundWorkDone`).
+
+use std::path::Path;
+
+use ottla::config::builder::StartupConfig;
+use ottla::config::topic::TopicConfig;
+use ottla::controller::context::owned_overrides;
+use ottla::directory::offset_checkpoint::{OffsetCheckpoint, parse_offsets};
+use ottla::log::producer_snapshot;
+use ottla::metadata::image::{ConfigResource, MetadataImage};
+use ottla::quorum::snapshot::SnapshotId;
+use ottla::types::{Offset, TopicId};
+
+use super::image::{self, View};
+use super::replica::Replica;
+use super::replication::{id_of, node_of};
+use super::{Log, State, StateChecker};
+use crate::disk::files_below;
+use crate::disk::volume::Volume;
+use crate::plan::{DATA_DIR, SECOND_DIR};
+use crate::world::World;
+
+/// The endings of files that are on their way in or out.
+const TRANSIENT: [&str; 5] = [".deleted", ".cleaned", ".swap", ".part", "index.tmp"];
+
+/// No plan has a larger `index.interval.bytes`.
+const INDEX_INTERVAL_BYTES_MAX: u64 = 4096;
+
+/// An error says what is left to do.
+type Done = Result<(), String>;
+
+impl StateChecker {
+    /// Something that a node has still to do.
+    pub fn unfinished_work(&self, world: &World, nodes: &[StartupConfig]) -> Option<String> {
+        let state = self.state.lock().unwrap();
+        nodes.iter().enumerate().find_map(|(node, startup)| {
+            let done = world.disk(node).with_volume(|volume| {
+                check_removals(volume, state.metadata.image(), node)?;
+                let mut logs = state.logs.keys().filter(|log| log.node == node);
+                logs.try_for_each(|log| state.check_work(volume, *log, startup))
+            });
+            done.err().map(|what| format!("{}: {what}", world.name(node)))
+        })
+    }
+}
+
+impl State {
+    fn check_work(&self, volume: &Volume, log: Log, startup: &StartupConfig) -> Done {
+        let (replica, image) = (&self.logs[&log].replica, self.metadata.image());
+        let files = LogFiles { volume, replica };
+        if log.topic == TopicId::METADATA {
+            let bytes_max = startup.config.metadata_log_max_record_bytes_between_snapshots;
+            return files.check_metadata_snapshot(bytes_max as u64);
+        }
+        let Some(topic) = image.topic_by_id(log.topic) else { return Ok(()) };
+        let partition = topic.partition(log.partition).expect("a topic never shrinks");
+        if !partition.replicas.contains(&id_of(log.node)) {
+            return Ok(());
+        }
+        let leader =
+            partition.leader.and_then(|id| self.logs.get(&Log { node: node_of(id), ..log }));
+        let leader = &leader.ok_or(format!("{log} has no leader"))?.replica;
+        files.reaches("the high watermark", replica.high_watermark, leader.end)?;
+        files.reaches("the start", replica.start, leader.start)?;
+
+        let overrides = owned_overrides(image.config(&ConfigResource::topic(&topic.name)));
+        let config =
+            TopicConfig::resolve(&overrides, &startup.layers).map_err(|it| it.to_string())?;
+        if config.flush_ms < i64::MAX && replica.start < replica.end {
+            files.reaches("the durable end", replica.durable_end, replica.end)?;
+        }
+        // With a lag it depends on the clocks of the clients.
+        let is_compacted = config.cleanup_policy.compact && config.min_compaction_lag_ms == 0;
+        if is_compacted && startup.config.log_cleaner_enable {
+            files.check_compaction(config.min_cleanable_dirty_ratio)?;
+        }
+        files.check_checkpoints()?;
+        files.check_indexes()
+    }
+}
+
+fn check_removals(volume: &Volume, image: &MetadataImage, node: usize) -> Done {
+    let is_assigned = |name: &str| {
+        let (topic, index) = name.rsplit_once('-')?;
+        let partition = image.topic(topic)?.partition(index.parse().ok()?)?;
+        Some(partition.replicas.contains(&id_of(node)))
+    };
+    for dir in [DATA_DIR, SECOND_DIR].map(Path::new) {
+        let entries = volume.list(dir).unwrap_or_default();
+        // Stray logs are left to the operator.
+        for log in entries.iter().filter(|it| it.is_dir && !it.name.ends_with("-stray")) {
+            if log.name != "__cluster_metadata-0" && is_assigned(&log.name) != Some(true) {
+                return Err(format!("{} is not removed", dir.join(&log.name).display()));
+            }
+            for path in files_below(volume, &dir.join(&log.name)) {
+                if TRANSIENT.iter().any(|ending| path.to_string_lossy().ends_with(ending)) {
+                    return Err(format!("{} is not removed", path.display()));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+struct LogFiles<'a> {
+    volume: &'a Volume,
+    replica: &'a Replica,
+}
+
+impl LogFiles<'_> {
+    fn check_metadata_snapshot(&self, bytes_max: u64) -> Done {
+        let entries = self.volume.list(&self.replica.dir).unwrap_or_default();
+        let newest = entries.iter().filter_map(|entry| SnapshotId::parse(&entry.name)).max();
+        let later = self.replica.batches.after_offset(newest.map_or(Offset(0), |id| id.end));
+        // Batches that are not applied yet when a snapshot begins may count for that one.
+        let bytes: u64 = later.skip(8).map(|batch| batch.size).sum();
+        self.expect(bytes < bytes_max, || format!("{bytes} bytes follow the snapshot {newest:?}"))
+    }
+
+    fn check_checkpoints(&self) -> Done {
+        let Replica { dir, start, end, durable_end, high_watermark, .. } = self.replica;
+        for (which, wanted) in [
+            (OffsetCheckpoint::RecoveryPoint, durable_end),
+            (OffsetCheckpoint::Replication, high_watermark),
+        ] {
+            self.reaches(which.file_name(), self.checkpointed(which).max(*start), *wanted)?;
+        }
+        let newest = image::newest_snapshot(self.volume, dir, *end);
+        let snapshot = self.read(&dir.join(format!("{:020}.snapshot", newest.0)));
+        let error = snapshot.and_then(|bytes| producer_snapshot::decode(&bytes, 0, i64::MAX).err());
+        self.expect(error.is_none(), || format!("the producer snapshot at {newest}: {error:?}"))
+    }
+
+    fn check_compaction(&self, dirty_ratio_max: f64) -> Done {
+        let Replica { dir, start, durable_end, .. } = self.replica;
+        let cleaned_end = self.checkpointed(OffsetCheckpoint::Cleaner).max(*start);
+        let (mut dirty, mut all) = (0, 0);
+        for bases in image::segments(self.volume, dir).windows(2).filter(|it| it[1] <= *durable_end)
+        {
+            let bytes = self.len(&image::segment_path(dir, bases[0]));
+            all += bytes;
+            dirty += if bases[1] > cleaned_end { bytes } else { 0 };
+        }
+        let is_clean = dirty == 0 || dirty as f64 / all as f64 <= dirty_ratio_max;
+        self.expect(is_clean, || format!("{dirty} of {all} bytes are not compacted"))
+    }
+
+    /// An empty index has no wrong entry, but each search walks through the whole segment.
+    fn check_indexes(&self) -> Done {
+        let Replica { dir, batches, .. } = self.replica;
+        let active = image::segments(self.volume, dir).pop();
+        let batches = batches.after_offset(self.replica.complete_from());
+        let far = batches.filter(|batch| batch.position > 2 * INDEX_INTERVAL_BYTES_MAX);
+        far.filter(|batch| Some(batch.segment) != active).try_for_each(|batch| {
+            let index = image::segment_path(dir, batch.segment).with_extension("index");
+            self.expect(self.len(&index) > 0, || format!("segment {} has no index", batch.segment))
+        })
+    }
+
+    fn checkpointed(&self, which: OffsetCheckpoint) -> Offset {
+        let dir = &self.replica.dir;
+        let bytes = self.read(&dir.with_file_name(which.file_name())).unwrap_or_default();
+        let offsets = parse_offsets(&String::from_utf8_lossy(&bytes)).unwrap_or_default();
+        let found = offsets.iter().find(|(name, _)| dir.ends_with(name.to_string()));
+        found.map_or(Offset(0), |(_, offset)| *offset)
+    }
+
+    fn reaches(&self, what: &str, offset: Offset, wanted: Offset) -> Done {
+        self.expect(offset >= wanted, || format!("{what} is at {offset} instead of {wanted}"))
+    }
+
+    fn expect(&self, is_done: bool, what: impl Fn() -> String) -> Done {
+        if is_done { Ok(()) } else { Err(format!("{}: {}", self.replica.dir.display(), what())) }
+    }
+
+    fn read(&self, path: &Path) -> Option<Vec<u8>> {
+        View::Cache.file(self.volume, path).map(|file| file.to_vec())
+    }
+
+    fn len(&self, path: &Path) -> u64 {
+        View::Cache.file(self.volume, path).map_or(0, |file| file.len())
+    }
+}

@@ -1,0 +1,58 @@
+//! What a cluster must do by itself when its clients are gone and its faults are healed.
+
+use std::time::Duration;
+
+use crate::broker;
+use crate::check::state::StateChecker;
+use crate::check::{Invariant, Violation};
+use crate::plan::Plan;
+use crate::world::{Kill, World};
+
+/// A session ends, a checkpoint follows, then a compaction, then the removal of its files: a minute each.
+const BACKGROUND_WORK_MAX: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+
+/// With Kafka's defaults a session ends 7 to 9 seconds after the process.
+const SESSION: Duration = Duration::from_secs(9);
+const FENCING_MAX: Duration = Duration::from_secs(6);
+
+pub async fn wait_for_background_work(
+    world: &World,
+    checker: &StateChecker,
+    plan: &Plan,
+) -> Result<(), Violation> {
+    let nodes = (0..plan.nodes.len()).map(|node| broker::settings(plan, node));
+    let nodes: Vec<_> = nodes.collect::<Result<_, _>>().expect("the nodes have started with them");
+    let until = world.now() + BACKGROUND_WORK_MAX;
+    while let Some(evidence) = checker.unfinished_work(world, &nodes) {
+        if world.now() > until {
+            return Err(Violation::new(Invariant::BackgroundWorkDone, evidence));
+        }
+        world.sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Kills a broker, if the others can go on without it, and starts it again when they have fenced it.
+pub async fn fail_over(
+    world: &World,
+    checker: &StateChecker,
+    plan: &Plan,
+) -> Result<(), Violation> {
+    let session_ms = plan.options.get("broker.session.timeout.ms");
+    let applies = session_ms == Some(&SESSION.as_millis().to_string())
+        && plan.link.loss_ppm + plan.link.tiny_window_ppm == 0
+        && !plan.has_dynamic_voters();
+    // The first node may be the only controller.
+    let Some(node) = plan.brokers().skip(1).last().filter(|_| applies) else { return Ok(()) };
+    // While a broker is new, the controller takes the death of another one for a restart of all.
+    world.sleep(SESSION).await;
+    world.kill(node, Kill::Process);
+    world.sleep(FENCING_MAX).await;
+    if !checker.is_fenced(node) {
+        let evidence = format!("{} was killed {FENCING_MAX:?} ago", world.name(node));
+        return Err(Violation::new(Invariant::DeadBrokerFenced, evidence));
+    }
+    world.start(node);
+    Ok(())
+}
