@@ -321,13 +321,6 @@ impl<E: Env> Log<E> {
         self.durable_end()
     }
 
-    /// To be called when the flush has failed. Its records may be lost, although they can still be read
-    /// from the cache.
-    pub fn on_flush_failed(&mut self) {
-        self.pending_flush.fail();
-        self.failed = true;
-    }
-
     /// Syncs everything, for a log without a flusher.
     pub async fn flush(&mut self) -> io::Result<()> {
         let mut batch = FlushBatch::default();

@@ -35,6 +35,7 @@ const SIMULATOR_LAYERS: &[&[&str]] = &[
     &["check", "coverage"],
     &["workload", "operator"],
     &["broker", "harness", "nemesis"],
+    &["idle"],
     &["run"],
     &["report"],
     &["explore"],

@@ -99,7 +99,7 @@ const SCOPES_OF_REPLICAS: [&str; 7] = [
     "writes=1,fencings=1,isr_min=2",
     "writes=1,crashes=1,lags=1,isr_min=1",
     "writes=1,crashes=2,isr_min=2",
-    "writes=1,fencings=1,lags=1,repeats=1,isr_min=1",
+    "brokers=2,writes=1,fencings=1,lags=1,repeats=1,isr_min=1",
     "writes=2,crashes=1,fencings=1,lags=1,terms=1,isr_min=2",
 ];
 const SCOPES_OF_GROUPS: [&str; 4] = [

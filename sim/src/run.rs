@@ -236,11 +236,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     if budget.is_intact() {
         wait_until_replicated(&world, &checker).await?;
         if plan.idles {
-            idle::wait_for_background_work(&world, &checker, &plan)
-                .await
-                .map_err(violation_failure)?;
-            idle::fail_over(&world, &checker, &plan).await.map_err(violation_failure)?;
-            wait_until_replicated(&world, &checker).await?;
+            stay_idle(&world, &checker, &plan).await?;
         }
     }
     if plan.last_stop {
@@ -275,6 +271,12 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         check_not_vacuous(&plan, &checker, &summary, &nemesis)?;
     }
     Ok(summary)
+}
+
+async fn stay_idle(world: &World, checker: &StateChecker, plan: &Plan) -> Result<(), Failure> {
+    idle::wait_for_background_work(world, checker, plan).await.map_err(violation_failure)?;
+    idle::fail_over(world, checker, plan).await.map_err(violation_failure)?;
+    wait_until_replicated(world, checker).await
 }
 
 /// Ends the faults, and waits until the clients were served. False: the data of the cluster is damaged.

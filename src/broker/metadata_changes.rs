@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
@@ -78,6 +79,7 @@ impl<E: Env> Broker<E> {
     ) {
         self.apply_broker_config(delta, image);
         self.delete_topics(&delta.topics_removed).await;
+        self.delete_unopened(waiting, image).await;
         let mut openings = LogsToOpen::new();
         let count = |directory: &Arc<LogDirectory<E>>| self.partitions.count_in(directory);
         // The next log goes to the directory with the fewest logs.
@@ -455,6 +457,28 @@ impl<E: Env> Broker<E> {
         self.delete_partitions(deleted, &Unavailable::Deleted).await;
     }
 
+    /// Deletes the files of partitions that have left this node before they could be opened.
+    async fn delete_unopened(&self, waiting: &mut LogsToOpen<E>, image: &MetadataImage) {
+        let is_gone = |&(topic, index): &TopicIdPartition, _: &mut _| {
+            image.partition(topic, index).is_none_or(|it| !it.replicas.contains(&self.node))
+        };
+        let gone: LogsToOpen<E> = waiting.extract_if(.., is_gone).collect();
+        self.partitions.remove(gone.keys().copied());
+        for directory in &self.directories {
+            let mut logs = Vec::new();
+            for log in gone.values().filter(|it| Arc::ptr_eq(&it.located.directory, directory)) {
+                let name = TopicPartition::new(&*log.topic.name, log.index);
+                directory.remove_entries(&name);
+                if self.env.disk().exists(&directory.files.log_path(&name)).unwrap_or(true) {
+                    logs.push((name, None));
+                }
+            }
+            if !logs.is_empty() {
+                self.delete_logs(directory, &logs).await;
+            }
+        }
+    }
+
     /// Deletes partitions whose topic was deleted, or that moved to other brokers.
     async fn delete_partitions(
         self: &Arc<Self>,
@@ -468,7 +492,9 @@ impl<E: Env> Broker<E> {
         }
         for directory in &self.directories {
             let of = |hosted: &&HostedPartition<E>| Arc::ptr_eq(&hosted.directory, directory);
-            let logs: Vec<&HostedPartition<E>> = deleted.iter().filter(of).collect();
+            let logs = deleted.iter().filter(of).map(|hosted| &*hosted.partition);
+            let logs: Vec<_> =
+                logs.map(|it| (TopicPartition::new(&*it.topic, it.index), Some(it))).collect();
             self.delete_logs(directory, &logs).await;
         }
     }
@@ -476,15 +502,19 @@ impl<E: Env> Broker<E> {
     /// Removes the checkpoint entries first, so that they are never applied to a later log of the same
     /// name. If the disk is too full for that, the records are removed first. The directories of the logs
     /// stay until the checkpoints are written, so that a later start knows whose entries these are.
-    async fn delete_logs(&self, directory: &Arc<LogDirectory<E>>, logs: &[&HostedPartition<E>]) {
-        let name_of =
-            |partition: &Partition<E>| TopicPartition::new(&*partition.topic, partition.index);
+    async fn delete_logs(
+        &self,
+        directory: &Arc<LogDirectory<E>>,
+        logs: &[(TopicPartition, Option<&Partition<E>>)],
+    ) {
         let mut done = self.rewrite_checkpoints(directory).await;
         while done == CheckpointOutcome::DiskFull && !self.stopping.load(Ordering::Relaxed) {
-            for HostedPartition { partition, .. } in logs {
-                partition.wait_until_unused().await;
-                if let Err(error) = directory.files.empty_log(&name_of(partition)).await {
-                    warn!(log = %partition, %error, "cannot remove the files of a deleted log");
+            for (name, open) in logs {
+                if let Some(partition) = open {
+                    partition.wait_until_unused().await;
+                }
+                if let Err(error) = directory.files.empty_log(name).await {
+                    warn!(log = %name, %error, "cannot remove the files of a deleted log");
                 }
             }
             self.env.clock().sleep(DISK_FULL_RETRY_INTERVAL).await;
@@ -495,11 +525,14 @@ impl<E: Env> Broker<E> {
             return;
         }
         let mut renamed = Vec::with_capacity(logs.len());
-        for HostedPartition { partition, .. } in logs {
-            partition.wait_until_unused().await;
-            match directory.files.rename_log(&name_of(partition), LogState::Deleted) {
-                Ok(path) => renamed.push((path, partition.file_delete_delay())),
-                Err(error) => error!(log = %partition, %error, "cannot delete a log"),
+        for (name, open) in logs {
+            if let Some(partition) = open {
+                partition.wait_until_unused().await;
+            }
+            let delay = open.map_or(Duration::ZERO, Partition::file_delete_delay);
+            match directory.files.rename_log(name, LogState::Deleted) {
+                Ok(path) => renamed.push((path, delay)),
+                Err(error) => error!(log = %name, %error, "cannot delete a log"),
             }
         }
         if renamed.is_empty() {

@@ -134,6 +134,8 @@ mod tests {
         assert_eq!(partition.directory_of(NodeId(1)), Some(DirectoryId([77; 16])));
 
         controller.create("damaged", &[&[1, 2]]);
+        // Below this a complete replica would stay eligible.
+        controller.configure("damaged", "min.insync.replicas", "2");
         controller.create("only", &[&[1]]);
         for name in ["damaged", "only"] {
             let id = (controller.topic(name).id, 0);

@@ -68,3 +68,18 @@ pub fn abort_record() -> MetadataRecord {
     let reason = Some(Text::new("the controller changed before the transaction ended"));
     AbortTransactionRecord { reason }.into()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_records_are_one_transaction_where_the_level_has_them() {
+        use MetadataRecord::{BeginTransaction, EndTransaction};
+        let records = activation_records(&format_records(), "1");
+        assert!(matches!(records[..], [BeginTransaction(_), .., EndTransaction(_)]));
+        let old =
+            [FeatureLevelRecord { name: Text::new(METADATA_VERSION), feature_level: 7 }.into()];
+        assert_eq!(activation_records(&old, "1"), old);
+    }
+}

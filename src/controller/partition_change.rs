@@ -123,7 +123,7 @@ impl PartitionChangeBuilder<'_> {
             adding_replicas: changed(&was.adding_replicas, &target.adding_replicas),
             removing_replicas: changed(&was.removing_replicas, &target.removing_replicas),
             eligible_leader_replicas: changed(&was.elr, &elected.elr),
-            last_known_elr: changed(&was.last_known_elr, &self.last_known_elr(&elected)),
+            last_known_elr: changed(&was.last_known_elr, &self.last_known_elr(&target, &elected)),
             leader_recovery_state: if is_recovery_new { recovery.to_wire() } else { -1 },
             ..unchanged.clone()
         };
@@ -138,13 +138,18 @@ impl PartitionChangeBuilder<'_> {
             || (self.shrink_bumps_epoch && leaves(&self.partition.isr, &elected.isr))
     }
 
-    /// Remembers the last leader while there is none.
-    fn last_known_elr(&self, elected: &ElectionResult) -> Vec<NodeId> {
-        match (elected.leader, self.partition.leader) {
-            _ if !self.elr_enabled => self.partition.last_known_elr.clone(),
+    /// Remembers the last leader while there is none. If a reassignment has removed that one, its log is
+    /// deleted, and a complete replica takes its place.
+    fn last_known_elr(&self, target: &Target, elected: &ElectionResult) -> Vec<NodeId> {
+        let last = match (elected.leader, self.partition.leader) {
+            _ if !self.elr_enabled => return self.partition.last_known_elr.clone(),
             (Some(_), _) => vec![],
             (None, Some(last)) => vec![last],
             (None, _) => self.partition.last_known_elr.clone(),
+        };
+        match last.iter().all(|id| target.replicas.contains(id)) {
+            true => last,
+            false => elected.isr.iter().chain(&elected.elr).take(1).copied().collect(),
         }
     }
 
@@ -205,6 +210,7 @@ impl PartitionChangeBuilder<'_> {
         if isr.is_empty()
             && elr.is_empty()
             && let [last] = self.partition.last_known_elr[..]
+            && target.replicas.contains(&last)
             && acceptable(&last)
         {
             return Some(last);

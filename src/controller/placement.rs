@@ -170,4 +170,10 @@ mod tests {
         let error = placer(&[(1, None, true)], 0).place(1).unwrap_err();
         assert_eq!(error, PlacementError::AllFenced { wanted: 1 });
     }
+
+    #[test]
+    fn fenced_brokers_take_turns() {
+        let mut placer = placer(&[(1, None, false), (2, None, true), (3, None, true)], 1);
+        assert_ne!(placer.place(2).unwrap(), placer.place(2).unwrap());
+    }
 }

@@ -262,3 +262,22 @@ pub async fn read<F: File>(file: &F, at: u64, len_max: u32) -> std::io::Result<B
         _ => file.read_at(at, len_max).await,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::disk::{Disk, Open};
+    use crate::env::memory::MemoryDisk;
+
+    #[tokio::test]
+    async fn a_search_finds_each_entry_of_an_index_of_many_blocks() {
+        let (disk, path) = (MemoryDisk::default(), std::path::Path::new("/data/index"));
+        let entries = 0..5 * BLOCK_ENTRIES;
+        disk.put(path, entries.clone().flat_map(u32::to_be_bytes).collect());
+        let file = disk.open(path, Open::Existing).unwrap();
+        for wanted in entries.map(u32::to_be_bytes) {
+            let found = last_where(&file, 4, u32::MAX, |entry| entry <= &wanted[..]).await;
+            assert_eq!(found.unwrap().unwrap().1, wanted[..]);
+        }
+    }
+}

@@ -135,10 +135,6 @@ impl<F: Clone> PendingFlush<F> {
         flushing
     }
 
-    pub fn fail(&mut self) {
-        self.flushing = None;
-    }
-
     /// To be called when the log was deleted. It is not synced any more.
     pub fn abandon(&mut self) {
         (self.active_segment, self.partition_metadata, self.partial_write) = (false, false, None);

@@ -24,6 +24,7 @@ use crate::types::{LeaderEpoch, Offset, ProducerId, TopicId};
 mod append;
 mod cleaner;
 mod crash;
+mod files;
 mod full;
 mod model;
 

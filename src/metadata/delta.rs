@@ -57,15 +57,6 @@ impl MetadataDelta {
         delta
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.topics_removed.is_empty()
-            && self.topics_added.is_empty()
-            && self.partitions_changed.is_empty()
-            && self.configs_changed.is_empty()
-            && self.brokers_changed.is_empty()
-            && !self.features_changed
-    }
-
     fn add_partition_changes(&mut self, was: &Arc<Topic>, is: &Arc<Topic>) {
         for change in changed_partitions(&was.partitions, &is.partitions) {
             let (index, old, new) = match change {

@@ -214,3 +214,23 @@ pub fn partition_record(
         last_known_elr: some(&partition.last_known_elr),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_downgrade_loses_something_if_it_leaves_a_level_that_changed_records() {
+        for (from, to, loses) in [(23, 22, true), (24, 22, true), (24, 23, false), (23, 23, false)]
+        {
+            assert_eq!(MetadataVersion(from).says_more_than(MetadataVersion(to)), loses);
+        }
+    }
+
+    #[test]
+    fn a_change_of_a_broker_has_the_oldest_version_that_holds_it() {
+        let fenced = BrokerRegistrationChangeRecord { fenced: 1, ..Default::default() };
+        let stops = BrokerRegistrationChangeRecord { in_controlled_shutdown: 1, ..fenced.clone() };
+        assert_eq!([fenced, stops].each_ref().map(change_version), [0, 1]);
+    }
+}

@@ -61,3 +61,28 @@ impl LogSummary<'_> {
         known.unwrap_or(EpochEndOffset { epoch: self.last_epoch(), end: self.end })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_replica_gets_any_snapshot_that_has_records() {
+        let (epochs, epoch) = (LeaderEpochs::default(), LeaderEpoch(0));
+        for end in [Offset(0), Offset(1)] {
+            let id = SnapshotId { end, epoch };
+            let log = LogSummary { epochs: &epochs, snapshots: &[id], start: end, end };
+            let needs_it = log.check_fetch(Offset(0), epoch) == FetchCheck::NeedsSnapshot(id);
+            assert_eq!(needs_it, end > Offset(0));
+        }
+    }
+
+    #[test]
+    fn a_log_that_loses_everything_has_epoch_0_in_elections() {
+        let mut epochs = LeaderEpochs::default();
+        epochs.assign(LeaderEpoch(2), Offset(0));
+        let log = LogSummary { epochs: &epochs, snapshots: &[], start: Offset(0), end: Offset(3) };
+        let leader = EpochEndOffset { epoch: LeaderEpoch(1), end: Offset(5) };
+        assert_eq!(log.truncation(leader), (Offset(0), LeaderEpoch(0)));
+    }
+}

@@ -390,4 +390,15 @@ mod tests {
             assert!(read.is_err() || read.unwrap().values.len() == 2, "changed at {at}");
         }
     }
+
+    #[test]
+    fn a_start_removes_what_a_crash_left() {
+        let (disk, dir) = (crate::env::memory::MemoryDisk::default(), Path::new("/data"));
+        let whole = dir.join(ID.to_string());
+        for ending in ["checkpoint", "checkpoint.part", "checkpoint.deleted"] {
+            disk.put(&whole.with_extension(ending), vec![]);
+        }
+        assert_eq!(list(&disk, dir).unwrap(), [ID]);
+        assert_eq!(disk.list(dir).unwrap().len(), 1);
+    }
 }

@@ -51,6 +51,7 @@ fn a_version_of_api_versions_that_nobody_knows_is_answered_in_version_0() {
     let answer = wire.receive_frame();
     assert_eq!(answer[..4], 7i32.to_be_bytes());
     assert_eq!(answer[4..6], ErrorCode::UnsupportedVersion.code().to_be_bytes());
+    assert_eq!(answer[6..], [0, 0, 0, 1, 0, 18, 0, 0, 0, 5], "one API, and no throttle time");
     let mut wire = node.connect();
     let response = wire.call(&ApiVersionsRequest::default(), 0);
     assert!(response.api_keys.len() > 10);
@@ -131,4 +132,18 @@ fn only_records_may_be_large() {
         wire.expect_closed();
     }
     expect_service(node.address);
+}
+
+/// Older clients fail on them (KAFKA-17011).
+#[test]
+fn features_that_begin_at_level_0_are_shown_from_version_4_on() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(dir.path(), &[]);
+    let (client_software_name, client_software_version) = ("test".into(), "1".into());
+    let request =
+        ApiVersionsRequest { client_software_name, client_software_version, ..Default::default() };
+    for version in [3, 4] {
+        let features = node.connect().call(&request, version).supported_features;
+        assert_eq!(features.iter().any(|feature| feature.min_version == 0), version == 4);
+    }
 }

@@ -3,6 +3,9 @@
 use bytes::Bytes;
 
 use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::alter_replica_log_dirs_request::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
 use ottla::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
 use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
 use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
@@ -298,4 +301,25 @@ fn a_member_may_have_many_thousands_of_protocols() {
     let refused = join_with(&mut wire, GROUP.into(), 150_000..200_000);
     assert_eq!(code(refused.error_code), ErrorCode::InconsistentGroupProtocol);
     node.stop().unwrap();
+}
+
+#[test]
+fn a_coordinator_follows_its_log_into_another_directory() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let paths = dirs.each_ref().map(|dir| dir.path().to_str().unwrap());
+    let options = [("log.dirs", &*paths.join(",")), ("offsets.topic.num.partitions", "1")];
+    let node = Node::start(dirs[0].path(), &options);
+    let mut wire = node.connect();
+    wire.create("t", 1, &[]);
+    wire.find_coordinator();
+    for (offset, path) in (1..).zip(paths) {
+        let topic =
+            AlterReplicaLogDirTopic { name: "__consumer_offsets".into(), partitions: vec![0] };
+        let dirs = vec![AlterReplicaLogDir { path: Text::new(path), topics: vec![topic] }];
+        wire.call(&AlterReplicaLogDirsRequest { dirs }, 2);
+        let moved = std::path::Path::new(path).join("__consumer_offsets-0");
+        eventually("the log has moved", || moved.exists());
+        eventually("a commit is taken", || wire.commit("t", offset, None) == ErrorCode::None);
+        assert_eq!(wire.fetch_offsets(), Ok(vec![("t".to_string(), offset)]));
+    }
 }

@@ -4,6 +4,10 @@ use ottla::protocol::api::ApiKey;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
 use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla::protocol::messages::envelope_request::EnvelopeRequest;
+use ottla::protocol::messages::fetch_snapshot_request::{
+    FetchSnapshotRequest, PartitionSnapshot, TopicSnapshot,
+};
 use ottla::protocol::messages::metadata_request::MetadataRequest;
 
 use super::harness::calls::{FETCH, METADATA, batch, code, fetch_request, only_partition};
@@ -69,5 +73,44 @@ fn only_the_listener_of_the_brokers_takes_a_fetch_for_a_replica() {
     for ((_, address), expected) in node.ready.bound.iter().zip(expected) {
         let partition = only_partition(Wire::connect(*address).call(&request, FETCH));
         assert_eq!(code(partition.error_code), expected);
+    }
+}
+
+/// A node, and a connection to its listener for controllers.
+fn at_controller(dir: &std::path::Path) -> (Node, Wire) {
+    let node =
+        Node::start(dir, &[("listeners", "PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0")]);
+    let wire = Wire::connect(node.ready.bound[1].1);
+    (node, wire)
+}
+
+#[test]
+fn an_envelope_holds_only_what_a_controller_serves() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, mut controller) = at_controller(dir.path());
+    let mut client = node.connect();
+    for (frame, expected) in [
+        (client.frame(&describe_cluster(CONTROLLERS), 1), ErrorCode::None),
+        (client.frame(&MetadataRequest::default(), METADATA), ErrorCode::InvalidRequest),
+        (client.frame(&EnvelopeRequest::default(), 0), ErrorCode::InvalidRequest),
+    ] {
+        let request =
+            EnvelopeRequest { request_data: frame[4..].to_vec().into(), ..Default::default() };
+        assert_eq!(code(controller.call(&request, 0).error_code), expected);
+    }
+}
+
+#[test]
+fn a_snapshot_is_served_only_in_the_epoch_of_the_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_node, mut controller) = at_controller(dir.path());
+    for (epoch, expected) in
+        [(0, ErrorCode::FencedLeaderEpoch), (99, ErrorCode::UnknownLeaderEpoch)]
+    {
+        let partitions =
+            vec![PartitionSnapshot { current_leader_epoch: epoch, ..Default::default() }];
+        let topics = vec![TopicSnapshot { name: "__cluster_metadata".into(), partitions }];
+        let response = controller.call(&FetchSnapshotRequest { topics, ..Default::default() }, 0);
+        assert_eq!(code(response.topics[0].partitions[0].error_code), expected);
     }
 }

@@ -175,3 +175,16 @@ fn a_read_from_the_middle_of_a_batch_gives_the_whole_batch() {
     let read = only_partition(wire.call(&request, 12));
     assert_eq!(values(&read.records), ["a", "b", "c"]);
 }
+
+#[test]
+fn a_topic_that_is_named_twice_has_all_its_partitions_in_one_entry() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(dir.path(), &[]);
+    let mut wire = node.connect();
+    wire.create("t", 2, &[]);
+    let mut request = produce_request("t", 0, batch(&["a"]), -1);
+    request.topic_data.extend(produce_request("t", 1, batch(&["b"]), -1).topic_data);
+    let topics = wire.call(&request, PRODUCE).responses;
+    let partitions = topics[0].partition_responses.iter().map(|it| (it.index, it.error_code));
+    assert_eq!((topics.len(), partitions.collect()), (1, vec![(0, 0), (1, 0)]));
+}

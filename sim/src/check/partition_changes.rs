@@ -47,6 +47,14 @@ pub fn broken_rule(
                 || old.replicas.iter().all(|id| new.replicas.contains(id)),
             "a new leader epoch fences a replica that is removed",
         ),
+        (
+            new.isr
+                .iter()
+                .chain(&new.elr)
+                .chain(&new.last_known_elr)
+                .all(|id| new.replicas.contains(id)),
+            "only a replica may be elected later",
+        ),
     ];
     rules.into_iter().find(|(holds, _)| !holds).map(|(_, rule)| rule)
 }

@@ -29,10 +29,11 @@ use super::search::{Fingerprint, World};
 use crate::check::partition_changes::broken_rule;
 
 const TOPIC: &str = "t";
-const BROKERS: [i32; 3] = [1, 2, 3];
 
 scope! {
     pub struct Scope {
+        /// Three unless it is given. With two the search goes much deeper.
+        pub brokers: u8,
         pub writes: u8,
         /// Power losses of a broker, which registers again.
         pub crashes: u8,
@@ -198,8 +199,10 @@ fn registration(image: &MetadataImage) -> &PartitionRegistration {
 
 impl Partition {
     pub fn new(scope: Scope) -> Partition {
-        let mut controller = TestController::with_brokers(BROKERS.len() as i32);
-        controller.create(TOPIC, &[&BROKERS]);
+        let count = if scope.brokers == 0 { 3 } else { i32::from(scope.brokers.min(7)) };
+        let ids: Vec<i32> = (1..=count).collect();
+        let mut controller = TestController::with_brokers(count);
+        controller.create(TOPIC, &[&ids]);
         controller.configure(TOPIC, "min.insync.replicas", &scope.isr_min.to_string());
         let config =
             TopicConfig { min_insync_replicas: scope.isr_min.into(), ..TopicConfig::default() };
@@ -207,7 +210,7 @@ impl Partition {
             let epoch = BrokerEpoch(controller.epoch(id));
             Arc::new(new_broker(NodeId(id), &config, vec![], epoch))
         };
-        let brokers = BROKERS.iter().map(broker).collect();
+        let brokers = ids.iter().map(broker).collect();
         let mut partition = Partition {
             scope,
             controller: Arc::new(controller),
@@ -226,7 +229,7 @@ impl Partition {
             repeats: 0,
         };
         partition.publish();
-        for at in 0..BROKERS.len() {
+        for at in 0..ids.len() {
             partition.read(at, 0).expect("nothing has happened yet");
         }
         partition
@@ -633,7 +636,7 @@ impl World for Partition {
             Event::PowerLoss { broker, kept } => self.lose_power(broker.into(), kept.into())?,
             Event::NewTerm => {
                 self.terms += 1;
-                self.unheard = (1 << BROKERS.len()) - 1;
+                self.unheard = (1 << self.brokers.len()) - 1;
                 Arc::make_mut(&mut self.controller).begin_term();
             }
         }

@@ -128,7 +128,8 @@ fn candidates(
         let found = sites::find(source).map_err(|error| format!("{path}: {error}"))?;
         let mut streams = BTreeMap::new();
         for change in found {
-            let stream = streams.entry(equivalent::key(path, &change)).or_insert_with_key(|key| {
+            let words = equivalent::words(path, &change, &change.original);
+            let stream = streams.entry(words).or_insert_with_key(|key| {
                 key.bytes().fold(prng.fork(0), |stream, byte| stream.fork(byte.into()))
             });
             all.push((!first.contains(path), stream.next_u64(), path.clone(), change));

@@ -146,4 +146,11 @@ mod tests {
         session.on_response(0);
         assert_eq!(named(&begin(&mut session, &[(A, 0, 5)])), [(A, 0)], "the leader keeps none");
     }
+
+    #[test]
+    fn the_epoch_after_the_largest_is_1() {
+        let mut session = FollowerSession { epoch: i32::MAX, ..FollowerSession::default() };
+        session.on_response(77);
+        assert_eq!(begin(&mut session, &[]).session_epoch, 1);
+    }
 }

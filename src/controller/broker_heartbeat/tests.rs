@@ -383,3 +383,15 @@ fn a_dead_broker_is_fenced_at_once_unless_others_died_with_it() {
     controller.beat(2);
     assert_eq!(controller.with_context(|context| fence_dead(context, &[late])), [], "it lives");
 }
+
+#[test]
+fn a_broker_is_caught_up_when_it_has_read_its_registration() {
+    let mut controller = TestController::empty();
+    let epoch = controller.handle(&TestController::registration(1)).broker_epoch;
+    for (current_metadata_offset, has_read) in [(epoch - 1, false), (epoch, true)] {
+        let heartbeat =
+            BrokerHeartbeatRequest { current_metadata_offset, ..controller.heartbeat_of(1) };
+        let response = controller.handle(&heartbeat);
+        assert_eq!((response.is_caught_up, response.is_fenced), (has_read, !has_read));
+    }
+}

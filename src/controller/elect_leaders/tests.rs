@@ -75,3 +75,21 @@ fn all_partitions_means_those_that_need_it() {
         results.map(|(topic, it)| (topic, it.partition_id, it.error_code)).collect();
     assert_eq!(codes, [("lone", 0, 80), ("t", 0, 80)], "1 leads the other one as it should");
 }
+
+#[test]
+fn a_partition_gets_a_leader_once_its_topic_allows_an_unclean_one() {
+    let mut controller = TestController::with_brokers(3);
+    controller.create("t", &[&[2, 3]]);
+    for id in [3, 2] {
+        let mut heartbeat = controller.heartbeat_of(id);
+        heartbeat.want_fence = true;
+        controller.handle(&heartbeat);
+    }
+    controller.beat(3);
+    for (is_allowed, leader) in [("false", None), ("true", Some(3))] {
+        controller.configure("t", "unclean.leader.election.enable", is_allowed);
+        let records = controller.with_context(|context| elect_missing(context));
+        controller.apply(&records);
+        assert_eq!(controller.partition("t", 0).leader.map(|id| id.0), leader);
+    }
+}

@@ -151,3 +151,19 @@ fn moves_that_cannot_be_are_refused() {
         Some("The replication factor is changed from 2 to 3")
     );
 }
+
+#[test]
+fn a_leader_that_was_moved_away_is_not_the_last_resort() {
+    let mut controller = TestController::with_brokers(3);
+    controller.create("t", &[&[2]]);
+    controller.configure("t", "flush.messages", "100");
+    move_to(&mut controller, 0, Some(&[3]));
+    // A new controller has not heard broker 3 yet, so the move ends without a leader.
+    controller.begin_term();
+    controller.beat(2);
+    sync(&mut controller, &[2, 3]);
+    assert_eq!(controller.partition("t", 0).leader, None);
+    // After a crash broker 3 may lack records, but broker 2 has none any more.
+    controller.start(3, 2);
+    assert_eq!(controller.partition("t", 0).leader, Some(NodeId(3)));
+}

@@ -6,6 +6,7 @@ use crate::metadata::record::{MetadataVersion, encode};
 use crate::protocol::messages::abort_transaction_record::AbortTransactionRecord;
 use crate::protocol::messages::access_control_entry_record::AccessControlEntryRecord;
 use crate::protocol::messages::begin_transaction_record::BeginTransactionRecord;
+use crate::protocol::messages::clear_elr_record::ClearElrRecord;
 use crate::protocol::messages::client_quota_record::{ClientQuotaRecord, EntityData};
 use crate::protocol::messages::config_record::ConfigRecord;
 use crate::protocol::messages::delegation_token_record::DelegationTokenRecord;
@@ -14,12 +15,13 @@ use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
 use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
 use crate::protocol::messages::partition_record::PartitionRecord;
 use crate::protocol::messages::producer_ids_record::ProducerIdsRecord;
+use crate::protocol::messages::register_broker_record::RegisterBrokerRecord;
 use crate::protocol::messages::remove_access_control_entry_record::RemoveAccessControlEntryRecord;
 use crate::protocol::messages::remove_topic_record::RemoveTopicRecord;
 use crate::protocol::messages::topic_record::TopicRecord;
 use crate::protocol::messages::user_scram_credential_record::UserScramCredentialRecord;
 use crate::protocol::wire::Text;
-use crate::types::{DirectoryId, TopicId, Uuid};
+use crate::types::{DirectoryId, NodeId, TopicId, Uuid};
 
 fn id(n: u8) -> TopicId {
     TopicId([n; 16])
@@ -229,5 +231,49 @@ fn a_difference_turns_one_image_into_the_other() {
     let partitions: Vec<_> = partitions.map(|p| (p.topic.id, p.index, p.old.is_some())).collect();
     assert_eq!(partitions, [(id(1), 0, true), (id(2), 1, false)]);
     assert_eq!(delta.configs_changed.len(), 1);
-    assert!(MetadataDelta::between(&new, &new).is_empty());
+    let same = MetadataDelta::between(&new, &new);
+    assert_eq!(format!("{same:?}"), format!("{:?}", MetadataDelta::default()));
+}
+
+#[test]
+fn eligible_replicas_are_cleared_by_the_name_of_their_topic() {
+    let mut image = MetadataImage::default();
+    image.apply(&TopicRecord { name: Text::new("t"), topic_id: id(1) }.into(), 0).unwrap();
+    let partition = PartitionRecord {
+        topic_id: id(1),
+        partition_id: 0,
+        replicas: vec![1, 2],
+        eligible_leader_replicas: Some(vec![2]),
+        last_known_elr: Some(vec![1]),
+        ..PartitionRecord::default()
+    };
+    image.apply(&partition.into(), 2).unwrap();
+    for (name, left) in [("other", 1), ("t", 0)] {
+        image.apply(&ClearElrRecord { topic_name: Text::new(name) }.into(), 0).unwrap();
+        let partition = image.partition(id(1), 0).unwrap();
+        assert_eq!((partition.elr.len(), partition.last_known_elr.len()), (left, left));
+    }
+    let is_leaderless = |it: &_| matches!(it, MetadataRecord::Partition(it) if it.leader == -1);
+    assert!(image_writer::records(&image).iter().any(is_leaderless));
+}
+
+#[test]
+fn an_acl_that_was_removed_is_in_no_snapshot() {
+    let (mut image, id) = (MetadataImage::default(), Uuid([1; 16]));
+    let empty = image_writer::records(&image);
+    image.apply(&AccessControlEntryRecord { id, ..Default::default() }.into(), 0).unwrap();
+    assert_ne!(image_writer::records(&image), empty);
+    image.apply(&RemoveAccessControlEntryRecord { id }.into(), 0).unwrap();
+    assert_eq!(image_writer::records(&image), empty);
+}
+
+#[test]
+fn cordoned_directories_are_known_from_version_4_on() {
+    let cordoned = Some(vec![DirectoryId([1; 16])]);
+    let broker = RegisterBrokerRecord { cordoned_log_dirs: cordoned.clone(), ..Default::default() };
+    for (version, known) in [(3, None), (4, cordoned)] {
+        let mut image = MetadataImage::default();
+        image.apply(&broker.clone().into(), version).unwrap();
+        assert_eq!(image.broker(NodeId(0)).unwrap().cordoned_directories, known);
+    }
 }

@@ -152,6 +152,7 @@ fn a_follower_joins_once_it_has_what_may_be_committed() {
     let proposal = replica.isr_proposal().unwrap();
     let members: Vec<NodeId> = proposal.isr.iter().map(|(id, _)| *id).collect();
     assert_eq!(members, [LOCAL, OTHER, THIRD]);
+    assert_eq!(proposal.isr[2].1, Some(BrokerEpoch(7)), "the epoch that it fetched in (KIP-903)");
     let not_applied = IsrProposalResult::NotApplied;
     effects(|it| replica.on_isr_proposal_result(&proposal, &not_applied, it));
     assert_eq!(replica.isr_proposal(), None);
@@ -329,4 +330,24 @@ fn a_follower_keeps_no_records_that_the_leader_has_deleted_and_cannot_compare() 
     assert_eq!(truncation(10), [Effect::TruncateFullyAndStartAt(Offset(10))]);
     assert_eq!(truncation(9), [Effect::Truncate(Offset(10))]);
     assert_eq!(truncation(0), [Effect::Truncate(Offset(10))]);
+}
+
+#[test]
+fn a_follower_fetches_at_once_after_a_truncation_and_learns_that_it_is_behind() {
+    let mut replica = Replica::new(LOCAL, &config(1, 1), Offset(0), Offset(5));
+    effects(|it| replica.on_registration(&registration(OTHER, 1, &[OTHER]), all_active, at(0), it));
+    let (epochs, log_start) = (LeaderEpochs::default(), Offset(0));
+    let answer = |replica: &mut Replica, result| {
+        let fetch = replica.begin_fetch(log_start, &epochs, at(0)).unwrap();
+        effects(|it| replica.on_fetch_response(&fetch, &result, &epochs, at(0), it))
+    };
+    answer(&mut replica, ReplicaFetchResult::OutOfRange { log_start, log_end: Offset(3) });
+    assert_eq!(effects(|it| replica.on_truncated(log_start, Offset(3), it)), [Effect::Fetch]);
+    for (high_watermark, is_behind) in [(Offset(3), false), (Offset(4), true)] {
+        answer(
+            &mut replica,
+            ReplicaFetchResult::Records { high_watermark, log_start, is_empty: true },
+        );
+        assert_eq!(replica.is_behind(), is_behind);
+    }
 }

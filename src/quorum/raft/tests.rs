@@ -563,3 +563,25 @@ fn an_election_ends_when_the_voters_change_and_a_removed_leader_goes_when_all_ag
     assert_eq!(effects[..2], [Effect::Commit { end: Offset(12) }, Effect::StopLeading]);
     assert_eq!(name(raft.role()), "resigned");
 }
+
+#[test]
+fn a_lost_election_draws_its_pause_once() {
+    let (mut raft, _) = start(9, state(4, None, None));
+    tick(&mut raft);
+    (2..=5).for_each(|from| drop(answer(&mut raft, from, true, true)));
+    (2..=6).for_each(|from| drop(answer(&mut raft, from, false, false)));
+    assert!(matches!(raft.role(), Role::Candidate { lost: true, .. }));
+    let again = raft.wake_at();
+    (7..=9).for_each(|from| drop(answer(&mut raft, from, false, false)));
+    assert_eq!(raft.wake_at(), again);
+}
+
+#[test]
+fn a_follower_whose_leader_refuses_connections_supports_an_election() {
+    let mut raft = in_role("follower that fetched");
+    let fetch = (0..9).find(|id| raft.awaits_fetch(*id)).unwrap();
+    raft.on_leader_lost(fetch, START);
+    let (vote, mut effects) = (VoteRequest { candidate: key(3), ..vote_of(&raft, true) }, vec![]);
+    raft.on_vote_request(7, vote, None, START, &mut effects);
+    assert_eq!(response(&mut effects), Ok(ResponseBody::Vote { granted: true }));
+}

@@ -36,10 +36,11 @@ impl StateChecker {
     pub fn unfinished_work(&self, world: &World, nodes: &[StartupConfig]) -> Option<String> {
         let state = self.state.lock().unwrap();
         nodes.iter().enumerate().find_map(|(node, startup)| {
+            let starts = world.incarnation(node);
             let done = world.disk(node).with_volume(|volume| {
                 check_removals(volume, state.metadata.image(), node)?;
                 let mut logs = state.logs.keys().filter(|log| log.node == node);
-                logs.try_for_each(|log| state.check_work(volume, *log, startup))
+                logs.try_for_each(|log| state.check_work(volume, *log, startup, starts))
             });
             done.err().map(|what| format!("{}: {what}", world.name(node)))
         })
@@ -47,7 +48,7 @@ impl StateChecker {
 }
 
 impl State {
-    fn check_work(&self, volume: &Volume, log: Log, startup: &StartupConfig) -> Done {
+    fn check_work(&self, volume: &Volume, log: Log, startup: &StartupConfig, starts: u64) -> Done {
         let (replica, image) = (&self.logs[&log].replica, self.metadata.image());
         let files = LogFiles { volume, replica };
         if log.topic == TopicId::METADATA {
@@ -55,10 +56,9 @@ impl State {
             return files.check_metadata_snapshot(bytes_max as u64);
         }
         let Some(topic) = image.topic_by_id(log.topic) else { return Ok(()) };
-        let partition = topic.partition(log.partition).expect("a topic never shrinks");
-        if !partition.replicas.contains(&id_of(log.node)) {
-            return Ok(());
-        }
+        let partition =
+            topic.partition(log.partition).filter(|it| it.replicas.contains(&id_of(log.node)));
+        let Some(partition) = partition else { return Ok(()) };
         let leader =
             partition.leader.and_then(|id| self.logs.get(&Log { node: node_of(id), ..log }));
         let leader = &leader.ok_or(format!("{log} has no leader"))?.replica;
@@ -77,7 +77,7 @@ impl State {
             files.check_compaction(config.min_cleanable_dirty_ratio)?;
         }
         files.check_checkpoints()?;
-        files.check_indexes()
+        files.check_indexes(starts)
     }
 }
 
@@ -147,12 +147,15 @@ impl LogFiles<'_> {
         self.expect(is_clean, || format!("{dirty} of {all} bytes are not compacted"))
     }
 
-    /// An empty index has no wrong entry, but each search walks through the whole segment.
-    fn check_indexes(&self) -> Done {
+    /// An empty index has no wrong entry, but each search walks through the whole segment. As in Kafka, the
+    /// interval begins anew at each of the node's `starts`.
+    fn check_indexes(&self, starts: u64) -> Done {
         let Replica { dir, batches, .. } = self.replica;
         let active = image::segments(self.volume, dir).pop();
+        let largest = batches.iter().map(|batch| batch.size).max().unwrap_or(0);
+        let unindexed_max = starts * (INDEX_INTERVAL_BYTES_MAX + largest);
         let batches = batches.after_offset(self.replica.complete_from());
-        let far = batches.filter(|batch| batch.position > 2 * INDEX_INTERVAL_BYTES_MAX);
+        let far = batches.filter(|batch| batch.position > unindexed_max);
         far.filter(|batch| Some(batch.segment) != active).try_for_each(|batch| {
             let index = image::segment_path(dir, batch.segment).with_extension("index");
             self.expect(self.len(&index) > 0, || format!("segment {} has no index", batch.segment))

@@ -40,7 +40,11 @@ impl Equivalents {
 
 /// How the list names a change.
 pub fn key(path: &str, change: &Change) -> String {
-    let Change { function, original, mutated, .. } = change;
+    words(path, change, &format!("{}{}", change.before, change.original))
+}
+
+pub fn words(path: &str, change: &Change, original: &str) -> String {
+    let Change { function, mutated, .. } = change;
     format!("{path} | {function} | {} => {}", short(original), short(mutated))
 }
 

@@ -38,6 +38,8 @@ pub struct Change {
     /// Bytes of the file that it replaces; empty where something is only added.
     pub at: Range<usize>,
     pub line: usize,
+    /// For a number, the line up to it: a function may have the same number several times.
+    pub before: String,
     pub original: String,
     pub mutated: String,
     form: Form,
@@ -92,7 +94,9 @@ impl Finder<'_> {
         let (at, line) = (span.byte_range(), span.start().line);
         let original = self.source[at.clone()].to_string();
         let function = self.function.clone();
-        self.found.push(Change { rule, function, at, line, original, mutated, form });
+        let before = self.source[..at.start].lines().next_back().filter(|_| rule == Rule::Constant);
+        let before = before.unwrap_or_default().trim_start().to_string();
+        self.found.push(Change { rule, function, at, line, before, original, mutated, form });
     }
 
     /// Adds something at the beginning of `block`.
@@ -106,6 +110,7 @@ impl Finder<'_> {
                 function: self.function.clone(),
                 at: at..at,
                 line: open.start().line,
+                before: String::new(),
                 original: String::new(),
                 mutated: format!("return {value};"),
                 form: Form::Entry,
@@ -201,6 +206,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
                     function: self.function.clone(),
                     at: at..at,
                     line: arm.pat.span().start().line,
+                    before: String::new(),
                     original: self.text(arm.pat.span()).to_string(),
                     mutated: "(never)".to_string(),
                     form: Form::Guard,

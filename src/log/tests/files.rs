@@ -1,0 +1,120 @@
+//! The files beside the records: what a start removes, rebuilds and syncs.
+
+use super::*;
+use crate::log::flush_batch::FlushBatch;
+use crate::log::segment::{FileKind, segment_path};
+
+fn path(base: i64, kind: FileKind) -> std::path::PathBuf {
+    segment_path(Path::new(DIR), Offset(base), kind)
+}
+
+/// Segments at 0, 2 and 4, of two batches each. A record's timestamp is its offset plus 10.
+async fn three_segments(env: &MemoryEnv, config: &LogConfig) -> Log<MemoryEnv> {
+    let (mut log, _) = open(env, config, unclean(Offset(0))).await.unwrap();
+    for offset in 0..6 {
+        append(&mut log, &batch(1, 800, offset + 10));
+        sync(&mut log).await;
+    }
+    assert_eq!(log.segments.range_of(Offset(3), log.end()), (Offset(2), Offset(4)));
+    log
+}
+
+#[test]
+fn the_first_flush_covers_the_file_with_the_topic_id() {
+    run(async {
+        let (mut log, _) = open(&memory(), &small(), unclean(Offset(0))).await.unwrap();
+        for is_first in [true, false] {
+            append(&mut log, &batch(1, 10, 0));
+            let mut flush = FlushBatch::default();
+            let end = log.begin_flush(&mut flush).unwrap();
+            assert_eq!(flush.has_closed_file(), is_first);
+            log.on_flushed(end);
+        }
+    });
+}
+
+#[test]
+fn a_start_removes_an_unfinished_compaction() {
+    run(async {
+        let env = memory();
+        let known = close(three_segments(&env, &small()).await).await;
+        let before = env.disk().paths();
+        for ending in ["log.cleaned", "index.swap", "timeindex.tmp"] {
+            env.disk().put(&path(2, FileKind::Log).with_extension(ending), vec![1; 24]);
+        }
+        open(&env, &small(), known).await.unwrap();
+        assert_eq!(env.disk().paths(), before);
+    });
+}
+
+#[test]
+fn a_segment_that_was_closed_after_the_checkpoint_gets_its_time_index_back() {
+    run(async {
+        let (env, index) = (memory(), path(2, FileKind::TimeIndex));
+        drop(three_segments(&env, &small()).await);
+        let written = env.disk().contents(&index);
+        env.disk().put(&index, vec![]);
+        open(&env, &small(), unclean(Offset(4))).await.unwrap();
+        assert_eq!(env.disk().contents(&index), written);
+    });
+}
+
+#[test]
+fn indexes_that_found_no_room_at_the_start_are_written_by_the_next_checkpoint() {
+    run(async {
+        let (env, index) = (memory(), path(2, FileKind::Index));
+        let known = close(three_segments(&env, &small()).await).await;
+        let written = env.disk().contents(&index);
+        env.disk().remove(&index).unwrap();
+        env.disk().set_space(Some(0));
+        let (mut log, _) = open(&env, &small(), known).await.unwrap();
+        assert!(log.has_unwritten_indexes());
+        env.disk().set_space(None);
+        checkpoint(&mut log).await;
+        assert_eq!(env.disk().contents(&index), written);
+    });
+}
+
+#[test]
+fn a_truncation_at_a_base_removes_that_segment_and_what_was_known_of_its_compaction() {
+    run(async {
+        let env = memory();
+        let known = close(three_segments(&env, &small()).await).await;
+        let known = CheckpointState { cleaned_end: Some(Offset(4)), ..known };
+        let (mut log, _) = open(&env, &small(), known).await.unwrap();
+        let cut = log.begin_truncate(Offset(2)).unwrap().unwrap().resolve().await.unwrap();
+        log.truncate(cut, 0).unwrap();
+        assert_eq!((log.segment_count(), log.cleaned_end()), (1, Some(Offset(2))));
+    });
+}
+
+#[test]
+fn a_close_on_a_full_disk_keeps_an_index_that_was_written() {
+    run(async {
+        let env = memory();
+        let mut log = three_segments(&env, &small()).await;
+        checkpoint(&mut log).await;
+        append(&mut log, &batch(1, 10, 20));
+        sync(&mut log).await;
+        let closing = log.begin_close(true).unwrap().unwrap();
+        finish(&mut log, closing).await;
+        assert!(env.disk().contents(&path(4, FileKind::Index)).unwrap().starts_with(&[0, 0, 0, 1]));
+    });
+}
+
+#[test]
+fn a_checkpoint_does_not_miss_an_old_snapshot_that_is_gone_already() {
+    run(async {
+        let env = memory();
+        let mut known = close(three_segments(&env, &small()).await).await;
+        for is_last in [false, true] {
+            let (mut log, _) = open(&env, &small(), known).await.unwrap();
+            if is_last {
+                env.disk().remove(&path(6, FileKind::Snapshot)).unwrap();
+            }
+            append(&mut log, &batch(1, 10, 20));
+            known = close(log).await;
+        }
+        assert_eq!(known.recovery_point, Offset(8));
+    });
+}
