@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::broker;
 use crate::check::state::StateChecker;
 use crate::check::{Invariant, Violation};
+use crate::disk::power_loss::SurvivingWrites;
 use crate::plan::Plan;
 use crate::world::{Kill, World};
 
@@ -55,4 +56,18 @@ pub async fn fail_over(
     }
     world.start(node);
     Ok(())
+}
+
+/// Stops a broker. It comes back with an empty disk if the others have all that it had.
+pub async fn replace_disk(world: &World, checker: &StateChecker, plan: &Plan) {
+    let Some(node) = plan.brokers().nth(1).filter(|_| !plan.has_dynamic_voters()) else { return };
+    world.kill(node, Kill::Process);
+    world.sleep(2 * SESSION).await;
+    if checker.is_replaceable(node) {
+        world.record("nemesis", format!("node {node} gets another disk"));
+        world.kill(node, Kill::Power(SurvivingWrites::Nothing));
+        world.disk(node).wipe();
+        checker.forget_node(node);
+    }
+    world.start(node);
 }

@@ -2,8 +2,8 @@
 //! controller knows which replicas are lost.
 //!
 //! If the broker does not have a replica's directory any more, the disk was replaced, and the new log is
-//! empty. The new directory is reported only when another broker leads the partition and the replica is not
-//! in sync. So an empty log can never become the leader.
+//! empty. The new directory is reported only when another broker leads the partition without the replica,
+//! or the replica has caught up again. So an empty log can never become the leader.
 //!
 //! A damaged replica is reported as lost, if another one can lead (`damaged_replicas`).
 
@@ -50,8 +50,10 @@ impl<E: Env> Broker<E> {
             return;
         }
         loop {
+            // First, because a log may be opened in between.
+            let has_unopened = self.partitions.has_unopened();
             let (mut assignments, mut is_waiting) = self.unknown_directories();
-            is_waiting |= !self.partitions.damaged().is_empty();
+            is_waiting |= has_unopened;
             let lost = self.lost_replicas().await;
             if !lost.is_empty() {
                 assignments.insert(DIRECTORY_LOST, lost);
@@ -131,7 +133,9 @@ fn next_step(
     if [DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING].contains(&known) || own.contains(&known) {
         return Step::Assign;
     }
-    if is_replaceable(partition, node) { Step::Assign } else { Step::Wait }
+    // The loss took it out of the in-sync set, unless it was the last member. It may be quick to join again.
+    let has_rejoined = partition.isr.len() > 1 && partition.isr.contains(&node);
+    if has_rejoined || is_replaceable(partition, node) { Step::Assign } else { Step::Wait }
 }
 
 #[cfg(test)]
@@ -158,7 +162,8 @@ mod tests {
         assert_eq!(step(&partition(NEW, &[1, 2], Some(1))), Step::Nothing);
         assert_eq!(step(&partition(DIRECTORY_UNASSIGNED, &[1], Some(1))), Step::Assign);
         assert_eq!(step(&partition(OLD, &[2], Some(2))), Step::Assign);
-        assert_eq!(step(&partition(OLD, &[1, 2], Some(2))), Step::Wait, "it is counted on");
+        assert_eq!(step(&partition(OLD, &[1, 2], Some(2))), Step::Assign, "it has caught up");
+        assert_eq!(step(&partition(OLD, &[1], None)), Step::Wait, "it was the last member");
         assert_eq!(step(&partition(OLD, &[], None)), Step::Wait, "nobody else has the records");
         let eligible =
             PartitionRegistration { elr: vec![NodeId(1)], ..partition(OLD, &[2], Some(2)) };

@@ -139,6 +139,11 @@ impl<E: Env> Partitions<E> {
         self.remove(topics.iter().flat_map(ids))
     }
 
+    /// Whether a partition is damaged, or waits for disk space.
+    pub fn has_unopened(&self) -> bool {
+        !self.read().unopened.is_empty()
+    }
+
     /// Removes these partitions. Returns those that were open.
     pub fn remove(
         &self,

@@ -254,7 +254,10 @@ impl Partition {
     /// The clean election of a replica that lacks committed records would lose them.
     fn check_electable(&self) -> Result<(), String> {
         let (image, _) = self.metadata.last().expect("there is always some");
-        let PartitionRegistration { isr, elr, .. } = registration(image);
+        let PartitionRegistration { leader, isr, elr, .. } = registration(image);
+        if let Some(id) = leader.filter(|id| image.active_epoch(*id).is_none()) {
+            return Err(format!("broker {} leads, and is fenced", id.0));
+        }
         let lacks = |id: &&NodeId| !self.brokers[place(**id)].log.starts_with(&self.committed);
         let Some(id) = isr.iter().chain(elr).find(lacks) else { return Ok(()) };
         Err(format!("broker {} may lead without all committed records", id.0))

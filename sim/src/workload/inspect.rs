@@ -514,6 +514,11 @@ impl<E: Env> Inspector<'_, E> {
             expect_equal("a replica is ahead of the leader", is_ahead, false)?;
             let is_later = replica.last_caught_up_timestamp > replica.last_fetch_timestamp;
             expect_equal("caught up after the last fetch", is_later, false)?;
+            // An observer with a new disk is listed with the old one, too, for some minutes.
+            let mut same = quorum.observers.iter().filter(|it| it.replica_id == replica.replica_id);
+            if same.any(|it| it.last_fetch_timestamp > replica.last_fetch_timestamp) {
+                continue;
+            }
             let node = replica.replica_id as usize - 1;
             let is_told = replica.replica_directory_id != DirectoryId::ZERO;
             expect_equal(

@@ -11,7 +11,7 @@ use ottla::directory::offset_checkpoint::{OffsetCheckpoint, parse_offsets};
 use ottla::log::producer_snapshot;
 use ottla::metadata::image::{ConfigResource, MetadataImage};
 use ottla::quorum::snapshot::SnapshotId;
-use ottla::types::{Offset, TopicId};
+use ottla::types::{DirectoryId, Offset, TopicId};
 
 use super::image::{self, View};
 use super::replica::Replica;
@@ -59,6 +59,7 @@ impl State {
         let partition =
             topic.partition(log.partition).filter(|it| it.replicas.contains(&id_of(log.node)));
         let Some(partition) = partition else { return Ok(()) };
+        files.check_directory(partition.directory_of(id_of(log.node)))?;
         let leader =
             partition.leader.and_then(|id| self.logs.get(&Log { node: node_of(id), ..log }));
         let leader = &leader.ok_or(format!("{log} has no leader"))?.replica;
@@ -117,6 +118,15 @@ impl LogFiles<'_> {
         // Batches that are not applied yet when a snapshot begins may count for that one.
         let bytes: u64 = later.skip(8).map(|batch| batch.size).sum();
         self.expect(bytes < bytes_max, || format!("{bytes} bytes follow the snapshot {newest:?}"))
+    }
+
+    /// The controller does not elect a replica whose directory is gone.
+    fn check_directory(&self, assigned: Option<DirectoryId>) -> Done {
+        let properties = self.read(&self.replica.dir.with_file_name("meta.properties"));
+        let properties = String::from_utf8_lossy(&properties.unwrap_or_default()).into_owned();
+        let is_known =
+            assigned.is_some_and(|id| properties.contains(&format!("directory.id={id}")));
+        self.expect(is_known, || format!("the metadata has it in directory {assigned:?}"))
     }
 
     fn check_checkpoints(&self) -> Done {

@@ -339,6 +339,14 @@ impl State {
 }
 
 impl StateChecker {
+    /// Whether all partitions go on without this node.
+    pub fn is_replaceable(&self, node: usize) -> bool {
+        let state = self.state.lock().unwrap();
+        let mut partitions =
+            state.metadata.image().topics.values().flat_map(|it| it.partitions.values());
+        partitions.all(|it| it.leader.is_some() && !it.isr.contains(&id_of(node)))
+    }
+
     pub fn is_fenced(&self, node: usize) -> bool {
         self.state.lock().unwrap().metadata.image().broker(id_of(node)).is_some_and(|it| it.fenced)
     }
