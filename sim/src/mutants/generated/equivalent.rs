@@ -34,7 +34,7 @@ impl Equivalents {
     }
 
     pub fn has(&self, path: &str, change: &Change) -> bool {
-        self.0.contains(&key(path, change))
+        self.0.contains(key(path, change).trim_end())
     }
 }
 
@@ -64,6 +64,9 @@ mod tests {
         let line = format!("{} | nothing depends on it", key("src/a.rs", &change));
         let known = Equivalents::parse(&format!("# words\n\n{line}\n")).unwrap();
         assert!(known.has("src/a.rs", &change) && !known.has("src/b.rs", &change));
+        let removal = find("fn f() { go(); }").unwrap().remove(0);
+        let line = format!("{} | it does nothing", key("src/a.rs", &removal));
+        assert!(Equivalents::parse(&line).unwrap().has("src/a.rs", &removal));
         assert!(Equivalents::parse("src/a.rs | f | a => b").is_err());
         assert!(Equivalents::parse("src/a.rs | f | a => b | ").is_err());
     }
