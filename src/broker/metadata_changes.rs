@@ -459,14 +459,14 @@ impl<E: Env> Broker<E> {
 
     /// Deletes the files of partitions that have left this node before they could be opened.
     async fn delete_unopened(&self, waiting: &mut LogsToOpen<E>, image: &MetadataImage) {
-        let is_gone = |&(topic, index): &TopicIdPartition, _: &mut _| {
+        let is_removed = |&(topic, index): &TopicIdPartition, _: &mut _| {
             image.partition(topic, index).is_none_or(|it| !it.replicas.contains(&self.node))
         };
-        let gone: LogsToOpen<E> = waiting.extract_if(.., is_gone).collect();
-        self.partitions.remove(gone.keys().copied());
+        let removed: LogsToOpen<E> = waiting.extract_if(.., is_removed).collect();
+        self.partitions.remove(removed.keys().copied());
         for directory in &self.directories {
             let mut logs = Vec::new();
-            for log in gone.values().filter(|it| Arc::ptr_eq(&it.located.directory, directory)) {
+            for log in removed.values().filter(|it| Arc::ptr_eq(&it.located.directory, directory)) {
                 let name = TopicPartition::new(&*log.topic.name, log.index);
                 directory.remove_entries(&name);
                 if self.env.disk().exists(&directory.files.log_path(&name)).unwrap_or(true) {

@@ -118,3 +118,14 @@ fn a_checkpoint_does_not_miss_an_old_snapshot_that_is_gone_already() {
         assert_eq!(known.recovery_point, Offset(8));
     });
 }
+
+#[test]
+fn the_largest_timestamp_is_found_in_a_closed_segment() {
+    run(async {
+        let mut log = three_segments(&memory(), &small()).await;
+        append(&mut log, &batch(1, 800, 1));
+        assert_eq!(log.segment_count(), 4);
+        let found = log.timestamp_lookup().largest_timestamp(log.end()).await.unwrap().unwrap();
+        assert_eq!((found.offset, found.timestamp_ms), (Offset(5), 15));
+    });
+}
