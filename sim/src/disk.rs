@@ -327,9 +327,6 @@ impl SimDisk {
         let is_whole = path.extension().is_some_and(|kind| kind == "tmp" || kind == "part");
         let window = if is_whole { Window::Replacing } else { Window::Renaming };
         self.node.triggers.fire(window);
-        if path.extension().is_some_and(|kind| kind == "cleaned" || kind == "swap") {
-            self.node.triggers.fire(Window::Swapping);
-        }
     }
 }
 
@@ -366,6 +363,9 @@ impl Disk for SimDisk {
         self.node.record(format!("rename {} to {}", from.display(), to.display()));
         self.state_if_alive()?.volume.rename(from, to)?;
         self.names_changed(from);
+        if to.extension().is_some_and(|kind| kind == "swap") {
+            self.node.triggers.fire(Window::Swapping);
+        }
         Ok(())
     }
 

@@ -17,6 +17,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const SESSION: Duration = Duration::from_secs(9);
 const FENCING_MAX: Duration = Duration::from_secs(6);
 
+/// Producers and offsets expire, and leaders are balanced, at least once in this time.
+const RARE_TASKS_INTERVAL: Duration = Duration::from_secs(610);
+
+/// Only on a single node, whose idle time costs next to nothing.
+pub async fn wait_for_rare_tasks(world: &World, plan: &Plan) {
+    if plan.nodes.len() == 1 {
+        world.sleep(RARE_TASKS_INTERVAL).await;
+    }
+}
+
 pub async fn wait_for_background_work(
     world: &World,
     checker: &StateChecker,

@@ -274,6 +274,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
 }
 
 async fn stay_idle(world: &World, checker: &StateChecker, plan: &Plan) -> Result<(), Failure> {
+    idle::wait_for_rare_tasks(world, plan).await;
     idle::replace_disk(world, checker, plan).await;
     wait_until_replicated(world, checker).await?;
     idle::wait_for_background_work(world, checker, plan).await.map_err(violation_failure)?;

@@ -169,7 +169,11 @@ impl<E: Env> Mover<'_, E> {
     }
 
     async fn elect(&mut self) -> Result<(), CallError> {
-        let request = ElectLeadersRequest { timeout_ms: TIMEOUT_MS, ..Default::default() };
+        let request = ElectLeadersRequest {
+            timeout_ms: TIMEOUT_MS,
+            topic_partitions: None,
+            ..Default::default()
+        };
         let answer = self.client.call(None, &request).await?;
         check_error_code(answer.error_code)?;
         let results = answer.replica_election_results.iter();
