@@ -101,19 +101,6 @@ impl Offsets {
     }
 }
 
-impl CommittedOffset {
-    pub fn to_record(&self) -> OffsetCommitValue {
-        OffsetCommitValue {
-            offset: self.offset,
-            leader_epoch: self.leader_epoch,
-            metadata: self.metadata.clone(),
-            commit_timestamp: self.committed_ms,
-            expire_timestamp: self.expires_ms.unwrap_or(-1),
-            topic_id: self.topic_id,
-        }
-    }
-}
-
 impl Groups {
     /// Commits the offsets of a request. Its topics exist, and have a name and an id. Returns an error code
     /// for each partition, in the order of the request.
