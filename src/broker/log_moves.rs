@@ -208,7 +208,10 @@ impl<E: Env> Broker<E> {
         let now_ms = self.env.clock().wall_ms();
         let opened =
             Log::open(self.env.clone(), &path, partition.topic_id, config.into(), known, now_ms);
-        Ok(LogCopy { log: opened.await?.0, path, source })
+        // On a full disk the directory may be there without its files.
+        let remove = |_: &OpenError| to.files.remove_log_later(path.clone(), Duration::ZERO);
+        let (log, _) = opened.await.inspect_err(remove)?;
+        Ok(LogCopy { log, path, source })
     }
 
     /// Copies the next records. Returns how many bytes they have; 0 if there are no more.

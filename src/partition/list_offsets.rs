@@ -58,7 +58,8 @@ impl<E: Env> Partition<E> {
     ) -> Result<ListedOffset, ListOffsetsError> {
         let state = self.lock();
         let offset = state.last_fetchable_offset(params)?;
-        Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch: state.log.latest_epoch() })
+        let leader_epoch = Some(state.replica.leader_epoch());
+        Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch })
     }
 
     pub fn earliest_offset(

@@ -348,7 +348,7 @@ mod tests {
         let classes: BTreeSet<_> = faults.iter().map(|planned| planned.fault.class()).collect();
         assert_eq!(classes, Class::ALL.into_iter().collect());
         let windows: BTreeSet<_> = faults.iter().filter_map(|p| Some(p.trigger?.window)).collect();
-        assert_eq!(windows, Window::ALL.into_iter().collect());
+        assert_eq!(windows, Window::ALL.into_iter().chain([Window::Swapping]).collect());
     }
 
     #[test]
