@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::ArcSwap;
+use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::config::broker::BrokerConfig;
@@ -26,7 +27,7 @@ use crate::partition::isr_changes::IsrChanges;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use crate::quorum::driver::Quorum;
-use crate::types::{BrokerEpoch, NodeId, Offset};
+use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 
 use self::batched_calls::BatchedCalls;
 use self::coordinators::{GroupCoordinator, on_demand};
@@ -34,6 +35,7 @@ use self::fetch_sessions::FetchSessionCache;
 use self::log_moves::LogMoves;
 use self::partitions::Partitions;
 use self::producer_ids::ProducerIds;
+use self::recently_fenced::RecentlyFenced;
 use self::replica_fetchers::ReplicaFetchers;
 use self::replication_throttle::ReplicationThrottle;
 use self::transactions::{JoinCall, TransactionCoordinator};
@@ -53,6 +55,7 @@ mod maintenance;
 mod metadata_changes;
 mod partitions;
 mod producer_ids;
+mod recently_fenced;
 pub mod registration;
 mod replica_fetchers;
 mod replication_throttle;
@@ -100,7 +103,10 @@ pub struct Broker<E: Env> {
     /// Held while partitions are opened, closed or replaced.
     applying_metadata: tokio::sync::Mutex<()>,
     isr_changes: Arc<IsrChanges<E>>,
-    fetch_sessions: Mutex<FetchSessionCache>,
+    fetch_sessions: Mutex<FetchSessionCache<E>>,
+    recently_fenced: Mutex<RecentlyFenced>,
+    /// When this broker last began to lead a partition.
+    leadership_gained: watch::Sender<Option<Instant>>,
     producer_ids: ProducerIds,
     groups: Arc<GroupCoordinator<E>>,
     transactions: Arc<TransactionCoordinator<E>>,
@@ -164,8 +170,16 @@ impl<E: Env> Broker<E> {
         &self.directories
     }
 
-    pub fn fetch_sessions(&self) -> MutexGuard<'_, FetchSessionCache> {
+    pub fn fetch_sessions(&self) -> MutexGuard<'_, FetchSessionCache<E>> {
         self.fetch_sessions.lock().expect("nobody panics while holding the sessions")
+    }
+
+    pub fn recently_fenced(&self) -> MutexGuard<'_, RecentlyFenced> {
+        self.recently_fenced.lock().expect("nobody panics while holding them")
+    }
+
+    pub fn leadership_gained(&self) -> watch::Receiver<Option<Instant>> {
+        self.leadership_gained.subscribe()
     }
 
     pub fn producer_ids(&self) -> &ProducerIds {

@@ -84,6 +84,8 @@ struct State<E: Env> {
     /// Records from here on will be truncated, so the recovery point in checkpoints must not be higher.
     truncating_to: Option<Offset>,
     unavailable: Option<Unavailable>,
+    /// By the metadata, a replica is not in sync.
+    is_under_replicated: bool,
     /// The latest append time of records in this partition.
     last_append_time_ms: i64,
     /// Segments whose damage was reported.
@@ -132,6 +134,7 @@ impl<E: Env> Partition<E> {
             isr_changes: None,
             truncating_to: None,
             unavailable: None,
+            is_under_replicated: false,
             last_append_time_ms: 0,
             damage_reported: BTreeSet::new(),
         };
@@ -231,10 +234,7 @@ impl<E: Env> Partition<E> {
                 }
             }
             // `replication` handles these effects.
-            Effect::Fetch
-            | Effect::Append
-            | Effect::Truncate(_)
-            | Effect::TruncateFullyAndStartAt(_) => {}
+            Effect::Append | Effect::Truncate(_) | Effect::TruncateFullyAndStartAt(_) => {}
         }
     }
 
@@ -246,7 +246,9 @@ impl<E: Env> Partition<E> {
         active: impl Fn(NodeId) -> Option<BrokerEpoch>,
     ) {
         let now = self.env.clock().now();
-        self.apply(&mut self.lock(), |replica, effects| {
+        let mut state = self.lock();
+        state.is_under_replicated = registration.isr.len() < registration.replicas.len();
+        self.apply(&mut state, |replica, effects| {
             replica.on_registration(registration, active, now, effects);
         });
     }
@@ -264,6 +266,17 @@ impl<E: Env> Partition<E> {
         self.report_configured(&config);
         self.apply(&mut state, |replica, effects| replica.on_configured(&config, effects));
         state.config = config;
+    }
+
+    /// Begins to sync each record, if `config` says so. To be called before `on_registration`, because a new
+    /// leader epoch may rely on that. Other options follow afterwards: a lower `min.insync.replicas` must not
+    /// reach a leader that is deposed.
+    pub fn tighten_durability(self: &Arc<Self>, config: &TopicConfig) {
+        let mut state = self.lock();
+        if config.flush_messages == 1 && state.replica.counts_unflushed() {
+            let config = TopicConfig { flush_messages: 1, ..TopicConfig::clone(&state.config) };
+            self.apply(&mut state, |replica, effects| replica.on_configured(&config, effects));
+        }
     }
 
     /// Returns when everything written so far is durable as the current options require, or when this can

@@ -35,7 +35,7 @@ const SIMULATOR_LAYERS: &[&[&str]] = &[
     &["check", "coverage"],
     &["workload", "operator"],
     &["broker", "harness", "nemesis"],
-    &["idle"],
+    &["idle", "drills"],
     &["run"],
     &["report"],
     &["explore"],
@@ -53,7 +53,6 @@ const STRANGERS: &[(&str, &str, &str)] = &[
 /// Pure files and folders: given the same events they do the same thing, for ever.
 const PURE: &[&str] = &[
     "api/error.rs",
-    "broker/fetch_sessions.rs",
     "client/aborted.rs",
     "client/fetch_session.rs",
     "client/group/assignor.rs",
@@ -114,6 +113,7 @@ const PURE: &[&str] = &[
     "partition/replica",
     "partition/replica.rs",
     "partition/waiters.rs",
+    "broker/recently_fenced.rs",
     "protocol",
     "protocol.rs",
     "quorum/control.rs",

@@ -1,6 +1,7 @@
 """Scenarios of a cluster: three nodes on this machine, three replicas, and Kafka's default timeouts."""
 
 import contextlib
+import random
 import signal
 import threading
 import time
@@ -87,7 +88,8 @@ def fail_over(cluster, scale):
         cluster.start().wait_until_in_sync("load")
         elected.append(pauses.during(lambda: elect_preferred(cluster.nodes[1], "load")))
         # While a node has just started, Ottla takes the death of another one for a restart of all, and waits.
-        time.sleep(3)
+        # The random part keeps the kills out of step with librdkafka, which looks for leaders once a second.
+        time.sleep(3 + random.random())
 
     def kill_controller():
         active = controller(cluster.nodes[1])
@@ -133,8 +135,20 @@ def many_partitions(cluster, scale):
     empty_mib, topics = cluster.memory_mib(), [f"load-{number}" for number in range(int(100 * scale))]
     for topic in topics:
         create(cluster, topic, 1000)
-    cluster.wait_until_in_sync(topics[-1])
-    figures = {"KB a replica": (cluster.memory_mib() - empty_mib) * 2**20 / (3000 * len(topics)) / 1e3}
+    create(cluster, "load", 3)
+    cluster.wait_until_in_sync("load")
+    # Until the first checkpoint of the new logs is over.
+    time.sleep(60 * scale)
+    with Measured(cluster) as idle:
+        time.sleep(15)
+    pauses = Pauses(cluster)
+    pauses.during(lambda: time.sleep(3))
+    pauses.stops = True
+    figures = {
+        "KB a replica": (cluster.memory_mib() - empty_mib) * 2**20 / (3000 * len(topics)) / 1e3,
+        "idle % of a core": 100 * idle.cpu / idle.seconds,
+        "median acks=all ms": 1e3 * median(list(pauses.waits.values())),
+    }
     active = controller(cluster.nodes[1])
     killed = active % 3 + 1
 
@@ -146,6 +160,7 @@ def many_partitions(cluster, scale):
     figures["kill -9 to new leaders s"] = seconds_of(fence)
     for node in cluster.nodes.values():
         node.kill()
+        node.start_seconds_max = 300
     return figures | {"start of all s": seconds_of(cluster.start)}
 
 

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use crate::plan::fault::Class;
+use crate::plan::fault::Fault;
 use crate::plan::{NodeRole, Plan};
 
 /// The name of a topic and the number of a partition.
@@ -52,7 +52,7 @@ enum Damaged {
 
 impl Budget {
     pub fn of(plan: &Plan) -> Budget {
-        let may_exceed = plan.faults.iter().any(|p| p.fault.class() == Class::Damage);
+        let may_exceed = plan.faults.iter().any(|p| matches!(p.fault, Fault::Damage { .. }));
         let controllers = plan.nodes.iter().filter(|n| n.roles.contains(&NodeRole::Controller));
         let spare_controllers = controllers.count().saturating_sub(1) / 2;
         Budget { may_exceed, spare_controllers, state: Arc::default() }
@@ -168,7 +168,7 @@ mod tests {
     fn budget(nodes: usize, may_exceed: bool) -> Budget {
         let repair = Repair { after_ms: 1, power: None };
         let fault = Fault::Damage { node: 0, damage: Damage::Rot, repair };
-        let fault = PlannedFault { id: 1, at_ms: 0, trigger: None, fault };
+        let fault = PlannedFault { id: 1, at_ms: 0, trigger: None, roles: None, fault };
         let faults = if may_exceed { vec![fault] } else { vec![] };
         Budget::of(&Plan { faults, ..Plan::draw_cluster(1, 1000, nodes) })
     }

@@ -155,6 +155,8 @@ invariants! {
         "where nothing is broken a commit waits for no timer",
     DeadBrokerFenced "I72"
         "a broker whose process has ended is fenced before its session ends",
+    DrillsSucceed "I73"
+        "one event in a healthy cluster has the documented outcome, in time",
 }
 
 impl Invariant {
@@ -166,6 +168,7 @@ impl Invariant {
                 | Invariant::TransactionsEnd
                 | Invariant::BackgroundWorkDone
                 | Invariant::DeadBrokerFenced
+                | Invariant::DrillsSucceed
         )
     }
 }

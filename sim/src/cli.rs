@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 
 use crate::check::Invariant;
 use crate::commands::{
-    batch, canary, corpus, determinism, judge, process, record, replay, run, shrink,
+    batch, canary, corpus, determinism, judge, process, record, replay, run, shrink, stories,
 };
 use crate::plan::fault::Class;
 use crate::{explore, fields, mutants};
@@ -28,6 +28,8 @@ enum Verb {
     Shrink(shrink::Arguments),
     /// Run the plans that once failed
     Corpus(corpus::Arguments),
+    /// Run the failure stories: fixed sequences of faults, aimed at leaders and controllers
+    Stories(stories::Arguments),
     /// Run each seed in two processes and compare everything that happened
     Determinism(batch::Arguments),
     /// Run seeds whose disk lies: each must fail, or the alarm is broken
@@ -55,6 +57,7 @@ pub fn main() -> i32 {
         Verb::Replay(arguments) => replay::replay(&arguments),
         Verb::Shrink(arguments) => shrink::shrink(&arguments),
         Verb::Corpus(arguments) => corpus::replay(&arguments),
+        Verb::Stories(arguments) => stories::run(&arguments),
         Verb::Determinism(arguments) => determinism::compare(&arguments),
         Verb::Canary(arguments) => canary::run(&arguments),
         Verb::Mutants(arguments) => mutants::command::run(&arguments, batch::draw_seed()),

@@ -16,6 +16,7 @@ pub mod record;
 pub mod replay;
 pub mod run;
 pub mod shrink;
+pub mod stories;
 pub mod summary;
 
 /// The command line made no sense.

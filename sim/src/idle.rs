@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::broker;
 use crate::check::state::StateChecker;
 use crate::check::{Invariant, Violation};
-use crate::disk::power_loss::SurvivingWrites;
+use crate::nemesis::replace_unneeded_disk;
 use crate::plan::Plan;
 use crate::world::{Kill, World};
 
@@ -73,11 +73,6 @@ pub async fn replace_disk(world: &World, checker: &StateChecker, plan: &Plan) {
     let Some(node) = plan.brokers().nth(1).filter(|_| !plan.has_dynamic_voters()) else { return };
     world.kill(node, Kill::Process);
     world.sleep(2 * SESSION).await;
-    if checker.is_replaceable(node) {
-        world.record("nemesis", format!("node {node} gets another disk"));
-        world.kill(node, Kill::Power(SurvivingWrites::Nothing));
-        world.disk(node).wipe();
-        checker.forget_node(node);
-    }
+    replace_unneeded_disk(world, checker, node);
     world.start(node);
 }

@@ -17,6 +17,8 @@ mod coverage;
 #[cfg(madsim)]
 mod disk;
 #[cfg(madsim)]
+mod drills;
+#[cfg(madsim)]
 mod env;
 #[cfg(madsim)]
 mod explore;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use ottla::types::Offset;
 
 use crate::budget::{Budget, Copies, Partition};
+use crate::check::damage::recovery_point;
 use crate::check::state::image::{segment_path, segments};
 use crate::check::state::{StateChecker, log_dir};
 use crate::disk::faults::Fault as DiskFault;
@@ -20,7 +21,7 @@ use crate::disk::volume::Volume;
 use crate::disk::{NodeDisk, files_below};
 use crate::net::link::LinkFault;
 use crate::operator::{Operator, Restart};
-use crate::plan::fault::{Class, Damage, Fault, PlannedFault};
+use crate::plan::fault::{Class, Damage, Fault, PlannedFault, Roles};
 use crate::plan::{DATA_DIR, Plan};
 use crate::prng::{Prng, Subsystem};
 use crate::world::{Kill, World};
@@ -49,6 +50,8 @@ struct Progress {
     missed: u64,
     /// Everything is healed: nothing strikes any more.
     healed: bool,
+    /// The nodes that had the roles.
+    numberings: BTreeMap<Roles, Vec<usize>>,
 }
 
 impl Nemesis {
@@ -71,17 +74,22 @@ impl Nemesis {
         }
         for planned in &self.plan.faults {
             self.world.scheduler.sleep_until(begun + Duration::from_millis(planned.at_ms)).await;
-            match (planned.trigger, planned.fault.node()) {
-                (Some(trigger), Some(node)) => {
-                    let (nemesis, planned) = (self.clone(), planned.clone());
-                    let scheduler = self.world.scheduler.clone();
-                    let then = move || {
-                        scheduler.run_after(trigger.delay(), move || nemesis.strike(&planned));
-                    };
-                    self.world.disk(node).triggers().on_next(trigger.window, then);
-                }
-                _ => self.strike(planned),
+            let mut planned = planned.clone();
+            if let Some(roles) = planned.roles {
+                let by_role = || self.checker.nodes_by_role(&self.plan, roles.of);
+                let numberings = &mut self.progress.lock().unwrap().numberings;
+                planned.fault.renumber(numberings.entry(roles).or_insert_with(by_role));
             }
+            let Some(trigger) = planned.trigger else {
+                self.strike(&planned);
+                continue;
+            };
+            // A fault of the network waits for a milestone, and all nodes hear of those.
+            let disk = self.world.disk(planned.fault.node().unwrap_or(0));
+            let (nemesis, scheduler) = (self.clone(), self.world.scheduler.clone());
+            disk.triggers().on_next(trigger.window, move || {
+                scheduler.run_after(trigger.delay(), move || nemesis.strike(&planned));
+            });
         }
         self.world.scheduler.sleep_until(begun + Duration::from_millis(self.plan.lasts_ms)).await;
     }
@@ -92,6 +100,18 @@ impl Nemesis {
 
     pub fn missed(&self) -> u64 {
         self.progress.lock().unwrap().missed
+    }
+
+    /// The faults of the plan, with the nodes that their roles stood for.
+    pub fn faults(&self) -> Vec<PlannedFault> {
+        let (numberings, mut faults) =
+            (&self.progress.lock().unwrap().numberings, self.plan.faults.clone());
+        for planned in &mut faults {
+            if let Some(nodes) = planned.roles.and_then(|roles| numberings.get(&roles)) {
+                planned.fault.renumber(nodes);
+            }
+        }
+        faults
     }
 
     fn strike(&self, planned: &PlannedFault) {
@@ -155,6 +175,12 @@ impl Nemesis {
                 world.disk(node).limit_files(Some(spare));
                 self.run_after(ms, move |world| world.disk(node).limit_files(None));
             }
+            Fault::DamageReplica { node, down_ms } => {
+                world.kill_with(node, Kill::Process, planned.id, planned.prng(self.plan.seed));
+                self.damage_replica(node);
+                self.run_after(down_ms, move |world| world.start(node));
+            }
+            Fault::ReplaceDisk { node } => replace_unneeded_disk(world, &self.checker, node),
             Fault::Damage { node, damage, repair } => {
                 self.operator.on_fault(node, repair, planned);
                 if !self.strike_data(planned, node, damage) {
@@ -282,6 +308,19 @@ impl Nemesis {
         self.run_after(1000, move |world| world.start(node));
     }
 
+    /// Removes the segments from the one that has the last record below the recovery point.
+    fn damage_replica(&self, node: usize) {
+        let (disk, topic) = (self.world.disk(node), &self.plan.topics[0].name);
+        disk.sync_everything();
+        let point = disk.with_volume(|volume| recovery_point(volume, topic, 0));
+        let Some(dir) = self.checker.give_up_replica(node, topic, point) else { return };
+        let bases = disk.with_volume(|volume| segments(volume, &dir));
+        for base in &bases[bases.partition_point(|base| *base < point) - 1..] {
+            disk.remove_file(&segment_path(&dir, *base));
+        }
+        self.world.record("nemesis", format!("{} is damaged below {point}", dir.display()));
+    }
+
     /// Of the partitions that have closed segments.
     fn lose_segment(&self, node: usize, copies: &[Copies], prng: &mut Prng) -> bool {
         let (disk, mut closed) = (self.world.disk(node), vec![]);
@@ -362,6 +401,16 @@ impl Nemesis {
             true => (0..self.plan.nodes.len()).collect(),
             false => self.checker.core_with(self.plan.core.iter().copied().collect()),
         }
+    }
+}
+
+/// Gives a broker that is down an empty disk, if no partition needs it.
+pub fn replace_unneeded_disk(world: &World, checker: &StateChecker, node: usize) {
+    if !world.is_running(node) && checker.is_replaceable(node) {
+        world.record("nemesis", format!("node {node} gets another disk"));
+        world.kill(node, Kill::Power(SurvivingWrites::Nothing));
+        world.disk(node).wipe();
+        checker.forget_node(node);
     }
 }
 

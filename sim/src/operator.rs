@@ -64,6 +64,11 @@ struct BrokerState {
 }
 
 impl Operator {
+    /// From now on a broker that stops is not started again.
+    pub fn forget_repairs(&self) {
+        self.brokers.lock().unwrap().values_mut().for_each(|state| state.repair = None);
+    }
+
     /// A fault is about to strike that may make the broker stop.
     pub fn on_fault(&self, broker: usize, repair: Repair, planned: &PlannedFault) {
         let state = &mut *self.brokers.lock().unwrap();

@@ -26,6 +26,7 @@ pub mod clients;
 pub mod consumer_members;
 mod convert;
 pub mod draw;
+pub mod drills;
 pub mod fault;
 pub mod tables;
 
@@ -88,6 +89,9 @@ pub struct Plan {
     pub idles: bool,
     /// What happens to nodes, at the same moment, before the last reading.
     pub last_kill: Option<LastKill>,
+    /// After all other checks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drills: Vec<drills::Drill>,
     /// The disk breaks a promise then: it loses the end of a log that was synced. Such a run must
     /// fail, or the alarm is broken.
     #[serde(default)]

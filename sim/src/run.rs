@@ -24,6 +24,7 @@ use crate::check::state::StateChecker;
 use crate::check::{Invariant, Violation};
 use crate::coverage;
 use crate::disk::{NodeDisk, files_below};
+use crate::drills;
 use crate::env::SimEnv;
 use crate::fields::{Fields, Seen};
 use crate::harness::SimHarness;
@@ -32,7 +33,7 @@ use crate::idle;
 use crate::nemesis::Nemesis;
 use crate::net::address_of;
 use crate::operator::{Operator, Restart};
-use crate::plan::fault::{Class, Fault};
+use crate::plan::fault::{Class, Fault, PlannedFault};
 use crate::plan::{DATA_DIR, LastKill, Plan, SECOND_DIR};
 use crate::prng::{Prng, Subsystem};
 use crate::trace;
@@ -134,6 +135,8 @@ pub struct RunOutcome {
     pub history: Vec<Entry>,
     /// The last of it.
     pub trace: Vec<trace::Entry>,
+    /// Those of the plan, with nodes instead of roles.
+    pub faults: Vec<PlannedFault>,
 }
 
 /// The report, and what the clients saw.
@@ -198,7 +201,8 @@ fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
         fields: world.network.fields().map(Fields::seen),
         failure,
     };
-    RunOutcome { report, history, trace }
+    let faults = nemesis.as_ref().map(Nemesis::faults).unwrap_or_default();
+    RunOutcome { report, history, trace, faults }
 }
 
 async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result<Summary, Failure> {
@@ -269,8 +273,22 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         idle::wait_for_background_work(&world, &checker, &plan).await.map_err(violation_failure)?;
         checker.finish(&world, plan.nodes.len());
         check_not_vacuous(&plan, &checker, &summary, &nemesis)?;
+        run_drills(drills::Cluster { world, plan, checker, operator }).await?;
     }
     Ok(summary)
+}
+
+/// Each step of a drill has a time limit, so this ends.
+async fn run_drills(cluster: drills::Cluster) -> Result<(), Failure> {
+    let (world, operator) = (cluster.world.clone(), cluster.operator.clone());
+    let program = client_program(move |env| drills::run(env, cluster.clone()));
+    let client = world.add_node("drills", &client_hardware(), program);
+    world.start(client);
+    while world.is_running(client) {
+        world.sleep(Duration::from_secs(1)).await;
+        check_unexpected_stop(&operator)?;
+    }
+    Ok(())
 }
 
 async fn stay_idle(world: &World, checker: &StateChecker, plan: &Plan) -> Result<(), Failure> {
@@ -345,6 +363,9 @@ fn install_hooks(
         latency.observe(world.now(), event).unwrap_or_else(|violation| violation.raise());
         if let Event::LogNotOpened { .. } = event {
             observing.on_log_refused(world, node);
+            if checker.is_given_up(node, event) {
+                return;
+            }
         }
         if watch.observe(world, node, event) {
             checker.forget(node, event);
@@ -375,9 +396,9 @@ fn conditions(plan: &Plan) -> Conditions {
     };
     let link = &plan.link;
     let is_cluster = plan.nodes.len() > 1;
-    // Between several nodes a record takes longer than the most impatient producers wait.
-    let is_patient =
-        !is_cluster || plan.producers.iter().all(|it| it.delivery_ms >= PATIENCE_MS_MIN);
+    // Between several nodes, or through a tiny window, a record takes longer than the most impatient producers wait.
+    let is_patient = (!is_cluster && link.tiny_window_ppm == 0)
+        || plan.producers.iter().all(|it| it.delivery_ms >= PATIENCE_MS_MIN);
     let mut excuses = BTreeSet::new();
     if is_cluster {
         // Every node answers from what it has heard of the metadata.
@@ -398,7 +419,10 @@ fn conditions(plan: &Plan) -> Conditions {
         clock_jumped: faults().any(|fault| matches!(fault, Fault::WallJump { .. })),
         // Heartbeats may be lost more often than the session allows.
         leaders_change: is_cluster
-            && (!plan.faults.is_empty() || !plan.moves.is_empty() || plan.link.loss_ppm > 0),
+            && (!plan.faults.is_empty()
+                || !plan.moves.is_empty()
+                || plan.has_dynamic_voters()
+                || plan.link.loss_ppm > 0),
         excuses,
     }
 }

@@ -23,6 +23,68 @@ pub enum Window {
     Replacing,
     /// A compacted segment takes the place of others.
     Swapping,
+    /// Something has just happened on any node.
+    After(Milestone),
+}
+
+/// What may come about in a cluster. Faults wait for these, and a batch says how many runs reached each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Milestone {
+    /// A leader has written records of a client, and not synced them yet.
+    RecordsAppended,
+    /// The same of a follower.
+    RecordsCopied,
+    ReplicaTruncated,
+    /// The controller has written a change of a partition, which is not committed yet.
+    PartitionChangeWritten,
+    /// The same of an option.
+    ConfigWritten,
+    LeaderChanged,
+    LeaderLost,
+    /// A broker appends as a leader, and another one was elected.
+    TwoLeaders,
+    EligibleReplicaElected,
+    IsrGrown,
+    IsrShrunk,
+    ReassignmentBegun,
+    PartitionMoved,
+    DamagedReplicaReplaced,
+    /// Not the first one.
+    ControllerElected,
+    MetadataTruncated,
+    SnapshotInstalled,
+    VotersChanged,
+    LogCompacted,
+}
+
+impl Milestone {
+    pub const ALL: [Milestone; 19] = [
+        Milestone::RecordsAppended,
+        Milestone::RecordsCopied,
+        Milestone::ReplicaTruncated,
+        Milestone::PartitionChangeWritten,
+        Milestone::ConfigWritten,
+        Milestone::LeaderChanged,
+        Milestone::LeaderLost,
+        Milestone::TwoLeaders,
+        Milestone::EligibleReplicaElected,
+        Milestone::IsrGrown,
+        Milestone::IsrShrunk,
+        Milestone::ReassignmentBegun,
+        Milestone::PartitionMoved,
+        Milestone::DamagedReplicaReplaced,
+        Milestone::ControllerElected,
+        Milestone::MetadataTruncated,
+        Milestone::SnapshotInstalled,
+        Milestone::VotersChanged,
+        Milestone::LogCompacted,
+    ];
+
+    /// Its name in the coverage of a report.
+    pub fn name(self) -> String {
+        format!("{self:?}")
+    }
 }
 
 impl Window {

@@ -9,19 +9,16 @@
 //! The response has whole batches, beginning with the one that contains the offset; the client skips the
 //! records before it. With fewer than `min_bytes`, the request waits (`fetch/read`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use self::read::{FetchLimits, PartitionRead, read_partitions};
 use super::error;
 use super::{FileSlice, ReceivedRequest, RequestContext, Response, Stage};
-use crate::broker::fetch_sessions::{
-    FetchContext, PartitionKey, PartitionOutcome, SessionError, TopicKey,
-};
+use crate::broker::fetch_sessions::{PartitionKey, SessionError, TopicKey};
 use crate::config::listener::ListenerRole;
 use crate::env::clock::Clock;
 use crate::env::{Env, FileOf};
 use crate::metadata::image::MetadataImage;
-use crate::partition::replication::FollowerId;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_request::FetchRequest;
 use crate::protocol::messages::fetch_response::{
@@ -29,7 +26,7 @@ use crate::protocol::messages::fetch_response::{
     PartitionData,
 };
 use crate::protocol::wire::{Records, Text};
-use crate::types::{BrokerEpoch, NodeId, TopicId};
+use crate::types::{NodeId, TopicId};
 
 mod read;
 
@@ -41,7 +38,7 @@ pub(super) fn handle<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
 }
 
 async fn respond<E: Env>(request: ReceivedRequest<E>) -> Response<E> {
-    let (ctx, mut request, encoder) = match request.decode::<FetchRequest>() {
+    let (ctx, request, encoder) = match request.decode::<FetchRequest>() {
         Ok(decoded) => decoded,
         Err(error) => return Response::Close(error),
     };
@@ -49,33 +46,25 @@ async fn respond<E: Env>(request: ReceivedRequest<E>) -> Response<E> {
         let (response, slice) = ctx.broker.quorum().fetch(request).await;
         return encoder.encode(&response, slice.map(FileSlice::from).into_iter().collect());
     }
-    // Up to version 14 the replica id is a field of its own.
-    let replica = request.replica_id.max(request.replica_state.replica_id);
-    let mut limits = FetchLimits::of(&ctx, &request);
-    if replica >= 0 {
-        // Only brokers use the listener between brokers. On any other listener a client must not fetch as a
-        // replica.
-        limits.is_unauthorized = ctx.client.listener.role != ListenerRole::InterBroker;
-        let epoch = request.replica_state.replica_epoch;
-        let broker_epoch = (epoch >= 0).then_some(BrokerEpoch(epoch));
-        limits.follower = Some(FollowerId { replica: NodeId(replica), broker_epoch });
-        limits.must_wait = ctx.broker.throttles_followers();
-    }
-    request.rack_id = Text::default();
-    let now = ctx.broker.env().clock().now();
-    let begun = ctx.broker.fetch_sessions().begin(request, ctx.version >= IDS_SINCE, now);
-    let mut fetch = match begun {
-        Ok(fetch) => fetch,
+    let (limits, env) = (FetchLimits::of(&ctx, &request), ctx.broker.env());
+    let (by_id, now) = (ctx.version >= IDS_SINCE, env.clock().now());
+    let begun = ctx.broker.fetch_sessions().begin(request, by_id, now);
+    let mut session = match begun {
+        Ok(session) => session,
         Err(error) => return encoder.encode(&session_error(error), Vec::new()),
     };
-    let served = read_partitions(&ctx, &mut fetch, &limits).await;
-    if limits.follower.is_some() {
-        ctx.broker.on_replicated(served.iter().map(PartitionRead::throttled_bytes).sum());
+    let served = read_partitions(&ctx, &mut session, &limits).await;
+    let is_follower = limits.reader.follower.is_some();
+    if is_follower {
+        ctx.broker.on_replicated(served.iter().map(|(_, read)| read.throttled_bytes()).sum());
     }
-    match build_response(&ctx, fetch, served, replica >= 0) {
-        Ok((response, file_slices)) => encoder.encode(&response, file_slices),
-        Err(error) => encoder.encode(&session_error(error), Vec::new()),
-    }
+    let (draw, now) = (env.random_u64(), env.clock().now());
+    let finished = ctx.broker.fetch_sessions().finish(session, draw, now);
+    let (response, file_slices) = match finished {
+        Ok(session_id) => build_response(&ctx, session_id, served, is_follower),
+        Err(error) => (session_error(error), Vec::new()),
+    };
+    encoder.encode(&response, file_slices)
 }
 
 fn session_error(error: SessionError) -> FetchResponse {
@@ -84,43 +73,32 @@ fn session_error(error: SessionError) -> FetchResponse {
 
 fn build_response<E: Env>(
     ctx: &RequestContext<E>,
-    fetch: FetchContext,
-    served: Vec<PartitionRead<E>>,
+    session_id: i32,
+    served: Vec<(PartitionKey, PartitionRead<E>)>,
     is_follower: bool,
-) -> Result<(FetchResponse, Vec<FileSlice<E>>), SessionError> {
+) -> (FetchResponse, Vec<FileSlice<E>>) {
     let image = ctx.broker.image();
-    let keys: Vec<PartitionKey> =
-        fetch.partitions.iter().map(|target| target.key.clone()).collect();
-    let outcomes: Vec<PartitionOutcome> = served.iter().map(PartitionRead::outcome).collect();
-    let (draw, now) = (ctx.broker.env().random_u64(), ctx.broker.env().clock().now());
-    let (session_id, included) = ctx.broker.fetch_sessions().finish(fetch, &outcomes, draw, now)?;
-
     let mut assembly =
         ResponseBuilder { ctx, image: &image, leaders: BTreeSet::new(), file_slices: vec![] };
-    let mut places: BTreeMap<TopicKey, usize> = BTreeMap::new();
-    let mut responses: Vec<FetchableTopicResponse> = Vec::new();
-    for ((key, served), included) in keys.into_iter().zip(served).zip(included) {
-        if !included {
-            continue;
-        }
+    let (mut responses, mut last_topic) = (Vec::new(), None);
+    for (key, served) in served {
         // File slices are in the order of the response, so a partition cannot move to an earlier entry of
         // its topic. A topic that is named again gets a second entry.
-        let last = places.get(&key.topic).copied().filter(|&place| place + 1 == responses.len());
-        let place = last.unwrap_or_else(|| {
+        if last_topic.as_ref() != Some(&key.topic) {
             let (topic, topic_id) = match &key.topic {
                 TopicKey::Name(name) => (Text::new(name), TopicId::ZERO),
                 TopicKey::Id(id) => (Text::default(), *id),
             };
             responses.push(FetchableTopicResponse { topic, topic_id, partitions: vec![] });
-            places.insert(key.topic.clone(), responses.len() - 1);
-            responses.len() - 1
-        });
-        responses[place].partitions.push(assembly.partition(&key, served));
+        }
+        let response = responses.last_mut().expect("it was just pushed");
+        response.partitions.push(assembly.partition(&key, served));
+        last_topic = Some(key.topic);
     }
     // Followers know the leader from the metadata log.
     let node_endpoints = if is_follower { Vec::new() } else { assembly.endpoints() };
     let response = FetchResponse { session_id, responses, node_endpoints, ..Default::default() };
-    Ok((response, assembly.file_slices))
+    (response, assembly.file_slices)
 }
 
 struct ResponseBuilder<'a, E: Env> {

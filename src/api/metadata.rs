@@ -13,6 +13,7 @@ use crate::api::RequestContext;
 use crate::api::authorization::ResourceType;
 use crate::controller::topics::check_name;
 use crate::env::Env;
+use crate::env::clock::Clock;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::{PartitionRegistration, Topic};
 use crate::protocol::error::ErrorCode;
@@ -38,11 +39,18 @@ pub async fn handle<E: Env>(ctx: RequestContext<E>, request: MetadataRequest) ->
             topic.topic_authorized_operations = ResourceType::Topic.authorized_operations();
         }
     }
-    let brokers = ctx.alive_brokers(&image).map(|(broker, endpoint)| MetadataResponseBroker {
-        node_id: broker.id.0,
-        host: Text::new(&endpoint.host),
-        port: i32::from(endpoint.port),
-        rack: broker.rack.as_deref().map(Text::new),
+    let now = ctx.broker.env().clock().now();
+    let listed = image.brokers.values().filter(|broker| {
+        !broker.fenced || ctx.broker.recently_fenced().contains(broker.id, broker.epoch, now)
+    });
+    let brokers = listed.filter_map(|broker| {
+        let endpoint = broker.endpoint(&ctx.client.listener.name)?;
+        Some(MetadataResponseBroker {
+            node_id: broker.id.0,
+            host: Text::new(&endpoint.host),
+            port: i32::from(endpoint.port),
+            rack: broker.rack.as_deref().map(Text::new),
+        })
     });
     let mut response = MetadataResponse {
         brokers: brokers.collect(),

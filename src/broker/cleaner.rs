@@ -83,6 +83,7 @@ impl<E: Env> Broker<E> {
             Err(CleanError::Read(ReadError::Io(error))) if is_out_of_resources(&error) => {}
             // Retention deleted the segment meanwhile.
             Err(CleanError::Read(ReadError::SegmentMissing)) if partition.log_start() > start => {}
+            Err(_) if partition.was_truncated_since(dirty) => {}
             Err(error) => {
                 error!(%partition, %error, "the log is not compacted any more");
                 uncleanable.insert((partition.topic_id, partition.index));
@@ -142,5 +143,6 @@ fn cleaner_options(config: &BrokerConfig) -> CleanerOptions {
         io_bytes: config.log_cleaner_io_buffer_size.max(0) as u32,
         // The options of the topic decide this.
         delete_retention_ms: 0,
+        keeps_tombstones: false,
     }
 }

@@ -1,7 +1,10 @@
 //! Fetch sessions (KIP-227): a client names its partitions once, and later only the changes.
 //!
-//! Pure. Between `begin` and `finish` a fetch may wait for records. Another request may close or use the
-//! session meanwhile, and `finish` detects that.
+//! A request costs in proportion to the partitions that have news. One that was read to its end is idle: it
+//! is watched, and not read again before it changes or the client names it.
+//!
+//! A request takes its session out of the cache, and `finish` puts it back. If the request is dropped, or
+//! the next one overtakes it, the session is lost, and the client begins a new one.
 //!
 //!   session id, epoch      meaning
 //!   any, 0                 all partitions are named; close that id, open a new session
@@ -9,13 +12,16 @@
 //!   id, n > 0              the difference to request n - 1 of that session; one that is left
 //!                          without partitions is closed
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::env::Env;
+use crate::partition::replication::FollowerId;
+use crate::partition::watch::{PartitionWatch, Watched};
 use crate::protocol::messages::fetch_request::FetchRequest;
 use crate::protocol::wire::Text;
-use crate::types::{Instant, Offset, TopicId};
+use crate::types::{Instant, NodeId, Offset, TopicId};
 
 /// A new session may replace one that was idle for this long.
 const IDLE_MAX: Duration = Duration::from_secs(120);
@@ -25,7 +31,7 @@ const PARTITIONS_MAX: usize = 100_000;
 /// How a request names topics: by name up to version 12, by id from then on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TopicKey {
-    Name(Text),
+    Name(Arc<str>),
     Id(TopicId),
 }
 
@@ -50,21 +56,43 @@ pub struct RequestedPartition {
     pub high_watermark: i64,
 }
 
-/// A request that is being answered.
-#[derive(Debug)]
-pub struct FetchContext {
-    pub partitions: Vec<RequestedPartition>,
-    kind: ContextKind,
+/// Who fetches. The result of an idle partition stays the same only as long as this does.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Reader {
+    /// The broker that copies the partitions; `None` for a consumer.
+    pub follower: Option<FollowerId>,
+    pub is_unauthorized: bool,
+    pub committed_only: bool,
+    /// Older consumers do not know that a follower can serve them.
+    pub leader_only: bool,
+    /// Brokers that the consumer should read instead of this one.
+    pub nearer: Vec<NodeId>,
 }
 
-#[derive(Debug, PartialEq)]
-enum ContextKind {
+/// Partitions are served in the order of their places. One that gets records moves to the end.
+pub type Place = u64;
+
+/// The partitions of a client. A request without a session has one of its own, which is not kept.
+pub struct FetchSession<E: Env> {
+    request: RequestKind,
+    reader: Reader,
+    partitions: BTreeMap<Place, CachedPartition<E>>,
+    places: BTreeMap<TopicKey, BTreeMap<i32, Place>>,
+    place_next: Place,
+    /// The partitions that the next request reads.
+    active: BTreeSet<Place>,
+    /// Reports places.
+    pub watch: PartitionWatch,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum RequestKind {
     WithoutSession,
     New { by_id: bool },
-    Incremental { id: i32, epoch: i32 },
+    Incremental { id: i32 },
 }
 
-/// The result of a partition, as far as `finish` compares and stores it.
+/// The result of a partition, as far as the session compares and stores it.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionOutcome {
     pub has_records: bool,
@@ -85,148 +113,109 @@ pub enum SessionError {
     TopicKind,
 }
 
-pub struct FetchSessionCache {
+pub struct FetchSessionCache<E: Env> {
     slots_max: usize,
-    sessions: BTreeMap<i32, FetchSession>,
+    slots: BTreeMap<i32, Slot<E>>,
 }
 
-struct FetchSession {
+struct Slot<E: Env> {
     by_id: bool,
     /// The epoch that the next request must have.
     epoch: i32,
     used: Instant,
-    /// The partitions in the order in which they are served. Those that got records move to the end.
-    order: BTreeMap<u64, CachedPartition>,
-    places: BTreeMap<PartitionKey, u64>,
-    place_next: u64,
+    /// `None` while a request has it.
+    session: Option<FetchSession<E>>,
 }
 
-struct CachedPartition {
+struct CachedPartition<E: Env> {
     target: RequestedPartition,
     high_watermark: Offset,
     log_start: Offset,
+    /// Set while the partition is idle.
+    watched: Option<Watched<E>>,
 }
 
 const UNKNOWN: Offset = Offset(-1);
 
-impl FetchSessionCache {
+impl<E: Env> FetchSessionCache<E> {
     /// `max.incremental.fetch.session.cache.slots`.
-    pub fn new(slots_max: usize) -> FetchSessionCache {
-        FetchSessionCache { slots_max, sessions: BTreeMap::new() }
+    pub fn new(slots_max: usize) -> FetchSessionCache<E> {
+        FetchSessionCache { slots_max, slots: BTreeMap::new() }
     }
 
-    /// Begins a request. Returns the partitions to read, in order.
+    /// Begins a request. Returns its session, with the changes that the request names.
     pub fn begin(
         &mut self,
         request: FetchRequest,
         by_id: bool,
         now: Instant,
-    ) -> Result<FetchContext, SessionError> {
+    ) -> Result<FetchSession<E>, SessionError> {
         let (id, epoch) = (request.session_id, request.session_epoch);
         if epoch <= 0 {
-            self.sessions.remove(&id);
+            self.slots.remove(&id);
             let kind =
-                if epoch == 0 { ContextKind::New { by_id } } else { ContextKind::WithoutSession };
-            return Ok(FetchContext { partitions: targets(request, by_id).1, kind });
+                if epoch == 0 { RequestKind::New { by_id } } else { RequestKind::WithoutSession };
+            return Ok(FetchSession::new(kind).changed_by(request, by_id));
         }
-        let session = self.sessions.get_mut(&id).ok_or(SessionError::IdNotFound)?;
-        if session.by_id != by_id {
+        let slot = self.slots.get_mut(&id).ok_or(SessionError::IdNotFound)?;
+        if slot.by_id != by_id {
             return Err(SessionError::TopicKind);
         }
-        if session.epoch != epoch {
+        if slot.epoch != epoch {
             return Err(SessionError::InvalidEpoch);
         }
-        session.epoch = next_epoch(epoch);
-        session.used = now;
-        let (forgotten, changed) = targets(request, by_id);
-        for key in forgotten {
-            session.forget(&key);
-        }
-        for target in changed {
-            session.set(target);
-        }
-        if session.order.len() > PARTITIONS_MAX {
-            self.sessions.remove(&id);
+        (slot.epoch, slot.used) = (next_epoch(epoch), now);
+        let session = slot.session.take().map(|session| session.changed_by(request, by_id));
+        let Some(mut session) = session.filter(|it| it.partitions.len() <= PARTITIONS_MAX) else {
+            self.slots.remove(&id);
             return Err(SessionError::IdNotFound);
+        };
+        session.request = RequestKind::Incremental { id };
+        if session.partitions.is_empty() {
+            self.slots.remove(&id);
+            session.request = RequestKind::WithoutSession;
         }
-        if session.order.is_empty() {
-            self.sessions.remove(&id);
-            return Ok(FetchContext { partitions: Vec::new(), kind: ContextKind::WithoutSession });
-        }
-        let targets = session.order.values().map(|cached| cached.target.clone()).collect();
-        Ok(FetchContext {
-            partitions: targets,
-            kind: ContextKind::Incremental { id, epoch: next_epoch(epoch) },
-        })
+        Ok(session)
     }
 
-    /// Ends a request, and stores its results. Returns the id of the session (0 for none), and whether the
-    /// response includes each partition, in the order of `fetch.partitions`.
+    /// Ends a request. Returns the id of the session, or 0 if it is not kept. `draw` is a random number.
     pub fn finish(
         &mut self,
-        fetch: FetchContext,
-        outcomes: &[PartitionOutcome],
+        session: FetchSession<E>,
         draw: u64,
         now: Instant,
-    ) -> Result<(i32, Vec<bool>), SessionError> {
-        assert_eq!(fetch.partitions.len(), outcomes.len(), "every partition has its outcome");
-        let all = || vec![true; outcomes.len()];
-        match fetch.kind {
-            ContextKind::WithoutSession => Ok((0, all())),
-            ContextKind::New { by_id } => {
-                Ok((self.open(by_id, fetch.partitions, outcomes, draw, now), all()))
-            }
-            ContextKind::Incremental { id, epoch } => {
-                let session = self.sessions.get_mut(&id).ok_or(SessionError::IdNotFound)?;
-                if session.epoch != epoch {
-                    return Err(SessionError::InvalidEpoch);
-                }
-                let pairs = fetch.partitions.into_iter().zip(outcomes);
-                let answered = pairs.map(|(target, outcome)| session.update(target, outcome));
-                Ok((id, answered.collect()))
+    ) -> Result<i32, SessionError> {
+        match session.request {
+            RequestKind::WithoutSession => Ok(0),
+            RequestKind::New { by_id } => Ok(self.open(by_id, session, draw, now)),
+            RequestKind::Incremental { id } => {
+                self.slots.get_mut(&id).ok_or(SessionError::IdNotFound)?.session = Some(session);
+                Ok(id)
             }
         }
     }
 
-    fn open(
-        &mut self,
-        by_id: bool,
-        targets: Vec<RequestedPartition>,
-        outcomes: &[PartitionOutcome],
-        draw: u64,
-        now: Instant,
-    ) -> i32 {
-        if targets.len() > PARTITIONS_MAX || !self.evict_idle(now) {
+    fn open(&mut self, by_id: bool, session: FetchSession<E>, draw: u64, now: Instant) -> i32 {
+        if session.partitions.len() > PARTITIONS_MAX || !self.make_room(&session.reader, now) {
             return 0;
         }
         let mut id = (draw & 0x7fff_ffff) as i32;
-        while id == 0 || self.sessions.contains_key(&id) {
+        while id == 0 || self.slots.contains_key(&id) {
             id = id.wrapping_add(1) & i32::MAX;
         }
-        let mut session = FetchSession {
-            by_id,
-            epoch: 1,
-            used: now,
-            order: BTreeMap::new(),
-            places: BTreeMap::new(),
-            place_next: 0,
-        };
-        for (target, outcome) in targets.into_iter().zip(outcomes) {
-            session.set(target.clone());
-            session.update(target, outcome);
-        }
-        self.sessions.insert(id, session);
+        self.slots.insert(id, Slot { by_id, epoch: 1, used: now, session: Some(session) });
         id
     }
 
-    fn evict_idle(&mut self, now: Instant) -> bool {
-        if self.sessions.len() < self.slots_max {
+    /// As in Kafka, consumers cannot keep a follower from having a session.
+    fn make_room(&mut self, reader: &Reader, now: Instant) -> bool {
+        if self.slots.len() < self.slots_max {
             return true;
         }
-        let oldest = self.sessions.iter().min_by_key(|(_, session)| session.used);
-        match oldest {
-            Some((&id, session)) if now.since(session.used) > IDLE_MAX => {
-                self.sessions.remove(&id);
+        let is_follower = reader.follower.is_some() && !reader.is_unauthorized;
+        match self.slots.iter().min_by_key(|(_, slot)| slot.used) {
+            Some((&id, oldest)) if is_follower || now.since(oldest.used) > IDLE_MAX => {
+                self.slots.remove(&id);
                 true
             }
             _ => false,
@@ -234,46 +223,127 @@ impl FetchSessionCache {
     }
 }
 
-impl FetchSession {
-    fn set(&mut self, target: RequestedPartition) {
-        if let Some(place) = self.places.get(&target.key) {
-            let cached = self.order.get_mut(place).expect("every key has its place");
-            let name = cached.target.name.take();
-            cached.target = RequestedPartition { name, ..target };
-            return;
-        }
-        self.places.insert(target.key.clone(), self.place_next);
-        let cached = CachedPartition { target, high_watermark: UNKNOWN, log_start: UNKNOWN };
-        self.order.insert(self.place_next, cached);
-        self.place_next += 1;
-    }
-
-    fn forget(&mut self, key: &PartitionKey) {
-        if let Some(place) = self.places.remove(key) {
-            self.order.remove(&place);
+impl<E: Env> FetchSession<E> {
+    fn new(request: RequestKind) -> FetchSession<E> {
+        FetchSession {
+            request,
+            reader: Reader::default(),
+            partitions: BTreeMap::new(),
+            places: BTreeMap::new(),
+            place_next: 0,
+            active: BTreeSet::new(),
+            watch: PartitionWatch::default(),
         }
     }
 
-    /// Stores the result. Returns whether the response must include it.
-    fn update(&mut self, target: RequestedPartition, outcome: &PartitionOutcome) -> bool {
-        // The client removed the partition while this fetch waited.
-        let Some(&place) = self.places.get(&target.key) else { return false };
-        let cached = self.order.get_mut(&place).expect("every key has its place");
+    /// Whether there may be another request.
+    pub fn goes_on(&self) -> bool {
+        self.request != RequestKind::WithoutSession
+    }
+
+    pub fn partition_count(&self) -> usize {
+        self.partitions.len()
+    }
+
+    /// The partitions that this request must read. Each needs a call of `on_read`.
+    pub fn take_active(&mut self, reader: &Reader) -> BTreeSet<Place> {
+        if self.reader != *reader {
+            self.reader = reader.clone();
+            self.active = self.partitions.keys().copied().collect();
+        }
+        let changed = self.watch.take().into_iter();
+        self.active.extend(changed.filter(|place| self.partitions.contains_key(place)));
+        std::mem::take(&mut self.active)
+    }
+
+    /// The partition at `place`, which is not idle any more. `None` if it has moved or was forgotten.
+    pub fn activate(&mut self, place: Place) -> Option<RequestedPartition> {
+        let cached = self.partitions.get_mut(&place)?;
+        cached.watched = None;
+        Some(cached.target.clone())
+    }
+
+    /// Stores a result. With `watched` the partition is idle. Returns whether the response must include it.
+    pub fn on_read(
+        &mut self,
+        (place, target): (Place, &RequestedPartition),
+        outcome: &PartitionOutcome,
+        watched: Option<Watched<E>>,
+    ) -> bool {
+        let cached = self.partitions.get_mut(&place).expect("only this request changes it");
         let differs = cached.differs(outcome);
-        cached.target.name = target.name;
+        cached.target.name.clone_from(&target.name);
         cached.high_watermark = if outcome.failed { UNKNOWN } else { outcome.high_watermark };
         cached.log_start = outcome.log_start;
-        if outcome.has_records {
-            let cached = self.order.remove(&place).expect("looked up above");
-            self.order.insert(self.place_next, cached);
-            self.places.insert(target.key, self.place_next);
-            self.place_next += 1;
+        if outcome.has_records && matches!(self.request, RequestKind::Incremental { .. }) {
+            let cached = self.partitions.remove(&place).expect("looked up above");
+            self.push(cached);
+        } else if watched.is_some() {
+            cached.watched = watched;
+        } else {
+            self.active.insert(place);
         }
         differs
     }
+
+    fn changed_by(mut self, request: FetchRequest, by_id: bool) -> FetchSession<E> {
+        let topic_key = |name: &Text, id: TopicId| {
+            if by_id { TopicKey::Id(id) } else { TopicKey::Name(name.as_str().into()) }
+        };
+        for topic in &request.forgotten_topics_data {
+            self.forget(&topic_key(&topic.topic, topic.topic_id), &topic.partitions);
+        }
+        for topic in request.topics {
+            let topic_key = topic_key(&topic.topic, topic.topic_id);
+            for partition in topic.partitions {
+                self.set(RequestedPartition {
+                    key: PartitionKey { topic: topic_key.clone(), partition: partition.partition },
+                    name: None,
+                    current_leader_epoch: partition.current_leader_epoch,
+                    fetch_offset: partition.fetch_offset,
+                    last_fetched_epoch: partition.last_fetched_epoch,
+                    partition_bytes_max: partition.partition_max_bytes,
+                    log_start_offset: partition.log_start_offset,
+                    high_watermark: partition.high_watermark,
+                });
+            }
+        }
+        self
+    }
+
+    /// A partition that is named again keeps its place.
+    fn set(&mut self, target: RequestedPartition) {
+        let topic = self.places.get(&target.key.topic);
+        let Some(&place) = topic.and_then(|places| places.get(&target.key.partition)) else {
+            let (high_watermark, log_start) = (UNKNOWN, UNKNOWN);
+            return self.push(CachedPartition { target, high_watermark, log_start, watched: None });
+        };
+        let cached = self.partitions.get_mut(&place).expect("every key has its place");
+        cached.target = RequestedPartition { name: cached.target.name.take(), ..target };
+        self.active.insert(place);
+    }
+
+    fn push(&mut self, cached: CachedPartition<E>) {
+        let (place, key) = (self.place_next, cached.target.key.clone());
+        self.place_next += 1;
+        self.places.entry(key.topic).or_default().insert(key.partition, place);
+        self.partitions.insert(place, cached);
+        self.active.insert(place);
+    }
+
+    fn forget(&mut self, topic: &TopicKey, partitions: &[i32]) {
+        let Some(places) = self.places.get_mut(topic) else { return };
+        for place in partitions.iter().filter_map(|partition| places.remove(partition)) {
+            self.partitions.remove(&place);
+            self.active.remove(&place);
+        }
+        if places.is_empty() {
+            self.places.remove(topic);
+        }
+    }
 }
 
-impl CachedPartition {
+impl<E: Env> CachedPartition<E> {
     fn differs(&self, outcome: &PartitionOutcome) -> bool {
         outcome.has_records
             || outcome.failed
@@ -287,62 +357,21 @@ fn next_epoch(epoch: i32) -> i32 {
     if epoch == i32::MAX { 1 } else { epoch + 1 }
 }
 
-/// The forgotten keys and the named partitions of a request.
-fn targets(request: FetchRequest, by_id: bool) -> (Vec<PartitionKey>, Vec<RequestedPartition>) {
-    let topic_key = |name: &Text, id: TopicId| {
-        if by_id { TopicKey::Id(id) } else { TopicKey::Name(name.clone()) }
-    };
-    let mut forgotten = Vec::new();
-    for topic in &request.forgotten_topics_data {
-        let key = topic_key(&topic.topic, topic.topic_id);
-        let keys = topic
-            .partitions
-            .iter()
-            .map(|&partition| PartitionKey { topic: key.clone(), partition });
-        forgotten.extend(keys);
-    }
-    let mut named: Vec<RequestedPartition> = Vec::new();
-    let mut places: BTreeMap<PartitionKey, usize> = BTreeMap::new();
-    for topic in request.topics {
-        let topic_key = topic_key(&topic.topic, topic.topic_id);
-        for partition in topic.partitions {
-            let key = PartitionKey { topic: topic_key.clone(), partition: partition.partition };
-            let target = RequestedPartition {
-                key: key.clone(),
-                name: None,
-                current_leader_epoch: partition.current_leader_epoch,
-                fetch_offset: partition.fetch_offset,
-                last_fetched_epoch: partition.last_fetched_epoch,
-                partition_bytes_max: partition.partition_max_bytes,
-                log_start_offset: partition.log_start_offset,
-                high_watermark: partition.high_watermark,
-            };
-            // If a partition is named twice, the last parameters count, at the position of the first.
-            match places.get(&key) {
-                Some(&place) => named[place] = target,
-                None => {
-                    places.insert(key, named.len());
-                    named.push(target);
-                }
-            }
-        }
-    }
-    (forgotten, named)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::env::memory::MemoryEnv;
     use crate::protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
+
+    type Cache = FetchSessionCache<MemoryEnv>;
 
     #[test]
     fn of_a_partition_named_twice_the_last_counts() {
         let mut request = request(0, -1, &[1, 2, 1]);
         request.topics[0].partitions[2].fetch_offset = 7;
-        let fetch =
-            FetchSessionCache::new(1).begin(request, false, NOW).expect("no session is needed");
-        let requested =
-            fetch.partitions.iter().map(|target| (target.key.partition, target.fetch_offset));
+        let session = Cache::new(1).begin(request, false, NOW).expect("no session is needed");
+        let targets = session.partitions.values().map(|cached| &cached.target);
+        let requested = targets.map(|target| (target.key.partition, target.fetch_offset));
         assert_eq!(requested.collect::<Vec<_>>(), [(1, 7), (2, 0)]);
     }
 
@@ -371,70 +400,81 @@ mod tests {
         }
     }
 
-    fn partitions(fetch: &FetchContext) -> Vec<i32> {
-        fetch.partitions.iter().map(|target| target.key.partition).collect()
+    const ID: i32 = 77;
+
+    /// Returns the partitions of the response.
+    fn serve(
+        cache: &mut Cache,
+        request: FetchRequest,
+        outcomes: [PartitionOutcome; 3],
+    ) -> Vec<i32> {
+        let (mut session, mut answered) = (cache.begin(request, false, NOW).unwrap(), Vec::new());
+        for (place, outcome) in session.take_active(&Reader::default()).into_iter().zip(outcomes) {
+            let target = session.activate(place).unwrap();
+            if session.on_read((place, &target), &outcome, None) {
+                answered.push(target.key.partition);
+            }
+        }
+        assert_eq!(cache.finish(session, ID as u64, NOW), Ok(ID));
+        answered
     }
 
-    fn opened(sessions: &mut FetchSessionCache) -> i32 {
-        let fetch = sessions.begin(request(0, 0, &[0, 1, 2]), false, NOW).unwrap();
-        let (id, answered) = sessions.finish(fetch, &[quiet(); 3], 77, NOW).unwrap();
-        assert_eq!((id, answered), (77, vec![true; 3]));
-        id
+    /// A cache whose only slot is taken.
+    fn opened() -> Cache {
+        let mut cache = Cache::new(1);
+        assert_eq!(serve(&mut cache, request(0, 0, &[0, 1, 2]), [quiet(); 3]), [0, 1, 2]);
+        cache
+    }
+
+    fn full() -> PartitionOutcome {
+        PartitionOutcome { has_records: true, ..quiet() }
     }
 
     #[test]
     fn answers_only_what_changed() {
-        let mut sessions = FetchSessionCache::new(10);
-        let id = opened(&mut sessions);
-        let fetch = sessions.begin(request(id, 1, &[]), false, NOW).unwrap();
-        assert_eq!(partitions(&fetch), [0, 1, 2]);
         let moved = PartitionOutcome { high_watermark: Offset(6), ..quiet() };
-        let (_, answered) = sessions.finish(fetch, &[quiet(), moved, quiet()], 1, NOW).unwrap();
-        assert_eq!(answered, [false, true, false]);
+        assert_eq!(serve(&mut opened(), request(ID, 1, &[]), [quiet(), moved, quiet()]), [1]);
     }
 
     #[test]
     fn repeats_errors_until_they_are_gone() {
-        let mut sessions = FetchSessionCache::new(10);
-        let id = opened(&mut sessions);
-        for (epoch, failed, expected) in [(1, true, true), (2, true, true), (3, false, true)] {
-            let fetch = sessions.begin(request(id, epoch, &[]), false, NOW).unwrap();
-            let outcome = PartitionOutcome { failed, ..quiet() };
-            let outcomes = [outcome, quiet(), quiet()];
-            let (_, answered) = sessions.finish(fetch, &outcomes, 1, NOW).unwrap();
-            assert_eq!(answered, [expected, false, false]);
+        let mut cache = opened();
+        for (epoch, failed) in [(1, true), (2, true), (3, false)] {
+            let outcomes = [PartitionOutcome { failed, ..quiet() }, quiet(), quiet()];
+            assert_eq!(serve(&mut cache, request(ID, epoch, &[]), outcomes), [0]);
         }
     }
 
     #[test]
     fn serves_those_first_that_got_nothing() {
-        let mut sessions = FetchSessionCache::new(10);
-        let id = opened(&mut sessions);
-        let fetch = sessions.begin(request(id, 1, &[]), false, NOW).unwrap();
-        let full = PartitionOutcome { has_records: true, ..quiet() };
-        sessions.finish(fetch, &[full, quiet(), quiet()], 1, NOW).unwrap();
-        let fetch = sessions.begin(request(id, 2, &[]), false, NOW).unwrap();
-        assert_eq!(partitions(&fetch), [1, 2, 0]);
+        let mut cache = opened();
+        serve(&mut cache, request(ID, 1, &[]), [full(), quiet(), quiet()]);
+        assert_eq!(serve(&mut cache, request(ID, 2, &[]), [full(); 3]), [1, 2, 0]);
     }
 
     #[test]
     fn adds_and_forgets_partitions() {
-        let mut sessions = FetchSessionCache::new(10);
-        let id = opened(&mut sessions);
-        let mut change = request(id, 1, &[7]);
+        let mut change = request(ID, 1, &[7]);
         change.forgotten_topics_data = vec![ForgottenTopic {
             topic: Text::new("t"),
             partitions: vec![1],
             ..ForgottenTopic::default()
         }];
-        let fetch = sessions.begin(change, false, NOW).unwrap();
-        assert_eq!(partitions(&fetch), [0, 2, 7]);
+        assert_eq!(serve(&mut opened(), change, [full(); 3]), [0, 2, 7]);
+    }
+
+    #[test]
+    fn a_request_that_overtakes_the_last_one_ends_the_session() {
+        let mut cache = opened();
+        let waiting = cache.begin(request(ID, 1, &[]), false, NOW).unwrap();
+        let next = cache.begin(request(ID, 2, &[]), false, NOW);
+        assert_eq!(next.err(), Some(SessionError::IdNotFound));
+        assert_eq!(cache.finish(waiting, 1, NOW), Err(SessionError::IdNotFound));
     }
 
     #[test]
     fn refuses_unknown_sessions_wrong_epochs_and_mixed_names() {
-        let mut sessions = FetchSessionCache::new(10);
-        let id = opened(&mut sessions);
+        let (mut sessions, id) = (opened(), ID);
         let mut begin = |id, epoch, by_id| {
             sessions.begin(request(id, epoch, &[]), by_id, NOW).map(|fetch| fetch.partitions.len())
         };
@@ -448,15 +488,18 @@ mod tests {
     }
 
     #[test]
-    fn a_full_cache_serves_without_sessions_until_one_is_idle() {
-        let mut sessions = FetchSessionCache::new(1);
-        opened(&mut sessions);
-        let mut open = |now| {
-            let fetch = sessions.begin(request(0, 0, &[0]), false, now).unwrap();
-            sessions.finish(fetch, &[quiet()], 5, now).unwrap().0
+    fn a_full_cache_takes_followers_and_replaces_unused_sessions() {
+        let open = |follower, is_unauthorized, now| {
+            let mut cache = opened();
+            let mut session = cache.begin(request(0, 0, &[0]), false, now).unwrap();
+            session.take_active(&Reader { follower, is_unauthorized, ..Reader::default() });
+            cache.finish(session, 5, now).unwrap()
         };
-        assert_eq!(open(NOW), 0);
-        assert_eq!(open(NOW.after(IDLE_MAX * 2)), 5);
+        let follower = Some(FollowerId { replica: NodeId(2), broker_epoch: None });
+        assert_eq!(open(None, false, NOW), 0);
+        assert_eq!(open(None, false, NOW.after(IDLE_MAX * 2)), 5);
+        assert_eq!(open(follower, false, NOW), 5);
+        assert_eq!(open(follower, true, NOW), 0);
     }
 
     #[test]

@@ -87,6 +87,8 @@ impl<E: Env> Broker<E> {
             applying_metadata: tokio::sync::Mutex::default(),
             isr_changes: Arc::default(),
             fetch_sessions: Mutex::new(FetchSessionCache::new(slots)),
+            recently_fenced: Mutex::default(),
+            leadership_gained: tokio::sync::watch::Sender::default(),
             producer_ids: ProducerIds::default(),
             groups,
             transactions,
@@ -169,7 +171,11 @@ impl<E: Env> Broker<E> {
             if std::mem::take(&mut first) {
                 self.quarantine_stray_logs(std::mem::take(&mut places), &image).await;
             }
+            self.recently_fenced().on_image(&self.image(), &image, clock.now());
             publisher.publish(image.clone());
+            if delta.begins_leader_epoch_of(self.node) {
+                self.leadership_gained.send_replace(Some(clock.now()));
+            }
             self.forget_offsets(&delta);
             self.follow_coordinators(&image);
             self.env.probe(|| probe::Event::MetadataPublished { end });

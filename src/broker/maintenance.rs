@@ -401,7 +401,10 @@ impl<E: Env> Broker<E> {
                 }
                 match partition.delete_old_segments().await {
                     Ok(0) => {}
-                    Ok(segments) => debug!(%partition, segments, "deleted old segments"),
+                    Ok(segments) => {
+                        debug!(%partition, segments, "deleted old segments");
+                        self.send_log_start_to_leader(&partition);
+                    }
                     Err(error) => warn!(%partition, %error, "cannot delete old segments"),
                 }
             }

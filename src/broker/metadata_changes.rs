@@ -104,6 +104,7 @@ impl<E: Env> Broker<E> {
             match self.partitions.get(key) {
                 Some(_) if !change.new.replicas.contains(&self.node) => removed.push(key),
                 Some(partition) => {
+                    partition.tighten_durability(&configs.get(&change.topic.name));
                     partition.on_registration(&change.new, |id| image.active_epoch(id));
                     self.update_fetcher(&partition);
                 }
@@ -464,6 +465,9 @@ impl<E: Env> Broker<E> {
         };
         let removed: LogsToOpen<E> = waiting.extract_if(.., is_removed).collect();
         self.partitions.remove(removed.keys().copied());
+        for &(topic, partition) in removed.keys() {
+            self.env.probe(|| probe::Event::LogDeleted { topic, partition });
+        }
         for directory in &self.directories {
             let mut logs = Vec::new();
             for log in removed.values().filter(|it| Arc::ptr_eq(&it.located.directory, directory)) {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::broker::Broker;
+use crate::config::broker::BrokerConfig;
 use crate::controller::features;
 use crate::controller::handle::ControllerHandle;
 use crate::controller::request::{Committed, ControllerError, ControllerRequest};
@@ -175,6 +176,12 @@ async fn register_again<E: Env>(
     published(broker, end).await
 }
 
+/// The controller does not elect a broker that it has not heard for half of a session.
+pub fn heartbeat_interval(config: &BrokerConfig) -> Duration {
+    let ms = config.broker_heartbeat_interval_ms.min(config.broker_session_timeout_ms / 3);
+    Duration::from_millis(ms.max(1) as u64)
+}
+
 /// Sends heartbeats to the controller, and one at once when the controller changes. A broker that was
 /// fenced by a timeout is unfenced by its next heartbeat.
 pub async fn send_heartbeats<E: Env>(
@@ -232,10 +239,16 @@ pub async fn controlled_shutdown<E: Env>(broker: &Broker<E>) -> Result<(), Regis
 }
 
 fn heartbeat<E: Env>(broker: &Broker<E>) -> BrokerHeartbeatRequest {
+    // Others take over the partitions of a failed directory (KIP-858). A single broker keeps it registered, so
+    // that its next start notices if the directory is missing.
+    let has_peers = broker.image().brokers.len() > 1;
+    let offline =
+        broker.directories.iter().filter(|it| has_peers && it.flusher.offline().is_some());
     BrokerHeartbeatRequest {
         broker_id: broker.node().0,
         broker_epoch: broker.epoch().0,
         current_metadata_offset: broker.metadata_end().0 - 1,
+        offline_log_dirs: offline.map(|directory| directory.files.id()).collect(),
         want_shut_down: broker.wants_shut_down.load(Ordering::Relaxed),
         ..BrokerHeartbeatRequest::default()
     }

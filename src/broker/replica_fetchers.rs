@@ -3,15 +3,18 @@
 //! Each round fetches all partitions of one leader, appends their records, and waits until these are
 //! durable. So the offsets of the next round acknowledge the records of this one, and all partitions share
 //! one flush.
+//!
+//! A partition that neither the request nor the response has named is idle. It stays in the fetch session,
+//! and costs nothing until it changes here or the leader has news of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tracing::{debug, info, warn};
 
-use self::session::{FollowerSession, LeaderOffsets, Requested};
+use self::session::{FollowerSession, LeaderOffsets};
 use crate::broker::Broker;
 use crate::broker::maintenance::CheckpointOutcome;
 use crate::client::CallError;
@@ -46,11 +49,17 @@ pub(super) struct ReplicaFetchers<E: Env>(Mutex<BTreeMap<NodeId, Arc<Followed<E>
 
 /// The partitions that follow one leader.
 struct Followed<E: Env> {
-    partitions: Mutex<BTreeMap<TopicIdPartition, Arc<Partition<E>>>>,
+    partitions: Mutex<FollowedPartitions<E>>,
     changed: Notify,
 }
 
-/// The partitions of one round, with their fetch parameters.
+struct FollowedPartitions<E: Env> {
+    all: BTreeMap<TopicIdPartition, Arc<Partition<E>>>,
+    /// The next round looks at these: they are not idle, or not followed any more.
+    active: BTreeSet<TopicIdPartition>,
+}
+
+/// The active partitions of one round, with their fetch parameters.
 type Fetching<E> = BTreeMap<TopicIdPartition, (Arc<Partition<E>>, ReplicaFetch)>;
 
 impl<E: Env> Default for ReplicaFetchers<E> {
@@ -60,8 +69,18 @@ impl<E: Env> Default for ReplicaFetchers<E> {
 }
 
 impl<E: Env> Followed<E> {
-    fn partitions(&self) -> MutexGuard<'_, BTreeMap<TopicIdPartition, Arc<Partition<E>>>> {
+    fn partitions(&self) -> MutexGuard<'_, FollowedPartitions<E>> {
         self.partitions.lock().expect("nothing panics while it holds the partitions")
+    }
+
+    fn get(&self, id: TopicIdPartition) -> Option<Arc<Partition<E>>> {
+        self.partitions().all.get(&id).cloned()
+    }
+
+    fn take_active(&self, is_new_session: bool) -> BTreeSet<TopicIdPartition> {
+        let mut partitions = self.partitions();
+        let active = std::mem::take(&mut partitions.active);
+        if is_new_session { partitions.all.keys().copied().collect() } else { active }
     }
 }
 
@@ -73,34 +92,47 @@ impl<E: Env> Broker<E> {
         let leader = partition.followed_leader();
         let mut leaders = self.fetchers.0.lock().expect("nothing panics while it holds them");
         for (other, followed) in leaders.iter().filter(|(other, _)| Some(**other) != leader) {
-            if followed.partitions().remove(&id).is_some() {
+            let mut partitions = followed.partitions();
+            if partitions.all.remove(&id).is_some() {
+                partitions.active.insert(id);
                 debug!(%partition, leader = other.0, "no longer fetched");
             }
         }
         let Some(leader) = leader else { return };
         let followed = leaders.entry(leader).or_insert_with(|| {
+            let partitions = FollowedPartitions { all: BTreeMap::new(), active: BTreeSet::new() };
             let followed =
-                Arc::new(Followed { partitions: Mutex::default(), changed: Notify::new() });
+                Arc::new(Followed { partitions: Mutex::new(partitions), changed: Notify::new() });
             let fetching = self.clone().fetch_from(leader, followed.clone());
             self.track_task(self.env.spawn("replica-fetcher", fetching));
             followed
         });
-        followed.partitions().insert(id, partition.clone());
+        let mut partitions = followed.partitions();
+        partitions.all.insert(id, partition.clone());
+        partitions.active.insert(id);
         followed.changed.notify_one();
+    }
+
+    /// To be called when retention has deleted records: the leader must not send consumers here for them.
+    pub(super) fn send_log_start_to_leader(&self, partition: &Partition<E>) {
+        let leaders = self.fetchers.0.lock().expect("nothing panics while it holds them");
+        if let Some(followed) = partition.followed_leader().and_then(|id| leaders.get(&id)) {
+            followed.partitions().active.insert((partition.topic_id, partition.index));
+        }
     }
 
     async fn fetch_from(self: Arc<Self>, leader: NodeId, followed: Arc<Followed<E>>) {
         let clock = self.env.clock().clone();
         let mut session = FollowerSession::default();
         loop {
-            let partitions: Vec<_> = followed.partitions().values().cloned().collect();
-            if partitions.is_empty() {
+            if followed.partitions().all.is_empty() {
+                session.reset();
                 followed.changed.notified().await;
                 continue;
             }
             // A round must not be cancelled: each partition that began a fetch needs its result.
             let pause = match self.leader_address(leader) {
-                Some(address) => self.fetch_round(&address, &mut session, &partitions).await,
+                Some(address) => self.fetch_round(&address, &mut session, &followed).await,
                 None => Some(METADATA_BACKOFF),
             };
             if let Some(pause) = pause {
@@ -121,48 +153,94 @@ impl<E: Env> Broker<E> {
         Some((endpoint.host.to_string(), endpoint.port))
     }
 
+    fn begin_fetch(&self, partition: &Partition<E>) -> Option<(ReplicaFetch, FetchPartition)> {
+        let (fetch, high_watermark) = partition.begin_replica_fetch()?;
+        let params = FetchPartition {
+            partition: partition.index,
+            current_leader_epoch: fetch.leader_epoch.0,
+            fetch_offset: fetch.fetch_offset.0,
+            last_fetched_epoch: fetch.last_fetched_epoch.map_or(-1, |epoch| epoch.0),
+            log_start_offset: fetch.log_start.0,
+            partition_max_bytes: self.settings().config.replica_fetch_max_bytes,
+            high_watermark: high_watermark.0,
+            ..FetchPartition::default()
+        };
+        Some((fetch, params))
+    }
+
     /// Builds the request for all partitions that can take records now.
     fn begin_round(
         &self,
         session: &mut FollowerSession,
-        partitions: &[Arc<Partition<E>>],
+        followed: &Followed<E>,
     ) -> (FetchRequest, Fetching<E>) {
         let settings = self.settings();
-        let config = &settings.config;
-        let (mut requested, mut fetching) = (Requested::new(), Fetching::new());
-        let rate = settings.quotas.follower_replication_throttled_rate;
-        let must_wait = self.follower_throttle.is_exceeded(rate, self.env.clock().now());
-        for partition in partitions {
-            // A replica that is in sync must remain so.
-            if must_wait && partition.is_throttled_on(self.node) && partition.is_behind() {
-                continue;
-            }
-            let Some((fetch, high_watermark)) = partition.begin_replica_fetch() else { continue };
-            let id = (partition.topic_id, partition.index);
-            let params = FetchPartition {
-                partition: partition.index,
-                current_leader_epoch: fetch.leader_epoch.0,
-                fetch_offset: fetch.fetch_offset.0,
-                last_fetched_epoch: fetch.last_fetched_epoch.map_or(-1, |epoch| epoch.0),
-                log_start_offset: fetch.log_start.0,
-                partition_max_bytes: config.replica_fetch_max_bytes,
-                high_watermark: high_watermark.0,
-                ..FetchPartition::default()
-            };
-            requested.insert(id, params);
-            fetching.insert(id, (partition.clone(), fetch));
-        }
+        let (config, (session_id, session_epoch)) = (&settings.config, session.next_request());
         let mut request = FetchRequest {
             replica_state: ReplicaState { replica_id: self.node.0, replica_epoch: self.epoch().0 },
             max_wait_ms: config.replica_fetch_wait_max_ms,
             min_bytes: config.replica_fetch_min_bytes,
             max_bytes: config.replica_fetch_response_max_bytes,
+            session_id,
+            session_epoch,
             ..FetchRequest::default()
         };
-        if !fetching.is_empty() {
-            session.begin(requested, &mut request);
+        let rate = settings.quotas.follower_replication_throttled_rate;
+        let must_wait = self.follower_throttle.is_exceeded(rate, self.env.clock().now());
+        let (mut fetching, mut active) = (Fetching::new(), Vec::new());
+        for id in followed.take_active(session.is_empty()) {
+            let Some(partition) = followed.get(id) else {
+                session.forget(id, &mut request);
+                continue;
+            };
+            let is_deleting = partition.has_pending_log_start();
+            // A replica that is in sync must remain so.
+            let waits = must_wait && partition.is_throttled_on(self.node) && partition.is_behind();
+            let begun = if waits { None } else { self.begin_fetch(&partition) };
+            let Some((fetch, params)) = begun else {
+                // It may be ready again long before the others have news.
+                request.max_wait_ms = request.max_wait_ms.min(METADATA_BACKOFF.as_millis() as i32);
+                session.forget(id, &mut request);
+                active.push(id);
+                continue;
+            };
+            if is_deleting || !session.has(id, &params) {
+                session.set(partition.topic_id, params, &mut request);
+                active.push(id);
+            }
+            fetching.insert(id, (partition, fetch));
         }
+        followed.partitions().active.extend(active);
         (request, fetching)
+    }
+
+    /// Adds the idle partitions to the round that the response has news of.
+    fn activate_answered(
+        &self,
+        response: &FetchResponse,
+        session: &mut FollowerSession,
+        followed: &Followed<E>,
+        fetching: &mut Fetching<E>,
+    ) {
+        for topic in &response.responses {
+            for data in &topic.partitions {
+                let id = (topic.topic_id, data.partition_index);
+                followed.partitions().active.insert(id);
+                // The leader says this once, whether or not the replica can take it now.
+                session.on_answered(id, leader_offsets(data));
+                if !fetching.contains_key(&id)
+                    && let Some(partition) = followed.get(id)
+                    && let Some((fetch, params)) = self.begin_fetch(&partition)
+                {
+                    // A replica that has changed since would have asked something else.
+                    if session.has(id, &params) {
+                        fetching.insert(id, (partition, fetch));
+                    } else {
+                        partition.on_replica_fetch_failed(&fetch, Duration::ZERO);
+                    }
+                }
+            }
+        }
     }
 
     /// Runs one round. Returns the pause before the next one, if there should be one.
@@ -170,15 +248,17 @@ impl<E: Env> Broker<E> {
         self: &Arc<Self>,
         leader: &Address,
         session: &mut FollowerSession,
-        partitions: &[Arc<Partition<E>>],
+        followed: &Followed<E>,
     ) -> Option<Duration> {
-        let (request, fetching) = self.begin_round(session, partitions);
-        if fetching.is_empty() {
+        let (request, mut fetching) = self.begin_round(session, followed);
+        if session.is_empty() {
+            session.reset();
             return Some(METADATA_BACKOFF);
         }
         let error = match self.fetch_from_leader(leader, &request).await {
             Ok(response) if response.error_code == 0 => {
                 session.on_response(response.session_id);
+                self.activate_answered(&response, session, followed, &mut fetching);
                 let pause = self.apply_response(leader, session, response, &fetching).await;
                 self.end_round(&fetching).await;
                 return pause;
@@ -191,10 +271,8 @@ impl<E: Env> Broker<E> {
         };
         debug!(?leader, %error, "cannot fetch from a leader");
         session.reset();
-        let failed = ReplicaFetchResult::Failed { retry_after: METADATA_BACKOFF };
         for (partition, fetch) in fetching.values() {
-            // After a failure there are no records, so the append cannot fail.
-            let _ = partition.on_replica_fetched(fetch, &failed, &[]);
+            partition.on_replica_fetch_failed(fetch, METADATA_BACKOFF);
         }
         Some(METADATA_BACKOFF)
     }
@@ -202,7 +280,7 @@ impl<E: Env> Broker<E> {
     async fn apply_response(
         self: &Arc<Self>,
         leader: &Address,
-        session: &mut FollowerSession,
+        session: &FollowerSession,
         response: FetchResponse,
         fetching: &Fetching<E>,
     ) -> Option<Duration> {
@@ -226,9 +304,6 @@ impl<E: Env> Broker<E> {
                 let rate = self.settings().quotas.follower_replication_throttled_rate;
                 let bytes = batches.iter().map(|batch| u64::from(batch.size_bytes())).sum();
                 self.follower_throttle.record(bytes, rate, self.env.clock().now());
-            }
-            if let ReplicaFetchResult::Records { high_watermark, log_start, .. } = result {
-                session.on_answered(id, LeaderOffsets { high_watermark, log_start });
             }
             if let Some(batch_base) = unaligned_start(fetch, &batches) {
                 self.restart_replica(partition, fetch, batch_base, (&result, &batches)).await;
@@ -380,6 +455,13 @@ fn unaligned_start(fetch: &ReplicaFetch, batches: &[Batch]) -> Option<Offset> {
     (fetch.log_start == fetch.fetch_offset && base < fetch.fetch_offset).then_some(base)
 }
 
+fn leader_offsets(data: &PartitionData) -> LeaderOffsets {
+    LeaderOffsets {
+        high_watermark: Offset(data.high_watermark.max(0)),
+        log_start: Offset(data.log_start_offset.max(0)),
+    }
+}
+
 /// The result of a partition that the response of a fetch session leaves out.
 fn unchanged(last: Option<LeaderOffsets>, backoff: Duration) -> ReplicaFetchResult {
     match last {
@@ -401,11 +483,11 @@ fn read_response(data: PartitionData, backoff: Duration) -> (ReplicaFetchResult,
         | ErrorCode::UnknownTopicOrPartition => return failed(METADATA_BACKOFF),
         _ => return failed(backoff),
     }
+    let LeaderOffsets { high_watermark, log_start } = leader_offsets(&data);
     let diverging = &data.diverging_epoch;
     if diverging.epoch >= 0 || diverging.end_offset >= 0 {
         let (epoch, end) = (LeaderEpoch(diverging.epoch), Offset(diverging.end_offset.max(0)));
         let epoch_end = EpochEndOffset { epoch, end };
-        let log_start = Offset(data.log_start_offset.max(0));
         return (ReplicaFetchResult::Diverging { epoch_end, log_start }, Vec::new());
     }
     let Records::Bytes(mut bytes) = data.records.unwrap_or_default() else {
@@ -416,10 +498,7 @@ fn read_response(data: PartitionData, backoff: Duration) -> (ReplicaFetchResult,
     while let Ok(Some(batch)) = Batch::split(&mut bytes) {
         batches.push(batch);
     }
-    let result = ReplicaFetchResult::Records {
-        high_watermark: Offset(data.high_watermark.max(0)),
-        log_start: Offset(data.log_start_offset.max(0)),
-        is_empty: batches.is_empty(),
-    };
+    let result =
+        ReplicaFetchResult::Records { high_watermark, log_start, is_empty: batches.is_empty() };
     (result, batches)
 }

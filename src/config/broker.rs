@@ -79,7 +79,7 @@ options! {
     /// The pause before a controller repeats a request.
     controller_quorum_retry_backoff_ms: i32 = "20" in at_least(0),
         "controller.quorum.retry.backoff.ms", ReadOnly;
-    /// How often a broker sends a heartbeat to the controller.
+    /// How often a broker sends a heartbeat to the controller. It sends at least three in a session.
     broker_heartbeat_interval_ms: i32 = "2000" in at_least(1),
         "broker.heartbeat.interval.ms", ReadOnly;
     /// After this time without a heartbeat, the controller fences a broker.

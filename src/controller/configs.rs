@@ -29,6 +29,7 @@ use crate::protocol::messages::incremental_alter_configs_request::{
 use crate::protocol::messages::incremental_alter_configs_response::{
     AlterConfigsResourceResponse, IncrementalAlterConfigsResponse,
 };
+use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
 use crate::protocol::wire::Text;
 use crate::types::NodeId;
 
@@ -40,6 +41,7 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
+const FLUSH_MESSAGES: &str = "flush.messages";
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 impl ControllerRequest for IncrementalAlterConfigsRequest {
@@ -64,6 +66,7 @@ impl ControllerRequest for IncrementalAlterConfigsRequest {
             let error = ApiError::new(ErrorCode::PolicyViolation, message);
             return ControllerResult::new(vec![], same_error_for_all(self, &error));
         }
+        records.extend(new_leader_epochs(context.image, &records));
         if self.validate_only {
             records.clear();
         }
@@ -74,6 +77,39 @@ impl ControllerRequest for IncrementalAlterConfigsRequest {
     fn error_response(&self, error: &ControllerError) -> IncrementalAlterConfigsResponse {
         same_error_for_all(self, &ApiError::from_controller(error))
     }
+}
+
+/// Begins a new leader epoch wherever `records` may change whether each record is synced. From now on elections
+/// rely on that, so a replica that has not heard of it must not acknowledge anything (docs/decisions/0027).
+fn new_leader_epochs(image: &MetadataImage, records: &[MetadataRecord]) -> Vec<MetadataRecord> {
+    let (mut named, mut is_default) = (BTreeSet::new(), false);
+    for record in records {
+        let MetadataRecord::Config(config) = record else { continue };
+        match (config.resource_type, config.name.as_str()) {
+            (ConfigResource::TOPIC, FLUSH_MESSAGES) => {
+                named.extend([config.resource_name.as_str()])
+            }
+            (ConfigResource::BROKER, "log.flush.interval.messages") => is_default = true,
+            _ => {}
+        }
+    }
+    let is_changed = |name: &str| {
+        named.contains(name) || (is_default && image.topic_config(name, FLUSH_MESSAGES).is_none())
+    };
+    let mut epochs = Vec::new();
+    for topic in image.topics.values().filter(|topic| is_changed(&topic.name)) {
+        for (&partition_id, partition) in topic.partitions.iter() {
+            if let Some(NodeId(leader)) = partition.leader
+                && partition.replicas.len() > 1
+            {
+                let (topic_id, unchanged) = (topic.id, PartitionChangeRecord::default());
+                epochs.push(
+                    PartitionChangeRecord { topic_id, partition_id, leader, ..unchanged }.into(),
+                );
+            }
+        }
+    }
+    epochs
 }
 
 fn same_error_for_all(

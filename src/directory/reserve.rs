@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use crate::env::Env;
-use crate::env::disk::{Disk, File, Open};
+use crate::env::disk::{Disk, File, Open, Space};
 use crate::log::write_error::is_disk_full;
 
 pub const FILE_PREFIX: &str = ".ottla-reserve-";
@@ -52,15 +52,21 @@ pub struct DiskReserve<E: Env> {
 }
 
 impl<E: Env> DiskReserve<E> {
-    /// Uses the files of an earlier process, without checking them yet.
+    /// Uses the files of an earlier process, and checks only the last one.
     pub fn new(env: &E, directory: &Path) -> DiskReserve<E> {
         let (env, directory) = (env.clone(), directory.to_owned());
-        DiskReserve {
+        let reserve = DiskReserve {
             env,
             directory,
             files_remaining: Mutex::new(FILES),
             is_intact: AtomicBool::new(true),
-        }
+        };
+        // The last process may have used some of it. Then records must not take the space before `refill`.
+        let disk = reserve.env.disk();
+        let has_room = |space: Space| space.usable_bytes >= file_bytes(&space) * FILES as u64;
+        let is_intact = disk.exists(&reserve.path(FILES - 1)).unwrap_or(true)
+            || disk.space(&reserve.directory).map_or(true, has_room);
+        DiskReserve { is_intact: AtomicBool::new(is_intact), ..reserve }
     }
 
     /// Whether all files are there. Ordinary writes are allowed only then.
@@ -71,7 +77,7 @@ impl<E: Env> DiskReserve<E> {
     /// Whether there is space for something new, such as a topic.
     pub fn has_free_space(&self) -> bool {
         let space = self.env.disk().space(&self.directory);
-        let is_free = |space: crate::env::disk::Space| {
+        let is_free = |space: Space| {
             space.usable_bytes >= USABLE_BYTES_MIN && space.usable_files >= USABLE_FILES_MIN
         };
         self.is_intact() && space.map_or(true, is_free)
@@ -104,8 +110,7 @@ impl<E: Env> DiskReserve<E> {
     pub fn refill(&self) -> io::Result<()> {
         let mut remaining = self.files_remaining();
         let disk = self.env.disk();
-        let part = disk.space(&self.directory)?.total_bytes / DISK_PARTS / FILES as u64;
-        let file_bytes = part.clamp(FILE_BYTES_MIN, FILE_BYTES_MAX);
+        let file_bytes = file_bytes(&disk.space(&self.directory)?);
         for number in 0..FILES {
             let path = self.path(number);
             let filled = disk.open(&path, Open::OrCreate).and_then(|file| match file.len()? {
@@ -134,4 +139,8 @@ impl<E: Env> DiskReserve<E> {
     fn files_remaining(&self) -> MutexGuard<'_, usize> {
         self.files_remaining.lock().expect("nothing panics while it holds it")
     }
+}
+
+fn file_bytes(space: &Space) -> u64 {
+    (space.total_bytes / DISK_PARTS / FILES as u64).clamp(FILE_BYTES_MIN, FILE_BYTES_MAX)
 }

@@ -35,11 +35,14 @@ const FILES_OPEN_MAX: usize = 8192;
 /// threads of their own (`WorkerThreads`), so that no sync waits for them.
 const BLOCKING_THREADS_MAX: usize = 64;
 
+/// One pointer, because each log and each read has a clone.
 #[derive(Clone)]
-pub struct TokioEnv {
+pub struct TokioEnv(Arc<Shared>);
+
+struct Shared {
     runtime: Handle,
     conns_max: usize,
-    work: Arc<WorkerThreads>,
+    work: WorkerThreads,
     clock: TokioClock,
     net: TokioNet,
     disk: TokioDisk,
@@ -62,14 +65,14 @@ impl TokioEnv {
 
     pub fn with_descriptors(runtime: Handle, descriptors: Descriptors) -> TokioEnv {
         let Descriptors { files_max, conns_max } = descriptors;
-        TokioEnv {
+        TokioEnv(Arc::new(Shared {
             conns_max,
-            work: Arc::new(WorkerThreads::new("ottla-work", runtime.metrics().num_workers())),
+            work: WorkerThreads::new("ottla-work", runtime.metrics().num_workers()),
             clock: TokioClock::start(),
             net: TokioNet,
             disk: TokioDisk::new(runtime.clone(), files_max),
             runtime,
-        }
+        }))
     }
 }
 
@@ -98,19 +101,19 @@ impl Env for TokioEnv {
     type Task = TokioTask;
 
     fn clock(&self) -> &TokioClock {
-        &self.clock
+        &self.0.clock
     }
 
     fn net(&self) -> &TokioNet {
-        &self.net
+        &self.0.net
     }
 
     fn disk(&self) -> &TokioDisk {
-        &self.disk
+        &self.0.disk
     }
 
     fn conns_max(&self) -> usize {
-        self.conns_max
+        self.0.conns_max
     }
 
     fn random_u64(&self) -> u64 {
@@ -122,7 +125,7 @@ impl Env for TokioEnv {
         _name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> TokioTask {
-        TokioTask(self.runtime.spawn(task).abort_handle())
+        TokioTask(self.0.runtime.spawn(task).abort_handle())
     }
 
     fn offload<R: Send + 'static>(
@@ -130,12 +133,12 @@ impl Env for TokioEnv {
         work: impl FnOnce() -> R + Send + 'static,
     ) -> impl Future<Output = R> + Send {
         // A future that is polled there may want a timer.
-        let timers = self.runtime.clone();
+        let timers = self.0.runtime.clone();
         let work = move || {
             let _entered = timers.enter();
             work()
         };
-        offload(self.work.threads(), work)
+        offload(self.0.work.threads(), work)
     }
 
     /// Polls the sockets before it returns, unlike the default.

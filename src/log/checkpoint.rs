@@ -29,6 +29,8 @@ pub struct PendingCheckpoint<F> {
     /// The segment whose transaction index is among `files`.
     txn_index_of: Option<Offset>,
     epochs_changed: bool,
+    /// The file ends with an epoch without records. That becomes wrong if older records are copied there.
+    has_empty_epoch: bool,
     /// Producer snapshots on the disk, by their offsets; ascending.
     snapshots: Vec<Offset>,
     bytes_since_snapshot: u64,
@@ -54,6 +56,7 @@ impl<F: Clone> PendingCheckpoint<F> {
             files,
             txn_index_of: None,
             epochs_changed: false,
+            has_empty_epoch: false,
             snapshots,
             bytes_since_snapshot: replayed_bytes,
             bytes_since_checkpoint: 0,
@@ -84,6 +87,7 @@ impl<F: Clone> PendingCheckpoint<F> {
     }
 
     pub fn on_appended(&mut self, bytes: u32) {
+        self.epochs_changed |= std::mem::take(&mut self.has_empty_epoch);
         self.bytes_since_snapshot += u64::from(bytes);
         self.bytes_since_checkpoint += u64::from(bytes);
     }
@@ -95,6 +99,10 @@ impl<F: Clone> PendingCheckpoint<F> {
 
     pub fn on_epochs_changed(&mut self) {
         self.epochs_changed = true;
+    }
+
+    pub fn on_empty_epoch_in_file(&mut self) {
+        self.has_empty_epoch = true;
     }
 
     pub fn on_segment_closed<'a>(&mut self, index_files: impl Iterator<Item = &'a F>)

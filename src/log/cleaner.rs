@@ -40,6 +40,9 @@ pub struct CleanerOptions {
     /// Batches that are read at a time.
     pub io_bytes: u32,
     pub delete_retention_ms: i64,
+    /// Tombstones and markers stay beyond their time, because a replica may not have copied them yet. It
+    /// would keep the deleted values, or an open transaction, for ever.
+    pub keeps_tombstones: bool,
 }
 
 #[derive(Debug, thiserror::Error)]

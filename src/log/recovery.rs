@@ -248,6 +248,7 @@ impl<E: Env> Opening<'_, E> {
     ) -> Result<Log<E>, OpenError> {
         let LoadedSegments { closed, last, last_files, mut epochs, epochs_changed, index_files } =
             loaded;
+        let has_empty_epoch = epochs.truncate_end(last.end);
         let scanned = index_files.is_some();
         let first_base = closed.first().map_or(last.base, |closed| closed.base);
         // After a clean stop the first epoch begins at the start of the log. If it begins later, records
@@ -277,6 +278,9 @@ impl<E: Env> Opening<'_, E> {
             restored.snapshots,
             restored.replayed_bytes,
         );
+        if has_empty_epoch {
+            pending_checkpoint.on_empty_epoch_in_file();
+        }
         if epochs.truncate_start(start) || epochs_changed {
             pending_checkpoint.on_epochs_changed();
         }

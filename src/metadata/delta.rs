@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::metadata::image::{ConfigResource, MetadataImage};
-use crate::metadata::map::{CowMap, MapChange};
+use crate::metadata::map::MapChange;
 use crate::metadata::topic::{PartitionRegistration, Topic};
 use crate::types::NodeId;
 
@@ -57,8 +57,18 @@ impl MetadataDelta {
         delta
     }
 
+    /// Whether `broker` begins to lead a partition.
+    pub fn begins_leader_epoch_of(&self, broker: NodeId) -> bool {
+        let added = self.topics_added.iter().flat_map(|topic| topic.partitions.values());
+        let elected =
+            self.partitions_changed.iter().filter(|PartitionChange { old, new, .. }| {
+                old.as_ref().is_none_or(|old| old.leader_epoch != new.leader_epoch)
+            });
+        added.chain(elected.map(|change| &change.new)).any(|it| it.leader == Some(broker))
+    }
+
     fn add_partition_changes(&mut self, was: &Arc<Topic>, is: &Arc<Topic>) {
-        for change in changed_partitions(&was.partitions, &is.partitions) {
+        for change in is.partitions.changes_since(&was.partitions) {
             let (index, old, new) = match change {
                 MapChange::Added(index, new) => (*index, None, new),
                 MapChange::Changed(index, old, new) => (*index, Some(old.clone()), new),
@@ -68,15 +78,6 @@ impl MetadataDelta {
             self.partitions_changed.push(PartitionChange { topic, index, old, new: new.clone() });
         }
     }
-}
-
-type Partitions = CowMap<i32, Arc<PartitionRegistration>>;
-
-fn changed_partitions<'a>(
-    was: &'a Partitions,
-    is: &'a Partitions,
-) -> Vec<MapChange<'a, i32, Arc<PartitionRegistration>>> {
-    is.changes_since(was)
 }
 
 fn changed_keys<K: Ord + Clone, V: PartialEq>(

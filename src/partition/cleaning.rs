@@ -32,6 +32,8 @@ pub struct DirtyLog {
     /// When `range` was found, and by which lag.
     found_ms: i64,
     min_compaction_lag_ms: i64,
+    /// Of the log. After another one the range may not be in closed segments any more.
+    truncations: u32,
 }
 
 /// A partition that is being cleaned.
@@ -59,11 +61,11 @@ impl<E: Env> Partition<E> {
         let now_ms = self.env.clock().wall_ms();
         let before = |lag_ms: i64| now_ms.saturating_sub(lag_ms);
         let min_lag_ms = Some(config.min_compaction_lag_ms).filter(|lag_ms| *lag_ms > 0);
-        let (range, segments) = {
+        let (range, segments, truncations) = {
             let state = self.lock();
             let stable_end = state.log.last_stable_offset(state.replica.high_watermark());
             match state.log.cleanable(stable_end, min_lag_ms.map(before)) {
-                Some(range) => (range, state.log.dirty_segments(range)),
+                Some(range) => (range, state.log.dirty_segments(range), state.log.truncations()),
                 None => return Ok(None),
             }
         };
@@ -72,7 +74,17 @@ impl<E: Env> Partition<E> {
         let is_wanted = dirty_ratio > config.min_cleanable_dirty_ratio
             || max_lag_ms < i64::MAX && segments.has_older(before(max_lag_ms)).await?;
         let (found_ms, min_compaction_lag_ms) = (now_ms, config.min_compaction_lag_ms);
-        Ok(is_wanted.then_some(DirtyLog { range, dirty_ratio, found_ms, min_compaction_lag_ms }))
+        Ok(is_wanted.then_some(DirtyLog {
+            range,
+            dirty_ratio,
+            found_ms,
+            min_compaction_lag_ms,
+            truncations,
+        }))
+    }
+
+    pub fn was_truncated_since(&self, dirty: &DirtyLog) -> bool {
+        self.lock().log.truncations() != dirty.truncations
     }
 
     /// Allows gaps between batches. To be called before a log is cleaned, and followed by a checkpoint.
@@ -83,7 +95,7 @@ impl<E: Env> Partition<E> {
         }
     }
 
-    /// Begins a cleaning. `None` if the log is being deleted.
+    /// Begins a cleaning. `None` if the log is being deleted, or was truncated since `find_dirty_log`.
     pub fn begin_cleaning(
         self: &Arc<Self>,
         dirty: &DirtyLog,
@@ -96,11 +108,12 @@ impl<E: Env> Partition<E> {
         let throttle = Throttle::new(&self.env, bytes_per_second, is_wanted);
         let now_ms = self.env.clock().wall_ms();
         let state = self.lock();
-        if state.unavailable.is_some() {
+        if state.unavailable.is_some() || state.log.truncations() != dirty.truncations {
             return None;
         }
         let delete_retention_ms = state.config.delete_retention_ms;
-        let options = CleanerOptions { delete_retention_ms, ..options };
+        let keeps_tombstones = state.is_under_replicated;
+        let options = CleanerOptions { delete_retention_ms, keeps_tombstones, ..options };
         let cleaning = state.log.begin_cleaning(dirty.range, options, throttle, now_ms);
         let rules = CleaningRules {
             chosen_ms: dirty.found_ms,

@@ -44,6 +44,8 @@ pub struct LogReadInfo<E: Env> {
     pub version: u64,
     /// Set if the client's log diverges from ours. Then nothing is read.
     pub diverging: Option<EpochEndOffset>,
+    /// The reader has everything that it may read.
+    pub is_at_end: bool,
     pub plan: ReadPlan<E>,
 }
 
@@ -146,16 +148,19 @@ impl<E: Env> State<E> {
             leader_epoch: self.replica.leader_epoch(),
             version: self.waiters.version(),
             diverging: self.diverging_epoch(params)?,
+            is_at_end: false,
             plan: ReadPlan::Ready(FileSlice::empty()),
         };
         if read.diverging.is_none() {
+            let limit = match params {
+                FetchParams { from_follower: true, .. } => self.log.end(),
+                FetchParams { read_committed: true, .. } => last_stable_offset,
+                _ => high_watermark,
+            };
+            read.is_at_end = params.fetch_offset >= limit;
             read.plan = self.log.read(&ReadRequest {
                 from: params.fetch_offset,
-                limit: match params {
-                    FetchParams { from_follower: true, .. } => self.log.end(),
-                    FetchParams { read_committed: true, .. } => last_stable_offset,
-                    _ => high_watermark,
-                },
+                limit,
                 bytes_max: params.bytes_max,
                 at_least_one: params.at_least_one,
                 include_aborted_txns: params.read_committed,

@@ -130,7 +130,7 @@ impl Follower {
             ReplicaFetchResult::Records { high_watermark, log_start, is_empty } => {
                 self.leader_high_watermark = high_watermark;
                 (self.leader_log_start, self.log_start) = (log_start, fetch.log_start);
-                (FetchState::Ready, Some(if is_empty { Effect::Fetch } else { Effect::Append }))
+                (FetchState::Ready, (!is_empty).then_some(Effect::Append))
             }
             ReplicaFetchResult::Diverging { epoch_end, log_start } => {
                 let to = truncation_offset(epoch_end, epochs, log_end);
@@ -152,7 +152,7 @@ impl Follower {
                 (FetchState::Truncating, Some(Effect::TruncateFullyAndStartAt(batch_base)))
             }
             // The leader's log has changed since it sent the error.
-            ReplicaFetchResult::OutOfRange { .. } => (FetchState::Ready, Some(Effect::Fetch)),
+            ReplicaFetchResult::OutOfRange { .. } => (FetchState::Ready, None),
             ReplicaFetchResult::FencedEpoch => (FetchState::Fenced, None),
             ReplicaFetchResult::Failed { retry_after } => {
                 (FetchState::Delayed { until: now.after(retry_after) }, None)
@@ -171,10 +171,6 @@ impl Follower {
 
     pub fn is_truncating(&self) -> bool {
         self.state == FetchState::Truncating
-    }
-
-    pub fn is_ready(&self) -> bool {
-        self.state == FetchState::Ready
     }
 }
 

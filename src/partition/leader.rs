@@ -207,6 +207,18 @@ impl Leader {
         near.max_by_key(order).map(|follower| follower.id)
     }
 
+    /// To be called when records were appended at `base`. A member that has everything before them begins
+    /// to lag now, however long ago it said so: its fetches leave out an idle partition.
+    pub fn on_appended(&mut self, base: Offset, now: Instant) {
+        for follower in &mut self.followers {
+            if follower.fetched.is_some_and(|it| it.end == base)
+                && self.isr.may_contain(follower.id)
+            {
+                follower.caught_up_at = Some(now);
+            }
+        }
+    }
+
     /// Returns the members that have fallen behind.
     pub fn on_tick(&mut self, log_end: Offset, lag_max: Duration, now: Instant) -> Vec<NodeId> {
         for follower in &mut self.followers {

@@ -172,7 +172,7 @@ impl<E: Env> Partition<E> {
             self.report_appended(&info, state.replica.leader_epoch());
             let wants_flush = state.log.wants_flush();
             self.apply(state, |replica, effects| {
-                replica.on_appended(info.end, wants_flush, effects);
+                replica.on_appended(info.end, wants_flush, self.env.clock().now(), effects);
             });
             state.check_available()?;
         }

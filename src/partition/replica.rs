@@ -78,8 +78,6 @@ pub enum Effect {
     Truncate(Offset),
     /// Remove everything, durably, go on at this offset, then call `on_truncated`.
     TruncateFullyAndStartAt(Offset),
-    /// Send the next fetch.
-    Fetch,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -285,7 +283,7 @@ impl Replica {
             }
             (_, Some(id)) => {
                 self.role = Role::Follower(Follower::new(id));
-                effects.extend([Effect::ForgetEmptyEpoch, Effect::Fetch]);
+                effects.push(Effect::ForgetEmptyEpoch);
             }
             (_, None) => self.role = Role::Leaderless,
         }
@@ -319,8 +317,17 @@ impl Replica {
 
     /// To be called when records were written up to `end`. `log_wants_flush` is set if the log needs a
     /// flush anyway.
-    pub fn on_appended(&mut self, end: Offset, log_wants_flush: bool, effects: &mut Vec<Effect>) {
+    pub fn on_appended(
+        &mut self,
+        end: Offset,
+        log_wants_flush: bool,
+        now: Instant,
+        effects: &mut Vec<Effect>,
+    ) {
         assert!(end >= self.log_end, "an append never shortens the log");
+        if let Role::Leader(leader) = &mut self.role {
+            leader.on_appended(self.log_end, now);
+        }
         self.log_end = end;
         self.flush_if_due(log_wants_flush, effects);
         if self.counts_unflushed() {
@@ -345,12 +352,6 @@ impl Replica {
         self.advance(effects);
         self.follow_log_start();
         effects.push(Effect::Wake);
-        if let Role::Follower(follower) = &self.role
-            && follower.is_ready()
-            && self.acked_end() == self.log_end
-        {
-            effects.push(Effect::Fetch);
-        }
     }
 
     fn flush_if_due(&self, log_wants_flush: bool, effects: &mut Vec<Effect>) {
@@ -579,9 +580,9 @@ impl Replica {
         self.pending_log_start = self.pending_log_start.filter(|start| *start <= end);
         if let Role::Follower(follower) = &mut self.role {
             follower.on_truncated();
-            effects.push(Effect::Fetch);
         }
-        self.advance_and_wake(effects);
+        self.advance(effects);
+        effects.push(Effect::Wake);
     }
 }
 

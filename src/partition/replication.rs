@@ -24,7 +24,7 @@ use crate::protocol::records::batch::Batch;
 use crate::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
 /// The follower that sends a fetch.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct FollowerId {
     pub replica: NodeId,
     /// `None` in old versions, which do not send it.
@@ -111,7 +111,12 @@ impl<E: Env> Partition<E> {
     /// To be called every half `replica.lag.time.max.ms`.
     pub fn on_tick(self: &Arc<Self>, lag_max: Duration) {
         let now = self.env.clock().now();
-        self.apply(&mut self.lock(), |replica, effects| replica.on_tick(lag_max, now, effects));
+        let state = &mut *self.lock();
+        state.replica.on_tick(lag_max, now, &mut state.effects);
+        // An idle partition is no work for the next checkpoint.
+        if !state.effects.is_empty() {
+            self.execute_effects(state);
+        }
     }
 
     /// Sets the list for changes of in-sync sets, and adds this partition if it has a proposal already.
@@ -209,10 +214,16 @@ impl<E: Env> Partition<E> {
             written.for_each(|batch| self.report_replicated(batch));
             let wants_flush = state.log.wants_flush();
             self.apply(&mut state, |replica, effects| {
-                replica.on_appended(end, wants_flush, effects);
+                replica.on_appended(end, wants_flush, now, effects);
             });
         }
         appended.map(|_| None)
+    }
+
+    /// Ends a fetch that has no response.
+    pub fn on_replica_fetch_failed(self: &Arc<Self>, fetch: &ReplicaFetch, retry_after: Duration) {
+        // There are no records, so the append cannot fail.
+        let _ = self.on_replica_fetched(fetch, &ReplicaFetchResult::Failed { retry_after }, &[]);
     }
 
     /// Prepares a truncation: limits the recovery point in the next checkpoint, because a log that ends
@@ -311,7 +322,7 @@ impl<E: Env> Partition<E> {
                 Err(error)
                     if self.flusher.reserve().release_if_full(&error, ReserveUse::Essential) => {}
                 done => {
-                    if done.is_err() {
+                    if done.is_err() && state.log.is_failed() {
                         // The records may be gone, although the log does not go on.
                         self.report_truncated((start, start));
                     }

@@ -6,12 +6,12 @@
 //!
 //! A waiter is registered once under its id, however often it is polled, and removed when it gives up.
 
-use std::collections::BTreeMap;
 use std::task::Waker;
 
 #[derive(Default)]
 pub struct Waiters {
-    wakers: BTreeMap<WaiterId, Waker>,
+    /// In the order of their ids.
+    wakers: Vec<(WaiterId, Waker)>,
     last_id: WaiterId,
     version: u64,
 }
@@ -22,16 +22,22 @@ pub struct WaiterId(u64);
 
 impl Waiters {
     pub fn register(&mut self, waiter: &mut WaiterId, waker: &Waker) {
-        if let Some(known) = self.wakers.get_mut(waiter) {
-            return known.clone_from(waker);
+        if let Some(at) = self.position(*waiter) {
+            return self.wakers[at].1.clone_from(waker);
         }
         self.last_id.0 += 1;
         *waiter = self.last_id;
-        self.wakers.insert(self.last_id, waker.clone());
+        self.wakers.push((self.last_id, waker.clone()));
     }
 
     pub fn remove(&mut self, waiter: WaiterId) {
-        self.wakers.remove(&waiter);
+        if let Some(at) = self.position(waiter) {
+            self.wakers.remove(at);
+        }
+    }
+
+    fn position(&self, waiter: WaiterId) -> Option<usize> {
+        self.wakers.binary_search_by_key(&waiter, |(id, _)| *id).ok()
     }
 
     /// The number of changes of the partition.
@@ -42,7 +48,7 @@ impl Waiters {
     /// To be called when the partition has changed. Wakes all waiters, in the order of their registration.
     pub fn wake_all(&mut self) {
         self.version += 1;
-        std::mem::take(&mut self.wakers).into_values().for_each(Waker::wake);
+        std::mem::take(&mut self.wakers).into_iter().for_each(|(_, waker)| waker.wake());
     }
 }
 

@@ -1,91 +1,84 @@
 //! Waits for many partitions at once, and returns the changed ones. So a fetch with a thousand partitions
 //! reads only those again.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 
 use crate::env::Env;
 use crate::partition::Partition;
 use crate::partition::waiters::WaiterId;
 
-/// The watched partitions, by their index in the fetch.
-pub struct PartitionWatch<E: Env> {
-    watched: BTreeMap<usize, Watched<E>>,
-    changed: Arc<SharedChanges>,
-}
-
-struct Watched<E: Env> {
-    partition: Arc<Partition<E>>,
-    waiter: WaiterId,
-    waker: Waker,
-}
-
-/// The partitions that changed, and the task that waits for them.
-#[derive(Default)]
-struct SharedChanges(Mutex<Changes>);
+/// Collects the keys of the partitions that changed.
+#[derive(Clone, Default)]
+pub struct PartitionWatch(Arc<Mutex<Changes>>);
 
 #[derive(Default)]
 struct Changes {
-    indexes: Vec<usize>,
+    keys: Vec<u64>,
     task: Option<Waker>,
 }
 
-/// The waker for one partition.
+/// A partition is watched until its next change, or until this is dropped.
+pub struct Watched<E: Env> {
+    partition: Weak<Partition<E>>,
+    waiter: WaiterId,
+}
+
 struct PartitionWaker {
-    index: usize,
-    changed: Arc<SharedChanges>,
+    key: u64,
+    watch: PartitionWatch,
 }
 
-impl<E: Env> Default for PartitionWatch<E> {
-    fn default() -> PartitionWatch<E> {
-        PartitionWatch { watched: BTreeMap::new(), changed: Arc::default() }
-    }
-}
-
-impl<E: Env> PartitionWatch<E> {
-    /// Waits until the partition changes after a read that found `version`.
-    pub fn add(&mut self, index: usize, partition: &Arc<Partition<E>>, version: u64) {
-        let watched = self.watched.entry(index).or_insert_with(|| Watched {
-            partition: partition.clone(),
-            waiter: WaiterId::default(),
-            waker: Waker::from(Arc::new(PartitionWaker { index, changed: self.changed.clone() })),
-        });
-        let mut context = Context::from_waker(&watched.waker);
-        if partition.poll_changed(version, &mut watched.waiter, &mut context).is_ready() {
-            watched.waker.wake_by_ref();
+impl PartitionWatch {
+    /// Reports `key` when the partition has changed since a read that found `version`.
+    pub fn add<E: Env>(&self, key: u64, partition: &Arc<Partition<E>>, version: u64) -> Watched<E> {
+        let waker = Waker::from(Arc::new(PartitionWaker { key, watch: self.clone() }));
+        let mut waiter = WaiterId::default();
+        let changed =
+            partition.poll_changed(version, &mut waiter, &mut Context::from_waker(&waker));
+        if changed.is_ready() {
+            waker.wake();
         }
+        Watched { partition: Arc::downgrade(partition), waiter }
     }
 
-    /// The indexes of the partitions that changed. Each is watched again when it is added again.
-    pub fn poll(&self, cx: &mut Context<'_>) -> Poll<Vec<usize>> {
-        let mut changes = self.changed.lock();
-        if !changes.indexes.is_empty() {
-            return Poll::Ready(std::mem::take(&mut changes.indexes));
+    /// The keys of the partitions that changed.
+    pub fn take(&self) -> Vec<u64> {
+        std::mem::take(&mut self.lock().keys)
+    }
+
+    /// The same as soon as there is one.
+    pub fn poll(&self, cx: &mut Context<'_>) -> Poll<Vec<u64>> {
+        let mut changes = self.lock();
+        if !changes.keys.is_empty() {
+            return Poll::Ready(std::mem::take(&mut changes.keys));
         }
         changes.task = Some(cx.waker().clone());
         Poll::Pending
     }
-}
 
-impl<E: Env> Drop for PartitionWatch<E> {
-    fn drop(&mut self) {
-        for Watched { partition, waiter, .. } in self.watched.values() {
-            partition.stop_waiting(*waiter);
-        }
+    /// Lets go of the task that has polled. Changes are still collected.
+    pub fn stop_polling(&self) {
+        self.lock().task = None;
     }
-}
 
-impl SharedChanges {
     fn lock(&self) -> MutexGuard<'_, Changes> {
         self.0.lock().expect("nobody panics while holding it")
     }
 }
 
+impl<E: Env> Drop for Watched<E> {
+    fn drop(&mut self) {
+        if let Some(partition) = self.partition.upgrade() {
+            partition.stop_waiting(self.waiter);
+        }
+    }
+}
+
 impl Wake for PartitionWaker {
     fn wake(self: Arc<Self>) {
-        let mut changes = self.changed.lock();
-        changes.indexes.push(self.index);
+        let mut changes = self.watch.lock();
+        changes.keys.push(self.key);
         let task = changes.task.take();
         drop(changes);
         if let Some(task) = task {

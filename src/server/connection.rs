@@ -145,6 +145,7 @@ impl<E: Env> Connection<E> {
         let mut active = clock.now();
         let first_look = active.after(BUFFER_IDLE_MAX.min(idle_max));
         let mut idle_timer = pin!(clock.sleep_until(first_look));
+        let mut shutdown = pin!(shared.shutdown.wait());
         let mut buffer_freed = false;
         let mut progress = self.progress(active);
         loop {
@@ -163,7 +164,7 @@ impl<E: Env> Connection<E> {
                 }
                 _ => {}
             }
-            match self.next_event(waits_for, idle_timer.as_mut()).await {
+            match self.next_event(waits_for, idle_timer.as_mut(), shutdown.as_mut()).await {
                 Event::Read(Ok(0)) => self.peer_finished = true,
                 Event::Read(Err(error)) => return Err(error.into()),
                 Event::Read(Ok(count)) => {
@@ -254,9 +255,9 @@ impl<E: Env> Connection<E> {
         &mut self,
         waits_for: WaitsFor,
         idle_timer: Pin<&mut (impl Future<Output = ()> + Send)>,
+        shutdown: Pin<&mut (impl Future<Output = ()> + Send)>,
     ) -> Event {
-        let shutdown = &self.shared.shutdown;
-        let stopping = shutdown.is_set();
+        let stopping = self.shared.shutdown.is_set();
         let (in_flight, pending_permit) = (&mut self.in_flight, &mut self.pending_permit);
         let busy = !in_flight.is_empty();
         let buffer = &mut self.buffer;
@@ -273,7 +274,7 @@ impl<E: Env> Connection<E> {
             () = poll_fn(|cx| poll_in_flight(in_flight, cx)), if busy => Event::RequestAdvanced,
             read = self.reader.read_buf(&mut buffer), if readable > 0 && !stopping => Event::Read(read),
             permit = poll_fn(|cx| poll_permit(pending_permit, cx)), if !stopping => Event::MemoryReserved(permit),
-            () = shutdown.wait(), if !stopping => Event::Shutdown,
+            () = shutdown, if !stopping => Event::Shutdown,
             () = idle_timer => Event::IdleTimer,
         }
     }

@@ -208,7 +208,7 @@ async fn start_on<E: Env>(
             .await?;
     let Started { controller: handle, metadata: published, publisher, mut updates, quorum, .. } =
         started;
-    let heartbeat_interval = Duration::from_millis(config.broker_heartbeat_interval_ms as u64);
+    let heartbeat_interval = registration::heartbeat_interval(&config);
     let parts = BrokerDeps {
         layers,
         config,

@@ -35,17 +35,6 @@ fn start(dir: &Path, faults: &Faults) -> Node {
     Node::start_in(|runtime| faulty_env(runtime, faults), start).expect("the node starts")
 }
 
-/// A node checks its reserve in the background. Until then it takes records into the space that the last
-/// process has released.
-fn start_when_full(dir: &Path, faults: &Faults) -> Node {
-    let node = start(dir, faults);
-    let mut wire = node.connect();
-    eventually("it has checked its reserve", || {
-        code(wire.produce("a", batch(&["x"])).error_code) == ErrorCode::KafkaStorageError
-    });
-    node
-}
-
 /// What holds on a full disk, whatever happened before.
 fn expect_reads_only(wire: &mut Wire) {
     for topic in TOPICS {
@@ -120,10 +109,10 @@ fn it_starts_and_stops_as_ever() {
     for _ in 0..3 {
         expect_reads_only(&mut node.connect());
         node.kill();
-        node = start_when_full(dir.path(), &faults);
+        node = start(dir.path(), &faults);
         expect_reads_only(&mut node.connect());
         stop_promptly(dir.path(), node);
-        node = start_when_full(dir.path(), &faults);
+        node = start(dir.path(), &faults);
     }
     let mut wire = node.connect();
     expect_reads_only(&mut wire);

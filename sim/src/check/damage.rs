@@ -135,7 +135,7 @@ fn batch_covers(volume: &Volume, dir: &Path, from: Offset, at: u64) -> bool {
     batches.any(|batch| (batch.base..batch.end).contains(&from))
 }
 
-fn recovery_point(volume: &Volume, topic: &str, partition: i32) -> Offset {
+pub fn recovery_point(volume: &Volume, topic: &str, partition: i32) -> Offset {
     let path = log_dir(volume, &format!("{topic}-{partition}")).with_file_name(RECOVERY_POINTS);
     let text = volume.find(&path).map(|ino| volume.image(ino).to_vec()).unwrap_or_default();
     let wanted = format!("{topic} {partition} ");
@@ -219,7 +219,7 @@ mod tests {
     fn budget(damaged: &[u32]) -> Budget {
         let repair = Repair { after_ms: 1, power: None };
         let fault = Fault::Damage { node: 0, damage: Damage::Rot, repair };
-        let faults = vec![PlannedFault { id: 1, at_ms: 0, trigger: None, fault }];
+        let faults = vec![PlannedFault { id: 1, at_ms: 0, trigger: None, roles: None, fault }];
         let budget = Budget::of(&Plan { faults, ..Plan::draw(1, 1000) });
         for index in damaged {
             budget.permit_partition(0, &(("t".to_string(), *index), [0].into()));

@@ -7,9 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use ottla::env::probe::Event;
+use ottla::metadata::image::MetadataImage;
 use ottla::types::{Offset, TopicId, TopicIdPartition};
 
 use self::committed_log::CommittedLog;
@@ -31,12 +32,14 @@ use crate::budget::Copies;
 use crate::disk::NodeDisk;
 use crate::disk::volume::Volume;
 use crate::plan::{DATA_DIR, Plan, SECOND_DIR};
+use crate::triggers::{Milestone, Window};
 use crate::world::World;
 
 mod background;
 mod batches;
 mod cleaning;
 mod committed_log;
+mod damaged_replicas;
 mod epochs;
 mod expected_producers;
 mod expired_fetches;
@@ -46,9 +49,10 @@ pub(crate) mod image;
 mod indexes;
 mod leaks;
 mod metadata;
+mod milestones;
 mod quorum;
 mod replica;
-mod replication;
+pub mod replication;
 mod retention;
 mod segments;
 
@@ -84,7 +88,7 @@ pub struct StateChecker {
 #[derive(Default)]
 struct State {
     logs: BTreeMap<Log, LogState>,
-    /// What nodes had acknowledged when their disks were lost. Their leaders may count it later.
+    /// What nodes had acknowledged when their logs were lost or deleted. Their leaders may count it later.
     lost_ends: BTreeMap<Log, Offset>,
     /// One for each partition, whichever nodes hold it.
     committed_logs: BTreeMap<TopicIdPartition, CommittedLog>,
@@ -95,7 +99,12 @@ struct State {
     /// Records that producers were told are taken.
     acknowledged: i64,
     /// What befell the cluster, and how often.
-    reached: BTreeMap<&'static str, u64>,
+    reached: BTreeMap<Milestone, u64>,
+    /// The same by the last event, for the faults that wait.
+    just_reached: Vec<Milestone>,
+    nodes: usize,
+    /// Replicas that have lost records, until they are opened anew.
+    damaged: BTreeSet<Log>,
     /// New leaders and in-sync sets, for the trace.
     elections: Vec<String>,
     /// When the last event happened.
@@ -110,7 +119,11 @@ struct LogState {
 
 impl StateChecker {
     pub fn of(plan: &Plan) -> StateChecker {
-        let state = State { voters: plan.controllers().collect(), ..State::default() };
+        let state = State {
+            voters: plan.controllers().collect(),
+            nodes: plan.nodes.len(),
+            ..State::default()
+        };
         StateChecker { state: Mutex::new(state) }
     }
 
@@ -124,8 +137,13 @@ impl StateChecker {
             disk_healthy_since: disk_usual_since,
         };
         let checked = state.check(&disk, node, event);
+        state.count_milestones(&disk, node, event);
         let elections = std::mem::take(&mut state.elections);
+        let (reached, nodes) = (std::mem::take(&mut state.just_reached), state.nodes);
         drop(state);
+        for milestone in reached {
+            (0..nodes).for_each(|node| world.disk(node).triggers().fire(Window::After(milestone)));
+        }
         elections.into_iter().for_each(|election| world.record("controller", election));
         raise(world, node, checked);
     }
@@ -205,12 +223,14 @@ impl StateChecker {
     /// it seems to.
     pub fn reached(&self) -> BTreeMap<String, u64> {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let of_clusters = if state.voters.len() > 1 { &replication::REACHED[..] } else { &[] };
-        let names = of_clusters.iter().chain([&cleaning::REACHED]);
-        let count = |name: &&'static str| {
-            (name.to_string(), state.reached.get(name).copied().unwrap_or_default())
+        let possible = if state.nodes > 1 {
+            &Milestone::ALL[..]
+        } else {
+            &[Milestone::RecordsAppended, Milestone::LogCompacted]
         };
-        names.map(count).collect()
+        let count =
+            |it: &Milestone| (it.name(), state.reached.get(it).copied().unwrap_or_default());
+        possible.iter().map(count).collect()
     }
 
     /// Whether the leader of the quorum counts on this node.
@@ -223,6 +243,23 @@ impl StateChecker {
         let state = self.state.lock().unwrap();
         let known = state.quorum.latest_voters();
         known.unwrap_or_else(|| state.voters.iter().copied().collect())
+    }
+
+    /// The committed metadata.
+    pub fn image(&self) -> Arc<MetadataImage> {
+        self.state.lock().unwrap().metadata.image().clone()
+    }
+
+    pub fn controller_elections(&self) -> usize {
+        self.state.lock().unwrap().quorum.elections()
+    }
+
+    /// Partition 0 of the topic is on the disk of the node up to here.
+    pub fn durable_end(&self, node: usize, topic: &str) -> Offset {
+        let state = self.state.lock().unwrap();
+        let log =
+            state.metadata.image().topic(topic).map(|it| Log { node, topic: it.id, partition: 0 });
+        log.and_then(|log| state.logs.get(&log)).map_or(Offset(0), |it| it.replica.durable_end)
     }
 
     pub fn has_topic(&self, name: &str) -> bool {
@@ -309,6 +346,10 @@ impl State {
             Event::VotersInForce { at, log_end, leads, voters } => {
                 let committed_end = self.metadata_log_end();
                 let change = VotersInForce { at: *at, voters: voters.iter().copied().collect() };
+                let count = self.quorum.voters_of(node).map(|before| before.len());
+                if *leads && count.is_some_and(|count| count != voters.len()) {
+                    self.on_reached(Milestone::VotersChanged);
+                }
                 self.quorum.on_voters(node, change, (*log_end, committed_end), *leads)
             }
             Event::VoteGranted { .. } | Event::QuorumLed { .. } => {
@@ -390,8 +431,10 @@ impl State {
                 check_fetch(log, replica, event, now)?;
             }
             Event::LogDeleted { .. } => {
+                let acked_end = replica.acked_end();
                 replica.on_deleted();
                 *sequences = ExpectedProducers::default();
+                self.lost_ends.insert(log, acked_end);
             }
             _ => self.check_ends(disk, log, event)?,
         }
@@ -423,7 +466,6 @@ impl State {
             Event::SegmentsCleaned { old, rules, .. } => self.cleaned(disk, log, old, rules)?,
             Event::SegmentsReplaced { .. } => {
                 replica.batches.on_replaced();
-                *self.reached.entry(cleaning::REACHED).or_default() += 1;
             }
             Event::SegmentsExpired { .. } | Event::LogStartMoved { .. } => {
                 check_retention(disk, log, replica, event)?;
@@ -438,6 +480,7 @@ impl State {
         let Event::LogOpened { dir, start, end, epochs, producers, .. } = event else {
             return Ok(());
         };
+        self.check_replaced(log)?;
         let span = (*start, *end);
         let losses = disk.losses();
         if log.topic == TopicId::METADATA {

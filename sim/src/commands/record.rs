@@ -136,7 +136,7 @@ fn run_recording(arguments: &Arguments) -> io::Result<Option<Violation>> {
 
 /// The clients' part of a plan, in a hurry, under names that no other recording has used.
 fn plan(arguments: &Arguments) -> Arc<Plan> {
-    let mut plan = Plan::draw_cluster(
+    let mut plan = Plan::draw_without_story(
         arguments.seed,
         arguments.seconds * 1000 * TIME_FACTOR,
         arguments.address.len(),

@@ -86,7 +86,7 @@ pub fn replay(arguments: &Arguments) -> i32 {
     {
         eprintln!("{} is not written: {error}", path.display());
     }
-    let RunOutcome { report, history, trace } = told;
+    let RunOutcome { report, history, trace, .. } = told;
     if let Some(path) = &arguments.events
         && let Err(error) = write_events(path, &trace)
     {
@@ -116,7 +116,8 @@ fn page(plan: &Plan, told: &RunOutcome) -> String {
     let command =
         artifacts::replay_command(plan, &artifacts::dir_of(plan).join(artifacts::PLAN_FILE));
     let (command, commit) = command.split_once("   # at commit ").unwrap_or((&command, "unknown"));
-    let RunOutcome { report, history, trace } = told;
+    let RunOutcome { report, history, trace, faults } = told;
+    let plan = &Plan { faults: faults.clone(), ..plan.clone() };
     let topics = &report::topics(history);
     report::page(&report::Source { plan, report, history, trace, topics, command, commit })
 }

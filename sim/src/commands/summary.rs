@@ -11,9 +11,10 @@ use super::batch::{Arguments, Batch};
 use crate::check::Invariant;
 use crate::plan::fault::Class;
 use crate::run::{Kind, Report};
+use crate::triggers::Milestone;
 
 /// Fewer seeds may well leave something out.
-const SEEDS_THAT_REACH_ALL: usize = 20;
+const SEEDS_THAT_REACH_ALL: usize = 300;
 
 #[derive(Serialize)]
 pub struct Summary<'a> {
@@ -99,7 +100,7 @@ fn run<'a>(report: &'a Report, arguments: &Arguments) -> Run<'a> {
 /// Classes of faults and kinds of work that no run of a large batch came to: it tested less than it
 /// seems. A run that failed came to nothing more, so that a batch is judged when all are sound.
 pub fn never_reached(reports: &[Report]) -> Vec<String> {
-    let is_sound = reports.iter().all(|report| report.failure.is_none());
+    let is_sound = reports.iter().all(|report| !report.is_bad());
     if reports.len() < SEEDS_THAT_REACH_ALL || !is_sound {
         return vec![];
     }
@@ -113,6 +114,16 @@ pub fn never_reached(reports: &[Report]) -> Vec<String> {
         }
     }
     reached.into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+}
+
+/// For each milestone, the share of runs that reached it, of those that could.
+pub fn milestones(reports: &[Report]) -> String {
+    let share = |name: String| {
+        let counts = reports.iter().filter_map(|report| report.coverage.get(&name));
+        let reached = counts.clone().filter(|count| **count > 0).count();
+        Some(format!("{name} {} %", (100 * reached).checked_div(counts.count())?))
+    };
+    Milestone::ALL.iter().filter_map(|it| share(it.name())).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! One partition on three brokers: the production cores of the replicas and the decisions of the
+//! One partition on two or three brokers: the production cores of the replicas and the decisions of the
 //! production controller.
 //!
 //! The controller's log is taken for granted: `quorum` explores that. Each broker reads it at its own pace.
@@ -318,7 +318,7 @@ impl Partition {
                 Effect::ForgetEmptyEpoch => drop(broker.epochs.truncate_end(broker.end())),
                 Effect::Append => {
                     broker.append(received);
-                    broker.replica.on_appended(broker.end(), false, &mut effects);
+                    broker.replica.on_appended(broker.end(), false, broker.now, &mut effects);
                 }
                 Effect::Truncate(to) => {
                     broker.log.truncate(to.0 as usize);
@@ -340,7 +340,7 @@ impl Partition {
                     self.messages.retain(|it| it.requester() != from || it.is_fetch());
                     self.messages.push(Arc::new(Message::Alter { from, epoch, proposal }));
                 }
-                Effect::Flush | Effect::FlushWithin(_) | Effect::Wake | Effect::Fetch => {}
+                Effect::Flush | Effect::FlushWithin(_) | Effect::Wake => {}
                 Effect::RaiseLogStart(_) | Effect::TruncateFullyAndStartAt(_) => {
                     return Err("records are deleted, and nobody asked for it".into());
                 }
@@ -592,7 +592,7 @@ impl World for Partition {
                 let number = self.writes;
                 self.run(at.into(), &[], |broker, effects| {
                     broker.append(&[(broker.replica.leader_epoch(), number)]);
-                    broker.replica.on_appended(broker.end(), false, effects);
+                    broker.replica.on_appended(broker.end(), false, broker.now, effects);
                 })?;
             }
             Event::Sync(at) => self.run(at.into(), &[], |broker, effects| {

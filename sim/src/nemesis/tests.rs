@@ -158,7 +158,7 @@ async fn read(env: SimEnv, nodes: usize, known: Arc<Mutex<Known>>) {
 fn run(seed: u64, nodes: usize, syncs: bool) -> (Option<String>, u64) {
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     runtime.block_on(async {
-        let mut plan = Plan::draw_cluster(seed, 20_000, nodes);
+        let mut plan = Plan::draw_without_story(seed, 20_000, nodes);
         plan.faults.retain(|planned| planned.fault.class() != Class::Damage);
         // Each node has a copy here, whatever its roles are.
         plan.core = (0..=nodes / 2).map(|at| (at + seed as usize) % nodes).collect();

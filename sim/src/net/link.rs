@@ -19,6 +19,16 @@ pub struct Link {
     pub tiny_window_ppm: u32,
 }
 
+impl Link {
+    /// As in one data centre.
+    pub const FAST: Link = Link {
+        latency_micros: 50..1500,
+        bytes_per_second: 1 << 30,
+        loss_ppm: 0,
+        tiny_window_ppm: 0,
+    };
+}
+
 /// What is wrong with one direction for a while. Several may be, each until it is mended itself.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LinkFault {

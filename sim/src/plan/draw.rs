@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::clients::Swarm;
+use self::stories::{STORIES, STORY_MS, Story};
 use super::fault::{Class, Fault};
 use super::{
     DATA_DIR, FORMAT, LOG_DIRS, LastKill, Move, NodePlan, NodeRole, Plan, PlannedMove, SECOND_DIR,
@@ -17,6 +18,8 @@ use crate::world::{Hardware, Kill};
 mod clients;
 mod faults;
 mod partitions;
+mod script;
+pub mod stories;
 mod transactors;
 
 /// Runs that end with a stop in order, and then with the power.
@@ -28,13 +31,17 @@ const IDLES_AT_END: f64 = 0.3;
 /// Runs in which nobody waits for the syncs of topics.
 const WITHOUT_FLUSH: f64 = 0.15;
 
+/// The shares of runs that begin with a story.
+const CLUSTERS_WITH_STORY: f64 = 0.4;
+const SINGLE_NODES_WITH_STORY: f64 = 0.03;
+
 /// How many nodes the cluster of a run has, one as likely as the other.
 const SIZES: [usize; 10] = [1, 1, 1, 1, 1, 1, 3, 3, 3, 5];
 
 impl Plan {
     /// Of one node.
     pub fn draw(seed: u64, lasts_ms: u64) -> Plan {
-        Plan::draw_cluster(seed, lasts_ms, 1)
+        Plan::draw_without_story(seed, lasts_ms, 1)
     }
 
     /// Of one node or several.
@@ -45,6 +52,16 @@ impl Plan {
 
     /// Of so many nodes.
     pub fn draw_cluster(seed: u64, lasts_ms: u64, nodes: usize) -> Plan {
+        let prng = &mut Prng::stream(seed, Subsystem::Plan, 40, 0);
+        let fitting: Vec<&Story> = STORIES.iter().filter(|story| story.nodes == nodes).collect();
+        let share = if nodes > 1 { CLUSTERS_WITH_STORY } else { SINGLE_NODES_WITH_STORY };
+        match lasts_ms >= STORY_MS && !fitting.is_empty() && prng.happens(share) {
+            true => prng.pick(&fitting).plan(seed, lasts_ms),
+            false => Plan::draw_without_story(seed, lasts_ms, nodes),
+        }
+    }
+
+    pub fn draw_without_story(seed: u64, lasts_ms: u64, nodes: usize) -> Plan {
         assert!(nodes > 0, "somebody must serve");
         let stream = |node, number| Prng::stream(seed, Subsystem::Plan, node, number);
         let configuration = &mut stream(0, 0);
@@ -78,6 +95,7 @@ impl Plan {
                 how: faults::kill(configuration, Class::PowerLoss),
                 nodes: vec![0],
             }),
+            drills: vec![],
             canary: false,
             watch: None,
         };
@@ -103,6 +121,7 @@ impl Plan {
             plan.draw_ends(&mut stream(8, 0));
         }
         plan.draw_coordinated(&stream);
+        plan.draw_drills(&mut stream(42, 0));
         let relaxing = &mut stream(6, 0);
         if relaxing.happens(WITHOUT_FLUSH) {
             plan.disable_flush(*relaxing.pick(&[2, 100, i64::MAX]));
@@ -354,7 +373,7 @@ mod tests {
         let (mut parted, mut controllers_parted, mut all_at_once) = (0, 0, 0);
         let mut read_nearby = 0;
         for seed in 0..100 {
-            let plan = Plan::draw_cluster(seed, 60_000, 3);
+            let plan = Plan::draw_without_story(seed, 60_000, 3);
             let voters: Vec<usize> = plan.controllers().collect();
             let enough =
                 if plan.has_dynamic_voters() { voters.len() } else { voters.len() / 2 + 1 };

@@ -22,7 +22,26 @@ pub struct PlannedFault {
     pub at_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trigger: Option<Trigger>,
+    /// Without it the fault names nodes by their places in the plan.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roles: Option<Roles>,
     pub fault: Fault,
+}
+
+/// Numbers the nodes by what they were at one time: 0 is the leader, then come its followers, then the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Roles {
+    pub of: ReplicatedLog,
+    /// Faults with the same time mean the same nodes. The first of them finds out which.
+    pub at_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicatedLog {
+    /// Partition 0 of the first topic.
+    FirstPartition,
+    Metadata,
 }
 
 /// A time at which the target is easily hurt. When none comes the fault is dropped.
@@ -93,6 +112,16 @@ pub enum Fault {
         node: usize,
         damage: Damage,
         repair: Repair,
+    },
+    /// The process dies, and its replica of the first partition loses records below the recovery point. Only
+    /// if all replicas are in sync, and there are others.
+    DamageReplica {
+        node: usize,
+        down_ms: u64,
+    },
+    /// A broker that is down gets an empty disk, if no partition needs it.
+    ReplaceDisk {
+        node: usize,
     },
     /// Breaks about this share of the host's connections.
     Reset {
@@ -184,7 +213,9 @@ impl Fault {
             Fault::DiskStall { .. } | Fault::DiskSlow { .. } => Class::SlowDisk,
             Fault::DiskError { .. } => Class::DiskErrors,
             Fault::DiskFull { .. } | Fault::FewFiles { .. } => Class::Shortage,
-            Fault::Damage { .. } => Class::Damage,
+            Fault::Damage { .. } | Fault::DamageReplica { .. } | Fault::ReplaceDisk { .. } => {
+                Class::Damage
+            }
             Fault::Reset { .. }
             | Fault::Hold { .. }
             | Fault::Sever { .. }
@@ -197,7 +228,28 @@ impl Fault {
 
     /// The node whose windows it may wait for.
     pub fn node(&self) -> Option<usize> {
-        match *self {
+        self.clone().node_mut().copied()
+    }
+
+    /// Where the fault names node `n`, it will name `nodes[n]`.
+    pub fn renumber(&mut self, nodes: &[usize]) {
+        let hosts = match self {
+            Fault::Cut { from, to, .. }
+            | Fault::ConnectsHang { from, to, .. }
+            | Fault::SlowLink { from, to, .. } => vec![from, to],
+            Fault::Reset { host, .. }
+            | Fault::Hold { host, .. }
+            | Fault::Sever { host, .. }
+            | Fault::Forget { host } => vec![host],
+            other => other.node_mut().into_iter().collect(),
+        };
+        for host in hosts {
+            *host = nodes.get(*host).copied().unwrap_or(*host);
+        }
+    }
+
+    fn node_mut(&mut self) -> Option<&mut usize> {
+        match self {
             Fault::Kill { node, .. }
             | Fault::Stop { node, .. }
             | Fault::Pause { node, .. }
@@ -207,6 +259,8 @@ impl Fault {
             | Fault::DiskFull { node, .. }
             | Fault::FewFiles { node, .. }
             | Fault::Damage { node, .. }
+            | Fault::DamageReplica { node, .. }
+            | Fault::ReplaceDisk { node }
             | Fault::WallJump { node, .. }
             | Fault::Drift { node, .. } => Some(node),
             _ => None,
@@ -242,7 +296,7 @@ pub enum Class {
     Partition,
     SlowLinks,
     Clock,
-    /// Not one of the swarm: a run with it is over budget.
+    /// Not one of the swarm: a single node with it is over budget.
     Damage,
 }
 
@@ -275,7 +329,7 @@ impl Class {
             Class::Partition => "links are cut one way, both ways or in turn; connects hang",
             Class::SlowLinks => "a link has seconds of latency and a trickle of bandwidth",
             Class::Clock => "the wall clock jumps up to a day, both clocks drift up to 5 %",
-            Class::Damage => "over budget: rot, lost writes and wipes of the only copy",
+            Class::Damage => "rot, lost writes and empty disks; on a single node, of the only copy",
         }
     }
 }

@@ -12,12 +12,16 @@
 //! One unknown topic among known ones does not end the wait. Otherwise a client that keeps asking for a
 //! deleted topic would send thousands of requests a second.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::RequestContext;
-use crate::broker::fetch_sessions::{FetchContext, PartitionOutcome, RequestedPartition, TopicKey};
+use crate::broker::fetch_sessions::{
+    FetchSession, PartitionKey, PartitionOutcome, Place, Reader, RequestedPartition, TopicKey,
+};
+use crate::config::listener::ListenerRole;
 use crate::config::value::ReplicaSelector;
 use crate::env::clock::Clock;
 use crate::env::{Env, FileOf};
@@ -28,31 +32,25 @@ use crate::partition::Partition;
 use crate::partition::fetch::{FetchError, FetchParams, LogReadInfo};
 use crate::partition::replica::LeadershipError;
 use crate::partition::replication::FollowerId;
-use crate::partition::watch::PartitionWatch;
+use crate::partition::watch::{PartitionWatch, Watched};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_request::FetchRequest;
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
+use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 const READ_COMMITTED: i8 = 1;
 const RACKS_SINCE: i16 = 11;
 const UNKNOWN: Offset = Offset(-1);
+const FOLLOWER_WAIT_MIN: Duration = Duration::from_millis(10);
 
 pub struct FetchLimits {
-    committed_only: bool,
+    pub reader: Reader,
     bytes_max: u32,
     bytes_min: u64,
     wait_max: Duration,
-    /// The broker that copies the partitions; `None` for a consumer.
-    pub follower: Option<FollowerId>,
-    pub is_unauthorized: bool,
     /// Followers that are behind get nothing now from throttled partitions.
-    pub must_wait: bool,
+    must_wait: bool,
     /// This broker.
     leader: NodeId,
-    /// Older consumers do not know that a follower can serve them.
-    leader_only: bool,
-    /// Brokers that the consumer should read instead of this one.
-    nearer: Vec<NodeId>,
     lag_max: Duration,
 }
 
@@ -60,21 +58,31 @@ impl FetchLimits {
     pub fn of<E: Env>(ctx: &RequestContext<E>, request: &FetchRequest) -> FetchLimits {
         let config = &ctx.broker.settings().config;
         let bytes_max = request.max_bytes.min(config.fetch_max_bytes).max(0) as u32;
-        FetchLimits {
+        // Up to version 14 the replica id is a field of its own.
+        let replica = NodeId(request.replica_id.max(request.replica_state.replica_id));
+        let epoch = request.replica_state.replica_epoch;
+        let broker_epoch = (epoch >= 0).then_some(BrokerEpoch(epoch));
+        let is_follower = replica.0 >= 0;
+        let reader = Reader {
+            follower: is_follower.then_some(FollowerId { replica, broker_epoch }),
+            // Only brokers use the listener between brokers. On any other listener a client must not fetch
+            // as a replica.
+            is_unauthorized: is_follower && ctx.client.listener.role != ListenerRole::InterBroker,
             committed_only: request.isolation_level == READ_COMMITTED,
-            bytes_max,
-            // A response never has more than the maximum, so waiting for more would not end.
-            bytes_min: (request.min_bytes.max(0) as u64).min(u64::from(bytes_max)),
-            wait_max: Duration::from_millis(request.max_wait_ms.max(0) as u64),
-            follower: None,
-            is_unauthorized: false,
-            must_wait: false,
-            leader: ctx.broker.node(),
-            leader_only: ctx.version < RACKS_SINCE,
+            leader_only: is_follower || ctx.version < RACKS_SINCE,
             nearer: match config.replica_selector_class {
                 Some(ReplicaSelector::RackAware) => brokers_in_rack(ctx, request.rack_id.as_str()),
                 Some(ReplicaSelector::Leader) | None => Vec::new(),
             },
+        };
+        FetchLimits {
+            reader,
+            bytes_max,
+            // A response never has more than the maximum, so waiting for more would not end.
+            bytes_min: (request.min_bytes.max(0) as u64).min(u64::from(bytes_max)),
+            wait_max: Duration::from_millis(request.max_wait_ms.max(0) as u64),
+            must_wait: is_follower && ctx.broker.throttles_followers(),
+            leader: ctx.broker.node(),
             lag_max: Duration::from_millis(config.replica_lag_time_max_ms.max(0) as u64),
         }
     }
@@ -88,9 +96,9 @@ impl FetchLimits {
             bytes_max: (target.partition_bytes_max.max(0) as u32).min(room as u32),
             // Otherwise a batch that is larger than every limit could never be read.
             at_least_one: bytes_other == 0,
-            read_committed: self.committed_only,
-            from_follower: self.follower.is_some(),
-            leader_only: self.leader_only || self.follower.is_some(),
+            read_committed: self.reader.committed_only,
+            from_follower: self.reader.follower.is_some(),
+            leader_only: self.reader.leader_only,
             current_epoch: LeaderEpoch(target.current_leader_epoch),
             last_fetched_epoch: (fetched.0 >= 0).then_some(fetched),
         }
@@ -103,15 +111,15 @@ impl FetchLimits {
         target: &RequestedPartition,
         served: &mut PartitionRead<E>,
     ) {
-        if let Some(FollowerId { replica, .. }) = self.follower {
+        if let Some(FollowerId { replica, .. }) = self.reader.follower {
             served.is_throttled = partition.is_throttled_at(self.leader);
             // A replica that is in sync must remain so.
             if served.is_throttled && self.must_wait && !partition.is_in_sync(replica) {
                 served.drop_records();
                 served.is_held_back = true;
             }
-        } else if !self.nearer.is_empty() && served.error == ErrorCode::None {
-            let is_near = |node| self.nearer.contains(&node);
+        } else if !self.reader.nearer.is_empty() && served.error == ErrorCode::None {
+            let is_near = |node| self.reader.nearer.contains(&node);
             let nearest = partition.nearest_replica(Offset(target.fetch_offset), is_near);
             if nearest.is_some() {
                 served.drop_records();
@@ -126,7 +134,7 @@ impl FetchLimits {
         partition: &Arc<Partition<E>>,
         target: &RequestedPartition,
     ) -> Result<(), ErrorCode> {
-        let Some(follower) = self.follower else { return Ok(()) };
+        let Some(follower) = self.reader.follower else { return Ok(()) };
         let (params, log_start) = (self.params(target, 0), Offset(target.log_start_offset));
         let known = partition.on_follower_fetch(follower, &params, log_start, self.lag_max);
         known.map_err(|error| match error {
@@ -166,6 +174,8 @@ pub struct PartitionRead<E: Env> {
     /// Bytes that the response could have if all other partitions were empty.
     available: u32,
     has_more: bool,
+    /// The reader has everything that it may read.
+    is_at_end: bool,
     pub aborted: Option<Vec<AbortedTxn>>,
     /// Whether the records count for the throttle of this leader.
     is_throttled: bool,
@@ -174,7 +184,7 @@ pub struct PartitionRead<E: Env> {
 }
 
 impl<E: Env> PartitionRead<E> {
-    pub fn failed(error: ErrorCode) -> PartitionRead<E> {
+    fn failed(error: ErrorCode) -> PartitionRead<E> {
         PartitionRead {
             error,
             high_watermark: UNKNOWN,
@@ -188,6 +198,7 @@ impl<E: Env> PartitionRead<E> {
             len: 0,
             available: 0,
             has_more: false,
+            is_at_end: false,
             aborted: None,
             is_throttled: false,
             is_held_back: false,
@@ -208,7 +219,7 @@ impl<E: Env> PartitionRead<E> {
         self.diverging.is_some() || self.preferred_replica.is_some()
     }
 
-    pub fn outcome(&self) -> PartitionOutcome {
+    fn outcome(&self) -> PartitionOutcome {
         PartitionOutcome {
             has_records: self.len > 0,
             failed: self.error != ErrorCode::None,
@@ -219,12 +230,10 @@ impl<E: Env> PartitionRead<E> {
     }
 }
 
-/// The partitions of a fetch with their results, in the order of its targets.
+/// The partitions of a fetch that are not idle, with their results.
 struct FetchRead<'a, E: Env> {
     limits: &'a FetchLimits,
-    targets: &'a [RequestedPartition],
-    found: Vec<Result<Arc<Partition<E>>, ErrorCode>>,
-    served: Vec<PartitionRead<E>>,
+    partitions: Vec<ActivePartition<E>>,
     bytes: u64,
     available: u64,
     /// The partition whose first batch is complete, however large it is.
@@ -233,76 +242,103 @@ struct FetchRead<'a, E: Env> {
     is_urgent: bool,
 }
 
+struct ActivePartition<E: Env> {
+    place: Place,
+    target: RequestedPartition,
+    /// `None` if there is only an error.
+    partition: Option<Arc<Partition<E>>>,
+    served: PartitionRead<E>,
+    watched: Option<Watched<E>>,
+    /// Set if the partition changed while the fetch waited.
+    changed_at: Option<Instant>,
+}
+
+/// Returns the partitions of the response, in its order.
 pub async fn read_partitions<E: Env>(
     ctx: &RequestContext<E>,
-    fetch: &mut FetchContext,
+    session: &mut FetchSession<E>,
     limits: &FetchLimits,
-) -> Vec<PartitionRead<E>> {
-    let clock = ctx.broker.env().clock();
+) -> Vec<(PartitionKey, PartitionRead<E>)> {
     let image = ctx.broker.image();
-    let found = fetch.partitions.iter_mut().map(|target| {
-        if limits.is_unauthorized {
-            return Err(ErrorCode::TopicAuthorizationFailed);
-        }
-        let partition = find(ctx, &image, target)?;
-        limits.acknowledge(&partition, target)?;
-        Ok(partition)
+    let active = session.take_active(&limits.reader).into_iter().map(|place| {
+        let mut target = session.activate(place).expect("an active partition is in the session");
+        let found = match limits.reader.is_unauthorized {
+            true => Err(ErrorCode::TopicAuthorizationFailed),
+            false => find(ctx, &image, &mut target),
+        };
+        let found = found.and_then(|it| limits.acknowledge(&it, &target).map(|()| it));
+        ActivePartition::new(place, target, found)
     });
-    let found = found.collect();
+    let mut reading = FetchRead::new(limits, active.collect(), session.partition_count());
     drop(image);
-    let mut reading = FetchRead::new(limits, &fetch.partitions, found);
-    for index in 0..reading.targets.len() {
+    for index in 0..reading.partitions.len() {
         reading.read(index).await;
     }
-    if reading.can_respond() || limits.wait_max.is_zero() {
-        return reading.served;
+    if !reading.can_respond() && !limits.wait_max.is_zero() {
+        reading.wait(ctx, session).await;
     }
-    let begun = clock.now();
-    let mut expiry = std::pin::pin!(clock.sleep_until(begun.after(limits.wait_max)));
-    let (mut watch, mut looked_at) =
-        (PartitionWatch::default(), vec![begun; reading.targets.len()]);
-    for index in 0..reading.targets.len() {
-        reading.watch(index, &mut watch);
+    reading.partitions.sort_unstable_by_key(|active| active.place);
+    let answered = reading.partitions.into_iter().filter_map(|mut active| {
+        let is_news = !session.goes_on() || active.store(session, &limits.reader);
+        is_news.then_some((active.target.key, active.served))
+    });
+    answered.collect()
+}
+
+impl<E: Env> ActivePartition<E> {
+    fn new(
+        place: Place,
+        target: RequestedPartition,
+        found: Result<Arc<Partition<E>>, ErrorCode>,
+    ) -> ActivePartition<E> {
+        let error = found.as_ref().err().copied().unwrap_or(ErrorCode::None);
+        // An empty list instead of null, as Kafka answers for unknown partitions.
+        let aborted = is_unknown(error).then(Vec::new);
+        let served = PartitionRead { aborted, ..PartitionRead::failed(error) };
+        let partition = found.ok();
+        ActivePartition { place, target, partition, served, watched: None, changed_at: None }
     }
-    while !reading.can_respond() {
-        let moved = tokio::select! {
-            biased;
-            () = &mut expiry => {
-                reading.report_expired(&looked_at, clock.now());
-                break;
-            }
-            moved = poll_fn(|cx| watch.poll(cx)) => moved,
+
+    fn watch(&self, watch: &PartitionWatch) -> Option<Watched<E>> {
+        Some(watch.add(self.place, self.partition.as_ref()?, self.served.version))
+    }
+
+    /// Whether the same request has no effect and the same result until the partition changes.
+    fn is_idle(&self, reader: &Reader) -> bool {
+        let Some(partition) = &self.partition else { return false };
+        self.served.is_at_end
+            && self.changed_at.is_none()
+            // A follower may become the better choice at any time.
+            && reader.nearer.is_empty()
+            // It is a fetch that lets a follower join the in-sync set.
+            && reader.follower.is_none_or(|follower| partition.is_in_sync(follower.replica))
+    }
+
+    /// Returns whether the result is news for the client.
+    fn store(&mut self, session: &mut FetchSession<E>, reader: &Reader) -> bool {
+        let watched = match self.is_idle(reader) {
+            true => self.watched.take().or_else(|| self.watch(&session.watch)),
+            false => None,
         };
-        let now = clock.now();
-        for index in moved {
-            reading.read(index).await;
-            reading.watch(index, &mut watch);
-            looked_at[index] = now;
-        }
+        session.on_read((self.place, &self.target), &self.served.outcome(), watched)
     }
-    reading.served
+}
+
+fn is_unknown(error: ErrorCode) -> bool {
+    matches!(error, ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId)
 }
 
 impl<'a, E: Env> FetchRead<'a, E> {
+    /// `requested` also counts the idle partitions.
     fn new(
         limits: &'a FetchLimits,
-        targets: &'a [RequestedPartition],
-        found: Vec<Result<Arc<Partition<E>>, ErrorCode>>,
+        partitions: Vec<ActivePartition<E>>,
+        requested: usize,
     ) -> FetchRead<'a, E> {
-        let is_unknown = |found: &Result<_, ErrorCode>| {
-            let unknown = [ErrorCode::UnknownTopicOrPartition, ErrorCode::UnknownTopicId];
-            found.as_ref().is_err_and(|error| unknown.contains(error))
-        };
-        let unread = |found: &Result<_, ErrorCode>| PartitionRead {
-            // An empty list instead of null, as Kafka answers for unknown partitions.
-            aborted: is_unknown(found).then(Vec::new),
-            ..PartitionRead::failed(found.as_ref().err().copied().unwrap_or(ErrorCode::None))
-        };
-        let is_urgent = found.iter().all(is_unknown)
-            || found.iter().any(|found| found.is_err() && !is_unknown(found));
-        let served = found.iter().map(unread).collect();
-        let (bytes, available, at_least_one) = (0, 0, None);
-        FetchRead { limits, targets, found, served, bytes, available, at_least_one, is_urgent }
+        let failed = partitions.iter().filter(|it| it.partition.is_none()).count();
+        let unknown = partitions.iter().filter(|it| is_unknown(it.served.error)).count();
+        let is_urgent = unknown == requested || failed > unknown;
+        FetchRead { limits, partitions, bytes: 0, available: 0, at_least_one: None, is_urgent }
     }
 
     fn can_respond(&self) -> bool {
@@ -310,13 +346,48 @@ impl<'a, E: Env> FetchRead<'a, E> {
         self.is_urgent || self.available >= self.limits.bytes_min
     }
 
+    /// Reads the partitions that change, until there is enough or the time is over.
+    async fn wait(&mut self, ctx: &RequestContext<E>, session: &mut FetchSession<E>) {
+        let clock = ctx.broker.env().clock();
+        let begun = clock.now();
+        let mut expiry = std::pin::pin!(expiry(ctx, self.limits, begun));
+        let mut indexes = BTreeMap::new();
+        for (index, active) in self.partitions.iter_mut().enumerate() {
+            active.watched = active.watch(&session.watch);
+            indexes.insert(active.place, index);
+        }
+        while !self.can_respond() {
+            let changed = tokio::select! {
+                biased;
+                () = &mut expiry => {
+                    self.report_expired(begun, clock.now());
+                    break;
+                }
+                changed = poll_fn(|cx| session.watch.poll(cx)) => changed,
+            };
+            let now = clock.now();
+            for place in changed {
+                let Some(mut target) = session.activate(place) else { continue };
+                let index = *indexes.entry(place).or_insert_with(|| {
+                    let found = find(ctx, &ctx.broker.image(), &mut target);
+                    self.is_urgent |= found.is_err();
+                    self.partitions.push(ActivePartition::new(place, target, found));
+                    self.partitions.len() - 1
+                });
+                self.read(index).await;
+                let active = &mut self.partitions[index];
+                (active.watched, active.changed_at) = (active.watch(&session.watch), Some(now));
+            }
+        }
+        session.watch.stop_polling();
+    }
+
     /// Reads one partition, or reads it again. It may use the bytes that the other partitions do not need.
     async fn read(&mut self, index: usize) {
-        let Ok(partition) = &self.found[index] else { return };
-        let before = &self.served[index];
+        let ActivePartition { partition, target, served: before, .. } = &self.partitions[index];
+        let Some(partition) = partition else { return };
         self.bytes -= u64::from(before.len);
         self.available -= u64::from(before.available);
-        let target = &self.targets[index];
         let mut params = self.limits.params(target, self.bytes);
         // A partition that is read again keeps what it had.
         params.at_least_one |= self.at_least_one == Some(index);
@@ -331,32 +402,41 @@ impl<'a, E: Env> FetchRead<'a, E> {
         self.available += u64::from(served.available);
         self.is_urgent |=
             served.error != ErrorCode::None || served.has_redirect() || served.has_more;
-        self.served[index] = served;
-    }
-
-    fn watch(&self, index: usize, watch: &mut PartitionWatch<E>) {
-        if let Ok(partition) = &self.found[index] {
-            watch.add(index, partition, self.served[index].version);
-        }
+        self.partitions[index].served = served;
     }
 
     /// Reports a fetch whose wait time is over. The simulator checks that there was too little to respond.
-    fn report_expired(&self, looked_at: &[Instant], now: Instant) {
-        for (index, (target, read)) in self.targets.iter().zip(&self.served).enumerate() {
-            if let Ok(partition) = &self.found[index]
-                && !read.is_held_back
+    fn report_expired(&self, begun: Instant, now: Instant) {
+        for ActivePartition { partition, target, served, changed_at, .. } in &self.partitions {
+            if let Some(partition) = partition
+                && !served.is_held_back
             {
                 let requested =
                     (Offset(target.fetch_offset), target.partition_bytes_max.max(0) as u32);
-                let (limit, bytes_min) = (read.high_watermark, self.limits.bytes_min);
-                partition.report_fetch_expired(
-                    requested,
-                    limit,
-                    bytes_min,
-                    now.since(looked_at[index]),
-                );
+                let (limit, bytes_min) = (served.high_watermark, self.limits.bytes_min);
+                let waited = now.since(changed_at.unwrap_or(begun));
+                partition.report_fetch_expired(requested, limit, bytes_min, waited);
             }
         }
+    }
+}
+
+/// Returns when a fetch has waited long enough.
+///
+/// A follower can add a partition only with its next request, and until then nothing is committed there. So
+/// when this broker begins to lead one, its followers wait only briefly, and then twice as long each time.
+async fn expiry<E: Env>(ctx: &RequestContext<E>, limits: &FetchLimits, begun: Instant) {
+    let clock = ctx.broker.env().clock();
+    if limits.reader.follower.is_none() {
+        return clock.sleep_until(begun.after(limits.wait_max)).await;
+    }
+    let mut gained = ctx.broker.leadership_gained();
+    let since = gained.borrow().map_or(Duration::MAX, |at| begun.since(at));
+    let wait = limits.wait_max.min(since.max(FOLLOWER_WAIT_MIN));
+    tokio::select! {
+        biased;
+        () = clock.sleep_until(begun.after(wait)) => {}
+        _ = gained.changed() => {}
     }
 }
 
@@ -372,6 +452,7 @@ async fn read<E: Env>(
         log_start,
         version,
         diverging,
+        is_at_end,
         plan,
         ..
     } = match partition.read(requested) {
@@ -393,6 +474,7 @@ async fn read<E: Env>(
                 available: slice.available.min(partition_bytes_max).max(slice.len),
                 at: slice.at,
                 has_more: slice.has_more,
+                is_at_end,
                 file: slice.file,
                 aborted: requested.read_committed.then_some(slice.aborted_txns),
                 is_throttled: false,

@@ -9,9 +9,7 @@ use std::collections::BTreeMap;
 use crate::protocol::messages::fetch_request::{
     FetchPartition, FetchRequest, FetchTopic, ForgottenTopic,
 };
-use crate::types::{Offset, TopicIdPartition};
-
-pub type Requested = BTreeMap<TopicIdPartition, FetchPartition>;
+use crate::types::{Offset, TopicId, TopicIdPartition};
 
 #[derive(Debug, Default)]
 pub struct FollowerSession {
@@ -23,7 +21,7 @@ pub struct FollowerSession {
     remembered: BTreeMap<TopicIdPartition, SessionPartition>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct SessionPartition {
     requested: FetchPartition,
     /// The last response of the leader; `None` before the first.
@@ -37,33 +35,40 @@ pub struct LeaderOffsets {
 }
 
 impl FollowerSession {
-    /// Adds the changes since the last request to `request`.
-    pub fn begin(&mut self, mut requested: Requested, request: &mut FetchRequest) {
-        (request.session_id, request.session_epoch) = (self.id, self.epoch);
-        let is_requested = |id: &TopicIdPartition| requested.contains_key(id);
-        let forgotten: Vec<_> =
-            self.remembered.keys().copied().filter(|id| !is_requested(id)).collect();
-        for (topic_id, partition) in forgotten {
-            self.remembered.remove(&(topic_id, partition));
-            let topics = &mut request.forgotten_topics_data;
-            if topics.last().is_none_or(|last| last.topic_id != topic_id) {
-                topics.push(ForgottenTopic { topic_id, ..ForgottenTopic::default() });
-            }
-            topics.last_mut().expect("it was just pushed").partitions.push(partition);
+    /// The id and the epoch of the next request.
+    pub fn next_request(&self) -> (i32, i32) {
+        (self.id, self.epoch)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.remembered.is_empty()
+    }
+
+    /// Whether the leader fetches the partition with these parameters.
+    pub fn has(&self, id: TopicIdPartition, params: &FetchPartition) -> bool {
+        self.remembered.get(&id).is_some_and(|known| known.requested == *params)
+    }
+
+    /// Adds the partition to `request`.
+    pub fn set(&mut self, topic_id: TopicId, params: FetchPartition, request: &mut FetchRequest) {
+        if request.topics.last().is_none_or(|last| last.topic_id != topic_id) {
+            request.topics.push(FetchTopic { topic_id, ..FetchTopic::default() });
         }
-        requested
-            .retain(|id, params| self.remembered.get(id).is_none_or(|it| it.requested != *params));
-        for ((topic_id, partition), params) in requested {
-            if request.topics.last().is_none_or(|last| last.topic_id != topic_id) {
-                request.topics.push(FetchTopic { topic_id, ..FetchTopic::default() });
-            }
-            let topic = request.topics.last_mut().expect("it was just pushed");
-            topic.partitions.push(params.clone());
-            let answered =
-                self.remembered.remove(&(topic_id, partition)).and_then(|it| it.answered);
-            self.remembered
-                .insert((topic_id, partition), SessionPartition { requested: params, answered });
+        request.topics.last_mut().expect("it was just pushed").partitions.push(params.clone());
+        let known = self.remembered.entry((topic_id, params.partition)).or_default();
+        known.requested = params;
+    }
+
+    /// Has `request` remove the partition, if it is in the session.
+    pub fn forget(&mut self, (topic_id, partition): TopicIdPartition, request: &mut FetchRequest) {
+        if self.remembered.remove(&(topic_id, partition)).is_none() {
+            return;
         }
+        let topics = &mut request.forgotten_topics_data;
+        if topics.last().is_none_or(|last| last.topic_id != topic_id) {
+            topics.push(ForgottenTopic { topic_id, ..ForgottenTopic::default() });
+        }
+        topics.last_mut().expect("it was just pushed").partitions.push(partition);
     }
 
     /// The leader responded with this session id; 0 if it keeps no session.
@@ -96,61 +101,45 @@ impl FollowerSession {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::TopicId;
 
-    const A: TopicId = TopicId([1; 16]);
-    const B: TopicId = TopicId([2; 16]);
+    const TOPIC: TopicId = TopicId([1; 16]);
 
-    fn begin(session: &mut FollowerSession, offsets: &[(TopicId, i32, i64)]) -> FetchRequest {
-        let partition = |&(topic, partition, fetch_offset): &(TopicId, i32, i64)| {
-            ((topic, partition), FetchPartition { partition, fetch_offset, ..Default::default() })
-        };
-        let mut request = FetchRequest::default();
-        session.begin(offsets.iter().map(partition).collect(), &mut request);
-        request
+    fn params(fetch_offset: i64) -> FetchPartition {
+        FetchPartition { fetch_offset, ..FetchPartition::default() }
     }
 
-    fn named(request: &FetchRequest) -> Vec<(TopicId, i32)> {
-        let ids = |topic: &FetchTopic| {
-            let id = topic.topic_id;
-            topic.partitions.iter().map(|it| (id, it.partition)).collect::<Vec<_>>()
-        };
-        request.topics.iter().flat_map(ids).collect()
+    fn opened() -> FollowerSession {
+        let mut session = FollowerSession::default();
+        assert_eq!(session.next_request(), (0, 0));
+        session.set(TOPIC, params(5), &mut FetchRequest::default());
+        session.on_response(77);
+        session
     }
 
     #[test]
-    fn only_what_changed_is_named_again() {
-        let mut session = FollowerSession::default();
-        let first = begin(&mut session, &[(A, 0, 5), (A, 1, 5), (B, 0, 5)]);
-        assert_eq!((first.session_id, first.session_epoch), (0, 0));
-        assert_eq!(named(&first), [(A, 0), (A, 1), (B, 0)]);
-        session.on_response(77);
-        let second = begin(&mut session, &[(A, 0, 5), (A, 1, 6)]);
-        assert_eq!((second.session_id, second.session_epoch), (77, 1));
-        assert_eq!(named(&second), [(A, 1)]);
-        assert_eq!(second.forgotten_topics_data[0].topic_id, B);
-        session.on_response(77);
-        let third = begin(&mut session, &[(A, 0, 5), (A, 1, 6), (B, 0, 5)]);
-        assert_eq!((third.session_epoch, named(&third)), (2, vec![(B, 0)]));
+    fn it_knows_what_the_leader_knows() {
+        let (mut session, mut request) = (opened(), FetchRequest::default());
+        assert_eq!(session.next_request(), (77, 1));
+        assert!(session.has((TOPIC, 0), &params(5)) && !session.has((TOPIC, 0), &params(6)));
+        session.forget((TOPIC, 0), &mut request);
+        session.forget((TOPIC, 1), &mut request);
+        assert_eq!(request.forgotten_topics_data[0].partitions, [0]);
+        assert!(session.is_empty());
     }
 
     #[test]
     fn after_a_failure_everything_is_named() {
-        let mut session = FollowerSession::default();
-        begin(&mut session, &[(A, 0, 5)]);
-        session.on_response(77);
-        session.reset();
-        let again = begin(&mut session, &[(A, 0, 5)]);
-        assert_eq!((again.session_id, again.session_epoch), (77, 0), "the old one is closed");
-        assert_eq!(named(&again), [(A, 0)]);
-        session.on_response(0);
-        assert_eq!(named(&begin(&mut session, &[(A, 0, 5)])), [(A, 0)], "the leader keeps none");
+        let (mut failed, mut not_kept) = (opened(), opened());
+        failed.reset();
+        not_kept.on_response(0);
+        assert_eq!(failed.next_request(), (77, 0), "the old one is closed");
+        assert!(failed.is_empty() && not_kept.is_empty());
     }
 
     #[test]
     fn the_epoch_after_the_largest_is_1() {
         let mut session = FollowerSession { epoch: i32::MAX, ..FollowerSession::default() };
         session.on_response(77);
-        assert_eq!(begin(&mut session, &[]).session_epoch, 1);
+        assert_eq!(session.next_request(), (77, 1));
     }
 }

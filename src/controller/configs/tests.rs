@@ -191,3 +191,18 @@ fn any_registered_broker_has_options_of_its_own() {
     assert_eq!(alter(&mut controller, &[(BROKER, "2", doubled)])[0].0, 0, "twice what 2 has");
     assert_eq!(alter(&mut controller, &[(BROKER, "1", doubled)])[0].0, 42, "four times what 1 has");
 }
+
+#[test]
+fn a_change_of_durability_begins_leader_epochs_where_there_are_followers() {
+    let mut controller = TestController::with_brokers(2);
+    controller.create("a", &[&[1, 2]]);
+    controller.create("b", &[&[2, 1]]);
+    controller.create("alone", &[&[1]]);
+    let mut epochs_after = |kind, resource, name| {
+        alter(&mut controller, &[(kind, resource, &[(name, SET, Some("1"))])]);
+        ["a", "b", "alone"].map(|topic| controller.partition(topic, 0).leader_epoch.0)
+    };
+    assert_eq!(epochs_after(TOPIC, "a", "retention.ms"), [0, 0, 0]);
+    assert_eq!(epochs_after(TOPIC, "a", "flush.messages"), [1, 0, 0]);
+    assert_eq!(epochs_after(BROKER, "", "log.flush.interval.messages"), [1, 1, 0]);
+}

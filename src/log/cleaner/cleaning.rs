@@ -22,7 +22,7 @@ use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::Measured;
 use crate::protocol::records::batch::Batch;
-use crate::types::{Offset, ProducerId};
+use crate::types::{LeaderEpoch, Offset, ProducerId};
 
 pub struct LogCleaning<E: Env> {
     pub(super) view: LogView<E>,
@@ -136,8 +136,10 @@ impl<E: Env> LogCleaning<E> {
             mapped_end,
             now_ms: self.now_ms,
             delete_retention_ms: self.options.delete_retention_ms,
+            keeps_tombstones: self.options.keeps_tombstones,
             producers: std::mem::take(&mut self.producers),
             transactions: Transactions::new(aborted),
+            last_epoch: LeaderEpoch(0),
         })
     }
 

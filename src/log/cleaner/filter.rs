@@ -4,6 +4,9 @@
 //! Offsets, sequences and epochs do not change. Tombstones, and markers of transactions without data, are
 //! kept for `delete.retention.ms` after the first cleaning that found them, for slow consumers. The batch
 //! header has the end of this time (the delete horizon).
+//!
+//! The first batch of each leader epoch stays, if only as a header. From it a replica that copies the cleaned
+//! log learns where the epoch before has ended (docs/decisions/0028).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +17,7 @@ use crate::log::cleaner::transactions::Transactions;
 use crate::protocol::records::batch::{Batch, BatchHeader};
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use crate::protocol::records::record::Record;
-use crate::types::{Offset, ProducerId};
+use crate::types::{LeaderEpoch, Offset, ProducerId};
 
 /// The most bytes of one batch after decompression.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
@@ -52,8 +55,12 @@ pub struct Filter {
     pub mapped_end: Offset,
     pub now_ms: i64,
     pub delete_retention_ms: i64,
+    /// No delete horizon has passed, whatever the time is.
+    pub keeps_tombstones: bool,
     pub producers: BTreeMap<ProducerId, LastOfProducer>,
     pub transactions: Transactions,
+    /// Of the previous batch; 0 before the first.
+    pub last_epoch: LeaderEpoch,
 }
 
 /// The remaining batches, in the format of the log.
@@ -100,8 +107,11 @@ impl Filter {
 
     pub fn filter(&mut self, batch: &Batch) -> Result<Filtered, UnreadableBatch> {
         let is_unneeded = self.transactions.on_batch(batch);
+        let begins_epoch =
+            std::mem::replace(&mut self.last_epoch, batch.leader_epoch()) < batch.leader_epoch();
         let horizon = batch.delete_horizon_ms();
-        let is_over = horizon.is_some_and(|horizon| horizon <= self.now_ms);
+        let is_over =
+            !self.keeps_tombstones && horizon.is_some_and(|horizon| horizon <= self.now_ms);
         let (mut kept, mut has_tombstone) = (Vec::new(), false);
         if !is_unneeded || batch.is_control() && !is_over {
             let mut records = HashedRecords::new(UnreadableBatch::records(batch));
@@ -114,7 +124,7 @@ impl Filter {
         }
         let had_records = batch.record_count() > 0;
         if kept.is_empty() {
-            return Ok(match (self.is_last_of_producer(batch), had_records) {
+            return Ok(match (begins_epoch || self.is_last_of_producer(batch), had_records) {
                 (true, true) => Filtered::Rewritten(without_records(batch)),
                 (true, false) => Filtered::Kept,
                 (false, _) => Filtered::Removed,
@@ -268,8 +278,10 @@ mod tests {
             latest: keys.latest,
             now_ms,
             delete_retention_ms: RETENTION_MS,
+            keeps_tombstones: false,
             producers: producers.clone(),
             transactions: transactions(),
+            last_epoch: LeaderEpoch(0),
         };
         let filtered = log.iter().map(|batch| match filter.filter(batch).unwrap() {
             Filtered::Kept => Some(batch.clone()),
@@ -306,6 +318,27 @@ mod tests {
         let expected = [(3, "a=3"), (4, "c=1"), (5, "b=2")];
         assert_eq!(view(&cleaned), expected.map(|(at, text)| (at, at, text.to_owned())));
         assert_eq!(cleaned[1], log[2], "a batch that loses nothing stays as it is");
+    }
+
+    #[test]
+    fn the_first_batch_of_an_epoch_keeps_its_header() {
+        let in_epoch = |(offset, epoch)| {
+            let (base_offset, leader_epoch) = (Offset(offset), LeaderEpoch(epoch));
+            let mut batch = BatchBuilder::new(BatchOptions {
+                base_offset,
+                leader_epoch,
+                ..BatchOptions::default()
+            });
+            let (key, value) = (Some(Bytes::from("a")), Some(Bytes::from("1")));
+            batch.push(NewRecord { key, value, ..NewRecord::default() });
+            batch.build_batch()
+        };
+        let mut log = [(0, 0), (1, 3), (2, 3), (3, 3)].map(in_epoch).to_vec();
+        for _ in 0..2 {
+            log = clean(&log, NOW_MS, &BTreeMap::new(), &[]);
+            let kept = log.iter().map(|batch| (batch.base_offset().0, batch.record_count()));
+            assert_eq!(kept.collect::<Vec<_>>(), [(1, 0), (3, 1)]);
+        }
     }
 
     #[test]

@@ -61,7 +61,6 @@ impl<E: Env> Opening<'_, E> {
             }
         };
         // An epoch without records is forgotten, as in Kafka. The file need not be written for that.
-        epochs.truncate_end(last.end);
         let closed = all[..count - 1].iter().map(|(base, files)| ClosedSegment {
             base: *base,
             has_txn_index: files.txn_index,
@@ -164,7 +163,7 @@ impl<E: Env> Opening<'_, E> {
             let replaced = self.replace_index(&mut loaded, report).await;
             replaced.map_err(|error| self.io(error))?;
             report.rebuilt_indexes.push(base);
-        } else if !clean {
+        } else if !clean && (files.index || files.time_index) {
             let trimmed = load::trim_index(&self.env, self.dir, base, &loaded.index);
             trimmed.map_err(|error| self.io(error))?;
         }

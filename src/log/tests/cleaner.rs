@@ -14,6 +14,7 @@ const OPTIONS: CleanerOptions = CleanerOptions {
     load_factor: 0.9,
     io_bytes: 500,
     delete_retention_ms: RETENTION_MS,
+    keeps_tombstones: false,
 };
 const RETENTION_MS: i64 = 100;
 

@@ -129,3 +129,17 @@ fn the_largest_timestamp_is_found_in_a_closed_segment() {
         assert_eq!((found.offset, found.timestamp_ms), (Offset(5), 15));
     });
 }
+
+#[test]
+fn an_epoch_without_records_does_not_come_back_after_older_ones_were_copied() {
+    run(async {
+        let env = memory();
+        let mut log = three_segments(&env, &small()).await;
+        let epoch = log.latest_epoch();
+        log.begin_epoch(LeaderEpoch(42)).unwrap();
+        let (mut log, _) = open(&env, &small(), close(log).await).await.unwrap();
+        append(&mut log, &batch(1, 10, 20));
+        let (log, _) = open(&env, &small(), close(log).await).await.unwrap();
+        assert_eq!(log.latest_epoch(), epoch);
+    });
+}

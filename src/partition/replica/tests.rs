@@ -54,7 +54,7 @@ fn alone() -> Replica {
 }
 
 fn append(replica: &mut Replica, end: i64) -> Vec<Effect> {
-    effects(|it| replica.on_appended(Offset(end), false, it))
+    effects(|it| replica.on_appended(Offset(end), false, at(0), it))
 }
 
 fn sync(replica: &mut Replica, end: i64) -> Vec<Effect> {
@@ -67,6 +67,16 @@ fn fetch(replica: &mut Replica, from: NodeId, offset: i64, now: Instant) -> Vec<
     let log_start = Offset(0);
     let state = FollowerState { replica: from, broker_epoch, fetch_offset, durable_end, log_start };
     effects(|it| replica.on_follower_fetch(&state, LAG_MAX, now, it))
+}
+
+#[test]
+fn a_follower_of_an_idle_partition_lags_from_the_next_append_on() {
+    let mut replica = leader_of(&[LOCAL, OTHER], &config(1, 1));
+    fetch(&mut replica, OTHER, 0, at(0));
+    effects(|it| replica.on_appended(Offset(1), false, at(1000), it));
+    effects(|it| replica.on_appended(Offset(2), false, at(1020), it));
+    assert_eq!(effects(|it| replica.on_tick(LAG_MAX, at(1030), it)), []);
+    assert_eq!(effects(|it| replica.on_tick(LAG_MAX, at(1031), it)), [Effect::AlterPartition]);
 }
 
 #[test]
@@ -244,7 +254,7 @@ fn stale_news_changes_nothing() {
     let newer = registration(OTHER, 2, &[OTHER]);
     let follows = effects(|it| replica.on_registration(&newer, all_active, at(0), it));
     let shown = Effect::HighWatermark(Offset(0));
-    assert_eq!(follows, [Effect::ForgetEmptyEpoch, Effect::Fetch, shown, Effect::Wake]);
+    assert_eq!(follows, [Effect::ForgetEmptyEpoch, shown, Effect::Wake]);
     let refused = replica.check_leader(LeaderEpoch(-1));
     assert_eq!(refused, Err(LeadershipError::NotLeader(LeaderEpoch(2))));
 }
@@ -284,10 +294,7 @@ fn a_follower_fetches_on_when_its_records_are_durable() {
     effects(|it| replica.on_fetch_response(&fetch, &records, &epochs, at(0), it));
     assert_eq!(append(&mut replica, 2), [Effect::Flush]);
     assert_eq!(replica.begin_fetch(Offset(0), &epochs, at(0)), None);
-    assert_eq!(
-        sync(&mut replica, 2),
-        [Effect::HighWatermark(Offset(1)), Effect::Wake, Effect::Fetch]
-    );
+    assert_eq!(sync(&mut replica, 2), [Effect::HighWatermark(Offset(1)), Effect::Wake]);
     assert!(replica.begin_fetch(Offset(0), &epochs, at(0)).is_some());
 }
 
@@ -342,7 +349,7 @@ fn a_follower_fetches_at_once_after_a_truncation_and_learns_that_it_is_behind() 
         effects(|it| replica.on_fetch_response(&fetch, &result, &epochs, at(0), it))
     };
     answer(&mut replica, ReplicaFetchResult::OutOfRange { log_start, log_end: Offset(3) });
-    assert_eq!(effects(|it| replica.on_truncated(log_start, Offset(3), it)), [Effect::Fetch]);
+    assert_eq!(effects(|it| replica.on_truncated(log_start, Offset(3), it)), [Effect::Wake]);
     for (high_watermark, is_behind) in [(Offset(3), false), (Offset(4), true)] {
         answer(
             &mut replica,

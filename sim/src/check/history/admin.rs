@@ -147,7 +147,7 @@ fn may_be_sent_again(
     answered: usize,
 ) -> bool {
     let took = tables.history[answered].at - tables.history[asked].at;
-    rules.excuses.contains(&Excuse::CutOff) && took >= FAILOVER_NS_MIN
+    (rules.leaders_change || rules.excuses.contains(&Excuse::CutOff)) && took >= FAILOVER_NS_MIN
 }
 
 /// None: it says nothing about the topic.

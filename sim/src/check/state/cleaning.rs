@@ -16,14 +16,11 @@ use ottla::types::{Offset, ProducerId};
 use super::batches::Batches;
 use super::image::{self, Batch, View, segment_path};
 use super::{Log, LogState, State, Verdict, broken};
-use crate::check::Invariant::{CompactionKeepsLatest, RecoveryKeepsDurable};
+use crate::check::Invariant::{CompactionKeepsLatest, EpochsNeverFall, RecoveryKeepsDurable};
 use crate::check::Violation;
 use crate::disk::NodeDisk;
 use crate::disk::image::Image;
 use crate::disk::volume::Volume;
-
-/// Something that should come about in some run of a batch.
-pub const REACHED: &str = "log compacted";
 
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 
@@ -156,6 +153,16 @@ impl Latest<'_> {
         }
         if let Some(open) = old.iter().find(|whole| whole.is_open) {
             return lacks(format!("the open transaction at {} is cleaned", open.known.base));
+        }
+        let mut firsts = old
+            .windows(2)
+            .filter(|it| it[0].known.epoch < it[1].known.epoch)
+            .map(|it| &it[1].known);
+        if let Some(first) = firsts.find(|first| new.iter().all(|it| it.known.base != first.base)) {
+            return broken(
+                EpochsNeverFall,
+                format!("{log}: the beginning of an epoch is removed: {first:?}"),
+            );
         }
         let known: BTreeSet<Offset> = old.iter().map(|whole| whole.known.base).collect();
         if let Some(invented) = new.iter().find(|whole| !known.contains(&whole.known.base)) {

@@ -64,7 +64,7 @@ impl ExpiredFetch {
         }
         // Its clock may be a twentieth too fast.
         let looked_at = now.at.saturating_sub(self.waited * 9 / 10);
-        let ran = moved.at > looked_at.max(now.running_since);
+        let ran = moved.at > looked_at.max(now.running_since).max(now.disk_healthy_since);
         if moved.to > self.limit && ran && moved.at + WAKE_MAX < now.at {
             let evidence =
                 format!("{log}: {self:?} gave up at {:?}, and was not woken by {moved:?}", now.at);

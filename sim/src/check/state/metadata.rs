@@ -57,7 +57,7 @@ impl Metadata {
         id == TopicId::METADATA || self.image.topic_by_id(id).is_some()
     }
 
-    pub fn image(&self) -> &MetadataImage {
+    pub fn image(&self) -> &Arc<MetadataImage> {
         &self.image
     }
 
@@ -143,7 +143,11 @@ impl Metadata {
         for change in &delta.partitions_changed {
             check_partition(log, end, change)?;
             let PartitionChange { topic, index, old, new } = change;
-            if let Some(rule) = old.as_ref().and_then(|old| broken_rule(&image, old, new)) {
+            let is_unclean =
+                image.topic_config(&topic.name, "unclean.leader.election.enable") == Some("true");
+            if !is_unclean
+                && let Some(rule) = old.as_ref().and_then(|old| broken_rule(&image, old, new))
+            {
                 let evidence = format!("{rule}: {}-{index} was {old:?}, is {new:?}", topic.name);
                 return broken(MetadataChangesValid, evidence);
             }

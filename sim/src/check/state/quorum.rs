@@ -29,10 +29,15 @@ pub struct Quorum {
     epochs: BTreeMap<usize, LeaderEpoch>,
     voters: BTreeMap<usize, VotersInForce>,
     /// The node that led the latest epoch.
-    latest_leader: Option<usize>,
+    pub latest_leader: Option<usize>,
 }
 
 impl Quorum {
+    /// The number of epochs that had a leader.
+    pub fn elections(&self) -> usize {
+        self.leaders.len()
+    }
+
     /// A node is to come back in this epoch, or in a later one.
     pub fn epoch_of(&self, node: usize) -> LeaderEpoch {
         self.epochs.get(&node).copied().unwrap_or_default()

@@ -157,9 +157,9 @@ impl Replica {
     /// `first`: where the first segment begins.
     pub fn on_truncated(&mut self, first: Offset, (start, end): (Offset, Offset)) -> Vec<Batch> {
         let lost = self.batches.truncate(first, end);
-        // Where it goes on later than it was, all its segments are replaced one after another.
-        let is_ahead = end > self.end;
-        let kept = |known: Offset| if is_ahead { Offset(0) } else { known.min(end) };
+        // Where it begins anew, all its segments are replaced one after another.
+        let begins_anew = end > self.end || start == end;
+        let kept = |known: Offset| if begins_anew { Offset(0) } else { known.min(end) };
         self.durable_end = kept(self.durable_end);
         self.acknowledged_end = kept(self.acknowledged_end);
         self.compared_end = self.compared_end.min(end);

@@ -12,28 +12,14 @@ use crate::check::Invariant::{
     DurableBeforeAck, HighWatermarkNeverFalls, InSyncReplicasComplete, TruncationKeepsCommitted,
 };
 use crate::disk::NodeDisk;
+use crate::plan::Plan;
+use crate::plan::fault::ReplicatedLog;
 use ottla::env::probe::Event;
 use ottla::metadata::topic::PartitionRegistration;
 use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId};
 use std::collections::BTreeSet;
 
-/// All that should come about in some run of a batch of clusters.
-pub const REACHED: [&str; 8] = [
-    "partition moved",
-    "another controller",
-    "another leader",
-    "no leader",
-    "in-sync set grown",
-    "in-sync set shrunk",
-    "replica cut",
-    "metadata cut",
-];
-
 impl State {
-    fn on_reached(&mut self, what: &'static str) {
-        *self.reached.entry(what).or_default() += 1;
-    }
-
     /// What it covers joins what is committed.
     pub(super) fn high_watermark(
         &mut self,
@@ -215,23 +201,6 @@ impl State {
         Ok(())
     }
 
-    fn count_change(&mut self, old: &PartitionRegistration, new: &PartitionRegistration) {
-        let what = match (old.leader, new.leader) {
-            (Some(_), None) => Some("no leader"),
-            (old, new) if old != new => Some("another leader"),
-            _ => None,
-        };
-        let is_moving = !new.adding_replicas.is_empty() || !new.removing_replicas.is_empty();
-        if old.replicas != new.replicas && !is_moving {
-            self.on_reached("partition moved");
-        }
-        let grown = old.isr.len() < new.isr.len();
-        let shrunk = old.isr.len() > new.isr.len();
-        what.into_iter().for_each(|what| self.on_reached(what));
-        grown.then_some("in-sync set grown").into_iter().for_each(|what| self.on_reached(what));
-        shrunk.then_some("in-sync set shrunk").into_iter().for_each(|what| self.on_reached(what));
-    }
-
     /// A replica has written a batch of its leader. Compaction may have removed those before it.
     pub(super) fn replicated(
         &mut self,
@@ -259,10 +228,6 @@ impl State {
         log: Log,
         (start, end): (Offset, Offset),
     ) -> Verdict {
-        self.on_reached(match log.topic == TopicId::METADATA {
-            true => "metadata cut",
-            false => "replica cut",
-        });
         let LogState { replica, sequences, segments } = self.log_state(log);
         replica.has_followed = true;
         let (first, snapshot) = disk.with_volume(|v| {
@@ -299,9 +264,6 @@ impl State {
         let Some(dir) = self.logs.get(&log).map(|state| state.replica.dir.clone()) else {
             return Ok(());
         };
-        if matches!(event, Event::QuorumLed { .. }) {
-            self.on_reached("another controller");
-        }
         let quorum = &mut self.quorum;
         disk.with_volume(|volume| match event {
             Event::VoteGranted { epoch, candidate } => {
@@ -339,6 +301,24 @@ impl State {
 }
 
 impl StateChecker {
+    /// All nodes: the leader of the log, its followers, and then the others.
+    pub fn nodes_by_role(&self, plan: &Plan, of: ReplicatedLog) -> Vec<usize> {
+        let state = self.state.lock().unwrap();
+        let first: Vec<usize> = match of {
+            ReplicatedLog::Metadata => {
+                state.quorum.latest_leader.into_iter().chain(plan.controllers()).collect()
+            }
+            ReplicatedLog::FirstPartition => {
+                let topic = state.metadata.image().topic(&plan.topics[0].name);
+                let partition = topic.and_then(|topic| topic.partition(0)).into_iter();
+                let ids = partition.flat_map(|it| it.leader.iter().chain(&it.replicas));
+                ids.map(|id| node_of(*id)).collect()
+            }
+        };
+        let mut seen = BTreeSet::new();
+        first.into_iter().chain(0..plan.nodes.len()).filter(|node| seen.insert(*node)).collect()
+    }
+
     /// Whether all partitions go on without this node.
     pub fn is_replaceable(&self, node: usize) -> bool {
         let state = self.state.lock().unwrap();
@@ -354,6 +334,9 @@ impl StateChecker {
     /// Describes a partition that has a replica out of sync, or is being reassigned.
     pub fn under_replicated(&self) -> Option<String> {
         let state = self.state.lock().unwrap();
+        if let Some(log) = state.damaged.first() {
+            return Some(format!("{log} is damaged on node {}", log.node));
+        }
         state.metadata.image().topics.values().find_map(|topic| {
             let (index, partition) = topic
                 .partitions

@@ -59,6 +59,8 @@ impl ExpiredSegments {
             return Ok(());
         }
         let age_ms = oldest.largest_timestamp_ms.map(|at_ms| now_ms.saturating_sub(at_ms));
+        // A batch before the start of the log is not known after a restart, and may be the youngest.
+        let age_ms = age_ms.filter(|_| oldest.batch_bytes == oldest.bytes);
         let is_old = retention_ms.is_some_and(|max| age_ms.is_some_and(|age| age > max as i64));
         let rest_bytes: u64 = rest.iter().map(|segment| segment.batch_bytes).sum();
         if is_old || retention_bytes.is_some_and(|max| rest_bytes >= max) {

@@ -13,7 +13,7 @@ use crate::disk::power_loss::SurvivingWrites;
 use crate::plan::fault::{Class, Damage, Fault, PlannedFault, Repair, Trigger};
 use crate::plan::{CONTROLLER_PORT, Plan};
 use crate::prng::Prng;
-use crate::triggers::Window;
+use crate::triggers::{Milestone, Window};
 use crate::world::Kill;
 
 /// Runs without any fault, and runs with one class alone.
@@ -25,6 +25,8 @@ const OVER_BUDGET: f64 = 0.1;
 
 /// How many of the faults that can wait for a trigger do.
 const AT_TRIGGER: f64 = 0.5;
+/// The share of faults in a cluster that wait for something to happen between its nodes.
+const AT_MILESTONE: f64 = 0.25;
 
 /// How many faults of a class may be drawn as one: a crash loop, a swizzle.
 const TOGETHER_MAX: u64 = 5;
@@ -70,7 +72,7 @@ struct FaultDraw<'a> {
 
 impl FaultDraw<'_> {
     fn push(&mut self, at_ms: u64, trigger: Option<Trigger>, fault: Fault) {
-        self.faults.push(PlannedFault { id: 0, at_ms, trigger, fault });
+        self.faults.push(PlannedFault { id: 0, at_ms, trigger, roles: None, fault });
     }
 
     /// Mostly one fault, sometimes several that belong together.
@@ -107,7 +109,13 @@ impl FaultDraw<'_> {
             }
             _ => {
                 let fault = self.fault(prng, class, node);
-                let trigger = trigger(prng, &fault);
+                let trigger = match nodes > 1 && prng.happens(AT_MILESTONE) {
+                    true => {
+                        let window = Window::After(*prng.pick(&Milestone::ALL));
+                        Some(trigger_in(prng, window))
+                    }
+                    false => trigger(prng, &fault),
+                };
                 self.push(at_ms, trigger, fault);
             }
         }
@@ -290,7 +298,7 @@ fn surviving_writes(prng: &mut Prng) -> SurvivingWrites {
     if scattered { SurvivingWrites::Scattered } else { *prng.pick(&SurvivingWrites::ALL) }
 }
 
-fn repair(prng: &mut Prng) -> Repair {
+pub fn repair(prng: &mut Prng) -> Repair {
     let power = prng.happens(0.4).then(|| surviving_writes(prng));
     Repair { after_ms: ms(prng, 10, 5000), power }
 }
@@ -323,7 +331,7 @@ fn trigger(prng: &mut Prng, fault: &Fault) -> Option<Trigger> {
     })
 }
 
-fn trigger_in(prng: &mut Prng, window: Window) -> Trigger {
+pub fn trigger_in(prng: &mut Prng, window: Window) -> Trigger {
     let most = match window {
         Window::Recovering => Duration::from_millis(500),
         _ => Duration::from_millis(5),

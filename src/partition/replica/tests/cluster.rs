@@ -200,7 +200,7 @@ impl Cluster {
                 Effect::ForgetEmptyEpoch => drop(node.epochs.truncate_end(node.end())),
                 Effect::Append => {
                     node.append(received);
-                    node.replica.on_appended(node.end(), false, &mut effects);
+                    node.replica.on_appended(node.end(), false, self.now, &mut effects);
                 }
                 Effect::Truncate(to) => {
                     node.truncate(to);
@@ -216,7 +216,7 @@ impl Cluster {
                     let (from, proposal) = (node.id, node.replica.isr_proposal().unwrap());
                     self.messages.push(Message::Alter { from, proposal });
                 }
-                Effect::Flush | Effect::FlushWithin(_) | Effect::Wake | Effect::Fetch => {}
+                Effect::Flush | Effect::FlushWithin(_) | Effect::Wake => {}
                 Effect::RaiseLogStart(_) | Effect::TruncateFullyAndStartAt(_) => {
                     unreachable!("nothing is deleted here")
                 }
@@ -229,9 +229,10 @@ impl Cluster {
         if node.replica.is_leader() && node.replica.check_isr().is_ok() {
             self.written += 1;
             let record = (node.replica.leader_epoch(), self.written);
+            let now = self.now;
             self.run(at, &[], |node, effects| {
                 node.append(&[record]);
-                node.replica.on_appended(node.end(), false, effects);
+                node.replica.on_appended(node.end(), false, now, effects);
             });
         }
     }

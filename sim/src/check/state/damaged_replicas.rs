@@ -1,0 +1,56 @@
+//! A replica that has lost synced records is not opened while it may be elected (`DamageReported`). All other
+//! checks go on: its peers have the records.
+
+use std::path::PathBuf;
+
+use ottla::env::probe::Event;
+use ottla::types::Offset;
+
+use super::replication::id_of;
+use super::{Log, State, StateChecker, Verdict, broken};
+use crate::check::Invariant::DamageReported;
+use crate::triggers::Milestone;
+
+impl StateChecker {
+    /// Allows that partition 0 of `topic` loses the record before `end` on `node`. Returns its directory, or
+    /// `None` if it has no such record or the cluster cannot do without it.
+    pub fn give_up_replica(&self, node: usize, topic: &str, end: Offset) -> Option<PathBuf> {
+        let state = &mut *self.state.lock().unwrap();
+        let topic = state.metadata.image().topic(topic)?;
+        let (log, partition) = (Log { node, topic: topic.id, partition: 0 }, topic.partition(0)?);
+        let has_peers = partition.isr.len() >= partition.replicas.len().max(2);
+        let replica = &state.logs.get(&log)?.replica;
+        if !has_peers
+            || !state.damaged.is_empty()
+            || replica.deleted
+            || end <= replica.latest_start()
+        {
+            return None;
+        }
+        state.lost_ends.insert(log, replica.acked_end());
+        state.damaged.insert(log);
+        state.logs.remove(&log).map(|lost| lost.replica.dir)
+    }
+
+    /// Whether the event is about such a replica.
+    pub fn is_given_up(&self, node: usize, event: &Event) -> bool {
+        let log = event.log().map(|(topic, partition)| Log { node, topic, partition });
+        log.is_some_and(|log| self.state.lock().unwrap().damaged.contains(&log))
+    }
+}
+
+impl State {
+    /// To be called when a log was opened.
+    pub(super) fn check_replaced(&mut self, log: Log) -> Verdict {
+        if !self.damaged.remove(&log) {
+            return Ok(());
+        }
+        self.on_reached(Milestone::DamagedReplicaReplaced);
+        match self.metadata.image().partition(log.topic, log.partition) {
+            Some(known) if known.isr.iter().chain(&known.elr).any(|id| *id == id_of(log.node)) => {
+                broken(DamageReported, format!("{log} has lost records, and may lead: {known:?}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

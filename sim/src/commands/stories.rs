@@ -1,0 +1,75 @@
+//! `cargo sim stories`: runs each failure story, and checks that it came about.
+
+use std::sync::Mutex;
+
+use super::{artifacts, process, run};
+use crate::plan::Plan;
+use crate::plan::draw::stories::{Expectation, STORIES, STORY_MS, Story};
+use crate::run::Report;
+use crate::triggers::Milestone;
+
+/// A story that comes about with none of this many seeds does not fit the broker any more.
+const ATTEMPTS_MAX: u64 = 30;
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Only the story of this name
+    #[arg(value_parser = STORIES.iter().map(|story| story.name).collect::<Vec<_>>())]
+    name: Option<String>,
+    /// Seeds for each story, and more if it has not come about with these
+    #[arg(long, default_value_t = 2)]
+    seeds: u64,
+    /// The first of them
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Processes at once
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
+    jobs: u64,
+}
+
+pub fn run(arguments: &Arguments) -> i32 {
+    let is_wanted = |story: &&Story| arguments.name.as_ref().is_none_or(|name| name == story.name);
+    let stories = Mutex::new(STORIES.iter().filter(is_wanted));
+    let next = || stories.lock().expect("nobody panics with it").next();
+    let work = || std::iter::from_fn(next).filter_map(|it| run_story(it, arguments).err()).min();
+    std::thread::scope(|scope| {
+        let jobs: Vec<_> = (0..arguments.jobs).map(|_| scope.spawn(work)).collect();
+        jobs.into_iter().filter_map(|job| job.join().expect("it does not panic")).min().unwrap_or(0)
+    })
+}
+
+/// The error is an exit code.
+fn run_story(story: &Story, arguments: &Arguments) -> Result<(), i32> {
+    let (name, expectation) = (story.name, story.expectation);
+    let (mut runs, mut met) = (0, 0);
+    while runs < arguments.seeds || (met == 0 && runs < ATTEMPTS_MAX) {
+        let plan = story.plan(arguments.seed.wrapping_add(runs), STORY_MS);
+        // The restarts at the end of other runs would reach milestones by themselves.
+        let plan = Plan { idles: false, last_stop: false, last_kill: None, drills: vec![], ..plan };
+        let dir = artifacts::dir_of(&plan).with_file_name(name);
+        let report = process::run(&plan, Some(&dir), process::limit_of(&plan));
+        if report.is_bad() {
+            let command = artifacts::replay_command(&plan, &dir.join(artifacts::PLAN_FILE));
+            println!("{name}: {}", artifacts::failure_text(&report, &command, &dir));
+            return Err(run::exit_code(&[report], false));
+        }
+        runs += 1;
+        met += u64::from(is_met(expectation, &plan, &report));
+    }
+    println!("{name}: {expectation:?} in {met} of {runs} runs");
+    if met == 0 {
+        println!("cargo sim stories {name} --seed {}   # it never came about", arguments.seed);
+        return Err(run::exit_code(&[], true));
+    }
+    Ok(())
+}
+
+fn is_met(expectation: Expectation, plan: &Plan, report: &Report) -> bool {
+    let is_reached =
+        |it: &Milestone| report.coverage.get(&it.name()).is_some_and(|count| *count > 0);
+    report.faults.values().sum::<u64>() == plan.faults.len() as u64
+        && match expectation {
+            Expectation::Reaches(milestone) => is_reached(&milestone),
+            Expectation::Never(milestones) => !milestones.iter().any(is_reached),
+        }
+}

@@ -1,0 +1,253 @@
+//! Drills: one thing at a time happens to a healthy cluster, and must have the documented outcome in time.
+//!
+//! Under random faults nearly any delay or refusal has an excuse. Here none has. The drills come at the end of a
+//! run, so the cluster has a past, and the state checkers still watch.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ottla::client::{Client, ClientOptions};
+use ottla::metadata::topic::PartitionRegistration;
+use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::create_topics_request::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use ottla::protocol::messages::produce_request::{
+    PartitionProduceData, ProduceRequest, TopicProduceData,
+};
+use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla::protocol::wire::{Records, Request, Text};
+
+use crate::check::state::StateChecker;
+use crate::check::state::replication::{id_of, node_of};
+use crate::check::{Invariant, Violation};
+use crate::env::SimEnv;
+use crate::net::address_of;
+use crate::net::link::Link;
+use crate::operator::{Operator, Restart};
+use crate::plan::Plan;
+use crate::plan::drills::Drill;
+use crate::prng::{Prng, Subsystem};
+use crate::workload::BROKER_PORT;
+use crate::world::World;
+
+/// Waits until the condition holds, and returns an error if that takes longer than so many milliseconds.
+macro_rules! within {
+    ($drills:expr, $ms:expr, $condition:expr) => {{
+        let begun = $drills.now_ms();
+        loop {
+            let (holds, took_ms) = ($condition, $drills.now_ms() - begun);
+            if took_ms > $ms {
+                return Err(format!("not within {} ms: {}", $ms, stringify!($condition)));
+            } else if holds {
+                break;
+            }
+            $drills.sleep(20 + took_ms / 20).await;
+        }
+    }};
+}
+
+mod failovers;
+mod node;
+mod options;
+mod replicas;
+
+/// For a step whose speed is not what a drill is about.
+const PATIENCE_MS: u64 = 60_000;
+/// For a step that waits for no timer, only for some syncs of a slow disk.
+const PROMPT_MS: u64 = 1500;
+
+/// A segment is closed after a batch or two.
+const SMALL_SEGMENTS: [(&str, &str); 2] =
+    [("segment.index.bytes", "24"), ("index.interval.bytes", "1")];
+
+/// The error is the evidence.
+type Outcome<T = ()> = Result<T, String>;
+
+#[derive(Clone)]
+pub struct Cluster {
+    pub world: World,
+    pub plan: Arc<Plan>,
+    pub checker: Arc<StateChecker>,
+    pub operator: Arc<Operator>,
+}
+
+struct Drills {
+    env: SimEnv,
+    world: World,
+    plan: Arc<Plan>,
+    checker: Arc<StateChecker>,
+    operator: Arc<Operator>,
+    prng: Prng,
+    /// Of the current drill.
+    topic: Text,
+}
+
+/// The program of a client. It raises what it finds.
+pub async fn run(env: SimEnv, Cluster { world, plan, checker, operator }: Cluster) {
+    let mut prng = Prng::stream(plan.seed, Subsystem::Workload, u64::MAX, 1);
+    operator.forget_repairs();
+    // A connection keeps the window that it was made with.
+    world.network.with_links(|links| links.set_usual(Link::FAST));
+    for node in 0..plan.nodes.len() {
+        world.network.reset_connections(node, 1.0, &mut prng);
+    }
+    let topic = Text::default();
+    let mut drills = Drills { env, world, plan: plan.clone(), checker, operator, prng, topic };
+    for &drill in plan.drills.iter().filter(|drill| drill.fits(&plan)) {
+        drills.topic = Text::new(&format!("{drill:?}"));
+        if let Err(evidence) = drills.carry_out(drill).await {
+            Violation::new(Invariant::DrillsSucceed, format!("{drill:?}: {evidence}")).raise();
+        }
+    }
+}
+
+fn expect<T: PartialEq + Debug>(what: &str, got: T, wanted: T) -> Outcome {
+    if got == wanted { Ok(()) } else { Err(format!("{what}: {got:?} instead of {wanted:?}")) }
+}
+
+fn expect_code(what: &str, got: i16, wanted: ErrorCode) -> Outcome {
+    expect(what, ErrorCode::from_code(got), Some(wanted))
+}
+
+impl Drills {
+    async fn carry_out(&mut self, drill: Drill) -> Outcome {
+        within!(self, PATIENCE_MS, self.is_healthy());
+        // While nodes are starting, the controller takes a death for a part of a restart of all.
+        self.sleep(10_000).await;
+        within!(self, PATIENCE_MS, self.is_healthy());
+        self.world.record("drills", format!("{drill:?}"));
+        match drill {
+            Drill::Options => self.options().await,
+            Drill::RelaxedSyncs => self.relaxed_syncs().await,
+            Drill::StalledSenders => self.stalled_senders().await,
+            Drill::FullDisk => self.full_disk().await,
+            Drill::Placement => self.placement().await,
+            Drill::IdlePartition => self.idle_partition().await,
+            Drill::Throttle => self.throttle().await,
+            Drill::ControlledShutdown => self.controlled_shutdown().await,
+            Drill::DirectoryFailure => self.directory_failure().await,
+            Drill::UncleanElection => self.unclean_election().await,
+            Drill::ControllerFailover => self.controller_failover().await,
+            Drill::PowerCutOfAll => self.power_cut_of_all().await,
+            Drill::Unregistration => self.unregistration().await,
+            Drill::MetadataLost => self.metadata_lost().await,
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.world.now().as_millis() as u64
+    }
+
+    async fn sleep(&self, ms: u64) {
+        self.world.sleep(Duration::from_millis(ms)).await;
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.plan.brokers().all(|node| self.world.is_serving(node) && !self.checker.is_fenced(node))
+            && self.checker.under_replicated().is_none()
+    }
+
+    /// Two brokers that the quorum can do without, one at a time.
+    fn two_brokers(&mut self) -> [usize; 2] {
+        let mut spare = self.plan.spare_brokers();
+        [(); 2].map(|()| spare.remove(self.prng.index(spare.len())))
+    }
+
+    fn any_broker(&mut self) -> usize {
+        *self.prng.pick(&self.plan.brokers().collect::<Vec<_>>())
+    }
+
+    /// The first partition of the topic, as the committed metadata has it.
+    fn partition(&self) -> Arc<PartitionRegistration> {
+        let image = self.checker.image();
+        image.topic(&self.topic).and_then(|topic| topic.partition(0)).cloned().unwrap_or_default()
+    }
+
+    fn leader(&self) -> Option<usize> {
+        self.partition().leader.map(node_of)
+    }
+
+    fn client(&self, node: usize) -> Client<SimEnv> {
+        let bootstrap = vec![(address_of(node).to_string(), BROKER_PORT)];
+        Client::new(self.env.clone(), ClientOptions { bootstrap, ..ClientOptions::default() })
+    }
+
+    async fn call<R: Request>(&self, node: usize, request: &R) -> Outcome<R::Response> {
+        self.client(node).call(None, request).await.map_err(|error| error.to_string())
+    }
+
+    /// Waits until all brokers that run know what is committed now.
+    async fn propagate(&self) -> Outcome {
+        let end = self.checker.metadata_end();
+        let knows = |node| !self.world.is_running(node) || self.checker.published(node) >= end;
+        within!(self, PATIENCE_MS, self.plan.brokers().all(knows));
+        Ok(())
+    }
+
+    /// Creates the topic with one partition, which the first of `nodes` leads.
+    async fn create(&self, nodes: &[usize], configs: &[(&str, &str)]) -> Outcome {
+        let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
+            name: Text::new(name),
+            value: Some(Text::new(value)),
+        };
+        let broker_ids = nodes.iter().map(|node| id_of(*node).0).collect();
+        let topic = CreatableTopic {
+            name: self.topic.clone(),
+            num_partitions: -1,
+            replication_factor: -1,
+            assignments: vec![CreatableReplicaAssignment { partition_index: 0, broker_ids }],
+            configs: configs.iter().map(config).collect(),
+        };
+        expect_code("CreateTopics", self.try_create(nodes[0], topic).await?, ErrorCode::None)?;
+        self.propagate().await
+    }
+
+    async fn try_create(&self, node: usize, topic: CreatableTopic) -> Outcome<i16> {
+        let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+        Ok(self.call(node, &request).await?.topics.first().ok_or("no topic")?.error_code)
+    }
+
+    /// Sends one record with acks=all, and returns the error code.
+    async fn produce(&self, node: usize, bytes: usize) -> Outcome<i16> {
+        let mut batch = BatchBuilder::new(BatchOptions::default());
+        let value = Some(Bytes::from(vec![7; bytes]));
+        batch.push(NewRecord { timestamp_ms: self.now_ms() as i64, value, ..NewRecord::default() });
+        let records = Some(Records::Bytes(batch.build()));
+        let topic = TopicProduceData {
+            name: self.topic.clone(),
+            topic_id: self.checker.image().topic(&self.topic).ok_or("no topic")?.id,
+            partition_data: vec![PartitionProduceData { index: 0, records }],
+        };
+        let request = ProduceRequest {
+            acks: -1,
+            timeout_ms: 5000,
+            topic_data: vec![topic],
+            ..ProduceRequest::default()
+        };
+        let response = self.call(node, &request).await?;
+        let mut partitions = response.responses.iter().flat_map(|it| &it.partition_responses);
+        Ok(partitions.next().ok_or("no partition")?.error_code)
+    }
+
+    async fn takes_records(&self, node: usize) -> bool {
+        self.produce(node, 10).await == Ok(0)
+    }
+
+    async fn fill(&self, node: usize, records: usize, bytes: usize) -> Outcome {
+        for _ in 0..records {
+            expect_code("Produce", self.produce(node, bytes).await?, ErrorCode::None)?;
+        }
+        Ok(())
+    }
+
+    /// Asks the node to stop in order. Nobody kills it, or starts it again.
+    fn stop(&self, node: usize) {
+        const NEVER_MS: u64 = 1 << 40;
+        let restart =
+            Restart { down_ms: NEVER_MS, power: None, fault_id: 0, prng: self.prng.fork(0) };
+        self.operator.stop(&self.world, node, NEVER_MS, restart);
+    }
+}

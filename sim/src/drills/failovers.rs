@@ -1,0 +1,207 @@
+//! Drills in which leaders and controllers change.
+
+use std::path::Path;
+
+use ottla::metadata::topic::LeaderRecoveryState;
+use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::alter_replica_log_dirs_request::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
+use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+use ottla::protocol::messages::metadata_request::MetadataRequest;
+use ottla::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
+
+use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, expect_code};
+use crate::check::state::log_dir;
+use crate::check::state::replication::id_of;
+use crate::disk::faults::Fault as DiskFault;
+use crate::disk::power_loss::SurvivingWrites;
+use crate::net::link::LinkFault;
+use crate::plan::SECOND_DIR;
+use crate::plan::fault::ReplicatedLog;
+use crate::world::Kill;
+
+/// The controller looks every five minutes for leaders that are missing or not the preferred ones.
+const PERIODIC_ELECTION_MS: u64 = 360_000;
+/// Two rounds of an election: the votes of the first one may be split.
+const ELECTION_MS: u64 = 5000;
+
+const PREFERRED: i8 = 0;
+const UNCLEAN: i8 = 1;
+
+impl Drills {
+    /// A broker hands its partitions over before it stops, and gets them back later.
+    pub(super) async fn controlled_shutdown(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.create(&[leader, follower], &[]).await?;
+        self.fill(leader, 1, 10).await?;
+        self.stop(leader);
+        within!(self, PROMPT_MS, self.takes_records(follower).await);
+        within!(self, 10_000, !self.world.is_running(leader));
+        expect("fenced when it ends", self.checker.is_fenced(leader), true)?;
+        let code = self.elect(follower, PREFERRED).await?;
+        expect_code("ElectLeaders", code, ErrorCode::PreferredLeaderNotAvailable)?;
+        self.world.start(leader);
+        within!(self, PATIENCE_MS, self.is_healthy());
+        let is_asked = self.prng.happens(0.8);
+        if is_asked {
+            self.elect(follower, PREFERRED).await?;
+        }
+        let limit_ms = if is_asked { PROMPT_MS } else { PERIODIC_ELECTION_MS };
+        within!(self, limit_ms, self.leader() == Some(leader));
+        Ok(())
+    }
+
+    /// The partitions of a directory that fails get other leaders, and its broker goes on.
+    pub(super) async fn directory_failure(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.create(&[leader, follower], &[]).await?;
+        self.fill(leader, 2, 10).await?;
+        let topics =
+            vec![AlterReplicaLogDirTopic { name: self.topic.clone(), partitions: vec![0] }];
+        let dirs = vec![AlterReplicaLogDir { path: SECOND_DIR.into(), topics }];
+        self.call(leader, &AlterReplicaLogDirsRequest { dirs }).await?;
+        // The controller hears of a move within ten seconds.
+        self.sleep(15_000).await;
+        let (disk, log) = (self.world.disk(leader), format!("{}-0", self.topic));
+        let dir = disk.with_volume(|volume| log_dir(volume, &log));
+        expect("directory", &dir, &Path::new(SECOND_DIR).join(log))?;
+        disk.arm(DiskFault::FailSync, Some(Path::new(SECOND_DIR)), self.prng.fork(1));
+        self.produce(leader, 10).await?;
+        within!(self, 3000 + PROMPT_MS, self.takes_records(follower).await);
+        let directories = self.checker.image().broker(id_of(leader)).map(|it| it.directories.len());
+        expect(
+            "directories and fencing",
+            (directories, self.checker.is_fenced(leader)),
+            (Some(1), false),
+        )?;
+        self.world.kill(leader, Kill::Process);
+        self.world.start(leader);
+        within!(self, PATIENCE_MS, self.is_healthy());
+        Ok(())
+    }
+
+    /// A replica outside the in-sync set leads only when that is allowed.
+    pub(super) async fn unclean_election(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.create(&[leader, follower], &[]).await?;
+        self.fill(leader, 1, 10).await?;
+        self.world.kill(follower, Kill::Process);
+        within!(self, PATIENCE_MS, self.partition().isr == [id_of(leader)]);
+        self.world.kill(leader, Kill::Process);
+        self.world.start(follower);
+        within!(
+            self,
+            PATIENCE_MS,
+            self.world.is_serving(follower) && self.checker.is_fenced(leader)
+        );
+        self.sleep(10_000).await;
+        expect("leader", self.leader(), None)?;
+        self.set_topic_option(follower, "unclean.leader.election.enable", "true").await?;
+        let is_asked = self.prng.happens(0.8);
+        if is_asked {
+            self.elect(follower, UNCLEAN).await?;
+        }
+        let limit_ms = if is_asked { PROMPT_MS } else { PERIODIC_ELECTION_MS };
+        within!(self, limit_ms, self.leader() == Some(follower));
+        within!(self, PROMPT_MS, self.takes_records(follower).await);
+        // Later drills must not lose that record.
+        self.set_topic_option(follower, "unclean.leader.election.enable", "false").await?;
+        self.world.start(leader);
+        within!(self, PATIENCE_MS, self.is_healthy());
+        expect("recovery", self.partition().leader_recovery_state, LeaderRecoveryState::Recovered)
+    }
+
+    /// The quorum replaces a leader that is lost. A voter that comes back causes no election (KIP-996).
+    pub(super) async fn controller_failover(&mut self) -> Outcome {
+        let voters = || self.checker.nodes_by_role(&self.plan, ReplicatedLog::Metadata);
+        let (leader, elections) = (voters()[0], self.checker.controller_elections());
+        self.isolate(voters()[1]);
+        self.sleep(6000).await;
+        self.world.network.with_links(|links| links.remove_fault(0));
+        self.sleep(10_000).await;
+        expect("elections", self.checker.controller_elections(), elections)?;
+        let noticed_ms = match self.prng.fork(2).index(3) {
+            0 => {
+                self.isolate(leader);
+                3000
+            }
+            1 => {
+                self.world.kill(leader, Kill::Process);
+                0
+            }
+            _ => {
+                self.stop(leader);
+                within!(self, PATIENCE_MS, !self.world.is_running(leader));
+                0
+            }
+        };
+        within!(self, noticed_ms + ELECTION_MS, voters()[0] != leader);
+        self.world.network.with_links(|links| links.remove_fault(0));
+        self.world.start(leader);
+        Ok(())
+    }
+
+    /// After a power cut of all nodes a partition has a leader soon, and its in-sync set never was smaller.
+    pub(super) async fn power_cut_of_all(&mut self) -> Outcome {
+        let nodes = self.two_brokers();
+        self.create(&nodes, &[]).await?;
+        self.fill(nodes[0], 1, 10).await?;
+        for node in 0..self.plan.nodes.len() {
+            self.world.kill(node, Kill::Power(SurvivingWrites::Scattered));
+        }
+        (0..self.plan.nodes.len()).for_each(|node| self.world.start(node));
+        within!(self, 15_000, {
+            expect("size of the in-sync set", self.partition().isr.len(), 2)?;
+            self.is_healthy() && self.takes_records(self.leader().unwrap_or(nodes[0])).await
+        });
+        Ok(())
+    }
+
+    /// A dead broker is listed for a moment after its partitions have moved. It can be removed, and come back.
+    pub(super) async fn unregistration(&mut self) -> Outcome {
+        let [dead, other] = self.two_brokers();
+        self.create(&[dead, other], &[]).await?;
+        self.world.kill(dead, Kill::Process);
+        within!(self, 15_000, self.takes_records(other).await);
+        expect("listed at first", self.lists(other, dead).await?, true)?;
+        within!(self, 3000, !self.lists(other, dead).await?);
+        let request = UnregisterBrokerRequest { broker_id: id_of(dead).0 };
+        expect_code(
+            "UnregisterBroker",
+            self.call(other, &request).await?.error_code,
+            ErrorCode::None,
+        )?;
+        expect("registered", self.checker.image().broker(id_of(dead)).is_some(), false)?;
+        self.world.start(dead);
+        within!(self, PATIENCE_MS, self.is_healthy());
+        Ok(())
+    }
+
+    async fn lists(&self, node: usize, broker: usize) -> Outcome<bool> {
+        let response = self.call(node, &MetadataRequest::default()).await?;
+        Ok(response.brokers.iter().any(|listed| listed.node_id == id_of(broker).0))
+    }
+
+    async fn elect(&self, node: usize, election_type: i8) -> Outcome<i16> {
+        let topic = TopicPartitions { topic: self.topic.clone(), partitions: vec![0] };
+        let request = ElectLeadersRequest {
+            election_type,
+            topic_partitions: Some(vec![topic]),
+            ..Default::default()
+        };
+        let results = self.call(node, &request).await?.replica_election_results;
+        let mut partitions = results.iter().flat_map(|topic| &topic.partition_result);
+        Ok(partitions.next().ok_or("no partition")?.error_code)
+    }
+
+    /// Until the fault with the id 0 is removed.
+    fn isolate(&self, node: usize) {
+        self.world.network.with_links(|links| {
+            for other in 0..self.plan.nodes.len() {
+                links.add_fault(0, node, other, LinkFault::Cut { port: None });
+                links.add_fault(0, other, node, LinkFault::Cut { port: None });
+            }
+        });
+    }
+}

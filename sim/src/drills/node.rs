@@ -1,0 +1,129 @@
+//! Drills with the disk and the memory of one node.
+
+use std::path::Path;
+
+use ottla::env::Env;
+use ottla::env::net::{Conn, Net};
+use ottla::protocol::error::ErrorCode;
+use ottla::types::Offset;
+use tokio::io::AsyncWriteExt;
+
+use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, expect, expect_code};
+use crate::disk::files_below;
+use crate::net::address_of;
+use crate::plan::DATA_DIR;
+use crate::workload::BROKER_PORT;
+use crate::world::Kill;
+
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+
+/// Longer than `log.retention.check.interval.ms`.
+const RETENTION_PASS_MS: u64 = 360_000;
+
+impl Drills {
+    /// A relaxed topic is synced after `flush.messages` records or `flush.ms`, and before a change to the
+    /// durable mode is confirmed.
+    pub(super) async fn relaxed_syncs(&mut self) -> Outcome {
+        let node = self.any_broker();
+        let durable_end = || self.checker.durable_end(node, &self.topic).0;
+        self.create(&[node], &[("flush.messages", "3")]).await?;
+        self.fill(node, 3, 10).await?;
+        within!(self, PROMPT_MS, durable_end() >= 1);
+        self.set_topic_option(node, "flush.messages", "1000").await?;
+        self.fill(node, 1, 10).await?;
+        self.set_topic_option(node, "flush.messages", "1").await?;
+        expect("durable end after the change", durable_end(), 4)?;
+        self.set_topic_option(node, "flush.messages", "1000").await?;
+        self.set_topic_option(node, "flush.ms", "500").await?;
+        self.fill(node, 1, 10).await?;
+        within!(self, 500 + PROMPT_MS, durable_end() == 5);
+        Ok(())
+    }
+
+    /// Peers that announce large requests and do not send them hold nobody up.
+    pub(super) async fn stalled_senders(&mut self) -> Outcome {
+        self.create(&[0], &[]).await?;
+        let mut stalled = Vec::new();
+        for _ in 0..8 {
+            let connected = self.env.net().connect((address_of(0), BROKER_PORT).into()).await;
+            let (reader, mut writer) = connected.map_err(|error| error.to_string())?.split();
+            let begun = [&95_000_000_i32.to_be_bytes()[..], &[0; 20]].concat();
+            writer.write_all(&begun).await.map_err(|error| error.to_string())?;
+            stalled.push((reader, writer));
+        }
+        within!(self, PROMPT_MS, self.produce(0, 100_000).await? == 0);
+        Ok(())
+    }
+
+    /// Without one free byte a node refuses records, restarts, serves what it has, and frees space when asked.
+    pub(super) async fn full_disk(&mut self) -> Outcome {
+        const BYTES: usize = 20_000;
+        let disk = self.world.disk(0);
+        self.create(&[0], &SMALL_SEGMENTS).await?;
+        self.fill(0, 8, BYTES).await?;
+        let spare_files = self.prng.happens(0.3).then_some(0);
+        disk.limit_space(0, spare_files);
+        expect_code("Produce", self.produce(0, BYTES).await?, ErrorCode::KafkaStorageError)?;
+        match self.prng.happens(0.5) {
+            true => self.world.kill(0, Kill::Process),
+            false => self.stop(0),
+        }
+        within!(self, 10_000, !self.world.is_running(0));
+        disk.limit_space(0, spare_files);
+        self.world.start(0);
+        within!(self, 20_000, self.offset(0, LATEST).await == Some(Offset(8)));
+        disk.limit_space(0, spare_files);
+        let free_bytes = || disk.with_volume(|volume| volume.space().1);
+        if self.prng.happens(0.5) {
+            within!(self, 10_000, self.client(0).delete_topic(&self.topic).await.is_ok());
+        } else {
+            self.set_topic_option(0, "retention.ms", "1").await?;
+            // Another program takes all space that becomes free.
+            within!(self, RETENTION_PASS_MS, {
+                if free_bytes() > 0 {
+                    disk.limit_space(0, spare_files);
+                }
+                self.record_bytes() < 3 * BYTES as u64
+            });
+            expect("the start has moved", self.offset(0, EARLIEST).await > Some(Offset(0)), true)?;
+        }
+        within!(self, 10_000, self.record_bytes() < 3 * BYTES as u64);
+        disk.set_capacity(self.plan.nodes[0].hardware.disk_bytes);
+        self.topic = "AfterFullDisk".into();
+        self.sleep(3000).await;
+        self.create(&[0], &[]).await?;
+        within!(self, 10_000, self.takes_records(0).await);
+        Ok(())
+    }
+
+    /// A node that has records and no metadata does not found a new cluster over them.
+    pub(super) async fn metadata_lost(&mut self) -> Outcome {
+        let (disk, dir) = (self.world.disk(0), Path::new(DATA_DIR).join("__cluster_metadata-0"));
+        self.world.kill(0, Kill::Process);
+        disk.with_volume(|volume| files_below(volume, &dir))
+            .iter()
+            .for_each(|it| disk.remove_file(it));
+        self.operator.on_data_lost(0);
+        self.world.start(0);
+        within!(self, PATIENCE_MS, !self.world.is_running(0));
+        expect("new metadata", disk.with_volume(|volume| files_below(volume, &dir)), vec![])
+    }
+
+    /// What ListOffsets says of the first partition.
+    async fn offset(&self, node: usize, timestamp_ms: i64) -> Option<Offset> {
+        let mut client = self.client(node);
+        let topic = client.topic(&self.topic).await.ok()?;
+        client.list_offsets(&topic, None, timestamp_ms).await.ok()?.get(&0).copied()
+    }
+
+    /// The size of all files of the topic, also of those that wait for their removal.
+    fn record_bytes(&self) -> u64 {
+        self.world.disk(0).with_volume(|volume| {
+            let dirs = volume.list(Path::new(DATA_DIR)).unwrap_or_default().into_iter();
+            let dirs = dirs.filter(|entry| entry.name.starts_with(&*self.topic));
+            let files = dirs.flat_map(|it| files_below(volume, &Path::new(DATA_DIR).join(it.name)));
+            files.filter_map(|path| Some(volume.len(volume.find(&path)?))).sum()
+        })
+    }
+}

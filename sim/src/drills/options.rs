@@ -1,0 +1,153 @@
+//! Drills that change options and features while the cluster runs.
+
+use ottla::metadata::image::ConfigResource;
+use ottla::protocol::error::ErrorCode::{self, InvalidConfig, InvalidRequest, MessageTooLarge};
+use ottla::protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+use ottla::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+use ottla::protocol::wire::Text;
+
+use super::{Drills, Outcome, expect, expect_code};
+use crate::check::state::replication::id_of;
+
+pub const SET: i8 = 0;
+pub const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
+const UPGRADE: i8 = 1;
+const SAFE_DOWNGRADE: i8 = 2;
+
+/// An operation, the name of an option, and a value.
+type Change<'a> = (i8, &'a str, &'a str);
+
+impl Drills {
+    pub(super) async fn options(&mut self) -> Outcome {
+        let node = self.any_broker();
+        self.create(&[node], &[]).await?;
+        self.precedence(node).await?;
+        self.invalid_values(node).await?;
+        let topic = ConfigResource::topic(&self.topic);
+        for (operation, value, result) in
+            [(APPEND, "compact", "delete,compact"), (SUBTRACT, "compact", "delete")]
+        {
+            self.alter(node, &topic, (operation, "cleanup.policy", value)).await?;
+            let image = self.checker.image();
+            expect(
+                "cleanup.policy",
+                image.topic_config(&self.topic, "cleanup.policy"),
+                Some(result),
+            )?;
+        }
+        for (max_version_level, upgrade_type) in [(0, SAFE_DOWNGRADE), (1, UPGRADE)] {
+            let feature = Text::from("eligible.leader.replicas.version");
+            let update = FeatureUpdateKey {
+                feature,
+                max_version_level,
+                upgrade_type,
+                allow_downgrade: false,
+            };
+            let request =
+                UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
+            expect_code(
+                "UpdateFeatures",
+                self.call(node, &request).await?.error_code,
+                ErrorCode::None,
+            )?;
+            expect(
+                "eligible replicas",
+                self.checker.image().elr_enabled(),
+                max_version_level == 1,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// The topic goes before the broker, and that before the cluster. A change is in force when it is confirmed.
+    async fn precedence(&self, node: usize) -> Outcome {
+        let (cluster, broker) =
+            (ConfigResource::all_brokers(), ConfigResource::broker(id_of(node)));
+        let topic = ConfigResource::topic(&self.topic);
+        for (resource, change, code) in [
+            (&cluster, (SET, "message.max.bytes", "5000"), MessageTooLarge),
+            (&broker, (SET, "message.max.bytes", "7000"), ErrorCode::None),
+            (&topic, (SET, "max.message.bytes", "5000"), MessageTooLarge),
+            (&topic, (DELETE, "max.message.bytes", ""), ErrorCode::None),
+            (&broker, (DELETE, "message.max.bytes", ""), MessageTooLarge),
+            (&cluster, (DELETE, "message.max.bytes", ""), ErrorCode::None),
+        ] {
+            self.alter(node, resource, change).await?;
+            expect_code(
+                &format!("after {change:?} of {resource:?}"),
+                self.produce(node, 6000).await?,
+                code,
+            )?;
+        }
+        Ok(())
+    }
+
+    async fn invalid_values(&self, node: usize) -> Outcome {
+        let before = self.checker.image();
+        let (topic, broker) =
+            (ConfigResource::topic(&self.topic), ConfigResource::broker(id_of(node)));
+        let group = ConfigResource::new(ConfigResource::GROUP, "group");
+        for (resource, change, code) in [
+            (&topic, (SET, "segment.bytes", "1"), InvalidConfig),
+            (&topic, (SET, "nonsense", "1"), InvalidConfig),
+            (&topic, (APPEND, "retention.ms", "1"), InvalidConfig),
+            (&topic, (SET, "leader.replication.throttled.replicas", "0:1,*"), InvalidConfig),
+            (
+                &ConfigResource::topic("none"),
+                (SET, "retention.ms", "1"),
+                ErrorCode::UnknownTopicOrPartition,
+            ),
+            (&broker, (SET, "num.network.threads", "abc"), InvalidRequest),
+            (&broker, (SET, "min.insync.replicas", "2"), InvalidConfig),
+            (&ConfigResource::all_brokers(), (DELETE, "min.insync.replicas", ""), InvalidConfig),
+            (&group, (SET, "consumer.session.timeout.ms", "1"), InvalidConfig),
+        ] {
+            expect_code(
+                &format!("{change:?}"),
+                self.try_alter(node, resource, change).await?,
+                code,
+            )?;
+        }
+        expect("options are unchanged", self.checker.image().configs == before.configs, true)
+    }
+
+    pub(super) async fn set_topic_option(&self, node: usize, name: &str, value: &str) -> Outcome {
+        self.alter(node, &ConfigResource::topic(&self.topic), (SET, name, value)).await
+    }
+
+    pub(super) async fn alter(
+        &self,
+        node: usize,
+        resource: &ConfigResource,
+        change: Change<'_>,
+    ) -> Outcome {
+        expect_code(
+            &format!("{change:?}"),
+            self.try_alter(node, resource, change).await?,
+            ErrorCode::None,
+        )
+    }
+
+    async fn try_alter(
+        &self,
+        node: usize,
+        resource: &ConfigResource,
+        change: Change<'_>,
+    ) -> Outcome<i16> {
+        let (config_operation, name, value) = change;
+        let value = (config_operation != DELETE).then(|| Text::new(value));
+        let resource = AlterConfigsResource {
+            resource_type: resource.kind,
+            resource_name: Text::new(&resource.name),
+            configs: vec![AlterableConfig { name: Text::new(name), config_operation, value }],
+        };
+        let request =
+            IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+        Ok(self.call(node, &request).await?.responses.first().ok_or("no resource")?.error_code)
+    }
+}

@@ -1,0 +1,117 @@
+//! Drills that place, copy and move replicas.
+
+use std::collections::BTreeSet;
+
+use ottla::metadata::image::ConfigResource;
+use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::alter_partition_reassignments_request::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use ottla::protocol::messages::create_topics_request::CreatableTopic;
+use ottla::types::Offset;
+
+use super::options::{DELETE, SET};
+use super::{Drills, Outcome, PROMPT_MS, SMALL_SEGMENTS, expect, expect_code};
+use crate::check::state::replication::{id_of, node_of};
+
+/// Less than `replica.fetch.wait.max.ms`.
+const COMMIT_MS: u64 = 400;
+
+impl Drills {
+    /// Replicas are on different brokers and racks, and without racks all brokers lead equally many.
+    pub(super) async fn placement(&mut self) -> Outcome {
+        let (node, brokers) = (self.any_broker(), self.plan.brokers().count());
+        for (num_partitions, replication_factor, code) in [
+            (0, 1, ErrorCode::InvalidPartitions),
+            (1, 0, ErrorCode::InvalidReplicationFactor),
+            (1, brokers as i16 + 1, ErrorCode::InvalidReplicationFactor),
+            (2 * brokers as i32, 2, ErrorCode::None),
+            (1, 1, ErrorCode::TopicAlreadyExists),
+        ] {
+            let name = self.topic.clone();
+            let topic =
+                CreatableTopic { name, num_partitions, replication_factor, ..Default::default() };
+            expect_code("CreateTopics", self.try_create(node, topic).await?, code)?;
+        }
+        let rack = |node: usize| &self.plan.nodes[node].rack;
+        let racks = self.plan.brokers().map(rack).collect::<BTreeSet<_>>().len();
+        let image = self.checker.image();
+        let partitions = &image.topic(&self.topic).ok_or("no topic")?.partitions;
+        for partition in partitions.values() {
+            let nodes: BTreeSet<usize> = partition.replicas.iter().map(|id| node_of(*id)).collect();
+            let used = nodes.iter().map(|node| rack(*node)).collect::<BTreeSet<_>>().len();
+            expect("brokers and racks", (nodes.len(), used), (2, racks.min(2)))?;
+            expect("in-sync set", &partition.isr, &partition.replicas)?;
+        }
+        let led = partitions.values().filter(|it| it.leader == Some(id_of(node))).count();
+        if racks == 1 { expect("partitions that a broker leads", led, 2) } else { Ok(()) }
+    }
+
+    /// A partition commits at once, whether it is new or was idle for longer than a follower may lag. Its
+    /// followers also delete records at once.
+    pub(super) async fn idle_partition(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.create(&[leader, follower], &[]).await?;
+        within!(self, COMMIT_MS, self.takes_records(leader).await);
+        self.sleep(12_000).await;
+        // Less than `replica.lag.time.max.ms`.
+        self.world.disk(follower).stall(std::time::Duration::from_millis(1000));
+        within!(self, 1000 + PROMPT_MS, self.takes_records(leader).await);
+        self.sleep(3000).await;
+        within!(self, COMMIT_MS, self.takes_records(leader).await);
+        expect(
+            "leader epoch and in-sync set",
+            (self.partition().leader_epoch.0, self.partition().isr.len()),
+            (0, 2),
+        )?;
+        self.sleep(3000).await;
+        let mut client = self.client(leader);
+        let topic = client.topic(&self.topic).await.map_err(|error| error.to_string())?;
+        let start = Some(Offset(2));
+        within!(self, 2 * PROMPT_MS, client.delete_records(&topic, 0, start).await.ok() == start);
+        Ok(())
+    }
+
+    /// A new replica is copied at the rate of the throttle, and a reassignment can be taken back meanwhile.
+    pub(super) async fn throttle(&mut self) -> Outcome {
+        let [source, target] = self.two_brokers();
+        let (role, node) = *self.prng.pick(&[("leader", source), ("follower", target)]);
+        let (broker, rate) =
+            (ConfigResource::broker(id_of(node)), format!("{role}.replication.throttled.rate"));
+        self.create(&[source], &SMALL_SEGMENTS).await?;
+        self.fill(source, 12, 1000).await?;
+        self.set_topic_option(node, &format!("{role}.replication.throttled.replicas"), "*").await?;
+        self.alter(node, &broker, (SET, &rate, "1000")).await?;
+        let invalid = ErrorCode::InvalidReplicaAssignment;
+        for nodes in [&[][..], &[target, target], &[99]] {
+            expect_code("invalid replicas", self.reassign(source, Some(nodes)).await?, invalid)?;
+        }
+        expect_code(
+            "reassignment",
+            self.reassign(source, Some(&[target])).await?,
+            ErrorCode::None,
+        )?;
+        self.sleep(5000).await;
+        expect("leader after half of the records", self.leader(), Some(source))?;
+        let end = *self.prng.pick(&[source, target]);
+        if end == source {
+            expect_code("cancellation", self.reassign(source, None).await?, ErrorCode::None)?;
+        }
+        within!(
+            self,
+            15_000,
+            self.partition().replicas == [id_of(end)] && self.takes_records(end).await
+        );
+        self.alter(node, &broker, (DELETE, &rate, "")).await
+    }
+
+    async fn reassign(&self, node: usize, to: Option<&[usize]>) -> Outcome<i16> {
+        let replicas = to.map(|nodes| nodes.iter().map(|node| id_of(*node).0).collect());
+        let partitions = vec![ReassignablePartition { partition_index: 0, replicas }];
+        let topics = vec![ReassignableTopic { name: self.topic.clone(), partitions }];
+        let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+        let response = self.call(node, &request).await?;
+        let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        Ok(partitions.next().ok_or("no partition")?.error_code)
+    }
+}

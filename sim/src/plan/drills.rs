@@ -1,0 +1,82 @@
+//! Which drills end a run. `drills.rs` beside the plan carries them out.
+
+use serde::{Deserialize, Serialize};
+
+use crate::plan::Plan;
+use crate::prng::Prng;
+
+const DRILLS_PER_RUN: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Drill {
+    Options,
+    RelaxedSyncs,
+    StalledSenders,
+    FullDisk,
+    Placement,
+    IdlePartition,
+    Throttle,
+    ControlledShutdown,
+    DirectoryFailure,
+    UncleanElection,
+    ControllerFailover,
+    PowerCutOfAll,
+    Unregistration,
+    /// The last one: the node does not start again.
+    MetadataLost,
+}
+
+impl Drill {
+    const ALL: [Drill; 14] = [
+        Drill::Options,
+        Drill::RelaxedSyncs,
+        Drill::StalledSenders,
+        Drill::FullDisk,
+        Drill::Placement,
+        Drill::IdlePartition,
+        Drill::Throttle,
+        Drill::ControlledShutdown,
+        Drill::DirectoryFailure,
+        Drill::UncleanElection,
+        Drill::ControllerFailover,
+        Drill::PowerCutOfAll,
+        Drill::Unregistration,
+        Drill::MetadataLost,
+    ];
+
+    /// Whether the plan has the nodes for it.
+    pub fn fits(self, plan: &Plan) -> bool {
+        let has_spares = plan.spare_brokers().len() >= 2;
+        match self {
+            Drill::Options | Drill::RelaxedSyncs => true,
+            Drill::StalledSenders | Drill::MetadataLost => plan.nodes.len() == 1,
+            Drill::FullDisk => plan.nodes.len() == 1 && !plan.has_second_dir(),
+            Drill::DirectoryFailure => has_spares && plan.has_second_dir(),
+            Drill::ControllerFailover => plan.controllers().count() >= 3,
+            // A shorter session may end while the quorum elects its leader.
+            Drill::PowerCutOfAll => {
+                // And the records of relaxed topics must be kept.
+                has_spares
+                    && plan.topics.iter().all(|it| !it.configs.contains_key("flush.messages"))
+                    && plan.options.get("broker.session.timeout.ms").is_none_or(|ms| ms == "9000")
+            }
+            _ => has_spares,
+        }
+    }
+}
+
+impl Plan {
+    /// The brokers of which any one may be down while the quorum goes on.
+    pub fn spare_brokers(&self) -> Vec<usize> {
+        let voters: Vec<usize> = self.controllers().collect();
+        self.brokers().filter(|node| voters.len() >= 3 || !voters.contains(node)).collect()
+    }
+
+    pub(super) fn draw_drills(&mut self, prng: &mut Prng) {
+        let fitting: Vec<Drill> = Drill::ALL.into_iter().filter(|drill| drill.fits(self)).collect();
+        self.drills = (0..DRILLS_PER_RUN).map(|_| *prng.pick(&fitting)).collect();
+        self.drills.sort_unstable();
+        self.drills.dedup();
+    }
+}
