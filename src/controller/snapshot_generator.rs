@@ -20,6 +20,9 @@ use crate::quorum::driver::Quorum;
 use crate::quorum::snapshot::SnapshotId;
 use crate::types::Instant;
 
+/// A snapshot that failed is tried again with the next commit, or after this time on an idle node.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
 pub struct SnapshotGenerator<E: Env> {
     pub env: E,
     pub quorum: Quorum<E>,
@@ -35,16 +38,24 @@ impl<E: Env> SnapshotGenerator<E> {
     /// Ends with the controller.
     pub async fn run(mut self) {
         let mut last = self.env.clock().now();
-        while self.images.changed().await.is_ok() {
+        let mut has_failed = false;
+        loop {
+            tokio::select! {
+                biased;
+                changed = self.images.changed() => if changed.is_err() { return },
+                () = self.env.clock().sleep(RETRY_INTERVAL), if has_failed => {}
+            }
+            has_failed = false;
             let now = self.env.clock().now();
             if !self.is_due(last, now) {
                 continue;
             }
             let image = self.images.borrow_and_update().clone();
-            match write_snapshot(&self.env, &self.quorum, image).await {
+            let written = write_snapshot(&self.env, &self.quorum, image).await;
+            has_failed = written.is_err();
+            match written {
                 Ok(()) => last = now,
-                // Nothing is lost, because the log still has every record. The next commit triggers another
-                // attempt.
+                // Nothing is lost, because the log still has every record.
                 Err(StartError::Quorum(error)) if error.is_disk_full() => {}
                 Err(error) => {
                     last = now;
