@@ -3,7 +3,7 @@
 import pytest
 from confluent_kafka import Consumer, Producer
 
-from clusters import elect_preferred, leaders, reassign, wait_until
+from clusters import elect_preferred, leaders, partitions, reassign, wait_until
 from conftest import create_topic
 from writers import Writer, check, read_all, wait_until_all_advance
 
@@ -42,7 +42,12 @@ def lead_in_turn(cluster, topic, writers, first, second):
         reassign(cluster.nodes[leader], topic, {partition: [leader, *others] for partition in range(PARTITIONS)})
         elect_preferred(cluster.nodes[leader], topic)
         wait_until(lambda node=leader: set(leaders(cluster.nodes[node], topic).values()) == {node})
-        wait_until_all_advance(writers)
+        try:
+            wait_until_all_advance(writers)
+        except AssertionError as stall:
+            known = {id: partitions(node, topic) for id, node in cluster.nodes.items()}
+            failures = [writer.failures[:1] for writer in writers]
+            raise AssertionError(f"{leader} leads: {failures} {known}\n{cluster.log_tail()}") from stall
 
 
 def consume(cluster, group, topic, count):

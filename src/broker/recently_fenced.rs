@@ -16,7 +16,7 @@ const LISTED_FOR: Duration = Duration::from_secs(2);
 pub struct RecentlyFenced(BTreeMap<NodeId, (BrokerEpoch, Instant)>);
 
 impl RecentlyFenced {
-    /// A broker that shuts down in order does not count: its partitions have other leaders before it is fenced.
+    /// A broker that has handed its partitions over does not count: clients know the new leaders already.
     pub fn on_image(&mut self, old: &MetadataImage, new: &MetadataImage, now: Instant) {
         self.0.retain(|_, (_, until)| now < *until);
         for broker in new.brokers.values().filter(|broker| broker.fenced) {
