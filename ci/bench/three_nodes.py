@@ -11,7 +11,7 @@ from confluent_kafka import Producer
 
 import generator
 import wire
-from clusters import ask, elect_preferred, leaders, wait_until
+from clusters import ask, elect_preferred, leaders, reassign, wait_until
 from scenarios import GB, Measured, Scenario
 
 
@@ -106,7 +106,13 @@ def fail_over(cluster, scale):
         wait_until(lambda: silent not in leaders(cluster.nodes[silent % 3 + 1], "load").values())
         cluster.nodes[silent].kill()
 
+    def move_leaders(by):
+        reassign(cluster.nodes[1], "load", {index: [(index + by + n) % 3 + 1 for n in range(3)] for index in range(3)})
+        time.sleep(0.5)
+        elect_preferred(cluster.nodes[1], "load")
+
     pauses.during(lambda: time.sleep(4))
+    moved = [pauses.during(lambda: move_leaders(by)) for by in range(max(2, int(15 * scale)))]
     for _ in range(max(1, int(5 * scale))):
         for seen, action in (
             (killed, kill_controller),
@@ -124,7 +130,9 @@ def fail_over(cluster, scale):
         "kill -9: median pause s": median(killed),
         "kill -9: longest pause s": max(killed),
         "clean stop: longest pause s": max(stopped),
-        "preferred election: longest pause s": max(elected),
+        "preferred election: longest pause s": max(moved),
+        # librdkafka waits up to reconnect.backoff.max.ms (10 s) before it tries a node again that has refused it.
+        "election of a node that was just down: longest pause s": max(elected),
         "next controller: median s": median(controllers),
         "silent node: next leader s": silent_seconds,
         "all killed: in sync again s": seconds_of(lambda: cluster.start().wait_until_in_sync("load")),

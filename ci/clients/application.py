@@ -53,6 +53,9 @@ def kafka_python():
         producer.init_transactions()
     config = {key.replace(".", "_"): value for key, value in CONFIG.items()}
     consumer = KafkaConsumer(topic, **config | {"bootstrap_servers": brokers.split(",")})
+    # If it joins before it knows the partitions, it joins again, and loses that assignment when a poll times out meanwhile.
+    while not consumer.partitions_for_topic(topic):
+        stopping.wait(0.1)
     while not stopping.is_set():
         for partition, records in consumer.poll(100).items():
             if target:

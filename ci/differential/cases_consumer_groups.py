@@ -7,6 +7,8 @@ from cases_groups import _commit, _fetch, _heartbeat, _join, _wait_for_coordinat
 
 def _group(peer, suffix="group"):
     _wait_for_coordinator(peer, peer.name(suffix))
+    # Kafka tells its coordinator of a topic after the topic serves, but before the next one does.
+    peer.create(peer.name(f"before-{suffix}"))
     return peer.name(suffix)
 
 

@@ -2,6 +2,7 @@
 //!
 //! If one response names a new leader and leaves out the old one, librdkafka forgets both and asks again a
 //! second later. To clients a dead broker in the list is nothing new: Kafka lists it until its session ends.
+//! The price is Kafka's too: librdkafka keeps its reconnect backoff for a broker that returns in that time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
