@@ -347,6 +347,11 @@ impl<E: Env> Log<E> {
         self.pending_flush.is_dirty()
     }
 
+    /// Whether no flush is needed or under way.
+    pub fn is_flushed(&self) -> bool {
+        !self.is_dirty() && !self.pending_flush.is_flushing() && self.durable_end() == self.end()
+    }
+
     /// Begins a checkpoint, which bounds how much recovery has to read. To be called every few seconds
     /// while the log has new records, and after about 256 MiB in one directory. `None` if a checkpoint
     /// would change nothing.

@@ -81,8 +81,7 @@ struct State<E: Env> {
     is_changed: bool,
     /// The list of partitions that need another in-sync set. `None` before `on_hosted`.
     isr_changes: Option<Arc<IsrChanges<E>>>,
-    /// Records from here on will be truncated, so the recovery point in checkpoints must not be higher.
-    truncating_to: Option<Offset>,
+    truncation: Option<Box<replication::PendingTruncation>>,
     unavailable: Option<Unavailable>,
     /// By the metadata, a replica is not in sync.
     is_under_replicated: bool,
@@ -132,7 +131,7 @@ impl<E: Env> Partition<E> {
             changes: None,
             is_changed: false,
             isr_changes: None,
-            truncating_to: None,
+            truncation: None,
             unavailable: None,
             is_under_replicated: false,
             last_append_time_ms: 0,
@@ -374,7 +373,7 @@ impl<E: Env> Flushable<E> for Partition<E> {
         let mut state = self.lock();
         let end = state.log.on_flushed(end);
         self.report_durable(end);
-        if state.truncating_to.is_some() {
+        if state.truncation.is_some() {
             state.waiters.wake_all();
         }
         self.apply(&mut state, |replica, effects| replica.on_durable(end, effects));

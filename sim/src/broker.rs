@@ -13,7 +13,7 @@ use crate::plan::{CONTROLLER_PORT, DATA_DIR, NodeRole, Plan};
 use crate::workload::BROKER_PORT;
 
 /// The id that all nodes of a cluster are formatted with.
-const CLUSTER_ID: &str = "simulated-cluster";
+pub const CLUSTER_ID: &str = "simulated-cluster";
 
 /// Runs until the node is killed, or asked to stop. `Err` says why it stopped by itself. A `replaced` disk was
 /// empty when the cluster was there already.

@@ -145,6 +145,13 @@ impl NodeDisk {
         state.is_replaced = true;
     }
 
+    /// The disk was replaced by a copy. The node must be down.
+    pub fn restore(&self, volume: Volume) {
+        let mut state = self.state();
+        assert!(state.incarnation.is_none(), "a disk is not pulled from under a process");
+        state.volume = volume;
+    }
+
     /// Whether the node has had another disk before.
     pub fn is_replaced(&self) -> bool {
         self.state().is_replaced
@@ -399,6 +406,10 @@ impl Disk for SimDisk {
         Ok(Space { total_bytes, usable_bytes, usable_files: state.volume.usable_files() })
     }
 
+    fn foreign_dirs(&self, _dir: &Path) -> io::Result<Vec<PathBuf>> {
+        Ok(self.state_if_alive()?.volume.mounts.clone())
+    }
+
     fn lock(&self, path: &Path) -> io::Result<SimLock> {
         let file = self.open(path, Open::OrCreate)?;
         self.state_if_alive()?.volume.lock(file.handle.ino)?;
@@ -428,7 +439,7 @@ impl Disk for SimDisk {
         if struck.is_some() || failures != *failed_syncs {
             faults.record_reason(FailureReason::Error);
             if let Some(mut prng) = struck {
-                volume.fail_sync_all(upto, &mut prng);
+                volume.fail_sync_all(dir, upto, &mut prng);
                 *failed_syncs += 1;
             }
             drop(state);

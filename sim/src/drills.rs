@@ -17,8 +17,10 @@ use ottla::protocol::messages::create_topics_request::{
 use ottla::protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla::protocol::messages::produce_response::PartitionProduceResponse;
+use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use ottla::protocol::wire::{Records, Request, Text};
+use ottla::types::TopicId;
 
 use crate::check::state::StateChecker;
 use crate::check::state::replication::{id_of, node_of};
@@ -49,7 +51,10 @@ macro_rules! within {
     }};
 }
 
+mod controllers;
+mod directories;
 mod failovers;
+mod logs;
 mod node;
 mod options;
 mod replicas;
@@ -58,6 +63,8 @@ mod replicas;
 const PATIENCE_MS: u64 = 60_000;
 /// For a step that waits for no timer, only for some syncs of a slow disk.
 const PROMPT_MS: u64 = 1500;
+/// Longer than `log.retention.check.interval.ms`.
+const RETENTION_PASS_MS: u64 = 360_000;
 
 /// A segment is closed after a batch or two.
 const SMALL_SEGMENTS: [(&str, &str); 2] =
@@ -112,6 +119,14 @@ fn expect_code(what: &str, got: i16, wanted: ErrorCode) -> Outcome {
     expect(what, ErrorCode::from_code(got), Some(wanted))
 }
 
+/// A batch with one record.
+fn batch(producer: Option<Producer>, timestamp_ms: i64, value_bytes: usize) -> Bytes {
+    let mut batch = BatchBuilder::new(BatchOptions { producer, ..BatchOptions::default() });
+    let value = Some(Bytes::from(vec![7; value_bytes]));
+    batch.push(NewRecord { timestamp_ms, value, ..NewRecord::default() });
+    batch.build()
+}
+
 impl Drills {
     async fn carry_out(&mut self, drill: Drill) -> Outcome {
         within!(self, PATIENCE_MS, self.is_healthy());
@@ -133,7 +148,15 @@ impl Drills {
             Drill::ControllerFailover => self.controller_failover().await,
             Drill::PowerCutOfAll => self.power_cut_of_all().await,
             Drill::Unregistration => self.unregistration().await,
-            Drill::MetadataLost => self.metadata_lost().await,
+            Drill::WrongPeers => self.wrong_peers().await,
+            Drill::StaleClient => self.stale_client().await,
+            Drill::AppendTimes => self.append_times().await,
+            Drill::RetryAfterRetention => self.retry_after_retention().await,
+            Drill::FailingRolls => self.failing_rolls().await,
+            Drill::ManyPartitions => self.many_partitions().await,
+            Drill::DerivedFilesLost => self.derived_files_lost().await,
+            Drill::WrongDirectory => self.wrong_directory().await,
+            Drill::RestoredBroker => self.restored_broker().await,
         }
     }
 
@@ -164,6 +187,10 @@ impl Drills {
     fn partition(&self) -> Arc<PartitionRegistration> {
         let image = self.checker.image();
         image.topic(&self.topic).and_then(|topic| topic.partition(0)).cloned().unwrap_or_default()
+    }
+
+    fn topic_id(&self) -> Outcome<TopicId> {
+        Ok(self.checker.image().topic(&self.topic).ok_or("no topic")?.id)
     }
 
     fn leader(&self) -> Option<usize> {
@@ -212,14 +239,20 @@ impl Drills {
 
     /// Sends one record with acks=all, and returns the error code.
     async fn produce(&self, node: usize, bytes: usize) -> Outcome<i16> {
-        let mut batch = BatchBuilder::new(BatchOptions::default());
-        let value = Some(Bytes::from(vec![7; bytes]));
-        batch.push(NewRecord { timestamp_ms: self.now_ms() as i64, value, ..NewRecord::default() });
-        let records = Some(Records::Bytes(batch.build()));
+        Ok(self.send(node, 0, batch(None, self.now_ms() as i64, bytes)).await?.error_code)
+    }
+
+    async fn send(
+        &self,
+        node: usize,
+        index: i32,
+        batch: Bytes,
+    ) -> Outcome<PartitionProduceResponse> {
+        let records = Some(Records::Bytes(batch));
         let topic = TopicProduceData {
             name: self.topic.clone(),
-            topic_id: self.checker.image().topic(&self.topic).ok_or("no topic")?.id,
-            partition_data: vec![PartitionProduceData { index: 0, records }],
+            topic_id: self.topic_id()?,
+            partition_data: vec![PartitionProduceData { index, records }],
         };
         let request = ProduceRequest {
             acks: -1,
@@ -228,8 +261,8 @@ impl Drills {
             ..ProduceRequest::default()
         };
         let response = self.call(node, &request).await?;
-        let mut partitions = response.responses.iter().flat_map(|it| &it.partition_responses);
-        Ok(partitions.next().ok_or("no partition")?.error_code)
+        let mut partitions = response.responses.into_iter().flat_map(|it| it.partition_responses);
+        Ok(partitions.next().ok_or("no partition")?)
     }
 
     async fn takes_records(&self, node: usize) -> bool {

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::budget::Budget;
 use crate::check::Violation;
 use crate::check::state::image::{View, segment_path, segments};
-use crate::check::state::log_dir;
+use crate::check::state::replication::node_of;
+use crate::check::state::{StateChecker, log_dir};
 use crate::disk::files_below;
 use crate::disk::image::Image;
 use crate::plan::{DATA_DIR, SECOND_DIR};
@@ -16,6 +18,7 @@ use crate::world::World;
 pub struct SimHarness {
     pub world: World,
     pub budget: Budget,
+    pub checker: Arc<StateChecker>,
 }
 
 impl Harness for SimHarness {
@@ -33,6 +36,11 @@ impl Harness for SimHarness {
         if self.budget.is_intact() {
             violation.raise();
         }
+    }
+
+    fn has_fenced_broker(&self) -> bool {
+        let serves = |node| self.world.is_running(node) && self.world.is_serving(node);
+        self.checker.image().brokers.values().any(|it| it.fenced && serves(node_of(it.id)))
     }
 
     fn disk_bytes(&self, node: usize) -> Option<(i64, i64)> {

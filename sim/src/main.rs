@@ -60,6 +60,10 @@ mod workload;
 mod world;
 
 #[cfg(madsim)]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+#[cfg(madsim)]
 fn main() {
     std::process::exit(cli::main());
 }

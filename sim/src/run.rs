@@ -218,7 +218,8 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     let (budget, operator) = (Budget::of(&plan), Arc::new(Operator::default()));
     let address = |node| (address_of(node).to_string(), workload::BROKER_PORT);
     let bootstrap = plan.brokers().map(address).collect();
-    let harness = SimHarness { world: world.clone(), budget: budget.clone() };
+    let harness =
+        SimHarness { world: world.clone(), budget: budget.clone(), checker: checker.clone() };
     let workload = Workload::new(plan.clone(), bootstrap, Box::new(harness));
     *remains.workload.lock().unwrap() = Some(workload.clone());
     install_hooks(&world, &plan, &budget, &checker, &operator);

@@ -177,6 +177,10 @@ pub trait Harness: Send + Sync {
     fn log_bytes(&self, node: usize) -> BTreeMap<String, i64>;
     /// Whether all records in such a directory survive a power loss; true where nobody can look.
     fn is_synced(&self, log: &str) -> bool;
+    /// Whether a broker serves that the controller has fenced. It may not know that.
+    fn has_fenced_broker(&self) -> bool {
+        false
+    }
     /// Whether deleted records may come back when the broker is killed.
     fn forgets_log_starts(&self) -> bool {
         false
@@ -310,6 +314,15 @@ impl Workload {
     /// something old looks for the coordinator again, as a client does after an error.
     fn former_coordinator_max(&self) -> Duration {
         if self.plan.nodes.len() > 1 { FORMER_COORDINATOR_MAX } else { Duration::ZERO }
+    }
+
+    /// It answers for longer if it cannot hear from the controller that it was fenced.
+    fn excuse_former_coordinator(&self, stale: Violation) -> Result<(), Violation> {
+        if self.plan.nodes.len() > 1 && self.harness.has_fenced_broker() {
+            Ok(())
+        } else {
+            Err(stale)
+        }
     }
 
     fn note(&self, process: &str, what: String) {

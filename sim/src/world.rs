@@ -66,6 +66,8 @@ struct Node {
     serving: Arc<AtomicBool>,
     /// Nobody starts it, or lets it go on.
     frozen: bool,
+    /// The observer and the exit hook hear of it.
+    is_watched: bool,
     /// Asks it to end.
     stop: Option<oneshot::Sender<()>>,
     tasks: Tasks,
@@ -128,6 +130,7 @@ impl World {
             runs_since: Duration::ZERO,
             serving: Arc::default(),
             frozen: false,
+            is_watched: true,
             stop: None,
             tasks: Tasks::default(),
             exits: vec![],
@@ -282,15 +285,18 @@ impl World {
     }
 
     /// How the processes of a node ended that ended by themselves.
-    #[cfg_attr(not(test), allow(dead_code, reason = "tests look"))]
     pub fn exits(&self, node: usize) -> Vec<Result<(), String>> {
         self.nodes()[node].exits.clone()
+    }
+
+    pub fn set_watched(&self, node: usize, is_watched: bool) {
+        self.nodes()[node].is_watched = is_watched;
     }
 
     fn on_probe(&self, node: usize, event: Event) {
         self.record(&self.name(node), TraceEvent::Probe(event.clone()));
         let observer = self.observer.lock().unwrap().clone();
-        if let Some(observer) = observer {
+        if let Some(observer) = observer.filter(|_| self.nodes()[node].is_watched) {
             observer(self, node, &event);
         }
     }
@@ -318,7 +324,7 @@ impl World {
         drop(nodes);
         self.kill(node, Kill::Process);
         let exit_hook = self.exit_hook.lock().unwrap().clone();
-        if let Some(exit_hook) = exit_hook {
+        if let Some(exit_hook) = exit_hook.filter(|_| self.nodes()[node].is_watched) {
             exit_hook(self, node, &exit);
         }
     }

@@ -1,6 +1,6 @@
 //! Cleans the logs of compacted topics in the background: one at a time, the dirtiest first.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,15 +17,22 @@ use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::read::ReadError;
 use crate::log::write_error::{WriteError, is_out_of_resources};
 use crate::partition::cleaning::DirtyLog;
-use crate::types::TopicIdPartition;
+use crate::types::{Instant, TopicIdPartition};
+
+/// The pause for a log after an error of the disk, which may pass.
+const READ_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Logs that are left alone: until that time, or as long as the broker runs.
+type Uncleanable = BTreeMap<TopicIdPartition, Option<Instant>>;
 
 impl<E: Env> Broker<E> {
     pub(super) async fn clean_logs_periodically(self: Arc<Self>) {
-        // Logs with an unreadable batch. They are tried again after the next start.
-        let mut uncleanable = BTreeSet::new();
+        let mut uncleanable = Uncleanable::new();
         loop {
             let backoff_ms = self.settings().config.log_cleaner_backoff_ms;
             self.env.clock().sleep(Duration::from_millis(backoff_ms.max(1) as u64)).await;
+            let now = self.env.clock().now();
+            uncleanable.retain(|_, until| until.is_none_or(|until| now < until));
             while let Some((hosted, dirty)) = self.dirtiest_log(&uncleanable).await {
                 if !self.clean_log(&hosted, &dirty, &mut uncleanable).await {
                     break;
@@ -36,13 +43,13 @@ impl<E: Env> Broker<E> {
 
     async fn dirtiest_log(
         &self,
-        uncleanable: &BTreeSet<TopicIdPartition>,
+        uncleanable: &Uncleanable,
     ) -> Option<(HostedPartition<E>, DirtyLog)> {
         let mut dirtiest: Option<(HostedPartition<E>, DirtyLog)> = None;
         for hosted in self.partitions.all() {
             let HostedPartition { partition, directory } = &hosted;
             let is_full = || !directory.flusher.reserve().is_intact();
-            if uncleanable.contains(&(partition.topic_id, partition.index)) {
+            if uncleanable.contains_key(&(partition.topic_id, partition.index)) {
                 continue;
             }
             // A log that cannot be read now is tried again in the next round.
@@ -62,7 +69,7 @@ impl<E: Env> Broker<E> {
         &self,
         hosted: &HostedPartition<E>,
         dirty: &DirtyLog,
-        uncleanable: &mut BTreeSet<TopicIdPartition>,
+        uncleanable: &mut Uncleanable,
     ) -> bool {
         let HostedPartition { partition, directory } = hosted;
         let (begun, start) = (self.env.clock().now(), partition.log_start());
@@ -84,9 +91,15 @@ impl<E: Env> Broker<E> {
             // Retention deleted the segment meanwhile.
             Err(CleanError::Read(ReadError::SegmentMissing)) if partition.log_start() > start => {}
             Err(_) if partition.was_truncated_since(dirty) => {}
+            Err(CleanError::Read(ReadError::Io(error))) => {
+                error!(%partition, %error, "cannot read a log for its compaction");
+                let until = self.env.clock().now().after(READ_RETRY_INTERVAL);
+                uncleanable.insert((partition.topic_id, partition.index), Some(until));
+                return true;
+            }
             Err(error) => {
                 error!(%partition, %error, "the log is not compacted any more");
-                uncleanable.insert((partition.topic_id, partition.index));
+                uncleanable.insert((partition.topic_id, partition.index), None);
                 return true;
             }
         }

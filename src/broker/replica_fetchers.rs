@@ -19,7 +19,6 @@ use crate::broker::Broker;
 use crate::broker::maintenance::CheckpointOutcome;
 use crate::client::CallError;
 use crate::client::pool::Address;
-use crate::directory::offset_checkpoint::OffsetCheckpoint;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::epochs::EpochEndOffset;
@@ -410,8 +409,7 @@ impl<E: Env> Broker<E> {
         }
     }
 
-    /// Removes records that the leader does not have. First the recovery point in the checkpoint is
-    /// lowered, because a log that ends before it would look damaged.
+    /// Removes records that the leader does not have. First the checkpoints are prepared for a crash meanwhile.
     async fn truncate_replica(
         &self,
         partition: &Arc<Partition<E>>,
@@ -422,9 +420,9 @@ impl<E: Env> Broker<E> {
         let Some(directory) = self.partitions.directory_of(id) else { return };
         loop {
             let working = self.disk_work.read().await;
-            partition.begin_truncation(truncation);
-            match self.write(&directory, OffsetCheckpoint::RecoveryPoint).await {
-                Ok(_) => match partition.truncate(fetch, truncation).await {
+            partition.begin_truncation(fetch, truncation);
+            match self.write_recovery_checkpoints(&directory, &[]).await {
+                CheckpointOutcome::Written => match partition.truncate(fetch, truncation).await {
                     Ok(()) => {
                         info!(%partition, ?truncation, "log truncated where it diverged from the leader");
                         return;
@@ -440,8 +438,8 @@ impl<E: Env> Broker<E> {
                         directory.flusher.warn_disk_full(&error);
                     }
                 },
-                Err(CheckpointOutcome::Offline) => return,
-                Err(_) => {}
+                CheckpointOutcome::Offline => return,
+                CheckpointOutcome::DiskFull => {}
             }
             drop(working);
             self.env.clock().sleep(METADATA_BACKOFF).await;

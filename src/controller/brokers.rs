@@ -103,6 +103,9 @@ impl ControllerRequest for BrokerRegistrationRequest {
             let mut broker_presence = BrokerPresence::of(context, &started);
             broker_presence.lost_directories = &lost;
             broker_presence.crashed = (!is_clean || !lost.is_empty()).then_some(id);
+            // Its disk tells of a clean stop before its last start, so it is a backup.
+            broker_presence.has_lost_records =
+                before.is_some_and(|it| (0..it.epoch.0).contains(&self.previous_broker_epoch));
             broker_presence.update_partitions(&mut records);
         }
         let broker_epoch = epoch.0;

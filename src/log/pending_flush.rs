@@ -56,6 +56,10 @@ impl<F: Clone> PendingFlush<F> {
         self.active_segment || self.partition_metadata || !self.closed_segments.is_empty()
     }
 
+    pub fn is_flushing(&self) -> bool {
+        self.flushing.is_some()
+    }
+
     pub fn on_appended(&mut self) {
         self.active_segment = true;
     }

@@ -3,6 +3,7 @@
 //! `log/cleaner` does the work without the partition's lock. A deletion of the topic or a truncation
 //! interrupts it.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -141,19 +142,13 @@ impl<E: Env> PartitionCleaning<'_, E> {
             return Err(CleanError::Interrupted);
         }
         partition.report_cleaned(segment.old(), self.rules);
-        segment.prepare().await?;
-        let reserve = partition.flusher.reserve();
-        loop {
-            match segment.publish().await {
-                Ok(()) => break,
-                Err(WriteError::DiskFull(error))
-                    if reserve.release_if_full(&error, ReserveUse::Essential) => {}
-                // The replacement is half done. The next start completes it.
-                Err(WriteError::DiskFull(error) | WriteError::Failed(error)) => {
-                    return Err(WriteError::Failed(error).into());
-                }
+        self.swap(&segment).await.inspect_err(|error| {
+            // The next start may complete it, so retention and truncation must leave the old segments alone.
+            if let WriteError::Failed(error) = error {
+                partition.flusher.take_offline(io::Error::new(error.kind(), error.to_string()));
+                partition.flusher.offline().inspect(|offline| partition.on_offline(offline));
             }
-        }
+        })?;
         {
             let mut state = partition.lock();
             state.log.on_replaced(&segment);
@@ -169,6 +164,20 @@ impl<E: Env> PartitionCleaning<'_, E> {
             }
         });
         Ok(())
+    }
+
+    async fn swap(&self, segment: &SegmentReplacement<E>) -> Result<(), WriteError> {
+        segment.prepare().await?;
+        let reserve = self.partition.flusher.reserve();
+        loop {
+            match segment.publish().await {
+                Err(WriteError::DiskFull(error))
+                    if reserve.release_if_full(&error, ReserveUse::Essential) => {}
+                // The replacement is half done, and cannot be taken back.
+                Err(WriteError::DiskFull(error)) => return Err(WriteError::Failed(error)),
+                done => return done,
+            }
+        }
     }
 
     /// To be called when every segment is replaced.

@@ -33,11 +33,15 @@ impl<E: Env> Partition<E> {
     pub fn offsets_to_checkpoint(&self) -> Option<CheckpointOffsets> {
         let mut state = self.lock();
         state.is_changed = false;
+        let mut recovery_point = state.log.recovery_point();
+        let mut log_start = state.log.start_to_checkpoint().max(state.replica.pending_log_start());
+        if let Some(truncation) = &state.truncation {
+            recovery_point = recovery_point.min(truncation.recovery_point_max);
+            log_start = truncation.log_start.or(log_start);
+        }
         (!state.is_deleted()).then(|| CheckpointOffsets {
-            recovery_point: state
-                .truncating_to
-                .map_or(state.log.recovery_point(), |to| state.log.recovery_point().min(to)),
-            log_start: state.log.start_to_checkpoint().max(state.replica.pending_log_start()),
+            recovery_point,
+            log_start,
             high_watermark: state.replica.high_watermark(),
             cleaned_end: state.log.cleaned_end(),
         })
@@ -197,7 +201,7 @@ impl<E: Env> Partition<E> {
     fn begin_delete_old_segments(&self) -> io::Result<Option<SegmentDeletion<E>>> {
         let now_ms = self.env.clock().wall_ms();
         let mut state = self.lock();
-        if state.unavailable.is_some() || state.truncating_to.is_some() {
+        if state.unavailable.is_some() || state.truncation.is_some() {
             return Ok(None);
         }
         let high_watermark = state.replica.high_watermark();

@@ -55,7 +55,7 @@ impl<E: Env> Partition<E> {
     /// Refuses all requests from now on. Returns false if the partition is not served anyway.
     pub fn begin_replacement(&self) -> bool {
         let mut state = self.lock();
-        let is_served = state.unavailable.is_none() && state.truncating_to.is_none();
+        let is_served = state.unavailable.is_none() && state.truncation.is_none();
         if is_served {
             state.unavailable = Some(Unavailable::Moving);
             state.waiters.wake_all();

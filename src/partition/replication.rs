@@ -38,6 +38,16 @@ pub enum ReplicaTruncation {
     FullyAndStartAt(Offset),
 }
 
+/// What the checkpoints must say while a log is truncated.
+pub(super) struct PendingTruncation {
+    /// The fetcher of an earlier leader may still be at work, and must not end the truncation of a later one.
+    leader_epoch: LeaderEpoch,
+    /// A log that ends before its recovery point looks damaged.
+    pub recovery_point_max: Offset,
+    /// Set if all segments are removed. After a crash only the checkpoint may tell where the log was.
+    pub log_start: Option<Offset>,
+}
+
 /// The leader's side.
 impl<E: Env> Partition<E> {
     /// Handles the fetch of a follower. It acknowledges everything before its offset, if the logs do not
@@ -226,16 +236,22 @@ impl<E: Env> Partition<E> {
         let _ = self.on_replica_fetched(fetch, &ReplicaFetchResult::Failed { retry_after }, &[]);
     }
 
-    /// Prepares a truncation: limits the recovery point in the next checkpoint, because a log that ends
-    /// before its recovery point looks damaged. The checkpoint must be written before `truncate`.
-    pub fn begin_truncation(self: &Arc<Self>, truncation: ReplicaTruncation) {
+    /// Prepares a truncation. The checkpoints must be written before `truncate`.
+    pub fn begin_truncation(self: &Arc<Self>, fetch: &ReplicaFetch, truncation: ReplicaTruncation) {
         let mut state = self.lock();
-        let end = match truncation {
-            ReplicaTruncation::To(end) if end > state.log.start() => end,
+        if !state.replica.is_truncating(fetch) {
+            return;
+        }
+        let (recovery_point_max, log_start) = match truncation {
+            ReplicaTruncation::To(end) if end > state.log.start() => (end, None),
             // All segments are removed, one after another, so the log may end anywhere after a crash.
-            _ => Offset(0),
+            ReplicaTruncation::To(start) | ReplicaTruncation::FullyAndStartAt(start) => {
+                (Offset(0), Some(start.min(state.log.start())))
+            }
         };
-        state.truncating_to = Some(end);
+        let leader_epoch = fetch.leader_epoch;
+        state.truncation =
+            Some(Box::new(PendingTruncation { leader_epoch, recovery_point_max, log_start }));
         self.mark_changed(&mut state);
     }
 
@@ -253,7 +269,7 @@ impl<E: Env> Partition<E> {
     ) -> Result<(), TruncateError> {
         let done = self.try_truncate(fetch, truncation).await;
         let mut state = self.lock();
-        state.truncating_to = None;
+        state.truncation.take_if(|pending| pending.leader_epoch == fetch.leader_epoch);
         self.mark_changed(&mut state);
         done
     }
@@ -278,7 +294,8 @@ impl<E: Env> Partition<E> {
                         None => {
                             if to < state.log.end() {
                                 // Retention has moved the start here since `begin_truncation`.
-                                if state.truncating_to != Some(Offset(0)) {
+                                if state.truncation.as_ref().is_none_or(|it| it.log_start.is_none())
+                                {
                                     return Err(TruncateError::LogChanged);
                                 }
                                 self.restart_log(&mut state, to, now_ms)?;
@@ -356,3 +373,6 @@ impl<E: Env> Partition<E> {
         poll_fn(poll).await;
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -179,6 +179,13 @@ impl QuorumStatus {
     fn at_start(committed_end: Offset) -> QuorumStatus {
         QuorumStatus { committed_end, is_current: false, led: None, leader: None, failed: None }
     }
+
+    fn on_leadership_lost(&mut self) {
+        // A leader learns what is committed only with the first record of its own epoch.
+        if self.led.take().is_some_and(|led| self.committed_end <= led.start) {
+            self.is_current = false;
+        }
+    }
 }
 
 /// An epoch that this replica leads.
@@ -417,7 +424,11 @@ impl<E: Env> Quorum<E> {
             replica.is_closed = true;
         });
         self.shared.work.notify_one();
-        self.shared.wait_until_flushed(|log| log.durable_end() == log.end()).await?;
+        // A recovered log may need a flush although nothing was appended.
+        if self.shared.replica().log.is_dirty() {
+            self.shared.flusher.request_flush(&self.shared)?;
+        }
+        self.shared.wait_until_flushed(Log::is_flushed).await?;
         let reserve = self.shared.flusher.reserve();
         self.checkpoint(
             |log| log.begin_close(!reserve.has_free_space()),
@@ -584,4 +595,23 @@ fn format_voters(voters: &VoterSet) -> String {
 
 fn path_of(metadata_dir: &Path) -> PathBuf {
     metadata_dir.join(METADATA_LOG)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_that_has_committed_nothing_does_not_know_what_is_committed() {
+        for (committed_end, is_current) in [(7, false), (8, true)] {
+            let led = Some(LedEpoch { epoch: LeaderEpoch(3), start: Offset(7) });
+            let mut status = QuorumStatus {
+                led,
+                is_current: true,
+                ..QuorumStatus::at_start(Offset(committed_end))
+            };
+            status.on_leadership_lost();
+            assert_eq!((status.led, status.is_current), (None, is_current));
+        }
+    }
 }

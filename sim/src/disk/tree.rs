@@ -15,6 +15,7 @@ pub const ROOT: InodeId = InodeId(0);
 /// Changes that may wait for a sync before the kernel commits the oldest by itself.
 const JOURNAL_LEN_MAX: usize = 256;
 
+#[derive(Clone)]
 pub struct Tree {
     dirs: BTreeMap<InodeId, Dir>,
     journal: Vec<(u64, Op)>,
@@ -23,14 +24,14 @@ pub struct Tree {
 }
 
 /// How many names, durable ones too, and pending changes lead to each inode.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct References {
     counts: BTreeMap<InodeId, u32>,
     /// Those that lost their last one, and may have got another since.
     lost: Vec<InodeId>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Dir {
     entries: BTreeMap<String, InodeId>,
     durable: BTreeMap<String, InodeId>,

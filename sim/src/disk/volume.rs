@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
 use ottla::env::disk::{Entry, Open};
@@ -25,6 +25,7 @@ const DIRTY_BYTES_MAX: usize = 1 << 20;
 /// How often the pages of a failed sync are dropped from memory: file systems differ.
 const EVICTED_AFTER_FAILURE: f64 = 0.3;
 
+#[derive(Clone)]
 pub struct Volume {
     tree: Tree,
     files: BTreeMap<InodeId, FileData>,
@@ -36,9 +37,11 @@ pub struct Volume {
     /// Open handles; an unlinked file lives until the last is closed.
     open: BTreeMap<InodeId, u32>,
     locked: BTreeSet<InodeId>,
+    /// Directories that are reported to be on another file system.
+    pub mounts: Vec<PathBuf>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct FileData {
     cache: Image,
     durable: Image,
@@ -68,6 +71,7 @@ impl Volume {
             files_max: None,
             open: BTreeMap::new(),
             locked: BTreeSet::new(),
+            mounts: vec![],
         }
     }
 
@@ -354,8 +358,15 @@ impl Volume {
     }
 
     /// The same for every file. The next sync of each open file reports it once.
-    pub fn fail_sync_all(&mut self, upto: u64, prng: &mut Prng) {
-        for ino in self.files.keys().copied().collect::<Vec<_>>() {
+    pub fn fail_sync_all(&mut self, dir: &Path, upto: u64, prng: &mut Prng) {
+        // Another log directory is spared: on the same file system it would be told of the error, too.
+        let root: PathBuf = dir.components().take(2).collect();
+        let others = super::files_below(self, Path::new("/")).into_iter();
+        let others = others.filter(|path| !path.starts_with(&root));
+        let spared: BTreeSet<InodeId> = others.filter_map(|path| self.find(&path)).collect();
+        for ino in
+            self.files.keys().copied().filter(|ino| !spared.contains(ino)).collect::<Vec<_>>()
+        {
             let covers = |file: &FileData| file.pending.front().is_some_and(|(seq, _)| *seq < upto);
             if covers(&self.files[&ino]) {
                 self.fail_sync(ino, upto, prng);
@@ -424,6 +435,22 @@ impl Volume {
                 prng.between(first..self.seq + 1)
             }
         }
+    }
+
+    /// Creates or replaces a file, as another program would.
+    pub fn put(&mut self, path: &Path, content: impl Into<Bytes>) {
+        let ino = self.open(path, Open::OrCreate, 0).expect("its directory exists");
+        self.set_len(ino, 0, 0);
+        self.write(ino, 0, content.into(), 0);
+        self.close(ino);
+    }
+
+    /// The content of a file that exists.
+    pub fn get(&self, path: &Path) -> Bytes {
+        let (image, mut content) =
+            (self.image(self.find(path).expect("it exists")), BytesMut::new());
+        image.read(0, image.len() as usize, &mut content);
+        content.freeze()
     }
 
     pub fn wipe(&mut self) {

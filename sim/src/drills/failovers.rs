@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use ottla::client::fetch::{FetchOptions, FetchTarget};
 use ottla::metadata::topic::LeaderRecoveryState;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::alter_replica_log_dirs_request::{
@@ -10,8 +11,9 @@ use ottla::protocol::messages::alter_replica_log_dirs_request::{
 use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
 use ottla::protocol::messages::metadata_request::MetadataRequest;
 use ottla::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
+use ottla::types::{LeaderEpoch, Offset};
 
-use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, expect_code};
+use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code};
 use crate::check::state::log_dir;
 use crate::check::state::replication::id_of;
 use crate::disk::faults::Fault as DiskFault;
@@ -175,6 +177,41 @@ impl Drills {
         expect("registered", self.checker.image().broker(id_of(dead)).is_some(), false)?;
         self.world.start(dead);
         within!(self, PATIENCE_MS, self.is_healthy());
+        Ok(())
+    }
+
+    /// A client that has missed a change of the leader, or is ahead of the brokers, is served nothing (KIP-320).
+    pub(super) async fn stale_client(&mut self) -> Outcome {
+        let [former, leader] = self.two_brokers();
+        self.create(&[former, leader], &[]).await?;
+        self.fill(former, 1, 10).await?;
+        let mut client = self.client(former);
+        let known = client.topic(&self.topic).await.map_err(|error| error.to_string())?;
+        self.reassign(leader, Some(&[leader, former])).await?;
+        self.elect(leader, PREFERRED).await?;
+        self.propagate().await?;
+        self.fill(leader, 1, 10).await?;
+        let epoch = self.partition().leader_epoch.0;
+        let refused = self.send(former, 0, batch(None, 0, 10)).await?;
+        expect_code("Produce", refused.error_code, ErrorCode::NotLeaderOrFollower)?;
+        let hint = (refused.current_leader.leader_id, refused.current_leader.leader_epoch);
+        expect("current leader", hint, (id_of(leader).0, epoch))?;
+        for (sent, error) in [
+            (epoch - 1, Some(ErrorCode::FencedLeaderEpoch)),
+            (epoch, None),
+            (epoch + 1, Some(ErrorCode::UnknownLeaderEpoch)),
+        ] {
+            let first = FetchTarget::new(&known, 0, Offset(0));
+            let targets = [FetchTarget { leader_epoch: LeaderEpoch(sent), ..first }];
+            for node in [former, leader] {
+                let options = FetchOptions::default();
+                let served =
+                    client.fetch_partitions(Some(id_of(node)), &targets, &options, None).await;
+                let served =
+                    served.map_err(|error| error.to_string())?.pop().ok_or("no partition")?;
+                expect(&format!("fetch in epoch {sent} of {epoch}"), served.fetched.err(), error)?;
+            }
+        }
         Ok(())
     }
 

@@ -2,24 +2,19 @@
 
 use std::path::Path;
 
+use ottla::client::fetch::{EARLIEST, LATEST};
 use ottla::env::Env;
 use ottla::env::net::{Conn, Net};
 use ottla::protocol::error::ErrorCode;
 use ottla::types::Offset;
 use tokio::io::AsyncWriteExt;
 
-use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, expect, expect_code};
+use super::{Drills, Outcome, PROMPT_MS, RETENTION_PASS_MS, SMALL_SEGMENTS, expect, expect_code};
 use crate::disk::files_below;
 use crate::net::address_of;
 use crate::plan::DATA_DIR;
 use crate::workload::BROKER_PORT;
 use crate::world::Kill;
-
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
-
-/// Longer than `log.retention.check.interval.ms`.
-const RETENTION_PASS_MS: u64 = 360_000;
 
 impl Drills {
     /// A relaxed topic is synced after `flush.messages` records or `flush.ms`, and before a change to the
@@ -97,21 +92,8 @@ impl Drills {
         Ok(())
     }
 
-    /// A node that has records and no metadata does not found a new cluster over them.
-    pub(super) async fn metadata_lost(&mut self) -> Outcome {
-        let (disk, dir) = (self.world.disk(0), Path::new(DATA_DIR).join("__cluster_metadata-0"));
-        self.world.kill(0, Kill::Process);
-        disk.with_volume(|volume| files_below(volume, &dir))
-            .iter()
-            .for_each(|it| disk.remove_file(it));
-        self.operator.on_data_lost(0);
-        self.world.start(0);
-        within!(self, PATIENCE_MS, !self.world.is_running(0));
-        expect("new metadata", disk.with_volume(|volume| files_below(volume, &dir)), vec![])
-    }
-
     /// What ListOffsets says of the first partition.
-    async fn offset(&self, node: usize, timestamp_ms: i64) -> Option<Offset> {
+    pub(super) async fn offset(&self, node: usize, timestamp_ms: i64) -> Option<Offset> {
         let mut client = self.client(node);
         let topic = client.topic(&self.topic).await.ok()?;
         client.list_offsets(&topic, None, timestamp_ms).await.ok()?.get(&0).copied()

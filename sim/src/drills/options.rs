@@ -16,6 +16,9 @@ pub const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
+const ELR: &str = "eligible.leader.replicas.version";
+const METADATA: &str = "metadata.version";
+
 const UPGRADE: i8 = 1;
 const SAFE_DOWNGRADE: i8 = 2;
 
@@ -40,26 +43,38 @@ impl Drills {
                 Some(result),
             )?;
         }
-        for (max_version_level, upgrade_type) in [(0, SAFE_DOWNGRADE), (1, UPGRADE)] {
-            let feature = Text::from("eligible.leader.replicas.version");
+        self.features(node).await
+    }
+
+    async fn features(&self, node: usize) -> Outcome {
+        let (metadata, invalid) =
+            (self.checker.image().feature(METADATA), ErrorCode::InvalidUpdateVersion);
+        for (name, level, upgrade_type, code) in [
+            (ELR, 0, UPGRADE, invalid),
+            (ELR, 0, SAFE_DOWNGRADE, ErrorCode::None),
+            (ELR, 1, SAFE_DOWNGRADE, invalid),
+            (ELR, 1, UPGRADE, ErrorCode::None),
+            (ELR, 2, UPGRADE, invalid),
+            (ELR, -1, SAFE_DOWNGRADE, invalid),
+            ("nonsense", 1, UPGRADE, invalid),
+            (METADATA, metadata, UPGRADE, ErrorCode::None),
+            (METADATA, 1000, UPGRADE, invalid),
+            (METADATA, 14, SAFE_DOWNGRADE, invalid),
+        ] {
+            let before = self.checker.image().feature(name);
+            let (feature, max_version_level) = (Text::from(name), level);
             let update = FeatureUpdateKey {
                 feature,
                 max_version_level,
                 upgrade_type,
                 allow_downgrade: false,
             };
+            let what = format!("{update:?}");
             let request =
                 UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
-            expect_code(
-                "UpdateFeatures",
-                self.call(node, &request).await?.error_code,
-                ErrorCode::None,
-            )?;
-            expect(
-                "eligible replicas",
-                self.checker.image().elr_enabled(),
-                max_version_level == 1,
-            )?;
+            expect_code(&what, self.call(node, &request).await?.error_code, code)?;
+            let after = self.checker.image().feature(name);
+            expect(&what, after, if code == invalid { before } else { level })?;
         }
         Ok(())
     }

@@ -54,16 +54,14 @@ impl Drills {
         self.create(&[leader, follower], &[]).await?;
         within!(self, COMMIT_MS, self.takes_records(leader).await);
         self.sleep(12_000).await;
+        let before = self.partition();
         // Less than `replica.lag.time.max.ms`.
         self.world.disk(follower).stall(std::time::Duration::from_millis(1000));
         within!(self, 1000 + PROMPT_MS, self.takes_records(leader).await);
         self.sleep(3000).await;
         within!(self, COMMIT_MS, self.takes_records(leader).await);
-        expect(
-            "leader epoch and in-sync set",
-            (self.partition().leader_epoch.0, self.partition().isr.len()),
-            (0, 2),
-        )?;
+        expect("leader epoch and in-sync set", (before.leader_epoch.0, before.isr.len()), (0, 2))?;
+        expect("partition", self.partition(), before)?;
         self.sleep(3000).await;
         let mut client = self.client(leader);
         let topic = client.topic(&self.topic).await.map_err(|error| error.to_string())?;
@@ -105,7 +103,7 @@ impl Drills {
         self.alter(node, &broker, (DELETE, &rate, "")).await
     }
 
-    async fn reassign(&self, node: usize, to: Option<&[usize]>) -> Outcome<i16> {
+    pub(super) async fn reassign(&self, node: usize, to: Option<&[usize]>) -> Outcome<i16> {
         let replicas = to.map(|nodes| nodes.iter().map(|node| id_of(*node).0).collect());
         let partitions = vec![ReassignablePartition { partition_index: 0, replicas }];
         let topics = vec![ReassignableTopic { name: self.topic.clone(), partitions }];

@@ -23,12 +23,20 @@ pub enum Drill {
     ControllerFailover,
     PowerCutOfAll,
     Unregistration,
-    /// The last one: the node does not start again.
-    MetadataLost,
+    WrongPeers,
+    StaleClient,
+    AppendTimes,
+    RetryAfterRetention,
+    FailingRolls,
+    ManyPartitions,
+    DerivedFilesLost,
+    WrongDirectory,
+    /// The last one: the cluster does not recover.
+    RestoredBroker,
 }
 
 impl Drill {
-    const ALL: [Drill; 14] = [
+    const ALL: [Drill; 22] = [
         Drill::Options,
         Drill::RelaxedSyncs,
         Drill::StalledSenders,
@@ -42,15 +50,30 @@ impl Drill {
         Drill::ControllerFailover,
         Drill::PowerCutOfAll,
         Drill::Unregistration,
-        Drill::MetadataLost,
+        Drill::WrongPeers,
+        Drill::StaleClient,
+        Drill::AppendTimes,
+        Drill::RetryAfterRetention,
+        Drill::FailingRolls,
+        Drill::ManyPartitions,
+        Drill::DerivedFilesLost,
+        Drill::WrongDirectory,
+        Drill::RestoredBroker,
     ];
 
     /// Whether the plan has the nodes for it.
     pub fn fits(self, plan: &Plan) -> bool {
         let has_spares = plan.spare_brokers().len() >= 2;
         match self {
-            Drill::Options | Drill::RelaxedSyncs => true,
-            Drill::StalledSenders | Drill::MetadataLost => plan.nodes.len() == 1,
+            Drill::Options | Drill::RelaxedSyncs | Drill::AppendTimes => true,
+            Drill::StalledSenders
+            | Drill::WrongDirectory
+            | Drill::FailingRolls
+            | Drill::ManyPartitions => plan.nodes.len() == 1,
+            Drill::RetryAfterRetention | Drill::DerivedFilesLost => {
+                plan.nodes.len() == 1 && !plan.options.contains_key("producer.id.expiration.ms")
+            }
+            Drill::RestoredBroker => plan.pure_brokers().len() >= 2,
             Drill::FullDisk => plan.nodes.len() == 1 && !plan.has_second_dir(),
             Drill::DirectoryFailure => has_spares && plan.has_second_dir(),
             Drill::ControllerFailover => plan.controllers().count() >= 3,
@@ -71,6 +94,11 @@ impl Plan {
     pub fn spare_brokers(&self) -> Vec<usize> {
         let voters: Vec<usize> = self.controllers().collect();
         self.brokers().filter(|node| voters.len() >= 3 || !voters.contains(node)).collect()
+    }
+
+    /// The brokers that are not controllers.
+    pub fn pure_brokers(&self) -> Vec<usize> {
+        self.brokers().filter(|node| self.controllers().all(|voter| voter != *node)).collect()
     }
 
     pub(super) fn draw_drills(&mut self, prng: &mut Prng) {

@@ -410,7 +410,7 @@ impl<'a, E: Env> Member<'a, E> {
         loop {
             let verdict = self.compare_offsets().await?;
             if verdict.is_ok() || clock.now() >= until {
-                self.check(verdict);
+                self.check(verdict.or_else(|stale| self.workload.excuse_former_coordinator(stale)));
                 return Ok(());
             }
             self.coordinator = None;

@@ -296,7 +296,7 @@ impl<E: Env> Member<'_, E> {
         loop {
             let verdict = self.compare_offsets().await?;
             if verdict.is_ok() || clock.now() >= until {
-                self.check(verdict);
+                self.check(verdict.or_else(|stale| self.workload.excuse_former_coordinator(stale)));
                 return Ok(());
             }
             self.coordinator = None;

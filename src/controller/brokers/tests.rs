@@ -95,6 +95,16 @@ fn a_clean_stop_hands_over_and_a_clean_start_takes_back() {
 }
 
 #[test]
+fn a_disk_from_before_the_last_start_may_lack_records() {
+    let mut controller = controller();
+    let backed_up = epoch_of(&controller);
+    restart(&mut controller, 2, backed_up);
+    restart(&mut controller, 3, backed_up);
+    let state = partition(&controller, "durable").leader_recovery_state;
+    assert_eq!(state, LeaderRecoveryState::Recovering);
+}
+
+#[test]
 fn the_same_incarnation_again_keeps_its_epoch() {
     let mut controller = controller();
     let (before, epoch) = (partition(&controller, "durable"), epoch_of(&controller));

@@ -34,6 +34,12 @@ async fn try_start_with(
     env: &MemoryEnv,
     set: impl FnOnce(&mut Options),
 ) -> Result<(Started<MemoryEnv>, Flusher<MemoryEnv>), StartError> {
+    let (flusher, mut options) = directory_and_options(env);
+    set(&mut options);
+    Ok((start(env, flusher.clone(), options).await?, flusher))
+}
+
+fn directory_and_options(env: &MemoryEnv) -> (Flusher<MemoryEnv>, Options) {
     use crate::env::disk::Disk;
     env.disk().create_dir_all(Path::new(DIR)).unwrap();
     let directory_id = DirectoryId([101; 16]);
@@ -41,7 +47,7 @@ async fn try_start_with(
     let second = Duration::from_secs(1);
     let name = "CONTROLLER".to_owned();
     let endpoint = VoterEndpoint { name, host: "localhost".to_owned(), port: 9093 };
-    let mut options = Options {
+    let options = Options {
         metadata_dir: DIR.into(),
         directory_id,
         endpoints: vec![endpoint],
@@ -69,8 +75,7 @@ async fn try_start_with(
         snapshot_interval: None,
         settings: TestController::empty().settings,
     };
-    set(&mut options);
-    Ok((start(env, flusher.clone(), options).await?, flusher))
+    (flusher, options)
 }
 
 /// Starts the controller, and a broker that publishes everything at once.
@@ -154,6 +159,16 @@ async fn what_was_answered_survives_a_power_loss_at_any_time() {
         }
         assert_eq!(again.create("after").await, 0);
     }
+}
+
+#[tokio::test]
+async fn a_follower_that_has_fetched_nothing_closes_its_log() {
+    let env = memory_env();
+    let (flusher, mut options) = directory_and_options(&env);
+    (options.bootstrap_servers, options.raft.bootstrap_servers) =
+        (vec![("127.0.0.1".into(), 1)], 1);
+    let (started, _controller) = open(&env, flusher, options).await.unwrap();
+    started.quorum.close().await.unwrap();
 }
 
 #[tokio::test]

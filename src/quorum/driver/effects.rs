@@ -15,7 +15,9 @@ use crate::log::atomic_write;
 use crate::log::truncate::TruncateError;
 use crate::quorum::driver::error::QuorumError;
 use crate::quorum::driver::open::io_error;
-use crate::quorum::driver::{LedEpoch, Replica, Shared, SlowEffect, disk_full, probes};
+use crate::quorum::driver::{
+    LedEpoch, QuorumStatus, Replica, Shared, SlowEffect, disk_full, probes,
+};
 use crate::quorum::raft::Effect;
 use crate::quorum::snapshot::{self, SnapshotId};
 use crate::quorum::state::{self, QuorumState};
@@ -44,7 +46,7 @@ impl<E: Env> Shared<E> {
                     self.changed.notify_waiters();
                 }
                 Effect::StopLeading => {
-                    self.status.send_modify(|status| status.led = None);
+                    self.status.send_modify(QuorumStatus::on_leadership_lost);
                     self.changed.notify_waiters();
                 }
                 Effect::Respond { request, response } => {

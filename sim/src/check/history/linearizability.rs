@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// effect, as far as that order is this much shorter. About as many calls as overlap.
 const GUESS_COST: i64 = 10;
 
+/// Bounds the memory: each call without an answer adds an order to the queue at every step.
+const QUEUED_MAX: usize = 1_000_000;
+
 /// What one object does, one call after another.
 pub trait Model<C> {
     type State: Clone + Ord;
@@ -63,7 +66,7 @@ pub fn explain<C, M: Model<C>>(
         if !tried.insert((beginning.done.clone(), beginning.state.clone())) {
             continue;
         }
-        if tried.len() > orders_max {
+        if tried.len() > orders_max || ahead.0.len() > QUEUED_MAX {
             return Verdict::Undecided;
         }
         let (explained, _) = beginning.done.count(spans);

@@ -70,7 +70,8 @@ impl TimestampChecker<'_> {
             // To a batch that it knows again a broker says the time it has, whosever that is.
             let known_again = first.append_ms.is_none() && batch.attempts != 1;
             // With acks=1 it may be lost, and come to the same offset when it is sent once more.
-            let may_be_resent = batch.acks != -1 && batch.sequence.is_some();
+            let may_be_resent =
+                batch.acks != -1 && (batch.sequence.is_some() || batch.attempts != 1);
             let stands = first.record == batch.records[0] && !known_again && !may_be_resent;
             if stands && first.append_ms != Some(told) {
                 let evidence = format!(

@@ -21,7 +21,17 @@ pub fn recovered(
             derived.push((batch.epoch, batch.base.max(start)));
         }
     }
-    let known: Epochs = told.iter().copied().filter(|(_, begins)| *begins < end).collect();
+    let mut known: Epochs = told.iter().copied().filter(|(_, begins)| *begins < end).collect();
+    // A compacted log may begin with a gap, which belongs to the epoch of the deleted records before it.
+    if let (Some(&(epoch, first)), Some(&(earlier, begins))) = (derived.first(), known.first())
+        && begins == start
+        && start < first
+    {
+        match earlier < epoch {
+            true => drop(known.remove(0)),
+            false => known[0].1 = first,
+        }
+    }
     if known != derived {
         let evidence = format!(
             "{log} was opened with {start} to {end} and knows of epochs {told:?}; its batches say \

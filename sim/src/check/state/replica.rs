@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ottla::env::probe::Cause;
-use ottla::types::{LeaderEpoch, Offset};
+use ottla::types::{LeaderEpoch, Offset, TopicId};
 
 use super::batches::{Batches, Change};
 use super::expired_fetches::HighWatermarkAdvance;
@@ -159,7 +159,10 @@ impl Replica {
         let lost = self.batches.truncate(first, end);
         // Where it begins anew, all its segments are replaced one after another.
         let begins_anew = end > self.end || start == end;
-        let kept = |known: Offset| if begins_anew { Offset(0) } else { known.min(end) };
+        // A partition still knows where it began. The metadata log has a snapshot for that.
+        let is_metadata = self.log.topic == TopicId::METADATA;
+        let lowest = if is_metadata { Offset(0) } else { self.start.min(start) };
+        let kept = |known: Offset| known.min(if begins_anew { lowest } else { end });
         self.durable_end = kept(self.durable_end);
         self.acknowledged_end = kept(self.acknowledged_end);
         self.compared_end = self.compared_end.min(end);

@@ -58,6 +58,7 @@ macro_rules! story {
 
 pub const STORIES: &[Story] = &[
     story!(lost_truncation, 3, Reaches(ReplicaTruncated)),
+    story!(lost_full_truncation, 3, Reaches(ReplicaTruncated)),
     story!(leader_loses_unsynced_tail, 3, Reaches(LeaderChanged)),
     story!(copied_but_not_synced, 3, Reaches(LeaderChanged)),
     story!(last_replica_standing, 5, Reaches(EligibleReplicaElected)),
@@ -96,6 +97,13 @@ pub const STORIES: &[Story] = &[
 /// A former leader truncates, copies other records to the same offsets, and loses its power.
 fn lost_truncation(s: &mut Script) {
     s.isolate(LEADER, 7000).at(7000).when(ReplicaTruncated).within(20).power_loss([LEADER], 0);
+}
+
+/// Retention passes a follower. It removes all its segments, and loses its power before the new one is durable.
+fn lost_full_truncation(s: &mut Script) {
+    s.option("log.retention.check.interval.ms", 500);
+    s.topic_option("retention.bytes", 0).topic_option("segment.ms", 300);
+    s.at(2000).isolate(1, 8000).at(10_000).when(ReplicaTruncated).power_loss([1], 0);
 }
 
 /// The followers have records that their leader loses, and it is back at once.

@@ -1,0 +1,225 @@
+//! Drills at the listener of the controllers: requests of nodes that are behind, or wrongly configured.
+
+use ottla::client::{Client, ClientOptions};
+use ottla::protocol::error::ErrorCode::{
+    self, DuplicateBrokerRegistration, FencedLeaderEpoch, InconsistentClusterId,
+    InvalidRegistration, InvalidRequest, InvalidUpdateVersion, InvalidVoterKey, NotController,
+    StaleBrokerEpoch, UnknownTopicId, UnknownTopicOrPartition, UnsupportedVersion,
+};
+use ottla::protocol::frame::{decode_response, encode_request};
+use ottla::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
+use ottla::protocol::messages::alter_partition_request::{
+    self as alter, AlterPartitionRequest, BrokerState,
+};
+use ottla::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use ottla::protocol::messages::broker_registration_request::{BrokerRegistrationRequest, Feature};
+use ottla::protocol::messages::delete_topics_request::DeleteTopicsRequest;
+use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla::protocol::messages::envelope_request::EnvelopeRequest;
+use ottla::protocol::messages::metadata_request::MetadataRequest;
+use ottla::protocol::messages::vote_request::{self as vote, VoteRequest};
+use ottla::protocol::wire::writer::Writer;
+use ottla::protocol::wire::{Request, Text};
+use ottla::types::DirectoryId;
+
+use super::{Drills, Outcome, expect, expect_code};
+use crate::broker::CLUSTER_ID;
+use crate::check::state::replication::id_of;
+use crate::net::address_of;
+use crate::plan::CONTROLLER_PORT;
+use crate::plan::fault::ReplicatedLog;
+
+const STRANGER: i32 = 99;
+const CONTROLLER_ENDPOINTS: i8 = 2;
+
+/// What makes a valid request wrong, and the error for that.
+type Case<'a, R> = (&'a (dyn Fn(&mut R) + Sync), ErrorCode);
+
+impl Drills {
+    /// Each gets Kafka's error code, and changes nothing.
+    pub(super) async fn wrong_peers(&mut self) -> Outcome {
+        let nodes = self.two_brokers();
+        self.create(&nodes, &[]).await?;
+        // Until the brokers have reported their directories.
+        self.sleep(15_000).await;
+        let state = || (self.partition(), self.checker.controller_elections(), self.is_healthy());
+        let before = state();
+        self.wrong_registrations(nodes[0]).await?;
+        self.wrong_proposals(nodes).await?;
+        self.wrong_votes().await?;
+        let (broker_id, broker_epoch) = (id_of(nodes[0]).0, self.broker_epoch(nodes[0])? - 1);
+        let fence = BrokerHeartbeatRequest {
+            broker_id,
+            broker_epoch,
+            want_fence: true,
+            ..Default::default()
+        };
+        expect_code("heartbeat", self.ask(&fence).await?.error_code, StaleBrokerEpoch)?;
+        let ids = AllocateProducerIdsRequest { broker_id, broker_epoch };
+        expect_code("producer ids", self.ask(&ids).await?.error_code, StaleBrokerEpoch)?;
+        expect("partition, elections and health", state(), before)?;
+        self.describe_controllers().await?;
+        self.envelopes().await
+    }
+
+    async fn wrong_registrations(&self, node: usize) -> Outcome {
+        let image = self.checker.image();
+        let known = image.broker(id_of(node)).ok_or("not registered")?;
+        let features = known.features.iter().map(|(name, range)| Feature {
+            name: Text::new(name),
+            min_supported_version: range.min,
+            max_supported_version: range.max,
+        });
+        let valid = BrokerRegistrationRequest {
+            broker_id: STRANGER,
+            cluster_id: CLUSTER_ID.into(),
+            features: features.collect(),
+            log_dirs: vec![DirectoryId([99; 16])],
+            ..Default::default()
+        };
+        let cases: &[Case<'_, BrokerRegistrationRequest>] = &[
+            (&|it| it.cluster_id = "other".into(), InconsistentClusterId),
+            (&|it| it.broker_id = known.id.0, DuplicateBrokerRegistration),
+            (&|it| it.features.clear(), UnsupportedVersion),
+            (&|it| it.log_dirs.clear(), InvalidRegistration),
+            (&|it| it.log_dirs.push(it.log_dirs[0]), InvalidRegistration),
+            (&|it| it.log_dirs.push(DirectoryId::ZERO), InvalidRegistration),
+            (&|it| it.log_dirs.push(known.directories[0]), InvalidRegistration),
+        ];
+        self.expect_errors(&valid, cases, |response| response.error_code).await
+    }
+
+    async fn wrong_proposals(&self, [leader, follower]: [usize; 2]) -> Outcome {
+        fn proposal(request: &mut AlterPartitionRequest) -> &mut alter::PartitionData {
+            &mut request.topics[0].partitions[0]
+        }
+        let member = |broker_id| BrokerState { broker_id, broker_epoch: -1 };
+        let partitions = vec![alter::PartitionData {
+            leader_epoch: self.partition().leader_epoch.0,
+            partition_epoch: self.partition().partition_epoch,
+            new_isr_with_epochs: vec![member(id_of(leader).0)],
+            ..Default::default()
+        }];
+        let valid = AlterPartitionRequest {
+            broker_id: id_of(leader).0,
+            broker_epoch: self.broker_epoch(leader)?,
+            topics: vec![alter::TopicData { topic_id: self.topic_id()?, partitions }],
+        };
+        let other = (id_of(follower).0, self.broker_epoch(follower)?);
+        let cases: &[Case<'_, AlterPartitionRequest>] = &[
+            (&|it| it.broker_epoch -= 1, StaleBrokerEpoch),
+            (&|it| (it.broker_id, it.broker_epoch) = other, InvalidRequest),
+            (&|it| it.topics[0].topic_id.0[0] ^= 1, UnknownTopicId),
+            (&|it| proposal(it).partition_index = 1, UnknownTopicOrPartition),
+            (&|it| proposal(it).leader_epoch -= 1, FencedLeaderEpoch),
+            (&|it| proposal(it).leader_epoch += 1, NotController),
+            (&|it| proposal(it).partition_epoch -= 1, InvalidUpdateVersion),
+            (&|it| proposal(it).partition_epoch += 1, NotController),
+            (&|it| proposal(it).leader_recovery_state = 1, InvalidRequest),
+            (&|it| proposal(it).new_isr_with_epochs[0] = member(other.0), InvalidRequest),
+            (&|it| proposal(it).new_isr_with_epochs.push(member(STRANGER)), InvalidRequest),
+            (&|it| proposal(it).new_isr_with_epochs.extend_from_within(..), InvalidRequest),
+        ];
+        self.expect_errors(&valid, cases, |response| {
+            response.topics.first().map_or(response.error_code, |it| it.partitions[0].error_code)
+        })
+        .await
+    }
+
+    async fn wrong_votes(&self) -> Outcome {
+        fn ballot(request: &mut VoteRequest) -> &mut vote::PartitionData {
+            &mut request.topics[0].partitions[0]
+        }
+        let asked =
+            vote::PartitionData { replica_id: STRANGER, pre_vote: true, ..Default::default() };
+        let topic =
+            vote::TopicData { topic_name: "__cluster_metadata".into(), partitions: vec![asked] };
+        let (cluster_id, voter_id) = (Some(CLUSTER_ID.into()), id_of(self.controller()).0);
+        let mut valid = VoteRequest { cluster_id, voter_id, topics: vec![topic] };
+        let told = self.ask(&valid).await?.topics.pop().ok_or("no topic")?.partitions.remove(0);
+        expect("leader and vote", (told.leader_id, told.vote_granted), (voter_id, false))?;
+        ballot(&mut valid).replica_epoch = told.leader_epoch;
+        let cases: &[Case<'_, VoteRequest>] = &[
+            (&|it| it.cluster_id = Some("other".into()), InconsistentClusterId),
+            (&|it| it.topics.extend_from_within(..), InvalidRequest),
+            (&|it| it.voter_id = STRANGER, InvalidVoterKey),
+            (&|it| ballot(it).partition_index = 1, InvalidRequest),
+            (&|it| ballot(it).replica_epoch -= 1, FencedLeaderEpoch),
+            (&|it| ballot(it).last_offset = -1, InvalidRequest),
+            (&|it| ballot(it).last_offset_epoch = told.leader_epoch + 1, InvalidRequest),
+        ];
+        self.expect_errors(&valid, cases, |response| {
+            response.topics.first().map_or(response.error_code, |it| it.partitions[0].error_code)
+        })
+        .await
+    }
+
+    /// As `--bootstrap-controller` does (KIP-919).
+    async fn describe_controllers(&self) -> Outcome {
+        let request =
+            DescribeClusterRequest { endpoint_type: CONTROLLER_ENDPOINTS, ..Default::default() };
+        let response = self.ask(&request).await?;
+        expect("active controller", response.controller_id, id_of(self.controller()).0)?;
+        let listed = response.brokers.iter().map(|it| (it.broker_id, it.host.to_string(), it.port));
+        let endpoint = |node| (id_of(node).0, address_of(node).to_string(), CONTROLLER_PORT.into());
+        expect(
+            "controllers",
+            listed.collect::<Vec<_>>(),
+            self.plan.controllers().map(endpoint).collect(),
+        )
+    }
+
+    /// As a broker of Kafka forwards requests (KIP-590).
+    async fn envelopes(&self) -> Outcome {
+        let topic_names = vec![self.topic.clone()];
+        let deletion = envelope(
+            &DeleteTopicsRequest { topic_names, timeout_ms: 5000, ..Default::default() },
+            5,
+        );
+        for wrong in [envelope(&deletion, 0), envelope(&MetadataRequest::default(), 12)] {
+            expect_code("Envelope", self.ask(&wrong).await?.error_code, InvalidRequest)?;
+        }
+        let inner = self.ask(&deletion).await?.response_data.ok_or("no response")?;
+        let (_, inner) =
+            decode_response::<DeleteTopicsRequest>(inner, 5).map_err(|it| it.to_string())?;
+        expect("error codes", inner.responses.iter().map(|it| it.error_code).collect(), vec![0])?;
+        expect("the topic exists", self.checker.has_topic(&self.topic), false)
+    }
+
+    async fn expect_errors<R: Request + Clone>(
+        &self,
+        valid: &R,
+        cases: &[Case<'_, R>],
+        error_code: fn(R::Response) -> i16,
+    ) -> Outcome {
+        for (change, wanted) in cases {
+            let mut request = valid.clone();
+            change(&mut request);
+            let got = error_code(self.ask(&request).await?);
+            expect_code(&format!("{request:?}"), got, *wanted)?;
+        }
+        Ok(())
+    }
+
+    fn controller(&self) -> usize {
+        self.checker.nodes_by_role(&self.plan, ReplicatedLog::Metadata)[0]
+    }
+
+    fn broker_epoch(&self, node: usize) -> Outcome<i64> {
+        Ok(self.checker.image().active_epoch(id_of(node)).ok_or("not active")?.0)
+    }
+
+    /// Asks the active controller.
+    async fn ask<R: Request>(&self, request: &R) -> Outcome<R::Response> {
+        let bootstrap = vec![(address_of(self.controller()).to_string(), CONTROLLER_PORT)];
+        let options = ClientOptions { bootstrap, ..ClientOptions::default() };
+        let response = Client::new(self.env.clone(), options).call(None, request).await;
+        response.map_err(|error| error.to_string())
+    }
+}
+
+fn envelope<R: Request>(request: &R, version: i16) -> EnvelopeRequest {
+    let frame = encode_request(&mut Writer::new(), version, 1, None, request);
+    let request_data = frame.expect("it has the fields of its version").to_bytes().slice(4..);
+    EnvelopeRequest { request_data, ..EnvelopeRequest::default() }
+}

@@ -1,0 +1,183 @@
+//! Drills in which somebody changes the files of a node that does not run.
+//!
+//! The state checkers cannot follow a disk that goes back in time. So they do not watch the node meanwhile,
+//! and it gets its true disk back afterwards.
+
+use std::path::{Path, PathBuf};
+
+use ottla::client::fetch::{FetchOptions, LATEST};
+use ottla::types::Offset;
+
+use super::{Drills, Outcome, PATIENCE_MS, expect};
+use crate::check::state::log_dir;
+use crate::disk::files_below;
+use crate::disk::volume::Volume;
+use crate::plan::DATA_DIR;
+use crate::world::Kill;
+
+const THREE_VOTERS: &str = r#"{"leaderId":2,"leaderEpoch":7000,"votedId":-1,"data_version":0,
+    "currentVoters":[{"voterId":1},{"voterId":2},{"voterId":3}]}"#;
+
+/// What is done to a disk, and words of the error that it must cause.
+type Mistake<'a> = (&'a (dyn Fn(&mut Volume) + Sync), &'a str);
+
+fn remove_files(volume: &mut Volume, dir: &Path, ending: &str) {
+    for path in files_below(volume, dir).iter().filter(|it| ends_with(it, ending)) {
+        volume.remove(path).expect("it was listed");
+    }
+}
+
+fn ends_with(path: &Path, ending: &str) -> bool {
+    path.to_string_lossy().ends_with(ending)
+}
+
+fn restore_dir(volume: &mut Volume, backup: &Volume, dir: &Path) {
+    remove_files(volume, dir, "");
+    files_below(backup, dir).iter().for_each(|path| volume.put(path, backup.get(path)));
+}
+
+impl Drills {
+    /// A node does not serve a directory that is not its own, or not whole, and says why.
+    pub(super) async fn wrong_directory(&mut self) -> Outcome {
+        self.create(&[0], &[]).await?;
+        let backup = self.stopped(0).await?;
+        // Each start begins a leader epoch.
+        for _ in 0..3 {
+            self.world.start(0);
+            within!(self, PATIENCE_MS, self.takes_records(0).await);
+            self.stopped(0).await?;
+        }
+        let (disk, root) = (self.stopped(0).await?, Path::new(DATA_DIR));
+        let (metadata, log) = (root.join("__cluster_metadata-0"), self.dir_of_log(&disk));
+        let identity = root.join("meta.properties");
+        let other = String::from_utf8_lossy(&disk.get(&identity)).replace("node.id=1", "node.id=2");
+        let mistakes: [Mistake<'_>; 6] = [
+            (&|it| remove_files(it, &metadata, ""), "there is no metadata log"),
+            (&|it| restore_dir(it, &backup, &metadata), "metadata log"),
+            (&|it| it.put(&metadata.join("quorum-state"), THREE_VOTERS), "voters"),
+            (&|it| it.put(&identity, other.clone()), "belongs to node.id 2"),
+            (&|it| remove_files(it, root, "meta.properties"), "has no meta.properties"),
+            (&|it| it.mounts.push(log.clone()), "another file system"),
+        ];
+        for (mistake, words) in mistakes {
+            let mut volume = disk.clone();
+            mistake(&mut volume);
+            self.start_unwatched(0, volume);
+            within!(self, PATIENCE_MS, !self.world.is_running(0) || self.world.is_serving(0));
+            let exit = self.world.exits(0).pop().filter(|_| !self.world.is_serving(0));
+            let is_named = matches!(&exit, Some(Err(why)) if why.contains(words));
+            expect(&format!("{words:?} in {exit:?}"), is_named, true)?;
+        }
+        // Only the records can tell that this metadata is old.
+        let mut volume = backup.clone();
+        restore_dir(&mut volume, &disk, &log);
+        self.start_unwatched(0, volume);
+        within!(self, PATIENCE_MS, self.world.is_serving(0));
+        expect("written in an older epoch", self.takes_records(0).await, false)?;
+        self.start_watched(0, disk);
+        Ok(())
+    }
+
+    /// The records are enough: all other files of a log are rebuilt from them.
+    pub(super) async fn derived_files_lost(&mut self) -> Outcome {
+        const RECORDS: i32 = 14;
+        self.create(&[0], &[("segment.index.bytes", "60"), ("index.interval.bytes", "1")]).await?;
+        let (producer, first_ms) = (self.new_producer(0).await?, self.world.clock(0).wall_ms());
+        let time_of = |sequence| first_ms + i64::from(sequence);
+        for sequence in 0..RECORDS {
+            self.produce_in_sequence(0, (producer, sequence), time_of(sequence)).await?;
+        }
+        if self.prng.happens(0.5) {
+            self.sleep(self.prng.fork(3).between(0..90_000)).await;
+            self.world.kill(0, Kill::Process);
+        }
+        let disk = self.stopped(0).await?;
+        let mut derived = files_below(&disk, &self.dir_of_log(&disk));
+        derived.retain(|path| !ends_with(path, ".log"));
+        let checkpoints = files_below(&disk, Path::new(DATA_DIR)).into_iter();
+        derived
+            .extend(checkpoints.filter(|path| ends_with(path, "recovery-point-offset-checkpoint")));
+        for share in [0.2, 0.5, 1.0] {
+            let mut volume = disk.clone();
+            for path in &derived {
+                match self.prng.happens(share) {
+                    // Indexes have no checksum, so a start cannot notice damage in them.
+                    true if !ends_with(path, "index") && self.prng.happens(0.5) => {
+                        volume.put(path, "damaged");
+                    }
+                    true => volume.remove(path).expect("it was listed"),
+                    false => {}
+                }
+            }
+            self.start_unwatched(0, volume);
+            within!(
+                self,
+                PATIENCE_MS,
+                self.offset(0, LATEST).await == Some(Offset(RECORDS.into()))
+            );
+            for sequence in 0..RECORDS {
+                let offset = Some(Offset(sequence.into()));
+                expect("offset by time", self.offset(0, time_of(sequence)).await, offset)?;
+                expect("first batch", self.first_batch(0, sequence.into()).await, offset)?;
+            }
+            for sequence in [RECORDS - 1, RECORDS] {
+                let offset = self.produce_in_sequence(0, (producer, sequence), time_of(sequence));
+                expect("offset of a batch", offset.await?, sequence.into())?;
+            }
+        }
+        self.start_watched(0, disk);
+        Ok(())
+    }
+
+    /// A broker with the disk of another one does not start. With a backup of its own it is not elected.
+    pub(super) async fn restored_broker(&mut self) -> Outcome {
+        let [restored, other, ..] = self.plan.pure_brokers()[..] else { unreachable!("it fits") };
+        self.create(&[other, restored], &[("min.insync.replicas", "2")]).await?;
+        let backup = self.stopped(restored).await?;
+        self.world.start(restored);
+        within!(self, PATIENCE_MS, self.is_healthy() && self.takes_records(other).await);
+        self.stopped(restored).await?;
+        let foreign = self.stopped(other).await?;
+        self.start_unwatched(restored, foreign);
+        within!(self, PATIENCE_MS, !self.world.is_running(restored));
+        self.start_unwatched(restored, backup);
+        within!(self, PATIENCE_MS, !self.checker.is_fenced(restored));
+        self.sleep(10_000).await;
+        expect("leader", self.leader(), None)
+    }
+
+    /// Stops the node in order, if it runs, and copies its disk.
+    async fn stopped(&self, node: usize) -> Outcome<Volume> {
+        self.stop(node);
+        within!(self, PATIENCE_MS, !self.world.is_running(node));
+        Ok(self.world.disk(node).with_volume(Volume::clone))
+    }
+
+    fn start_unwatched(&self, node: usize, volume: Volume) {
+        self.world.set_watched(node, false);
+        self.start_with(node, volume);
+    }
+
+    fn start_watched(&self, node: usize, volume: Volume) {
+        self.start_with(node, volume);
+        self.world.set_watched(node, true);
+    }
+
+    fn start_with(&self, node: usize, volume: Volume) {
+        self.world.kill(node, Kill::Process);
+        self.world.disk(node).restore(volume);
+        self.world.start(node);
+    }
+
+    fn dir_of_log(&self, volume: &Volume) -> PathBuf {
+        log_dir(volume, &format!("{}-0", self.topic))
+    }
+
+    /// Where the first batch of a fetch begins.
+    async fn first_batch(&self, node: usize, from: i64) -> Option<Offset> {
+        let mut client = self.client(node);
+        let topic = client.topic(&self.topic).await.ok()?;
+        let fetched = client.fetch(&topic, 0, Offset(from), &FetchOptions::default()).await.ok()?;
+        Some(fetched.batches().ok()?.first()?.base_offset())
+    }
+}

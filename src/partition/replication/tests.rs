@@ -1,0 +1,67 @@
+//! What the checkpoints say while a follower truncates its log.
+
+use super::*;
+use crate::directory::flusher::Flusher;
+use crate::env::tokio::TokioEnv;
+use crate::log::Log;
+use crate::metadata::topic::PartitionRegistration;
+use crate::types::{DirectoryId, TopicId};
+
+const START: Offset = Offset(5);
+
+type Follower = Arc<Partition<TokioEnv>>;
+
+async fn follower(dir: &tempfile::TempDir) -> Follower {
+    let (env, id) = (TokioEnv::new(tokio::runtime::Handle::current()), TopicId([1; 16]));
+    let log = Log::create_anew(env.clone(), dir.path(), id, Arc::default(), START, 0).await;
+    let flusher = Flusher::start(&env, dir.path(), DirectoryId([1; 16]));
+    Partition::new(
+        &env,
+        ("t".into(), id, 0),
+        NodeId(1),
+        log.unwrap(),
+        START,
+        Arc::default(),
+        flusher,
+    )
+}
+
+/// The broker with the id `epoch` is elected, and its log is empty `at` that offset.
+fn begin(follower: &Follower, epoch: i32, at: i64) -> (ReplicaFetch, ReplicaTruncation) {
+    let registration = PartitionRegistration {
+        replicas: [1, 2, 3].map(NodeId).into(),
+        leader: Some(NodeId(epoch)),
+        leader_epoch: LeaderEpoch(epoch),
+        partition_epoch: epoch,
+        ..PartitionRegistration::default()
+    };
+    follower.on_registration(&registration, |_| None);
+    let (fetch, _) = follower.begin_replica_fetch().unwrap();
+    let result = ReplicaFetchResult::OutOfRange { log_start: Offset(at), log_end: Offset(at) };
+    let truncation = follower.on_replica_fetched(&fetch, &result, &[]).unwrap().unwrap();
+    follower.begin_truncation(&fetch, truncation);
+    (fetch, truncation)
+}
+
+#[tokio::test]
+async fn the_fetcher_of_an_earlier_leader_does_not_end_a_truncation() {
+    let dir = tempfile::tempdir().unwrap();
+    let follower = follower(&dir).await;
+    let recovery_point = || follower.offsets_to_checkpoint().unwrap().recovery_point;
+    let (earlier, later) = (begin(&follower, 2, 8), begin(&follower, 3, 9));
+    follower.begin_truncation(&earlier.0, earlier.1);
+    follower.truncate(&earlier.0, earlier.1).await.unwrap();
+    assert_eq!(recovery_point(), Offset(0));
+    follower.truncate(&later.0, later.1).await.unwrap();
+    assert_eq!(recovery_point(), Offset(9));
+}
+
+#[tokio::test]
+async fn a_log_without_segments_begins_at_the_lower_of_its_old_and_new_start() {
+    for (new_start, checkpointed) in [(9, START), (2, Offset(2))] {
+        let dir = tempfile::tempdir().unwrap();
+        let follower = follower(&dir).await;
+        begin(&follower, 2, new_start);
+        assert_eq!(follower.offsets_to_checkpoint().unwrap().log_start, Some(checkpointed));
+    }
+}
