@@ -31,6 +31,8 @@ use crate::partition::relocation::CopySource;
 use crate::protocol::records::batch::{Batch, BatchError};
 use crate::types::{LeaderEpoch, Offset, TopicIdPartition, Uuid};
 
+/// The pause while a partition is truncated, or its in-sync set changes.
+const BUSY_BACKOFF: Duration = Duration::from_millis(100);
 const CHUNK_BYTES: u32 = 1 << 20;
 /// The copy is synced from time to time, so that the last sync is short.
 const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
@@ -277,19 +279,22 @@ impl<E: Env> Broker<E> {
         moving: &Arc<LogMove<E>>,
         mut copy: LogCopy<E>,
     ) -> Result<(), MoveError> {
-        let _alone = self.applying_metadata.lock().await;
-        let _working = self.disk_work.read().await;
         let LogMove { partition, to, .. } = &**moving;
-        let hosted = self.partitions.get(key).filter(|hosted| Arc::ptr_eq(hosted, partition));
-        let from = self.partitions.directory_of(key).filter(|_| hosted.is_some());
-        let from = from.ok_or(MoveError::Cancelled)?;
-        if !self.log_moves.is_current(key, moving) {
-            return Err(MoveError::Cancelled);
-        }
-        if !partition.begin_replacement() {
-            let is_served = partition.unavailable().is_none();
-            return Err(if is_served { MoveError::Truncated } else { MoveError::Cancelled });
-        }
+        let (from, _locks) = loop {
+            let locks = (self.applying_metadata.lock().await, self.disk_work.read().await);
+            let hosted = self.partitions.get(key).filter(|hosted| Arc::ptr_eq(hosted, partition));
+            let from = self.partitions.directory_of(key).filter(|_| hosted.is_some());
+            let from = from.ok_or(MoveError::Cancelled)?;
+            if !self.log_moves.is_current(key, moving) || partition.unavailable().is_some() {
+                return Err(MoveError::Cancelled);
+            }
+            let epoch = self.image().partition(key.0, key.1).map_or(-1, |it| it.partition_epoch);
+            if partition.begin_replacement(epoch) {
+                break (from, locks);
+            }
+            drop(locks);
+            self.env.clock().sleep(BUSY_BACKOFF).await;
+        };
         let name = TopicPartition::new(&*partition.topic, partition.index);
         if let Err(error) = self.complete_copy(moving, &mut copy, &name, &from).await {
             partition.abandon_replacement();

@@ -52,15 +52,20 @@ impl<E: Env> Partition<E> {
         read_bytes(&plan.resolve().await.map_err(io::Error::other)?).await
     }
 
-    /// Refuses all requests from now on. Returns false if the partition is not served anyway.
-    pub fn begin_replacement(&self) -> bool {
+    /// Refuses all requests from now on. Returns false if the partition is not served anyway, or is busy.
+    ///
+    /// Its successor has only the metadata of `partition_epoch`. It would commit records without a replica that
+    /// this one has proposed for the in-sync set.
+    pub fn begin_replacement(&self, partition_epoch: i32) -> bool {
         let mut state = self.lock();
-        let is_served = state.unavailable.is_none() && state.truncation.is_none();
-        if is_served {
+        let is_ready = state.unavailable.is_none()
+            && state.truncation.is_none()
+            && state.replica.is_isr_settled(partition_epoch);
+        if is_ready {
             state.unavailable = Some(Unavailable::Moving);
             state.waiters.wake_all();
         }
-        is_served
+        is_ready
     }
 
     /// The copy could not be completed: this log is served again.

@@ -450,6 +450,12 @@ impl Replica {
         self.advance_and_wake(effects);
     }
 
+    /// Whether a leader knows no more about the in-sync set than the metadata of `partition_epoch` says.
+    pub fn is_isr_settled(&self, partition_epoch: i32) -> bool {
+        let Role::Leader(leader) = &self.role else { return true };
+        !leader.isr().is_pending() && self.partition_epoch <= partition_epoch
+    }
+
     /// The in-sync set that the controller has not confirmed yet.
     pub fn isr_proposal(&self) -> Option<IsrProposal> {
         let Role::Leader(leader) = &self.role else { return None };

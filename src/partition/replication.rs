@@ -44,7 +44,7 @@ pub(super) struct PendingTruncation {
     leader_epoch: LeaderEpoch,
     /// A log that ends before its recovery point looks damaged.
     pub recovery_point_max: Offset,
-    /// Set if all segments are removed. After a crash only the checkpoint may tell where the log was.
+    /// Set if all segments are removed. After a crash only the checkpoint may tell which offsets were used.
     pub log_start: Option<Offset>,
 }
 
@@ -246,7 +246,7 @@ impl<E: Env> Partition<E> {
             ReplicaTruncation::To(end) if end > state.log.start() => (end, None),
             // All segments are removed, one after another, so the log may end anywhere after a crash.
             ReplicaTruncation::To(start) | ReplicaTruncation::FullyAndStartAt(start) => {
-                (Offset(0), Some(start.min(state.log.start())))
+                (Offset(0), Some(start.min(state.log.end())))
             }
         };
         let leader_epoch = fetch.leader_epoch;

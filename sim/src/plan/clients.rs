@@ -427,6 +427,8 @@ impl Plan {
     /// May a broker forget an idempotent producer? It goes by its wall clock.
     pub fn producers_expire(&self) -> bool {
         let jumps = self.faults.iter().map(|planned| match planned.fault {
+            // A leader whose clock is behind writes times that are old for the next one.
+            Fault::WallJump { by_ms, .. } if self.nodes.len() > 1 => by_ms.abs(),
             Fault::WallJump { by_ms, .. } => by_ms.max(0),
             _ => 0,
         });

@@ -134,6 +134,7 @@ impl<E: Env> LogCleaning<E> {
         Ok(Filter {
             latest: keys.latest,
             mapped_end,
+            first_dirty,
             now_ms: self.now_ms,
             delete_retention_ms: self.options.delete_retention_ms,
             keeps_tombstones: self.options.keeps_tombstones,

@@ -53,6 +53,8 @@ pub struct Filter {
     pub latest: OffsetMap,
     /// All keys below this offset are in `latest`. Later records are kept.
     pub mapped_end: Offset,
+    /// Records from here on have not removed the older ones of their keys yet.
+    pub first_dirty: Offset,
     pub now_ms: i64,
     pub delete_retention_ms: i64,
     /// No delete horizon has passed, whatever the time is.
@@ -109,7 +111,9 @@ impl Filter {
         let is_unneeded = self.transactions.on_batch(batch);
         let begins_epoch =
             std::mem::replace(&mut self.last_epoch, batch.leader_epoch()) < batch.leader_epoch();
-        let horizon = batch.delete_horizon_ms();
+        // A tombstone may come from the leader with its time over. Here it begins when the deleted value goes.
+        let is_dirty = batch.last_offset() >= self.first_dirty && !batch.is_control();
+        let horizon = batch.delete_horizon_ms().filter(|_| !is_dirty);
         let is_over =
             !self.keeps_tombstones && horizon.is_some_and(|horizon| horizon <= self.now_ms);
         let (mut kept, mut has_tombstone) = (Vec::new(), false);
@@ -269,12 +273,23 @@ mod tests {
         producers: &BTreeMap<ProducerId, LastOfProducer>,
         aborted: &[AbortedTxn],
     ) -> Vec<Batch> {
+        clean_from(Offset(i64::MAX), log, now_ms, producers, aborted)
+    }
+
+    fn clean_from(
+        first_dirty: Offset,
+        log: &[Batch],
+        now_ms: i64,
+        producers: &BTreeMap<ProducerId, LastOfProducer>,
+        aborted: &[AbortedTxn],
+    ) -> Vec<Batch> {
         let latest = OffsetMap::new(100, 1 << 20, 0.9, [7; 16]);
         let transactions = || Transactions::new(aborted.iter().copied());
         let keys = DirtyKeys::new(latest, transactions(), Offset(0)).on_batches(log).unwrap();
         assert!(!keys.is_full());
         let mut filter = Filter {
             mapped_end: keys.mapped_end(),
+            first_dirty,
             latest: keys.latest,
             now_ms,
             delete_retention_ms: RETENTION_MS,
@@ -353,6 +368,8 @@ mod tests {
         let late = clean(&first, NOW_MS + RETENTION_MS, &BTreeMap::new(), &[]);
         assert_eq!(view(&late), [(2, 2, "b=1".to_owned())]);
         assert_eq!(late[0].base_offset(), Offset(1));
+        let copied = clean_from(Offset(1), &first, NOW_MS + RETENTION_MS, &BTreeMap::new(), &[]);
+        assert_eq!(copied[0].delete_horizon_ms(), Some(NOW_MS + 2 * RETENTION_MS));
     }
 
     #[test]

@@ -86,7 +86,7 @@ pub async fn load_tail<E: Env>(
                     invalid = Some(error);
                     break;
                 }
-                entry.take(&batch, base, scanner.at(), config);
+                entry.take(&batch, base, scanner.at(), config.index_interval_bytes);
                 end = batch.next_offset();
                 scanner.skip(&batch);
             }
@@ -145,7 +145,12 @@ pub async fn scan_segment<E: Env>(
                     invalid = Some(error.to_string());
                     break;
                 }
-                entry.take(&batch, base, scanner.at(), config);
+                // The next start trusts an entry below the recovery point. A power loss could keep a new one in
+                // the offset index, and take its timestamp from the time index.
+                let is_indexed = entry.last.is_some() && batch.last_offset() < trust.recovery_point;
+                let interval_bytes =
+                    if is_indexed { u32::MAX } else { config.index_interval_bytes };
+                entry.take(&batch, base, scanner.at(), interval_bytes);
                 learn_epoch(&batch, epochs, trust.epoch_max);
                 end = batch.next_offset();
                 scanner.skip(&batch);
@@ -300,13 +305,13 @@ impl Entry {
         Entry { position: 0, start: base, last: None, index, rebuild: true }
     }
 
-    fn take(&mut self, batch: &BatchHeader, base: Offset, at: u64, config: &LogConfig) {
+    fn take(&mut self, batch: &BatchHeader, base: Offset, at: u64, interval_bytes: u32) {
         let last = u32::try_from(batch.last_offset().0 - base.0).expect("checked by out_of_place");
         let position = u32::try_from(at).expect("no batch is read beyond SEGMENT_BYTES_MAX");
         let found = OffsetEntry { last, position };
         let (size, timestamp_ms) = (batch.size_bytes(), batch.max_timestamp_ms());
         if self.rebuild && self.last != Some(last) {
-            self.index.on_batch(found, size, timestamp_ms, config.index_interval_bytes);
+            self.index.on_batch(found, size, timestamp_ms, interval_bytes);
         } else {
             self.index.on_known_batch(found, size, timestamp_ms);
         }

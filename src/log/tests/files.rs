@@ -143,3 +143,22 @@ fn an_epoch_without_records_does_not_come_back_after_older_ones_were_copied() {
         assert_eq!(log.latest_epoch(), epoch);
     });
 }
+
+#[test]
+fn recovery_adds_no_index_entry_below_the_recovery_point() {
+    run(async {
+        let (env, config) = (memory(), LogConfig { index_interval_bytes: 300, ..small() });
+        let (mut log, _) = open(&env, &config, CheckpointState::default()).await.unwrap();
+        for (timestamp_ms, bytes) in (1..).zip([400, 10, 10, 10]) {
+            append(&mut log, &batch(1, bytes, timestamp_ms));
+        }
+        sync(&mut log).await;
+        checkpoint(&mut log).await;
+        append(&mut log, &batch(1, 10, 5));
+        let index_bytes = || env.disk().len(&Path::new(DIR).join("00000000000000000000.index"));
+        assert_eq!(index_bytes().unwrap(), 8);
+        let denser = LogConfig { index_interval_bytes: 1, ..config };
+        open(&env, &denser, unclean(log.recovery_point())).await.unwrap();
+        assert_eq!(index_bytes().unwrap(), 16, "one more, for the last batch");
+    });
+}

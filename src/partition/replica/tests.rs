@@ -229,6 +229,16 @@ fn a_change_that_may_have_been_applied_stays_possible() {
 }
 
 #[test]
+fn an_in_sync_set_is_settled_when_the_metadata_has_it() {
+    let mut replica = leader_of(&[NodeId(1)], &config(1, 1));
+    let known = replica.partition_epoch;
+    assert!(replica.is_isr_settled(known) && !replica.is_isr_settled(known - 1));
+    let end = replica.log_end.0;
+    fetch(&mut replica, NodeId(2), end, at(1));
+    assert!(replica.isr_proposal().is_some() && !replica.is_isr_settled(known));
+}
+
+#[test]
 fn fences_requests_of_other_epochs() {
     let replica = alone();
     assert_eq!(replica.check_leader(LeaderEpoch(-1)), Ok(()));

@@ -57,7 +57,7 @@ async fn the_fetcher_of_an_earlier_leader_does_not_end_a_truncation() {
 }
 
 #[tokio::test]
-async fn a_log_without_segments_begins_at_the_lower_of_its_old_and_new_start() {
+async fn a_log_without_segments_begins_at_the_lower_of_its_old_end_and_new_start() {
     for (new_start, checkpointed) in [(9, START), (2, Offset(2))] {
         let dir = tempfile::tempdir().unwrap();
         let follower = follower(&dir).await;

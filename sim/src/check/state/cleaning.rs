@@ -213,7 +213,7 @@ impl Latest<'_> {
             }
         }
         let begun = self.rules.now_ms.saturating_add(self.rules.delete_retention_ms);
-        let expected = before.batch.delete_horizon_ms().or(Some(begun));
+        let expected = self.horizon(before).or(Some(begun));
         let has_tombstone = after.records().any(|record| record.value.is_none());
         let horizon = after.batch.delete_horizon_ms();
         if has_tombstone && !after.known.is_control && horizon != expected {
@@ -225,8 +225,14 @@ impl Latest<'_> {
         Ok(())
     }
 
+    /// The time of a tombstone begins only when it has been cleaned in this log.
+    fn horizon(&self, whole: &Whole) -> Option<i64> {
+        let counts = whole.known.is_control || whole.known.end <= self.rules.first_dirty;
+        whole.batch.delete_horizon_ms().filter(|_| counts)
+    }
+
     fn may_go(&self, whole: &Whole, offset: Offset, record: &Record) -> bool {
-        let horizon = whole.batch.delete_horizon_ms();
+        let horizon = self.horizon(whole);
         let is_over = horizon.is_some_and(|horizon| horizon <= self.rules.now_ms);
         if whole.known.is_control {
             return is_over;
@@ -306,7 +312,7 @@ mod tests {
     const RULES: CleaningRules = CleaningRules {
         chosen_ms: 10_000,
         min_compaction_lag_ms: 1000,
-        first_dirty: Offset(0),
+        first_dirty: Offset(1),
         now_ms: 10_000,
         delete_retention_ms: 5000,
     };

@@ -159,10 +159,9 @@ impl Replica {
         let lost = self.batches.truncate(first, end);
         // Where it begins anew, all its segments are replaced one after another.
         let begins_anew = end > self.end || start == end;
-        // A partition still knows where it began. The metadata log has a snapshot for that.
-        let is_metadata = self.log.topic == TopicId::METADATA;
-        let lowest = if is_metadata { Offset(0) } else { self.start.min(start) };
-        let kept = |known: Offset| known.min(if begins_anew { lowest } else { end });
+        // The checkpoint tells a partition how far it was. The metadata log has a snapshot for that.
+        let is_forgotten = begins_anew && self.log.topic == TopicId::METADATA;
+        let kept = |known: Offset| if is_forgotten { Offset(0) } else { known.min(end) };
         self.durable_end = kept(self.durable_end);
         self.acknowledged_end = kept(self.acknowledged_end);
         self.compared_end = self.compared_end.min(end);

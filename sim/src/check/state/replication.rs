@@ -28,7 +28,13 @@ impl State {
         offset: Offset,
         epoch: LeaderEpoch,
     ) -> Verdict {
-        if offset > self.committed_log(log).end() && !self.was_committed(log, offset, epoch) {
+        // A follower that has begun anew at the start of its leader says nothing about any record.
+        let replica = &self.log_state(log).replica;
+        let is_empty = replica.has_followed && offset == replica.start;
+        if offset > self.committed_log(log).end()
+            && !is_empty
+            && !self.was_committed(log, offset, epoch)
+        {
             self.check_replicated(log, offset, epoch)?;
             self.committed_log(log).on_high_watermark(offset);
         }
