@@ -49,7 +49,9 @@ impl<E: Env> Broker<E> {
         for hosted in self.partitions.all() {
             let HostedPartition { partition, directory } = &hosted;
             let is_full = || !directory.flusher.reserve().is_intact();
-            if uncleanable.contains_key(&(partition.topic_id, partition.index)) {
+            let key = (partition.topic_id, partition.index);
+            // The copy of a log that moves may have a value, and not yet the tombstone that would be removed.
+            if uncleanable.contains_key(&key) || self.log_moves.has(key) {
                 continue;
             }
             // A log that cannot be read now is tried again in the next round.

@@ -87,6 +87,10 @@ impl<E: Env> LogMoves<E> {
         self.pending.lock().expect("nothing panics while it holds the moves")
     }
 
+    pub(super) fn has(&self, key: TopicIdPartition) -> bool {
+        self.lock().contains_key(&key)
+    }
+
     fn is_current(&self, key: TopicIdPartition, moving: &Arc<LogMove<E>>) -> bool {
         self.lock().get(&key).is_some_and(|current| Arc::ptr_eq(current, moving))
     }
@@ -201,7 +205,8 @@ impl<E: Env> Broker<E> {
         let source = partition.copy_source();
         let mut first = partition.read_to_copy(source.start, CHUNK_BYTES).await?;
         let first = Batch::split(&mut first)?.map(|batch| batch.header().base_offset());
-        let log_start = first.unwrap_or(source.start);
+        // Compaction may have removed the first batches. The log begins where it did all the same.
+        let log_start = first.map_or(source.start, |first| first.min(source.start));
         let unique = u128::from_be_bytes(Uuid::random(|| self.env.random_u64()).0);
         let path = to.files.path().join(name.directory_name(LogState::Future, unique));
         let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
