@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::marker::PhantomData;
+use std::pin::pin;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -138,6 +140,13 @@ impl<E: Env> Connection<E> {
         };
         let timed_out = CallError::TimedOut { api: ApiKey::ApiVersions, limit };
         clock.timeout(limit, exchange).await.unwrap_or(Err(timed_out))
+    }
+
+    /// Whether the peer has ended the connection since the last response. No response may be outstanding.
+    pub(super) fn is_closed(&mut self) -> bool {
+        assert_eq!(self.next_response_id, self.next_correlation_id, "no response is outstanding");
+        // Nothing but the end of the stream, or an error, comes without a request.
+        pin!(self.reader.read_u8()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
     /// The newest version of `api` that both sides support.

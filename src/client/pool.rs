@@ -57,6 +57,8 @@ impl<E: Env> ConnectionPool<E> {
         let slot = self.slot(to, purpose);
         let exchange = async {
             let mut place = slot.lock().await;
+            // The peer closes a connection that is idle for long, and may have restarted since.
+            place.take_if(Connection::is_closed);
             // The connection is put back only after its response was read. Otherwise the next call would
             // read the response to this one.
             let mut connection = match place.take() {

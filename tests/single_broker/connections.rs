@@ -7,6 +7,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ottla::client::ClientOptions;
+use ottla::client::pool::ConnectionPool;
+use ottla::env::tokio::TokioEnv;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::fetch_request::FetchRequest;
 use ottla::protocol::messages::incremental_alter_configs_request::{
@@ -98,6 +101,23 @@ fn silent_connections_are_closed() {
     half.expect_closed();
     // Waiting for an answer is not idling.
     only_partition(waiting.receive::<FetchRequest>(FETCH));
+}
+
+#[test]
+fn a_pool_replaces_a_connection_that_was_closed_as_idle() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start(dir.path(), &[("connections.max.idle.ms", "500")]);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let env = TokioEnv::new(runtime.handle().clone());
+    let pool = ConnectionPool::new(&env, ClientOptions::default());
+    let address = (node.address.ip().to_string(), node.address.port());
+    for _ in 0..2 {
+        let request = MetadataRequest::default();
+        runtime.block_on(pool.call(&address, "test", &request, PATIENCE)).unwrap();
+        // When two later connections have been closed in turn, so has that of the pool.
+        node.connect().expect_closed();
+        node.connect().expect_closed();
+    }
 }
 
 #[test]
