@@ -81,6 +81,7 @@ fn assign(
     let is_online = broker.directories.contains(&directory);
     let lost = [(broker.id, Presence::Absent)];
     let mut broker_presence = BrokerPresence::of(context, if is_online { &[] } else { &lost });
+    broker_presence.relocated = is_online.then_some(broker.id);
     let others_have_all = partition.isr.iter().any(|id| *id != broker.id);
     let is_damaged = directory == DIRECTORY_LOST && others_have_all;
     if is_damaged {
@@ -119,6 +120,17 @@ mod tests {
         };
         let response = controller.handle(&request);
         response.directories[0].topics[0].partitions[0].error_code
+    }
+
+    #[test]
+    fn a_replica_that_has_left_a_failed_directory_leads_at_once() {
+        let mut controller = TestController::with_brokers(2);
+        controller.create("t", &[&[1]]);
+        let id = (controller.topic("t").id, 0);
+        for (directory, leader) in [([77; 16], None), ([101; 16], Some(NodeId(1)))] {
+            assert_eq!(assign_to(&mut controller, directory, id), 0);
+            assert_eq!(controller.partition("t", 0).leader, leader);
+        }
     }
 
     #[test]

@@ -54,6 +54,8 @@ pub struct BrokerPresence<'a> {
     now: Instant,
     pub changes: &'a [(NodeId, Presence)],
     pub lost_directories: &'a [DirectoryId],
+    /// The replica of this broker is in a directory that works, whichever one the image names.
+    pub relocated: Option<NodeId>,
     /// This broker started after a crash. In relaxed topics it may lack records that it acknowledged.
     pub crashed: Option<NodeId>,
     /// The crashed broker has found its replica damaged, or runs on a backup.
@@ -74,6 +76,7 @@ impl<'a> BrokerPresence<'a> {
             now: context.now,
             changes,
             lost_directories: &[],
+            relocated: None,
             crashed: None,
             has_lost_records: false,
             leaving: None,
@@ -136,6 +139,7 @@ impl<'a> BrokerPresence<'a> {
         };
         let is_known = broker.directories.is_empty() || broker.directories.contains(&directory);
         [DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING].contains(&directory)
+            || self.relocated == Some(id)
             || (is_known && !self.lost_directories.contains(&directory))
     }
 
