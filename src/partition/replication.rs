@@ -322,6 +322,10 @@ impl<E: Env> Partition<E> {
             match state.log.truncate(cut, now_ms) {
                 Err(TruncateError::LogChanged) => {}
                 cut => {
+                    if cut.is_err() && state.log.is_failed() {
+                        // The records may be gone, although the log does not go on.
+                        self.report_truncated((state.log.start(), state.log.end()));
+                    }
                     cut?;
                     self.on_truncated(&mut state);
                     break;
