@@ -11,7 +11,6 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use crate::plan::fault::Fault;
 use crate::plan::{NodeRole, Plan};
 
 /// The name of a topic and the number of a partition.
@@ -52,7 +51,7 @@ enum Damaged {
 
 impl Budget {
     pub fn of(plan: &Plan) -> Budget {
-        let may_exceed = plan.faults.iter().any(|p| matches!(p.fault, Fault::Damage { .. }));
+        let may_exceed = plan.may_destroy_last_copy();
         let controllers = plan.nodes.iter().filter(|n| n.roles.contains(&NodeRole::Controller));
         let spare_controllers = controllers.count().saturating_sub(1) / 2;
         Budget { may_exceed, spare_controllers, state: Arc::default() }

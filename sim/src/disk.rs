@@ -42,6 +42,9 @@ const READ_WAITS: f64 = 0.01;
 /// How often a read that may be short is.
 const SHORT_READ: f64 = 0.02;
 
+/// Shared by the files of all disk reserves, which are megabytes on each node.
+static ZEROES: [u8; 512 << 10] = [0; 512 << 10];
+
 /// One node's disk hardware with its kernel. It outlives processes.
 #[derive(Clone)]
 pub struct NodeDisk {
@@ -486,30 +489,8 @@ impl SimFile {
     fn ino(&self) -> u64 {
         self.handle.ino.0
     }
-}
 
-impl File for SimFile {
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.disk().state_if_alive()?.volume.len(self.handle.ino))
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        let wall_ms = self.disk().node.clock.wall_ms();
-        let mut state = self.disk().state_if_alive()?;
-        state.faults.fail_if_armed(Fault::FailWrite, &self.handle.path)?;
-        state.volume.set_len(self.handle.ino, len, wall_ms);
-        drop(state);
-        self.record(TraceEvent::SetLen { ino: self.ino(), len });
-        Ok(())
-    }
-
-    /// In one write, where the usual way takes many.
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        self.write_at(0, &[IoSlice::new(&vec![0; len as usize])])
-    }
-
-    fn write_at(&self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
-        let data = Bytes::from(parts.iter().map(|part| &part[..]).collect::<Vec<_>>().concat());
+    fn write(&self, at: u64, data: Bytes) -> io::Result<()> {
         let (len, wall_ms) = (data.len(), self.disk().node.clock.wall_ms());
         let (ino, path) = (self.handle.ino, &self.handle.path);
         let mut state = self.disk().state_if_alive()?;
@@ -532,6 +513,32 @@ impl File for SimFile {
             return Err(eio());
         }
         if written < len { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+}
+
+impl File for SimFile {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.disk().state_if_alive()?.volume.len(self.handle.ino))
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        let wall_ms = self.disk().node.clock.wall_ms();
+        let mut state = self.disk().state_if_alive()?;
+        state.faults.fail_if_armed(Fault::FailWrite, &self.handle.path)?;
+        state.volume.set_len(self.handle.ino, len, wall_ms);
+        drop(state);
+        self.record(TraceEvent::SetLen { ino: self.ino(), len });
+        Ok(())
+    }
+
+    /// In one write, where the usual way takes many.
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        let zeroes = ZEROES.get(..len as usize).map(Bytes::from_static);
+        self.write(0, zeroes.unwrap_or_else(|| vec![0; len as usize].into()))
+    }
+
+    fn write_at(&self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
+        self.write(at, parts.iter().map(|part| &part[..]).collect::<Vec<_>>().concat().into())
     }
 
     fn try_read_at(&self, at: u64, len_max: u32, into: &mut BytesMut) -> io::Result<Option<u32>> {

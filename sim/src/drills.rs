@@ -11,6 +11,9 @@ use bytes::Bytes;
 use ottla::client::{Client, ClientOptions};
 use ottla::metadata::topic::PartitionRegistration;
 use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::alter_replica_log_dirs_request::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
 use ottla::protocol::messages::create_topics_request::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
@@ -25,12 +28,14 @@ use ottla::types::TopicId;
 use crate::check::state::StateChecker;
 use crate::check::state::replication::{id_of, node_of};
 use crate::check::{Invariant, Violation};
+use crate::disk::DiskLatency;
 use crate::env::SimEnv;
 use crate::net::address_of;
-use crate::net::link::Link;
+use crate::net::link::{Link, LinkFault};
 use crate::operator::{Operator, Restart};
 use crate::plan::Plan;
 use crate::plan::drills::Drill;
+use crate::plan::fault::ReplicatedLog;
 use crate::prng::{Prng, Subsystem};
 use crate::workload::BROKER_PORT;
 use crate::world::World;
@@ -53,16 +58,20 @@ macro_rules! within {
 
 mod controllers;
 mod directories;
+mod elections;
 mod failovers;
 mod logs;
 mod node;
 mod options;
 mod replicas;
+mod requests;
 
 /// For a step whose speed is not what a drill is about.
 const PATIENCE_MS: u64 = 60_000;
 /// For a step that waits for no timer, only for some syncs of a slow disk.
 const PROMPT_MS: u64 = 1500;
+/// A broker reports the directories of its replicas every ten seconds.
+const MOVE_REPORTED_MS: u64 = 15_000;
 /// Longer than `log.retention.check.interval.ms`.
 const RETENTION_PASS_MS: u64 = 360_000;
 
@@ -111,6 +120,10 @@ pub async fn run(env: SimEnv, Cluster { world, plan, checker, operator }: Cluste
     }
 }
 
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
 fn expect<T: PartialEq + Debug>(what: &str, got: T, wanted: T) -> Outcome {
     if got == wanted { Ok(()) } else { Err(format!("{what}: {got:?} instead of {wanted:?}")) }
 }
@@ -156,6 +169,20 @@ impl Drills {
             Drill::ManyPartitions => self.many_partitions().await,
             Drill::DerivedFilesLost => self.derived_files_lost().await,
             Drill::WrongDirectory => self.wrong_directory().await,
+            Drill::FailureAfterMove => self.failure_after_move().await,
+            Drill::InternalTopicsDeleted => self.internal_topics_deleted().await,
+            Drill::KraftUpgrade => self.kraft_upgrade().await,
+            Drill::RareRequests => self.rare_requests().await,
+            Drill::CoordinatorMoves => self.coordinator_moves().await,
+            Drill::QuickElections => self.quick_elections().await,
+            Drill::VoterRemoval => self.voter_removal().await,
+            Drill::CommitLatency => self.commit_latency().await,
+            Drill::LaggingFollower => self.lagging_follower().await,
+            Drill::MetadataUpgrade => self.metadata_upgrade().await,
+            Drill::Restarts => self.restarts().await,
+            Drill::LargeLog => self.large_log().await,
+            Drill::DamagedLog => self.damaged_log().await,
+            Drill::IndexesWithoutSpace => self.indexes_without_space().await,
             Drill::RestoredBroker => self.restored_broker().await,
         }
     }
@@ -171,6 +198,41 @@ impl Drills {
     fn is_healthy(&self) -> bool {
         self.plan.brokers().all(|node| self.world.is_serving(node) && !self.checker.is_fenced(node))
             && self.checker.under_replicated().is_none()
+    }
+
+    /// An option of the first node, if the plan sets it.
+    fn option(&self, name: &str) -> Option<u64> {
+        self.plan.options_of(0).get(name)?.parse().ok()
+    }
+
+    /// The latest leader of the quorum.
+    fn controller(&self) -> usize {
+        self.checker.nodes_by_role(&self.plan, ReplicatedLog::Metadata)[0]
+    }
+
+    /// Each sync of these nodes takes so long; `None`: as long as the plan says.
+    fn set_sync_ms(&self, nodes: &[usize], ms: Option<u64>) {
+        for &node in nodes {
+            let usual = self.plan.nodes[node].latency.clone();
+            let sync_micros = ms.map_or(usual.sync_micros.clone(), |ms| ms * 1000..ms * 1000 + 1);
+            self.world.disk(node).set_latency(DiskLatency { sync_micros, ..usual });
+        }
+    }
+
+    /// Breaks the links from all other nodes to this one, until `heal_links`.
+    fn break_links(&self, node: usize, fault: &LinkFault, both_ways: bool) {
+        self.world.network.with_links(|links| {
+            for other in (0..self.plan.nodes.len()).filter(|other| *other != node) {
+                links.add_fault(0, other, node, fault.clone());
+                if both_ways {
+                    links.add_fault(0, node, other, fault.clone());
+                }
+            }
+        });
+    }
+
+    fn heal_links(&self) {
+        self.world.network.with_links(|links| links.remove_fault(0));
     }
 
     /// Two brokers that the quorum can do without, one at a time.
@@ -203,7 +265,7 @@ impl Drills {
     }
 
     async fn call<R: Request>(&self, node: usize, request: &R) -> Outcome<R::Response> {
-        self.client(node).call(None, request).await.map_err(|error| error.to_string())
+        self.client(node).call(None, request).await.map_err(text)
     }
 
     /// Waits until all brokers that run know what is committed now.
@@ -216,16 +278,28 @@ impl Drills {
 
     /// Creates the topic with one partition, which the first of `nodes` leads.
     async fn create(&self, nodes: &[usize], configs: &[(&str, &str)]) -> Outcome {
+        self.create_partitions(1, nodes, configs).await
+    }
+
+    async fn create_partitions(
+        &self,
+        count: i32,
+        nodes: &[usize],
+        configs: &[(&str, &str)],
+    ) -> Outcome {
         let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
             name: Text::new(name),
             value: Some(Text::new(value)),
         };
-        let broker_ids = nodes.iter().map(|node| id_of(*node).0).collect();
+        let assignment = |partition_index| CreatableReplicaAssignment {
+            partition_index,
+            broker_ids: nodes.iter().map(|node| id_of(*node).0).collect(),
+        };
         let topic = CreatableTopic {
             name: self.topic.clone(),
             num_partitions: -1,
             replication_factor: -1,
-            assignments: vec![CreatableReplicaAssignment { partition_index: 0, broker_ids }],
+            assignments: (0..count).map(assignment).collect(),
             configs: configs.iter().map(config).collect(),
         };
         expect_code("CreateTopics", self.try_create(nodes[0], topic).await?, ErrorCode::None)?;
@@ -248,21 +322,35 @@ impl Drills {
         index: i32,
         batch: Bytes,
     ) -> Outcome<PartitionProduceResponse> {
+        let response = self.call(node, &self.produce_request(index, batch)?).await?;
+        let mut partitions = response.responses.into_iter().flat_map(|it| it.partition_responses);
+        Ok(partitions.next().ok_or("no partition")?)
+    }
+
+    fn produce_request(&self, index: i32, batch: Bytes) -> Outcome<ProduceRequest> {
         let records = Some(Records::Bytes(batch));
         let topic = TopicProduceData {
             name: self.topic.clone(),
             topic_id: self.topic_id()?,
             partition_data: vec![PartitionProduceData { index, records }],
         };
-        let request = ProduceRequest {
-            acks: -1,
-            timeout_ms: 5000,
-            topic_data: vec![topic],
-            ..ProduceRequest::default()
-        };
-        let response = self.call(node, &request).await?;
-        let mut partitions = response.responses.into_iter().flat_map(|it| it.partition_responses);
-        Ok(partitions.next().ok_or("no partition")?)
+        let topic_data = vec![topic];
+        Ok(ProduceRequest { acks: -1, timeout_ms: 5000, topic_data, ..ProduceRequest::default() })
+    }
+
+    /// Moves the node's replicas of a topic to a log directory, and waits until the controller has heard of it.
+    async fn move_topic(&self, node: usize, name: &str, dir: &str) -> Outcome {
+        self.begin_move(node, name, dir).await?;
+        self.sleep(MOVE_REPORTED_MS).await;
+        Ok(())
+    }
+
+    async fn begin_move(&self, node: usize, name: &str, dir: &str) -> Outcome {
+        let count = self.checker.image().topic(name).ok_or("no topic")?.partition_count();
+        let topic =
+            AlterReplicaLogDirTopic { name: Text::new(name), partitions: (0..count).collect() };
+        let dirs = vec![AlterReplicaLogDir { path: Text::new(dir), topics: vec![topic] }];
+        self.call(node, &AlterReplicaLogDirsRequest { dirs }).await.map(drop)
     }
 
     async fn takes_records(&self, node: usize) -> bool {

@@ -15,7 +15,7 @@ use self::clients::{
     TopicPlan, TransactorPlan,
 };
 use self::consumer_members::ConsumerMemberPlan;
-use self::fault::PlannedFault;
+use self::fault::{Fault, PlannedFault};
 use self::tables::TablePlan;
 use crate::disk::DiskLatency;
 use crate::fields::Watch;
@@ -225,6 +225,11 @@ impl Plan {
     /// Whether nodes have two log directories.
     pub fn has_second_dir(&self) -> bool {
         self.options.contains_key(LOG_DIRS)
+    }
+
+    /// Whether a fault may destroy something that no other node has.
+    pub fn may_destroy_last_copy(&self) -> bool {
+        self.faults.iter().any(|planned| matches!(planned.fault, Fault::Damage { .. }))
     }
 
     /// One of committed records and one of all, where there are transactions.

@@ -38,7 +38,7 @@ mod produce;
 mod record;
 mod table;
 pub mod transact;
-mod voters;
+pub mod voters;
 
 pub const BROKER_PORT: u16 = 9092;
 

@@ -303,6 +303,15 @@ fn raise(world: &World, node: usize, checked: Verdict) {
     }
 }
 
+fn check_durable(disk: &NodeDisk, log: Log, replica: &mut Replica, end: Offset) -> Verdict {
+    // After a failed sync the page cache may have a topic id that the disk never gets.
+    let is_first = replica.durable_end <= replica.start && end > replica.start;
+    if is_first && disk.losses() == 0 {
+        disk.with_volume(|volume| files::check_topic_id(volume, log, &replica.dir))?;
+    }
+    disk.with_volume(|volume| replica.on_durable(volume, end))
+}
+
 fn check_retention(disk: &NodeDisk, log: Log, replica: &mut Replica, event: &Event) -> Verdict {
     match event {
         Event::SegmentsExpired { first, rules, .. } => {
@@ -416,7 +425,7 @@ impl State {
                     (&replica.batches, &replica.dir, replica.complete_from());
                 disk.with_volume(|v| indexes::check(log, batches, (v, dir), start))?;
             }
-            Event::Durable { end, .. } => disk.with_volume(|v| replica.on_durable(v, *end))?,
+            Event::Durable { end, .. } => check_durable(disk, log, replica, *end)?,
             Event::Acknowledged { base, end, acks, .. } => {
                 replica.on_acknowledged(*end, *acks)?;
                 self.acknowledged += end.0 - base.0;

@@ -321,10 +321,7 @@ impl Volume {
     }
 
     pub fn finish_sync(&mut self, ino: InodeId, upto: u64) {
-        let file = self.file(ino);
-        while file.pending.front().is_some_and(|(seq, _)| *seq < upto) {
-            file.persist_oldest();
-        }
+        self.file(ino).persist_before(upto);
     }
 
     pub fn finish_sync_dir(&mut self, dir: InodeId, upto: u64) {
@@ -333,9 +330,7 @@ impl Volume {
     }
 
     pub fn finish_sync_all(&mut self, upto: u64) {
-        for ino in self.files.keys().copied().collect::<Vec<_>>() {
-            self.finish_sync(ino, upto);
-        }
+        self.files.values_mut().for_each(|file| file.persist_before(upto));
         self.tree.commit(None, upto);
         self.collect();
     }
@@ -550,6 +545,12 @@ impl FileData {
                 Change::Write { at, data } => self.cache.write(*at, data),
                 Change::SetLen(len) => self.cache.set_len(*len),
             }
+        }
+    }
+
+    fn persist_before(&mut self, upto: u64) {
+        while self.pending.front().is_some_and(|(seq, _)| *seq < upto) {
+            self.persist_oldest();
         }
     }
 

@@ -4,7 +4,8 @@ use ottla::client::{Client, ClientOptions};
 use ottla::protocol::error::ErrorCode::{
     self, DuplicateBrokerRegistration, FencedLeaderEpoch, InconsistentClusterId,
     InvalidRegistration, InvalidRequest, InvalidUpdateVersion, InvalidVoterKey, NotController,
-    StaleBrokerEpoch, UnknownTopicId, UnknownTopicOrPartition, UnsupportedVersion,
+    SnapshotNotFound, StaleBrokerEpoch, UnknownLeaderEpoch, UnknownTopicId,
+    UnknownTopicOrPartition, UnsupportedVersion,
 };
 use ottla::protocol::frame::{decode_response, encode_request};
 use ottla::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
@@ -16,18 +17,20 @@ use ottla::protocol::messages::broker_registration_request::{BrokerRegistrationR
 use ottla::protocol::messages::delete_topics_request::DeleteTopicsRequest;
 use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use ottla::protocol::messages::envelope_request::EnvelopeRequest;
+use ottla::protocol::messages::fetch_snapshot_request::{
+    FetchSnapshotRequest, PartitionSnapshot, TopicSnapshot,
+};
 use ottla::protocol::messages::metadata_request::MetadataRequest;
 use ottla::protocol::messages::vote_request::{self as vote, VoteRequest};
 use ottla::protocol::wire::writer::Writer;
 use ottla::protocol::wire::{Request, Text};
 use ottla::types::DirectoryId;
 
-use super::{Drills, Outcome, expect, expect_code};
+use super::{Drills, Outcome, expect, expect_code, text};
 use crate::broker::CLUSTER_ID;
 use crate::check::state::replication::id_of;
 use crate::net::address_of;
 use crate::plan::CONTROLLER_PORT;
-use crate::plan::fault::ReplicatedLog;
 
 const STRANGER: i32 = 99;
 const CONTROLLER_ENDPOINTS: i8 = 2;
@@ -55,6 +58,16 @@ impl Drills {
             ..Default::default()
         };
         expect_code("heartbeat", self.ask(&fence).await?.error_code, StaleBrokerEpoch)?;
+        // A broker has caught up when it has read its own registration.
+        for (current_metadata_offset, wanted) in [(broker_epoch, false), (broker_epoch + 1, true)] {
+            let heartbeat = BrokerHeartbeatRequest {
+                broker_epoch: broker_epoch + 1,
+                want_fence: false,
+                current_metadata_offset,
+                ..fence.clone()
+            };
+            expect("caught up", self.ask(&heartbeat).await?.is_caught_up, wanted)?;
+        }
         let ids = AllocateProducerIdsRequest { broker_id, broker_epoch };
         expect_code("producer ids", self.ask(&ids).await?.error_code, StaleBrokerEpoch)?;
         expect("partition, elections and health", state(), before)?;
@@ -151,6 +164,27 @@ impl Drills {
         self.expect_errors(&valid, cases, |response| {
             response.topics.first().map_or(response.error_code, |it| it.partitions[0].error_code)
         })
+        .await?;
+        self.wrong_snapshot_fetches(told.leader_epoch).await
+    }
+
+    async fn wrong_snapshot_fetches(&self, current_leader_epoch: i32) -> Outcome {
+        fn asked(request: &mut FetchSnapshotRequest) -> &mut PartitionSnapshot {
+            &mut request.topics[0].partitions[0]
+        }
+        let partitions = vec![PartitionSnapshot { current_leader_epoch, ..Default::default() }];
+        let topics = vec![TopicSnapshot { name: "__cluster_metadata".into(), partitions }];
+        let valid = FetchSnapshotRequest { replica_id: STRANGER, topics, ..Default::default() };
+        let cases: &[Case<'_, FetchSnapshotRequest>] = &[
+            (&|it| it.cluster_id = Some("other".into()), InconsistentClusterId),
+            (&|it| it.topics.extend_from_within(..), InvalidRequest),
+            (&|it| asked(it).current_leader_epoch -= 1, FencedLeaderEpoch),
+            (&|it| asked(it).current_leader_epoch += 1, UnknownLeaderEpoch),
+            (&|it| asked(it).snapshot_id.end_offset = i64::MAX, SnapshotNotFound),
+        ];
+        self.expect_errors(&valid, cases, |response| {
+            response.topics.first().map_or(response.error_code, |it| it.partitions[0].error_code)
+        })
         .await
     }
 
@@ -180,8 +214,7 @@ impl Drills {
             expect_code("Envelope", self.ask(&wrong).await?.error_code, InvalidRequest)?;
         }
         let inner = self.ask(&deletion).await?.response_data.ok_or("no response")?;
-        let (_, inner) =
-            decode_response::<DeleteTopicsRequest>(inner, 5).map_err(|it| it.to_string())?;
+        let (_, inner) = decode_response::<DeleteTopicsRequest>(inner, 5).map_err(text)?;
         expect("error codes", inner.responses.iter().map(|it| it.error_code).collect(), vec![0])?;
         expect("the topic exists", self.checker.has_topic(&self.topic), false)
     }
@@ -201,20 +234,16 @@ impl Drills {
         Ok(())
     }
 
-    fn controller(&self) -> usize {
-        self.checker.nodes_by_role(&self.plan, ReplicatedLog::Metadata)[0]
-    }
-
     fn broker_epoch(&self, node: usize) -> Outcome<i64> {
         Ok(self.checker.image().active_epoch(id_of(node)).ok_or("not active")?.0)
     }
 
     /// Asks the active controller.
-    async fn ask<R: Request>(&self, request: &R) -> Outcome<R::Response> {
+    pub(super) async fn ask<R: Request>(&self, request: &R) -> Outcome<R::Response> {
         let bootstrap = vec![(address_of(self.controller()).to_string(), CONTROLLER_PORT)];
         let options = ClientOptions { bootstrap, ..ClientOptions::default() };
         let response = Client::new(self.env.clone(), options).call(None, request).await;
-        response.map_err(|error| error.to_string())
+        response.map_err(text)
     }
 }
 

@@ -6,9 +6,11 @@
 use std::path::{Path, PathBuf};
 
 use ottla::client::fetch::{FetchOptions, LATEST};
+use ottla::protocol::error::ErrorCode;
 use ottla::types::Offset;
 
-use super::{Drills, Outcome, PATIENCE_MS, expect};
+use super::{Drills, Outcome, PATIENCE_MS, SMALL_SEGMENTS, expect, expect_code, text};
+use crate::check::state::image::{segment_path, segments};
 use crate::check::state::log_dir;
 use crate::disk::files_below;
 use crate::disk::volume::Volume;
@@ -129,6 +131,65 @@ impl Drills {
         Ok(())
     }
 
+    /// A start removes what an interrupted compaction has left. A log that has lost records is not served, and
+    /// can be deleted.
+    pub(super) async fn damaged_log(&mut self) -> Outcome {
+        self.create(&[0], &[]).await?;
+        self.fill(0, 4, 10).await?;
+        let disk = self.stopped(0).await?;
+        let (dir, mut volume) = (self.dir_of_log(&disk), disk.clone());
+        let log = segment_path(&dir, Offset(0));
+        let endings = ["log.swap", "index.cleaned", "timeindex.tmp", "log.deleted"];
+        let leftovers = endings.map(|ending| log.with_extension(ending));
+        leftovers.iter().for_each(|path| volume.put(path, "left over"));
+        self.start_unwatched(0, volume);
+        within!(self, PATIENCE_MS, self.first_batch(0, 3).await == Some(Offset(3)));
+        within!(self, 5000, !leftovers.iter().any(|path| self.exists(path)));
+
+        let mut volume = disk.clone();
+        let last = segment_path(&dir, *segments(&disk, &dir).last().ok_or("no segment")?);
+        volume.lose_second_half(volume.find(&last).ok_or("no segment")?);
+        self.start_unwatched(0, volume);
+        within!(self, PATIENCE_MS, self.world.is_serving(0));
+        expect_code("Produce", self.produce(0, 10).await?, ErrorCode::KafkaStorageError)?;
+        self.client(0).delete_topic(&self.topic).await.map_err(text)?;
+        within!(self, 5000, !self.exists(&dir) && self.record_bytes() == 0);
+        self.start_watched(0, disk);
+        Ok(())
+    }
+
+    /// Indexes that were rebuilt on a full disk serve reads from memory, and are written when there is space.
+    pub(super) async fn indexes_without_space(&mut self) -> Outcome {
+        const RECORDS: i64 = 12;
+        self.create(&[0], &SMALL_SEGMENTS).await?;
+        self.fill(0, RECORDS as usize, 10).await?;
+        let disk = self.stopped(0).await?;
+        let (dir, mut volume) = (self.dir_of_log(&disk), disk.clone());
+        let mut indexes = files_below(&disk, &dir);
+        indexes.retain(|path| ends_with(path, "index"));
+        remove_files(&mut volume, &dir, "index");
+        volume.finish_sync_all(volume.begin_sync());
+        volume.limit_files(Some(0));
+        self.start_unwatched(0, volume);
+        within!(self, PATIENCE_MS, self.offset(0, LATEST).await == Some(Offset(RECORDS)));
+        for has_space in [false, true] {
+            if has_space {
+                self.world.disk(0).set_capacity(self.plan.nodes[0].hardware.disk_bytes);
+                within!(self, 10_000, self.takes_records(0).await);
+                expect("a missing index", indexes.iter().find(|path| !self.exists(path)), None)?;
+            }
+            for offset in 0..RECORDS {
+                expect("first batch", self.first_batch(0, offset).await, Some(Offset(offset)))?;
+            }
+        }
+        self.start_watched(0, disk);
+        Ok(())
+    }
+
+    fn exists(&self, path: &Path) -> bool {
+        self.world.disk(0).with_volume(|volume| volume.exists(path))
+    }
+
     /// A broker with the disk of another one does not start. With a backup of its own it is not elected.
     pub(super) async fn restored_broker(&mut self) -> Outcome {
         let [restored, other, ..] = self.plan.pure_brokers()[..] else { unreachable!("it fits") };
@@ -169,7 +230,7 @@ impl Drills {
         self.world.start(node);
     }
 
-    fn dir_of_log(&self, volume: &Volume) -> PathBuf {
+    pub(super) fn dir_of_log(&self, volume: &Volume) -> PathBuf {
         log_dir(volume, &format!("{}-0", self.topic))
     }
 

@@ -1,32 +1,28 @@
-//! Drills in which leaders and controllers change.
+//! Drills in which the leaders of partitions change.
 
 use std::path::Path;
 
 use ottla::client::fetch::{FetchOptions, FetchTarget};
 use ottla::metadata::topic::LeaderRecoveryState;
 use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::alter_replica_log_dirs_request::{
-    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
-};
 use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
 use ottla::protocol::messages::metadata_request::MetadataRequest;
 use ottla::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
 use ottla::types::{LeaderEpoch, Offset};
 
-use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code};
+use super::{
+    Drills, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text,
+};
 use crate::check::state::log_dir;
 use crate::check::state::replication::id_of;
 use crate::disk::faults::Fault as DiskFault;
 use crate::disk::power_loss::SurvivingWrites;
-use crate::net::link::LinkFault;
-use crate::plan::SECOND_DIR;
-use crate::plan::fault::ReplicatedLog;
+use crate::disk::volume::Volume;
+use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::world::Kill;
 
 /// The controller looks every five minutes for leaders that are missing or not the preferred ones.
 const PERIODIC_ELECTION_MS: u64 = 360_000;
-/// Two rounds of an election: the votes of the first one may be split.
-const ELECTION_MS: u64 = 5000;
 
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
@@ -40,7 +36,9 @@ impl Drills {
         self.stop(leader);
         within!(self, PROMPT_MS, self.takes_records(follower).await);
         within!(self, 10_000, !self.world.is_running(leader));
-        expect("fenced when it ends", self.checker.is_fenced(leader), true)?;
+        let image = self.checker.image();
+        let state = image.broker(id_of(leader)).map(|it| (it.in_controlled_shutdown, it.fenced));
+        expect("handed over and fenced when it ends", state, Some((true, true)))?;
         let code = self.elect(follower, PREFERRED).await?;
         expect_code("ElectLeaders", code, ErrorCode::PreferredLeaderNotAvailable)?;
         self.world.start(leader);
@@ -59,12 +57,7 @@ impl Drills {
         let [leader, follower] = self.two_brokers();
         self.create(&[leader, follower], &[]).await?;
         self.fill(leader, 2, 10).await?;
-        let topics =
-            vec![AlterReplicaLogDirTopic { name: self.topic.clone(), partitions: vec![0] }];
-        let dirs = vec![AlterReplicaLogDir { path: SECOND_DIR.into(), topics }];
-        self.call(leader, &AlterReplicaLogDirsRequest { dirs }).await?;
-        // The controller hears of a move within ten seconds.
-        self.sleep(15_000).await;
+        self.move_topic(leader, &self.topic, SECOND_DIR).await?;
         let (disk, log) = (self.world.disk(leader), format!("{}-0", self.topic));
         let dir = disk.with_volume(|volume| log_dir(volume, &log));
         expect("directory", &dir, &Path::new(SECOND_DIR).join(log))?;
@@ -79,6 +72,32 @@ impl Drills {
         )?;
         self.world.kill(leader, Kill::Process);
         self.world.start(leader);
+        within!(self, PATIENCE_MS, self.is_healthy());
+        Ok(())
+    }
+
+    /// A replica has just left a directory that fails. It leads again when the controller hears where it is.
+    pub(super) async fn failure_after_move(&mut self) -> Outcome {
+        let (node, moving) = (self.any_broker(), self.topic.clone());
+        let disk = self.world.disk(node);
+        for topic in [moving.clone(), "StaysBehind".into()] {
+            self.topic = topic;
+            self.create(&[node], &[]).await?;
+            self.fill(node, 1, 10).await?;
+            self.move_topic(node, &self.topic, SECOND_DIR).await?;
+        }
+        self.begin_move(node, &moving, DATA_DIR).await?;
+        let is_moved =
+            |volume: &Volume| log_dir(volume, &format!("{moving}-0")).starts_with(DATA_DIR);
+        within!(self, PATIENCE_MS, disk.with_volume(is_moved));
+        disk.arm(DiskFault::FailSync, Some(Path::new(SECOND_DIR)), self.prng.fork(1));
+        self.produce(node, 10).await?;
+        self.topic = moving;
+        // The next heartbeat tells of the failure.
+        self.sleep(3000).await;
+        within!(self, MOVE_REPORTED_MS, self.takes_records(node).await);
+        self.world.kill(node, Kill::Process);
+        self.world.start(node);
         within!(self, PATIENCE_MS, self.is_healthy());
         Ok(())
     }
@@ -114,36 +133,6 @@ impl Drills {
         expect("recovery", self.partition().leader_recovery_state, LeaderRecoveryState::Recovered)
     }
 
-    /// The quorum replaces a leader that is lost. A voter that comes back causes no election (KIP-996).
-    pub(super) async fn controller_failover(&mut self) -> Outcome {
-        let voters = || self.checker.nodes_by_role(&self.plan, ReplicatedLog::Metadata);
-        let (leader, elections) = (voters()[0], self.checker.controller_elections());
-        self.isolate(voters()[1]);
-        self.sleep(6000).await;
-        self.world.network.with_links(|links| links.remove_fault(0));
-        self.sleep(10_000).await;
-        expect("elections", self.checker.controller_elections(), elections)?;
-        let noticed_ms = match self.prng.fork(2).index(3) {
-            0 => {
-                self.isolate(leader);
-                3000
-            }
-            1 => {
-                self.world.kill(leader, Kill::Process);
-                0
-            }
-            _ => {
-                self.stop(leader);
-                within!(self, PATIENCE_MS, !self.world.is_running(leader));
-                0
-            }
-        };
-        within!(self, noticed_ms + ELECTION_MS, voters()[0] != leader);
-        self.world.network.with_links(|links| links.remove_fault(0));
-        self.world.start(leader);
-        Ok(())
-    }
-
     /// After a power cut of all nodes a partition has a leader soon, and its in-sync set never was smaller.
     pub(super) async fn power_cut_of_all(&mut self) -> Outcome {
         let nodes = self.two_brokers();
@@ -164,8 +153,10 @@ impl Drills {
     pub(super) async fn unregistration(&mut self) -> Outcome {
         let [dead, other] = self.two_brokers();
         self.create(&[dead, other], &[]).await?;
+        // Its port refuses connections, so nobody waits until its session of up to nine seconds has ended.
+        let limit_ms = if dead == self.controller() { 15_000 } else { 6000 };
         self.world.kill(dead, Kill::Process);
-        within!(self, 15_000, self.takes_records(other).await);
+        within!(self, limit_ms, self.takes_records(other).await);
         expect("listed at first", self.lists(other, dead).await?, true)?;
         within!(self, 3000, !self.lists(other, dead).await?);
         let request = UnregisterBrokerRequest { broker_id: id_of(dead).0 };
@@ -186,13 +177,13 @@ impl Drills {
         self.create(&[former, leader], &[]).await?;
         self.fill(former, 1, 10).await?;
         let mut client = self.client(former);
-        let known = client.topic(&self.topic).await.map_err(|error| error.to_string())?;
+        let known = client.topic(&self.topic).await.map_err(text)?;
         self.reassign(leader, Some(&[leader, former])).await?;
         self.elect(leader, PREFERRED).await?;
         self.propagate().await?;
         self.fill(leader, 1, 10).await?;
         let epoch = self.partition().leader_epoch.0;
-        let refused = self.send(former, 0, batch(None, 0, 10)).await?;
+        let refused = self.send(former, 0, batch(None, 1, 10)).await?;
         expect_code("Produce", refused.error_code, ErrorCode::NotLeaderOrFollower)?;
         let hint = (refused.current_leader.leader_id, refused.current_leader.leader_epoch);
         expect("current leader", hint, (id_of(leader).0, epoch))?;
@@ -207,8 +198,7 @@ impl Drills {
                 let options = FetchOptions::default();
                 let served =
                     client.fetch_partitions(Some(id_of(node)), &targets, &options, None).await;
-                let served =
-                    served.map_err(|error| error.to_string())?.pop().ok_or("no partition")?;
+                let served = served.map_err(text)?.pop().ok_or("no partition")?;
                 expect(&format!("fetch in epoch {sent} of {epoch}"), served.fetched.err(), error)?;
             }
         }
@@ -230,15 +220,5 @@ impl Drills {
         let results = self.call(node, &request).await?.replica_election_results;
         let mut partitions = results.iter().flat_map(|topic| &topic.partition_result);
         Ok(partitions.next().ok_or("no partition")?.error_code)
-    }
-
-    /// Until the fault with the id 0 is removed.
-    fn isolate(&self, node: usize) {
-        self.world.network.with_links(|links| {
-            for other in 0..self.plan.nodes.len() {
-                links.add_fault(0, node, other, LinkFault::Cut { port: None });
-                links.add_fault(0, other, node, LinkFault::Cut { port: None });
-            }
-        });
     }
 }

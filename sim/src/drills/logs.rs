@@ -1,6 +1,8 @@
 //! Drills with what logs remember, and what they cost.
 
-use ottla::client::fetch::{EARLIEST, LATEST};
+use std::path::Path;
+
+use ottla::client::fetch::{EARLIEST, FetchOptions, LATEST};
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::create_topics_request::CreatableTopic;
 use ottla::protocol::messages::delete_records_request::{
@@ -12,13 +14,22 @@ use ottla::types::{Offset, ProducerId};
 
 use super::{
     Drills, Outcome, PATIENCE_MS, RETENTION_PASS_MS, SMALL_SEGMENTS, batch, expect, expect_code,
+    text,
 };
-use crate::disk::DiskLatency;
+use crate::check::state::image::newest_snapshot;
+use crate::disk::files_below;
 use crate::disk::volume::Volume;
+use crate::plan::DATA_DIR;
 use crate::world::Kill;
 
 /// Files that a checkpoint or a snapshot may have open beside a drill.
 const FILES_BESIDE_MAX: usize = 16;
+
+/// Longer than `log.flush.offset.checkpoint.interval.ms`.
+const CHECKPOINT_MS: u64 = 70_000;
+
+/// In ListOffsets: the record with the largest timestamp (KIP-734).
+const MAX_TIMESTAMP: i64 = -3;
 
 impl Drills {
     /// Append times do not go back with the clock.
@@ -27,7 +38,7 @@ impl Drills {
         self.create(&[node], &[("message.timestamp.type", "LogAppendTime")]).await?;
         let mut times_ms = vec![];
         for jump_ms in [-5000, 6000, 0] {
-            times_ms.push(self.send(node, 0, batch(None, 0, 10)).await?.log_append_time_ms);
+            times_ms.push(self.send(node, 0, batch(None, 1, 10)).await?.log_append_time_ms);
             self.world.clock(node).jump_wall(jump_ms);
         }
         let steps = (times_ms[1] - times_ms[0], times_ms[2] > times_ms[0]);
@@ -76,25 +87,92 @@ impl Drills {
         self.expect_few_more_files(before)?;
         let mut partitions = vec![];
         for partition_index in (0..PARTITIONS).chain(0..PARTITIONS) {
-            let offset = self.send(0, partition_index, batch(None, 0, 10)).await?.base_offset;
+            let offset = self.send(0, partition_index, batch(None, 1, 10)).await?.base_offset;
             partitions.extend(
                 (offset == 1).then_some(DeleteRecordsPartition { partition_index, offset }),
             );
         }
         let topics = vec![DeleteRecordsTopic { name: self.topic.clone(), partitions }];
         let request = DeleteRecordsRequest { topics, timeout_ms: 30_000 };
-        let sync_micros = SYNC_MS * 1000..SYNC_MS * 1000 + 1;
-        self.world.disk(0).set_latency(DiskLatency { sync_micros, ..DiskLatency::default() });
+        self.set_sync_ms(&[0], Some(SYNC_MS));
         within!(self, PARTITIONS as u64 * SYNC_MS, {
             let topics = self.call(0, &request).await?.topics;
             let results = topics.iter().flat_map(|topic| &topic.partitions);
             results.filter(|result| result.low_watermark == 1).count() == PARTITIONS as usize
         });
-        self.world.disk(0).set_latency(self.plan.nodes[0].latency.clone());
+        self.set_sync_ms(&[0], None);
         // So many logs are recovered with shared syncs, too.
         self.world.kill(0, Kill::Process);
         self.world.start(0);
         within!(self, PATIENCE_MS, self.offset(0, EARLIEST).await == Some(Offset(1)));
+        Ok(())
+    }
+
+    /// A stop waits for no consumer. A start builds no index anew, and knows the timestamps that no index has.
+    pub(super) async fn restarts(&mut self) -> Outcome {
+        self.create(&[0], &SMALL_SEGMENTS).await?;
+        for timestamp_ms in [900, 100, 200, 300, 400, 500] {
+            self.send(0, 0, batch(None, timestamp_ms, 10)).await?;
+        }
+        expect("largest timestamp", self.offset(0, MAX_TIMESTAMP).await, Some(Offset(0)))?;
+        self.set_topic_option(0, "index.interval.bytes", "4096").await?;
+        self.set_topic_option(0, "segment.index.bytes", "4096").await?;
+        let disk = self.world.disk(0);
+        let index = disk.with_volume(|it| self.dir_of_log(it)).join(format!("{:020}.index", 0));
+        let inode = disk.with_volume(|volume| volume.find(&index));
+        for (last, is_killed) in [(7, true), (9, false)] {
+            for offset in [last - 1, last] {
+                self.send(0, 0, batch(None, 1000 * offset, 10)).await?;
+            }
+            self.sleep(CHECKPOINT_MS).await;
+            match is_killed {
+                true => self.world.kill(0, Kill::Process),
+                false => self.stop_beside_waiting_fetch(Offset(last + 1)).await?,
+            }
+            self.world.start(0);
+            within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
+            for timestamp_ms in [MAX_TIMESTAMP, 1000 * last] {
+                expect("offset by time", self.offset(0, timestamp_ms).await, Some(Offset(last)))?;
+            }
+            expect("the first index", disk.with_volume(|volume| volume.find(&index)), inode)?;
+        }
+        // Neither the bytes nor the hour between two snapshots are reached.
+        let bytes = self.option("metadata.log.max.record.bytes.between.snapshots");
+        if bytes > Some(1 << 20) && self.now_ms() < 3_000_000 {
+            let mut files = disk.with_volume(|volume| files_below(volume, Path::new(DATA_DIR)));
+            files.retain(|path| path.extension().is_some_and(|kind| kind == "checkpoint"));
+            // The one that the directory was formatted with.
+            expect(&format!("metadata snapshots {files:?}"), files.len(), 1)?;
+        }
+        Ok(())
+    }
+
+    async fn stop_beside_waiting_fetch(&self, end: Offset) -> Outcome {
+        let mut client = self.client(0);
+        let topic = client.topic(&self.topic).await.map_err(text)?;
+        let options = FetchOptions { wait_ms_max: 20_000, ..FetchOptions::default() };
+        let stopping = async {
+            self.sleep(100).await;
+            self.stop(0);
+            within!(self, 3000, !self.world.is_running(0));
+            Ok(())
+        };
+        tokio::join!(biased; client.fetch(&topic, 0, end, &options), stopping).1
+    }
+
+    /// A large segment gets a producer snapshot, so that a start need not read all of it. Its files stay for
+    /// `file.delete.delay.ms` after their deletion, because readers may still use them.
+    pub(super) async fn large_log(&mut self) -> Outcome {
+        let large = ("segment.bytes", "1000000000");
+        let configs = [large, ("segment.index.bytes", "4096"), ("file.delete.delay.ms", "8000")];
+        self.create(&[0], &configs).await?;
+        self.fill(0, 5, 900_000).await?;
+        let newest = |it: &Volume| newest_snapshot(it, &self.dir_of_log(it), Offset(5));
+        within!(self, CHECKPOINT_MS, self.world.disk(0).with_volume(newest) == Offset(5));
+        self.client(0).delete_topic(&self.topic).await.map_err(text)?;
+        self.sleep(5000).await;
+        expect("the files are still there", self.record_bytes() > 0, true)?;
+        within!(self, 10_000, self.record_bytes() == 0);
         Ok(())
     }
 

@@ -9,10 +9,12 @@ use ottla::protocol::error::ErrorCode;
 use ottla::types::Offset;
 use tokio::io::AsyncWriteExt;
 
-use super::{Drills, Outcome, PROMPT_MS, RETENTION_PASS_MS, SMALL_SEGMENTS, expect, expect_code};
+use super::{
+    Drills, Outcome, PROMPT_MS, RETENTION_PASS_MS, SMALL_SEGMENTS, expect, expect_code, text,
+};
 use crate::disk::files_below;
 use crate::net::address_of;
-use crate::plan::DATA_DIR;
+use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::workload::BROKER_PORT;
 use crate::world::Kill;
 
@@ -42,9 +44,9 @@ impl Drills {
         let mut stalled = Vec::new();
         for _ in 0..8 {
             let connected = self.env.net().connect((address_of(0), BROKER_PORT).into()).await;
-            let (reader, mut writer) = connected.map_err(|error| error.to_string())?.split();
+            let (reader, mut writer) = connected.map_err(text)?.split();
             let begun = [&95_000_000_i32.to_be_bytes()[..], &[0; 20]].concat();
-            writer.write_all(&begun).await.map_err(|error| error.to_string())?;
+            writer.write_all(&begun).await.map_err(text)?;
             stalled.push((reader, writer));
         }
         within!(self, PROMPT_MS, self.produce(0, 100_000).await? == 0);
@@ -100,11 +102,13 @@ impl Drills {
     }
 
     /// The size of all files of the topic, also of those that wait for their removal.
-    fn record_bytes(&self) -> u64 {
+    pub(super) fn record_bytes(&self) -> u64 {
         self.world.disk(0).with_volume(|volume| {
-            let dirs = volume.list(Path::new(DATA_DIR)).unwrap_or_default().into_iter();
-            let dirs = dirs.filter(|entry| entry.name.starts_with(&*self.topic));
-            let files = dirs.flat_map(|it| files_below(volume, &Path::new(DATA_DIR).join(it.name)));
+            let dirs = [DATA_DIR, SECOND_DIR].map(Path::new).into_iter().flat_map(|root| {
+                let entries = volume.list(root).unwrap_or_default().into_iter();
+                entries.filter(|it| it.name.starts_with(&*self.topic)).map(|it| root.join(it.name))
+            });
+            let files = dirs.flat_map(|dir| files_below(volume, &dir));
             files.filter_map(|path| Some(volume.len(volume.find(&path)?))).sum()
         })
     }

@@ -8,7 +8,7 @@ use ottla::protocol::messages::incremental_alter_configs_request::{
 use ottla::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
 use ottla::protocol::wire::Text;
 
-use super::{Drills, Outcome, expect, expect_code};
+use super::{Drills, Outcome, PATIENCE_MS, expect, expect_code};
 use crate::check::state::replication::id_of;
 
 pub const SET: i8 = 0;
@@ -18,8 +18,9 @@ const SUBTRACT: i8 = 3;
 
 const ELR: &str = "eligible.leader.replicas.version";
 const METADATA: &str = "metadata.version";
+const MIN_ISR: &str = "min.insync.replicas";
 
-const UPGRADE: i8 = 1;
+pub const UPGRADE: i8 = 1;
 const SAFE_DOWNGRADE: i8 = 2;
 
 /// An operation, the name of an option, and a value.
@@ -47,20 +48,65 @@ impl Drills {
     }
 
     async fn features(&self, node: usize) -> Outcome {
-        let (metadata, invalid) =
-            (self.checker.image().feature(METADATA), ErrorCode::InvalidUpdateVersion);
-        for (name, level, upgrade_type, code) in [
-            (ELR, 0, UPGRADE, invalid),
-            (ELR, 0, SAFE_DOWNGRADE, ErrorCode::None),
-            (ELR, 1, SAFE_DOWNGRADE, invalid),
-            (ELR, 1, UPGRADE, ErrorCode::None),
-            (ELR, 2, UPGRADE, invalid),
-            (ELR, -1, SAFE_DOWNGRADE, invalid),
-            ("nonsense", 1, UPGRADE, invalid),
-            (METADATA, metadata, UPGRADE, ErrorCode::None),
-            (METADATA, 1000, UPGRADE, invalid),
-            (METADATA, 14, SAFE_DOWNGRADE, invalid),
-        ] {
+        let metadata = self.checker.image().feature(METADATA);
+        self.update_features(node, &[(ELR, 0, UPGRADE, false), (ELR, 0, SAFE_DOWNGRADE, true)])
+            .await?;
+        // Without eligible leader replicas the brokers may differ in this option. With them they must not.
+        let (cluster, broker) =
+            (ConfigResource::all_brokers(), ConfigResource::broker(id_of(node)));
+        self.alter(node, &cluster, (DELETE, MIN_ISR, "")).await?;
+        self.alter(node, &broker, (SET, MIN_ISR, "1")).await?;
+        let updates = [
+            (ELR, 1, SAFE_DOWNGRADE, false),
+            (ELR, 1, UPGRADE, true),
+            (ELR, 2, UPGRADE, false),
+            (ELR, -1, SAFE_DOWNGRADE, false),
+            ("nonsense", 1, UPGRADE, false),
+            (METADATA, metadata, UPGRADE, true),
+            (METADATA, 1000, UPGRADE, false),
+            (METADATA, 14, SAFE_DOWNGRADE, false),
+        ];
+        self.update_features(node, &updates).await?;
+        let image = self.checker.image();
+        let is_set = [&cluster, &broker].map(|it| image.config(it).contains_key(MIN_ISR));
+        expect("min.insync.replicas of the cluster and of the broker", is_set, [true, false])
+    }
+
+    /// The cluster works at each newer `metadata.version`, and goes back only where no record has changed.
+    pub(super) async fn metadata_upgrade(&mut self) -> Outcome {
+        let node = self.any_broker();
+        self.create(&[node], &[]).await?;
+        // Since 30 a registration has cordoned directories. 32 and 33 change records, too.
+        for (level, may_go_back) in [(28, true), (29, true), (30, false), (31, true), (32, false)] {
+            let up = (METADATA, level, UPGRADE, true);
+            let down = (METADATA, level - 1, SAFE_DOWNGRADE, may_go_back);
+            self.update_features(node, &[up, down, up]).await?;
+            if level == 30 {
+                self.restart(node).await?;
+                let image = self.checker.image();
+                let known = image.broker(id_of(node)).ok_or("not registered")?;
+                expect("cordoned directories", &known.cordoned_directories, &Some(vec![]))?;
+            }
+        }
+        self.update_features(node, &[(METADATA, 33, UPGRADE, true)]).await?;
+        self.restart(node).await
+    }
+
+    async fn restart(&self, node: usize) -> Outcome {
+        self.stop(node);
+        within!(self, PATIENCE_MS, !self.world.is_running(node));
+        self.world.start(node);
+        within!(self, PATIENCE_MS, self.is_healthy() && self.takes_records(node).await);
+        Ok(())
+    }
+
+    /// Each update has a feature, a level, a type, and whether it is allowed.
+    async fn update_features(
+        &self,
+        node: usize,
+        updates: &[(&'static str, i16, i8, bool)],
+    ) -> Outcome {
+        for &(name, level, upgrade_type, is_allowed) in updates {
             let before = self.checker.image().feature(name);
             let (feature, max_version_level) = (Text::from(name), level);
             let update = FeatureUpdateKey {
@@ -72,9 +118,10 @@ impl Drills {
             let what = format!("{update:?}");
             let request =
                 UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
+            let code = if is_allowed { ErrorCode::None } else { ErrorCode::InvalidUpdateVersion };
             expect_code(&what, self.call(node, &request).await?.error_code, code)?;
             let after = self.checker.image().feature(name);
-            expect(&what, after, if code == invalid { before } else { level })?;
+            expect(&what, after, if is_allowed { level } else { before })?;
         }
         Ok(())
     }

@@ -8,11 +8,14 @@ use ottla::protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use ottla::protocol::messages::create_topics_request::CreatableTopic;
+use ottla::protocol::messages::produce_request::ProduceRequest;
 use ottla::types::Offset;
 
 use super::options::{DELETE, SET};
-use super::{Drills, Outcome, PROMPT_MS, SMALL_SEGMENTS, expect, expect_code};
+use super::{Drills, Outcome, PROMPT_MS, SMALL_SEGMENTS, batch, expect, expect_code, text};
 use crate::check::state::replication::{id_of, node_of};
+use crate::net::link::LinkFault;
+use crate::workload::BROKER_PORT;
 
 /// Less than `replica.fetch.wait.max.ms`.
 const COMMIT_MS: u64 = 400;
@@ -64,22 +67,78 @@ impl Drills {
         expect("partition", self.partition(), before)?;
         self.sleep(3000).await;
         let mut client = self.client(leader);
-        let topic = client.topic(&self.topic).await.map_err(|error| error.to_string())?;
+        let topic = client.topic(&self.topic).await.map_err(text)?;
         let start = Some(Offset(2));
-        within!(self, 2 * PROMPT_MS, client.delete_records(&topic, 0, start).await.ok() == start);
+        within!(self, 2 * PROMPT_MS, {
+            let deleted = client.delete_records(&topic, 0, start).await;
+            expect("low watermark", deleted.ok(), start).map(|()| true)?
+        });
         Ok(())
+    }
+
+    /// Leader and follower sync at the same time, so a commit takes one sync. No throttle holds up a replica that is
+    /// in sync.
+    pub(super) async fn commit_latency(&mut self) -> Outcome {
+        const SYNC_MS: u64 = 20;
+        let nodes = self.two_brokers();
+        self.create(&nodes, &[]).await?;
+        self.set_sync_ms(&nodes, Some(SYNC_MS));
+        // Other logs share the disks, so only the fastest commit counts.
+        let mut fastest_ms = u64::MAX;
+        for _ in 0..10 {
+            self.sleep(130).await;
+            let begun_ms = self.now_ms();
+            self.fill(nodes[0], 1, 10).await?;
+            fastest_ms = fastest_ms.min(self.now_ms() - begun_ms);
+        }
+        expect(&format!("{fastest_ms} ms are one sync"), fastest_ms < 2 * SYNC_MS, true)?;
+        let (role, node) = *self.prng.pick(&[("leader", nodes[0]), ("follower", nodes[1])]);
+        self.set_throttle(role, node, Some("1000")).await?;
+        within!(self, 2 * PROMPT_MS, self.fill(nodes[0], 20, 1000).await.map(|()| true)?);
+        self.set_sync_ms(&nodes, None);
+        self.set_throttle(role, node, None).await
+    }
+
+    /// A follower that does not fetch leaves the in-sync set after `replica.lag.time.max.ms`, however often records
+    /// come. It stays eligible until a lower `min.insync.replicas` lets the leader commit without it (KIP-966).
+    pub(super) async fn lagging_follower(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.create(&[leader, follower], &[("min.insync.replicas", "2")]).await?;
+        self.fill(leader, 1, 10).await?;
+        self.break_links(leader, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
+        let request = ProduceRequest { acks: 1, ..self.produce_request(0, batch(None, 1, 10))? };
+        let lag_ms = self.option("replica.lag.time.max.ms").ok_or("no lag time")?;
+        let begun_ms = self.now_ms();
+        // The leader looks twice in that time.
+        within!(self, 2 * lag_ms + PROMPT_MS, {
+            self.call(leader, &request).await?;
+            self.partition().isr == [id_of(leader)]
+        });
+        expect("it had its time", self.now_ms() - begun_ms > lag_ms * 9 / 10, true)?;
+        expect("eligible replicas", &self.partition().elr[..], &[id_of(follower)])?;
+        self.set_topic_option(leader, "min.insync.replicas", "1").await?;
+        expect("eligible replicas", &self.partition().elr[..], &[])?;
+        within!(self, PROMPT_MS, self.takes_records(leader).await);
+        self.heal_links();
+        Ok(())
+    }
+
+    /// Limits the bytes a second that the node copies of the topic, as `leader` or `follower`.
+    async fn set_throttle(&self, role: &str, node: usize, rate: Option<&str>) -> Outcome {
+        let option = |name| format!("{role}.replication.throttled.{name}");
+        self.set_topic_option(node, &option("replicas"), "*").await?;
+        let (operation, value) = rate.map_or((DELETE, ""), |rate| (SET, rate));
+        let broker = ConfigResource::broker(id_of(node));
+        self.alter(node, &broker, (operation, &option("rate"), value)).await
     }
 
     /// A new replica is copied at the rate of the throttle, and a reassignment can be taken back meanwhile.
     pub(super) async fn throttle(&mut self) -> Outcome {
         let [source, target] = self.two_brokers();
         let (role, node) = *self.prng.pick(&[("leader", source), ("follower", target)]);
-        let (broker, rate) =
-            (ConfigResource::broker(id_of(node)), format!("{role}.replication.throttled.rate"));
         self.create(&[source], &SMALL_SEGMENTS).await?;
         self.fill(source, 12, 1000).await?;
-        self.set_topic_option(node, &format!("{role}.replication.throttled.replicas"), "*").await?;
-        self.alter(node, &broker, (SET, &rate, "1000")).await?;
+        self.set_throttle(role, node, Some("1000")).await?;
         let invalid = ErrorCode::InvalidReplicaAssignment;
         for nodes in [&[][..], &[target, target], &[99]] {
             expect_code("invalid replicas", self.reassign(source, Some(nodes)).await?, invalid)?;
@@ -100,7 +159,7 @@ impl Drills {
             15_000,
             self.partition().replicas == [id_of(end)] && self.takes_records(end).await
         );
-        self.alter(node, &broker, (DELETE, &rate, "")).await
+        self.set_throttle(role, node, None).await
     }
 
     pub(super) async fn reassign(&self, node: usize, to: Option<&[usize]>) -> Outcome<i16> {

@@ -47,6 +47,9 @@ pub struct Generated {
     /// Do not run the ordinary tests on what the simulator missed
     #[arg(long, requires = "generated")]
     without_tests: bool,
+    /// The `--json` of an earlier run: what the simulator noticed there is not tried again
+    #[arg(long, requires = "generated")]
+    resume: Option<PathBuf>,
 }
 
 impl Generated {
@@ -59,6 +62,7 @@ pub fn run(arguments: &Generated, count: usize, limits: &Limits) -> Result<Summa
     let workshop = Workshop::open()?;
     workshop.restore().map_err(|error| format!("the tree cannot be copied: {error}"))?;
     let equivalents = Equivalents::read()?;
+    let earlier = arguments.resume.as_deref().map(Summary::read).transpose()?;
     let sources = sources(&arguments.within)?;
     let first = match &arguments.since {
         Some(revision) => changed_since(revision)?,
@@ -69,7 +73,12 @@ pub fn run(arguments: &Generated, count: usize, limits: &Limits) -> Result<Summa
     let chosen = weave::choose(candidates.into_iter(), count);
     let (program, chosen, refused) = build(&workshop, &sources, chosen)?;
     println!("{} changes built, {refused} refused by the compiler", chosen.len());
-    let pool = Pool::new(chosen.into_iter().map(|each| Judged::new(each, &equivalents)).collect());
+    let judged = chosen.into_iter().map(|each| {
+        let judged = Judged::new(each, &equivalents);
+        let noticed = earlier.as_ref().and_then(|it| it.noticed_by_simulator(&judged.key));
+        Judged { noticed, ..judged }
+    });
+    let pool = Pool::new(judged.collect());
     let seeds = simulated::judge(&pool, &program, &workshop.runs(), limits)?;
     if !arguments.without_tests && pool.unnoticed() > 0 {
         cargo_test::judge(&pool, &workshop, limits.jobs)?;

@@ -4,7 +4,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
-use super::fault::Class;
 use crate::prng::Prng;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -50,7 +49,7 @@ impl Plan {
     /// Only where nothing damages data: what was committed may be gone then.
     pub(super) fn draw_consumer_members(&mut self, streams: &dyn Fn(u64) -> Prng) {
         let prng = &mut streams(0);
-        let is_damaged = self.faults.iter().any(|planned| planned.fault.class() == Class::Damage);
+        let is_damaged = self.may_destroy_last_copy();
         if is_damaged || !prng.happens(0.4) {
             return;
         }

@@ -137,6 +137,9 @@ impl Plan {
         self.members = clients::members(&|number| stream(9, number), self);
         if !self.members.is_empty() {
             self.options.append(&mut clients::group_options(&mut stream(10, 0)));
+            // An empty group without offsets expires, and would count its generations anew.
+            let interval_ms = (self.lasts_ms + 300_000).max(600_000).to_string();
+            self.options.insert("offsets.retention.check.interval.ms".to_string(), interval_ms);
             self.committer = clients::committer(&mut stream(10, 1), self);
         }
         self.transactors = transactors::draw(&|number| stream(20, number), self);
@@ -161,10 +164,10 @@ impl Plan {
                 false => vec![NodeRole::Broker],
             };
         }
-        let replicas = self.brokers().count().min(3);
-        let replication = *prng.pick(&[1, 2, 3, 3, 3].map(|wanted: usize| wanted.min(replicas)));
+        let brokers = self.brokers().count();
+        let replication = brokers.min(*prng.pick(&[1, 2, 3, 3, 3, 4, 5]));
         for topic in &mut self.topics {
-            let isr_min = (1 + prng.index(replication)).min(2);
+            let isr_min = replication.min(*prng.pick(&[1, 1, 2, 2, 2, 3, 5]));
             let name = "min.insync.replicas".to_string();
             topic.configs.insert(name, isr_min.to_string());
         }
@@ -172,12 +175,14 @@ impl Plan {
             self.options.insert(name.to_string(), value.to_string());
         };
         set("default.replication.factor", replication);
-        set("offsets.topic.replication.factor", replicas);
+        set("offsets.topic.replication.factor", brokers.min(3));
         set("broker.session.timeout.ms", *prng.pick(&[3000, 9000]));
         set("broker.heartbeat.interval.ms", *prng.pick(&[500, 2000]));
         set("replica.lag.time.max.ms", *prng.pick(&[3000, 10_000, 30_000]));
         set("controller.quorum.election.timeout.ms", *prng.pick(&[300, 1000]));
         set("controller.quorum.fetch.timeout.ms", *prng.pick(&[1500, 2000]));
+        // Records that say nothing are most of the work of an idle cluster.
+        set("metadata.max.idle.interval.ms", *prng.pick(&[500, 5000, 5000, 0]));
     }
 
     /// Nodes and consumers in two racks: a consumer may read the replica that is near.
@@ -320,8 +325,9 @@ fn node(prng: &mut Prng) -> (NodePlan, BTreeMap<String, String>) {
     let index_bytes = *prng.pick(&[48, 120, 1200, 10 << 20]);
     let index_interval = *prng.pick(&[64, 1024, 4096]);
     let checkpoint_ms = *prng.pick(&[500, 5000, 60_000]);
-    let snapshot_bytes = *prng.pick(&[200, 2000, 20 << 20]);
-    let metadata_bytes = *prng.pick(&[1000, 100 << 20]);
+    let snapshot_bytes: u64 = *prng.pick(&[200, 2000, 20 << 20]);
+    // Not thousands of snapshots: each new one looks at all others.
+    let metadata_bytes = *prng.pick(&[1000, 200 * snapshot_bytes]);
     // So small that the last batch of a read or of a fetch is cut.
     let metadata_fetch_bytes = *prng.pick(&[1, 300, 1 << 20]);
     let own = [

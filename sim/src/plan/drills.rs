@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::plan::Plan;
 use crate::prng::Prng;
 
-const DRILLS_PER_RUN: usize = 3;
+const DRILLS_PER_RUN: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -31,12 +31,27 @@ pub enum Drill {
     ManyPartitions,
     DerivedFilesLost,
     WrongDirectory,
+    RareRequests,
+    CoordinatorMoves,
+    QuickElections,
+    VoterRemoval,
+    CommitLatency,
+    LaggingFollower,
+    MetadataUpgrade,
+    Restarts,
+    LargeLog,
+    DamagedLog,
+    IndexesWithoutSpace,
+    FailureAfterMove,
+    InternalTopicsDeleted,
+    /// After the others, which count on all voters.
+    KraftUpgrade,
     /// The last one: the cluster does not recover.
     RestoredBroker,
 }
 
 impl Drill {
-    const ALL: [Drill; 22] = [
+    const ALL: [Drill; 36] = [
         Drill::Options,
         Drill::RelaxedSyncs,
         Drill::StalledSenders,
@@ -58,6 +73,20 @@ impl Drill {
         Drill::ManyPartitions,
         Drill::DerivedFilesLost,
         Drill::WrongDirectory,
+        Drill::RareRequests,
+        Drill::CoordinatorMoves,
+        Drill::QuickElections,
+        Drill::VoterRemoval,
+        Drill::CommitLatency,
+        Drill::LaggingFollower,
+        Drill::MetadataUpgrade,
+        Drill::Restarts,
+        Drill::LargeLog,
+        Drill::DamagedLog,
+        Drill::IndexesWithoutSpace,
+        Drill::FailureAfterMove,
+        Drill::InternalTopicsDeleted,
+        Drill::KraftUpgrade,
         Drill::RestoredBroker,
     ];
 
@@ -65,18 +94,31 @@ impl Drill {
     pub fn fits(self, plan: &Plan) -> bool {
         let has_spares = plan.spare_brokers().len() >= 2;
         match self {
-            Drill::Options | Drill::RelaxedSyncs | Drill::AppendTimes => true,
+            Drill::Options | Drill::RelaxedSyncs | Drill::AppendTimes | Drill::RareRequests => true,
+            Drill::MetadataUpgrade => true,
+            Drill::CoordinatorMoves => plan.has_second_dir() && !plan.members.is_empty(),
+            Drill::FailureAfterMove => plan.has_second_dir(),
+            Drill::InternalTopicsDeleted => {
+                !plan.members.is_empty() && !plan.transactors.is_empty()
+            }
+            Drill::KraftUpgrade => plan.nodes.len() > 1 && !plan.has_dynamic_voters(),
+            Drill::VoterRemoval => plan.has_dynamic_voters(),
             Drill::StalledSenders
             | Drill::WrongDirectory
             | Drill::FailingRolls
+            | Drill::Restarts
+            | Drill::LargeLog
+            | Drill::DamagedLog
             | Drill::ManyPartitions => plan.nodes.len() == 1,
             Drill::RetryAfterRetention | Drill::DerivedFilesLost => {
                 plan.nodes.len() == 1 && !plan.options.contains_key("producer.id.expiration.ms")
             }
             Drill::RestoredBroker => plan.pure_brokers().len() >= 2,
-            Drill::FullDisk => plan.nodes.len() == 1 && !plan.has_second_dir(),
+            Drill::FullDisk | Drill::IndexesWithoutSpace => {
+                plan.nodes.len() == 1 && !plan.has_second_dir()
+            }
             Drill::DirectoryFailure => has_spares && plan.has_second_dir(),
-            Drill::ControllerFailover => plan.controllers().count() >= 3,
+            Drill::ControllerFailover | Drill::QuickElections => plan.controllers().count() >= 3,
             // A shorter session may end while the quorum elects its leader.
             Drill::PowerCutOfAll => {
                 // And the records of relaxed topics must be kept.

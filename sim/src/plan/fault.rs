@@ -231,6 +231,25 @@ impl Fault {
         self.clone().node_mut().copied()
     }
 
+    /// For how many milliseconds it lasts, unless it is over at once.
+    pub fn lasts_ms(&mut self) -> Option<&mut u64> {
+        match self {
+            Fault::Kill { down_ms: ms, .. }
+            | Fault::Stop { down_ms: ms, .. }
+            | Fault::DamageReplica { down_ms: ms, .. }
+            | Fault::Pause { ms, .. }
+            | Fault::DiskStall { ms, .. }
+            | Fault::DiskSlow { ms, .. }
+            | Fault::DiskFull { ms, .. }
+            | Fault::FewFiles { ms, .. }
+            | Fault::Hold { ms, .. }
+            | Fault::Cut { ms, .. }
+            | Fault::ConnectsHang { ms, .. }
+            | Fault::SlowLink { ms, .. } => Some(ms),
+            _ => None,
+        }
+    }
+
     /// Where the fault names node `n`, it will name `nodes[n]`.
     pub fn renumber(&mut self, nodes: &[usize]) {
         let hosts = match self {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
-use super::fault::Class;
 use crate::prng::Prng;
 use crate::triggers::Window;
 
@@ -39,7 +38,7 @@ impl Plan {
     pub(super) fn draw_tables(&mut self, streams: &dyn Fn(u64) -> Prng) {
         let prng = &mut streams(0);
         // What was committed may be gone where data is damaged.
-        let is_damaged = self.faults.iter().any(|planned| planned.fault.class() == Class::Damage);
+        let is_damaged = self.may_destroy_last_copy();
         let count = if !is_damaged && prng.happens(0.4) { prng.between(1..3) } else { 0 };
         let cleans = count > 0 || prng.happens(0.5);
         if !cleans {

@@ -20,7 +20,8 @@ use ottla::protocol::messages::list_partition_reassignments_response::OngoingPar
 use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use ottla::protocol::wire::Text;
 
-use super::Workload;
+use super::transact::{copies, originals};
+use super::{Role, Workload};
 use crate::check::Invariant::DescriptionsMatchCluster;
 use crate::plan::{DATA_DIR, Move, PlannedMove, SECOND_DIR};
 
@@ -150,7 +151,8 @@ impl<E: Env> Mover<'_, E> {
         Ok(())
     }
 
-    /// Moves the leader's replica to another log directory.
+    /// Moves the leader's replica to another log directory, and with it the broker's replicas of compacted topics
+    /// and of transactions.
     async fn relocate(
         &mut self,
         topic: &Text,
@@ -161,11 +163,19 @@ impl<E: Env> Mover<'_, E> {
         let leader = found.leaders.get(partition as usize).copied().flatten();
         let Some(leader) = leader else { return Ok(None) };
         let (name, partitions) = (topic.clone(), vec![partition]);
-        let topics = vec![AlterReplicaLogDirTopic { name, partitions }];
+        let mut topics = vec![AlterReplicaLogDirTopic { name, partitions }];
+        let plan = &self.workload.plan;
+        let tables = (0..plan.tables.len()).map(|index| Role::Table(index).to_string());
+        let internal = ["__consumer_offsets", "__transaction_state"].map(str::to_string);
+        // Those that do not exist are refused.
+        for name in tables.chain(internal).chain([originals(plan), copies(plan)]) {
+            let (name, partitions) = (Text::new(&name), vec![0, 1, 2]);
+            topics.push(AlterReplicaLogDirTopic { name, partitions });
+        }
         let dirs = vec![AlterReplicaLogDir { path: Text::new(dir), topics }];
         let answer = self.client.call(Some(leader), &AlterReplicaLogDirsRequest { dirs }).await?;
-        let mut partitions = answer.results.iter().flat_map(|topic| &topic.partitions);
-        Ok(partitions.next().map(|it| it.error_code))
+        let result = answer.results.iter().find(|result| result.topic_name == *topic);
+        Ok(result.and_then(|result| result.partitions.first()).map(|it| it.error_code))
     }
 
     async fn elect(&mut self) -> Result<(), CallError> {

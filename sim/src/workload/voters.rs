@@ -25,13 +25,14 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
             return;
         }
         match remove(&mut client, change.node as i32 + 1).await {
-            Ok(what) => workload.note(name, what),
+            Ok(code) => workload.note(name, format!("takes the vote of {}: {code:?}", change.node)),
             Err(error) => workload.back_off(env, name, &error).await,
         }
     }
 }
 
-async fn remove<E: Env>(client: &mut Client<E>, id: i32) -> Result<String, CallError> {
+/// Returns the error code. `None`: the node has no vote, or is needed.
+pub async fn remove<E: Env>(client: &mut Client<E>, id: i32) -> Result<Option<i16>, CallError> {
     let topic_name = Text::new("__cluster_metadata");
     let partitions = vec![PartitionData { partition_index: 0 }];
     let topics = vec![TopicData { topic_name, partitions }];
@@ -40,13 +41,12 @@ async fn remove<E: Env>(client: &mut Client<E>, id: i32) -> Result<String, CallE
     let voters: Vec<_> = partitions.flat_map(|partition| partition.current_voters).collect();
     let found = voters.iter().find(|voter| voter.replica_id == id);
     let Some(voter) = found.filter(|_| voters.len() >= VOTERS_MIN) else {
-        return Ok(format!("leaves {id} as it is, of {} voters", voters.len()));
+        return Ok(None);
     };
     let request = RemoveRaftVoterRequest {
         cluster_id: None,
         voter_id: id,
         voter_directory_id: voter.replica_directory_id,
     };
-    let removed = client.call(None, &request).await?;
-    Ok(format!("takes the vote of {id}: {:?}", removed.error_message))
+    Ok(Some(client.call(None, &request).await?.error_code))
 }

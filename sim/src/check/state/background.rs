@@ -77,6 +77,11 @@ impl State {
         if is_compacted && startup.config.log_cleaner_enable {
             files.check_compaction(config.min_cleanable_dirty_ratio)?;
         }
+        if !startup.config.log_cleaner_enable {
+            // With an entry a start takes missing records for compacted ones.
+            let entry = files.entry(OffsetCheckpoint::Cleaner);
+            files.expect(entry.is_none(), || format!("nobody has cleaned it up to {entry:?}"))?;
+        }
         files.check_checkpoints()?;
         files.check_indexes(starts)
     }
@@ -173,11 +178,15 @@ impl LogFiles<'_> {
     }
 
     fn checkpointed(&self, which: OffsetCheckpoint) -> Offset {
+        self.entry(which).unwrap_or_default()
+    }
+
+    fn entry(&self, which: OffsetCheckpoint) -> Option<Offset> {
         let dir = &self.replica.dir;
         let bytes = self.read(&dir.with_file_name(which.file_name())).unwrap_or_default();
         let offsets = parse_offsets(&String::from_utf8_lossy(&bytes)).unwrap_or_default();
         let found = offsets.iter().find(|(name, _)| dir.ends_with(name.to_string()));
-        found.map_or(Offset(0), |(_, offset)| *offset)
+        found.map(|(_, offset)| *offset)
     }
 
     fn reaches(&self, what: &str, offset: Offset, wanted: Offset) -> Done {

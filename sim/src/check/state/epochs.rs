@@ -32,6 +32,12 @@ pub fn recovered(
             false => known[0].1 = first,
         }
     }
+    // Compaction keeps the first batch of each epoch but 0. Without it a copy cannot know where that one began.
+    let first = batches.appended().find(|batch| batch.end > start);
+    if first.is_some_and(|batch| batch.epoch == LeaderEpoch(0) && batches.is_cleaned(batch.base)) {
+        derived.remove(0);
+        known.retain(|(epoch, _)| *epoch > LeaderEpoch(0));
+    }
     if known != derived {
         let evidence = format!(
             "{log} was opened with {start} to {end} and knows of epochs {told:?}; its batches say \

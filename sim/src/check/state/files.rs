@@ -8,14 +8,17 @@ use ottla::directory::meta_properties::MetaProperties;
 use ottla::directory::offset_checkpoint::{OffsetCheckpoint, Offsets, parse_offsets};
 use ottla::log::checkpoint::LEADER_EPOCH_FILE;
 use ottla::log::epochs::LeaderEpochs;
+use ottla::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use ottla::quorum::state::{FILE_NAME as QUORUM_STATE, QuorumState};
 use ottla::types::{LeaderEpoch, Offset};
+use serde_json::Value;
 
 use super::image::View;
 use super::replica::Replica;
-use super::{Verdict, broken};
-use crate::check::Invariant::{QuorumEpochNeverFalls, RecoveryKeepsDurable};
+use super::{Log, Verdict, broken};
+use crate::check::Invariant::{DurableBeforeAck, QuorumEpochNeverFalls, RecoveryKeepsDurable};
 use crate::check::Violation;
+use crate::disk::image::Image;
 use crate::disk::volume::Volume;
 use crate::plan::{DATA_DIR, SECOND_DIR};
 
@@ -37,6 +40,7 @@ pub fn check<'a>(
             format!("{state:?} is remembered of the quorum; epoch {} was told of", epoch.0);
         return broken(QuorumEpochNeverFalls, evidence);
     }
+    whole(volume, &state, |text| has_fields_of_its_version(text).then_some(()))?;
     for dir in [DATA_DIR, SECOND_DIR].map(Path::new) {
         whole(volume, &dir.join(PROPERTIES), |text| MetaProperties::parse(text).ok())?;
         for which in [
@@ -51,6 +55,29 @@ pub fn check<'a>(
                 check_offset(which, (dir, &offsets), replica)?;
             }
         }
+    }
+    Ok(())
+}
+
+/// Kafka can take a directory over, and refuses a `quorum-state` that lacks a field.
+fn has_fields_of_its_version(quorum_state: &str) -> bool {
+    let Ok(Value::Object(fields)) = serde_json::from_str(quorum_state) else { return false };
+    let of_version: &[&str] = match fields.get("data_version").and_then(Value::as_i64) {
+        Some(0) => &["appliedOffset", "clusterId", "currentVoters"],
+        _ => &["votedDirectoryId"],
+    };
+    let wanted = [&["data_version", "leaderEpoch", "leaderId", "votedId"], of_version].concat();
+    fields.len() == wanted.len() && wanted.iter().all(|name| fields.contains_key(*name))
+}
+
+/// Durable records need the id of their topic beside them. Without it a start would give them to a later topic of
+/// the same name.
+pub fn check_topic_id(volume: &Volume, log: Log, dir: &Path) -> Verdict {
+    let bytes = volume.durable(&dir.join(PARTITION_METADATA_FILE)).map(Image::to_vec);
+    let found = partition_metadata::parse(&String::from_utf8_lossy(&bytes.unwrap_or_default()));
+    if found != Some(log.topic) {
+        let evidence = format!("{log} has durable records, and the durable topic id {found:?}");
+        return broken(DurableBeforeAck, evidence);
     }
     Ok(())
 }

@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use bytes::Buf;
+use ottla::log::txn_index;
 use ottla::types::Offset;
 
 use super::batches::Batches;
@@ -38,7 +39,11 @@ pub fn check(
         };
         let is_closed = n + 1 < count;
         let checked = check_offsets(segment, &bytes("index"))
-            .and_then(|()| check_times(segment, &bytes("timeindex"), is_closed));
+            .and_then(|()| check_times(segment, &bytes("timeindex"), is_closed))
+            .and_then(|()| match segment.iter().any(|batch| batch.is_control) {
+                true => check_aborted(segment, &bytes("txnindex")),
+                false => Ok(()),
+            });
         if let Err(what) = checked {
             return broken(IndexMatchesLog, format!("{log}, segment {base}: {what}"));
         }
@@ -90,6 +95,16 @@ fn check_times(segment: &[&Batch], index: &[u8], is_closed: bool) -> Result<(), 
         ));
     }
     Ok(())
+}
+
+/// Each entry of the transaction index names another marker, in their order. One that a lost marker has left would
+/// hide the records of a later transaction.
+fn check_aborted(segment: &[&Batch], index: &[u8]) -> Result<(), String> {
+    let mut markers = segment.iter().filter(|batch| batch.is_control);
+    match txn_index::decode(index).iter().find(|entry| !markers.any(|it| it.base == entry.last)) {
+        Some(entry) => Err(format!("the transaction index has no marker for {entry:?}")),
+        None => Ok(()),
+    }
 }
 
 /// The last offset of the batch, as indexes count.

@@ -13,6 +13,7 @@ use ottla::metadata::delta::{MetadataDelta, PartitionChange};
 use ottla::metadata::image::{MetadataImage, Provenance};
 use ottla::metadata::replay::Replay;
 use ottla::metadata::topic::PartitionRegistration;
+use ottla::protocol::messages::{MetadataRecord, decode_metadata_record};
 use ottla::protocol::records::batch::Batch;
 use ottla::quorum::snapshot::{self, SnapshotId};
 use ottla::types::{
@@ -233,6 +234,14 @@ impl Metadata {
                 format!("snapshot {id}: nothing was committed up to just there"),
             );
         };
+        // Our own replay takes any negative leader for none. Kafka's does not.
+        let has_no_id = |value: &&Bytes| {
+            let record = decode_metadata_record((*value).clone());
+            matches!(record, Ok((MetadataRecord::Partition(it), _)) if it.leader < -1)
+        };
+        if let Some(value) = values.iter().find(has_no_id) {
+            return broken(SnapshotMatchesLog, format!("snapshot {id} has no leader in {value:?}"));
+        }
         let provenance = Provenance { end, epoch, timestamp_ms: 0 };
         match Replay::from_snapshot(values.into_iter(), provenance).map(Replay::into_image) {
             Ok(image) if image.has_same_contents(known) => {}

@@ -1,22 +1,23 @@
 //! What became of generated changes: a line for each, a table by layer, the survivors in full.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::equivalent::{Equivalents, key};
 use super::sites::Rule;
 use crate::mutants::weave::Numbered;
 
 /// Who noticed a change.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Noticed {
     Simulator { by: String, seed: u64 },
     Tests { first_failed: String },
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Judged {
     pub number: u32,
     pub path: String,
@@ -32,7 +33,7 @@ pub struct Judged {
     pub noticed: Option<Noticed>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Summary {
     pub first_seed: u64,
     pub seeds: usize,
@@ -78,6 +79,23 @@ impl Judged {
 }
 
 impl Summary {
+    #[allow(clippy::disallowed_methods)]
+    pub fn read(path: &Path) -> Result<Summary, String> {
+        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+        let summary =
+            text.and_then(|text| serde_json::from_str(&text).map_err(|it| it.to_string()));
+        summary.map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    /// Two changes may have one key. Then both must have been noticed.
+    pub fn noticed_by_simulator(&self, key: &str) -> Option<Noticed> {
+        let same = self.judged.iter().filter(|judged| judged.key == key);
+        let noticed = same.map(|judged| {
+            judged.noticed.clone().filter(|by| matches!(by, Noticed::Simulator { .. }))
+        });
+        noticed.collect::<Option<Vec<_>>>()?.pop()
+    }
+
     pub fn text(&self) -> String {
         let mut layers: BTreeMap<&str, Counts> = BTreeMap::new();
         for judged in &self.judged {

@@ -11,7 +11,6 @@ use crate::plan::clients::{
     Interruption, MemberPlan, ModelAction, ModelPlan, ModelStep, PeerBehavior, PeerConnection,
     PeerPlan, ProducerPlan, RecordShape, ScheduledSeek, Seek, TopicPlan,
 };
-use crate::plan::fault::Class;
 use crate::prng::Prng;
 
 /// Of all producers together.
@@ -290,7 +289,7 @@ fn consumer(prng: &mut Prng, plan: &Plan, follows: bool) -> ConsumerPlan {
 
 /// Only where nothing damages data: what was committed may be gone then.
 pub fn members(streams: PrngStreams, plan: &Plan) -> Vec<MemberPlan> {
-    let is_damaged = plan.faults.iter().any(|planned| planned.fault.class() == Class::Damage);
+    let is_damaged = plan.may_destroy_last_copy();
     let prng = &mut streams(0);
     let count = if !is_damaged && prng.happens(0.5) { prng.between(1..5) } else { 0 };
     (1..=count).map(|number| member(&mut streams(number), plan)).collect()

@@ -5,6 +5,7 @@
 //! a node is easily hurt faults weigh more: about half of those that may wait for such a moment
 //! do, which is ten times their share where a tenth of the time is sensitive.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::partitions;
@@ -23,6 +24,15 @@ const SINGLE_CLASS: f64 = 0.1;
 /// Runs in which a last copy may be destroyed.
 const OVER_BUDGET: f64 = 0.1;
 
+/// Clusters in which replicas lose synced records that their peers have.
+const DAMAGED_REPLICAS: f64 = 0.15;
+
+/// Runs whose faults come in waves.
+const IN_WAVES: f64 = 0.8;
+/// How long a wave lasts, and the time without faults after it.
+const WAVE_MS: Range<u64> = 20_000..60_000;
+const BETWEEN_WAVES_MS: u64 = 15_000;
+
 /// How many of the faults that can wait for a trigger do.
 const AT_TRIGGER: f64 = 0.5;
 /// The share of faults in a cluster that wait for something to happen between its nodes.
@@ -40,8 +50,8 @@ pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
     } else {
         swarm().filter(|_| prng.happens(0.5)).collect()
     };
-    // What may be lost of several copies nobody knows yet.
-    if prng.happens(OVER_BUDGET) && !classes.is_empty() && plan.nodes.len() == 1 {
+    let is_damaged = if plan.nodes.len() == 1 { OVER_BUDGET } else { DAMAGED_REPLICAS };
+    if prng.happens(is_damaged) && !classes.is_empty() {
         classes.push(Class::Damage);
     }
     let mut drawn = FaultDraw { plan, faults: vec![] };
@@ -58,11 +68,26 @@ pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
         }
     }
     let mut faults = drawn.faults;
+    if prng.happens(IN_WAVES) {
+        into_waves(&mut faults, prng.between(WAVE_MS));
+    }
     faults.sort_by_key(|planned| planned.at_ms);
     for (id, planned) in (1..).zip(&mut faults) {
         planned.id = id;
     }
     faults
+}
+
+/// Frequent and long faults add up: without a pause a cluster may serve nobody for the rest of the run, and
+/// then nothing is checked. So all faults end with their wave, and the cluster recovers before the next one.
+fn into_waves(faults: &mut Vec<PlannedFault>, wave_ms: u64) {
+    faults.retain_mut(|planned| {
+        let left_ms = wave_ms.saturating_sub(planned.at_ms % (wave_ms + BETWEEN_WAVES_MS));
+        if let Some(lasts_ms) = planned.fault.lasts_ms() {
+            *lasts_ms = left_ms.min(*lasts_ms);
+        }
+        left_ms > 0
+    });
 }
 
 struct FaultDraw<'a> {
@@ -210,6 +235,9 @@ impl FaultDraw<'_> {
                 let ms = ms(prng, 1000, 600_000);
                 let repair = repair(prng);
                 Fault::DiskFull { node, spare_bytes, spare_files, ms, repair }
+            }
+            Class::Damage if self.plan.nodes.len() > 1 => {
+                Fault::DamageReplica { node, down_ms: ms(prng, 1, 5000) }
             }
             Class::Damage => {
                 let damage = damage(prng);
@@ -369,6 +397,21 @@ mod tests {
         );
         assert!((5..40).contains(&over), "{over} of 200 are over budget");
         assert!((6..60).contains(&quiet), "{quiet} of 200 are quiet");
+    }
+
+    #[test]
+    fn faults_end_with_their_wave() {
+        let pause = |(at_ms, ms)| PlannedFault {
+            id: 0,
+            at_ms,
+            trigger: None,
+            roles: None,
+            fault: Fault::Pause { node: 0, ms },
+        };
+        let mut faults =
+            [(1000, 5), (19_000, 5000), (20_000, 5), (36_000, 60_000)].map(pause).into();
+        into_waves(&mut faults, 20_000);
+        assert_eq!(faults, [(1000, 5), (19_000, 1000), (36_000, 19_000)].map(pause));
     }
 
     #[test]

@@ -8,7 +8,6 @@ use crate::plan::clients::{
     GroupProtocol, TRANSACTION_PARTITIONS, TransactionEnd, TransactionPlan, TransactorPlan,
 };
 use crate::plan::consumer_members::SESSION_MS;
-use crate::plan::fault::Class;
 use crate::prng::Prng;
 
 /// Runs with transactions.
@@ -16,7 +15,7 @@ const SHARE: f64 = 0.35;
 
 /// Only where nothing damages data: what was committed may be gone then.
 pub fn draw(streams: PrngStreams, plan: &Plan) -> Vec<TransactorPlan> {
-    let is_damaged = plan.faults.iter().any(|planned| planned.fault.class() == Class::Damage);
+    let is_damaged = plan.may_destroy_last_copy();
     let prng = &mut streams(0);
     if is_damaged || !prng.happens(SHARE) {
         return vec![];

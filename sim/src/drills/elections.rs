@@ -1,0 +1,135 @@
+//! Drills with the quorum of the controllers.
+
+use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use ottla::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+
+use super::options::UPGRADE;
+use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, expect_code, text};
+use crate::check::state::replication::id_of;
+use crate::net::link::LinkFault;
+use crate::plan::fault::ReplicatedLog;
+use crate::workload::voters;
+use crate::world::Kill;
+
+/// Two rounds of an election: the votes of the first one may be split.
+const ELECTION_MS: u64 = 5000;
+/// A leader resigns after one and a half times `controller.quorum.fetch.timeout.ms` without a majority.
+const CHECK_QUORUM_MS: u64 = 3000;
+
+/// Less than any follower waits for a silent leader.
+const QUICK_ELECTION_MS: u64 = 700;
+/// The votes of an attempt may be split, but not of so many.
+const ATTEMPTS: usize = 8;
+
+impl Drills {
+    /// The quorum replaces a leader that is cut off, and that one gives up its requests. A voter that comes back
+    /// causes no election (KIP-996).
+    pub(super) async fn controller_failover(&mut self) -> Outcome {
+        let voters = self.checker.nodes_by_role(&self.plan, ReplicatedLog::Metadata);
+        let elections = self.checker.controller_elections();
+        self.isolate(voters[1]);
+        self.sleep(6000).await;
+        self.heal_links();
+        self.sleep(10_000).await;
+        expect("elections", self.checker.controller_elections(), elections)?;
+        self.isolate(voters[0]);
+        let (name, num_partitions, replication_factor) = (self.topic.clone(), 1, 1);
+        let topic =
+            CreatableTopic { name, num_partitions, replication_factor, ..Default::default() };
+        let request =
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 20_000, ..Default::default() };
+        within!(self, CHECK_QUORUM_MS + PROMPT_MS, {
+            let code = self.ask(&request).await?.topics.pop().ok_or("no topic")?.error_code;
+            expect_code("CreateTopics", code, ErrorCode::NotController).map(|()| true)?
+        });
+        within!(self, ELECTION_MS, self.controller() != voters[0]);
+        self.heal_links();
+        Ok(())
+    }
+
+    /// Nobody waits for a timeout when the leader's port refuses connections, or when the leader says that it goes.
+    pub(super) async fn quick_elections(&mut self) -> Outcome {
+        let controllers: Vec<usize> = self.plan.controllers().collect();
+        self.set_sync_ms(&controllers, Some(1));
+        let resigns = self.prng.happens(0.5);
+        let mut took_ms = vec![];
+        while took_ms.last().is_none_or(|ms| *ms > QUICK_ELECTION_MS) {
+            if took_ms.len() == ATTEMPTS {
+                return Err(format!("elections took {took_ms:?} ms; resigned: {resigns}"));
+            }
+            took_ms.push(self.replace_controller(resigns).await?);
+        }
+        self.set_sync_ms(&controllers, None);
+        Ok(())
+    }
+
+    /// Returns the milliseconds from the end of the process to the next leader.
+    async fn replace_controller(&self, resigns: bool) -> Outcome<u64> {
+        let leader = self.controller();
+        if resigns {
+            // As when the address goes with the process: nothing refuses a connection.
+            self.break_links(leader, &LinkFault::ConnectsHang, false);
+            self.stop(leader);
+            within!(self, PATIENCE_MS, !self.world.is_running(leader));
+        } else {
+            self.world.kill(leader, Kill::Process);
+        }
+        let ended_ms = self.now_ms();
+        within!(self, CHECK_QUORUM_MS + ELECTION_MS, self.controller() != leader);
+        let took_ms = self.now_ms() - ended_ms;
+        if self.plan.brokers().any(|broker| broker == leader) {
+            // The new controller needs one heartbeat of each other broker.
+            within!(self, 2800, self.checker.is_fenced(leader));
+        }
+        self.heal_links();
+        self.world.start(leader);
+        within!(self, PATIENCE_MS, self.is_healthy());
+        self.sleep(5000).await;
+        Ok(took_ms)
+    }
+
+    /// Any voter can be removed, and joins again by itself (KIP-853).
+    pub(super) async fn voter_removal(&mut self) -> Outcome {
+        let controllers: Vec<usize> = self.plan.controllers().collect();
+        let (voter, broker) = (*self.prng.pick(&controllers), self.any_broker());
+        let code = voters::remove(&mut self.client(broker), id_of(voter).0).await.map_err(text)?;
+        expect_code("RemoveRaftVoter", code.ok_or("it is no voter")?, ErrorCode::None)?;
+        within!(self, PATIENCE_MS, self.checker.voters() == controllers);
+        Ok(())
+    }
+
+    /// The voters move from the options into the log (KIP-853). Then they outlive a crash of all, and can change.
+    pub(super) async fn kraft_upgrade(&mut self) -> Outcome {
+        let update = FeatureUpdateKey {
+            feature: "kraft.version".into(),
+            max_version_level: 1,
+            upgrade_type: UPGRADE,
+            allow_downgrade: false,
+        };
+        let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
+        let broker = self.any_broker();
+        // The leader may not have heard yet what each voter supports.
+        within!(self, 15_000, self.call(broker, &request).await?.error_code == 0);
+        let controllers: Vec<usize> = self.plan.controllers().collect();
+        for &node in &controllers {
+            self.world.kill(node, Kill::Process);
+        }
+        let elections = self.checker.controller_elections();
+        controllers.iter().for_each(|node| self.world.start(*node));
+        within!(self, 15_000, self.checker.controller_elections() > elections);
+        within!(self, PATIENCE_MS, self.is_healthy());
+        if controllers.len() >= 3 {
+            let (voter, mut client) = (*self.prng.pick(&controllers), self.client(broker));
+            let code = voters::remove(&mut client, id_of(voter).0).await.map_err(text)?;
+            expect_code("RemoveRaftVoter", code.ok_or("it is no voter")?, ErrorCode::None)?;
+            expect("it votes", self.checker.is_voter(voter), false)?;
+        }
+        within!(self, PATIENCE_MS, self.create(&[broker], &[]).await.is_ok());
+        Ok(())
+    }
+
+    fn isolate(&self, node: usize) {
+        self.break_links(node, &LinkFault::Cut { port: None }, true);
+    }
+}

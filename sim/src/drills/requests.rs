@@ -1,0 +1,194 @@
+//! Drills with requests that are valid, and that ordinary clients seldom send.
+
+use bytes::Bytes;
+use ottla::client::fetch::FetchOptions;
+use ottla::client::group::Committer;
+use ottla::client::{Client, Topic};
+use ottla::env::Env;
+use ottla::env::net::{Conn, Net};
+use ottla::protocol::error::ErrorCode;
+use ottla::protocol::frame::{decode_response, encode_request};
+use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla::protocol::wire::writer::Writer;
+use ottla::types::{NodeId, Offset};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text};
+use crate::check::state::replication::node_of;
+use crate::env::SimEnv;
+use crate::net::address_of;
+use crate::plan::{DATA_DIR, SECOND_DIR};
+use crate::workload::BROKER_PORT;
+
+/// Where the version is in the frame of a request.
+const VERSION_BYTES: std::ops::Range<usize> = 6..8;
+
+/// A `key_type` of FindCoordinator.
+const TRANSACTIONAL_ID: i8 = 1;
+
+impl Drills {
+    pub(super) async fn rare_requests(&mut self) -> Outcome {
+        let node = self.any_broker();
+        self.create_partitions(2, &[node], &[]).await?;
+        self.fetches_that_want_nothing(node).await?;
+        self.topic_named_twice(node).await?;
+        self.api_versions(node).await?;
+        self.topic_on_demand(node).await
+    }
+
+    async fn fetches_that_want_nothing(&self, node: usize) -> Outcome {
+        let mut client = self.client(node);
+        let topic = client.topic(&self.topic).await.map_err(text)?;
+        for (bytes_min, bytes_max) in [(0, 1000), (1, 0)] {
+            let options = FetchOptions { wait_ms_max: 5000, bytes_min, bytes_max };
+            within!(self, PROMPT_MS, client.fetch(&topic, 0, Offset(0), &options).await.is_ok());
+        }
+        Ok(())
+    }
+
+    async fn topic_named_twice(&self, node: usize) -> Outcome {
+        let mut request = self.produce_request(0, batch(None, 1, 10))?;
+        request.topic_data.extend(self.produce_request(1, batch(None, 1, 10))?.topic_data);
+        let topics = self.call(node, &request).await?.responses.into_iter();
+        let results = topics.map(|topic| {
+            topic.partition_responses.iter().map(|it| (it.index, it.error_code)).collect()
+        });
+        expect("partitions and error codes", results.collect(), vec![vec![(0, 0), (1, 0)]])
+    }
+
+    /// Clients before version 4 fail on a feature that may be off (KAFKA-17011). A client from the future is
+    /// answered in version 0 (KIP-511).
+    async fn api_versions(&self, node: usize) -> Outcome {
+        let request = ApiVersionsRequest {
+            client_software_name: "drill".into(),
+            client_software_version: "1".into(),
+            ..Default::default()
+        };
+        let frame = |version| {
+            let frame = encode_request(&mut Writer::new(), version, 1, None, &request);
+            frame.expect("it has the fields of its version").to_bytes().to_vec()
+        };
+        for version in [3, 4] {
+            let response = self.exchange(node, &frame(version)).await.map_err(text)?;
+            let (_, response) =
+                decode_response::<ApiVersionsRequest>(response, version).map_err(text)?;
+            let has_zero = response.supported_features.iter().any(|it| it.min_version == 0);
+            expect("a feature with the minimum 0", (version, has_zero), (version, version == 4))?;
+        }
+        let mut future = frame(3);
+        future[VERSION_BYTES].copy_from_slice(&99_i16.to_be_bytes());
+        let bytes = self.exchange(node, &future).await.map_err(text)?;
+        let (_, response) =
+            decode_response::<ApiVersionsRequest>(bytes.clone(), 0).map_err(text)?;
+        expect_code("ApiVersions", response.error_code, ErrorCode::UnsupportedVersion)?;
+        // The correlation id, the error code, and an array of one API.
+        expect("bytes of the response", bytes.len(), 4 + 2 + 4 + 6)
+    }
+
+    async fn topic_on_demand(&mut self, node: usize) -> Outcome {
+        self.topic = "OnDemand".into();
+        let topic = MetadataRequestTopic { name: Some(self.topic.clone()), ..Default::default() };
+        let request = MetadataRequest {
+            topics: Some(vec![topic]),
+            allow_auto_topic_creation: true,
+            ..Default::default()
+        };
+        self.call(node, &request).await?;
+        within!(self, PROMPT_MS, self.checker.has_topic(&self.topic));
+        let partitions = self.checker.image().topic(&self.topic).map(|it| it.partition_count());
+        let replicas = self.option("default.replication.factor").unwrap_or(1);
+        let found = (partitions, self.partition().replicas.len() as u64);
+        expect("partitions and replicas", found, (Some(1), replicas))
+    }
+
+    /// A coordinator keeps its offsets and takes new ones when its log has moved to another directory.
+    pub(super) async fn coordinator_moves(&mut self) -> Outcome {
+        const GROUP: &str = "drill";
+        let node = self.any_broker();
+        let ((mut client, topic), committer) = (self.open(node).await?, Committer::administrator());
+        for (offset, dir) in [(Offset(1), SECOND_DIR), (Offset(2), DATA_DIR)] {
+            let offsets = [(topic.clone(), [(0, offset)].into())];
+            within!(self, 10_000, client.commit_offsets(GROUP, &committer, &offsets).await.is_ok());
+            let coordinator = node_of(client.coordinator(GROUP).await.map_err(text)?);
+            self.move_topic(coordinator, "__consumer_offsets", dir).await?;
+            within!(self, PATIENCE_MS, {
+                let found = client.committed_offsets(GROUP, Some(&topic)).await;
+                found.is_ok_and(|found| found.iter().map(|it| &it.1).eq([&offsets[0].1]))
+            });
+        }
+        let offsets = [(topic, [(0, Offset(3))].into())];
+        within!(self, 10_000, client.commit_offsets(GROUP, &committer, &offsets).await.is_ok());
+        Ok(())
+    }
+
+    /// A coordinator forgets everything when its topic is deleted, and begins anew with the next request.
+    pub(super) async fn internal_topics_deleted(&mut self) -> Outcome {
+        let node = self.any_broker();
+        let ((mut client, topic), committer) = (self.open(node).await?, Committer::administrator());
+        let offsets = [(topic.clone(), [(0, Offset(1))].into())];
+        let mut ids = vec![];
+        for is_deleted in [false, true] {
+            if is_deleted {
+                for name in ["__consumer_offsets", "__transaction_state"] {
+                    client.delete_topic(name).await.map_err(text)?;
+                }
+                self.propagate().await?;
+            }
+            let mut found;
+            within!(self, 10_000, {
+                found = client.committed_offsets("deleted", Some(&topic)).await.ok();
+                found.is_some()
+            });
+            expect("topics with offsets", found.map(|topics| topics.len()), Some(0))?;
+            within!(
+                self,
+                10_000,
+                client.commit_offsets("deleted", &committer, &offsets).await.is_ok()
+            );
+            let mut producer;
+            within!(self, 10_000, {
+                producer = self.init_transactions(node).await.ok();
+                producer.is_some()
+            });
+            ids.extend(producer);
+        }
+        expect(&format!("a new producer in {ids:?}"), ids[0].0 != ids[1].0 && ids[1].1 == 0, true)
+    }
+
+    /// Creates the topic on the node, and returns a client that knows it.
+    async fn open(&self, node: usize) -> Outcome<(Client<SimEnv>, Topic)> {
+        self.create(&[node], &[]).await?;
+        let mut client = self.client(node);
+        let topic = client.topic(&self.topic).await.map_err(text)?;
+        Ok((client, topic))
+    }
+
+    /// Returns the id and the epoch of the producer.
+    async fn init_transactions(&self, node: usize) -> Outcome<(i64, i16)> {
+        let (key_type, coordinator_keys) = (TRANSACTIONAL_ID, vec![self.topic.clone()]);
+        let request = FindCoordinatorRequest { key_type, coordinator_keys, ..Default::default() };
+        let found = self.call(node, &request).await?.coordinators.pop().ok_or("no coordinator")?;
+        expect_code("FindCoordinator", found.error_code, ErrorCode::None)?;
+        let request = InitProducerIdRequest {
+            transactional_id: Some(self.topic.clone()),
+            transaction_timeout_ms: 10_000,
+            ..Default::default()
+        };
+        let response = self.call(node_of(NodeId(found.node_id)), &request).await?;
+        expect_code("InitProducerId", response.error_code, ErrorCode::None)?;
+        Ok((response.producer_id, response.producer_epoch))
+    }
+
+    /// Sends a frame as it is, and returns the response without its length.
+    async fn exchange(&self, node: usize, frame: &[u8]) -> std::io::Result<Bytes> {
+        let connection = self.env.net().connect((address_of(node), BROKER_PORT).into()).await?;
+        let (mut reader, mut writer) = connection.split();
+        writer.write_all(frame).await?;
+        let mut response = vec![0; reader.read_u32().await? as usize];
+        reader.read_exact(&mut response).await?;
+        Ok(response.into())
+    }
+}
