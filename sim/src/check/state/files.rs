@@ -171,7 +171,7 @@ mod tests {
             ("log-start-offset-checkpoint", "0\n1\norders 0 5\n"),
             (
                 "__cluster_metadata-0/quorum-state",
-                r#"{"leaderId":1,"leaderEpoch":3,"votedId":-1,"data_version":1}"#,
+                r#"{"leaderId":1,"leaderEpoch":3,"votedId":-1,"votedDirectoryId":"AAAAAAAAAAAAAAAAAAAAAA","data_version":1}"#,
             ),
         ] {
             assert_eq!(verdict(name, whole), None, "{name}");
@@ -184,6 +184,9 @@ mod tests {
             }
         }
         assert_eq!(verdict("meta.properties", "\0\0\0"), Some(RecoveryKeepsDurable));
+        let incomplete = r#"{"leaderId":1,"leaderEpoch":3,"votedId":-1,"data_version":1}"#;
+        let found = verdict("__cluster_metadata-0/quorum-state", incomplete);
+        assert_eq!(found, Some(RecoveryKeepsDurable));
     }
 
     #[test]
