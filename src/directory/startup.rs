@@ -110,9 +110,11 @@ pub async fn format<E: Env>(
     Ok(Formatted { new, metadata_id })
 }
 
+/// The file of the topic id does not count: a power loss may have torn it.
 fn is_without_bytes<E: Env>(env: &E, log: &Path) -> Result<bool, DirectoryError> {
     let looked = || {
-        for entry in env.disk().list(log)? {
+        let entries = env.disk().list(log)?.into_iter();
+        for entry in entries.filter(|entry| entry.name != PARTITION_METADATA_FILE) {
             let path = log.join(&entry.name);
             if entry.is_dir || env.disk().open(&path, Open::Existing)?.len()? > 0 {
                 return Ok(false);

@@ -197,6 +197,10 @@ fn a_node_has_one_metadata_log_and_each_log_once() {
     fs::create_dir(&older).unwrap();
     fs::write(older.join("partition.metadata"), "").unwrap();
     check_whole(dir.path(), &options);
+    // The power failed when a log had just begun there.
+    fs::create_dir_all(&older).unwrap();
+    fs::write(older.join("partition.metadata"), [0; 61]).unwrap();
+    check_whole(dir.path(), &options);
 }
 
 #[test]
