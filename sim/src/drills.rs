@@ -183,6 +183,7 @@ impl Drills {
             Drill::LargeLog => self.large_log().await,
             Drill::DamagedLog => self.damaged_log().await,
             Drill::IndexesWithoutSpace => self.indexes_without_space().await,
+            Drill::DamagedLeader => self.damaged_leader().await,
             Drill::RestoredBroker => self.restored_broker().await,
         }
     }

@@ -1,8 +1,8 @@
 //! Mends damaged replicas from their peers.
 //!
-//! A log that lacks synced records is not opened. If another in-sync replica has everything, this one leaves
-//! the in-sync set, and others lead. Then its files are set aside, and it is copied anew. The only copy of a
-//! partition is never touched, and no copy while the others may be damaged, too: they are asked before.
+//! A log that lacks synced records is not opened. If another in-sync or eligible replica has everything, this
+//! one leaves the in-sync set, and others lead. Then its files are set aside, and it is copied anew. The only
+//! copy of a partition is never touched, and no copy while the others may be damaged, too: they are asked before.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Whether the records of `node` are not needed: another broker leads, and has all that are committed.
 pub(super) fn is_replaceable(partition: &PartitionRegistration, node: NodeId) -> bool {
     let others_lead = partition.leader.is_some_and(|leader| leader != node);
-    others_lead && !partition.isr.contains(&node) && !partition.elr.contains(&node)
+    others_lead && partition.complete_replicas().all(|id| id != node)
 }
 
 /// Whether the controller has to learn that `node` has lost its records. `is_active` knows the brokers that
@@ -39,10 +39,10 @@ pub(super) fn must_report(
     node: NodeId,
     is_active: impl Fn(NodeId) -> bool,
 ) -> bool {
-    let mut others = partition.isr.iter().filter(|id| **id != node);
+    let mut others = partition.complete_replicas().filter(|id| *id != node);
     !is_replaceable(partition, node)
         && partition.directory_of(node).is_some_and(|known| known != DIRECTORY_LOST)
-        && others.any(|id| is_active(*id))
+        && others.any(is_active)
 }
 
 impl<E: Env> Broker<E> {
@@ -91,7 +91,7 @@ impl<E: Env> Broker<E> {
             if !must_report(partition, self.node, is_active) {
                 continue;
             }
-            for &peer in partition.isr.iter().filter(|peer| **peer != self.node) {
+            for peer in partition.complete_replicas().filter(|peer| *peer != self.node) {
                 if self.has_whole_replica(Some(peer), topic, index).await {
                     lost.entry(id).or_default().push(index);
                     break;
@@ -173,6 +173,7 @@ mod tests {
         };
         assert!(reports(&partition(Some(1), &[1, 2], &[])));
         assert!(reports(&partition(Some(2), &[2], &[1])));
+        assert!(reports(&partition(Some(1), &[1], &[2])), "2 has all that is committed");
         assert!(!reports(&partition(Some(1), &[1], &[])), "the only copy");
         assert!(!reports(&partition(Some(1), &[1, 3], &[])), "3 does not serve");
         assert!(!reports(&partition(Some(2), &[2, 3], &[])), "nobody counts on it");

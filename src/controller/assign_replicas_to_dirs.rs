@@ -82,7 +82,7 @@ fn assign(
     let lost = [(broker.id, Presence::Absent)];
     let mut broker_presence = BrokerPresence::of(context, if is_online { &[] } else { &lost });
     broker_presence.relocated = is_online.then_some(broker.id);
-    let others_have_all = partition.isr.iter().any(|id| *id != broker.id);
+    let others_have_all = partition.complete_replicas().any(|id| id != broker.id);
     let is_damaged = directory == DIRECTORY_LOST && others_have_all;
     if is_damaged {
         (broker_presence.crashed, broker_presence.has_lost_records) = (Some(broker.id), true);

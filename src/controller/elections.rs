@@ -206,10 +206,8 @@ impl TopicElections<'_> {
     /// The type of election. An unclean leader is elected only if no complete replica is expected to come
     /// back.
     pub fn election(&self, partition: &PartitionRegistration) -> Election {
-        let is_expected =
-            |id: &NodeId| self.broker_presence.presence(partition, *id) == Presence::Expected;
-        let mut complete = partition.isr.iter().chain(&partition.elr);
-        match self.options.unclean && !complete.any(is_expected) {
+        let is_expected = |id| self.broker_presence.presence(partition, id) == Presence::Expected;
+        match self.options.unclean && !partition.complete_replicas().any(is_expected) {
             true => Election::Unclean,
             false => Election::Online,
         }

@@ -64,6 +64,11 @@ impl Topic {
 }
 
 impl PartitionRegistration {
+    /// The replicas that have all committed records: those in sync, and the eligible ones.
+    pub fn complete_replicas(&self) -> impl Iterator<Item = NodeId> {
+        self.isr.iter().chain(&self.elr).copied()
+    }
+
     /// The log directory of `broker`'s replica.
     pub fn directory_of(&self, broker: NodeId) -> Option<DirectoryId> {
         let at = self.replicas.iter().position(|&replica| replica == broker)?;

@@ -190,6 +190,23 @@ impl Drills {
         self.world.disk(0).with_volume(|volume| volume.exists(path))
     }
 
+    /// The last replica in sync has lost records. An eligible one takes over, although it comes back later.
+    pub(super) async fn damaged_leader(&mut self) -> Outcome {
+        let [damaged, whole, ..] = self.plan.pure_brokers()[..] else { unreachable!("it fits") };
+        self.create(&[damaged, whole], &[("min.insync.replicas", "2")]).await?;
+        self.fill(damaged, 4, 10).await?;
+        self.stopped(whole).await?;
+        let mut volume = self.stopped(damaged).await?;
+        let log = segment_path(&self.dir_of_log(&volume), Offset(0));
+        volume.lose_second_half(volume.find(&log).ok_or("no segment")?);
+        self.start_unwatched(damaged, volume);
+        within!(self, PATIENCE_MS, self.leader() == Some(damaged));
+        self.world.start(whole);
+        within!(self, PATIENCE_MS, self.first_batch(whole, 3).await == Some(Offset(3)));
+        within!(self, PATIENCE_MS, self.partition().isr.len() == 2);
+        Ok(())
+    }
+
     /// A broker with the disk of another one does not start. With a backup of its own it is not elected.
     pub(super) async fn restored_broker(&mut self) -> Outcome {
         let [restored, other, ..] = self.plan.pure_brokers()[..] else { unreachable!("it fits") };

@@ -46,12 +46,14 @@ pub enum Drill {
     InternalTopicsDeleted,
     /// After the others, which count on all voters.
     KraftUpgrade,
-    /// The last one: the cluster does not recover.
+    /// It ends a run: the checkers do not watch its leader afterwards.
+    DamagedLeader,
+    /// It ends a run: the cluster does not recover.
     RestoredBroker,
 }
 
 impl Drill {
-    const ALL: [Drill; 36] = [
+    const ALL: [Drill; 37] = [
         Drill::Options,
         Drill::RelaxedSyncs,
         Drill::StalledSenders,
@@ -87,6 +89,7 @@ impl Drill {
         Drill::FailureAfterMove,
         Drill::InternalTopicsDeleted,
         Drill::KraftUpgrade,
+        Drill::DamagedLeader,
         Drill::RestoredBroker,
     ];
 
@@ -113,7 +116,7 @@ impl Drill {
             Drill::RetryAfterRetention | Drill::DerivedFilesLost => {
                 plan.nodes.len() == 1 && !plan.options.contains_key("producer.id.expiration.ms")
             }
-            Drill::RestoredBroker => plan.pure_brokers().len() >= 2,
+            Drill::DamagedLeader | Drill::RestoredBroker => plan.pure_brokers().len() >= 2,
             Drill::FullDisk | Drill::IndexesWithoutSpace => {
                 plan.nodes.len() == 1 && !plan.has_second_dir()
             }
@@ -148,5 +151,8 @@ impl Plan {
         self.drills = (0..DRILLS_PER_RUN).map(|_| *prng.pick(&fitting)).collect();
         self.drills.sort_unstable();
         self.drills.dedup();
+        if self.drills.contains(&Drill::DamagedLeader) {
+            self.drills.retain(|drill| *drill != Drill::RestoredBroker);
+        }
     }
 }

@@ -52,6 +52,10 @@ impl<E: Env> Member<'_, E> {
         let leads = joined.leader == joined.member_id && !joined.skip_assignment;
         let partitions = BTreeMap::from([(topic.name.clone(), topic.leaders.len() as u32)]);
         self.shared_out = leads.then_some(topic.leaders.len());
+        if joined.skip_assignment {
+            // A static leader that is back (KIP-814). The topic may have grown while it was away.
+            self.shared_out = Some(self.workload.plan.topics[0].partitions as usize);
+        }
         let sent = self.now();
         let request = SyncGroupRequest {
             group_id: Text::from(GROUP),
