@@ -85,6 +85,8 @@ struct State<E: Env> {
     unavailable: Option<Unavailable>,
     /// By the metadata, a replica is not in sync.
     is_under_replicated: bool,
+    /// How many cleaned segments have taken the place of old ones.
+    replacements: u64,
     /// The latest append time of records in this partition.
     last_append_time_ms: i64,
     /// Segments whose damage was reported.
@@ -134,6 +136,7 @@ impl<E: Env> Partition<E> {
             truncation: None,
             unavailable: None,
             is_under_replicated: false,
+            replacements: 0,
             last_append_time_ms: 0,
             damage_reported: BTreeSet::new(),
         };

@@ -50,7 +50,7 @@ impl<E: Env> Broker<E> {
             let HostedPartition { partition, directory } = &hosted;
             let is_full = || !directory.flusher.reserve().is_intact();
             let key = (partition.topic_id, partition.index);
-            // The copy of a log that moves may have a value, and not yet the tombstone that would be removed.
+            // The copy of a log that moves would have to begin again.
             if uncleanable.contains_key(&key) || self.log_moves.has(key) {
                 continue;
             }

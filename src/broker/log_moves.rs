@@ -62,8 +62,8 @@ struct LogCopy<E: Env> {
 enum MoveError {
     #[error("it was taken back, or the partition is gone")]
     Cancelled,
-    #[error("the log was truncated meanwhile")]
-    Truncated,
+    #[error("the log was truncated or compacted meanwhile")]
+    LogChanged,
     #[error("the log directory takes no checkpoints: {0:?}")]
     Checkpoint(CheckpointOutcome),
     #[error(transparent)]
@@ -152,7 +152,7 @@ impl<E: Env> Broker<E> {
             let (partition, to) = (&moving.partition, moving.to.files.path().display());
             match self.move_one(key, &moving).await {
                 Ok(()) => info!(%partition, %to, "replica moved to another log directory"),
-                Err(MoveError::Truncated) => continue,
+                Err(MoveError::LogChanged) => continue,
                 Err(error) => warn!(%partition, %to, %error, "replica not moved"),
             }
             let mut pending = self.log_moves.lock();
@@ -232,7 +232,7 @@ impl<E: Env> Broker<E> {
         if source.truncations != copy.source.truncations
             || source.start > from.max(copy.source.start)
         {
-            return Err(MoveError::Truncated);
+            return Err(MoveError::LogChanged);
         }
         let mut bytes = match from < source.end {
             // The log may begin in the middle of its first batch.
@@ -337,6 +337,10 @@ impl<E: Env> Broker<E> {
         }
         self.sync(moving, copy).await?;
         partition.wait_until_unused().await;
+        // A cleaning that began before the move has ended now, and no other one begins.
+        if partition.copy_source().replacements != copy.source.replacements {
+            return Err(MoveError::LogChanged);
+        }
         let offsets = partition.offsets_of_copy(&copy.log);
         to.update_offsets(|| vec![(name.clone(), offsets)]);
         match self.rewrite_checkpoints(to).await {

@@ -152,6 +152,7 @@ impl<E: Env> PartitionCleaning<'_, E> {
         {
             let mut state = partition.lock();
             state.log.on_replaced(&segment);
+            state.replacements += 1;
             partition.report_replaced(segment.segment().base);
             partition.mark_changed(&mut state);
         }

@@ -21,17 +21,21 @@ pub struct CopySource {
     pub end: Offset,
     /// After another truncation the copy may have records that the log has not.
     pub truncations: u32,
+    /// After another cleaned segment the copy may have a value, and lack the tombstone that has deleted it.
+    pub replacements: u64,
     /// Offsets may be missing between batches.
     pub is_cleaned: bool,
 }
 
 impl<E: Env> Partition<E> {
     pub fn copy_source(&self) -> CopySource {
-        let log = &self.lock().log;
+        let state = self.lock();
+        let log = &state.log;
         CopySource {
             start: log.start(),
             end: log.end(),
             truncations: log.truncations(),
+            replacements: state.replacements,
             is_cleaned: log.cleaned_end().is_some(),
         }
     }

@@ -188,6 +188,8 @@ impl<'a, E: Env> Member<'a, E> {
                 ErrorCode::UnknownMemberId
                 | ErrorCode::FencedMemberEpoch
                 | ErrorCode::FencedInstanceId => self.lose_membership(),
+                // Its session has ended, and without it the group has become a classic one.
+                ErrorCode::GroupIdNotFound => self.lose_membership(),
                 ErrorCode::IllegalGeneration | ErrorCode::RebalanceInProgress => self.epoch = None,
                 ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable => {
                     self.coordinator = None;
