@@ -50,10 +50,11 @@ pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
     } else {
         swarm().filter(|_| prng.happens(0.5)).collect()
     };
-    let is_damaged = if plan.nodes.len() == 1 { OVER_BUDGET } else { DAMAGED_REPLICAS };
+    let damage_share = if plan.nodes.len() == 1 { OVER_BUDGET } else { DAMAGED_REPLICAS };
     // With `min.insync.replicas` 1 the damaged replica may be the last one that anybody knows to be complete.
     let has_one_copy = plan.topics[0].configs.get("min.insync.replicas").is_some_and(|n| n == "1");
-    if prng.happens(is_damaged) && !classes.is_empty() && !(has_one_copy && plan.nodes.len() > 1) {
+    if prng.happens(damage_share) && !classes.is_empty() && !(has_one_copy && plan.nodes.len() > 1)
+    {
         classes.push(Class::Damage);
     }
     let mut drawn = FaultDraw { plan, faults: vec![] };
