@@ -16,7 +16,9 @@ pub async fn handle<E: Env>(
 ) -> AddRaftVoterResponse {
     let quorum = ctx.broker.quorum();
     let is_controller = ctx.client.listener.role == ListenerRole::Controller;
-    if !is_controller && let Some(response) = quorum.ask_leader("voters", &request).await {
+    if !is_controller
+        && let Some(response) = quorum.forward("voters", &request, |it| it.error_code).await
+    {
         return response;
     }
     quorum.add_voter(request).await

@@ -7,8 +7,6 @@
 //! Only the leader knows the log ends of the others. Another controller answers with the name of the
 //! leader. A broker sends the request on to the leader.
 
-use std::time::Duration;
-
 use crate::api::RequestContext;
 use crate::config::listener::ListenerRole;
 use crate::directory::name::METADATA_TOPIC;
@@ -23,8 +21,6 @@ use crate::quorum::driver::{Description, ReplicaState};
 use crate::types::DirectoryId;
 
 const DIRECTORY_IDS_SINCE: i16 = 2;
-/// How long a broker waits for the leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
@@ -36,12 +32,11 @@ pub async fn handle<E: Env>(
         return unknown(&request);
     }
     let is_controller = ctx.client.listener.role == ListenerRole::Controller;
-    if !is_controller && let Some((_, Some(leader))) = ctx.broker.quorum().other_leader() {
-        let pool = ctx.broker.quorum().pool();
-        let answer = pool.call(&leader, "describe-quorum", &request, LEADER_TIMEOUT).await;
-        if let Ok((_, response)) = answer {
-            return in_version(response, ctx.version);
-        }
+    if !is_controller
+        && let Some(found) =
+            ctx.broker.quorum().forward("describe-quorum", &request, error_code).await
+    {
+        return in_version(found, ctx.version);
     }
     let quorum = ctx.broker.quorum().describe();
     if quorum.leader != Some(ctx.broker.node()) {
@@ -66,6 +61,11 @@ pub async fn handle<E: Env>(
         error_message: Some(Text::default()),
         ..Default::default()
     }
+}
+
+fn error_code(response: &DescribeQuorumResponse) -> i16 {
+    let partition = response.topics.first().and_then(|topic| topic.partitions.first());
+    partition.map_or(response.error_code, |partition| partition.error_code)
 }
 
 /// Converts a response of the newest version to the version of the client.

@@ -76,8 +76,18 @@ impl Drills {
             self.world.kill(leader, Kill::Process);
         }
         let ended_ms = self.now_ms();
-        within!(self, CHECK_QUORUM_MS + ELECTION_MS, self.controller() != leader);
-        let took_ms = self.now_ms() - ended_ms;
+        let election = async {
+            within!(self, CHECK_QUORUM_MS + ELECTION_MS, self.controller() != leader);
+            Ok(self.now_ms() - ended_ms)
+        };
+        // A broker that is asked meanwhile waits for the new leader.
+        let asked = self.plan.brokers().find(|broker| *broker != leader && !resigns);
+        let description = async {
+            let Some(broker) = asked else { return Ok(()) };
+            let described = voters::describe(&mut self.client(broker)).await.map_err(text)?;
+            expect("leader of the quorum", described.leader_id, id_of(self.controller()).0)
+        };
+        let (took_ms, ()) = tokio::try_join!(election, description)?;
         if self.plan.brokers().any(|broker| broker == leader) {
             // The new controller needs one heartbeat of each other broker.
             within!(self, 2800, self.checker.is_fenced(leader));

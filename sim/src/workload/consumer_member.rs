@@ -123,7 +123,7 @@ impl<'a, E: Env> Member<'a, E> {
 
     /// It has nothing any more, and must join again.
     fn lose_membership(&mut self) {
-        self.epoch = None;
+        (self.epoch, self.shared_out) = (None, None);
         self.owned.clear();
         self.workload.assignments().on_gone(self.name);
     }

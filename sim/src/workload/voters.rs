@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use ottla::client::{CallError, Client};
+use ottla::client::{CallError, Client, check_error_code};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::protocol::messages::describe_quorum_request::{
     DescribeQuorumRequest, PartitionData, TopicData,
 };
+use ottla::protocol::messages::describe_quorum_response::PartitionData as Described;
 use ottla::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
 use ottla::protocol::wire::Text;
 
@@ -31,14 +32,20 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     }
 }
 
-/// Returns the error code. `None`: the node has no vote, or is needed.
-pub async fn remove<E: Env>(client: &mut Client<E>, id: i32) -> Result<Option<i16>, CallError> {
+/// The quorum, as its leader describes it.
+pub async fn describe<E: Env>(client: &mut Client<E>) -> Result<Described, CallError> {
     let topic_name = Text::new("__cluster_metadata");
     let partitions = vec![PartitionData { partition_index: 0 }];
     let topics = vec![TopicData { topic_name, partitions }];
     let described = client.call(None, &DescribeQuorumRequest { topics }).await?;
-    let partitions = described.topics.into_iter().flat_map(|topic| topic.partitions);
-    let voters: Vec<_> = partitions.flat_map(|partition| partition.current_voters).collect();
+    let mut partitions = described.topics.into_iter().flat_map(|topic| topic.partitions);
+    let partition = partitions.next().ok_or(CallError::IncompleteResponse)?;
+    check_error_code(partition.error_code).map(|()| partition)
+}
+
+/// Returns the error code. `None`: the node has no vote, or is needed.
+pub async fn remove<E: Env>(client: &mut Client<E>, id: i32) -> Result<Option<i16>, CallError> {
+    let voters = describe(client).await?.current_voters;
     let found = voters.iter().find(|voter| voter.replica_id == id);
     let Some(voter) = found.filter(|_| voters.len() >= VOTERS_MIN) else {
         return Ok(None);

@@ -31,6 +31,10 @@ use crate::types::{LeaderEpoch, Offset};
 
 /// How long a broker waits for the leader. The leader itself waits for a new voter and for the commit.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a broker looks for a leader: a fetch timeout and an election, with the default options.
+const ELECTION_WAIT: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+const NOT_LEADER: i16 = ErrorCode::NotLeaderOrFollower as i16;
 const KRAFT_VERSION: &str = "kraft.version";
 
 /// A record of the quorum that was appended but is not committed yet.
@@ -41,8 +45,27 @@ struct Appended {
 }
 
 impl<E: Env> Quorum<E> {
+    /// Sends the request of a client to the leader, and waits out an election as Kafka's brokers do. `None` if
+    /// this node leads, or if no leader is found in time: then the caller responds with what this node knows.
+    pub async fn forward<R: Request>(
+        &self,
+        purpose: &'static str,
+        request: &R,
+        error_code: fn(&R::Response) -> i16,
+    ) -> Option<R::Response> {
+        let clock = self.shared.env.clock();
+        let deadline = clock.now().after(ELECTION_WAIT);
+        while !self.is_leader() && clock.now() < deadline {
+            match self.ask_leader(purpose, request).await {
+                Some(response) if error_code(&response) != NOT_LEADER => return Some(response),
+                _ => clock.sleep(RETRY_BACKOFF).await,
+            }
+        }
+        None
+    }
+
     /// Has another node decide, if it leads the quorum. `None` if there is none, or if it does not answer.
-    pub async fn ask_leader<R: Request>(
+    pub(super) async fn ask_leader<R: Request>(
         &self,
         purpose: &'static str,
         request: &R,
