@@ -200,7 +200,10 @@ impl<E: Env> Partition<E> {
         }
         state.effects.clear();
         self.mark_changed(state);
-        assert_eq!(state.replica.log_end(), state.log.end(), "the replica knows its log");
+        // After a truncation that failed half-way the directory goes offline, and the broker goes on.
+        if !state.log.is_failed() {
+            assert_eq!(state.replica.log_end(), state.log.end(), "the replica knows its log");
+        }
     }
 
     fn execute(self: &Arc<Self>, state: &mut State<E>, effect: Effect) {

@@ -163,7 +163,12 @@ impl NodeDisk {
     /// Strikes the next call that it fits, of a file in the directory `below`. `chance` decides
     /// what is left to decide then.
     pub fn arm(&self, fault: Fault, below: Option<&Path>, prng: Prng) {
-        self.state().faults.arm(fault, below.map(Path::to_owned), prng);
+        self.arm_later(fault, below, 0, prng);
+    }
+
+    /// The same after so many calls that fit.
+    pub fn arm_later(&self, fault: Fault, below: Option<&Path>, calls_before: u32, prng: Prng) {
+        self.state().faults.arm(fault, below.map(Path::to_owned), calls_before, prng);
     }
 
     /// Nothing is armed, short or slow any more; what was damaged stays so.
@@ -371,6 +376,7 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.node.record(format!("rename {} to {}", from.display(), to.display()));
+        self.state_if_alive()?.faults.fail_if_armed(Fault::FailRename, from)?;
         self.state_if_alive()?.volume.rename(from, to)?;
         self.names_changed(from);
         if to.extension().is_some_and(|kind| kind == "swap") {
@@ -381,6 +387,7 @@ impl Disk for SimDisk {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.node.record(format!("remove {}", path.display()));
+        self.state_if_alive()?.faults.fail_if_armed(Fault::FailRemove, path)?;
         self.state_if_alive()?.volume.remove(path)?;
         self.names_changed(path);
         Ok(())
@@ -388,6 +395,7 @@ impl Disk for SimDisk {
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         self.node.record(format!("remove all {}", path.display()));
+        self.state_if_alive()?.faults.fail_if_armed(Fault::FailRemove, path)?;
         self.state_if_alive()?.volume.remove_dir_all(path)
     }
 

@@ -4,6 +4,7 @@
 //! run, so the cluster has a past, and the state checkers still watch.
 
 use std::fmt::Debug;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Pro
 use ottla::protocol::wire::{Records, Request, Text};
 use ottla::types::TopicId;
 
+use self::refusals::Target;
 use crate::check::state::StateChecker;
 use crate::check::state::replication::{id_of, node_of};
 use crate::check::{Invariant, Violation};
@@ -56,15 +58,22 @@ macro_rules! within {
     }};
 }
 
+mod admin;
 mod controllers;
 mod directories;
+mod disk_errors;
+mod durability;
 mod elections;
 mod failovers;
+mod groups;
+mod limits;
 mod logs;
 mod node;
 mod options;
+mod refusals;
 mod replicas;
 mod requests;
+mod transactions;
 
 /// For a step whose speed is not what a drill is about.
 const PATIENCE_MS: u64 = 60_000;
@@ -75,12 +84,17 @@ const MOVE_REPORTED_MS: u64 = 15_000;
 /// Longer than `log.retention.check.interval.ms`.
 const RETENTION_PASS_MS: u64 = 360_000;
 
+const FREQUENT_RETENTION: [(&str, &str); 1] = [("log.retention.check.interval.ms", "1000")];
+
 /// A segment is closed after a batch or two.
 const SMALL_SEGMENTS: [(&str, &str); 2] =
     [("segment.index.bytes", "24"), ("index.interval.bytes", "1")];
 
 /// The error is the evidence.
 type Outcome<T = ()> = Result<T, String>;
+
+/// Without the box the compiler makes one function of all drills, and needs a quarter of an hour for it.
+type Boxed<'a, T> = Pin<Box<dyn Future<Output = Outcome<T>> + Send + 'a>>;
 
 #[derive(Clone)]
 pub struct Cluster {
@@ -113,7 +127,6 @@ pub async fn run(env: SimEnv, Cluster { world, plan, checker, operator }: Cluste
     let topic = Text::default();
     let mut drills = Drills { env, world, plan: plan.clone(), checker, operator, prng, topic };
     for &drill in plan.drills.iter().filter(|drill| drill.fits(&plan)) {
-        drills.topic = Text::new(&format!("{drill:?}"));
         if let Err(evidence) = drills.carry_out(drill).await {
             Violation::new(Invariant::DrillsSucceed, format!("{drill:?}: {evidence}")).raise();
         }
@@ -143,48 +156,74 @@ fn batch(producer: Option<Producer>, timestamp_ms: i64, value_bytes: usize) -> B
 impl Drills {
     async fn carry_out(&mut self, drill: Drill) -> Outcome {
         within!(self, PATIENCE_MS, self.is_healthy());
+        // Each log makes the starts of later drills slower.
+        if self.checker.has_topic(&self.topic) {
+            let node = self.any_broker();
+            self.client(node).delete_topic(&self.topic).await.map_err(text)?;
+        }
+        self.topic = Text::new(&format!("{drill:?}"));
         // While nodes are starting, the controller takes a death for a part of a restart of all.
-        self.sleep(10_000).await;
+        self.sleep(if self.plan.nodes.len() > 1 { 10_000 } else { 1000 }).await;
         within!(self, PATIENCE_MS, self.is_healthy());
         self.world.record("drills", format!("{drill:?}"));
+        self.begin(drill).await
+    }
+
+    fn begin(&mut self, drill: Drill) -> Boxed<'_, ()> {
         match drill {
-            Drill::Options => self.options().await,
-            Drill::RelaxedSyncs => self.relaxed_syncs().await,
-            Drill::StalledSenders => self.stalled_senders().await,
-            Drill::FullDisk => self.full_disk().await,
-            Drill::Placement => self.placement().await,
-            Drill::IdlePartition => self.idle_partition().await,
-            Drill::Throttle => self.throttle().await,
-            Drill::ControlledShutdown => self.controlled_shutdown().await,
-            Drill::DirectoryFailure => self.directory_failure().await,
-            Drill::UncleanElection => self.unclean_election().await,
-            Drill::ControllerFailover => self.controller_failover().await,
-            Drill::PowerCutOfAll => self.power_cut_of_all().await,
-            Drill::Unregistration => self.unregistration().await,
-            Drill::WrongPeers => self.wrong_peers().await,
-            Drill::StaleClient => self.stale_client().await,
-            Drill::AppendTimes => self.append_times().await,
-            Drill::RetryAfterRetention => self.retry_after_retention().await,
-            Drill::FailingRolls => self.failing_rolls().await,
-            Drill::ManyPartitions => self.many_partitions().await,
-            Drill::DerivedFilesLost => self.derived_files_lost().await,
-            Drill::WrongDirectory => self.wrong_directory().await,
-            Drill::FailureAfterMove => self.failure_after_move().await,
-            Drill::InternalTopicsDeleted => self.internal_topics_deleted().await,
-            Drill::KraftUpgrade => self.kraft_upgrade().await,
-            Drill::RareRequests => self.rare_requests().await,
-            Drill::CoordinatorMoves => self.coordinator_moves().await,
-            Drill::QuickElections => self.quick_elections().await,
-            Drill::VoterRemoval => self.voter_removal().await,
-            Drill::CommitLatency => self.commit_latency().await,
-            Drill::LaggingFollower => self.lagging_follower().await,
-            Drill::MetadataUpgrade => self.metadata_upgrade().await,
-            Drill::Restarts => self.restarts().await,
-            Drill::LargeLog => self.large_log().await,
-            Drill::DamagedLog => self.damaged_log().await,
-            Drill::IndexesWithoutSpace => self.indexes_without_space().await,
-            Drill::DamagedLeader => self.damaged_leader().await,
-            Drill::RestoredBroker => self.restored_broker().await,
+            Drill::Options => Box::pin(self.options()),
+            Drill::RelaxedSyncs => Box::pin(self.relaxed_syncs()),
+            Drill::StalledSenders => Box::pin(self.stalled_senders()),
+            Drill::FullDisk => Box::pin(self.full_disk()),
+            Drill::Placement => Box::pin(self.placement()),
+            Drill::IdlePartition => Box::pin(self.idle_partition()),
+            Drill::Throttle => Box::pin(self.throttle()),
+            Drill::ControlledShutdown => Box::pin(self.controlled_shutdown()),
+            Drill::DirectoryFailure => Box::pin(self.directory_failure()),
+            Drill::UncleanElection => Box::pin(self.unclean_election()),
+            Drill::ControllerFailover => Box::pin(self.controller_failover()),
+            Drill::PowerCutOfAll => Box::pin(self.power_cut_of_all()),
+            Drill::Unregistration => Box::pin(self.unregistration()),
+            Drill::WrongPeers => Box::pin(self.wrong_peers()),
+            Drill::StaleClient => Box::pin(self.stale_client()),
+            Drill::AppendTimes => Box::pin(self.append_times()),
+            Drill::RetryAfterRetention => Box::pin(self.retry_after_retention()),
+            Drill::FailingRolls => Box::pin(self.failing_rolls()),
+            Drill::ManyPartitions => Box::pin(self.many_partitions()),
+            Drill::DerivedFilesLost => Box::pin(self.derived_files_lost()),
+            Drill::WrongDirectory => Box::pin(self.wrong_directory()),
+            Drill::FailureAfterMove => Box::pin(self.failure_after_move()),
+            Drill::InternalTopicsDeleted => Box::pin(self.internal_topics_deleted()),
+            Drill::KraftUpgrade => Box::pin(self.kraft_upgrade()),
+            Drill::RareRequests => Box::pin(self.rare_requests()),
+            Drill::CoordinatorMoves => Box::pin(self.coordinator_moves()),
+            Drill::QuickElections => Box::pin(self.quick_elections()),
+            Drill::VoterRemoval => Box::pin(self.voter_removal()),
+            Drill::CommitLatency => Box::pin(self.commit_latency()),
+            Drill::LaggingFollower => Box::pin(self.lagging_follower()),
+            Drill::MetadataUpgrade => Box::pin(self.metadata_upgrade()),
+            Drill::Restarts => Box::pin(self.restarts()),
+            Drill::LargeLog => Box::pin(self.large_log()),
+            Drill::DamagedLog => Box::pin(self.damaged_log()),
+            Drill::IndexesWithoutSpace => Box::pin(self.indexes_without_space()),
+            Drill::WrongAdmins => Box::pin(self.wrong_admins()),
+            Drill::GroupLimits => Box::pin(self.group_limits()),
+            Drill::CoordinatorMemory => Box::pin(self.coordinator_memory()),
+            Drill::WrongTransactions => Box::pin(self.wrong_transactions()),
+            Drill::ConnectionLimits => Box::pin(self.connection_limits()),
+            Drill::MemoryLimits => Box::pin(self.memory_limits()),
+            Drill::SessionLimits => Box::pin(self.session_limits()),
+            Drill::TopicPolicy => Box::pin(self.topic_policy()),
+            Drill::FailingTruncation => Box::pin(self.failing_truncation()),
+            Drill::FailingDeletion => Box::pin(self.failing_deletion()),
+            Drill::FailingMove => Box::pin(self.failing_move()),
+            Drill::StalledSync => Box::pin(self.stalled_sync()),
+            Drill::CutAfterRetention => Box::pin(self.cut_after_retention()),
+            Drill::CrashLoop => Box::pin(self.crash_loop()),
+            Drill::Sequences => Box::pin(self.sequences()),
+            Drill::WithoutElr => Box::pin(self.without_elr()),
+            Drill::DamagedLeader => Box::pin(self.damaged_leader()),
+            Drill::RestoredBroker => Box::pin(self.restored_broker()),
         }
     }
 
@@ -266,7 +305,7 @@ impl Drills {
     }
 
     async fn call<R: Request>(&self, node: usize, request: &R) -> Outcome<R::Response> {
-        self.client(node).call(None, request).await.map_err(text)
+        self.call_at(Target::broker(node), request).await
     }
 
     /// Waits until all brokers that run know what is committed now.

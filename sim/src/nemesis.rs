@@ -160,9 +160,9 @@ impl Nemesis {
                 world.disk(node).set_latency(slow);
                 self.run_after(ms, move |world| world.disk(node).set_latency(usual));
             }
-            Fault::DiskError { node, error, repair } => {
+            Fault::DiskError { node, error, calls_before, repair } => {
                 self.operator.on_fault(node, repair, planned);
-                world.disk(node).arm(error, None, planned.prng(self.plan.seed));
+                world.disk(node).arm_later(error, None, calls_before, planned.prng(self.plan.seed));
             }
             Fault::DiskFull { node, spare_bytes, spare_files, ms, repair } => {
                 self.operator.on_fault(node, repair, planned);

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ottla::directory::reserve::FILE_PREFIX;
@@ -19,6 +19,7 @@ use crate::check::{Invariant, Violation};
 use crate::disk::faults::FailureReason;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::disk::volume::Volume;
+use crate::plan::Plan;
 use crate::plan::fault::{PlannedFault, Repair};
 use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::prng::Prng;
@@ -36,6 +37,7 @@ const DAMAGED_STARTS_MAX: u32 = 5;
 pub struct Operator {
     brokers: Mutex<BTreeMap<usize, BrokerState>>,
     unexpected_stop: Mutex<Option<String>>,
+    options: Mutex<Vec<(&'static str, &'static str)>>,
 }
 
 /// What happens after a broker has stopped as requested.
@@ -64,6 +66,19 @@ struct BrokerState {
 }
 
 impl Operator {
+    /// From now on nodes start with these options on top of those of the plan.
+    pub fn set_options(&self, options: &[(&'static str, &'static str)]) {
+        *self.options.lock().unwrap() = options.to_vec();
+    }
+
+    pub fn with_options(&self, plan: &Arc<Plan>) -> Arc<Plan> {
+        let mut plan = plan.clone();
+        for &(name, value) in self.options.lock().unwrap().iter() {
+            Arc::make_mut(&mut plan).options.insert(name.to_string(), value.to_string());
+        }
+        plan
+    }
+
     /// From now on a broker that stops is not started again.
     pub fn forget_repairs(&self) {
         self.brokers.lock().unwrap().values_mut().for_each(|state| state.repair = None);

@@ -223,7 +223,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     let workload = Workload::new(plan.clone(), bootstrap, Box::new(harness));
     *remains.workload.lock().unwrap() = Some(workload.clone());
     install_hooks(&world, &plan, &budget, &checker, &operator);
-    start_nodes(&world, &plan, &workload);
+    start_nodes(&world, &plan, &operator, &workload);
 
     let nemesis = Nemesis::new(
         world.clone(),
@@ -451,12 +451,17 @@ fn lose_synced_records(world: &World, node: usize, topic: &str) {
 }
 
 /// Brokers, producers, reader, in the order of their host numbers.
-fn start_nodes(world: &World, plan: &Arc<Plan>, workload: &Arc<Workload>) {
+fn start_nodes(
+    world: &World,
+    plan: &Arc<Plan>,
+    operator: &Arc<Operator>,
+    workload: &Arc<Workload>,
+) {
     for (index, planned) in plan.nodes.iter().enumerate() {
         let (given, disk) = (plan.clone(), Arc::new(OnceLock::<NodeDisk>::new()));
-        let own_disk = disk.clone();
+        let (own_disk, operator) = (disk.clone(), operator.clone());
         let running = move |env| -> Running {
-            let plan = given.clone();
+            let plan = operator.with_options(&given);
             let is_replaced = own_disk.get().is_some_and(NodeDisk::is_replaced);
             Box::pin(async move { broker::run(env, &plan, index, is_replaced).await })
         };
@@ -614,7 +619,9 @@ fn check_not_vacuous(
     summary: &Summary,
     nemesis: &Nemesis,
 ) -> Result<(), Failure> {
-    let lacks = if summary.acknowledged == 0 || summary.read + summary.consumed == 0 {
+    let lacks = if plan.has_drills_alone() {
+        return Ok(());
+    } else if summary.acknowledged == 0 || summary.read + summary.consumed == 0 {
         "nothing was acknowledged or read"
     } else if checker.acknowledged() == 0 {
         "the broker told the checkers of no acknowledgement"

@@ -305,18 +305,34 @@ impl<E: Env> Broker<E> {
             partition.abandon_replacement();
             return Err(error);
         }
+        // There is no way back now: the next start may find the copy under its name, and remove the old log.
+        if let Err(error) = to.files.sync_names().await {
+            to.flusher.take_offline(error);
+        }
         partition.on_replaced();
         copy.log.on_renamed(&to.files.log_path(&name));
         self.serve_copy(key, partition, copy.log, to, &name);
-        // The old files are not needed any more. The next start removes what remains of them.
-        let removed = from.files.rename_log(&name, LogState::Deleted);
-        from.remove_entries(&name);
-        self.rewrite_checkpoints(&from).await;
-        match removed {
-            Ok(path) => from.files.remove_log_later(path, partition.file_delete_delay()),
-            Err(error) => warn!(%partition, %error, "cannot remove a log that was moved"),
+        // After an error the next start may also find only the old log. Then both stay, and neither is served.
+        if to.flusher.offline().is_none() {
+            self.remove_moved(&from, &name, partition.file_delete_delay()).await;
         }
         Ok(())
+    }
+
+    /// The mark in the old log must last as long as its name: without it a start finds two logs, and cannot
+    /// choose. The next start removes what an error leaves.
+    async fn remove_moved(&self, from: &LogDirectory<E>, name: &TopicPartition, delay: Duration) {
+        let renamed = from.files.rename_log(name, LogState::Deleted);
+        from.remove_entries(name);
+        self.rewrite_checkpoints(from).await;
+        if let Err(error) = from.files.sync_names().await {
+            from.flusher.take_offline(error);
+        }
+        match renamed {
+            Ok(_) if from.flusher.offline().is_some() => {}
+            Ok(path) => from.files.remove_log_later(path, delay),
+            Err(error) => warn!(log = %name, %error, "cannot remove a log that was moved"),
+        }
     }
 
     /// Copies the last records, and gives the copy the name of the log. Up to the rename the old log counts
@@ -348,7 +364,7 @@ impl<E: Env> Broker<E> {
             failed => return Err(MoveError::Checkpoint(failed)),
         }
         from.files.mark_moved(name).await?;
-        to.files.adopt_log(&copy.path, name).await?;
+        to.files.adopt_log(&copy.path, name)?;
         Ok(())
     }
 
@@ -372,6 +388,9 @@ impl<E: Env> Broker<E> {
         let topic = image.topic_by_id(key.0);
         if let Some(registration) = topic.and_then(|topic| topic.partition(key.1)) {
             partition.on_registration(registration, |id| image.active_epoch(id));
+        }
+        if let Some(offline) = directory.flusher.offline() {
+            partition.on_offline(offline);
         }
         self.partitions.remove([key]);
         self.update_fetcher(old);

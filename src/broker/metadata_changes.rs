@@ -525,7 +525,7 @@ impl<E: Env> Broker<E> {
             done = self.rewrite_checkpoints(directory).await;
         }
         if done != CheckpointOutcome::Written {
-            // The next start finds them, and deletes them.
+            // The next start finds them, and sets them aside as stray logs.
             return;
         }
         let mut renamed = Vec::with_capacity(logs.len());

@@ -154,10 +154,9 @@ impl<E: Env> DirectoryFiles<E> {
         self.env.disk().exists(&self.log_path(name).join(MOVED))
     }
 
-    /// Gives a complete copy the name of its log, durably.
-    pub async fn adopt_log(&self, copy: &Path, name: &TopicPartition) -> io::Result<()> {
-        self.env.disk().rename(copy, &self.log_path(name))?;
-        self.sync_names().await
+    /// Gives a complete copy the name of its log. It is durable after `sync_names`.
+    pub fn adopt_log(&self, copy: &Path, name: &TopicPartition) -> io::Result<()> {
+        self.env.disk().rename(copy, &self.log_path(name))
     }
 
     /// Makes the names of the logs durable.

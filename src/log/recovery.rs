@@ -262,7 +262,9 @@ impl<E: Env> Opening<'_, E> {
         let snapshots = self.usable_snapshots(&listing, first_base, end, scanned)?;
         let span = ReplayRange {
             end,
-            rewrite_from: scanned.then_some(self.known.recovery_point),
+            // An entry is written before its marker, so a crash may leave one although the log is whole.
+            rewrite_from: (scanned || !self.known.clean_shutdown)
+                .then_some(self.known.recovery_point),
             now_ms: self.now_ms,
             expiration_ms: self.config.producer_id_expiration_ms,
         };

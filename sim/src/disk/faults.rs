@@ -23,6 +23,8 @@ pub enum Fault {
     FailSyncDir,
     FailRead,
     FailOpen,
+    FailRename,
+    FailRemove,
     /// A bit of the answer is flipped; the disk itself is sound.
     FlipRead,
     /// It is confirmed, reads back, and never reaches the disk.
@@ -31,8 +33,15 @@ pub enum Fault {
 
 impl Fault {
     /// Faults that the caller gets as an error.
-    pub const ERRORS: [Fault; 5] =
-        [Fault::FailWrite, Fault::FailSync, Fault::FailSyncDir, Fault::FailRead, Fault::FailOpen];
+    pub const ERRORS: [Fault; 7] = [
+        Fault::FailWrite,
+        Fault::FailSync,
+        Fault::FailSyncDir,
+        Fault::FailRead,
+        Fault::FailOpen,
+        Fault::FailRename,
+        Fault::FailRemove,
+    ];
 }
 
 /// Errors that may be the reason why a process stopped.
@@ -59,12 +68,14 @@ struct Armed {
     fault: Fault,
     /// Only files in this directory.
     below: Option<PathBuf>,
+    /// So many calls that fit still succeed.
+    calls_before: u32,
     prng: Prng,
 }
 
 impl Faults {
-    pub fn arm(&mut self, fault: Fault, below: Option<PathBuf>, prng: Prng) {
-        self.armed.push(Armed { fault, below, prng });
+    pub fn arm(&mut self, fault: Fault, below: Option<PathBuf>, calls_before: u32, prng: Prng) {
+        self.armed.push(Armed { fault, below, calls_before, prng });
     }
 
     /// From now on nothing more strikes.
@@ -83,6 +94,10 @@ impl Faults {
             armed.fault == fault && armed.below.as_ref().is_none_or(|dir| path.starts_with(dir))
         };
         let struck = self.armed.iter().position(fits)?;
+        if let Some(fewer) = self.armed[struck].calls_before.checked_sub(1) {
+            self.armed[struck].calls_before = fewer;
+            return None;
+        }
         if Fault::ERRORS.contains(&fault) {
             self.record_reason(FailureReason::Error);
         }

@@ -1,32 +1,46 @@
 //! Drills at the listener of the controllers: requests of nodes that are behind, or wrongly configured.
 
-use ottla::client::{Client, ClientOptions};
 use ottla::protocol::error::ErrorCode::{
-    self, DuplicateBrokerRegistration, FencedLeaderEpoch, InconsistentClusterId,
+    DuplicateBrokerRegistration, DuplicateVoter, FencedLeaderEpoch, InconsistentClusterId,
     InvalidRegistration, InvalidRequest, InvalidUpdateVersion, InvalidVoterKey, NotController,
-    SnapshotNotFound, StaleBrokerEpoch, UnknownLeaderEpoch, UnknownTopicId,
-    UnknownTopicOrPartition, UnsupportedVersion,
+    RequestTimedOut, SnapshotNotFound, StaleBrokerEpoch, UnknownLeaderEpoch, UnknownTopicId,
+    UnknownTopicOrPartition, UnsupportedVersion, VoterNotFound,
 };
 use ottla::protocol::frame::{decode_response, encode_request};
+use ottla::protocol::messages::add_raft_voter_request::{self as add_voter, AddRaftVoterRequest};
 use ottla::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
 use ottla::protocol::messages::alter_partition_request::{
     self as alter, AlterPartitionRequest, BrokerState,
 };
+use ottla::protocol::messages::assign_replicas_to_dirs_request::{
+    self as assign, AssignReplicasToDirsRequest,
+};
+use ottla::protocol::messages::begin_quorum_epoch_request::BeginQuorumEpochRequest;
 use ottla::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use ottla::protocol::messages::broker_registration_request::{BrokerRegistrationRequest, Feature};
 use ottla::protocol::messages::delete_topics_request::DeleteTopicsRequest;
 use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla::protocol::messages::describe_quorum_request::{
+    self as describe_quorum, DescribeQuorumRequest,
+};
+use ottla::protocol::messages::end_quorum_epoch_request::EndQuorumEpochRequest;
 use ottla::protocol::messages::envelope_request::EnvelopeRequest;
+use ottla::protocol::messages::fetch_request::FetchRequest;
 use ottla::protocol::messages::fetch_snapshot_request::{
     FetchSnapshotRequest, PartitionSnapshot, TopicSnapshot,
 };
 use ottla::protocol::messages::metadata_request::MetadataRequest;
+use ottla::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
+use ottla::protocol::messages::update_raft_voter_request::{
+    self as update_voter, UpdateRaftVoterRequest,
+};
 use ottla::protocol::messages::vote_request::{self as vote, VoteRequest};
 use ottla::protocol::wire::writer::Writer;
 use ottla::protocol::wire::{Request, Text};
-use ottla::types::DirectoryId;
+use ottla::types::{DirectoryId, Uuid};
 
-use super::{Drills, Outcome, expect, expect_code, text};
+use super::refusals::{Case, Target};
+use super::{Drills, Outcome, PATIENCE_MS, expect, expect_code, text};
 use crate::broker::CLUSTER_ID;
 use crate::check::state::replication::id_of;
 use crate::net::address_of;
@@ -34,9 +48,6 @@ use crate::plan::CONTROLLER_PORT;
 
 const STRANGER: i32 = 99;
 const CONTROLLER_ENDPOINTS: i8 = 2;
-
-/// What makes a valid request wrong, and the error for that.
-type Case<'a, R> = (&'a (dyn Fn(&mut R) + Sync), ErrorCode);
 
 impl Drills {
     /// Each gets Kafka's error code, and changes nothing.
@@ -50,6 +61,7 @@ impl Drills {
         self.wrong_registrations(nodes[0]).await?;
         self.wrong_proposals(nodes).await?;
         self.wrong_votes().await?;
+        self.wrong_assignments(nodes[0]).await?;
         let (broker_id, broker_epoch) = (id_of(nodes[0]).0, self.broker_epoch(nodes[0])? - 1);
         let fence = BrokerHeartbeatRequest {
             broker_id,
@@ -71,6 +83,9 @@ impl Drills {
         let ids = AllocateProducerIdsRequest { broker_id, broker_epoch };
         expect_code("producer ids", self.ask(&ids).await?.error_code, StaleBrokerEpoch)?;
         expect("partition, elections and health", state(), before)?;
+        let fence = BrokerHeartbeatRequest { broker_epoch: broker_epoch + 1, ..fence };
+        expect("fenced at its own wish", self.ask(&fence).await?.is_fenced, true)?;
+        within!(self, PATIENCE_MS, self.is_healthy());
         self.describe_controllers().await?;
         self.envelopes().await
     }
@@ -99,7 +114,7 @@ impl Drills {
             (&|it| it.log_dirs.push(DirectoryId::ZERO), InvalidRegistration),
             (&|it| it.log_dirs.push(known.directories[0]), InvalidRegistration),
         ];
-        self.expect_errors(&valid, cases, |response| response.error_code).await
+        self.expect_errors(self.active(), &valid, cases).await
     }
 
     async fn wrong_proposals(&self, [leader, follower]: [usize; 2]) -> Outcome {
@@ -133,10 +148,7 @@ impl Drills {
             (&|it| proposal(it).new_isr_with_epochs.push(member(STRANGER)), InvalidRequest),
             (&|it| proposal(it).new_isr_with_epochs.extend_from_within(..), InvalidRequest),
         ];
-        self.expect_errors(&valid, cases, |response| {
-            response.topics.first().map_or(response.error_code, |it| it.partitions[0].error_code)
-        })
-        .await
+        self.expect_errors(self.active(), &valid, cases).await
     }
 
     async fn wrong_votes(&self) -> Outcome {
@@ -161,11 +173,86 @@ impl Drills {
             (&|it| ballot(it).last_offset = -1, InvalidRequest),
             (&|it| ballot(it).last_offset_epoch = told.leader_epoch + 1, InvalidRequest),
         ];
-        self.expect_errors(&valid, cases, |response| {
-            response.topics.first().map_or(response.error_code, |it| it.partitions[0].error_code)
-        })
-        .await?;
-        self.wrong_snapshot_fetches(told.leader_epoch).await
+        self.expect_errors(self.active(), &valid, cases).await?;
+        self.wrong_snapshot_fetches(told.leader_epoch).await?;
+        self.wrong_voters(told.leader_epoch).await?;
+        let cluster_id = Some(Text::from("other"));
+        let begin =
+            BeginQuorumEpochRequest { cluster_id: cluster_id.clone(), ..Default::default() };
+        self.expect_error(self.active(), &begin, InconsistentClusterId).await?;
+        let end = EndQuorumEpochRequest { cluster_id: cluster_id.clone(), ..Default::default() };
+        self.expect_error(self.active(), &end, InconsistentClusterId).await?;
+        let fetch = FetchRequest { cluster_id, ..Default::default() };
+        self.expect_error(self.active(), &fetch, InconsistentClusterId).await?;
+        self.expect_error(self.active(), &FetchRequest::default(), InvalidRequest).await.map(drop)
+    }
+
+    async fn wrong_voters(&self, current_leader_epoch: i32) -> Outcome {
+        // A sole voter that is a broker, too, founds its cluster as a single node does: with kraft.version 1.
+        let is_sole = self.plan.controllers().count() == 1 && self.plan.brokers().any(|it| it == 0);
+        let is_dynamic = self.plan.has_dynamic_voters() || is_sole;
+        let code = |dynamic| if is_dynamic { dynamic } else { UnsupportedVersion };
+        let (leader, voter_directory_id) = (self.controller(), DirectoryId([99; 16]));
+        let (name, host) = (Text::from("CONTROLLER"), Text::new(&address_of(leader).to_string()));
+        let listener =
+            add_voter::Listener { name: name.clone(), host: host.clone(), port: CONTROLLER_PORT };
+        let add = AddRaftVoterRequest {
+            cluster_id: None,
+            voter_id: STRANGER,
+            voter_directory_id,
+            listeners: vec![listener],
+            ..Default::default()
+        };
+        let cases: &[Case<'_, AddRaftVoterRequest>] = &[
+            (&|it| it.cluster_id = Some("other".into()), InconsistentClusterId),
+            (&|it| it.voter_id = -1, InvalidRequest),
+            (&|it| it.voter_directory_id = DirectoryId::ZERO, InvalidRequest),
+            (&|it| it.listeners.clear(), InvalidRequest),
+            (&|it| it.voter_id = id_of(leader).0, code(DuplicateVoter)),
+            // It has never fetched.
+            (&|_| (), code(RequestTimedOut)),
+        ];
+        self.expect_errors(self.active(), &add, cases).await?;
+        let remove =
+            RemoveRaftVoterRequest { cluster_id: None, voter_id: STRANGER, voter_directory_id };
+        self.expect_error(self.active(), &remove, code(VoterNotFound)).await?;
+        let mut update = UpdateRaftVoterRequest {
+            cluster_id: None,
+            current_leader_epoch,
+            voter_id: STRANGER,
+            voter_directory_id,
+            listeners: vec![update_voter::Listener { name, host, port: CONTROLLER_PORT }],
+            ..Default::default()
+        };
+        update.kraft_version_feature.max_supported_version = 1;
+        let cases: &[Case<'_, UpdateRaftVoterRequest>] = &[
+            (&|it| it.current_leader_epoch -= 1, FencedLeaderEpoch),
+            (&|it| it.kraft_version_feature.min_supported_version = 2, InvalidRequest),
+            (&|it| it.kraft_version_feature.min_supported_version = -1, InvalidRequest),
+            (&|_| (), VoterNotFound),
+        ];
+        self.expect_errors(self.active(), &update, cases).await
+    }
+
+    async fn wrong_assignments(&self, node: usize) -> Outcome {
+        fn topic(request: &mut AssignReplicasToDirsRequest) -> &mut assign::TopicData {
+            &mut request.directories[0].topics[0]
+        }
+        let directory = self.partition().directory_of(id_of(node)).ok_or("no directory")?;
+        let partitions = vec![assign::PartitionData { partition_index: 0 }];
+        let topics = vec![assign::TopicData { topic_id: self.topic_id()?, partitions }];
+        let valid = AssignReplicasToDirsRequest {
+            broker_id: id_of(node).0,
+            broker_epoch: self.broker_epoch(node)?,
+            directories: vec![assign::DirectoryData { id: Uuid(directory.0), topics }],
+        };
+        let cases: &[Case<'_, AssignReplicasToDirsRequest>] = &[
+            (&|it| it.broker_epoch -= 1, StaleBrokerEpoch),
+            (&|it| topic(it).topic_id.0[0] ^= 1, UnknownTopicId),
+            (&|it| topic(it).partitions[0].partition_index = 1, UnknownTopicOrPartition),
+            (&|it| topic(it).partitions.extend_from_within(..), InvalidRequest),
+        ];
+        self.expect_errors(self.active(), &valid, cases).await
     }
 
     async fn wrong_snapshot_fetches(&self, current_leader_epoch: i32) -> Outcome {
@@ -182,10 +269,7 @@ impl Drills {
             (&|it| asked(it).current_leader_epoch += 1, UnknownLeaderEpoch),
             (&|it| asked(it).snapshot_id.end_offset = i64::MAX, SnapshotNotFound),
         ];
-        self.expect_errors(&valid, cases, |response| {
-            response.topics.first().map_or(response.error_code, |it| it.partitions[0].error_code)
-        })
-        .await
+        self.expect_errors(self.active(), &valid, cases).await
     }
 
     /// As `--bootstrap-controller` does (KIP-919).
@@ -193,6 +277,19 @@ impl Drills {
         let request =
             DescribeClusterRequest { endpoint_type: CONTROLLER_ENDPOINTS, ..Default::default() };
         let response = self.ask(&request).await?;
+        // Versions before 2 have neither directories nor endpoints, also when a broker forwards the request.
+        let partitions = vec![describe_quorum::PartitionData { partition_index: 0 }];
+        let topics = vec![describe_quorum::TopicData {
+            topic_name: "__cluster_metadata".into(),
+            partitions,
+        }];
+        for node in self.plan.brokers() {
+            let (to, topics) = (Target::broker(node).version(1), topics.clone());
+            let quorum = self.expect_ok(to, &DescribeQuorumRequest { topics }).await?.topics;
+            let voters =
+                quorum.iter().flat_map(|it| &it.partitions).map(|it| it.current_voters.len());
+            expect("voters", voters.collect(), vec![self.checker.voters().len()])?;
+        }
         expect("active controller", response.controller_id, id_of(self.controller()).0)?;
         let listed = response.brokers.iter().map(|it| (it.broker_id, it.host.to_string(), it.port));
         let endpoint = |node| (id_of(node).0, address_of(node).to_string(), CONTROLLER_PORT.into());
@@ -213,25 +310,15 @@ impl Drills {
         for wrong in [envelope(&deletion, 0), envelope(&MetadataRequest::default(), 12)] {
             expect_code("Envelope", self.ask(&wrong).await?.error_code, InvalidRequest)?;
         }
+        let garbled = EnvelopeRequest { request_data: vec![1].into(), ..Default::default() };
+        self.expect_error(self.active(), &garbled, InvalidRequest).await?;
+        for standby in self.plan.controllers().filter(|node| *node != self.controller()) {
+            self.expect_error(Target::controller(standby), &deletion, NotController).await?;
+        }
         let inner = self.ask(&deletion).await?.response_data.ok_or("no response")?;
         let (_, inner) = decode_response::<DeleteTopicsRequest>(inner, 5).map_err(text)?;
         expect("error codes", inner.responses.iter().map(|it| it.error_code).collect(), vec![0])?;
         expect("the topic exists", self.checker.has_topic(&self.topic), false)
-    }
-
-    async fn expect_errors<R: Request + Clone>(
-        &self,
-        valid: &R,
-        cases: &[Case<'_, R>],
-        error_code: fn(R::Response) -> i16,
-    ) -> Outcome {
-        for (change, wanted) in cases {
-            let mut request = valid.clone();
-            change(&mut request);
-            let got = error_code(self.ask(&request).await?);
-            expect_code(&format!("{request:?}"), got, *wanted)?;
-        }
-        Ok(())
     }
 
     fn broker_epoch(&self, node: usize) -> Outcome<i64> {
@@ -240,10 +327,11 @@ impl Drills {
 
     /// Asks the active controller.
     pub(super) async fn ask<R: Request>(&self, request: &R) -> Outcome<R::Response> {
-        let bootstrap = vec![(address_of(self.controller()).to_string(), CONTROLLER_PORT)];
-        let options = ClientOptions { bootstrap, ..ClientOptions::default() };
-        let response = Client::new(self.env.clone(), options).call(None, request).await;
-        response.map_err(text)
+        self.call_at(self.active(), request).await
+    }
+
+    fn active(&self) -> Target {
+        Target::controller(self.controller())
     }
 }
 

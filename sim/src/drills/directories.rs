@@ -52,12 +52,32 @@ impl Drills {
         let (disk, root) = (self.stopped(0).await?, Path::new(DATA_DIR));
         let (metadata, log) = (root.join("__cluster_metadata-0"), self.dir_of_log(&disk));
         let identity = root.join("meta.properties");
-        let other = String::from_utf8_lossy(&disk.get(&identity)).replace("node.id=1", "node.id=2");
-        let mistakes: [Mistake<'_>; 6] = [
+        let written = String::from_utf8_lossy(&disk.get(&identity)).into_owned();
+        let edit = |old, new| {
+            let (identity, edited) = (&identity, written.replace(old, new));
+            move |it: &mut Volume| it.put(identity, edited.clone())
+        };
+        let mut snapshots = files_below(&disk, &metadata);
+        snapshots.retain(|path| ends_with(path, ".checkpoint"));
+        let cut_snapshots = |it: &mut Volume| {
+            snapshots.iter().for_each(|path| it.put(path, it.get(path)[..100].to_vec()));
+        };
+        let mistakes: [Mistake<'_>; 14] = [
             (&|it| remove_files(it, &metadata, ""), "there is no metadata log"),
             (&|it| restore_dir(it, &backup, &metadata), "metadata log"),
             (&|it| it.put(&metadata.join("quorum-state"), THREE_VOTERS), "voters"),
-            (&|it| it.put(&identity, other.clone()), "belongs to node.id 2"),
+            (&|it| it.put(&metadata.join("quorum-state"), "{"), "quorum-state"),
+            (&cut_snapshots, "is damaged at byte"),
+            (
+                &|it| it.create_dir_all(&root.join("photos")).expect("it has room"),
+                "is no name of a log",
+            ),
+            (&edit("node.id=1", "# a comment\nnode.id=\\\n  \\u0032"), "belongs to node.id 2"),
+            (&edit("node.id=1", "node.id=one"), "is no node"),
+            (&edit("node.id=1", ""), "ends without node.id"),
+            (&edit("version=1", "version=0"), "ZooKeeper"),
+            (&edit("cluster.id=", "cluster.id=\nother="), "is empty"),
+            (&edit("directory.id=", "directory.id=x"), "is no id"),
             (&|it| remove_files(it, root, "meta.properties"), "has no meta.properties"),
             (&|it| it.mounts.push(log.clone()), "another file system"),
         ];

@@ -5,11 +5,13 @@ use std::path::Path;
 use ottla::client::fetch::{FetchOptions, FetchTarget};
 use ottla::metadata::topic::LeaderRecoveryState;
 use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
 use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
 use ottla::protocol::messages::metadata_request::MetadataRequest;
 use ottla::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
 use ottla::types::{LeaderEpoch, Offset};
 
+use super::refusals::Target;
 use super::{
     Drills, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text,
 };
@@ -70,6 +72,8 @@ impl Drills {
             (directories, self.checker.is_fenced(leader)),
             (Some(1), false),
         )?;
+        let described = DescribeLogDirsRequest { topics: None };
+        self.expect_error(Target::broker(leader), &described, ErrorCode::KafkaStorageError).await?;
         self.world.kill(leader, Kill::Process);
         self.world.start(leader);
         within!(self, PATIENCE_MS, self.is_healthy());

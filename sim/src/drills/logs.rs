@@ -13,7 +13,7 @@ use ottla::protocol::records::build::Producer;
 use ottla::types::{Offset, ProducerId};
 
 use super::{
-    Drills, Outcome, PATIENCE_MS, RETENTION_PASS_MS, SMALL_SEGMENTS, batch, expect, expect_code,
+    Drills, FREQUENT_RETENTION, Outcome, PATIENCE_MS, SMALL_SEGMENTS, batch, expect, expect_code,
     text,
 };
 use crate::check::state::image::newest_snapshot;
@@ -47,10 +47,12 @@ impl Drills {
 
     /// A retry is recognised after retention has deleted all records of its producer, and after a crash.
     pub(super) async fn retry_after_retention(&mut self) -> Outcome {
+        self.restart_with(&FREQUENT_RETENTION).await?;
         self.create(&[0], &[("retention.ms", "1000")]).await?;
         let (first, now_ms) = ((self.new_producer(0).await?, 0), self.world.clock(0).wall_ms());
         self.produce_in_sequence(0, first, now_ms).await?;
-        within!(self, RETENTION_PASS_MS, self.offset(0, EARLIEST).await == Some(Offset(1)));
+        within!(self, 5000, self.offset(0, EARLIEST).await == Some(Offset(1)));
+        self.operator.set_options(&[]);
         self.world.kill(0, Kill::Process);
         self.world.start(0);
         within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
@@ -138,7 +140,8 @@ impl Drills {
         }
         // Neither the bytes nor the hour between two snapshots are reached.
         let bytes = self.option("metadata.log.max.record.bytes.between.snapshots");
-        if bytes > Some(1 << 20) && self.now_ms() < 3_000_000 {
+        let interval_ms = self.option("metadata.log.max.snapshot.interval.ms");
+        if bytes > Some(1 << 20) && interval_ms.unwrap_or(0) == 0 && self.now_ms() < 3_000_000 {
             let mut files = disk.with_volume(|volume| files_below(volume, Path::new(DATA_DIR)));
             files.retain(|path| path.extension().is_some_and(|kind| kind == "checkpoint"));
             // The one that the directory was formatted with.

@@ -59,6 +59,11 @@ impl Drills {
         let disk = self.world.disk(0);
         self.create(&[0], &SMALL_SEGMENTS).await?;
         self.fill(0, 8, BYTES).await?;
+        let deletes_topic = self.prng.happens(0.5);
+        if deletes_topic {
+            // The files wait for so long if the deletion has found a little space.
+            self.set_topic_option(0, "file.delete.delay.ms", "3000").await?;
+        }
         let spare_files = self.prng.happens(0.3).then_some(0);
         disk.limit_space(0, spare_files);
         expect_code("Produce", self.produce(0, BYTES).await?, ErrorCode::KafkaStorageError)?;
@@ -72,7 +77,7 @@ impl Drills {
         within!(self, 20_000, self.offset(0, LATEST).await == Some(Offset(8)));
         disk.limit_space(0, spare_files);
         let free_bytes = || disk.with_volume(|volume| volume.space().1);
-        if self.prng.happens(0.5) {
+        if deletes_topic {
             within!(self, 10_000, self.client(0).delete_topic(&self.topic).await.is_ok());
         } else {
             self.set_topic_option(0, "retention.ms", "1").await?;

@@ -5,9 +5,11 @@ use ottla::protocol::error::ErrorCode::{self, InvalidConfig, InvalidRequest, Mes
 use ottla::protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
+use ottla::protocol::messages::unregister_controller_request::UnregisterControllerRequest;
 use ottla::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
 use ottla::protocol::wire::Text;
 
+use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, expect, expect_code};
 use crate::check::state::replication::id_of;
 
@@ -22,6 +24,7 @@ const MIN_ISR: &str = "min.insync.replicas";
 
 pub const UPGRADE: i8 = 1;
 const SAFE_DOWNGRADE: i8 = 2;
+const UNSAFE_DOWNGRADE: i8 = 3;
 
 /// An operation, the name of an option, and a value.
 type Change<'a> = (i8, &'a str, &'a str);
@@ -65,11 +68,38 @@ impl Drills {
             (METADATA, metadata, UPGRADE, true),
             (METADATA, 1000, UPGRADE, false),
             (METADATA, 14, SAFE_DOWNGRADE, false),
+            (METADATA, 14, UNSAFE_DOWNGRADE, false),
+            (METADATA, metadata, UNSAFE_DOWNGRADE + 1, false),
+            ("nonsense", 0, SAFE_DOWNGRADE, false),
         ];
         self.update_features(node, &updates).await?;
         let image = self.checker.image();
         let is_set = [&cluster, &broker].map(|it| image.config(it).contains_key(MIN_ISR));
         expect("min.insync.replicas of the cluster and of the broker", is_set, [true, false])
+    }
+
+    /// Without eligible leader replicas the last member stays in the in-sync set, and only it is elected.
+    pub(super) async fn without_elr(&mut self) -> Outcome {
+        let [last, other] = self.two_brokers();
+        self.create(&[last, other], &[]).await?;
+        self.fill(last, 1, 10).await?;
+        self.update_features(last, &[(ELR, 0, SAFE_DOWNGRADE, true)]).await?;
+        self.stop(other);
+        within!(self, PATIENCE_MS, !self.world.is_running(other));
+        self.stop(last);
+        self.world.start(other);
+        within!(self, PATIENCE_MS, self.world.is_serving(other) && !self.world.is_running(last));
+        self.sleep(12_000).await;
+        let partition = self.partition();
+        let state = (partition.leader, &partition.isr[..], partition.elr.len());
+        expect("leader, in-sync set and eligible replicas", state, (None, &[id_of(last)], 0))?;
+        self.world.start(last);
+        within!(self, PATIENCE_MS, self.is_healthy());
+        expect("leader", self.leader(), Some(last))?;
+        // A reassignment may also take replicas away.
+        self.reassign(last, Some(&[other])).await?;
+        within!(self, PATIENCE_MS, self.partition().replicas == [id_of(other)]);
+        self.update_features(last, &[(ELR, 1, UPGRADE, true)]).await
     }
 
     /// The cluster works at each newer `metadata.version`, and goes back only where no record has changed.
@@ -88,7 +118,11 @@ impl Drills {
                 expect("cordoned directories", &known.cordoned_directories, &Some(vec![]))?;
             }
         }
+        let (to, unknown) =
+            (Target::broker(node), UnregisterControllerRequest { controller_id: 99 });
+        self.expect_error(to, &unknown, ErrorCode::UnsupportedVersion).await?;
         self.update_features(node, &[(METADATA, 33, UPGRADE, true)]).await?;
+        self.expect_error(to, &unknown, ErrorCode::ControllerIdNotRegistered).await?;
         self.restart(node).await
     }
 

@@ -16,6 +16,7 @@ use ottla::protocol::wire::writer::Writer;
 use ottla::types::{NodeId, Offset};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text};
 use crate::check::state::replication::node_of;
 use crate::env::SimEnv;
@@ -35,6 +36,7 @@ impl Drills {
         self.create_partitions(2, &[node], &[]).await?;
         self.fetches_that_want_nothing(node).await?;
         self.topic_named_twice(node).await?;
+        self.refused_batches(node).await?;
         self.api_versions(node).await?;
         self.topic_on_demand(node).await
     }
@@ -57,6 +59,43 @@ impl Drills {
             topic.partition_responses.iter().map(|it| (it.index, it.error_code)).collect()
         });
         expect("partitions and error codes", results.collect(), vec![vec![(0, 0), (1, 0)]])
+    }
+
+    /// Limits of the topic that the simulated producers never come near.
+    async fn refused_batches(&self, node: usize) -> Outcome {
+        for (option, value) in [
+            ("segment.bytes", "1048576"),
+            ("max.message.bytes", "2000000"),
+            ("message.timestamp.before.max.ms", "10000"),
+            ("message.timestamp.after.max.ms", "20000"),
+        ] {
+            self.set_topic_option(node, option, value).await?;
+        }
+        for (ahead_ms, bytes, code) in [
+            (0, 1 << 20, ErrorCode::RecordListTooLarge),
+            (-11_000, 10, ErrorCode::InvalidTimestamp),
+            (-9000, 10, ErrorCode::None),
+            (19_000, 10, ErrorCode::None),
+            (21_000, 10, ErrorCode::InvalidTimestamp),
+        ] {
+            let batch = batch(None, self.world.clock(node).wall_ms() + ahead_ms, bytes);
+            self.expect_error(Target::broker(node), &self.produce_request(0, batch)?, code).await?;
+        }
+        // Of a partition that is named twice the last batch counts.
+        let mut twice = self.produce_request(1, batch(None, 1, 10))?;
+        let valid = batch(None, self.world.clock(node).wall_ms(), 10);
+        let last = self.produce_request(1, valid)?.topic_data.remove(0).partition_data;
+        twice.topic_data[0].partition_data.extend(last);
+        let topics = self.expect_ok(Target::broker(node), &twice).await?.responses;
+        let offsets = topics.iter().flat_map(|it| &it.partition_responses).map(|it| it.base_offset);
+        expect("offsets", offsets.collect(), vec![1])?;
+        if let Some(internal) = self.checker.image().topic("__consumer_offsets") {
+            twice.topic_data[0].topic_id = internal.id;
+            twice.topic_data[0].partition_data.iter_mut().for_each(|it| it.index = 0);
+            self.expect_error(Target::broker(node), &twice, ErrorCode::InvalidTopicException)
+                .await?;
+        }
+        Ok(())
     }
 
     /// Clients before version 4 fail on a feature that may be off (KAFKA-17011). A client from the future is
@@ -167,7 +206,7 @@ impl Drills {
     }
 
     /// Returns the id and the epoch of the producer.
-    async fn init_transactions(&self, node: usize) -> Outcome<(i64, i16)> {
+    pub(super) async fn init_transactions(&self, node: usize) -> Outcome<(i64, i16)> {
         let (key_type, coordinator_keys) = (TRANSACTIONAL_ID, vec![self.topic.clone()]);
         let request = FindCoordinatorRequest { key_type, coordinator_keys, ..Default::default() };
         let found = self.call(node, &request).await?.coordinators.pop().ok_or("no coordinator")?;

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::disk::DiskLatency;
 use crate::net::link::Link;
+use crate::plan::drills::DRILLS_PER_RUN;
 use crate::prng::{Prng, Subsystem};
 use crate::world::{Hardware, Kill};
 
@@ -31,9 +32,32 @@ const IDLES_AT_END: f64 = 0.3;
 /// Runs in which nobody waits for the syncs of topics.
 const WITHOUT_FLUSH: f64 = 0.15;
 
+/// The share of short runs that have many drills instead of faults. Who asks for long runs wants faults.
+const DRILLS_ALONE: f64 = 0.3;
+const SHORT_RUN_MS_MAX: u64 = 60_000;
+
 /// The shares of runs that begin with a story.
 const CLUSTERS_WITH_STORY: f64 = 0.4;
 const SINGLE_NODES_WITH_STORY: f64 = 0.03;
+
+/// Options that no client should notice, with values that make rare work common.
+const RARE_OPTIONS: [(&str, &[&str]); 14] = [
+    ("metadata.log.segment.ms", &["300", "3000", "20000"]),
+    ("metadata.log.max.snapshot.interval.ms", &["0", "10000"]),
+    ("metadata.max.retention.ms", &["-1", "5000"]),
+    ("controller.quorum.fetch.snapshot.max.bytes", &["1000"]),
+    ("replica.fetch.max.bytes", &["1000"]),
+    ("replica.fetch.response.max.bytes", &["3000"]),
+    ("replica.high.watermark.checkpoint.interval.ms", &["500"]),
+    ("offsets.load.buffer.size", &["1", "300"]),
+    ("transaction.state.log.load.buffer.size", &["1", "300"]),
+    ("offsets.topic.compression.codec", &["1", "2", "3", "4"]),
+    ("log.roll.jitter.ms", &["300"]),
+    ("log.cleaner.io.max.bytes.per.second", &["100000"]),
+    ("log.segment.delete.delay.ms", &["0", "1000"]),
+    ("num.recovery.threads.per.data.dir", &["1", "8"]),
+];
+const WITH_RARE_OPTION: f64 = 0.25;
 
 /// How many nodes the cluster of a run has, one as likely as the other.
 const SIZES: [usize; 10] = [1, 1, 1, 1, 1, 1, 3, 3, 3, 5];
@@ -52,6 +76,10 @@ impl Plan {
 
     /// Of so many nodes.
     pub fn draw_cluster(seed: u64, lasts_ms: u64, nodes: usize) -> Plan {
+        let prng = &mut Prng::stream(seed, Subsystem::Plan, 44, 0);
+        if prng.happens(DRILLS_ALONE) && lasts_ms <= SHORT_RUN_MS_MAX {
+            return Plan::draw_drills_alone(seed, nodes, prng);
+        }
         let prng = &mut Prng::stream(seed, Subsystem::Plan, 40, 0);
         let fitting: Vec<&Story> = STORIES.iter().filter(|story| story.nodes == nodes).collect();
         let share = if nodes > 1 { CLUSTERS_WITH_STORY } else { SINGLE_NODES_WITH_STORY };
@@ -121,7 +149,8 @@ impl Plan {
             plan.draw_ends(&mut stream(8, 0));
         }
         plan.draw_coordinated(&stream);
-        plan.draw_drills(&mut stream(42, 0));
+        plan.draw_rare_options(&mut stream(43, 0));
+        plan.draw_drills(&mut stream(42, 0), DRILLS_PER_RUN);
         let relaxing = &mut stream(6, 0);
         if relaxing.happens(WITHOUT_FLUSH) {
             plan.disable_flush(*relaxing.pick(&[2, 100, i64::MAX]));
@@ -130,6 +159,14 @@ impl Plan {
             }
         }
         plan
+    }
+
+    fn draw_rare_options(&mut self, prng: &mut Prng) {
+        for (name, values) in RARE_OPTIONS {
+            if prng.happens(WITH_RARE_OPTION) {
+                self.options.insert(name.to_string(), prng.pick(values).to_string());
+            }
+        }
     }
 
     /// Groups, transactions, and compacted topics.

@@ -5,7 +5,13 @@ use serde::{Deserialize, Serialize};
 use crate::plan::Plan;
 use crate::prng::Prng;
 
-const DRILLS_PER_RUN: usize = 5;
+/// After the faults of an ordinary run.
+pub const DRILLS_PER_RUN: usize = 2;
+/// In a run of drills alone. A cluster takes several times as long for each.
+const DRILLS_OF_SINGLE_NODE: usize = 24;
+const DRILLS_OF_CLUSTER: usize = 12;
+/// How long the clients work before these.
+const WARM_UP_MS: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -44,6 +50,22 @@ pub enum Drill {
     IndexesWithoutSpace,
     FailureAfterMove,
     InternalTopicsDeleted,
+    WrongAdmins,
+    GroupLimits,
+    CoordinatorMemory,
+    WrongTransactions,
+    ConnectionLimits,
+    MemoryLimits,
+    SessionLimits,
+    TopicPolicy,
+    FailingTruncation,
+    FailingDeletion,
+    FailingMove,
+    StalledSync,
+    CutAfterRetention,
+    CrashLoop,
+    Sequences,
+    WithoutElr,
     /// After the others, which count on all voters.
     KraftUpgrade,
     /// It ends a run: the checkers do not watch its leader afterwards.
@@ -53,7 +75,7 @@ pub enum Drill {
 }
 
 impl Drill {
-    const ALL: [Drill; 37] = [
+    const ALL: [Drill; 53] = [
         Drill::Options,
         Drill::RelaxedSyncs,
         Drill::StalledSenders,
@@ -88,6 +110,22 @@ impl Drill {
         Drill::IndexesWithoutSpace,
         Drill::FailureAfterMove,
         Drill::InternalTopicsDeleted,
+        Drill::WrongAdmins,
+        Drill::GroupLimits,
+        Drill::CoordinatorMemory,
+        Drill::WrongTransactions,
+        Drill::ConnectionLimits,
+        Drill::MemoryLimits,
+        Drill::SessionLimits,
+        Drill::TopicPolicy,
+        Drill::FailingTruncation,
+        Drill::FailingDeletion,
+        Drill::FailingMove,
+        Drill::StalledSync,
+        Drill::CutAfterRetention,
+        Drill::CrashLoop,
+        Drill::Sequences,
+        Drill::WithoutElr,
         Drill::KraftUpgrade,
         Drill::DamagedLeader,
         Drill::RestoredBroker,
@@ -96,9 +134,21 @@ impl Drill {
     /// Whether the plan has the nodes for it.
     pub fn fits(self, plan: &Plan) -> bool {
         let has_spares = plan.spare_brokers().len() >= 2;
+        let is_relaxed = plan.topics.iter().any(|it| it.configs.contains_key("flush.messages"));
         match self {
             Drill::Options | Drill::RelaxedSyncs | Drill::AppendTimes | Drill::RareRequests => true,
-            Drill::MetadataUpgrade => true,
+            Drill::MetadataUpgrade | Drill::WrongAdmins | Drill::Sequences => true,
+            // The records of relaxed topics must be kept, also if a sync or the power fails.
+            Drill::CutAfterRetention
+            | Drill::CrashLoop
+            | Drill::FailingTruncation
+            | Drill::FailingDeletion
+            | Drill::FailingMove
+                if is_relaxed =>
+            {
+                false
+            }
+            Drill::FailingMove => plan.has_second_dir(),
             Drill::CoordinatorMoves => plan.has_second_dir() && !plan.members.is_empty(),
             Drill::FailureAfterMove => plan.has_second_dir(),
             Drill::InternalTopicsDeleted => {
@@ -112,6 +162,17 @@ impl Drill {
             | Drill::Restarts
             | Drill::LargeLog
             | Drill::DamagedLog
+            | Drill::StalledSync
+            | Drill::CutAfterRetention
+            | Drill::CrashLoop
+            | Drill::GroupLimits
+            | Drill::CoordinatorMemory
+            | Drill::WrongTransactions
+            | Drill::ConnectionLimits
+            | Drill::MemoryLimits
+            | Drill::SessionLimits
+            | Drill::TopicPolicy
+            | Drill::FailingDeletion
             | Drill::ManyPartitions => plan.nodes.len() == 1,
             Drill::RetryAfterRetention | Drill::DerivedFilesLost => {
                 plan.nodes.len() == 1 && !plan.options.contains_key("producer.id.expiration.ms")
@@ -126,7 +187,7 @@ impl Drill {
             Drill::PowerCutOfAll => {
                 // And the records of relaxed topics must be kept.
                 has_spares
-                    && plan.topics.iter().all(|it| !it.configs.contains_key("flush.messages"))
+                    && !is_relaxed
                     && plan.options.get("broker.session.timeout.ms").is_none_or(|ms| ms == "9000")
             }
             _ => has_spares,
@@ -146,13 +207,27 @@ impl Plan {
         self.brokers().filter(|node| self.controllers().all(|voter| voter != *node)).collect()
     }
 
-    pub(super) fn draw_drills(&mut self, prng: &mut Prng) {
-        let fitting: Vec<Drill> = Drill::ALL.into_iter().filter(|drill| drill.fits(self)).collect();
-        self.drills = (0..DRILLS_PER_RUN).map(|_| *prng.pick(&fitting)).collect();
-        self.drills.sort_unstable();
-        self.drills.dedup();
-        if self.drills.contains(&Drill::DamagedLeader) {
-            self.drills.retain(|drill| *drill != Drill::RestoredBroker);
+    pub fn has_drills_alone(&self) -> bool {
+        self.lasts_ms == WARM_UP_MS && self.faults.is_empty() && !self.drills.is_empty()
+    }
+
+    /// Many drills on nodes that have hardly a past. Their starts are cheap, and so is each drill.
+    pub(super) fn draw_drills_alone(seed: u64, nodes: usize, prng: &mut Prng) -> Plan {
+        let mut plan = Plan::draw_without_story(seed, WARM_UP_MS, nodes);
+        (plan.faults, plan.models, plan.peers, plan.admins) = (vec![], vec![], vec![], vec![]);
+        plan.idles = false;
+        plan.draw_drills(prng, if nodes == 1 { DRILLS_OF_SINGLE_NODE } else { DRILLS_OF_CLUSTER });
+        plan
+    }
+
+    pub(super) fn draw_drills(&mut self, prng: &mut Prng, count: usize) {
+        self.drills = Drill::ALL.into_iter().filter(|drill| drill.fits(self)).collect();
+        while self.drills.len() > count {
+            self.drills.remove(prng.index(self.drills.len()));
+        }
+        if self.drills.ends_with(&[Drill::DamagedLeader, Drill::RestoredBroker]) {
+            let other = *prng.pick(&[Drill::DamagedLeader, Drill::RestoredBroker]);
+            self.drills.retain(|drill| *drill != other);
         }
     }
 }

@@ -85,10 +85,13 @@ pub enum Fault {
         slowness: u32,
         ms: u64,
     },
-    /// The next call of that kind fails. A broker that stops over it is started again.
+    /// A call of that kind fails. A broker that stops over it is started again.
     DiskError {
         node: usize,
         error: DiskFault,
+        /// So many succeed first.
+        #[serde(default)]
+        calls_before: u32,
         repair: Repair,
     },
     /// No more than `spare_bytes` can be stored, and no more than `spare_files` be made.
@@ -342,7 +345,7 @@ impl Class {
             Class::Stop => "SIGTERM, perhaps with the power off before the next start",
             Class::Pause => "the process stands still for up to a minute, its kernel does not",
             Class::SlowDisk => "syncs and reads stall for seconds or take up to 100 times as long",
-            Class::DiskErrors => "a write, read, open or sync fails; a failed sync leaves lies",
+            Class::DiskErrors => "a write, read, open, rename, removal or sync fails",
             Class::Shortage => "no space, no files to make or to open, for up to ten minutes",
             Class::Connections => "resets, ends within a frame, half-open peers, late bytes",
             Class::Partition => "links are cut one way, both ways or in turn; connects hang",

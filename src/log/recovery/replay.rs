@@ -168,8 +168,8 @@ impl<E: Env> Replay<'_, E> {
 async fn cut_transaction_indexes<E: Env>(view: &LogView<E>, point: Offset) -> io::Result<()> {
     for at in 0..=view.closed.len() {
         let part = view.segment(at);
-        // A segment's index holds the markers in it.
-        if !part.has_txn_index || part.end <= point {
+        // A segment's index holds the markers in it. The last one may have lost a marker at its very end.
+        if !part.has_txn_index || (part.end <= point && !part.is_active) {
             continue;
         }
         let file = view.open(part.base, FileKind::TxnIndex)?;

@@ -433,6 +433,26 @@ fn aborted_and_open_transactions_are_known_after_a_power_loss_that_took_their_in
 }
 
 #[test]
+fn the_index_entry_of_a_marker_that_was_lost_is_removed() {
+    run(async {
+        let env = memory();
+        let (mut log, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+        append(&mut log, &in_transaction(1, None));
+        sync(&mut log).await;
+        let (first, last) = (Offset(0), log.end());
+        let entry = AbortedTxn { producer: ProducerId(1), first, last, last_stable_offset: last };
+        let index = segment_path(Path::new(DIR), Offset(0), FileKind::TxnIndex);
+        // At the recovery point nothing is scanned.
+        for recovery_point in [first, last] {
+            let crashed = env.with_disk(env.disk().copy());
+            crashed.disk().put(&index, entry.encode().to_vec());
+            open(&crashed, &small(), unclean(recovery_point)).await.unwrap();
+            assert_eq!(crashed.disk().contents(&index).unwrap().len(), 0);
+        }
+    });
+}
+
+#[test]
 fn a_full_disk_refuses_the_end_of_a_transaction_until_there_is_room() {
     run(async {
         let env = memory();

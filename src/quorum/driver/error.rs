@@ -49,7 +49,7 @@ pub enum QuorumError {
     )]
     NoSnapshot { start: Offset },
     #[error(
-        "this replica is {me}; the metadata log names the voters {voters}: only a quorum of one voter is supported so far"
+        "this replica is {me}; the metadata log names the voters {voters}: set controller.quorum.voters or controller.quorum.bootstrap.servers to reach them"
     )]
     NotSoleVoter { me: ReplicaKey, voters: String },
     #[error("appending to the metadata log: {0}")]

@@ -163,12 +163,13 @@ impl LogFiles<'_> {
     }
 
     /// An empty index has no wrong entry, but each search walks through the whole segment. As in Kafka, the
-    /// interval begins anew at each of the node's `starts`.
+    /// interval begins anew at each of the node's `starts`, and with each truncation.
     fn check_indexes(&self, starts: u64) -> Done {
         let Replica { dir, batches, .. } = self.replica;
         let active = image::segments(self.volume, dir).pop();
         let largest = batches.iter().map(|batch| batch.size).max().unwrap_or(0);
-        let unindexed_max = starts * (INDEX_INTERVAL_BYTES_MAX + largest);
+        let unindexed_max =
+            (starts + self.replica.truncations) * (INDEX_INTERVAL_BYTES_MAX + largest);
         let batches = batches.after_offset(self.replica.complete_from());
         let far = batches.filter(|batch| batch.position > unindexed_max);
         far.filter(|batch| Some(batch.segment) != active).try_for_each(|batch| {

@@ -49,6 +49,7 @@ pub struct Replica {
     pub compared_end: Offset,
     /// It copied records of another replica.
     pub has_followed: bool,
+    pub truncations: u64,
     /// How often the node had lost its power when the log was opened last.
     losses: u64,
     pub deleted: bool,
@@ -73,6 +74,7 @@ impl Replica {
             requested_start: Offset(0),
             expired_end: Offset(0),
             compared_end: Offset(0),
+            truncations: 0,
             has_followed: false,
             losses: 0,
             deleted: false,
@@ -157,6 +159,7 @@ impl Replica {
     /// `first`: where the first segment begins.
     pub fn on_truncated(&mut self, first: Offset, (start, end): (Offset, Offset)) -> Vec<Batch> {
         let lost = self.batches.truncate(first, end);
+        self.truncations += 1;
         // Where it begins anew, all its segments are replaced one after another.
         let begins_anew = end > self.end || start == end;
         // The checkpoint tells a partition how far it was. The metadata log has a snapshot for that.

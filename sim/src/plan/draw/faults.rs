@@ -225,7 +225,8 @@ impl FaultDraw<'_> {
                 let usual = [DiskFault::FailSync, DiskFault::FailSync];
                 let all = [&usual[..], &DiskFault::ERRORS].concat();
                 let error = *prng.pick(&all);
-                Fault::DiskError { node, error, repair: repair(prng) }
+                let calls_before = *prng.pick(&[0, 0, 0, 1, 2, 3, 5, 8, 20]);
+                Fault::DiskError { node, error, calls_before, repair: repair(prng) }
             }
             Class::Shortage if prng.happens(0.4) => {
                 let spare = prng.between(0..20) as u32;

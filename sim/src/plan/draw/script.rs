@@ -156,7 +156,7 @@ impl<'a> Script<'a> {
 
     pub fn fail_sync(&mut self, node: usize) -> &mut Self {
         let repair = faults::repair(&mut self.prng);
-        self.fault(Fault::DiskError { node, error: DiskFault::FailSync, repair })
+        self.fault(Fault::DiskError { node, error: DiskFault::FailSync, calls_before: 0, repair })
     }
 
     pub fn cut(&mut self, from: usize, to: usize, ms: u64) -> &mut Self {

@@ -1,0 +1,140 @@
+//! Drills in which one call of the disk fails in the middle of work that has many steps.
+//!
+//! A random fault nearly always strikes the first step of whatever comes next. Here the seed chooses the step. The
+//! node may give up its directory or stop; after a restart the work must be completed, and nothing be lost.
+
+use std::path::Path;
+
+use ottla::client::fetch::{EARLIEST, LATEST};
+use ottla::metadata::image::ConfigResource;
+use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
+use ottla::protocol::messages::produce_request::ProduceRequest;
+use ottla::types::Offset;
+
+use super::options::{DELETE, SET};
+use super::{
+    Drills, FREQUENT_RETENTION, Outcome, PATIENCE_MS, SMALL_SEGMENTS, batch, expect, text,
+};
+use crate::check::state::replication::id_of;
+use crate::disk::faults::Fault;
+use crate::disk::power_loss::SurvivingWrites;
+use crate::net::link::LinkFault;
+use crate::plan::{DATA_DIR, SECOND_DIR};
+use crate::world::Kill;
+
+const RECORDS: i64 = 8;
+/// Up to so many calls succeed before the one that fails.
+const CALLS_BEFORE_MAX: u64 = 12;
+const MOVE_RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
+
+impl Drills {
+    /// A former leader removes several segments that were never committed.
+    pub(super) async fn failing_truncation(&mut self) -> Outcome {
+        let [former, leader] = self.two_brokers();
+        self.create(&[former, leader], &SMALL_SEGMENTS).await?;
+        self.fill(former, 3, 10).await?;
+        self.break_links(former, &LinkFault::Cut { port: None }, true);
+        let request = ProduceRequest { acks: 1, ..self.produce_request(0, batch(None, 1, 10))? };
+        for _ in 0..RECORDS {
+            self.call(former, &request).await?;
+        }
+        within!(self, PATIENCE_MS, self.takes_records(leader).await);
+        let dir = self.world.disk(former).with_volume(|volume| self.dir_of_log(volume));
+        self.fail_a_call(former, &dir);
+        self.heal_links();
+        self.recover(former, 15_000).await?;
+        self.fill(self.leader().ok_or("no leader")?, 1, 10).await?;
+        let end = self.checker.durable_end(leader, &self.topic);
+        expect("end of the former leader", self.checker.durable_end(former, &self.topic), end)
+    }
+
+    /// Segments are deleted, and then the whole topic. A new one of its name begins empty.
+    pub(super) async fn failing_deletion(&mut self) -> Outcome {
+        let configs = [&SMALL_SEGMENTS[..], &[("file.delete.delay.ms", "0")]].concat();
+        self.restart_with(&FREQUENT_RETENTION).await?;
+        self.create(&[0], &configs).await?;
+        self.fill(0, RECORDS as usize, 1000).await?;
+        let mut client = self.client(0);
+        let (topic, start) = (client.topic(&self.topic).await.map_err(text)?, Offset(RECORDS - 1));
+        client.delete_records(&topic, 0, Some(start)).await.map_err(text)?;
+        let dir = self.world.disk(0).with_volume(|volume| self.dir_of_log(volume));
+        self.fail_a_call(0, &dir);
+        self.recover(0, 3000).await?;
+        let range = (self.offset(0, EARLIEST).await, self.offset(0, LATEST).await);
+        expect("start and end", range, (Some(start), Some(Offset(RECORDS))))?;
+        within!(self, 10_000, self.record_bytes() < 3000);
+        self.fail_a_call(0, dir.parent().ok_or("no log directory")?);
+        let _ = self.client(0).delete_topic(&self.topic).await;
+        let _ = self.create(&[0], &[]).await;
+        self.recover(0, 3000).await?;
+        if self.topic_id() == Ok(topic.id) {
+            self.client(0).delete_topic(&self.topic).await.map_err(text)?;
+        }
+        if !self.checker.has_topic(&self.topic) {
+            self.create(&[0], &[]).await?;
+            self.recover(0, 0).await?;
+        }
+        within!(self, 10_000, self.offset(0, LATEST).await == Some(Offset(0)));
+        self.restart_with(&[]).await
+    }
+
+    /// A log moves to the other directory: slowly, so that it can be watched, and back with an error.
+    pub(super) async fn failing_move(&mut self) -> Outcome {
+        let node = self.any_broker();
+        self.create(&[node], &SMALL_SEGMENTS).await?;
+        self.move_topic(node, &self.topic, DATA_DIR).await?;
+        self.fill(node, RECORDS as usize, 1000).await?;
+        let broker = ConfigResource::broker(id_of(node));
+        self.alter(node, &broker, (SET, MOVE_RATE, "1000")).await?;
+        self.begin_move(node, &self.topic, SECOND_DIR).await?;
+        self.sleep(3000).await;
+        let copies = self.copies(node).await?;
+        let is_under_way = matches!(copies[..], [(false, 0), (true, 1..RECORDS)]);
+        expect(&format!("a log and a part of its copy in {copies:?}"), is_under_way, true)?;
+        self.alter(node, &broker, (DELETE, MOVE_RATE, "")).await?;
+        within!(self, 5000, self.copies(node).await? == [(false, 0)]);
+        // The last steps of a move are syncs of directories, and renames.
+        let dir = Path::new(*self.prng.pick(&[DATA_DIR, SECOND_DIR]));
+        if self.prng.happens(0.5) {
+            let (calls_before, prng) = (self.prng.between(0..6) as u32, self.prng.fork(2));
+            self.world.disk(node).arm_later(Fault::FailSyncDir, Some(dir), calls_before, prng);
+        } else {
+            self.fail_a_call(node, dir);
+        }
+        let _ = self.begin_move(node, &self.topic, DATA_DIR).await;
+        self.sleep(2000).await;
+        let end = Offset(RECORDS + i64::from(self.takes_records(node).await));
+        self.recover(node, 1000).await?;
+        within!(self, PATIENCE_MS, self.offset(node, LATEST).await >= Some(end));
+        expect("start", self.offset(node, EARLIEST).await, Some(Offset(0)))?;
+        within!(self, PATIENCE_MS, self.copies(node).await? == [(false, 0)]);
+        Ok(())
+    }
+
+    /// For each directory that has the log: whether it is a future one, and by how many records it lags.
+    async fn copies(&self, node: usize) -> Outcome<Vec<(bool, i64)>> {
+        let dirs = self.call(node, &DescribeLogDirsRequest { topics: None }).await?.results;
+        let topics = dirs.iter().flat_map(|dir| &dir.topics).filter(|it| it.name == self.topic);
+        let partitions = topics.flat_map(|topic| &topic.partitions);
+        Ok(partitions.map(|it| (it.is_future_key, it.offset_lag)).collect())
+    }
+
+    fn fail_a_call(&mut self, node: usize, below: &Path) {
+        let (fault, most) =
+            (*self.prng.pick(&Fault::ERRORS), self.prng.between(1..CALLS_BEFORE_MAX));
+        let (calls_before, prng) = (self.prng.between(0..most) as u32, self.prng.fork(1));
+        self.world.disk(node).arm_later(fault, Some(below), calls_before, prng);
+    }
+
+    /// After some time the disk is mended, and the node is started anew.
+    async fn recover(&mut self, node: usize, after_ms: u64) -> Outcome {
+        self.sleep(after_ms).await;
+        let planned = &self.plan.nodes[node];
+        self.world.disk(node).heal(planned.latency.clone(), planned.hardware.disk_bytes);
+        let how = *self.prng.pick(&[Kill::Process, Kill::Power(SurvivingWrites::Scattered)]);
+        self.world.kill(node, how);
+        self.world.start(node);
+        within!(self, PATIENCE_MS, self.is_healthy());
+        Ok(())
+    }
+}

@@ -1,0 +1,143 @@
+//! Drills at the border between what one node has written and what it has synced.
+//!
+//! Random faults seldom hit the few milliseconds between the two. Here the disk is slow, and the faults are aimed.
+
+use std::time::Duration;
+
+use ottla::client::fetch::{EARLIEST, FetchOptions, LATEST};
+use ottla::protocol::error::ErrorCode::{self, InvalidProducerEpoch, OutOfOrderSequenceNumber};
+use ottla::protocol::messages::metadata_request::MetadataRequest;
+use ottla::protocol::records::build::Producer;
+use ottla::types::Offset;
+
+use super::{Drills, FREQUENT_RETENTION, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, batch};
+use super::{expect, expect_code, text};
+use crate::disk::faults::Fault;
+use crate::disk::power_loss::SurvivingWrites;
+use crate::world::Kill;
+
+const SYNC_MS: u64 = 5;
+const ROUNDS: usize = 12;
+const POWER_CUT: Kill = Kill::Power(SurvivingWrites::Scattered);
+
+impl Drills {
+    /// What is not synced is not read, listed or deleted, and its response holds up those after it.
+    pub(super) async fn stalled_sync(&mut self) -> Outcome {
+        const COMMITTED: Offset = Offset(8);
+        self.restart_with(&FREQUENT_RETENTION).await?;
+        self.create(&[0], &SMALL_SEGMENTS).await?;
+        self.fill(0, COMMITTED.0 as usize, 1000).await?;
+        let mut client = self.client(0);
+        let topic = client.topic(&self.topic).await.map_err(text)?;
+        // A closed segment does not grow, so nobody waits for more of it.
+        let hungry = FetchOptions { wait_ms_max: 5000, bytes_min: 1 << 20, bytes_max: 1 << 20 };
+        within!(self, PROMPT_MS, client.fetch(&topic, 0, Offset(0), &hungry).await.is_ok());
+        client.delete_records(&topic, 0, Some(Offset(1))).await.map_err(text)?;
+        let deleted = client.fetch(&topic, 0, Offset(0), &FetchOptions::default()).await;
+        expect("a deleted record is served", deleted.is_ok(), false)?;
+        self.set_topic_option(0, "retention.bytes", "4000").await?;
+        within!(self, 3000, self.offset(0, EARLIEST).await > Some(Offset(1)));
+
+        self.set_sync_ms(&[0], Some(3000));
+        let (mut connection, mut writes) = (self.connect().await?, vec![]);
+        for _ in 0..12 {
+            let request = self.produce_request(0, batch(None, 1, 1000))?;
+            writes.push(connection.send(&request).await.map_err(text)?);
+        }
+        let last = connection.send(&MetadataRequest::default()).await.map_err(text)?;
+        self.sleep(100).await;
+        expect("end", self.offset(0, LATEST).await, Some(COMMITTED))?;
+        let beyond = client.delete_records(&topic, 0, Some(Offset(COMMITTED.0 + 1))).await;
+        expect("an uncommitted record is deleted", beyond.is_ok(), false)?;
+        self.sleep(1500).await;
+        self.set_sync_ms(&[0], None);
+        for write in writes {
+            connection.receive(write).await.map_err(text)?;
+        }
+        connection.receive(last).await.map_err(text)?;
+        self.restart_with(&[]).await
+    }
+
+    /// When a client has seen the start of the log move, a power cut does not bring the records back.
+    pub(super) async fn cut_after_retention(&mut self) -> Outcome {
+        self.restart_with(&FREQUENT_RETENTION).await?;
+        self.create(&[0], &SMALL_SEGMENTS).await?;
+        self.fill(0, 8, 1000).await?;
+        self.set_sync_ms(&[0], Some(300));
+        self.set_topic_option(0, "retention.bytes", "4000").await?;
+        let mut start;
+        within!(self, 10_000, {
+            start = self.offset(0, EARLIEST).await;
+            start > Some(Offset(0))
+        });
+        self.world.kill(0, Kill::Power(SurvivingWrites::Nothing));
+        self.operator.set_options(&[]);
+        self.set_sync_ms(&[0], None);
+        self.world.start(0);
+        within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
+        expect("start after the power cut", self.offset(0, EARLIEST).await, start)
+    }
+
+    /// The node ends again and again while it writes or stops, and some of its starts meet an error. The state
+    /// checkers judge each recovery.
+    pub(super) async fn crash_loop(&mut self) -> Outcome {
+        let configs = [("segment.index.bytes", "120"), ("index.interval.bytes", "1")];
+        self.create(&[0], &configs).await?;
+        let (disk, node) = (self.world.disk(0), self.plan.nodes[0].clone());
+        let dir = disk.with_volume(|volume| self.dir_of_log(volume));
+        for _ in 0..ROUNDS {
+            self.set_sync_ms(&[0], Some(SYNC_MS));
+            self.fill(0, 2, 10).await?;
+            let mut connection = self.connect().await?;
+            for _ in 0..3 {
+                let request = self.produce_request(0, batch(None, self.now_ms() as i64, 2000))?;
+                let _unanswered = connection.send(&request).await.map_err(text)?;
+            }
+            let (stops, meets_error) = (self.prng.happens(0.4), self.prng.happens(0.4));
+            if stops {
+                self.stop(0);
+            }
+            let syncs = if stops { 12 } else { 1 };
+            let micros = self.prng.between(1500..syncs * SYNC_MS * 1000);
+            self.world.sleep(Duration::from_micros(micros)).await;
+            self.world.kill(0, if meets_error { Kill::Process } else { POWER_CUT });
+            if meets_error {
+                let fault = *self.prng.pick(&[Fault::FailSync, Fault::FailOpen, Fault::FailRead]);
+                let calls_before = *self.prng.pick(&[0, 0, 1, 2, 4]);
+                disk.arm_later(fault, Some(&dir), calls_before, self.prng.fork(micros));
+                self.world.start(0);
+                within!(self, PATIENCE_MS, !self.world.is_running(0) || self.world.is_serving(0));
+                self.sleep(100).await;
+                disk.heal(node.latency.clone(), node.hardware.disk_bytes);
+                self.stop(0);
+                within!(self, PATIENCE_MS, !self.world.is_running(0));
+                self.world.kill(0, POWER_CUT);
+            }
+            self.set_sync_ms(&[0], None);
+            self.world.start(0);
+            within!(self, PATIENCE_MS, self.world.is_serving(0) && self.takes_records(0).await);
+        }
+        Ok(())
+    }
+
+    /// Sequence numbers wrap around, and a new epoch begins at 0 and fences the old one.
+    pub(super) async fn sequences(&mut self) -> Outcome {
+        let node = self.any_broker();
+        self.create(&[node], &[]).await?;
+        let id = self.new_producer(node).await?;
+        for (epoch, base_sequence, code) in [
+            (0, i32::MAX, ErrorCode::None),
+            (0, 1, OutOfOrderSequenceNumber),
+            (0, 0, ErrorCode::None),
+            (1, 1, OutOfOrderSequenceNumber),
+            (1, 0, ErrorCode::None),
+            (0, 1, InvalidProducerEpoch),
+        ] {
+            let (producer, now_ms) =
+                (Producer { id, epoch, base_sequence }, self.world.clock(node).wall_ms());
+            let response = self.send(node, 0, batch(Some(producer), now_ms, 10)).await?;
+            expect_code(&format!("{producer:?}"), response.error_code, code)?;
+        }
+        Ok(())
+    }
+}

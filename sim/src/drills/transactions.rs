@@ -1,0 +1,216 @@
+//! A drill with the transaction coordinator of one node: a producer that makes mistakes, and its expiry.
+
+use bytes::Bytes;
+use ottla::protocol::error::ErrorCode::{
+    self, IllegalGeneration, InvalidGroupId, InvalidProducerIdMapping, InvalidRegularExpression,
+    InvalidRequest, InvalidTransactionTimeout, InvalidTxnState, OperationNotAttempted,
+    OutOfOrderSequenceNumber, ProducerFenced, TransactionAbortable, TransactionalIdNotFound,
+    UnknownTopicOrPartition,
+};
+use ottla::protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
+use ottla::protocol::messages::add_partitions_to_txn_request::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
+};
+use ottla::protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
+use ottla::protocol::messages::end_txn_request::EndTxnRequest;
+use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla::protocol::messages::list_transactions_request::ListTransactionsRequest;
+use ottla::protocol::messages::produce_request::ProduceRequest;
+use ottla::protocol::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla::protocol::wire::Text;
+use ottla::types::{ProducerId, TopicId};
+
+use super::groups::SMALL_OFFSETS_TOPIC;
+use super::refusals::{Case, Target, errors};
+use super::{Drills, Outcome, PATIENCE_MS, expect};
+
+const EXPIRATION_MS: u64 = 20_000;
+
+const ALONE: [(&str, &str); 3] = [
+    ("transaction.state.log.replication.factor", "1"),
+    ("transaction.state.log.num.partitions", "1"),
+    ("transaction.state.log.min.isr", "1"),
+];
+
+const EXPIRY: [(&str, &str); 3] = [
+    ("transactional.id.expiration.ms", "20000"),
+    ("transaction.remove.expired.transaction.cleanup.interval.ms", "2000"),
+    ("transaction.max.timeout.ms", "100000"),
+];
+
+impl Drills {
+    /// A transactional id expires when it is unused for long, but not in the middle of a transaction.
+    pub(super) async fn wrong_transactions(&mut self) -> Outcome {
+        self.restart_with(&[&SMALL_OFFSETS_TOPIC[..], &ALONE, &EXPIRY].concat()).await?;
+        self.create(&[0], &[]).await?;
+        self.wait_for_coordinator(&self.topic).await?;
+        within!(self, PATIENCE_MS, self.init_transactions(0).await.is_ok());
+        let init = self.wrong_inits().await?;
+        self.wrong_writes(&init).await?;
+        self.wrong_offsets(&init).await?;
+        let to = Target::broker(0);
+        let fenced =
+            InitProducerIdRequest { producer_epoch: init.producer_epoch - 1, ..init.clone() };
+        self.expect_error(to, &fenced, ProducerFenced).await?;
+        self.sleep(EXPIRATION_MS + 5000).await;
+        self.wrong_ends(&init).await?;
+        expect("committed offsets", self.has_offsets(&self.topic).await?, true)?;
+
+        let describe = DescribeTransactionsRequest { transactional_ids: vec![self.topic.clone()] };
+        self.sleep(EXPIRATION_MS - 3000).await;
+        self.expect_ok(to, &describe).await?;
+        let is_gone =
+            async || Ok(errors(&self.call(0, &describe).await?) == [TransactionalIdNotFound]);
+        within!(self, 8000, Outcome::from(is_gone().await)?);
+        // With the usual expiration it would be back if the log had it.
+        self.restart_with(&[]).await?;
+        within!(self, PATIENCE_MS, is_gone().await?);
+
+        let nameless = DescribeTransactionsRequest { transactional_ids: vec!["".into()] };
+        self.expect_error(to, &nameless, InvalidRequest).await?;
+        let list = ListTransactionsRequest {
+            transactional_id_pattern: Some("(".into()),
+            ..Default::default()
+        };
+        self.expect_error(to, &list, InvalidRegularExpression).await?;
+        let (key_type, coordinator_keys) = (9, vec![self.topic.clone()]);
+        let find = FindCoordinatorRequest { key_type, coordinator_keys, ..Default::default() };
+        self.expect_error(to, &find, InvalidRequest).await.map(drop)
+    }
+
+    /// Returns a request that names the current producer.
+    async fn wrong_inits(&self) -> Outcome<InitProducerIdRequest> {
+        type R = InitProducerIdRequest;
+        let to = Target::broker(0);
+        let transactional_id = Some(self.topic.clone());
+        let first = R { transactional_id, transaction_timeout_ms: 100_000, ..Default::default() };
+        let begun = self.expect_ok(to, &first).await?;
+        let valid =
+            R { producer_id: begun.producer_id, producer_epoch: begun.producer_epoch, ..first };
+        let cases: &[Case<'_, R>] = &[
+            (&|it| it.transactional_id = Some("".into()), InvalidRequest),
+            (&|it| it.producer_id = -1, InvalidRequest),
+            (&|it| it.producer_epoch = -1, InvalidRequest),
+            (&|it| it.transaction_timeout_ms = 0, InvalidTransactionTimeout),
+            (&|it| it.transaction_timeout_ms += 1, InvalidTransactionTimeout),
+            (&|it| it.producer_id += 1, ProducerFenced),
+            (&|it| it.producer_epoch += 1, ProducerFenced),
+        ];
+        self.expect_errors(to, &valid, cases).await?;
+        // A retry gets the answer of the first attempt (KIP-360).
+        let producer_epoch = valid.producer_epoch + 1;
+        for _ in 0..2 {
+            expect("epoch", self.expect_ok(to, &valid).await?.producer_epoch, producer_epoch)?;
+        }
+        Ok(R { producer_epoch, ..valid })
+    }
+
+    /// Under transaction version 1 a partition takes records only after it was added (KIP-890).
+    async fn wrong_writes(&self, init: &InitProducerIdRequest) -> Outcome {
+        let to = Target::broker(0);
+        let produce = |transactional, base_sequence| {
+            let (id, epoch) = (ProducerId(init.producer_id), init.producer_epoch);
+            let producer = Some(Producer { id, epoch, base_sequence });
+            let options = BatchOptions { producer, transactional, ..Default::default() };
+            let mut batch = BatchBuilder::new(options);
+            let (timestamp_ms, value) = (self.world.clock(0).wall_ms(), Some(Bytes::new()));
+            batch.push(NewRecord { timestamp_ms, value, ..NewRecord::default() });
+            let mut request = self.produce_request(0, batch.build())?;
+            request.topic_data[0].topic_id = TopicId::ZERO;
+            let transactional_id = transactional.then(|| self.topic.clone());
+            Outcome::Ok(ProduceRequest { transactional_id, ..request })
+        };
+        self.expect_error(to.version(10), &produce(true, 0)?, InvalidTxnState).await?;
+        self.expect_error(to.version(11), &produce(true, 0)?, TransactionAbortable).await?;
+        let topic = AddPartitionsToTxnTopic { name: self.topic.clone(), partitions: vec![0] };
+        let add = AddPartitionsToTxnRequest {
+            v3_and_below_transactional_id: self.topic.clone(),
+            v3_and_below_producer_id: init.producer_id,
+            v3_and_below_producer_epoch: init.producer_epoch,
+            v3_and_below_topics: vec![topic],
+            ..Default::default()
+        };
+        let mut unknown = add.clone();
+        unknown.v3_and_below_topics[0].partitions.push(1);
+        let codes = errors(&self.call_at(to.version(3), &unknown).await?);
+        expect(
+            "one partition of two",
+            codes,
+            vec![OperationNotAttempted, UnknownTopicOrPartition],
+        )?;
+        let cases: &[Case<'_, AddPartitionsToTxnRequest>] = &[
+            (&|it| it.v3_and_below_transactional_id = "".into(), InvalidRequest),
+            (&|it| it.v3_and_below_producer_id += 1, InvalidProducerIdMapping),
+            (&|it| it.v3_and_below_producer_epoch -= 1, ProducerFenced),
+            (&|_| (), ErrorCode::None),
+        ];
+        self.expect_errors(to.version(3), &add, cases).await?;
+        let mut fenced = add.clone();
+        fenced.v3_and_below_producer_epoch -= 1;
+        self.expect_error(to.version(1), &fenced, ErrorCode::InvalidProducerEpoch).await?;
+        self.expect_error(to.version(12), &produce(true, 5)?, OutOfOrderSequenceNumber).await?;
+        self.expect_ok(to.version(11), &produce(true, 0)?).await?;
+        self.expect_error(to.version(11), &produce(false, 1)?, InvalidTxnState).await.map(drop)
+    }
+
+    async fn wrong_offsets(&self, init: &InitProducerIdRequest) -> Outcome {
+        let (to, name) = (Target::broker(0), self.topic.clone());
+        let (producer_id, producer_epoch) = (init.producer_id, init.producer_epoch);
+        let partitions = vec![TxnOffsetCommitRequestPartition::default()];
+        let topic =
+            TxnOffsetCommitRequestTopic { name: name.clone(), partitions, ..Default::default() };
+        let commit = TxnOffsetCommitRequest {
+            transactional_id: name.clone(),
+            group_id: name.clone(),
+            producer_id,
+            producer_epoch,
+            topics: vec![topic],
+            ..Default::default()
+        };
+        self.expect_error(to.version(3), &commit, InvalidTxnState).await?;
+        self.expect_error(to.version(4), &commit, TransactionAbortable).await?;
+        let (transactional_id, group_id) = (name.clone(), name);
+        let add =
+            AddOffsetsToTxnRequest { transactional_id, group_id, producer_id, producer_epoch };
+        let cases: &[Case<'_, AddOffsetsToTxnRequest>] = &[
+            (&|it| it.transactional_id = Text::default(), InvalidRequest),
+            (&|it| it.producer_epoch -= 1, ProducerFenced),
+            (&|_| (), ErrorCode::None),
+        ];
+        self.expect_errors(to, &add, cases).await?;
+        let cases: &[Case<'_, TxnOffsetCommitRequest>] = &[
+            (&|it| it.group_id = Text::default(), InvalidGroupId),
+            (&|it| it.topics[0].name = "none".into(), UnknownTopicOrPartition),
+            (&|it| it.generation_id_or_member_epoch = 1, IllegalGeneration),
+            (&|_| (), ErrorCode::None),
+        ];
+        self.expect_errors(to.version(4), &commit, cases).await
+    }
+
+    /// Commits in the end.
+    async fn wrong_ends(&self, init: &InitProducerIdRequest) -> Outcome {
+        let end = EndTxnRequest {
+            transactional_id: self.topic.clone(),
+            producer_id: init.producer_id,
+            producer_epoch: init.producer_epoch,
+            committed: true,
+        };
+        let cases: &[Case<'_, EndTxnRequest>] = &[
+            (&|it| it.transactional_id = Text::default(), InvalidRequest),
+            (&|it| it.producer_id += 1, InvalidProducerIdMapping),
+            (&|it| it.producer_epoch -= 1, ProducerFenced),
+        ];
+        let (new, old) = (Target::broker(0), Target::broker(0).version(4));
+        self.expect_errors(new, &end, cases).await?;
+        self.expect_errors(old, &end, cases).await?;
+        self.expect_ok(old, &end).await?;
+        self.sleep(1000).await;
+        self.expect_error(new, &end, InvalidTxnState).await?;
+        let abort = EndTxnRequest { committed: false, ..end };
+        self.expect_error(old, &abort, InvalidTxnState).await.map(drop)
+    }
+}
