@@ -407,3 +407,28 @@ async fn for_each<E: Env>(
     *checkpoints = taken;
     done.map_err(WriteError::of_write)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pending(snapshots: &[i64]) -> PendingCheckpoint<&'static str> {
+        PendingCheckpoint::recovered(vec![], snapshots.iter().copied().map(Offset).collect(), 0)
+    }
+
+    #[test]
+    fn the_snapshot_of_a_roll_is_synced_by_the_next_checkpoint() {
+        let mut pending = pending(&[]);
+        pending.on_snapshot(Offset(5), "snapshot");
+        assert_eq!(pending.begin(false, Offset(0), |_| true).files, ["snapshot"]);
+    }
+
+    #[test]
+    fn snapshots_stay_in_order_when_the_log_rolls_during_a_checkpoint() {
+        let mut pending = pending(&[]);
+        pending.begin(true, Offset(0), |_| true);
+        pending.on_snapshot(Offset(9), "of the roll");
+        pending.finish(0, Some(Offset(5)));
+        assert_eq!(pending.snapshots(), [Offset(5), Offset(9)]);
+    }
+}

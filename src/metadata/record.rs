@@ -233,4 +233,16 @@ mod tests {
         let stops = BrokerRegistrationChangeRecord { in_controlled_shutdown: 1, ..fenced.clone() };
         assert_eq!([fenced, stops].each_ref().map(change_version), [0, 1]);
     }
+
+    #[test]
+    fn a_registration_tells_of_zookeeper_from_the_level_that_can() {
+        use crate::protocol::messages::decode_metadata_record;
+        use crate::protocol::messages::register_broker_record::RegisterBrokerRecord;
+        let migrating = RegisterBrokerRecord { is_migrating_zk_broker: true, ..Default::default() };
+        for (level, is_migrating_zk_broker) in [(7, false), (8, true)] {
+            let bytes = encode(&migrating.clone().into(), MetadataVersion(level)).unwrap();
+            let wanted = RegisterBrokerRecord { is_migrating_zk_broker, ..Default::default() };
+            assert_eq!(decode_metadata_record(bytes).unwrap().0, wanted.into());
+        }
+    }
 }

@@ -85,4 +85,11 @@ mod tests {
         let leader = EpochEndOffset { epoch: LeaderEpoch(1), end: Offset(5) };
         assert_eq!(log.truncation(leader), (Offset(0), LeaderEpoch(0)));
     }
+
+    #[test]
+    fn an_empty_log_ends_before_the_first_epoch() {
+        let (epochs, start) = (LeaderEpochs::default(), Offset(0));
+        let log = LogSummary { epochs: &epochs, snapshots: &[], start, end: start };
+        assert_eq!(log.last_epoch(), LeaderEpoch(0));
+    }
 }

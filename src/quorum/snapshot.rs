@@ -401,4 +401,13 @@ mod tests {
         assert_eq!(list(&disk, dir).unwrap(), [ID]);
         assert_eq!(disk.list(dir).unwrap().len(), 1);
     }
+
+    #[test]
+    fn a_fetched_snapshot_that_is_not_needed_leaves_no_file() {
+        let (disk, dir) = (crate::env::memory::MemoryDisk::default(), PathBuf::from("/data"));
+        let part = dir.join("fetched.checkpoint.part");
+        disk.put(&part, vec![1]);
+        FetchedSnapshot { id: ID, dir: dir.clone(), part }.discard(&disk).unwrap();
+        assert_eq!(disk.list(&dir).unwrap().len(), 0);
+    }
 }

@@ -514,8 +514,9 @@ mod tests {
         assert_eq!((read.epoch, read.leader), (vote.epoch, vote.leader));
         assert_eq!((read.result, read.leader_endpoint), (Ok(true), Some(leader.clone())));
 
-        let at = EpochEndOffset { epoch: LeaderEpoch(5), end: Offset(9) };
-        let snapshot = SnapshotId { end: Offset(80), epoch: LeaderEpoch(5) };
+        // 0 is the least epoch and offset that say something.
+        let at = EpochEndOffset { epoch: LeaderEpoch(0), end: Offset(0) };
+        let snapshot = SnapshotId { end: Offset(80), epoch: LeaderEpoch(0) };
         for check in
             [FetchCheck::Agrees, FetchCheck::Diverges(at), FetchCheck::NeedsSnapshot(snapshot)]
         {

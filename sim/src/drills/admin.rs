@@ -41,7 +41,7 @@ use ottla::protocol::wire::Text;
 use ottla::types::TopicId;
 
 use super::options::{DELETE, SET};
-use super::refusals::{Case, Target};
+use super::refusals::{Case, Target, errors};
 use super::{Drills, Outcome, expect};
 use crate::check::state::replication::id_of;
 
@@ -65,6 +65,9 @@ impl Drills {
         self.wrong_options(node).await?;
         self.wrong_descriptions(node).await?;
         expect("topics, partitions, options and leader are unchanged", state() == before, true)?;
+        // Who names no partitions hears only of those that needed an election.
+        let all = ElectLeadersRequest { topic_partitions: None, ..Default::default() };
+        self.expect_ok(Target::broker(node), &all).await?;
         self.described_options(node).await
     }
 
@@ -85,6 +88,7 @@ impl Drills {
         let valid = R { topics: vec![topic], ..Default::default() };
         let named = |name: String| move |it: &mut R| it.topics[0].name = Text::new(&name);
         let null = CreatableTopicConfig { name: "retention.ms".into(), value: None };
+        let unknown = CreatableTopicConfig { name: "nonsense".into(), value: Some("1".into()) };
         let huge = CreatableTopic {
             num_partitions: i32::MAX,
             assignments: vec![],
@@ -101,6 +105,7 @@ impl Drills {
             (&|it| it.topics.extend_from_within(..), InvalidRequest),
             (&|it| it.topics[0] = huge.clone(), PolicyViolation),
             (&|it| it.topics[0].configs.push(null.clone()), InvalidConfig),
+            (&|it| it.topics[0].configs.push(unknown.clone()), InvalidConfig),
             (&|it| it.topics[0].num_partitions = 1, InvalidRequest),
             (&|it| it.topics[0].replication_factor = 1, InvalidRequest),
             (&|it| it.topics[0].assignments.push(on(0, &[id])), InvalidReplicaAssignment),
@@ -109,6 +114,14 @@ impl Drills {
             (&|it| it.topics[0].assignments.push(on(1, &[STRANGER])), InvalidReplicaAssignment),
         ];
         self.expect_errors(Target::broker(node), &valid, cases).await?;
+        // A request may ask for 10,000 partitions, whether or not it gets them.
+        let both = [InvalidTopicException, InvalidPartitions];
+        for (count, codes) in [(10_000, &both[..]), (10_001, &[PolicyViolation])] {
+            let most = CreatableTopic { name: "a/b".into(), num_partitions: count, ..huge.clone() };
+            let topics = vec![most, CreatableTopic { num_partitions: 0, ..huge.clone() }];
+            let response = self.call(node, &R { topics, ..valid.clone() }).await?;
+            expect("errors", &errors(&response)[..], codes)?;
+        }
         let longest = Text::new(&format!("A-9_.{}", "a".repeat(244)));
         let topics = vec![CreatableTopic { name: longest, ..valid.topics[0].clone() }];
         self.expect_ok(Target::broker(node), &R { topics, validate_only: true, ..valid }).await?;

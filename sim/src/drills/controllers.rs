@@ -31,6 +31,7 @@ use ottla::protocol::messages::fetch_snapshot_request::{
 };
 use ottla::protocol::messages::metadata_request::MetadataRequest;
 use ottla::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
+use ottla::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
 use ottla::protocol::messages::update_raft_voter_request::{
     self as update_voter, UpdateRaftVoterRequest,
 };
@@ -45,6 +46,7 @@ use crate::broker::CLUSTER_ID;
 use crate::check::state::replication::id_of;
 use crate::net::address_of;
 use crate::plan::CONTROLLER_PORT;
+use crate::workload::voters;
 
 const STRANGER: i32 = 99;
 const CONTROLLER_ENDPOINTS: i8 = 2;
@@ -164,6 +166,8 @@ impl Drills {
         let told = self.ask(&valid).await?.topics.pop().ok_or("no topic")?.partitions.remove(0);
         expect("leader and vote", (told.leader_id, told.vote_granted), (voter_id, false))?;
         ballot(&mut valid).replica_epoch = told.leader_epoch;
+        let (last_offset_epoch, asked) = (told.leader_epoch, ballot(&mut valid).clone());
+        let candidate = vote::PartitionData { pre_vote: false, last_offset_epoch, ..asked };
         let cases: &[Case<'_, VoteRequest>] = &[
             (&|it| it.cluster_id = Some("other".into()), InconsistentClusterId),
             (&|it| it.topics.extend_from_within(..), InvalidRequest),
@@ -171,6 +175,8 @@ impl Drills {
             (&|it| ballot(it).partition_index = 1, InvalidRequest),
             (&|it| ballot(it).replica_epoch -= 1, FencedLeaderEpoch),
             (&|it| ballot(it).last_offset = -1, InvalidRequest),
+            // A candidate has no records of the epoch that it wants to lead.
+            (&|it| *ballot(it) = candidate.clone(), InvalidRequest),
             (&|it| ballot(it).last_offset_epoch = told.leader_epoch + 1, InvalidRequest),
         ];
         self.expect_errors(self.active(), &valid, cases).await?;
@@ -265,6 +271,8 @@ impl Drills {
         let cases: &[Case<'_, FetchSnapshotRequest>] = &[
             (&|it| it.cluster_id = Some("other".into()), InconsistentClusterId),
             (&|it| it.topics.extend_from_within(..), InvalidRequest),
+            (&|it| it.topics[0].partitions.extend_from_within(..), InvalidRequest),
+            (&|it| asked(it).partition = 1, UnknownTopicOrPartition),
             (&|it| asked(it).current_leader_epoch -= 1, FencedLeaderEpoch),
             (&|it| asked(it).current_leader_epoch += 1, UnknownLeaderEpoch),
             (&|it| asked(it).snapshot_id.end_offset = i64::MAX, SnapshotNotFound),
@@ -290,6 +298,28 @@ impl Drills {
                 quorum.iter().flat_map(|it| &it.partitions).map(|it| it.current_voters.len());
             expect("voters", voters.collect(), vec![self.checker.voters().len()])?;
         }
+        // Who fetches at the end of the log has caught up at that moment.
+        let mut client = self.client(self.plan.brokers().next().ok_or("no broker")?);
+        for _ in 0..3 {
+            self.sleep(700).await;
+            within!(self, 3000, {
+                let quorum = voters::describe(&mut client).await.map_err(text)?;
+                let mut replicas = quorum.current_voters.iter().chain(&quorum.observers);
+                replicas.all(|it| {
+                    it.replica_id == STRANGER
+                        || it.last_caught_up_timestamp == it.last_fetch_timestamp
+                })
+            });
+        }
+        // Up to version 1 each feature has a result.
+        let (feature, max_version_level) = ("group.version".into(), 1);
+        let update = FeatureUpdateKey { feature, max_version_level, ..Default::default() };
+        let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
+        expect(
+            "results",
+            self.expect_ok(self.active().version(1), &request).await?.results.len(),
+            1,
+        )?;
         expect("active controller", response.controller_id, id_of(self.controller()).0)?;
         let listed = response.brokers.iter().map(|it| (it.broker_id, it.host.to_string(), it.port));
         let endpoint = |node| (id_of(node).0, address_of(node).to_string(), CONTROLLER_PORT.into());

@@ -87,6 +87,13 @@ impl Drills {
         let broker = ConfigResource::broker(id_of(node));
         self.alter(node, &broker, (SET, MOVE_RATE, "1000")).await?;
         self.begin_move(node, &self.topic, SECOND_DIR).await?;
+        self.sleep(500).await;
+        // A move to where the log is cancels the other one.
+        self.begin_move(node, &self.topic, DATA_DIR).await?;
+        let names = || self.world.disk(node).with_volume(|it| it.list(Path::new(SECOND_DIR)));
+        let is_copy = |name: &str| name.starts_with(&*self.topic) && name.ends_with("-future");
+        within!(self, 2500, !names().map_err(text)?.iter().any(|entry| is_copy(&entry.name)));
+        self.begin_move(node, &self.topic, SECOND_DIR).await?;
         self.sleep(3000).await;
         let copies = self.copies(node).await?;
         let is_under_way = matches!(copies[..], [(false, 0), (true, 1..RECORDS)]);

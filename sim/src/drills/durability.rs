@@ -6,10 +6,15 @@ use std::time::Duration;
 
 use ottla::client::fetch::{EARLIEST, FetchOptions, LATEST};
 use ottla::protocol::error::ErrorCode::{self, InvalidProducerEpoch, OutOfOrderSequenceNumber};
+use ottla::protocol::messages::describe_producers_request::{
+    DescribeProducersRequest, TopicRequest,
+};
+use ottla::protocol::messages::describe_producers_response::ProducerState;
 use ottla::protocol::messages::metadata_request::MetadataRequest;
 use ottla::protocol::records::build::Producer;
 use ottla::types::Offset;
 
+use super::refusals::Target;
 use super::{Drills, FREQUENT_RETENTION, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, batch};
 use super::{expect, expect_code, text};
 use crate::disk::faults::Fault;
@@ -138,6 +143,18 @@ impl Drills {
             let response = self.send(node, 0, batch(Some(producer), now_ms, 10)).await?;
             expect_code(&format!("{producer:?}"), response.error_code, code)?;
         }
-        Ok(())
+        // No coordinator has ever written a marker for it.
+        let known = self.producers(node).await?.into_iter();
+        let known = known.map(|it| (it.producer_epoch, it.last_sequence, it.coordinator_epoch));
+        expect("epoch, sequence and coordinator epoch", known.collect(), vec![(1, 0, -1)])
+    }
+
+    /// What DescribeProducers says of the first partition.
+    pub(super) async fn producers(&self, node: usize) -> Outcome<Vec<ProducerState>> {
+        let topics = vec![TopicRequest { name: self.topic.clone(), partition_indexes: vec![0] }];
+        let response =
+            self.expect_ok(Target::broker(node), &DescribeProducersRequest { topics }).await?;
+        let partitions = response.topics.into_iter().flat_map(|topic| topic.partitions);
+        Ok(partitions.flat_map(|partition| partition.active_producers).collect())
     }
 }

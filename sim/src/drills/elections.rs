@@ -105,6 +105,8 @@ impl Drills {
         let (voter, broker) = (*self.prng.pick(&controllers), self.any_broker());
         let code = voters::remove(&mut self.client(broker), id_of(voter).0).await.map_err(text)?;
         expect_code("RemoveRaftVoter", code.ok_or("it is no voter")?, ErrorCode::None)?;
+        // A leader that has lost its vote still answers, and sends the broker on to the next one.
+        voters::describe(&mut self.client(broker)).await.map_err(text)?;
         within!(self, PATIENCE_MS, self.checker.voters() == controllers);
         Ok(())
     }

@@ -2,11 +2,13 @@
 
 use std::path::Path;
 
-use ottla::client::fetch::{FetchOptions, FetchTarget};
+use ottla::client::fetch::{FetchOptions, FetchTarget, LATEST};
+use ottla::client::fetch_session::request_without_session;
 use ottla::metadata::topic::LeaderRecoveryState;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
 use ottla::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+use ottla::protocol::messages::fetch_request::ReplicaState;
 use ottla::protocol::messages::metadata_request::MetadataRequest;
 use ottla::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
 use ottla::types::{LeaderEpoch, Offset};
@@ -96,6 +98,8 @@ impl Drills {
         within!(self, PATIENCE_MS, disk.with_volume(is_moved));
         disk.arm(DiskFault::FailSync, Some(Path::new(SECOND_DIR)), self.prng.fork(1));
         self.produce(node, 10).await?;
+        expect("end of a log in a failed directory", self.offset(node, LATEST).await, None)?;
+        expect("its producers are listed", self.producers(node).await.is_ok(), false)?;
         self.topic = moving;
         // The next heartbeat tells of the failure.
         self.sleep(3000).await;
@@ -183,7 +187,15 @@ impl Drills {
         let mut client = self.client(former);
         let known = client.topic(&self.topic).await.map_err(text)?;
         self.reassign(leader, Some(&[leader, former])).await?;
+        let before = self.partition().partition_epoch;
         self.elect(leader, PREFERRED).await?;
+        if !self.plan.has_second_dir() {
+            expect(
+                "partition epoch after one change",
+                self.partition().partition_epoch,
+                before + 1,
+            )?;
+        }
         self.propagate().await?;
         self.fill(leader, 1, 10).await?;
         let epoch = self.partition().leader_epoch.0;
@@ -191,6 +203,17 @@ impl Drills {
         expect_code("Produce", refused.error_code, ErrorCode::NotLeaderOrFollower)?;
         let hint = (refused.current_leader.leader_id, refused.current_leader.leader_epoch);
         expect("current leader", hint, (id_of(leader).0, epoch))?;
+        // The fetch of a follower's earlier process says nothing of what the present one has.
+        let epoch_of_broker =
+            self.checker.image().active_epoch(id_of(former)).ok_or("not active")?;
+        let target = FetchTarget {
+            leader_epoch: LeaderEpoch(epoch),
+            ..FetchTarget::new(&known, 0, Offset(0))
+        };
+        let mut late = request_without_session(&[target], &FetchOptions::default());
+        late.replica_state =
+            ReplicaState { replica_id: id_of(former).0, replica_epoch: epoch_of_broker.0 - 1 };
+        self.expect_error(Target::broker(leader), &late, ErrorCode::NotLeaderOrFollower).await?;
         for (sent, error) in [
             (epoch - 1, Some(ErrorCode::FencedLeaderEpoch)),
             (epoch, None),

@@ -35,6 +35,7 @@ impl Drills {
         let node = self.any_broker();
         self.create_partitions(2, &[node], &[]).await?;
         self.fetches_that_want_nothing(node).await?;
+        self.fetch_that_fills_up(node).await?;
         self.topic_named_twice(node).await?;
         self.refused_batches(node).await?;
         self.api_versions(node).await?;
@@ -49,6 +50,22 @@ impl Drills {
             within!(self, PROMPT_MS, client.fetch(&topic, 0, Offset(0), &options).await.is_ok());
         }
         Ok(())
+    }
+
+    /// A partition is read again while its fetch waits, and what it had before does not count against the limit.
+    async fn fetch_that_fills_up(&self, node: usize) -> Outcome {
+        let mut client = self.client(node);
+        let topic = client.topic(&self.topic).await.map_err(text)?;
+        let options = FetchOptions { wait_ms_max: 5000, bytes_min: 2000, bytes_max: 2500 };
+        self.set_topic_option(node, "segment.index.bytes", "4096").await?;
+        self.fill(node, 1, 1000).await?;
+        let fetch = async { client.fetch(&topic, 0, Offset(0), &options).await.map_err(text) };
+        let second = async {
+            self.sleep(100).await;
+            self.fill(node, 1, 1000).await
+        };
+        let (fetched, ()) = tokio::try_join!(biased; fetch, second)?;
+        expect("batches", fetched.batches().map_err(text)?.len(), 2)
     }
 
     async fn topic_named_twice(&self, node: usize) -> Outcome {
@@ -117,6 +134,7 @@ impl Drills {
             let has_zero = response.supported_features.iter().any(|it| it.min_version == 0);
             expect("a feature with the minimum 0", (version, has_zero), (version, version == 4))?;
         }
+        self.expect_ok(Target::broker(node).version(0), &ApiVersionsRequest::default()).await?;
         let mut future = frame(3);
         future[VERSION_BYTES].copy_from_slice(&99_i16.to_be_bytes());
         let bytes = self.exchange(node, &future).await.map_err(text)?;

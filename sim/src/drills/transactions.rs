@@ -1,10 +1,12 @@
 //! A drill with the transaction coordinator of one node: a producer that makes mistakes, and its expiry.
 
 use bytes::Bytes;
+use ottla::client::fetch::FetchOptions;
+use ottla::metadata::image::ConfigResource;
 use ottla::protocol::error::ErrorCode::{
-    self, IllegalGeneration, InvalidGroupId, InvalidProducerIdMapping, InvalidRegularExpression,
-    InvalidRequest, InvalidTransactionTimeout, InvalidTxnState, OperationNotAttempted,
-    OutOfOrderSequenceNumber, ProducerFenced, TransactionAbortable, TransactionalIdNotFound,
+    self, InvalidGroupId, InvalidProducerIdMapping, InvalidRegularExpression, InvalidRequest,
+    InvalidTransactionTimeout, InvalidTxnState, OperationNotAttempted, OutOfOrderSequenceNumber,
+    ProducerFenced, TransactionAbortable, TransactionalIdNotFound, UnknownMemberId,
     UnknownTopicOrPartition,
 };
 use ottla::protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
@@ -21,12 +23,13 @@ use ottla::protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::wire::Text;
-use ottla::types::{ProducerId, TopicId};
+use ottla::protocol::wire::{Request, Text};
+use ottla::types::{Offset, ProducerId, TopicId};
 
 use super::groups::SMALL_OFFSETS_TOPIC;
+use super::options::{DELETE, SET};
 use super::refusals::{Case, Target, errors};
-use super::{Drills, Outcome, PATIENCE_MS, expect};
+use super::{Drills, Outcome, PATIENCE_MS, expect, text};
 
 const EXPIRATION_MS: u64 = 20_000;
 
@@ -55,7 +58,7 @@ impl Drills {
         let to = Target::broker(0);
         let fenced =
             InitProducerIdRequest { producer_epoch: init.producer_epoch - 1, ..init.clone() };
-        self.expect_error(to, &fenced, ProducerFenced).await?;
+        self.expect_fenced(4, &fenced).await?;
         self.sleep(EXPIRATION_MS + 5000).await;
         self.wrong_ends(&init).await?;
         expect("committed offsets", self.has_offsets(&self.topic).await?, true)?;
@@ -80,6 +83,13 @@ impl Drills {
         let (key_type, coordinator_keys) = (9, vec![self.topic.clone()]);
         let find = FindCoordinatorRequest { key_type, coordinator_keys, ..Default::default() };
         self.expect_error(to, &find, InvalidRequest).await.map(drop)
+    }
+
+    /// Older versions do not have PRODUCER_FENCED (KIP-588).
+    async fn expect_fenced<R: Request>(&self, since: i16, request: &R) -> Outcome {
+        let to = Target::broker(0);
+        self.expect_error(to.version(since - 1), request, ErrorCode::InvalidProducerEpoch).await?;
+        self.expect_error(to.version(since), request, ProducerFenced).await.map(drop)
     }
 
     /// Returns a request that names the current producer.
@@ -151,7 +161,7 @@ impl Drills {
         self.expect_errors(to.version(3), &add, cases).await?;
         let mut fenced = add.clone();
         fenced.v3_and_below_producer_epoch -= 1;
-        self.expect_error(to.version(1), &fenced, ErrorCode::InvalidProducerEpoch).await?;
+        self.expect_fenced(2, &fenced).await?;
         self.expect_error(to.version(12), &produce(true, 5)?, OutOfOrderSequenceNumber).await?;
         self.expect_ok(to.version(11), &produce(true, 0)?).await?;
         self.expect_error(to.version(11), &produce(false, 1)?, InvalidTxnState).await.map(drop)
@@ -173,19 +183,25 @@ impl Drills {
         };
         self.expect_error(to.version(3), &commit, InvalidTxnState).await?;
         self.expect_error(to.version(4), &commit, TransactionAbortable).await?;
+        let (cluster, verifies) =
+            (ConfigResource::all_brokers(), "transaction.partition.verification.enable");
+        self.alter(0, &cluster, (SET, verifies, "false")).await?;
+        self.expect_ok(to.version(4), &commit).await?;
+        self.alter(0, &cluster, (DELETE, verifies, "")).await?;
         let (transactional_id, group_id) = (name.clone(), name);
         let add =
             AddOffsetsToTxnRequest { transactional_id, group_id, producer_id, producer_epoch };
         let cases: &[Case<'_, AddOffsetsToTxnRequest>] = &[
             (&|it| it.transactional_id = Text::default(), InvalidRequest),
-            (&|it| it.producer_epoch -= 1, ProducerFenced),
             (&|_| (), ErrorCode::None),
         ];
         self.expect_errors(to, &add, cases).await?;
+        let producer_epoch = producer_epoch - 1;
+        self.expect_fenced(2, &AddOffsetsToTxnRequest { producer_epoch, ..add }).await?;
         let cases: &[Case<'_, TxnOffsetCommitRequest>] = &[
             (&|it| it.group_id = Text::default(), InvalidGroupId),
             (&|it| it.topics[0].name = "none".into(), UnknownTopicOrPartition),
-            (&|it| it.generation_id_or_member_epoch = 1, IllegalGeneration),
+            (&|it| it.generation_id_or_member_epoch = 1, UnknownMemberId),
             (&|_| (), ErrorCode::None),
         ];
         self.expect_errors(to.version(4), &commit, cases).await
@@ -207,8 +223,18 @@ impl Drills {
         let (new, old) = (Target::broker(0), Target::broker(0).version(4));
         self.expect_errors(new, &end, cases).await?;
         self.expect_errors(old, &end, cases).await?;
+        let producer_epoch = end.producer_epoch - 1;
+        self.expect_fenced(2, &EndTxnRequest { producer_epoch, ..end.clone() }).await?;
         self.expect_ok(old, &end).await?;
         self.sleep(1000).await;
+        let mut client = self.client(0);
+        let topic = client.topic(&self.topic).await.map_err(text)?;
+        let fetched = client.fetch(&topic, 0, Offset(1), &FetchOptions::default()).await;
+        let marker = fetched.map_err(text)?.batches().map_err(text)?.pop().ok_or("no marker")?;
+        let record = marker.records(1000).next().ok_or("no record")?.map_err(text)?;
+        // Both begin with version 0. The key goes on with the type, which is a commit.
+        let parts = (record.key.as_deref(), record.value.as_deref().and_then(|it| it.get(..2)));
+        expect("key and value", parts, (Some(&[0, 0, 0, 1][..]), Some(&[0, 0][..])))?;
         self.expect_error(new, &end, InvalidTxnState).await?;
         let abort = EndTxnRequest { committed: false, ..end };
         self.expect_error(old, &abort, InvalidTxnState).await.map(drop)

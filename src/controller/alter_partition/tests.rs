@@ -166,3 +166,22 @@ fn a_proposal_that_was_refused_is_not_accepted_later() {
     let partition = controller.topic("t").partition(0).unwrap();
     assert_eq!((partition.leader_epoch.0, partition.isr.len()), (5, 2));
 }
+
+#[test]
+fn a_leader_that_recovers_is_alone_in_sync() {
+    use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
+    let mut controller = controller();
+    let (isr, leader_recovery_state) = (Some(vec![1]), 1);
+    let unclean = PartitionChangeRecord {
+        topic_id: TOPIC,
+        partition_id: 0,
+        isr,
+        leader_recovery_state,
+        ..Default::default()
+    };
+    controller.image.apply(&unclean.into(), 0).unwrap();
+    let recovering = |isr| Proposal { partition_epoch: 10, leader_recovery_state, ..proposal(isr) };
+    let refused = alter(&mut controller, recovering(&[(1, 1), (2, 2)]));
+    assert_eq!(refused.error_code, ErrorCode::InvalidRequest.code());
+    assert_eq!(alter(&mut controller, recovering(&[(1, 1)])).error_code, 0);
+}

@@ -382,6 +382,7 @@ fn a_dead_broker_is_fenced_at_once_unless_others_died_with_it() {
     controller.pass(1);
     controller.beat(2);
     assert_eq!(controller.with_context(|context| fence_dead(context, &[late])), [], "it lives");
+    assert_eq!(fenced(&mut controller, &[2]), 2, "one of two is no majority");
 }
 
 #[test]

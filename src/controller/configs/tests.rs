@@ -206,3 +206,12 @@ fn a_change_of_durability_begins_leader_epochs_where_there_are_followers() {
     assert_eq!(epochs_after(TOPIC, "a", "flush.messages"), [1, 0, 0]);
     assert_eq!(epochs_after(BROKER, "", "log.flush.interval.messages"), [1, 1, 0]);
 }
+
+#[test]
+fn no_record_clears_eligible_replicas_where_there_are_none() {
+    let mut controller = controller();
+    controller.configure("a", MIN_INSYNC_REPLICAS, "2");
+    let before = controller.image.provenance.end;
+    alter(&mut controller, &[(TOPIC, "a", &[(MIN_INSYNC_REPLICAS, SET, Some("1"))])]);
+    assert_eq!(controller.image.provenance.end.0, before.0 + 1);
+}

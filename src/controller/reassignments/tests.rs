@@ -167,3 +167,19 @@ fn a_leader_that_was_moved_away_is_not_the_last_resort() {
     controller.start(3, 2);
     assert_eq!(controller.partition("t", 0).leader, Some(NodeId(3)));
 }
+
+#[test]
+fn a_move_that_is_taken_back_uncleanly_has_its_first_replica_alone_in_sync() {
+    let controller = controller();
+    let partition = PartitionRegistration {
+        replicas: nodes(&[3, 1, 2]),
+        directories: vec![DirectoryId([7; 16]); 3],
+        isr: nodes(&[3]),
+        adding_replicas: nodes(&[3]),
+        removing_replicas: nodes(&[2]),
+        ..controller.partition("t", 0)
+    };
+    let target = reverted((controller.topic("t"), 0), &partition, true).unwrap();
+    let state = (target.isr, target.leader_recovery_state);
+    assert_eq!(state, (nodes(&[1]), LeaderRecoveryState::Recovering));
+}

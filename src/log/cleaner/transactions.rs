@@ -53,3 +53,22 @@ impl Transactions {
         !has_data
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::protocol::records::build::{BatchBuilder, BatchOptions, Producer};
+    use crate::protocol::records::control::ControlType;
+
+    #[test]
+    fn a_control_record_that_is_no_marker_stays() {
+        let producer = Some(Producer { id: ProducerId(1), epoch: 0, base_sequence: -1 });
+        let options =
+            BatchOptions { producer, transactional: true, control: true, ..Default::default() };
+        let mut batch = BatchBuilder::new(options);
+        batch.push_control(ControlType::LeaderChange, 0, Bytes::new());
+        assert!(!Transactions::default().on_batch(&batch.build_batch()));
+    }
+}

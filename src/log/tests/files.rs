@@ -162,3 +162,90 @@ fn recovery_adds_no_index_entry_below_the_recovery_point() {
         assert_eq!(index_bytes().unwrap(), 16, "one more, for the last batch");
     });
 }
+
+#[test]
+fn the_snapshots_at_the_bases_of_segments_outlive_newer_ones() {
+    run(async {
+        let env = memory();
+        let mut log = three_segments(&env, &small()).await;
+        for _ in 0..2 {
+            append(&mut log, &batch(1, 10, 20));
+            sync(&mut log).await;
+            checkpoint(&mut log).await;
+        }
+        assert!(env.disk().contents(&path(2, FileKind::Snapshot)).is_some());
+    });
+}
+
+#[test]
+fn a_truncation_outside_the_log_has_nothing_to_prepare() {
+    run(async {
+        let mut log = three_segments(&memory(), &small()).await;
+        for (to, is_inside) in [(0, false), (1, true), (5, true), (6, false)] {
+            assert_eq!(log.begin_truncate(Offset(to)).unwrap().is_some(), is_inside, "{to}");
+        }
+    });
+}
+
+#[test]
+fn a_log_that_begins_anew_forgets_its_snapshots_or_counts_as_failed() {
+    run(async {
+        for is_full in [false, true] {
+            let env = memory();
+            let mut log = three_segments(&env, &small()).await;
+            env.disk().set_shortage(0, is_full.into());
+            assert_eq!(log.truncate_fully_and_start_at(Offset(50), 0).is_err(), is_full);
+            assert_eq!(log.is_failed(), is_full);
+            assert!(is_full || log.pending_checkpoint.snapshots().is_empty());
+        }
+    });
+}
+
+#[test]
+fn an_empty_segment_does_not_roll_although_its_index_has_no_room() {
+    run(async {
+        let config = LogConfig { segment_index_bytes: 4, ..small() };
+        let (mut log, _) = open(&memory(), &config, unclean(Offset(0))).await.unwrap();
+        let first = batch(1, 10, 0);
+        assert!(!log.segments.active().should_roll(&first, 0, 0, &config, false));
+        append(&mut log, &first);
+        assert!(log.segments.active().should_roll(&first, 0, 0, &config, false));
+    });
+}
+
+#[test]
+fn a_checkpoint_of_many_logs_renames_no_file_that_is_not_durable() {
+    let with_seed = async |seed| {
+        let (env, config) = (memory(), Arc::new(small()));
+        let mut checkpoints = vec![];
+        for dir in ["/data/t-0", "/data/t-1", "/data/t-2"].map(Path::new) {
+            let opened = Log::open(env.clone(), dir, ID, config.clone(), unclean(Offset(0)), 0);
+            let (mut log, _) = opened.await.unwrap();
+            append_at(&mut log, &batch(1, 10, 0), 3);
+            sync(&mut log).await;
+            checkpoints.extend(log.begin_checkpoint().unwrap());
+        }
+        env.disk().record_power_losses(seed);
+        checkpoint::write_checkpoints(&env, Path::new("/data"), &mut checkpoints).await.unwrap();
+        let epochs = Path::new(DIR).join(checkpoint::LEADER_EPOCH_FILE);
+        let whole = env.disk().contents(&epochs).unwrap();
+        for lost in env.disk().power_losses() {
+            assert!(lost.contents(&epochs).is_none_or(|found| found == whole));
+        }
+    };
+    (1..40_u64).for_each(|seed| run(with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15))));
+}
+
+#[test]
+fn records_of_an_older_epoch_after_the_recovery_point_end_the_log() {
+    run(async {
+        let env = memory();
+        drop(three_segments(&env, &small()).await);
+        // As after a truncation whose removals were lost: the first batch is of a later leader.
+        let mut first = env.disk().contents(&path(0, FileKind::Log)).unwrap();
+        first[12..16].copy_from_slice(&7_i32.to_be_bytes());
+        env.disk().put(&path(0, FileKind::Log), first);
+        let (log, report) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+        assert_eq!((log.end(), report.deleted_segments), (Offset(1), vec![Offset(2), Offset(4)]));
+    });
+}

@@ -277,3 +277,14 @@ fn cordoned_directories_are_known_from_version_4_on() {
         assert_eq!(image.broker(NodeId(0)).unwrap().cordoned_directories, known);
     }
 }
+
+#[test]
+fn a_delegation_token_that_was_removed_is_in_no_later_snapshot() {
+    use crate::protocol::messages::remove_delegation_token_record::RemoveDelegationTokenRecord;
+    let (mut image, token_id) = (MetadataImage::default(), Text::new("token"));
+    let token = DelegationTokenRecord { token_id: token_id.clone(), ..Default::default() };
+    image.apply(&token.into(), 0).unwrap();
+    assert_eq!(image.unmanaged.delegation_tokens.len(), 1);
+    image.apply(&RemoveDelegationTokenRecord { token_id }.into(), 0).unwrap();
+    assert_eq!(image.unmanaged.delegation_tokens.len(), 0);
+}

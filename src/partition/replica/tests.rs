@@ -368,3 +368,47 @@ fn a_follower_fetches_at_once_after_a_truncation_and_learns_that_it_is_behind() 
         assert_eq!(replica.is_behind(), is_behind);
     }
 }
+
+#[test]
+fn a_follower_that_has_caught_up_once_has_its_full_time_from_then_on() {
+    let mut replica = leader_of(&[LOCAL, OTHER], &config(1, 1));
+    append(&mut replica, 1);
+    fetch(&mut replica, OTHER, 1, at(20));
+    effects(|it| replica.on_appended(Offset(5), false, at(20), it));
+    // It keeps fetching, and never reaches an end that the leader had before.
+    fetch(&mut replica, OTHER, 1, at(21));
+    fetch(&mut replica, OTHER, 2, at(22));
+    assert_eq!(effects(|it| replica.on_tick(LAG_MAX, at(50), it)), []);
+    assert_eq!(effects(|it| replica.on_tick(LAG_MAX, at(51), it)), [Effect::AlterPartition]);
+}
+
+#[test]
+fn a_committed_in_sync_set_counts_only_if_it_is_of_this_leader_and_not_older() {
+    for (epoch, partition_epoch, counts) in [(1, 2, true), (2, 2, false), (1, 0, false)] {
+        let mut replica = leader_of(&[LOCAL, OTHER], &config(1, 1));
+        assert_eq!(fetch(&mut replica, THIRD, 0, at(1)), [Effect::AlterPartition]);
+        let proposal = replica.isr_proposal().unwrap();
+        let (leader_epoch, isr) = (LeaderEpoch(epoch), vec![LOCAL, OTHER, THIRD]);
+        let committed = IsrProposalResult::Committed { leader_epoch, partition_epoch, isr };
+        effects(|it| replica.on_isr_proposal_result(&proposal, &committed, it));
+        let state = (replica.isr_proposal().is_none(), replica.partition_epoch);
+        assert_eq!(state, (counts, if counts { 2 } else { 1 }));
+    }
+}
+
+#[test]
+fn a_follower_that_has_not_fetched_may_still_have_every_record() {
+    assert_eq!(leader_of(&[LOCAL, OTHER], &config(1, 1)).low_watermark(Offset(4)), Offset(0));
+}
+
+#[test]
+fn a_follower_without_epochs_truncates_to_the_end_that_the_leader_names() {
+    let mut replica = Replica::new(LOCAL, &config(1, 1), Offset(0), Offset(9));
+    effects(|it| replica.on_registration(&registration(OTHER, 5, &[OTHER]), all_active, at(0), it));
+    let (epochs, log_start) = (LeaderEpochs::default(), Offset(0));
+    let fetch = replica.begin_fetch(log_start, &epochs, at(0)).unwrap();
+    let epoch_end = EpochEndOffset { epoch: LeaderEpoch(2), end: Offset(4) };
+    let diverging = ReplicaFetchResult::Diverging { epoch_end, log_start };
+    let done = effects(|it| replica.on_fetch_response(&fetch, &diverging, &epochs, at(0), it));
+    assert_eq!(done, [Effect::Truncate(Offset(4))]);
+}

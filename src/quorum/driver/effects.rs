@@ -141,6 +141,14 @@ impl<E: Env> Shared<E> {
     }
 
     async fn execute_slow(self: &Arc<Self>, effect: &Effect) -> Result<(), QuorumError> {
+        // Snapshots that were begun belong to the log as it is, and a close waits for what changes the log.
+        let removes = matches!(effect, Effect::Truncate { .. } | Effect::RestartLog { .. });
+        let closed = if removes { Some(self.closed.lock().await) } else { None };
+        if closed.as_deref() == Some(&true) {
+            // The later effects count on this one. The next start hears of it again from the leader.
+            self.replica().effects.clear();
+            return Ok(());
+        }
         match effect {
             Effect::Persist(state) => self.persist(state).await,
             Effect::BecomeLeader { epoch, granting } => self.become_leader(*epoch, granting),
@@ -221,8 +229,8 @@ impl<E: Env> Shared<E> {
     async fn restart_log(self: &Arc<Self>, snapshot: SnapshotId) -> Result<(), QuorumError> {
         let (disk, now_ms) = (self.env.disk(), self.env.clock().wall_ms());
         let failed = |error| io_error("restart", &self.dir)(error);
-        // Snapshots and checkpoints that were begun belong to the old log.
-        let (_closed, _checkpointing) = (self.closed.lock().await, self.checkpointing.lock().await);
+        // A checkpoint that was begun belongs to the old log.
+        let _checkpointing = self.checkpointing.lock().await;
         let fetched = self.replica().fetched_snapshot.clone();
         let fetched = fetched.filter(|fetched| fetched.id == snapshot);
         let fetched = fetched.expect("the log restarts from what was fetched");

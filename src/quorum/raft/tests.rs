@@ -585,3 +585,31 @@ fn a_follower_whose_leader_refuses_connections_supports_an_election() {
     raft.on_vote_request(7, vote, None, START, &mut effects);
     assert_eq!(response(&mut effects), Ok(ResponseBody::Vote { granted: true }));
 }
+
+#[test]
+fn a_candidate_tries_again_early_only_when_it_cannot_win() {
+    let (mut raft, _) = start(3, state(6, None, Some(1)));
+    let elect_at = |raft: &Raft| match raft.role() {
+        Role::Candidate { elect_at, .. } => *elect_at,
+        other => panic!("{}", name(other)),
+    };
+    let timeout = elect_at(&raft);
+    answer(&mut raft, 2, false, false);
+    assert_eq!(elect_at(&raft), timeout);
+    answer(&mut raft, 3, false, false);
+    assert!(elect_at(&raft) < START.after(OPTIONS.election_timeout / 2));
+}
+
+#[test]
+fn the_first_election_has_the_shortest_backoff() {
+    let (mut raft, _) = start(3, state(4, None, None));
+    tick(&mut raft);
+    assert!(matches!(raft.role(), Role::Prospective { retries: 0, .. }));
+}
+
+#[test]
+fn a_leader_tells_no_high_watermark_that_stands_at_the_start_of_its_epoch() {
+    let mut raft = Raft::new(key(1), OPTIONS, ControlState::new(voters(1)), LOG, LOG.end, 42);
+    raft.on_start(state(4, None, None), START, &mut vec![]);
+    assert_eq!((raft.is_leader(), raft.advertised_high_watermark()), (true, None));
+}
