@@ -64,6 +64,8 @@ impl Drills {
             // The files wait for so long if the deletion has found a little space.
             self.set_topic_option(0, "file.delete.delay.ms", "3000").await?;
         }
+        // The files of the last drill's topic, and old metadata snapshots, would free space meanwhile.
+        self.sleep(2000).await;
         let spare_files = self.prng.happens(0.3).then_some(0);
         disk.limit_space(0, spare_files);
         expect_code("Produce", self.produce(0, BYTES).await?, ErrorCode::KafkaStorageError)?;
