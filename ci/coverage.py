@@ -1,61 +1,111 @@
-"""Compares what never ran with the list of reasons: ci/coverage calls it with both."""
+"""Lists the lines and arms that never ran, each with its reason. ci/coverage calls it.
 
+    coverage.py EXPORT REASONS LIST TITLE
+
+EXPORT is from `llvm-cov export`. LIST is written. It fails if REASONS lacks a function.
+"""
+
+import json
 import re
 import sys
-from collections import defaultdict
+from collections import Counter
 from pathlib import Path
 
 # What the simulator sees. The rest talks to a real terminal, disk or network.
 LAYERS = {
     "api", "broker", "controller", "coordinator", "directory", "log", "metadata", "partition", "quorum", "server",
 }
+# Their arguments are text for people, and are evaluated only when the log is on or an assertion fails.
+TEXT = re.compile(r"\b(trace|debug|info|warn|error|assert|assert_eq|assert_ne|unreachable|panic)!\(")
+FUNCTION = re.compile(r"\s*(?:pub(?:\(\w+\))? )?(?:async |const )?fn (\w+)")
 
 
-def read(lcov):
-    """For each file of src/ the lines of its functions, how often each ran, and how many lines never did."""
-    functions, counts, missed = defaultdict(set), defaultdict(int), defaultdict(int)
-    path = ""
-    for line in Path(lcov).read_text().splitlines():
-        kind, _, rest = line.partition(":")
-        if kind == "SF":
-            # The simulator has a src/ of its own, and files of the same names.
-            rest = rest.removeprefix(f"{Path.cwd()}/")
-            path = rest.removeprefix("src/") if rest.startswith("src/") else ""
-            if path.split("/")[0].removesuffix(".rs") not in LAYERS or "tests" in path:
-                path = ""
-        elif path and kind == "FN":
-            at, name = rest.split(",", 1)
-            functions[path, int(at)].add(name)
-        elif path and kind == "FNDA":
-            count, name = rest.split(",", 1)
-            counts[name] += int(count)
-        elif path and kind == "DA":
-            missed[path] += rest.split(",")[1] == "0"
-    return functions, counts, missed
+def lines_of_text(source):
+    for found in TEXT.finditer(source):
+        end, depth = found.end(), 1
+        while depth:
+            depth += {"(": 1, ")": -1}.get(source[end], 0)
+            end += 1
+        yield from range(source.count("\n", 0, found.start()) + 1, source.count("\n", 0, end) + 2)
+
+
+def unreached_lines(source, segments, counts):
+    """The numbers of the lines on which some code never ran."""
+    lines, missed, seen = source.splitlines(), set(), set()
+    for (first, begin, count, has_count, *_), (last, end, *_) in zip(segments, segments[1:]):
+        code = "\n".join(lines[first - 1 : last])
+        code = code[begin - 1 : len(code) - len(lines[last - 1]) + end - 1].strip()
+        if has_count and code == "?":
+            counts["question marks"] += 1
+            counts["question marks that passed no error on"] += count == 0
+        elif has_count and code not in ("", "}"):
+            seen.update(range(first, last + 1))
+            missed.update(range(first, last + 1) if count == 0 else ())
+    is_code = {number for number in seen if lines[number - 1].strip(" });,")} - set(lines_of_text(source))
+    counts["lines"] += len(is_code)
+    counts["lines with code that never ran"] += len(missed & is_code)
+    return sorted(missed & is_code)
+
+
+def unreached(export, counts):
+    """For each file and function the lines that never ran."""
+    functions = {}
+    for file in json.loads(Path(export).read_text())["data"][0]["files"]:
+        path = file["filename"].removeprefix(f"{Path.cwd()}/src/")
+        if path.split("/")[0].removesuffix(".rs") not in LAYERS or "test" in path:
+            continue
+        source = Path(file["filename"]).read_text()
+        lines = source.splitlines()
+        for number in unreached_lines(source, file["segments"], counts):
+            names = (FUNCTION.match(line) for line in reversed(lines[:number]))
+            name = next((found[1] for found in names if found), "-")
+            functions.setdefault((path, name), []).append(number)
+    return functions
+
+
+def ranges(numbers):
+    stretches = []
+    for number in numbers:
+        if stretches and number <= stretches[-1][1] + 2:
+            stretches[-1][1] = number
+        else:
+            stretches.append([number, number])
+    return ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in stretches)
+
+
+def read_reasons(path):
+    """A line that begins with `= ` is the reason for the lines `FILE FUNCTION…` after it."""
+    reasons, reason = {}, None
+    for line in Path(path).read_text().splitlines():
+        if line.startswith("= "):
+            reason = line[2:]
+        elif line and not line.startswith("#"):
+            file, *names = line.split()
+            for name in names:
+                reasons.setdefault((file, name), []).append(reason)
+    return reasons
 
 
 def main():
-    lcov, reasons = sys.argv[1:]
-    functions, counts, missed = read(lcov)
-    known = {}
-    for line in Path(reasons).read_text().splitlines():
-        if line and not line.startswith("#"):
-            path, names, why = (part.strip() for part in line.split(" | "))
-            known.update({(path, name): why for name in names.split()})
-    unreached = set()
-    for (path, at), names in functions.items():
-        if not any(counts[name] for name in names):
-            lines = (Path("src") / path).read_text().splitlines()
-            found = re.search(r"\bfn (\w+)", lines[at - 1]) if at <= len(lines) else None
-            if found:
-                unreached.add((path, found[1]))
-    new = sorted(key for key in unreached if key not in known and (key[0], "*") not in known)
-    print(f"{sum(missed.values())} lines and {len(unreached)} of {len(functions)} functions never ran")
+    export, reasons_path, list_path, title = sys.argv[1:]
+    counts, reasons = Counter(), read_reasons(reasons_path)
+    functions = unreached(export, counts)
+    summary = ", ".join(f"{count:,} {what}" for what, count in sorted(counts.items()))
+    text = f"# What the simulator never runs\n\n`ci/coverage` writes this file; the reasons are from `{reasons_path}`.\n\n"
+    text += f"{title}: {summary}. Text for the log and for assertions is not counted.\n"
+    sections = {}
+    for (path, name), numbers in functions.items():
+        for reason in reasons.get((path, name), ["No reason is known"]):
+            sections.setdefault(reason, {}).setdefault(path, []).append(f"`{name}` {ranges(numbers)}")
+    for reason, files in sorted(sections.items()):
+        text += f"\n## {reason}\n\n" + "".join(f"- {path}: {'; '.join(each)}\n" for path, each in files.items())
+    Path(list_path).write_text(text)
+    print(summary)
+    new = [key for key in functions if key not in reasons]
     for path, name in new:
-        print(f"  {path}: {name} never ran, and sim/unreached.txt does not say why")
-    for path, name in sorted(known):
-        if name != "*" and (path, name) not in unreached:
-            print(f"  {path}: {name} runs: its line in sim/unreached.txt can go")
+        print(f"  {path} {name}: lines {ranges(functions[path, name])} never ran, and {reasons_path} does not say why")
+    for path, name in sorted(set(reasons) - set(functions)):
+        print(f"  {path} {name}: all of it ran this time")
     return bool(new)
 
 

@@ -182,6 +182,11 @@ impl<E: Env> Log<E> {
         (self.start() > self.first_base()).then_some(self.start())
     }
 
+    /// Whether files stay open only because the next checkpoint has to sync them.
+    pub fn holds_files_for_checkpoint(&self) -> bool {
+        self.pending_checkpoint.holds_files()
+    }
+
     /// Bytes written since the last checkpoint: what recovery would read after a crash.
     pub fn bytes_since_checkpoint(&self) -> u64 {
         self.pending_checkpoint.bytes_since_checkpoint()
@@ -295,7 +300,7 @@ impl<E: Env> Log<E> {
     /// Prepares a search by time.
     pub fn timestamp_lookup(&self) -> TimestampLookup<E> {
         let (start, end) = (self.start(), self.end());
-        TimestampLookup::new(self.segments.view(end, [start, end]), start)
+        TimestampLookup::new(self.segments.view(end, [start, end]), start, self.has_gaps())
     }
 }
 

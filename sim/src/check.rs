@@ -157,6 +157,8 @@ invariants! {
         "a broker whose process has ended is fenced before its session ends",
     DrillsSucceed "I73"
         "one event in a healthy cluster has the documented outcome, in time",
+    FilesReplacedAtomically "I74"
+        "a small file is written under another name, synced, and only then renamed",
 }
 
 impl Invariant {

@@ -35,7 +35,7 @@ enum Verb {
     /// Run seeds whose disk lies: each must fail, or the alarm is broken
     Canary(batch::Arguments),
     /// Plant bugs in a copy of the broker: each must be caught by the invariant that it names
-    Mutants(mutants::command::Arguments),
+    Mutants(Box<mutants::command::Arguments>),
     /// Walk every state that the cores can reach in a small world
     Explore(explore::Arguments),
     /// List the fields of the protocol: who varies each, who checks it

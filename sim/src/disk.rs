@@ -56,6 +56,20 @@ pub struct NodeDisk {
     state: Arc<Mutex<State>>,
 }
 
+/// The extensions of files that are written under one name, and count under another.
+const TEMPORARY: [&str; 3] = ["tmp", "part", "cleaned"];
+
+/// Files that a start reads as a whole, and that have no checksum.
+const REPLACED: [&str; 7] = [
+    "recovery-point-offset-checkpoint",
+    "log-start-offset-checkpoint",
+    "replication-offset-checkpoint",
+    "cleaner-offset-checkpoint",
+    "leader-epoch-checkpoint",
+    "meta.properties",
+    "quorum-state",
+];
+
 struct State {
     volume: Volume,
     /// The process that may use the disk; handles of another are dead.
@@ -72,6 +86,8 @@ struct State {
     faults: Faults,
     /// A sync of everything reports a failure that happened while it ran.
     failed_syncs: u64,
+    /// The first file that was renamed with unsynced writes, or written in place although it must be replaced.
+    unsafe_replacement: Option<PathBuf>,
 }
 
 /// How fast the disk answers.
@@ -110,6 +126,7 @@ impl NodeDisk {
             is_replaced: false,
             faults: Faults::default(),
             failed_syncs: 0,
+            unsafe_replacement: None,
         };
         let state = Arc::new(Mutex::new(state));
         let triggers = Triggers::default();
@@ -193,6 +210,10 @@ impl NodeDisk {
     }
 
     /// Where faults wait for a moment of this disk.
+    pub fn unsafe_replacement(&self) -> Option<PathBuf> {
+        self.state().unsafe_replacement.clone()
+    }
+
     pub fn triggers(&self) -> &Triggers {
         &self.triggers
     }
@@ -377,7 +398,14 @@ impl Disk for SimDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.node.record(format!("rename {} to {}", from.display(), to.display()));
         self.state_if_alive()?.faults.fail_if_armed(Fault::FailRename, from)?;
-        self.state_if_alive()?.volume.rename(from, to)?;
+        let mut state = self.state_if_alive()?;
+        state.volume.rename(from, to)?;
+        let is_temporary =
+            from.extension().is_some_and(|it| TEMPORARY.iter().any(|end| it == *end));
+        if is_temporary && state.volume.has_unsynced_writes(to) {
+            state.unsafe_replacement.get_or_insert_with(|| from.to_owned());
+        }
+        drop(state);
         self.names_changed(from);
         if to.extension().is_some_and(|kind| kind == "swap") {
             self.node.triggers.fire(Window::Swapping);
@@ -546,6 +574,10 @@ impl File for SimFile {
     }
 
     fn write_at(&self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
+        let path = &self.handle.path;
+        if path.file_name().is_some_and(|name| REPLACED.iter().any(|it| name == *it)) {
+            self.disk().state_if_alive()?.unsafe_replacement.get_or_insert_with(|| path.clone());
+        }
         self.write(at, parts.iter().map(|part| &part[..]).collect::<Vec<_>>().concat().into())
     }
 

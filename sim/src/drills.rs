@@ -68,11 +68,13 @@ mod failovers;
 mod groups;
 mod limits;
 mod logs;
+mod mixed_group;
 mod node;
 mod options;
 mod refusals;
 mod replicas;
 mod requests;
+mod segments;
 mod transactions;
 
 /// For a step whose speed is not what a drill is about.
@@ -222,6 +224,15 @@ impl Drills {
             Drill::CrashLoop => Box::pin(self.crash_loop()),
             Drill::Sequences => Box::pin(self.sequences()),
             Drill::WithoutElr => Box::pin(self.without_elr()),
+            Drill::MixedGroup => Box::pin(self.mixed_group()),
+            Drill::CompactionLimits => Box::pin(self.compaction_limits()),
+            Drill::DamagedSegments => Box::pin(self.damaged_segments()),
+            Drill::StartWithinBatch => Box::pin(self.start_within_batch()),
+            Drill::UncleanCancellation => Box::pin(self.unclean_cancellation()),
+            Drill::MetadataSegments => Box::pin(self.metadata_segments()),
+            Drill::DistantFollower => Box::pin(self.distant_follower()),
+            Drill::FailedSyncs => Box::pin(self.failed_syncs()),
+            Drill::TornTails => Box::pin(self.torn_tails()),
             Drill::DamagedLeader => Box::pin(self.damaged_leader()),
             Drill::RestoredBroker => Box::pin(self.restored_broker()),
         }

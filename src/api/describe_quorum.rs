@@ -136,3 +136,17 @@ fn unknown(request: &DescribeQuorumRequest) -> DescribeQuorumResponse {
     });
     DescribeQuorumResponse { topics: topics.collect(), ..DescribeQuorumResponse::default() }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_leader_is_recognized_by_the_error_of_the_partition() {
+        let mut response = DescribeQuorumResponse::default();
+        response.topics.push(TopicData::default());
+        response.topics[0].partitions.push(Default::default());
+        response.topics[0].partitions[0].error_code = ErrorCode::NotLeaderOrFollower.code();
+        assert_eq!(error_code(&response), ErrorCode::NotLeaderOrFollower.code());
+    }
+}

@@ -42,8 +42,8 @@ impl Budget {
     /// Adds what the time since the last call allows.
     fn at(&mut self, rate: i128, now: Instant) -> &mut Budget {
         let earned = rate * now.since(self.at).as_nanos() as i128 / NANOS_PER_SECOND;
+        self.bytes = (self.bytes + earned).min(rate);
         if earned > 0 {
-            self.bytes = (self.bytes + earned).min(rate);
             // What is left of the time counts for the next byte.
             let paid = u64::try_from(earned * NANOS_PER_SECOND / rate).unwrap_or(u64::MAX);
             self.at = self.at.after(Duration::from_nanos(paid));
@@ -55,6 +55,14 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lower_rate_holds_at_once() {
+        let (throttle, now) = (ReplicationThrottle::default(), Instant(Duration::from_secs(100)));
+        throttle.record(1, Some(1_000_000), now);
+        throttle.record(1000, Some(1), now);
+        assert!(throttle.is_exceeded(Some(1), now));
+    }
 
     #[test]
     fn on_average_no_more_than_the_rate_passes() {

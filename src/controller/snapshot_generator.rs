@@ -48,6 +48,11 @@ impl<E: Env> SnapshotGenerator<E> {
             has_failed = false;
             let now = self.env.clock().now();
             if !self.is_due(last, now) {
+                if let Err(error) = self.quorum.release_closed_segments().await
+                    && !error.is_disk_full()
+                {
+                    warn!(%error, "cannot checkpoint the metadata log");
+                }
                 continue;
             }
             let image = self.images.borrow_and_update().clone();

@@ -323,3 +323,19 @@ fn opened<F>(slot: &mut Option<F>, open: impl FnOnce() -> io::Result<F>) -> io::
     }
     Ok(slot.as_ref().expect("opened above"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_positions_of_the_last_four_flushes_are_known() {
+        let mut segment = ActiveSegment::<()>::new(Offset(0), 0);
+        for end in 1..=5 {
+            segment.size = 100 * end;
+            segment.on_flush_begun(Offset(end.into()));
+        }
+        let known = [1, 2, 5].map(|end| segment.recent_position(Offset(end), Offset(9)));
+        assert_eq!(known, [None, Some(200), Some(500)]);
+    }
+}

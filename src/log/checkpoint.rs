@@ -67,7 +67,11 @@ impl<F: Clone> PendingCheckpoint<F> {
 
     /// Whether there is something to write even if the recovery point does not move.
     pub fn has_changes(&self) -> bool {
-        self.epochs_changed || !self.files.is_empty()
+        self.epochs_changed || self.holds_files()
+    }
+
+    pub fn holds_files(&self) -> bool {
+        !self.files.is_empty()
     }
 
     pub fn is_new_log(&self) -> bool {

@@ -8,9 +8,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, File, Open};
-use crate::env::{Env, FileOf};
 use crate::log::read::{LogView, ReadError};
 use crate::log::segment::{FILE_KINDS, FileKind, Measured, deleted_segment_path, segment_path};
 use crate::log::segments::Segments;
@@ -74,7 +74,8 @@ impl<E: Env> SegmentMeasurement<E> {
                 }
                 file => {
                     let file = file?;
-                    (file.len()?, self.check_end(base, &file).await.err())
+                    let checked = self.view.check_end(base, &file, self.has_gaps).await;
+                    (file.len()?, checked.err())
                 }
             };
             let largest_timestamp_ms =
@@ -85,16 +86,6 @@ impl<E: Env> SegmentMeasurement<E> {
             found.push((base, Measured { bytes, largest_timestamp_ms }, damage));
         }
         Ok(Measurements(found))
-    }
-
-    /// Checks that no records are missing between the last batch of a segment and the next one.
-    async fn check_end(&self, base: Offset, file: &FileOf<E>) -> Result<(), ReadError> {
-        let (part, size) = (self.view.segment_for(base), file.len()?);
-        let last = Offset(part.end.0 - 1);
-        match self.view.position(&part, file, size, last).await? {
-            None if !self.has_gaps => Err(ReadError::Damaged { base, at: size }),
-            _ => Ok(()),
-        }
     }
 
     /// When the file was last written. If it is missing, this returns the current time, so that retention

@@ -402,6 +402,20 @@ impl<E: Env> LogView<E> {
         }
     }
 
+    /// Checks that no records are missing between the last batch of a closed segment and the next one.
+    pub(super) async fn check_end(
+        &self,
+        base: Offset,
+        file: &FileOf<E>,
+        has_gaps: bool,
+    ) -> Result<(), ReadError> {
+        let (part, size) = (self.segment_for(base), file.len()?);
+        match self.position(&part, file, size, Offset(part.end.0 - 1)).await? {
+            None if !has_gaps => Err(ReadError::Damaged { base, at: size }),
+            _ => Ok(()),
+        }
+    }
+
     async fn floor(
         &self,
         part: &SegmentView,

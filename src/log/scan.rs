@@ -165,3 +165,27 @@ impl<F: File> BatchScanner<F> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::env::Env;
+    use crate::env::disk::{Disk, Open};
+    use crate::env::memory::MemoryEnv;
+    use crate::env::tokio::TokioEnv;
+
+    #[tokio::test]
+    async fn chunks_grow_until_the_scanner_leaps_over_one() {
+        let env = MemoryEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
+        env.disk().put(Path::new("/log"), vec![0; 1 << 20]);
+        let file = env.disk().open(Path::new("/log"), Open::Existing).unwrap();
+        let mut scanner = BatchScanner::new(file, 0, 1 << 20);
+        for (at, chunk_bytes) in [(0, 16 << 10), (16 << 10, 64 << 10), (1 << 19, 4 << 10)] {
+            scanner.seek(at);
+            scanner.fill(1).await.unwrap();
+            assert_eq!(scanner.chunk.len(), chunk_bytes);
+        }
+    }
+}

@@ -29,11 +29,13 @@ pub struct OffsetAndTimestamp {
 pub struct TimestampLookup<E: Env> {
     view: LogView<E>,
     start: Offset,
+    /// Compaction may have removed records.
+    has_gaps: bool,
 }
 
 impl<E: Env> TimestampLookup<E> {
-    pub(super) fn new(view: LogView<E>, start: Offset) -> TimestampLookup<E> {
-        TimestampLookup { view, start }
+    pub(super) fn new(view: LogView<E>, start: Offset, has_gaps: bool) -> TimestampLookup<E> {
+        TimestampLookup { view, start, has_gaps }
     }
 
     /// The start of the log when this was created.
@@ -49,7 +51,7 @@ impl<E: Env> TimestampLookup<E> {
         limit: Offset,
     ) -> Result<Option<OffsetAndTimestamp>, ReadError> {
         let parts = self.view.closed.len() + 1;
-        for part in (0..parts).map(|at| self.view.segment(at)) {
+        for (at, part) in (0..parts).map(|at| (at, self.view.segment(at))) {
             if part.end <= self.start && !part.is_active {
                 continue;
             }
@@ -60,10 +62,21 @@ impl<E: Env> TimestampLookup<E> {
                 continue;
             }
             if let Some(found) = self.find(&part, timestamp_ms).await? {
+                if found.offset == part.base && part.base > self.start && !self.has_gaps {
+                    self.check_records_before(at).await?;
+                }
                 return Ok(Some(found).filter(|found| found.offset < limit));
             }
         }
         Ok(None)
+    }
+
+    /// If the records right before a segment are lost, one of them may be the one that is sought. A consumer
+    /// that began with this segment would never learn of the loss.
+    async fn check_records_before(&self, at: usize) -> Result<(), ReadError> {
+        let before = self.view.segment(at.checked_sub(1).ok_or(ReadError::SegmentMissing)?);
+        let (log, _) = self.view.open_log(&before)?;
+        self.view.check_end(before.base, &log, self.has_gaps).await
     }
 
     /// The first record with the largest timestamp. `None` if it is not below the limit.
@@ -107,9 +120,10 @@ impl<E: Env> TimestampLookup<E> {
         let mut scanner = BatchScanner::new(log, at, size);
         loop {
             let header = match scanner.header().await? {
-                Step::Batch(header) => header,
+                // The checksum of a batch does not cover its offset.
+                Step::Batch(header) if part.is_active || header.last_offset() < part.end => header,
                 Step::End => return Ok(None),
-                Step::Invalid(_) => {
+                Step::Batch(_) | Step::Invalid(_) => {
                     return Err(ReadError::Damaged { base: part.base, at: scanner.at() });
                 }
             };

@@ -409,6 +409,15 @@ impl<E: Env> Quorum<E> {
         Ok(())
     }
 
+    /// Syncs and closes the files of closed segments. Snapshots do that, too, but may be many segments apart.
+    pub async fn release_closed_segments(&self) -> Result<(), QuorumError> {
+        if !self.shared.replica().log.holds_files_for_checkpoint() {
+            return Ok(());
+        }
+        let closed = self.shared.closed.lock().await;
+        if *closed { Ok(()) } else { self.checkpoint(Log::begin_checkpoint, None).await }
+    }
+
     pub fn latest_snapshot(&self) -> Option<SnapshotId> {
         self.shared.replica().snapshots.last().copied()
     }

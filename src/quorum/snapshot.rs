@@ -191,7 +191,11 @@ pub async fn write<D: Disk>(
     let unsynced = |error| SnapshotError::Io { what: "sync", path: path.clone(), error };
     let file = atomic_write::write_unsynced(disk, &part, &bytes).map_err(unwritten)?;
     file.sync().await.map_err(unsynced)?;
-    disk.rename(&part, &path).map_err(unwritten)?;
+    if let Err(error) = disk.rename(&part, &path) {
+        // The next attempt has another name, so nothing but a start would free the space.
+        let _ = disk.remove(&part);
+        return Err(unwritten(error));
+    }
     disk.sync_dir(dir).await.map_err(unsynced)
 }
 

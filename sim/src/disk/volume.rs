@@ -486,6 +486,11 @@ impl Volume {
         self.files.len()
     }
 
+    pub fn has_unsynced_writes(&self, path: &Path) -> bool {
+        let file = self.find(path).and_then(|ino| self.files.get(&ino));
+        file.is_some_and(|file| !file.pending.is_empty())
+    }
+
     /// What `path` would hold after a power loss that keeps nothing unsynced.
     pub fn durable(&self, path: &Path) -> Option<&Image> {
         self.tree.find_durable(path).and_then(|ino| self.files.get(&ino)).map(|file| &file.durable)

@@ -150,7 +150,12 @@ impl Drills {
             (&|it| proposal(it).new_isr_with_epochs.push(member(STRANGER)), InvalidRequest),
             (&|it| proposal(it).new_isr_with_epochs.extend_from_within(..), InvalidRequest),
         ];
-        self.expect_errors(self.active(), &valid, cases).await
+        self.expect_errors(self.active(), &valid, cases).await?;
+        // Before version 3 the members have no epochs.
+        let mut old = valid;
+        (proposal(&mut old).new_isr_with_epochs, proposal(&mut old).new_isr) =
+            (vec![], vec![other.0]);
+        self.expect_error(self.active().version(2), &old, InvalidRequest).await.map(drop)
     }
 
     async fn wrong_votes(&self) -> Outcome {
@@ -298,6 +303,8 @@ impl Drills {
                 quorum.iter().flat_map(|it| &it.partitions).map(|it| it.current_voters.len());
             expect("voters", voters.collect(), vec![self.checker.voters().len()])?;
         }
+        let twice = DescribeQuorumRequest { topics: [&topics[..], &topics].concat() };
+        self.expect_error(self.active(), &twice, UnknownTopicOrPartition).await?;
         // Who fetches at the end of the log has caught up at that moment.
         let mut client = self.client(self.plan.brokers().next().ok_or("no broker")?);
         for _ in 0..3 {

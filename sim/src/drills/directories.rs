@@ -9,7 +9,7 @@ use ottla::client::fetch::{FetchOptions, LATEST};
 use ottla::protocol::error::ErrorCode;
 use ottla::types::Offset;
 
-use super::{Drills, Outcome, PATIENCE_MS, SMALL_SEGMENTS, expect, expect_code, text};
+use super::{Drills, Outcome, PATIENCE_MS, SMALL_SEGMENTS, batch, expect, expect_code, text};
 use crate::check::state::image::{segment_path, segments};
 use crate::check::state::log_dir;
 use crate::disk::files_below;
@@ -20,10 +20,15 @@ use crate::world::Kill;
 const THREE_VOTERS: &str = r#"{"leaderId":2,"leaderEpoch":7000,"votedId":-1,"data_version":0,
     "currentVoters":[{"voterId":1},{"voterId":2},{"voterId":3}]}"#;
 
-/// What is done to a disk, and words of the error that it must cause.
-type Mistake<'a> = (&'a (dyn Fn(&mut Volume) + Sync), &'a str);
+/// The last batch of a metadata snapshot.
+const FOOTER_BYTES: usize = 75;
 
-fn remove_files(volume: &mut Volume, dir: &Path, ending: &str) {
+pub type Change<'a> = &'a (dyn Fn(&mut Volume) + Sync);
+
+/// What is done to a disk, and words of the error that it must cause.
+type Mistake<'a> = (Change<'a>, &'a str);
+
+pub fn remove_files(volume: &mut Volume, dir: &Path, ending: &str) {
     for path in files_below(volume, dir).iter().filter(|it| ends_with(it, ending)) {
         volume.remove(path).expect("it was listed");
     }
@@ -59,15 +64,27 @@ impl Drills {
         };
         let mut snapshots = files_below(&disk, &metadata);
         snapshots.retain(|path| ends_with(path, ".checkpoint"));
-        let cut_snapshots = |it: &mut Volume| {
-            snapshots.iter().for_each(|path| it.put(path, it.get(path)[..100].to_vec()));
+        let in_snapshots = |change: fn(&mut Vec<u8>)| {
+            let snapshots = &snapshots;
+            move |it: &mut Volume| {
+                for path in snapshots {
+                    let mut contents = it.get(path).to_vec();
+                    change(&mut contents);
+                    it.put(path, contents);
+                }
+            }
         };
-        let mistakes: [Mistake<'_>; 14] = [
+        let mistakes: [Mistake<'_>; 19] = [
             (&|it| remove_files(it, &metadata, ""), "there is no metadata log"),
             (&|it| restore_dir(it, &backup, &metadata), "metadata log"),
             (&|it| it.put(&metadata.join("quorum-state"), THREE_VOTERS), "voters"),
             (&|it| it.put(&metadata.join("quorum-state"), "{"), "quorum-state"),
-            (&cut_snapshots, "is damaged at byte"),
+            (&in_snapshots(|it| it.truncate(100)), "is damaged at byte"),
+            (&in_snapshots(|it| it.truncate(it.len() - FOOTER_BYTES)), "without a footer"),
+            (&in_snapshots(|it| it.extend_from_within(..)), "after the footer"),
+            (&in_snapshots(|it| it[70] ^= 1), "is damaged at byte 0"),
+            (&edit("version=1", ""), "ends without version"),
+            (&edit("directory.id=", "directory.id=AAAAAAAAAAAAAAAAAAAAAQ\nother="), "Kafka keeps"),
             (
                 &|it| it.create_dir_all(&root.join("photos")).expect("it has room"),
                 "is no name of a log",
@@ -125,7 +142,15 @@ impl Drills {
                 match self.prng.happens(share) {
                     // Indexes have no checksum, so a start cannot notice damage in them.
                     true if !ends_with(path, "index") && self.prng.happens(0.5) => {
-                        volume.put(path, "damaged");
+                        let mut contents = volume.get(path).to_vec();
+                        match self.prng.index(3) {
+                            0 => contents = b"damaged".to_vec(),
+                            1 if ends_with(path, ".snapshot") => {
+                                *contents.last_mut().ok_or("empty")? ^= 1
+                            }
+                            _ => contents.extend(b"0 0\n"),
+                        }
+                        volume.put(path, contents);
                     }
                     true => volume.remove(path).expect("it was listed"),
                     false => {}
@@ -172,6 +197,11 @@ impl Drills {
         self.start_unwatched(0, volume);
         within!(self, PATIENCE_MS, self.world.is_serving(0));
         expect_code("Produce", self.produce(0, 10).await?, ErrorCode::KafkaStorageError)?;
+        // Nobody knows the state of the log, so the next start must look at it again.
+        let is_marked = self.stopped(0).await?.exists(&dir.with_file_name(".kafka_cleanshutdown"));
+        expect("the stop is marked as clean", is_marked, false)?;
+        self.world.start(0);
+        within!(self, PATIENCE_MS, self.world.is_serving(0));
         self.client(0).delete_topic(&self.topic).await.map_err(text)?;
         within!(self, 5000, !self.exists(&dir) && self.record_bytes() == 0);
         self.start_watched(0, disk);
@@ -182,7 +212,10 @@ impl Drills {
     pub(super) async fn indexes_without_space(&mut self) -> Outcome {
         const RECORDS: i64 = 12;
         self.create(&[0], &SMALL_SEGMENTS).await?;
-        self.fill(0, RECORDS as usize, 10).await?;
+        let first_ms = self.world.clock(0).wall_ms();
+        for offset in 0..RECORDS {
+            self.send(0, 0, batch(None, first_ms + offset, 10)).await?;
+        }
         let disk = self.stopped(0).await?;
         let (dir, mut volume) = (self.dir_of_log(&disk), disk.clone());
         let mut indexes = files_below(&disk, &dir);
@@ -200,6 +233,7 @@ impl Drills {
             }
             for offset in 0..RECORDS {
                 expect("first batch", self.first_batch(0, offset).await, Some(Offset(offset)))?;
+                expect("by time", self.offset(0, first_ms + offset).await, Some(Offset(offset)))?;
             }
         }
         self.start_watched(0, disk);
@@ -245,18 +279,18 @@ impl Drills {
     }
 
     /// Stops the node in order, if it runs, and copies its disk.
-    async fn stopped(&self, node: usize) -> Outcome<Volume> {
+    pub(super) async fn stopped(&self, node: usize) -> Outcome<Volume> {
         self.stop(node);
         within!(self, PATIENCE_MS, !self.world.is_running(node));
         Ok(self.world.disk(node).with_volume(Volume::clone))
     }
 
-    fn start_unwatched(&self, node: usize, volume: Volume) {
+    pub(super) fn start_unwatched(&self, node: usize, volume: Volume) {
         self.world.set_watched(node, false);
         self.start_with(node, volume);
     }
 
-    fn start_watched(&self, node: usize, volume: Volume) {
+    pub(super) fn start_watched(&self, node: usize, volume: Volume) {
         self.start_with(node, volume);
         self.world.set_watched(node, true);
     }
@@ -272,7 +306,7 @@ impl Drills {
     }
 
     /// Where the first batch of a fetch begins.
-    async fn first_batch(&self, node: usize, from: i64) -> Option<Offset> {
+    pub(super) async fn first_batch(&self, node: usize, from: i64) -> Option<Offset> {
         let mut client = self.client(node);
         let topic = client.topic(&self.topic).await.ok()?;
         let fetched = client.fetch(&topic, 0, Offset(from), &FetchOptions::default()).await.ok()?;

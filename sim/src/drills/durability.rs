@@ -4,12 +4,17 @@
 
 use std::time::Duration;
 
-use ottla::client::fetch::{EARLIEST, FetchOptions, LATEST};
+use ottla::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
+use ottla::client::fetch_session::request_without_session;
 use ottla::protocol::error::ErrorCode::{self, InvalidProducerEpoch, OutOfOrderSequenceNumber};
 use ottla::protocol::messages::describe_producers_request::{
     DescribeProducersRequest, TopicRequest,
 };
 use ottla::protocol::messages::describe_producers_response::ProducerState;
+use ottla::protocol::messages::fetch_request::FetchRequest;
+use ottla::protocol::messages::list_offsets_request::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
 use ottla::protocol::messages::metadata_request::MetadataRequest;
 use ottla::protocol::records::build::Producer;
 use ottla::types::Offset;
@@ -17,6 +22,7 @@ use ottla::types::Offset;
 use super::refusals::Target;
 use super::{Drills, FREQUENT_RETENTION, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, batch};
 use super::{expect, expect_code, text};
+use crate::check::state::image::segment_path;
 use crate::disk::faults::Fault;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::world::Kill;
@@ -51,7 +57,24 @@ impl Drills {
         }
         let last = connection.send(&MetadataRequest::default()).await.map_err(text)?;
         self.sleep(100).await;
-        expect("end", self.offset(0, LATEST).await, Some(COMMITTED))?;
+        for isolation_level in [0, 1] {
+            let partitions = vec![ListOffsetsPartition { timestamp: LATEST, ..Default::default() }];
+            let topics = vec![ListOffsetsTopic { name: self.topic.clone(), partitions }];
+            let list = ListOffsetsRequest {
+                replica_id: -1,
+                isolation_level,
+                topics,
+                ..Default::default()
+            };
+            let listed = self.call(0, &list).await?.topics.into_iter().flat_map(|it| it.partitions);
+            expect("end", listed.map(|it| it.offset).collect(), vec![COMMITTED.0])?;
+            let at_once = FetchOptions { wait_ms_max: 0, ..FetchOptions::default() };
+            let fetch =
+                request_without_session(&[FetchTarget::new(&topic, 0, COMMITTED)], &at_once);
+            let topics = self.call(0, &FetchRequest { isolation_level, ..fetch }).await?.responses;
+            let mut served = topics.iter().flat_map(|it| &it.partitions).flat_map(|it| &it.records);
+            expect("an uncommitted record is served", served.any(|it| !it.is_empty()), false)?;
+        }
         let beyond = client.delete_records(&topic, 0, Some(Offset(COMMITTED.0 + 1))).await;
         expect("an uncommitted record is deleted", beyond.is_ok(), false)?;
         self.sleep(1500).await;
@@ -61,6 +84,32 @@ impl Drills {
         }
         connection.receive(last).await.map_err(text)?;
         self.restart_with(&[]).await
+    }
+
+    /// Retention waits for the sync of a record, and a sync that failed is not tried again.
+    pub(super) async fn failed_syncs(&mut self) -> Outcome {
+        self.restart_with(&FREQUENT_RETENTION).await?;
+        self.create(&[0], &[("retention.ms", "1")]).await?;
+        self.set_sync_ms(&[0], Some(1200));
+        self.send(0, 0, batch(None, 1, 10)).await?;
+        self.set_sync_ms(&[0], None);
+        within!(self, 10_000, self.offset(0, EARLIEST).await == Some(Offset(1)));
+        self.set_topic_option(0, "retention.ms", "-1").await?;
+        self.fill(0, 1, 10).await?;
+        let (disk, node) = (self.world.disk(0), &self.plan.nodes[0]);
+        let log = segment_path(&disk.with_volume(|volume| self.dir_of_log(volume)), Offset(1));
+        disk.arm(Fault::FailSync, Some(&log), self.prng.fork(1));
+        let is_taken = self.takes_records(0).await;
+        expect(
+            "acknowledged after a failed sync",
+            is_taken && !disk.failed_syncs().is_empty(),
+            false,
+        )?;
+        disk.heal(node.latency.clone(), node.hardware.disk_bytes);
+        self.operator.set_options(&[]);
+        self.world.kill(0, POWER_CUT);
+        self.world.start(0);
+        Ok(())
     }
 
     /// When a client has seen the start of the log move, a power cut does not bring the records back.
@@ -128,7 +177,8 @@ impl Drills {
     /// Sequence numbers wrap around, and a new epoch begins at 0 and fences the old one.
     pub(super) async fn sequences(&mut self) -> Outcome {
         let node = self.any_broker();
-        self.create(&[node], &[]).await?;
+        // An index without room for one entry: each batch has a segment of its own.
+        self.create(&[node], &[("segment.index.bytes", "4")]).await?;
         let id = self.new_producer(node).await?;
         for (epoch, base_sequence, code) in [
             (0, i32::MAX, ErrorCode::None),

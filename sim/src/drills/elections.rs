@@ -4,7 +4,8 @@ use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use ottla::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
 
-use super::options::UPGRADE;
+use super::options::{SAFE_DOWNGRADE, UPGRADE};
+use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, expect_code, text};
 use crate::check::state::replication::id_of;
 use crate::net::link::LinkFault;
@@ -39,13 +40,23 @@ impl Drills {
             CreatableTopic { name, num_partitions, replication_factor, ..Default::default() };
         let request =
             CreateTopicsRequest { topics: vec![topic], timeout_ms: 20_000, ..Default::default() };
-        within!(self, CHECK_QUORUM_MS + PROMPT_MS, {
-            let code = self.ask(&request).await?.topics.pop().ok_or("no topic")?.error_code;
-            expect_code("CreateTopics", code, ErrorCode::NotController).map(|()| true)?
-        });
-        within!(self, ELECTION_MS, self.controller() != voters[0]);
-        self.heal_links();
-        Ok(())
+        let failover = async {
+            within!(self, CHECK_QUORUM_MS + PROMPT_MS, {
+                let code = self.ask(&request).await?.topics.pop().ok_or("no topic")?.error_code;
+                expect_code("CreateTopics", code, ErrorCode::NotController).map(|()| true)?
+            });
+            within!(self, ELECTION_MS, self.controller() != voters[0]);
+            self.heal_links();
+            Ok(())
+        };
+        // The broker in the process of the former leader takes its requests to the new one.
+        let retried = async {
+            match self.plan.brokers().any(|broker| broker == voters[0]) {
+                true => self.expect_ok(Target::broker(voters[0]), &request).await.map(drop),
+                false => Ok(()),
+            }
+        };
+        tokio::try_join!(biased; failover, retried).map(drop)
     }
 
     /// Nobody waits for a timeout when the leader's port refuses connections, or when the leader says that it goes.
@@ -123,6 +134,14 @@ impl Drills {
         let broker = self.any_broker();
         // The leader may not have heard yet what each voter supports.
         within!(self, 15_000, self.call(broker, &request).await?.error_code == 0);
+        let mut back = request;
+        (back.feature_updates[0].max_version_level, back.feature_updates[0].upgrade_type) =
+            (0, SAFE_DOWNGRADE);
+        expect_code(
+            "downgrade",
+            self.call(broker, &back).await?.error_code,
+            ErrorCode::InvalidUpdateVersion,
+        )?;
         let controllers: Vec<usize> = self.plan.controllers().collect();
         for &node in &controllers {
             self.world.kill(node, Kill::Process);

@@ -32,7 +32,7 @@ const CONSUMER: &str = "drill-consumer";
 const RETENTION_MS: u64 = 60_000;
 const CHECK_MS: u64 = 5000;
 /// No session ends during a drill.
-const SESSION_MS: i32 = 600_000;
+pub const SESSION_MS: i32 = 600_000;
 
 /// For a cluster of one node.
 pub const SMALL_OFFSETS_TOPIC: [(&str, &str); 2] =
@@ -251,7 +251,7 @@ impl Drills {
     }
 
     /// Of a static member that subscribes to the topic.
-    fn join(&self, group: &str) -> JoinGroupRequest {
+    pub(super) fn join(&self, group: &str) -> JoinGroupRequest {
         // Version 0 of a subscription: one topic, and no user data.
         let mut subscription = vec![0, 0, 0, 0, 0, 1];
         subscription.put_u16(self.topic.len() as u16);
@@ -268,7 +268,12 @@ impl Drills {
         }
     }
 
-    fn commit(&self, group: &str, member: &str, epoch: i32) -> Outcome<OffsetCommitRequest> {
+    pub(super) fn commit(
+        &self,
+        group: &str,
+        member: &str,
+        epoch: i32,
+    ) -> Outcome<OffsetCommitRequest> {
         let partitions = vec![OffsetCommitRequestPartition::default()];
         let (name, topic_id) = (Text::default(), self.topic_id()?);
         Ok(OffsetCommitRequest {

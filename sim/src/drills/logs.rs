@@ -179,11 +179,11 @@ impl Drills {
         Ok(())
     }
 
-    fn open_files(&self) -> usize {
+    pub(super) fn open_files(&self) -> usize {
         self.world.disk(0).with_volume(Volume::open_files)
     }
 
-    fn expect_few_more_files(&self, before: usize) -> Outcome {
+    pub(super) fn expect_few_more_files(&self, before: usize) -> Outcome {
         match self.open_files() {
             open if open > before + FILES_BESIDE_MAX => Err(format!("{open} files after {before}")),
             _ => Ok(()),

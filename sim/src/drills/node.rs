@@ -66,6 +66,7 @@ impl Drills {
         }
         // The files of the last drill's topic, and old metadata snapshots, would free space meanwhile.
         self.sleep(2000).await;
+        disk.sync_everything();
         let spare_files = self.prng.happens(0.3).then_some(0);
         disk.limit_space(0, spare_files);
         expect_code("Produce", self.produce(0, BYTES).await?, ErrorCode::KafkaStorageError)?;

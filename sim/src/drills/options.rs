@@ -23,7 +23,7 @@ const METADATA: &str = "metadata.version";
 const MIN_ISR: &str = "min.insync.replicas";
 
 pub const UPGRADE: i8 = 1;
-const SAFE_DOWNGRADE: i8 = 2;
+pub const SAFE_DOWNGRADE: i8 = 2;
 const UNSAFE_DOWNGRADE: i8 = 3;
 
 /// An operation, the name of an option, and a value.
@@ -35,6 +35,7 @@ impl Drills {
         self.create(&[node], &[]).await?;
         self.precedence(node).await?;
         self.invalid_values(node).await?;
+        self.thread_counts(node).await?;
         let topic = ConfigResource::topic(&self.topic);
         for (operation, value, result) in
             [(APPEND, "compact", "delete,compact"), (SUBTRACT, "compact", "delete")]
@@ -181,6 +182,24 @@ impl Drills {
             )?;
         }
         Ok(())
+    }
+
+    /// A number of threads may be doubled, from what the broker has now.
+    async fn thread_counts(&self, node: usize) -> Outcome {
+        let broker = ConfigResource::broker(id_of(node));
+        for (count, code) in [
+            ("32", InvalidRequest),
+            ("16", ErrorCode::None),
+            ("32", ErrorCode::None),
+            ("16", ErrorCode::None),
+        ] {
+            expect_code(
+                count,
+                self.try_alter(node, &broker, (SET, "num.io.threads", count)).await?,
+                code,
+            )?;
+        }
+        self.alter(node, &broker, (DELETE, "num.io.threads", "")).await
     }
 
     async fn invalid_values(&self, node: usize) -> Outcome {

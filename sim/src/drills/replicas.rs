@@ -2,20 +2,26 @@
 
 use std::collections::BTreeSet;
 
+use ottla::client::fetch::{EARLIEST, LATEST};
 use ottla::metadata::image::ConfigResource;
+use ottla::metadata::topic::LeaderRecoveryState;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use ottla::protocol::messages::create_topics_request::CreatableTopic;
 use ottla::protocol::messages::produce_request::ProduceRequest;
+use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use ottla::types::Offset;
 
 use super::options::{DELETE, SET};
-use super::{Drills, Outcome, PROMPT_MS, SMALL_SEGMENTS, batch, expect, expect_code, text};
+use super::{
+    Drills, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, batch, expect, expect_code, text,
+};
 use crate::check::state::replication::{id_of, node_of};
 use crate::net::link::LinkFault;
 use crate::workload::BROKER_PORT;
+use crate::world::Kill;
 
 /// Less than `replica.fetch.wait.max.ms`.
 const COMMIT_MS: u64 = 400;
@@ -123,6 +129,25 @@ impl Drills {
         Ok(())
     }
 
+    /// A follower that is never at the end, but keeps up, stays in the in-sync set.
+    pub(super) async fn distant_follower(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.create(&[leader, follower], &[]).await?;
+        self.fill(leader, 1, 10).await?;
+        let (latency, bytes_per_second) = (std::time::Duration::from_millis(150), 1 << 30);
+        self.world.network.with_links(|links| {
+            links.add_fault(0, leader, follower, LinkFault::Slow { latency, bytes_per_second });
+        });
+        let request = ProduceRequest { acks: 1, ..self.produce_request(0, batch(None, 1, 10))? };
+        for _ in 0..self.option("replica.lag.time.max.ms").ok_or("no lag time")?.min(10_000) / 60 {
+            self.call(leader, &request).await?;
+            self.sleep(100).await;
+            expect("size of the in-sync set", self.partition().isr.len(), 2)?;
+        }
+        self.heal_links();
+        Ok(())
+    }
+
     /// Limits the bytes a second that the node copies of the topic, as `leader` or `follower`.
     async fn set_throttle(&self, role: &str, node: usize, rate: Option<&str>) -> Outcome {
         let option = |name| format!("{role}.replication.throttled.{name}");
@@ -160,6 +185,56 @@ impl Drills {
             self.partition().replicas == [id_of(end)] && self.takes_records(end).await
         );
         self.set_throttle(role, node, None).await
+    }
+
+    /// A new replica of a log that starts within a batch gets the whole batch, and can lead.
+    pub(super) async fn start_within_batch(&mut self) -> Outcome {
+        let [source, target] = self.two_brokers();
+        self.create(&[source], &[]).await?;
+        self.fill(source, 1, 10).await?;
+        let mut three = BatchBuilder::new(BatchOptions::default());
+        let timestamp_ms = self.world.clock(source).wall_ms();
+        (0..3).for_each(|_| three.push(NewRecord { timestamp_ms, ..NewRecord::default() }));
+        self.send(source, 0, three.build()).await?;
+        let (mut client, start) = (self.client(source), Some(Offset(2)));
+        let topic = client.topic(&self.topic).await.map_err(text)?;
+        client.delete_records(&topic, 0, start).await.map_err(text)?;
+        self.reassign(source, Some(&[source, target])).await?;
+        within!(self, 10_000, self.partition().isr.len() == 2);
+        self.fill(source, 1, 10).await?;
+        self.reassign(source, Some(&[target])).await?;
+        within!(self, 10_000, self.offset(target, LATEST).await == Some(Offset(5)));
+        expect(
+            "leader and start",
+            (self.leader(), self.offset(target, EARLIEST).await),
+            (Some(target), start),
+        )?;
+        expect("first batch", self.first_batch(target, 2).await, Some(Offset(1)))
+    }
+
+    /// A reassignment whose original replica is gone can be cancelled only if unclean elections are allowed.
+    pub(super) async fn unclean_cancellation(&mut self) -> Outcome {
+        let [source, quick] = self.two_brokers();
+        let slow =
+            self.plan.brokers().find(|it| ![source, quick].contains(it)).ok_or("no third")?;
+        self.create(&[source], &[&SMALL_SEGMENTS[..], &[("min.insync.replicas", "1")]].concat())
+            .await?;
+        self.fill(source, 12, 1000).await?;
+        self.set_throttle("follower", slow, Some("1")).await?;
+        self.reassign(source, Some(&[quick, slow])).await?;
+        within!(self, 10_000, self.partition().isr.contains(&id_of(quick)));
+        self.world.kill(source, Kill::Process);
+        within!(self, PATIENCE_MS, self.partition().isr == [id_of(quick)]);
+        let refused = self.reassign(quick, None).await?;
+        expect_code("cancellation", refused, ErrorCode::InvalidReplicaAssignment)?;
+        self.set_topic_option(quick, "unclean.leader.election.enable", "true").await?;
+        expect_code("unclean cancellation", self.reassign(quick, None).await?, ErrorCode::None)?;
+        let state = (self.leader(), self.partition().leader_recovery_state);
+        expect("leader and recovery", state, (None, LeaderRecoveryState::Recovering))?;
+        self.set_topic_option(quick, "unclean.leader.election.enable", "false").await?;
+        self.world.start(source);
+        within!(self, PATIENCE_MS, self.offset(source, LATEST).await == Some(Offset(12)));
+        self.set_throttle("follower", slow, None).await
     }
 
     pub(super) async fn reassign(&self, node: usize, to: Option<&[usize]>) -> Outcome<i16> {

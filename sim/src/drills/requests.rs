@@ -9,9 +9,13 @@ use ottla::env::net::{Conn, Net};
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::frame::{decode_response, encode_request};
 use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla::protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
 use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
 use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
 use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla::protocol::wire::Text;
 use ottla::protocol::wire::writer::Writer;
 use ottla::types::{NodeId, Offset};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -111,6 +115,16 @@ impl Drills {
             twice.topic_data[0].partition_data.iter_mut().for_each(|it| it.index = 0);
             self.expect_error(Target::broker(node), &twice, ErrorCode::InvalidTopicException)
                 .await?;
+            let partitions = vec![DeleteRecordsPartition::default()];
+            let topics = vec![DeleteRecordsTopic { name: Text::new(&internal.name), partitions }];
+            let leader = internal.partition(0).and_then(|it| it.leader).ok_or("no leader")?;
+            let request = DeleteRecordsRequest { topics, timeout_ms: 1000 };
+            self.expect_error(
+                Target::broker(node_of(leader)),
+                &request,
+                ErrorCode::InvalidTopicException,
+            )
+            .await?;
         }
         Ok(())
     }

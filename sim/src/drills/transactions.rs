@@ -116,6 +116,11 @@ impl Drills {
         for _ in 0..2 {
             expect("epoch", self.expect_ok(to, &valid).await?.producer_epoch, producer_epoch)?;
         }
+        let (transactional_id, producer_id) = (self.topic.clone(), valid.producer_id);
+        let end = EndTxnRequest { transactional_id, producer_id, producer_epoch, committed: true };
+        for version in [4, 5] {
+            self.expect_error(to.version(version), &end, InvalidTxnState).await?;
+        }
         Ok(R { producer_epoch, ..valid })
     }
 

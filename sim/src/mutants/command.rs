@@ -11,12 +11,12 @@ use std::time::Instant;
 use clap::Args;
 use serde::Serialize;
 
-use super::generated::Generated;
+use super::generated::{Generated, Sample};
 use super::planted::Planted;
 use super::table::{Row, Summary};
 use super::trial::{self, Alarm, Effort, Trial};
 use super::workshop::{PATCHES_DIR, Workshop, read_all, read_bare};
-use super::{Mutant, Outcome, Share, Verdict, generated, kept, share_of};
+use super::{Mutant, Outcome, Share, Verdict, kept, share_of};
 use crate::commands::process::Program;
 use crate::plan::Plan;
 use crate::run::Kind;
@@ -54,13 +54,13 @@ pub struct Arguments {
     /// Simulated seconds of faults per seed, instead of what it says itself
     #[arg(long)]
     time: Option<u64>,
-    /// Minutes for the seeds of each planted bug, or of all generated changes together
+    /// Minutes for the seeds of each planted bug
     #[arg(long, default_value_t = 10)]
     minutes_max: u64,
     /// Processes at once
     #[arg(long, default_value_t = 2)]
     jobs: u64,
-    /// Write a summary to this file
+    /// Write a summary to this file: of the generated changes, if there are any
     #[arg(long)]
     json: Option<PathBuf>,
     /// Draw seeds until one catches the bug, instead of replaying the plan that is kept
@@ -76,26 +76,19 @@ pub struct Arguments {
     generated: Generated,
 }
 
-/// How hard to try, where the mutant itself does not say.
-pub struct Limits {
-    pub first_seed: u64,
-    pub seeds_max: Option<u64>,
-    pub seconds: Option<u64>,
-    pub minutes_max: u64,
-    pub jobs: u64,
-}
-
 impl Arguments {
     fn searches(&self) -> bool {
         self.search || self.refresh || self.patch.is_some()
+    }
+
+    fn wants_planted(&self) -> bool {
+        let has_choice = !self.only.is_empty() || self.third.is_some() || self.share.is_some();
+        has_choice || !self.generated.is_wanted()
     }
 }
 
 pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
     let first_seed = arguments.seed.unwrap_or(first_seed);
-    if let Some(count) = arguments.generated.count() {
-        return run_generated(arguments, count, first_seed);
-    }
     let (mutants, workshop) = match chosen(arguments).and_then(|all| Ok((all, Workshop::open()?))) {
         Ok(ready) => ready,
         Err(error) => {
@@ -103,22 +96,26 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
             return MISUSED;
         }
     };
-    println!("{} mutants, searches begin with seed {first_seed}", mutants.len());
-    let begun = Instant::now();
-    // All are built, also those that do not run: then the next choice needs no other build.
-    let planted = arguments
-        .patch
-        .is_none()
-        .then(|| Planted::build(&workshop, &read_all(Path::new(PATCHES_DIR))?));
-    let planted = planted.and_then(|built| built.inspect_err(|error| eprintln!("{error}")).ok());
-    if let Some(planted) = &planted {
-        let seconds = begun.elapsed().as_secs();
-        println!("{} are built together, in {seconds} s", planted.count());
+    let mut planted = None;
+    if arguments.generated.is_wanted() {
+        match run_generated(arguments, &workshop, first_seed) {
+            Ok(built) => planted = Some(built),
+            // The verdict on planted bugs must not depend on which changes were drawn.
+            Err(error) => eprintln!("{error}"),
+        }
     }
+    if !arguments.wants_planted() {
+        return if planted.is_some() { 0 } else { Kind::Harness as i32 };
+    }
+    if planted.is_none() && arguments.patch.is_none() {
+        let built = Planted::build(&workshop, &Sample::default());
+        planted = built.inspect_err(|error| eprintln!("{error}")).ok();
+    }
+    println!("{} mutants, searches begin with seed {first_seed}", mutants.len());
     let rows = try_all(&mutants, planted.as_ref(), &workshop, arguments, first_seed);
     let summary = Summary::new(first_seed, rows);
     println!("\n{}", summary.text());
-    if let Some(path) = &arguments.json
+    if let Some(path) = arguments.json.as_ref().filter(|_| !arguments.generated.is_wanted())
         && let Err(error) = write(path, &summary)
     {
         eprintln!("{}: {error}", path.display());
@@ -132,27 +129,15 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
 }
 
 /// A change that nobody noticed is no failure: somebody has to look at it first.
-fn run_generated(arguments: &Arguments, count: usize, first_seed: u64) -> i32 {
-    let limits = Limits {
-        first_seed,
-        seeds_max: arguments.seeds_max,
-        seconds: arguments.time,
-        minutes_max: arguments.minutes_max,
-        jobs: arguments.jobs,
-    };
-    println!("{count} changes by rule, seed {first_seed}");
-    let written = generated::run(&arguments.generated, count, &limits).and_then(|summary| {
-        println!("\n{}", summary.text());
-        let Some(path) = &arguments.json else { return Ok(()) };
-        write(path, &summary).map_err(|error| format!("{}: {error}", path.display()))
-    });
-    match written {
-        Ok(()) => 0,
-        Err(error) => {
-            eprintln!("{error}");
-            Kind::Harness as i32
-        }
+fn run_generated(arguments: &Arguments, workshop: &Workshop, seed: u64) -> Result<Planted, String> {
+    let sample = Sample::draw(&arguments.generated, seed)?;
+    let built = Planted::build(workshop, &sample)?;
+    let summary = sample.judge(&built, workshop, &arguments.generated, (seed, arguments.jobs))?;
+    println!("\n{}", summary.text());
+    if let Some(path) = &arguments.json {
+        write(path, &summary).map_err(|error| format!("{}: {error}", path.display()))?;
     }
+    Ok(built)
 }
 
 fn chosen(arguments: &Arguments) -> Result<Vec<Mutant>, String> {

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use clap::Args;
 
@@ -17,7 +18,7 @@ use self::equivalent::Equivalents;
 use self::pool::Pool;
 use self::report::{Judged, Summary};
 use self::sites::Change;
-use super::command::Limits;
+use super::planted::Planted;
 use super::weave::{self, Numbered, Woven};
 use super::workshop::Workshop;
 use crate::prng::{Prng, Subsystem};
@@ -35,9 +36,15 @@ const LAYERS: [&str; 7] = ["quorum", "metadata", "controller", "partition", "log
 
 #[derive(Args, Clone)]
 pub struct Generated {
-    /// So many small changes by rule, instead of the planted bugs
-    #[arg(long, conflicts_with_all = ["only", "third", "share", "patch"])]
+    /// So many small changes by rule. Planted bugs run after them only if some are chosen
+    #[arg(long, conflicts_with = "patch")]
     generated: Option<usize>,
+    /// Seeds that judge them
+    #[arg(long, requires = "generated", default_value_t = 300)]
+    generated_seeds: u64,
+    /// Minutes after which no further seed begins to judge them
+    #[arg(long, requires = "generated", default_value_t = 10)]
+    generated_minutes: u64,
     /// Files that changed since this commit come first
     #[arg(long, requires = "generated")]
     since: Option<String>,
@@ -53,37 +60,68 @@ pub struct Generated {
 }
 
 impl Generated {
-    pub fn count(&self) -> Option<usize> {
-        self.generated
+    pub fn is_wanted(&self) -> bool {
+        self.generated.is_some()
     }
 }
 
-pub fn run(arguments: &Generated, count: usize, limits: &Limits) -> Result<Summary, String> {
-    let workshop = Workshop::open()?;
-    workshop.restore().map_err(|error| format!("the tree cannot be copied: {error}"))?;
-    let equivalents = Equivalents::read()?;
-    let earlier = arguments.resume.as_deref().map(Summary::read).transpose()?;
-    let sources = sources(&arguments.within)?;
-    let first = match &arguments.since {
-        Some(revision) => changed_since(revision)?,
-        None => BTreeSet::new(),
-    };
-    let candidates = candidates(&sources, &first, limits.first_seed)?;
-    println!("{} places to change in {} files", candidates.len(), sources.len());
-    let chosen = weave::choose(candidates.into_iter(), count);
-    let (program, chosen, refused) = build(&workshop, &sources, chosen)?;
-    println!("{} changes built, {refused} refused by the compiler", chosen.len());
-    let judged = chosen.into_iter().map(|each| {
-        let judged = Judged::new(each, &equivalents);
-        let noticed = earlier.as_ref().and_then(|it| it.noticed_by_simulator(&judged.key));
-        Judged { noticed, ..judged }
-    });
-    let pool = Pool::new(judged.collect());
-    let seeds = simulated::judge(&pool, &program, &workshop.runs(), limits)?;
-    if !arguments.without_tests && pool.unnoticed() > 0 {
-        cargo_test::judge(&pool, &workshop, limits.jobs)?;
+/// The changes that a seed has chosen, and the files that they are for.
+#[derive(Default)]
+pub struct Sample {
+    sources: BTreeMap<String, String>,
+    changes: Vec<Numbered>,
+}
+
+impl Sample {
+    pub fn draw(arguments: &Generated, seed: u64) -> Result<Sample, String> {
+        let Some(count) = arguments.generated else { return Ok(Sample::default()) };
+        let sources = sources(&arguments.within)?;
+        let first = match &arguments.since {
+            Some(revision) => changed_since(revision)?,
+            None => BTreeSet::new(),
+        };
+        let candidates = candidates(&sources, &first, seed)?;
+        let (places, files) = (candidates.len(), sources.len());
+        println!("{count} changes by rule, of {places} in {files} files, seed {seed}");
+        Ok(Sample { changes: weave::choose(candidates.into_iter(), count), sources })
     }
-    Ok(Summary { first_seed: limits.first_seed, seeds, refused, judged: pool.into_judged() })
+
+    /// Every file, also those without a change: an earlier round may have left one there.
+    pub fn weave(&self, refused: &BTreeSet<u32>) -> BTreeMap<String, Woven> {
+        let woven = self.sources.iter().map(|(path, source)| {
+            let is_here = |each: &&Numbered| each.path == *path && !refused.contains(&each.number);
+            let here: Vec<&Numbered> = self.changes.iter().filter(is_here).collect();
+            (path.clone(), weave::weave(source, &here))
+        });
+        woven.collect()
+    }
+
+    /// `built` must have this sample woven in.
+    pub fn judge(
+        mut self,
+        built: &Planted,
+        workshop: &Workshop,
+        arguments: &Generated,
+        (first_seed, jobs): (u64, u64),
+    ) -> Result<Summary, String> {
+        let equivalents = Equivalents::read()?;
+        let earlier = arguments.resume.as_deref().map(Summary::read).transpose()?;
+        let refused = self.changes.extract_if(.., |it| built.refused.contains(&it.number)).count();
+        println!("{} changes built, {refused} refused by the compiler", self.changes.len());
+        let judged = self.changes.into_iter().map(|each| {
+            let judged = Judged::new(each, &equivalents);
+            let noticed = earlier.as_ref().and_then(|it| it.noticed_by_simulator(&judged.key));
+            Judged { noticed, ..judged }
+        });
+        let pool = Pool::new(judged.collect());
+        let seeds = first_seed..first_seed + arguments.generated_seeds;
+        let limit = Duration::from_secs(60 * arguments.generated_minutes);
+        let seeds = simulated::judge(&pool, &built.path, &workshop.runs(), seeds, limit, jobs)?;
+        if !arguments.without_tests && pool.unnoticed() > 0 {
+            cargo_test::judge(&pool, workshop, jobs)?;
+        }
+        Ok(Summary { first_seed, seeds, refused, judged: pool.into_judged() })
+    }
 }
 
 /// Files of `src/`, by their paths below the repository.
@@ -146,30 +184,4 @@ fn candidates(
     }
     all.sort_by_key(|(is_late, draw, ..)| (*is_late, *draw));
     Ok(all.into_iter().map(|(_, _, path, change)| (path, change)).collect())
-}
-
-/// Builds the simulator with all that the compiler takes of `chosen`. Says how many it refused.
-fn build(
-    workshop: &Workshop,
-    sources: &BTreeMap<String, String>,
-    mut chosen: Vec<Numbered>,
-) -> Result<(PathBuf, Vec<Numbered>, usize), String> {
-    let (program, refused) =
-        workshop.compile_woven(|refused| weave_all(sources, &chosen, refused))?;
-    chosen.retain(|numbered| !refused.contains(&numbered.number));
-    Ok((program, chosen, refused.len()))
-}
-
-/// Every file, also those without a change: an earlier round may have left one there.
-fn weave_all(
-    sources: &BTreeMap<String, String>,
-    chosen: &[Numbered],
-    refused: &BTreeSet<u32>,
-) -> BTreeMap<String, Woven> {
-    let woven = sources.iter().map(|(path, source)| {
-        let is_here = |each: &&Numbered| each.path == *path && !refused.contains(&each.number);
-        let here: Vec<&Numbered> = chosen.iter().filter(is_here).collect();
-        (path.clone(), weave::weave(source, &here))
-    });
-    woven.collect()
 }

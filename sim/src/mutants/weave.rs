@@ -25,10 +25,25 @@ pub struct Numbered {
 }
 
 /// A file with changes woven in, and where each of them is now.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Woven {
     pub text: String,
     pub places: Vec<(u32, Range<usize>)>,
+}
+
+impl Woven {
+    pub fn push(&mut self, number: u32, change: &str) {
+        self.places.push((number, self.text.len()..self.text.len() + change.len()));
+        self.text += change;
+    }
+
+    /// Appends these bytes of another file, with the changes that are in them.
+    pub fn extend(&mut self, other: &Woven, bytes: Range<usize>) {
+        let moved = |at: usize| at - bytes.start + self.text.len();
+        let within = other.places.iter().filter(|(_, place)| bytes.contains(&place.start));
+        self.places.extend(within.map(|(number, at)| (*number, moved(at.start)..moved(at.end))));
+        self.text += &other.text[bytes];
+    }
 }
 
 /// Whether two changes cannot stand in one copy, because one replaces what the other changes.
@@ -62,17 +77,15 @@ pub fn choose(candidates: impl Iterator<Item = (String, Change)>, count: usize) 
 pub fn weave(source: &str, changes: &[&Numbered]) -> Woven {
     let mut changes = changes.to_vec();
     changes.sort_by_key(|numbered| numbered.change.at.start);
-    let (mut text, mut places, mut copied) = (String::new(), vec![], 0);
+    let (mut woven, mut copied) = (Woven::default(), 0);
     for Numbered { number, change, .. } in changes {
         assert!(change.at.start >= copied, "changes that collide are not chosen");
-        text += &source[copied..change.at.start];
-        let start = text.len();
-        text += &change.woven(&format!("crate::mutant::is({number})"));
-        places.push((*number, start..text.len()));
+        woven.text += &source[copied..change.at.start];
+        woven.push(*number, &change.woven(&format!("crate::mutant::is({number})")));
         copied = change.at.end;
     }
-    text += &source[copied..];
-    Woven { text, places }
+    woven.text += &source[copied..];
+    woven
 }
 
 /// The changes that the compiler complains of, by the bytes of the files that it names.

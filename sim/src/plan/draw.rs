@@ -32,8 +32,8 @@ const IDLES_AT_END: f64 = 0.3;
 /// Runs in which nobody waits for the syncs of topics.
 const WITHOUT_FLUSH: f64 = 0.15;
 
-/// The share of short runs that have many drills instead of faults. Who asks for long runs wants faults.
-const DRILLS_ALONE: f64 = 0.3;
+/// One in so many short runs has many drills instead of faults. Who asks for long runs wants faults.
+const DRILLS_ALONE_EVERY: u64 = 3;
 const SHORT_RUN_MS_MAX: u64 = 60_000;
 
 /// The shares of runs that begin with a story.
@@ -77,7 +77,7 @@ impl Plan {
     /// Of so many nodes.
     pub fn draw_cluster(seed: u64, lasts_ms: u64, nodes: usize) -> Plan {
         let prng = &mut Prng::stream(seed, Subsystem::Plan, 44, 0);
-        if prng.happens(DRILLS_ALONE) && lasts_ms <= SHORT_RUN_MS_MAX {
+        if seed.is_multiple_of(DRILLS_ALONE_EVERY) && lasts_ms <= SHORT_RUN_MS_MAX {
             return Plan::draw_drills_alone(seed, nodes, prng);
         }
         let prng = &mut Prng::stream(seed, Subsystem::Plan, 40, 0);

@@ -7,8 +7,7 @@ use crate::prng::Prng;
 
 /// After the faults of an ordinary run.
 pub const DRILLS_PER_RUN: usize = 2;
-/// In a run of drills alone. A cluster takes several times as long for each.
-const DRILLS_OF_SINGLE_NODE: usize = 24;
+/// In a run of drills alone. A single node has all that fit: each takes a fraction of the time there.
 const DRILLS_OF_CLUSTER: usize = 12;
 /// How long the clients work before these.
 const WARM_UP_MS: u64 = 1000;
@@ -16,8 +15,15 @@ const WARM_UP_MS: u64 = 1000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Drill {
-    Options,
+    StalledSync,
+    FailedSyncs,
+    TornTails,
+    Sequences,
+    CutAfterRetention,
+    DamagedLog,
     RelaxedSyncs,
+    CrashLoop,
+    Options,
     StalledSenders,
     FullDisk,
     Placement,
@@ -46,7 +52,6 @@ pub enum Drill {
     MetadataUpgrade,
     Restarts,
     LargeLog,
-    DamagedLog,
     IndexesWithoutSpace,
     FailureAfterMove,
     InternalTopicsDeleted,
@@ -61,11 +66,14 @@ pub enum Drill {
     FailingTruncation,
     FailingDeletion,
     FailingMove,
-    StalledSync,
-    CutAfterRetention,
-    CrashLoop,
-    Sequences,
     WithoutElr,
+    MetadataSegments,
+    DistantFollower,
+    MixedGroup,
+    CompactionLimits,
+    DamagedSegments,
+    StartWithinBatch,
+    UncleanCancellation,
     /// After the others, which count on all voters.
     KraftUpgrade,
     /// It ends a run: the checkers do not watch its leader afterwards.
@@ -75,9 +83,17 @@ pub enum Drill {
 }
 
 impl Drill {
-    const ALL: [Drill; 53] = [
-        Drill::Options,
+    /// In the order of a run. Those come first that look for lost records.
+    const ALL: [Drill; 62] = [
+        Drill::StalledSync,
+        Drill::FailedSyncs,
+        Drill::TornTails,
+        Drill::Sequences,
+        Drill::CutAfterRetention,
+        Drill::DamagedLog,
         Drill::RelaxedSyncs,
+        Drill::CrashLoop,
+        Drill::Options,
         Drill::StalledSenders,
         Drill::FullDisk,
         Drill::Placement,
@@ -106,7 +122,6 @@ impl Drill {
         Drill::MetadataUpgrade,
         Drill::Restarts,
         Drill::LargeLog,
-        Drill::DamagedLog,
         Drill::IndexesWithoutSpace,
         Drill::FailureAfterMove,
         Drill::InternalTopicsDeleted,
@@ -121,11 +136,14 @@ impl Drill {
         Drill::FailingTruncation,
         Drill::FailingDeletion,
         Drill::FailingMove,
-        Drill::StalledSync,
-        Drill::CutAfterRetention,
-        Drill::CrashLoop,
-        Drill::Sequences,
         Drill::WithoutElr,
+        Drill::MetadataSegments,
+        Drill::DistantFollower,
+        Drill::MixedGroup,
+        Drill::CompactionLimits,
+        Drill::DamagedSegments,
+        Drill::StartWithinBatch,
+        Drill::UncleanCancellation,
         Drill::KraftUpgrade,
         Drill::DamagedLeader,
         Drill::RestoredBroker,
@@ -141,6 +159,7 @@ impl Drill {
             // The records of relaxed topics must be kept, also if a sync or the power fails.
             Drill::CutAfterRetention
             | Drill::CrashLoop
+            | Drill::FailedSyncs
             | Drill::FailingTruncation
             | Drill::FailingDeletion
             | Drill::FailingMove
@@ -172,6 +191,12 @@ impl Drill {
             | Drill::MemoryLimits
             | Drill::SessionLimits
             | Drill::TopicPolicy
+            | Drill::FailedSyncs
+            | Drill::TornTails
+            | Drill::MetadataSegments
+            | Drill::MixedGroup
+            | Drill::CompactionLimits
+            | Drill::DamagedSegments
             | Drill::FailingDeletion
             | Drill::ManyPartitions => plan.nodes.len() == 1,
             Drill::RetryAfterRetention | Drill::DerivedFilesLost => {
@@ -181,6 +206,7 @@ impl Drill {
             Drill::FullDisk | Drill::IndexesWithoutSpace => {
                 plan.nodes.len() == 1 && !plan.has_second_dir()
             }
+            Drill::UncleanCancellation => has_spares && plan.brokers().count() >= 3,
             Drill::DirectoryFailure => has_spares && plan.has_second_dir(),
             Drill::ControllerFailover | Drill::QuickElections => plan.controllers().count() >= 3,
             // A shorter session may end while the quorum elects its leader.
@@ -216,7 +242,11 @@ impl Plan {
         let mut plan = Plan::draw_without_story(seed, WARM_UP_MS, nodes);
         (plan.faults, plan.models, plan.peers, plan.admins) = (vec![], vec![], vec![], vec![]);
         plan.idles = false;
-        plan.draw_drills(prng, if nodes == 1 { DRILLS_OF_SINGLE_NODE } else { DRILLS_OF_CLUSTER });
+        // Each log makes each start slower.
+        for topic in ["offsets.topic", "transaction.state.log"] {
+            plan.options.entry(format!("{topic}.num.partitions")).or_insert("1".to_string());
+        }
+        plan.draw_drills(prng, if nodes == 1 { Drill::ALL.len() } else { DRILLS_OF_CLUSTER });
         plan
     }
 

@@ -1,6 +1,7 @@
 //! The files beside the records: what a start removes, rebuilds and syncs.
 
 use super::*;
+use crate::env::disk::Disk;
 use crate::log::flush_batch::FlushBatch;
 use crate::log::segment::{FileKind, segment_path};
 
@@ -247,5 +248,47 @@ fn records_of_an_older_epoch_after_the_recovery_point_end_the_log() {
         env.disk().put(&path(0, FileKind::Log), first);
         let (log, report) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
         assert_eq!((log.end(), report.deleted_segments), (Offset(1), vec![Offset(2), Offset(4)]));
+    });
+}
+
+#[test]
+fn a_torn_entry_of_the_time_index_is_not_believed_after_a_crash() {
+    run(async {
+        let env = memory();
+        let mut log = three_segments(&env, &small()).await;
+        checkpoint(&mut log).await;
+        let mut times = env.disk().contents(&path(4, FileKind::TimeIndex)).unwrap();
+        times[..8].copy_from_slice(&999_i64.to_be_bytes());
+        env.disk().put(&path(4, FileKind::TimeIndex), times);
+        let (log, _) = open(&env, &small(), unclean(Offset(6))).await.unwrap();
+        let largest = log.timestamp_lookup().largest_timestamp(log.end()).await.unwrap();
+        assert_eq!(largest.map(|it| (it.offset, it.timestamp_ms)), Some((Offset(5), 15)));
+    });
+}
+
+#[test]
+fn only_the_segment_that_was_closed_after_the_checkpoint_gets_new_indexes() {
+    run(async {
+        let env = memory();
+        checkpoint(&mut three_segments(&env, &small()).await).await;
+        env.disk().put(&path(6, FileKind::Log), vec![]);
+        let (_, report) = open(&env, &small(), unclean(Offset(6))).await.unwrap();
+        let closed = report.rebuilt_indexes.iter().filter(|base| base.0 < 6);
+        assert_eq!(closed.collect::<Vec<_>>(), [&Offset(4)]);
+    });
+}
+
+#[test]
+fn a_search_by_time_does_not_pass_over_a_missing_segment() {
+    run(async {
+        let env = memory();
+        let known = close(three_segments(&env, &small()).await).await;
+        env.disk().remove(&path(2, FileKind::Log)).unwrap();
+        let (log, _) = open(&env, &small(), known).await.unwrap();
+        let lookup = log.timestamp_lookup();
+        for (timestamp_ms, found) in [(11, Some(Offset(1))), (12, None), (15, Some(Offset(5)))] {
+            let result = lookup.at_or_after(timestamp_ms, log.end()).await;
+            assert_eq!(result.ok().map(|it| it.unwrap().offset), found);
+        }
     });
 }

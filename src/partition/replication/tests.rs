@@ -1,10 +1,11 @@
-//! What the checkpoints say while a follower truncates its log.
+//! What checkpoints, retention and reads do while a replica changes its role or stops.
 
 use super::*;
 use crate::directory::flusher::Flusher;
 use crate::env::tokio::TokioEnv;
 use crate::log::Log;
 use crate::metadata::topic::PartitionRegistration;
+use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::types::{DirectoryId, TopicId};
 
 const START: Offset = Offset(5);
@@ -26,16 +27,21 @@ async fn follower(dir: &tempfile::TempDir) -> Follower {
     )
 }
 
-/// The broker with the id `epoch` is elected, and its log is empty `at` that offset.
-fn begin(follower: &Follower, epoch: i32, at: i64) -> (ReplicaFetch, ReplicaTruncation) {
-    let registration = PartitionRegistration {
+/// The broker with the id `epoch` is elected.
+fn led_by(epoch: i32) -> PartitionRegistration {
+    PartitionRegistration {
         replicas: [1, 2, 3].map(NodeId).into(),
+        isr: vec![NodeId(epoch)],
         leader: Some(NodeId(epoch)),
         leader_epoch: LeaderEpoch(epoch),
         partition_epoch: epoch,
         ..PartitionRegistration::default()
-    };
-    follower.on_registration(&registration, |_| None);
+    }
+}
+
+/// The log of the new leader is empty `at` that offset.
+fn begin(follower: &Follower, epoch: i32, at: i64) -> (ReplicaFetch, ReplicaTruncation) {
+    follower.on_registration(&led_by(epoch), |_| None);
     let (fetch, _) = follower.begin_replica_fetch().unwrap();
     let result = ReplicaFetchResult::OutOfRange { log_start: Offset(at), log_end: Offset(at) };
     let truncation = follower.on_replica_fetched(&fetch, &result, &[]).unwrap().unwrap();
@@ -64,4 +70,45 @@ async fn a_log_without_segments_begins_at_the_lower_of_its_old_end_and_new_start
         begin(&follower, 2, new_start);
         assert_eq!(follower.offsets_to_checkpoint().unwrap().log_start, Some(checkpointed));
     }
+}
+
+#[tokio::test]
+async fn retention_leaves_a_log_alone_that_is_truncated_or_stops() {
+    for (is_truncated, stops, deleted) in [(true, false, 0), (false, true, 0), (false, false, 1)] {
+        let dir = tempfile::tempdir().unwrap();
+        let follower = follower(&dir).await;
+        follower.on_registration(&led_by(2), |_| None);
+        let options =
+            BatchOptions { base_offset: START, leader_epoch: LeaderEpoch(2), ..Default::default() };
+        let mut expired = BatchBuilder::new(options);
+        expired.push(NewRecord { timestamp_ms: 1, ..NewRecord::default() });
+        let (fetch, _) = follower.begin_replica_fetch().unwrap();
+        let (high_watermark, log_start) = (START.plus(1), START);
+        let result = ReplicaFetchResult::Records { high_watermark, log_start, is_empty: false };
+        follower.on_replica_fetched(&fetch, &result, &[expired.build_batch()]).unwrap();
+        while follower.lock().log.durable_end() < high_watermark {
+            tokio::task::yield_now().await;
+        }
+        if is_truncated {
+            begin(&follower, 3, 9);
+        } else if stops {
+            follower.begin_stop();
+        }
+        assert_eq!(follower.delete_old_segments().await.unwrap(), deleted);
+    }
+}
+
+#[tokio::test]
+async fn a_log_that_still_takes_records_is_not_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(follower(&dir).await.begin_close().is_err());
+}
+
+#[tokio::test]
+async fn a_read_that_meets_damage_reports_its_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let leader = follower(&dir).await;
+    leader.on_registration(&led_by(1), |_| None);
+    leader.on_read_error(START, &crate::log::read::ReadError::SegmentMissing);
+    assert!(leader.lock().damage_reported.contains(&START));
 }

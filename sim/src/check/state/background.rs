@@ -83,6 +83,7 @@ impl State {
             files.expect(entry.is_none(), || format!("nobody has cleaned it up to {entry:?}"))?;
         }
         files.check_checkpoints()?;
+        files.check_synced()?;
         files.check_indexes(starts)
     }
 }
@@ -146,6 +147,21 @@ impl LogFiles<'_> {
         let snapshot = self.read(&dir.join(format!("{:020}.snapshot", newest.0)));
         let error = snapshot.and_then(|bytes| producer_snapshot::decode(&bytes, 0, i64::MAX).err());
         self.expect(error.is_none(), || format!("the producer snapshot at {newest}: {error:?}"))
+    }
+
+    /// A start trusts the files of closed segments, and the producer snapshots.
+    fn check_synced(&self) -> Done {
+        let dir = &self.replica.dir;
+        let active = image::segments(self.volume, dir).pop().map(|base| format!("{:020}", base.0));
+        files_below(self.volume, dir).iter().try_for_each(|path| {
+            let is_active = path.file_stem().and_then(|it| it.to_str()) == active.as_deref();
+            let is_trusted = match path.extension().and_then(|it| it.to_str()) {
+                Some("log" | "index" | "timeindex" | "txnindex") => !is_active,
+                kind => kind == Some("snapshot"),
+            };
+            let is_synced = !is_trusted || !self.volume.has_unsynced_writes(path);
+            self.expect(is_synced, || format!("{} is not synced", path.display()))
+        })
     }
 
     fn check_compaction(&self, dirty_ratio_max: f64) -> Done {

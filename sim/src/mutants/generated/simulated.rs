@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,12 +13,12 @@ use super::pool::Pool;
 use super::reached::Reached;
 use super::report::Noticed;
 use crate::commands::process::{self, Program};
-use crate::mutants::command::Limits;
 use crate::mutants::weave::{REACHED_VARIABLE, VARIABLE};
 use crate::mutants::{Mutant, Verdict};
 use crate::plan::Plan;
 
-const SEEDS: u64 = 300;
+/// Many short runs come by more code than a few long ones.
+const FAULTS_MS: u64 = 20_000;
 
 /// A changed broker may take all the memory there is.
 const MEMORY_KIB_MAX: u64 = 6 << 20;
@@ -28,13 +29,18 @@ pub fn time_limit(unchanged: Duration) -> Duration {
 }
 
 /// Returns the number of seeds that judged.
-pub fn judge(pool: &Pool, program: &Path, runs: &Path, limits: &Limits) -> Result<usize, String> {
-    let seconds = limits.seconds.unwrap_or(Mutant::bare("", "").seconds);
-    let seeds = (limits.first_seed..).take(limits.seeds_max.unwrap_or(SEEDS) as usize);
-    let deadline = Instant::now() + Duration::from_secs(60 * limits.minutes_max);
-    let judged = for_each(seeds.collect(), limits.jobs, |seed| {
+pub fn judge(
+    pool: &Pool,
+    program: &Path,
+    runs: &Path,
+    seeds: Range<u64>,
+    limit: Duration,
+    jobs: u64,
+) -> Result<usize, String> {
+    let deadline = Instant::now() + limit;
+    let judged = for_each(seeds.collect(), jobs, |seed| {
         let goes_on = Instant::now() < deadline && pool.unnoticed() > 0;
-        Ok(goes_on && judge_with(&Plan::draw_any(*seed, seconds * 1000), pool, program, runs)?)
+        Ok(goes_on && judge_with(&Plan::draw_any(*seed, FAULTS_MS), pool, program, runs)?)
     });
     judged.into_iter().map(|judged| judged.map(usize::from)).sum()
 }

@@ -1,0 +1,187 @@
+//! Drills with the segments of one node: their compaction, and damage in them.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use ottla::client::fetch::LATEST;
+use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
+use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla::types::Offset;
+
+use super::directories::{Change, remove_files};
+use super::refusals::errors;
+use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code};
+use crate::check::state::image::{segment_path, segments};
+use crate::disk::faults::Fault;
+use crate::disk::volume::Volume;
+use crate::world::Kill;
+
+/// Where the fields of a batch are that its checksum does not cover.
+const BASE_OFFSET_AT: usize = 0;
+const LEADER_EPOCH_AT: usize = 12;
+const MAGIC_AT: usize = 16;
+
+/// Replaces bytes of a file.
+fn overwrite(volume: &mut Volume, path: &Path, at: usize, bytes: &[u8]) {
+    let mut contents = volume.get(path).to_vec();
+    contents[at..at + bytes.len()].copy_from_slice(bytes);
+    volume.put(path, contents);
+}
+
+impl Drills {
+    /// A log is compacted when it is dirtier than allowed, at the allowed rate, and not if it is damaged.
+    pub(super) async fn compaction_limits(&mut self) -> Outcome {
+        const BYTES: usize = 10_000;
+        let rate = ("log.cleaner.io.max.bytes.per.second", "20000");
+        let often = [("log.cleaner.enable", "true"), ("log.cleaner.backoff.ms", "200"), rate];
+        self.restart_with(&often).await?;
+        let configs = [
+            ("cleanup.policy", "compact"),
+            ("min.cleanable.dirty.ratio", "1"),
+            ("segment.bytes", "1048576"),
+            ("segment.index.bytes", "4096"),
+            ("segment.ms", "1000000"),
+            ("file.delete.delay.ms", "0"),
+        ];
+        self.create(&[0], &configs).await?;
+        // Only the first record is replaced. The last one begins a segment.
+        for (key, after_ms) in [0, 1, 2, 3, 4, 5, 6, 7, 8, 0, 9].into_iter().zip(0..) {
+            let mut batch = BatchBuilder::new(BatchOptions::default());
+            let (key, value) = (Some(Bytes::from(vec![key])), Some(Bytes::from(vec![7; BYTES])));
+            let timestamp_ms = self.world.clock(0).wall_ms() + after_ms / 10 * 2_000_000;
+            batch.push(NewRecord { timestamp_ms, key, value, ..NewRecord::default() });
+            expect_code(
+                "Produce",
+                self.send(0, 0, batch.build()).await?.error_code,
+                ErrorCode::None,
+            )?;
+        }
+        self.sleep(20_000).await;
+        expect("first record at a ratio of 1", self.first_batch(0, 0).await, Some(Offset(0)))?;
+
+        let disk = self.stopped(0).await?;
+        let (first, mut volume) = (segment_path(&self.dir_of_log(&disk), Offset(0)), disk.clone());
+        overwrite(&mut volume, &first, 5 * BYTES + BYTES / 2, &[8]);
+        let damaged = volume.get(&first);
+        self.start_unwatched(0, volume);
+        within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
+        self.set_topic_option(0, "min.cleanable.dirty.ratio", "0.5").await?;
+        self.sleep(30_000).await;
+        let is_kept = self.world.disk(0).with_volume(|volume| volume.get(&first) == damaged);
+        expect("the damaged segment is as it was", is_kept, true)?;
+
+        self.start_watched(0, disk);
+        within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
+        let begun_ms = self.now_ms();
+        self.set_topic_option(0, "min.cleanable.dirty.ratio", "0.5").await?;
+        while self.first_batch(0, 0).await != Some(Offset(1)) {
+            // Other logs may come first.
+            expect("compacted in time", self.now_ms() - begun_ms < 10 * PATIENCE_MS, true)?;
+            self.sleep(500).await;
+        }
+        // Ten records are read for their keys, read again, and nine are written.
+        let took_ms = self.now_ms() - begun_ms;
+        expect(&format!("{took_ms} ms are enough for 290 KB"), took_ms >= 13_000, true)?;
+        // Reads that have begun may still open the old files.
+        expect("the old segment is still there", self.record_bytes() > 20 * BYTES as u64, true)?;
+        within!(self, 6000, self.record_bytes() < 11 * BYTES as u64);
+        self.restart_with(&[]).await
+    }
+
+    /// Closed segments of the metadata log keep no files open, however far away the next snapshot is.
+    pub(super) async fn metadata_segments(&mut self) -> Outcome {
+        let bytes_between = "metadata.log.max.record.bytes.between.snapshots";
+        let never = [(bytes_between, "1000000000"), ("metadata.log.max.snapshot.interval.ms", "0")];
+        self.restart_with(&[&never[..], &[("metadata.log.segment.ms", "100")]].concat()).await?;
+        self.create(&[0], &[]).await?;
+        let before = self.open_files();
+        for hours in 1..=20 {
+            self.sleep(150).await;
+            self.set_topic_option(0, "retention.ms", &(hours * 3_600_000).to_string()).await?;
+        }
+        self.expect_few_more_files(before)?;
+        self.restart_with(&[]).await
+    }
+
+    /// Whatever a closed segment has lost, no read skips the loss or returns other records for it.
+    pub(super) async fn damaged_segments(&mut self) -> Outcome {
+        const RECORDS: i64 = 14;
+        let intervals = [("segment.index.bytes", "48"), ("index.interval.bytes", "1")];
+        self.create(&[0], &intervals).await?;
+        let first_ms = self.world.clock(0).wall_ms();
+        for offset in 0..RECORDS {
+            self.send(0, 0, batch(None, first_ms + offset, 10)).await?;
+        }
+        let disk = self.stopped(0).await?;
+        let (dir, len) = (self.dir_of_log(&disk), batch(None, first_ms, 10).len());
+        let bases = segments(&disk, &dir);
+        // Without the first one the log just starts later.
+        let at = 1 + self.prng.index(bases.len() - 2);
+        let (log, last) = (segment_path(&dir, bases[at]), bases[at + 1].0 - 1);
+        let last_at = disk.get(&log).len() - len;
+        let changes: [Change<'_>; 5] = [
+            &|it| it.remove(&log).expect("it is there"),
+            &|it| it.put(&log, it.get(&log).slice(..last_at)),
+            &|it| it.put(&log, it.get(&log).slice(..last_at + len - 1)),
+            &|it| overwrite(it, &log, last_at + MAGIC_AT, &[9]),
+            &|it| overwrite(it, &log, last_at + BASE_OFFSET_AT, &(last + 1).to_be_bytes()),
+        ];
+        for (nth, change) in changes.into_iter().enumerate() {
+            let mut volume = disk.clone();
+            change(&mut volume);
+            let lost = *self.prng.pick(&["nothing", "index", ".snapshot"]);
+            remove_files(&mut volume, &dir, lost);
+            self.start_unwatched(0, volume);
+            within!(self, PATIENCE_MS, self.world.is_serving(0));
+            for offset in 0..RECORDS {
+                let found =
+                    [self.first_batch(0, offset).await, self.offset(0, first_ms + offset).await];
+                let is_right = |it: &Offset| it.0 == offset && offset != last;
+                let what =
+                    format!("damage {nth} at {last}, without {lost}: {found:?} for {offset}");
+                expect(&what, found.iter().flatten().all(is_right), true)?;
+            }
+        }
+        self.start_watched(0, disk);
+        Ok(())
+    }
+
+    /// A start removes what follows the last whole batch. If it cannot sync that, it does not serve the log.
+    pub(super) async fn torn_tails(&mut self) -> Outcome {
+        self.create(&[0], &[]).await?;
+        // This begins a leader epoch.
+        self.restart_with(&[]).await?;
+        self.fill(0, 1, 10).await?;
+        self.world.kill(0, Kill::Process);
+        let disk = self.stopped(0).await?;
+        let log = segment_path(&self.dir_of_log(&disk), Offset(0));
+        let (whole, mut volume) = (disk.get(&log), disk.clone());
+        volume.put(&log, [&whole[..], &whole].concat());
+        overwrite(&mut volume, &log, whole.len() + BASE_OFFSET_AT, &1_i64.to_be_bytes());
+        let changes: [Change<'_>; 3] = [
+            // A truncation that was not synced may leave records of an older leader behind newer ones.
+            &|it| overwrite(it, &log, whole.len() + LEADER_EPOCH_AT, &0_i32.to_be_bytes()),
+            &|it| overwrite(it, &log, 2 * whole.len() - 2, &[8]),
+            &|it| it.put(&log, it.get(&log).slice(..=whole.len())),
+        ];
+        for change in changes {
+            let mut volume = volume.clone();
+            change(&mut volume);
+            self.start_unwatched(0, volume);
+            within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
+            let bytes = self.world.disk(0).with_volume(|volume| volume.get(&log).len());
+            let end = (self.offset(0, LATEST).await, bytes);
+            expect("end and bytes", end, (Some(Offset(1)), whole.len()))?;
+        }
+        changes[2](&mut volume);
+        self.start_unwatched(0, volume);
+        self.world.disk(0).arm(Fault::FailSync, Some(&log), self.prng.fork(1));
+        self.sleep(2 * PROMPT_MS).await;
+        // The directory is offline, so no other log in it is served either.
+        let dirs = self.call(0, &DescribeLogDirsRequest { topics: None }).await;
+        expect("all directories are online", dirs.is_ok_and(|it| errors(&it).is_empty()), false)?;
+        self.start_watched(0, disk);
+        Ok(())
+    }
+}
