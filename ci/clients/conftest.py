@@ -17,6 +17,14 @@ from clusters import Cluster
 
 def pytest_addoption(parser):
     parser.addoption("--broker", choices=["ottla", "kafka"], default="ottla", help="the broker under test")
+    parser.addoption("--third", type=int, help="only every third file of tests; any number will do")
+
+
+def pytest_collection_modifyitems(config, items):
+    if (third := config.getoption("--third")) is not None:
+        files = sorted({item.path for item in items})[third % 3 :: 3]
+        config.hook.pytest_deselected(items=[item for item in items if item.path not in files])
+        items[:] = [item for item in items if item.path in files]
 
 
 def pytest_terminal_summary(terminalreporter):

@@ -251,11 +251,11 @@ impl<E: Env> Flusher<E> {
         }
     }
 
-    /// Returns when the current flush has ended. A flush refers to logs by the names of their directories.
-    /// So before a directory is renamed, its log must return `None` to later flushes, and the caller must
-    /// wait for this.
-    pub async fn flush_ended(&self) {
-        drop(self.shared.flushing.lock().await);
+    /// Returns when the current flush has ended, and holds the next one back until the result is dropped.
+    /// A flush refers to logs by the names of their directories. So before a directory is renamed, its log
+    /// must return `None` to later flushes, and the caller must wait for this.
+    pub async fn between_flushes(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.shared.flushing.lock().await
     }
 
     /// Flushes all logs that are queued or scheduled, and ends the loop. `Err` when that failed.

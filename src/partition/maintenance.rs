@@ -82,7 +82,7 @@ impl<E: Env> Partition<E> {
 
     /// After `on_deleted`: returns when no task uses the directory any more, so that it can be renamed.
     pub async fn wait_until_unused(&self) {
-        self.flusher.flush_ended().await;
+        drop(self.flusher.between_flushes().await);
         drop(self.directory_in_use.write().await);
     }
 

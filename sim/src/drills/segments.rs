@@ -4,17 +4,23 @@ use std::path::Path;
 
 use bytes::Bytes;
 use ottla::client::fetch::LATEST;
+use ottla::metadata::image::ConfigResource;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla::quorum::snapshot::SnapshotId;
 use ottla::types::Offset;
 
 use super::directories::{Change, remove_files};
+use super::options::SET;
 use super::refusals::errors;
-use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code};
+use super::{
+    Drills, FREQUENT_RETENTION, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text,
+};
 use crate::check::state::image::{segment_path, segments};
 use crate::disk::faults::Fault;
 use crate::disk::volume::Volume;
+use crate::plan::DATA_DIR;
 use crate::world::Kill;
 
 /// Where the fields of a batch are that its checksum does not cover.
@@ -101,6 +107,47 @@ impl Drills {
             self.set_topic_option(0, "retention.ms", &(hours * 3_600_000).to_string()).await?;
         }
         self.expect_few_more_files(before)?;
+        // A snapshot does not wait until the controller has nothing to do.
+        self.restart_with(&[(bytes_between, "1")]).await?;
+        let (end, dir) =
+            (self.checker.metadata_end(), Path::new(DATA_DIR).join("__cluster_metadata-0"));
+        for hours in 21..=60 {
+            self.sleep(100).await;
+            self.set_topic_option(0, "retention.ms", &(hours * 3_600_000).to_string()).await?;
+        }
+        let files = self.world.disk(0).with_volume(|volume| volume.list(&dir)).map_err(text)?;
+        let newest = files.iter().filter_map(|file| SnapshotId::parse(&file.name)).max();
+        // An option of the node itself goes before that of the drill.
+        if self.option(bytes_between).is_none_or(|bytes| bytes <= 1000) {
+            expect(
+                &format!("{newest:?} is beyond {end}"),
+                newest.is_some_and(|it| it.end > end),
+                true,
+            )?;
+        }
+        self.acknowledgements_beside_deletion().await
+    }
+
+    /// The deletion of each segment is synced by itself. Other logs do not wait for all of them.
+    async fn acknowledgements_beside_deletion(&mut self) -> Outcome {
+        const SYNC_MS: u64 = 100;
+        self.restart_with(&FREQUENT_RETENTION).await?;
+        self.set_topic_option(0, "segment.index.bytes", "4").await?;
+        let now_ms = self.world.clock(0).wall_ms();
+        for _ in 0..25 {
+            self.send(0, 0, batch(None, now_ms, 10)).await?;
+        }
+        let expiring = std::mem::replace(&mut self.topic, "BesideDeletion".into());
+        self.create(&[0], &[]).await?;
+        self.fill(0, 1, 10).await?;
+        self.set_sync_ms(&[0], Some(SYNC_MS));
+        self.alter(0, &ConfigResource::topic(&expiring), (SET, "retention.bytes", "1")).await?;
+        for _ in 0..10 {
+            self.sleep(300).await;
+            within!(self, 10 * SYNC_MS, self.takes_records(0).await);
+        }
+        self.set_sync_ms(&[0], None);
+        self.client(0).delete_topic(&expiring).await.map_err(text)?;
         self.restart_with(&[]).await
     }
 
