@@ -17,6 +17,7 @@ pub mod groups;
 pub mod history;
 pub mod latency;
 pub mod partition_changes;
+pub mod small_files;
 pub mod state;
 pub mod tables;
 

@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 
 use crate::check::Invariant;
 use crate::commands::{
-    batch, canary, corpus, determinism, judge, process, record, replay, run, shrink, stories,
+    batch, canary, corpus, determinism, judge, process, replay, run, shrink, stories,
 };
 use crate::plan::fault::Class;
 use crate::{explore, fields, mutants};
@@ -41,7 +41,8 @@ enum Verb {
     /// List the fields of the protocol: who varies each, who checks it
     Fields(fields::command::Arguments),
     /// Write down what clients see of a real broker
-    Record(record::Arguments),
+    #[cfg(feature = "record")]
+    Record(super::commands::record::Arguments),
     /// Check what was written down
     Judge(judge::Arguments),
     /// Show the invariants and the classes of faults
@@ -63,7 +64,8 @@ pub fn main() -> i32 {
         Verb::Mutants(arguments) => mutants::command::run(&arguments, batch::draw_seed()),
         Verb::Explore(arguments) => explore::run(&arguments),
         Verb::Fields(arguments) => fields::command::run(&arguments),
-        Verb::Record(arguments) => record::record(&arguments),
+        #[cfg(feature = "record")]
+        Verb::Record(arguments) => super::commands::record::record(&arguments),
         Verb::Judge(arguments) => judge::judge(&arguments),
         Verb::List => list(),
         Verb::One(arguments) => process::one(&arguments),

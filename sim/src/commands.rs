@@ -12,6 +12,7 @@ pub mod corpus;
 pub mod determinism;
 pub mod judge;
 pub mod process;
+#[cfg(feature = "record")]
 pub mod record;
 pub mod replay;
 pub mod run;

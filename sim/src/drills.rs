@@ -230,6 +230,8 @@ impl Drills {
             Drill::StartWithinBatch => Box::pin(self.start_within_batch()),
             Drill::UncleanCancellation => Box::pin(self.unclean_cancellation()),
             Drill::MetadataSegments => Box::pin(self.metadata_segments()),
+            Drill::BusyController => Box::pin(self.busy_controller()),
+            Drill::SlowDeletion => Box::pin(self.slow_deletion()),
             Drill::DistantFollower => Box::pin(self.distant_follower()),
             Drill::FailedSyncs => Box::pin(self.failed_syncs()),
             Drill::TornTails => Box::pin(self.torn_tails()),

@@ -74,7 +74,10 @@ impl Operator {
     pub fn with_options(&self, plan: &Arc<Plan>) -> Arc<Plan> {
         let mut plan = plan.clone();
         for &(name, value) in self.options.lock().unwrap().iter() {
-            Arc::make_mut(&mut plan).options.insert(name.to_string(), value.to_string());
+            // The options of a node go before those that all share.
+            for node in &mut Arc::make_mut(&mut plan).nodes {
+                node.options.insert(name.to_string(), value.to_string());
+            }
         }
         plan
     }

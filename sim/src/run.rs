@@ -20,6 +20,7 @@ use crate::check::damage::{self, DamageChecker};
 use crate::check::failed_syncs::FailedSyncChecker;
 use crate::check::history::{self, Conditions, Excuse, Summary};
 use crate::check::latency::LatencyChecker;
+use crate::check::small_files;
 use crate::check::state::StateChecker;
 use crate::check::{Invariant, Violation};
 use crate::coverage;
@@ -361,6 +362,7 @@ fn install_hooks(
     let latency = LatencyChecker::of(plan);
     world.set_observer(Arc::new(move |world, node, event| {
         syncs.observe(world, node, event);
+        small_files::observe(world, node, event);
         latency.observe(world.now(), event).unwrap_or_else(|violation| violation.raise());
         if let Event::LogNotOpened { .. } = event {
             observing.on_log_refused(world, node);

@@ -18,7 +18,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::alter_partition_request::{
     self, AlterPartitionRequest, BrokerState, TopicData,
 };
-use crate::protocol::messages::alter_partition_response;
+use crate::protocol::messages::alter_partition_response::{self, AlterPartitionResponse};
 use crate::types::{LeaderEpoch, NodeId, TopicIdPartition};
 
 /// Partitions of one request.
@@ -46,23 +46,16 @@ impl<E: Env> Broker<E> {
 
     async fn alter(&self, mut proposals: Proposals<E>) {
         let answer = self.controller.commit(self.alter_request(&proposals)).await;
-        match answer {
-            Ok((response, _)) if response.error_code == 0 => {
-                for topic in response.topics {
-                    for partition in topic.partitions {
-                        let id = (topic.topic_id, partition.partition_index);
-                        if let Some((leader, proposal)) = proposals.remove(&id) {
-                            let result = read_result(&partition);
-                            debug!(partition = %leader, ?proposal, ?result, "in-sync set");
-                            leader.on_isr_proposal_result(&proposal, &result);
-                        }
+        match answer.map(|(response, _)| read_results(&response)) {
+            Ok(Ok(results)) => {
+                for (id, result) in results {
+                    if let Some((leader, proposal)) = proposals.remove(&id) {
+                        debug!(partition = %leader, ?proposal, ?result, "in-sync set");
+                        leader.on_isr_proposal_result(&proposal, &result);
                     }
                 }
             }
-            Ok((response, _)) => {
-                let code = ErrorCode::from_code(response.error_code);
-                warn!(error = ?code, "the controller rejects changes of in-sync sets");
-            }
+            Ok(Err(error)) => warn!(%error, "the controller rejects changes of in-sync sets"),
             Err(error) => {
                 warn!(%error, "the controller does not respond to changes of in-sync sets")
             }
@@ -112,8 +105,25 @@ impl<E: Env> Broker<E> {
     }
 }
 
+/// The result for each partition, or the error for the whole request.
+fn read_results(
+    response: &AlterPartitionResponse,
+) -> Result<Vec<(TopicIdPartition, IsrProposalResult)>, ErrorCode> {
+    if response.error_code != 0 {
+        return Err(error_of(response.error_code));
+    }
+    let results = response.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|it| ((topic.topic_id, it.partition_index), read_result(it)))
+    });
+    Ok(results.collect())
+}
+
+fn error_of(code: i16) -> ErrorCode {
+    ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError)
+}
+
 fn read_result(partition: &alter_partition_response::PartitionData) -> IsrProposalResult {
-    match ErrorCode::from_code(partition.error_code).unwrap_or(ErrorCode::UnknownServerError) {
+    match error_of(partition.error_code) {
         ErrorCode::None => IsrProposalResult::Committed {
             leader_epoch: LeaderEpoch(partition.leader_epoch),
             partition_epoch: partition.partition_epoch,
@@ -124,5 +134,27 @@ fn read_result(partition: &alter_partition_response::PartitionData) -> IsrPropos
         }
         ErrorCode::UnknownServerError | ErrorCode::NotController => IsrProposalResult::Unknown,
         _ => IsrProposalResult::Outdated,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::messages::alter_partition_response::{PartitionData, TopicData};
+    use crate::types::TopicId;
+
+    /// No metadata follows a refusal. A leader that missed it would wait for the refused replica for ever.
+    #[test]
+    fn a_refusal_of_one_partition_is_read_unless_the_whole_request_failed() {
+        let (topic_id, error_code) = (TopicId([1; 16]), ErrorCode::IneligibleReplica.code());
+        let refused = PartitionData { partition_index: 3, error_code, ..PartitionData::default() };
+        let topics = vec![TopicData { topic_id, partitions: vec![refused] }];
+        let mut response = AlterPartitionResponse { topics, ..AlterPartitionResponse::default() };
+        assert_eq!(
+            read_results(&response),
+            Ok(vec![((topic_id, 3), IsrProposalResult::NotApplied)])
+        );
+        response.error_code = ErrorCode::StaleBrokerEpoch.code();
+        assert_eq!(read_results(&response), Err(ErrorCode::StaleBrokerEpoch));
     }
 }

@@ -18,6 +18,7 @@ use super::tokio::{TokioEnv, TokioTask};
 
 pub mod clock;
 pub mod net;
+pub mod tests;
 
 #[derive(Clone)]
 pub struct MemoryEnv {
@@ -37,6 +38,7 @@ struct State {
     space: Mutex<Option<u64>>,
     /// Among the calls that need disk space: how many still succeed, and how many fail after that.
     shortage: Mutex<(u64, u64)>,
+    fault: Mutex<Option<Box<Fault>>>,
     /// Files that somebody holds.
     open_files: AtomicU64,
     open_files_max: Mutex<Option<u64>>,
@@ -49,6 +51,9 @@ struct State {
     locked: Mutex<BTreeSet<PathBuf>>,
     losses: Mutex<Option<(u64, Vec<MemoryDisk>)>>,
 }
+
+/// Says with which error a call on this path fails, if it does.
+type Fault = dyn FnMut(&Path) -> Option<io::ErrorKind> + Send;
 
 /// Released when it is dropped.
 pub struct MemoryLock {
@@ -141,6 +146,16 @@ impl MemoryDisk {
     /// After `calls` more that take room, `failing` of them find none.
     pub fn set_shortage(&self, calls: u64, failing: u64) {
         *self.0.shortage.lock().unwrap() = (calls, failing);
+    }
+
+    /// From now on `fault` decides which files cannot be opened or removed.
+    pub fn set_fault(&self, fault: impl FnMut(&Path) -> Option<io::ErrorKind> + Send + 'static) {
+        *self.0.fault.lock().unwrap() = Some(Box::new(fault));
+    }
+
+    fn check_fault(&self, path: &Path) -> io::Result<()> {
+        let error = self.0.fault.lock().unwrap().as_mut().and_then(|fault| fault(path));
+        error.map_or(Ok(()), |kind| Err(kind.into()))
     }
 
     /// Calls that are still to find no room.
@@ -378,6 +393,7 @@ impl Disk for MemoryDisk {
     type Lock = MemoryLock;
 
     fn open(&self, path: &Path, how: Open) -> io::Result<MemoryFile> {
+        self.check_fault(path)?;
         if self.0.open_files_max.lock().unwrap().is_some_and(|max| self.open_files() >= max) {
             return Err(io::Error::from_raw_os_error(EMFILE));
         }
@@ -434,6 +450,7 @@ impl Disk for MemoryDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        self.check_fault(path)?;
         self.tree().entries.remove(path).map(drop).ok_or(io::ErrorKind::NotFound.into())
     }
 
@@ -601,19 +618,5 @@ impl Env for MemoryEnv {
     async fn offload<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
         // At once: what a test waits for does not hang on other threads.
         work()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::env::disk::conformance;
-
-    #[tokio::test]
-    async fn it_does_what_every_disk_does() {
-        let disk = MemoryDisk::default();
-        conformance::check(&disk, Path::new("/data")).await;
-        let nothing_new = |disk: &MemoryDisk| disk.after_power_loss(|_| 0);
-        conformance::check_power_loss(disk, Path::new("/power"), nothing_new).await;
     }
 }

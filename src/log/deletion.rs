@@ -14,8 +14,8 @@ use crate::env::disk::{Disk, File, Open};
 use crate::log::read::{LogView, ReadError};
 use crate::log::segment::{FILE_KINDS, FileKind, Measured, deleted_segment_path, segment_path};
 use crate::log::segments::Segments;
-use crate::log::timestamp_lookup;
 use crate::log::write_error::WriteError;
+use crate::log::{deleted_files, timestamp_lookup};
 use crate::types::Offset;
 
 /// Measures the size and age of closed segments that an earlier process wrote.
@@ -147,20 +147,7 @@ impl<E: Env> SegmentDeletion<E> {
     }
 
     /// Removes the files, `file.delete.delay.ms` after they were renamed.
-    pub async fn remove_files(self) -> io::Result<()> {
-        for base in &self.bases {
-            for kind in FILE_KINDS {
-                match self
-                    .env
-                    .disk()
-                    .remove_large(&deleted_segment_path(&self.dir, *base, kind))
-                    .await
-                {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                    _ => {}
-                }
-            }
-        }
-        Ok(())
+    pub async fn remove_files(self) {
+        deleted_files::remove(&self.env, deleted_files::paths(&self.dir, &self.bases)).await;
     }
 }

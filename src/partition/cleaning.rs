@@ -157,12 +157,10 @@ impl<E: Env> PartitionCleaning<'_, E> {
             partition.mark_changed(&mut state);
         }
         let delay = partition.file_delete_delay().max(OLD_FILES_DELAY_MIN);
-        let partition = partition.clone();
-        partition.env.clone().spawn("remove-segments", async move {
-            partition.env.clock().sleep(delay).await;
-            if let Err(error) = segment.remove_old().await {
-                partition.report_undeleted_segments(&error);
-            }
+        let clock = partition.env.clock().clone();
+        partition.env.spawn("remove-segments", async move {
+            clock.sleep(delay).await;
+            segment.remove_old().await;
         });
         Ok(())
     }

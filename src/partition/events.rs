@@ -1,10 +1,9 @@
 //! Everything that a partition reports: log lines for operators, and probes for the simulator. In
 //! production the probes compile to nothing.
 
-use std::io;
 use std::time::Duration;
 
-use tracing::{error, warn};
+use tracing::error;
 
 use crate::config::topic::TopicConfig;
 use crate::env::Env;
@@ -160,9 +159,5 @@ impl<E: Env> Partition<E> {
             error!(log = %self, %segment, %next, %error, "records are missing or damaged, and reads \
                 of them are refused: put the file back, or delete the records before the next one");
         }
-    }
-
-    pub(super) fn report_undeleted_segments(&self, error: &io::Error) {
-        warn!(log = %self, %error, "cannot remove deleted segments");
     }
 }

@@ -187,12 +187,10 @@ impl<E: Env> Partition<E> {
             state.waiters.wake_all();
         }
         let (segments, delay) = (removal.bases().len(), self.file_delete_delay());
-        let partition = self.clone();
+        let clock = self.env.clock().clone();
         self.env.spawn("remove-segments", async move {
-            partition.env.clock().sleep(delay).await;
-            if let Err(error) = removal.remove_files().await {
-                partition.report_undeleted_segments(&error);
-            }
+            clock.sleep(delay).await;
+            removal.remove_files().await;
         });
         Ok(segments)
     }

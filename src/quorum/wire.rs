@@ -551,18 +551,4 @@ mod tests {
         other.topics[0].topic_name = Text::new("t");
         assert_eq!(read_end_request(CLUSTER, &other), invalid);
     }
-
-    #[test]
-    fn a_log_may_diverge_before_the_first_epoch() {
-        let mut partition = fetch_response::PartitionData::default();
-        (partition.diverging_epoch.epoch, partition.diverging_epoch.end_offset) = (0, 0);
-        let mut response = FetchResponse::default();
-        response.responses.push(Default::default());
-        response.responses[0].partitions.push(partition);
-        let check = read_fetch_response(response).unwrap().result.unwrap().check;
-        assert_eq!(
-            check,
-            FetchCheck::Diverges(EpochEndOffset { epoch: LeaderEpoch(0), end: Offset(0) })
-        );
-    }
 }

@@ -124,12 +124,12 @@ pub async fn run<E: Env>(
 }
 
 /// A node that serves.
-struct Node<E: Env> {
-    ready: Ready,
+pub(super) struct Node<E: Env> {
+    pub ready: Ready,
     metadata: Arc<LogDirectory<E>>,
     membership: Membership,
     quorum: Quorum<E>,
-    broker: Arc<Broker<E>>,
+    pub broker: Arc<Broker<E>>,
     server: Server<E>,
     leave_max: Duration,
 }
@@ -166,7 +166,10 @@ async fn leave<E: Env>(broker: &Broker<E>, wait_max: Duration) {
     }
 }
 
-async fn start_up<E: Env>(env: &E, mut start: StartupConfig) -> Result<Node<E>, RunError> {
+pub(super) async fn start_up<E: Env>(
+    env: &E,
+    mut start: StartupConfig,
+) -> Result<Node<E>, RunError> {
     let bound = bind_all(env, &start.listeners).await?;
     if !start.membership.is_alone() && start.cluster == ExpectedCluster::Existing {
         start.cluster = ExpectedCluster::Formatted;

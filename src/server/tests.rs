@@ -3,18 +3,20 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::oneshot;
 
 use super::node;
+use crate::broker::Broker;
 use crate::config::builder::ConfigBuilder;
 use crate::config::layers::Origin;
 use crate::env::Env;
 use crate::env::memory::clock::ManualClock;
 use crate::env::memory::net::{MemoryReader, MemoryWriter, PIPE_BYTES};
+use crate::env::memory::tests::settle;
 use crate::env::memory::{MemoryDisk, MemoryEnv};
 use crate::env::net::{Conn, Net};
 use crate::env::tokio::TokioEnv;
@@ -41,6 +43,7 @@ struct World {
     env: MemoryEnv,
     held: ManualClock,
     address: SocketAddr,
+    broker: Arc<Broker<MemoryEnv>>,
 }
 
 struct Peer {
@@ -66,12 +69,13 @@ impl World {
             settings.set(name, value, Origin::CommandLine);
         }
         let start = settings.build("localhost", true).unwrap();
-        let (ready, is_ready) = oneshot::channel();
-        let never = std::future::pending();
-        let node = node::run(env.clone(), start, |told| drop(ready.send(told)), never);
-        env.spawn("node", async move { node.await.unwrap() });
-        let address = is_ready.await.unwrap().bound[0].1;
-        World { env, held, address }
+        let node = node::start_up(&env, start).await.unwrap();
+        let (address, broker) = (node.ready.bound[0].1, node.broker.clone());
+        env.spawn("node", async move {
+            let _serving = node;
+            std::future::pending().await
+        });
+        World { env, held, address, broker }
     }
 
     async fn connect(&self) -> Peer {
@@ -87,13 +91,6 @@ impl World {
             left = left.saturating_sub(step);
             settle().await;
         }
-    }
-}
-
-/// Runs every task until none has anything to do.
-async fn settle() {
-    for _ in 0..50 {
-        tokio::task::yield_now().await;
     }
 }
 
@@ -431,6 +428,7 @@ async fn a_consumer_that_stops_within_its_records_is_let_go_and_a_slow_one_is_no
     assert!(deaf.is_closed().await);
 }
 
+mod broker_tasks;
 mod cluster;
 mod compaction;
 mod log_dirs;

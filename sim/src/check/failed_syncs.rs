@@ -1,9 +1,6 @@
 //! After a failed sync nobody knows what is on the disk (`FailedSyncNeverDurable`): the pages that it was to cover may be
 //! gone although they read back, and the next sync says that all is well. So a log whose records
 //! were not synced becomes durable no further, until another process opens it.
-//!
-//! A small file that is overwritten, or renamed before it is synced, may be torn after a power cut. That is a
-//! fault whether or not the power is cut (`FilesReplacedAtomically`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -12,7 +9,7 @@ use std::sync::Mutex;
 use ottla::env::probe::Event;
 use ottla::types::TopicId;
 
-use super::Invariant::{FailedSyncNeverDurable, FilesReplacedAtomically};
+use super::Invariant::FailedSyncNeverDurable;
 use super::Violation;
 use crate::world::World;
 
@@ -31,10 +28,6 @@ impl FailedSyncChecker {
                 drop(dirs.insert((node, topic, partition), dir.clone()))
             }
             Event::Durable { end, .. } => {
-                if let Some(file) = world.disk(node).unsafe_replacement() {
-                    let evidence = format!("{}: {}", world.name(node), file.display());
-                    Violation::new(FilesReplacedAtomically, evidence).raise();
-                }
                 let Some(dir) = dirs.get(&(node, topic, partition)) else { return };
                 if let Some(file) = failed_segment(&world.disk(node).failed_syncs(), dir) {
                     let (name, file) = (world.name(node), file.display());

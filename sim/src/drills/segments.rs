@@ -28,6 +28,8 @@ const BASE_OFFSET_AT: usize = 0;
 const LEADER_EPOCH_AT: usize = 12;
 const MAGIC_AT: usize = 16;
 
+const BYTES_BETWEEN_SNAPSHOTS: &str = "metadata.log.max.record.bytes.between.snapshots";
+
 /// Replaces bytes of a file.
 fn overwrite(volume: &mut Volume, path: &Path, at: usize, bytes: &[u8]) {
     let mut contents = volume.get(path).to_vec();
@@ -97,8 +99,10 @@ impl Drills {
 
     /// Closed segments of the metadata log keep no files open, however far away the next snapshot is.
     pub(super) async fn metadata_segments(&mut self) -> Outcome {
-        let bytes_between = "metadata.log.max.record.bytes.between.snapshots";
-        let never = [(bytes_between, "1000000000"), ("metadata.log.max.snapshot.interval.ms", "0")];
+        let never = [
+            (BYTES_BETWEEN_SNAPSHOTS, "1000000000"),
+            ("metadata.log.max.snapshot.interval.ms", "0"),
+        ];
         self.restart_with(&[&never[..], &[("metadata.log.segment.ms", "100")]].concat()).await?;
         self.create(&[0], &[]).await?;
         let before = self.open_files();
@@ -107,32 +111,34 @@ impl Drills {
             self.set_topic_option(0, "retention.ms", &(hours * 3_600_000).to_string()).await?;
         }
         self.expect_few_more_files(before)?;
-        // A snapshot does not wait until the controller has nothing to do.
-        self.restart_with(&[(bytes_between, "1")]).await?;
+        self.restart_with(&[]).await
+    }
+
+    /// A snapshot does not wait until the controller has nothing to do.
+    pub(super) async fn busy_controller(&mut self) -> Outcome {
+        self.restart_with(&[(BYTES_BETWEEN_SNAPSHOTS, "1")]).await?;
+        self.create(&[0], &[]).await?;
         let (end, dir) =
             (self.checker.metadata_end(), Path::new(DATA_DIR).join("__cluster_metadata-0"));
-        for hours in 21..=60 {
+        for hours in 1..=40 {
             self.sleep(100).await;
             self.set_topic_option(0, "retention.ms", &(hours * 3_600_000).to_string()).await?;
         }
         let files = self.world.disk(0).with_volume(|volume| volume.list(&dir)).map_err(text)?;
         let newest = files.iter().filter_map(|file| SnapshotId::parse(&file.name)).max();
-        // An option of the node itself goes before that of the drill.
-        if self.option(bytes_between).is_none_or(|bytes| bytes <= 1000) {
-            expect(
-                &format!("{newest:?} is beyond {end}"),
-                newest.is_some_and(|it| it.end > end),
-                true,
-            )?;
-        }
-        self.acknowledgements_beside_deletion().await
+        expect(
+            &format!("{newest:?} is beyond {end}"),
+            newest.is_some_and(|it| it.end > end),
+            true,
+        )?;
+        self.restart_with(&[]).await
     }
 
     /// The deletion of each segment is synced by itself. Other logs do not wait for all of them.
-    async fn acknowledgements_beside_deletion(&mut self) -> Outcome {
+    pub(super) async fn slow_deletion(&mut self) -> Outcome {
         const SYNC_MS: u64 = 100;
         self.restart_with(&FREQUENT_RETENTION).await?;
-        self.set_topic_option(0, "segment.index.bytes", "4").await?;
+        self.create(&[0], &[("segment.index.bytes", "4")]).await?;
         let now_ms = self.world.clock(0).wall_ms();
         for _ in 0..25 {
             self.send(0, 0, batch(None, now_ms, 10)).await?;

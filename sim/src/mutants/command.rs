@@ -54,9 +54,9 @@ pub struct Arguments {
     /// Simulated seconds of faults per seed, instead of what it says itself
     #[arg(long)]
     time: Option<u64>,
-    /// Minutes for the seeds of each planted bug
-    #[arg(long, default_value_t = 10)]
-    minutes_max: u64,
+    /// Minutes for the seeds of each planted bug [default: 10]
+    #[arg(long)]
+    minutes_max: Option<u64>,
     /// Processes at once
     #[arg(long, default_value_t = 2)]
     jobs: u64,
@@ -79,6 +79,15 @@ pub struct Arguments {
 impl Arguments {
     fn searches(&self) -> bool {
         self.search || self.refresh || self.patch.is_some()
+    }
+
+    fn minutes_max(&self) -> u64 {
+        self.minutes_max.unwrap_or(10)
+    }
+
+    /// Whether an option is given that only planted bugs follow.
+    fn concerns_planted(&self) -> bool {
+        self.searches() || self.seeds_max.or(self.time).or(self.minutes_max).is_some()
     }
 
     fn wants_planted(&self) -> bool {
@@ -141,6 +150,11 @@ fn run_generated(arguments: &Arguments, workshop: &Workshop, seed: u64) -> Resul
 }
 
 fn chosen(arguments: &Arguments) -> Result<Vec<Mutant>, String> {
+    if arguments.concerns_planted() && !arguments.wants_planted() {
+        return Err("--time, --seeds-max, --minutes-max, --search and --refresh are for planted bugs: choose \
+                    some, or limit generated changes with --generated-seeds and --generated-minutes"
+            .to_owned());
+    }
     if let Some(path) = &arguments.patch {
         return Ok(vec![read_bare(path)?]);
     }
@@ -222,7 +236,7 @@ fn try_out(
     };
     row.build_seconds = begun.elapsed().as_secs_f64();
     let tried = match &mutant.explore {
-        Some(scope) => trial::explore(&program, scope, arguments.minutes_max),
+        Some(scope) => trial::explore(&program, scope, arguments.minutes_max()),
         None if mutant.harmless || arguments.searches() => {
             search(mutant, &program, workshop, arguments, first_seed)
         }
@@ -271,7 +285,7 @@ fn search(
         first_seed: if is_fixed { 1 } else { first_seed },
         seeds_max: arguments.seeds_max.unwrap_or(mutant.seeds_max),
         seconds: arguments.time.unwrap_or(mutant.seconds),
-        minutes_max: arguments.minutes_max,
+        minutes_max: arguments.minutes_max(),
         jobs: arguments.jobs,
     };
     let mut refused = String::new();

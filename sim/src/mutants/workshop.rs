@@ -105,6 +105,7 @@ impl Workshop {
     pub fn compile(&self) -> Result<Build, String> {
         let mut cargo = self.cargo("build", "build");
         cargo.args(["--config", "sim/cargo-sim.toml", "--profile", "sim", "-p", "ottla-sim"]);
+        cargo.arg("--no-default-features");
         // The dependencies were built there for this program. The copy's own crates have other settings, and so
         // other names.
         cargo.env("CARGO_BUILD_BUILD_DIR", self.dir.with_file_name("sim"));

@@ -68,6 +68,8 @@ pub enum Drill {
     FailingMove,
     WithoutElr,
     MetadataSegments,
+    BusyController,
+    SlowDeletion,
     DistantFollower,
     MixedGroup,
     CompactionLimits,
@@ -84,7 +86,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 62] = [
+    const ALL: [Drill; 64] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -138,6 +140,8 @@ impl Drill {
         Drill::FailingMove,
         Drill::WithoutElr,
         Drill::MetadataSegments,
+        Drill::BusyController,
+        Drill::SlowDeletion,
         Drill::DistantFollower,
         Drill::MixedGroup,
         Drill::CompactionLimits,
@@ -194,6 +198,8 @@ impl Drill {
             | Drill::FailedSyncs
             | Drill::TornTails
             | Drill::MetadataSegments
+            | Drill::BusyController
+            | Drill::SlowDeletion
             | Drill::MixedGroup
             | Drill::CompactionLimits
             | Drill::DamagedSegments

@@ -121,3 +121,32 @@ async fn connect<E: Env>(env: &E, (host, port): &Address) -> io::Result<crate::e
     let address = addresses.first().copied().ok_or(io::ErrorKind::NotFound)?;
     env.net().connect(address).await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::testing::TestController;
+    use crate::env::memory::MemoryEnv;
+    use crate::env::memory::tests::settle;
+    use crate::env::tokio::TokioEnv;
+
+    #[tokio::test]
+    async fn a_refused_connection_means_death_only_for_a_broker_that_served_before() {
+        let real = TokioEnv::new(tokio::runtime::Handle::current());
+        let (env, clock) = MemoryEnv::with_manual_clock(real);
+        let mut watch = BrokerWatch::new(&env, NodeId(1));
+        let mut controller = TestController::with_brokers(2);
+        watch.follow(&controller.image);
+        assert_eq!(watch.next_lost().await.0, NodeId(2));
+
+        controller.start(3, 1);
+        watch.follow(&controller.image);
+        for _ in 0..300 {
+            settle().await;
+            clock.advance(RETRY_BACKOFF_MIN);
+        }
+        assert!(watch.lost.is_empty(), "it has not begun to listen");
+        let attempts = env.net().ports_drawn();
+        assert!((8..16).contains(&attempts), "{attempts} in three seconds");
+    }
+}

@@ -1,15 +1,20 @@
 //! The controller over a disk that loses what was not synced.
 
 use std::path::Path;
+use std::pin::pin;
+use std::sync::OnceLock;
+use std::task::{self, Wake, Waker};
 
 use super::*;
 use crate::controller::snapshot_generator::write_snapshot;
 use crate::controller::testing::TestController;
+use crate::env::memory::tests::settle;
 use crate::env::memory::{MemoryDisk, MemoryEnv};
 use crate::env::tokio::TokioEnv;
 use crate::metadata::record::MetadataVersion;
 use crate::metadata::topic::Topic;
 use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
+use crate::protocol::messages::no_op_record::NoOpRecord;
 use crate::protocol::wire::Text;
 
 const DIR: &str = "/data";
@@ -242,6 +247,40 @@ async fn a_failed_disk_stops_the_controller_and_answers_everyone() {
     node.flusher.take_offline(std::io::Error::other("pulled out"));
     assert_eq!(node.create("lost").await, 41, "NOT_CONTROLLER: the client asks again elsewhere");
     assert!(node.topic("lost").is_none());
+}
+
+#[tokio::test]
+async fn a_controller_that_cannot_read_a_record_takes_its_directory_offline() {
+    let env = memory_env();
+    let node = start_node(&env, 1).await;
+    let quorum = &node.started.quorum;
+    let end = quorum.append(quorum.describe().epoch, vec![vec![9; 9].into()]).unwrap();
+    quorum.status().wait_for(|status| status.committed_end >= end).await.unwrap();
+    let env = env.with_disk(env.disk().copy());
+    let (flusher, options) = directory_and_options(&env);
+    let (_started, controller) = open(&env, flusher.clone(), options).await.unwrap();
+    controller.run().await;
+    assert!(flusher.offline().is_some(), "otherwise the node serves on without metadata");
+}
+
+/// Another thread may run the woken task at once, and nothing wakes it a second time.
+#[tokio::test]
+async fn who_waits_for_a_flush_is_woken_after_the_log_knows_of_it() {
+    struct Witness(Quorum<MemoryEnv>, OnceLock<Offset>);
+    impl Wake for Witness {
+        fn wake(self: Arc<Self>) {
+            self.1.get_or_init(|| self.0.durable_end());
+        }
+    }
+    let node = start_node(&memory_env(), 1).await;
+    let (quorum, level) = (&node.started.quorum, MetadataVersion::of(&node.image()));
+    let record = encode(&NoOpRecord::default().into(), level).unwrap();
+    let end = quorum.append(quorum.describe().epoch, vec![record]).unwrap();
+    let witness = Arc::new(Witness(quorum.clone(), OnceLock::new()));
+    let (waker, closing) = (Waker::from(witness.clone()), pin!(quorum.close()));
+    assert!(closing.poll(&mut task::Context::from_waker(&waker)).is_pending());
+    settle().await;
+    assert_eq!(witness.1.get(), Some(&end));
 }
 
 #[tokio::test]

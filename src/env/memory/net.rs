@@ -89,6 +89,11 @@ impl MemoryNet {
         self.0.lock().unwrap()
     }
 
+    /// How many connections were tried, and how many listeners took a free port.
+    pub fn ports_drawn(&self) -> u16 {
+        self.state().ports_drawn
+    }
+
     fn draw_port(&self) -> u16 {
         let mut state = self.state();
         state.ports_drawn += 1;

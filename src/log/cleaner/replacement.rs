@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use crate::env::Env;
 use crate::env::disk::Disk;
+use crate::log::deleted_files;
 use crate::log::recovery::listing;
 use crate::log::segment::{
     ClosedSegment, FILE_KINDS, FileKind, cleaned_segment_path, deleted_segment_path, segment_path,
@@ -141,16 +142,7 @@ impl<E: Env> SegmentReplacement<E> {
     }
 
     /// Removes the old files, after a pause for readers that still use them.
-    pub async fn remove_old(self) -> io::Result<()> {
-        for base in self.old {
-            for kind in FILE_KINDS {
-                let path = deleted_segment_path(&self.dir, base, kind);
-                match self.env.disk().remove_large(&path).await {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                    _ => {}
-                }
-            }
-        }
-        Ok(())
+    pub async fn remove_old(self) {
+        deleted_files::remove(&self.env, deleted_files::paths(&self.dir, &self.old)).await;
     }
 }

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use tracing::warn;
-
 use crate::env::Env;
 use crate::env::disk::{Disk, File, Open};
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
+use crate::log::deleted_files;
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, file_name, parse_name, segment_path, swap_segment_path};
 use crate::types::Offset;
@@ -154,16 +153,8 @@ fn remove_deleted<E: Env>(env: &E, paths: Vec<PathBuf>) {
     if paths.is_empty() {
         return;
     }
-    let disk = env.disk().clone();
-    env.spawn("remove-segments", async move {
-        for path in paths {
-            if let Err(error) = disk.remove_large(&path).await
-                && error.kind() != io::ErrorKind::NotFound
-            {
-                warn!(path = %path.display(), %error, "cannot remove a deleted segment");
-            }
-        }
-    });
+    let owner = env.clone();
+    env.spawn("remove-segments", async move { deleted_files::remove(&owner, paths).await });
 }
 
 /// The swap files whose replacement must be completed.

@@ -184,7 +184,7 @@ async fn clean(log: &mut Log<MemoryEnv>, now_ms: i64) -> Result<(), CleanError> 
             assert!(matches!(error, WriteError::DiskFull(_)), "{error}");
         }
         log.on_replaced(&segment);
-        segment.remove_old().await?;
+        segment.remove_old().await;
     }
     log.on_cleaned(&cleaning);
     Ok(())
@@ -243,6 +243,7 @@ fn the_power_may_go_at_any_moment_of_a_cleaning_and_of_the_start_after_it() {
                 env.disk().record_power_losses(seed);
                 let (mut log, report) = open(&env, &compacted(), known).await.unwrap();
                 assert_eq!(report.truncated_bytes, 0);
+                assert_eq!(report.rebuilt_indexes, [], "a segment keeps its indexes");
                 written.check(&log).await;
                 clean(&mut log, 0).await.unwrap();
                 written.check(&log).await;

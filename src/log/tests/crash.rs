@@ -213,6 +213,16 @@ fn what_an_index_says_past_the_recovery_point_is_forgotten() {
             // Entries of a lost batch: a later one, and random bytes.
             let lost = [0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 99].repeat(2);
             env.disk().put(&file, [&sound[..], &lost[..]].concat());
+            // Whichever file cannot be opened, the log is not served with these entries.
+            for failing in 0..20 {
+                let (env, mut calls) = (env.with_disk(env.disk().copy()), 0..);
+                env.disk().set_fault(move |_| {
+                    (calls.next() == Some(failing)).then_some(std::io::ErrorKind::Other)
+                });
+                if open(&env, &small(), known).await.is_ok() {
+                    assert_eq!(env.disk().contents(&file).unwrap(), sound, "{kind:?}, {failing}");
+                }
+            }
             let (log, _) = open(&env, &small(), known).await.unwrap();
             assert_eq!(log.end(), known.recovery_point);
             assert_eq!(env.disk().contents(&file).unwrap(), sound, "{kind:?}");

@@ -195,7 +195,7 @@ async fn live(env: &MemoryEnv) {
     let removal = removal.expect("there is too much");
     removal.rename_files().await.unwrap();
     log.on_segments_deleted(&removal);
-    removal.remove_files().await.unwrap();
+    removal.remove_files().await;
 
     let expected = offsets(&log).await;
     assert_eq!(expected.last(), Some(&Offset(39)));

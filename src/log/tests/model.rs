@@ -175,7 +175,7 @@ async fn retain(log: &mut Log<MemoryEnv>, model: &mut Model, bytes: u64) {
         assert!(all(log).await.iter().eq(model.readable()), "until it is done, all can be read");
         log.on_segments_deleted(&removal);
         assert!(log.size_bytes() < size);
-        removal.remove_files().await.unwrap();
+        removal.remove_files().await;
     }
     model.start = log.start();
     log.set_config(Arc::new(small()));

@@ -63,6 +63,18 @@ async fn the_fetcher_of_an_earlier_leader_does_not_end_a_truncation() {
 }
 
 #[tokio::test]
+async fn a_directory_is_in_use_while_a_flush_may_sync_it_by_its_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let follower = follower(&dir).await;
+    let is_unused =
+        || tokio::time::timeout(std::time::Duration::ZERO, follower.wait_until_unused());
+    let flush = follower.flusher.between_flushes().await;
+    assert!(is_unused().await.is_err());
+    drop(flush);
+    assert!(is_unused().await.is_ok());
+}
+
+#[tokio::test]
 async fn a_log_without_segments_begins_at_the_lower_of_its_old_end_and_new_start() {
     for (new_start, checkpointed) in [(9, START), (2, Offset(2))] {
         let dir = tempfile::tempdir().unwrap();

@@ -55,7 +55,7 @@ impl<E: Env> Quorum<E> {
                         return Err(io_error("rename in", dir)(error));
                     }
                 }
-                removal.remove_files().await.map_err(io_error("remove from", dir))?;
+                removal.remove_files().await;
             }
             self.shared.replica().snapshots.retain(|&id| id != oldest);
             self.shared.remove_snapshots(&[oldest]).await?;

@@ -2,6 +2,7 @@
 //! killed while the others go on.
 
 use tokio::runtime::Runtime;
+use tokio::sync::oneshot;
 
 use super::*;
 use crate::client::fetch::{FetchOptions, FetchTarget};

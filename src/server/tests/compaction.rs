@@ -17,8 +17,8 @@ fn produce_all_keys(round: u8) -> ProduceRequest {
     request
 }
 
-#[tokio::test]
-async fn a_compacted_topic_shrinks_to_the_last_value_of_each_key() {
+/// The topic has several segments, and twelve values for each key. The cleaner has not run yet.
+pub(super) async fn world_with_dirty_log() -> World {
     let world = World::start(&[
         ("log.cleanup.policy", "compact"),
         ("log.segment.bytes", "1048576"),
@@ -32,22 +32,23 @@ async fn a_compacted_topic_shrinks_to_the_last_value_of_each_key() {
         let answer = peer.call(&produce_all_keys(round), PRODUCE).await;
         assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
     }
+    world
+}
+
+pub(super) fn log_bytes(world: &World) -> usize {
     let disk = world.env.disk();
-    let log_bytes = || -> usize {
-        let paths = disk.paths().into_iter().filter(|path| path.starts_with("/disk/data/t-0"));
-        let logs = paths.filter(|path| path.extension().is_some_and(|it| it == "log"));
-        logs.filter_map(|path| disk.contents(&path)).map(|bytes| bytes.len()).sum()
-    };
-    let before = log_bytes();
-    for seconds in 0.. {
-        world.pass(SECOND).await;
-        // Other threads filter the batches.
-        tokio::time::sleep(Duration::from_millis(1)).await;
-        if log_bytes() < before / 3 {
-            break;
-        }
-        assert!(seconds < 1000, "{} of {before} bytes are left", log_bytes());
-    }
+    let paths = disk.paths().into_iter().filter(|path| path.starts_with("/disk/data/t-0"));
+    let logs = paths.filter(|path| path.extension().is_some_and(|it| it == "log"));
+    logs.filter_map(|path| disk.contents(&path)).map(|bytes| bytes.len()).sum()
+}
+
+#[tokio::test]
+async fn a_compacted_topic_shrinks_to_the_last_value_of_each_key() {
+    let world = world_with_dirty_log().await;
+    let (disk, mut peer) = (world.env.disk(), world.connect().await);
+    let before = log_bytes(&world);
+    world.pass(30 * SECOND).await;
+    assert!(log_bytes(&world) < before / 3, "{} of {before} bytes are left", log_bytes(&world));
     let checkpoint = disk.contents(Path::new("/disk/data/cleaner-offset-checkpoint")).unwrap();
     assert!(String::from_utf8(checkpoint).unwrap().starts_with("0\n1\nt 0 "));
 

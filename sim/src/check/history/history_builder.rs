@@ -2,7 +2,7 @@
 
 use super::{Conditions, Excuse, Summary, check};
 use crate::check::Invariant;
-use crate::history::{Answer, Entry, Expected, HistoryEvent, Operation};
+use crate::history::{Answer, Entry, Expected, HistoryEvent, Operation, Sequence};
 
 pub const TOPIC: &str = "t#1";
 
@@ -19,6 +19,7 @@ pub struct Sent {
     pub ordered: bool,
     pub bytes: u32,
     pub times: Vec<i64>,
+    pub sequence: Option<Sequence>,
 }
 
 impl HistoryBuilder {
@@ -74,9 +75,10 @@ impl HistoryBuilder {
         change: impl FnOnce(&mut Sent),
     ) -> HistoryBuilder {
         let times = records.iter().map(|record| *record as i64).collect();
-        let mut sent = Sent { acks: -1, once: true, ordered: true, bytes: 100, times };
+        let mut sent =
+            Sent { acks: -1, once: true, ordered: true, bytes: 100, times, sequence: None };
         change(&mut sent);
-        let Sent { acks, once, ordered, bytes, times } = sent;
+        let Sent { acks, once, ordered, bytes, times, sequence } = sent;
         let what = HistoryEvent::Produce {
             topic: TOPIC.to_string(),
             partition: 0,
@@ -87,7 +89,7 @@ impl HistoryBuilder {
             idempotent: once,
             once,
             ordered,
-            sequence: None,
+            sequence,
             bytes,
         };
         self.add(process, what)

@@ -72,10 +72,13 @@ fn floors(tables: &HistoryIndex, log: &Log, copies: &[BatchCopy]) -> Vec<OffsetF
     let mut floors: Vec<OffsetFloor> = log.entries.iter().filter_map(end_told).collect();
     for copy in copies {
         let batch = &tables.batches[copy.batch];
-        // One that was acknowledged elsewhere and is lost says nothing.
+        // One that was acknowledged elsewhere and is lost says nothing. Nor does one with acks=1 that was sent
+        // more than once: after its loss another copy may land at the same offset.
+        let may_be_repeated = batch.attempts > 1 || batch.sequence.is_some();
         if let (BatchOutcome::Acknowledged { base: Some(base), .. }, Some(place)) =
             (batch.outcome, batch.resolved)
             && base == copy.base
+            && !(batch.acks == 1 && may_be_repeated)
         {
             floors.push(OffsetFloor { offset: base + batch.records.len() as i64, place });
         }
@@ -120,8 +123,9 @@ fn check_send_order(
 
 #[cfg(test)]
 mod tests {
-    use super::super::history_builder::HistoryBuilder;
+    use super::super::history_builder::{HistoryBuilder, Sent};
     use super::*;
+    use crate::history::Sequence;
 
     #[test]
     fn batches_of_one_producer_that_change_places_are_found() {
@@ -149,6 +153,16 @@ mod tests {
         first().send(0, &[2]).acknowledged(0, 0).log(&[2, 1]).breaks(OffsetsContiguous);
         let overlapping = HistoryBuilder::new().send_as("q", 0, &[1], |_| {}).send(0, &[2]);
         overlapping.acknowledged_to("q", 0, 1).acknowledged(0, 0).log(&[2, 1]).passes();
+    }
+
+    #[test]
+    fn a_batch_with_one_acknowledgement_may_be_lost_and_come_again() {
+        let repeatable = |sent: &mut Sent| {
+            (sent.acks, sent.sequence) = (1, Some(Sequence { producer_id: 1, epoch: 0, base: 0 }));
+        };
+        let lost =
+            HistoryBuilder::new().send_as("q", 0, &[1], repeatable).acknowledged_to("q", 0, 1);
+        lost.send(0, &[2]).acknowledged(0, 0).log(&[2, 1]).passes();
     }
 
     #[test]

@@ -16,13 +16,6 @@ fn snapshots(env: &MemoryEnv) -> Vec<String> {
     files(env, ".checkpoint")
 }
 
-/// The controller writes its snapshots after it has answered.
-async fn settle() {
-    for _ in 0..50 {
-        tokio::task::yield_now().await;
-    }
-}
-
 #[tokio::test]
 async fn a_snapshot_is_written_when_enough_was_appended() {
     let env = memory_env();

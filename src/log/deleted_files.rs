@@ -1,0 +1,84 @@
+//! Removes the files of segments that retention or compaction have renamed to `.deleted`.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tracing::warn;
+
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::disk::Disk;
+use crate::log::segment::{FILE_KINDS, deleted_segment_path};
+use crate::types::Offset;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// After so many the files stay until the next start.
+const RETRIES_MAX: usize = 30;
+
+/// All files that the segments at `bases` may have had.
+pub fn paths(dir: &Path, bases: &[Offset]) -> Vec<PathBuf> {
+    let files = |&base: &Offset| FILE_KINDS.map(|kind| deleted_segment_path(dir, base, kind));
+    bases.iter().flat_map(files).collect()
+}
+
+/// Removes the files. Those that fail are tried again in the background, because they hold disk space.
+pub async fn remove<E: Env>(env: &E, paths: Vec<PathBuf>) {
+    let remaining = try_remove(env, paths).await;
+    if !remaining.is_empty() {
+        env.spawn("remove-segments", retry(env.clone(), remaining));
+    }
+}
+
+async fn retry<E: Env>(env: E, mut remaining: Vec<PathBuf>) {
+    for _ in 0..RETRIES_MAX {
+        env.clock().sleep(RETRY_INTERVAL).await;
+        remaining = try_remove(&env, remaining).await;
+        if remaining.is_empty() {
+            return;
+        }
+    }
+}
+
+/// Returns the files that remain.
+async fn try_remove<E: Env>(env: &E, paths: Vec<PathBuf>) -> Vec<PathBuf> {
+    let mut remaining = Vec::new();
+    for path in paths {
+        if let Err(error) = env.disk().remove_large(&path).await
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            if remaining.is_empty() {
+                warn!(path = %path.display(), %error, "cannot remove a deleted segment");
+            }
+            remaining.push(path);
+        }
+    }
+    remaining
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::memory::MemoryEnv;
+    use crate::env::memory::tests::settle;
+    use crate::env::tokio::TokioEnv;
+
+    #[tokio::test]
+    async fn a_file_that_fails_holds_up_no_other_and_is_removed_later() {
+        let real = TokioEnv::new(tokio::runtime::Handle::current());
+        let (env, clock) = MemoryEnv::with_manual_clock(real);
+        let files = paths(Path::new("/t-0"), &[Offset(0), Offset(7)]);
+        files.iter().for_each(|path| env.disk().put(path, vec![1]));
+        let (stuck, mut failures) = (files[1].clone(), 0..2);
+        env.disk().set_fault(move |path| {
+            (path == stuck && failures.next().is_some()).then_some(io::ErrorKind::Other)
+        });
+        let remaining = || files.iter().filter(|path| env.disk().contents(path).is_some()).count();
+        remove(&env, files.clone()).await;
+        for expected in [1, 1, 0] {
+            settle().await;
+            assert_eq!(remaining(), expected);
+            clock.advance(RETRY_INTERVAL);
+        }
+    }
+}

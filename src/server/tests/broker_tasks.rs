@@ -1,0 +1,95 @@
+//! Tasks of a broker in states that its clients cannot bring about at will.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::*;
+use crate::broker::registration::{self, RegisterError};
+use crate::controller::testing::TestController;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
+
+/// Has the controller take another process for this broker. Returns the registration of that process.
+async fn replace_registration(world: &World) -> BrokerRegistrationRequest {
+    let broker = &world.broker;
+    let known = broker.image().broker(broker.node()).unwrap().clone();
+    let other = BrokerRegistrationRequest {
+        cluster_id: Text::new(broker.cluster_id()),
+        log_dirs: known.directories.clone(),
+        listeners: known.endpoints.iter().map(registration::listener).collect(),
+        ..TestController::registration(9)
+    };
+    assert_eq!(broker.controller().handle(other.clone()).await.error_code, 0);
+    other
+}
+
+#[tokio::test]
+async fn a_broker_serves_only_when_it_has_applied_all_before_its_unfencing() {
+    let broker = World::start(&[]).await.broker;
+    let (name, replication_factor) = (Text::new("t"), 1);
+    let topic =
+        CreatableTopic { name, num_partitions: 100, replication_factor, ..Default::default() };
+    let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
+    // Both are committed at once, and this task runs while the broker opens the logs.
+    let serves_topic = tokio::spawn(async move {
+        let own = TestController::registration(1);
+        let (created, unfenced) =
+            tokio::join!(broker.controller().commit(request), registration::unfence(&broker, &own));
+        assert!(created.is_ok() && unfenced.is_ok());
+        broker.image().topic("t").is_some()
+    });
+    assert!(serves_topic.await.unwrap());
+}
+
+#[tokio::test]
+async fn a_shutdown_that_the_controller_refuses_is_not_asked_for_again() {
+    let world = World::start(&[]).await;
+    replace_registration(&world).await;
+    let refused = tokio::select! {
+    biased;
+           refused = registration::controlled_shutdown(&world.broker) => refused,
+           () = world.pass(SECOND) => panic!("it still asks"),
+       };
+    assert!(matches!(refused, Err(RegisterError::Refused(ErrorCode::StaleBrokerEpoch))));
+}
+
+#[tokio::test]
+async fn a_broker_whose_metadata_does_not_explain_a_refusal_pauses() {
+    let world = World::start(&[]).await;
+    // With this one as its own, the broker finds its incarnation in the metadata, and its epoch is stale.
+    let own = replace_registration(&world).await;
+    let (polls, broker) = (Arc::new(AtomicUsize::new(0)), world.broker.clone());
+    let counter = polls.clone();
+    world.env.spawn("unfence", async move {
+        let mut unfence = pin!(registration::unfence(&broker, &own));
+        let counted = poll_fn(|cx| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            unfence.as_mut().poll(cx)
+        });
+        counted.await.unwrap();
+    });
+    settle().await;
+    let before = polls.load(Ordering::Relaxed);
+    settle().await;
+    assert_eq!(polls.load(Ordering::Relaxed), before);
+    world.pass(SECOND).await;
+    assert!(polls.load(Ordering::Relaxed) > before, "it asks again");
+}
+
+#[tokio::test]
+async fn the_cleaner_leaves_the_space_of_the_reserve_alone() {
+    let world = compaction::world_with_dirty_log().await;
+    let (disk, full) = (world.env.disk(), io::ErrorKind::StorageFull);
+    let is_reserve = |path: &Path| path.to_string_lossy().contains(".ottla-reserve");
+    disk.set_fault(move |path| is_reserve(path).then_some(full));
+    world.broker.directories()[0].flusher.reserve().refill().unwrap_err();
+    let before = compaction::log_bytes(&world);
+    world.pass(30 * SECOND).await;
+    assert_eq!(compaction::log_bytes(&world), before);
+    disk.set_fault(|_| None);
+    world.pass(30 * SECOND).await;
+    assert!(compaction::log_bytes(&world) < before);
+}
