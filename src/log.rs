@@ -39,7 +39,7 @@ pub mod atomic_write;
 pub mod checkpoint;
 pub mod checkpoint_file;
 pub mod cleaner;
-mod deleted_files;
+pub mod deleted_files;
 pub mod deletion;
 pub mod epochs;
 pub mod flush_batch;

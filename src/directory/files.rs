@@ -18,6 +18,7 @@ use tracing::warn;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, Entry, Space};
+use crate::log::deleted_files;
 use crate::types::{BrokerEpoch, DirectoryId, NodeId, Uuid};
 
 use super::error::{DirectoryError, io_error, malformed, write_error};
@@ -181,8 +182,14 @@ impl<E: Env> DirectoryFiles<E> {
         let env = self.env.clone();
         self.env.spawn("remove-log", async move {
             env.clock().sleep(delay).await;
-            if let Err(error) = remove_log(env.disk(), &renamed).await {
-                warn!(path = %renamed.display(), %error, "cannot remove a deleted log");
+            for _ in 0..=deleted_files::RETRIES_MAX {
+                match remove_log(env.disk(), &renamed).await {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                        warn!(path = %renamed.display(), %error, "cannot remove a deleted log");
+                    }
+                    _ => return,
+                }
+                env.clock().sleep(deleted_files::RETRY_INTERVAL).await;
             }
         });
     }

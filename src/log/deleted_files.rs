@@ -12,9 +12,10 @@ use crate::env::disk::Disk;
 use crate::log::segment::{FILE_KINDS, deleted_segment_path};
 use crate::types::Offset;
 
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause after a removal that failed.
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// After so many the files stay until the next start.
-const RETRIES_MAX: usize = 30;
+pub const RETRIES_MAX: usize = 30;
 
 /// All files that the segments at `bases` may have had.
 pub fn paths(dir: &Path, bases: &[Offset]) -> Vec<PathBuf> {

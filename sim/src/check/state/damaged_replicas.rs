@@ -20,7 +20,9 @@ impl StateChecker {
         let (log, partition) = (Log { node, topic: topic.id, partition: 0 }, topic.partition(0)?);
         let has_peers = partition.isr.len() >= partition.replicas.len().max(2);
         let replica = &state.logs.get(&log)?.replica;
+        // In a relaxed topic crashes of the peers may leave this replica as the only complete one.
         if !has_peers
+            || !replica.flushes
             || !state.damaged.is_empty()
             || replica.deleted
             || end <= replica.latest_start()

@@ -32,11 +32,15 @@ pub fn recovered(
             false => known[0].1 = first,
         }
     }
-    // Compaction keeps the first batch of each epoch but 0. Without it a copy cannot know where that one began.
-    let first = batches.appended().find(|batch| batch.end > start);
-    if first.is_some_and(|batch| batch.epoch == LeaderEpoch(0) && batches.is_cleaned(batch.base)) {
+    // Compaction keeps the first batch of each epoch but 0, and that batch may lie below the start. Without it a
+    // copy cannot know where the epoch began.
+    let last_deleted = batches.appended().take_while(|batch| batch.end <= start).last();
+    if let Some(first) = batches.appended().find(|batch| batch.end > start)
+        && batches.is_cleaned(first.base)
+        && (first.epoch == LeaderEpoch(0) || last_deleted.is_some_and(|it| it.epoch == first.epoch))
+    {
         derived.remove(0);
-        known.retain(|(epoch, _)| *epoch > LeaderEpoch(0));
+        known.retain(|(epoch, _)| *epoch > first.epoch);
     }
     if known != derived {
         let evidence = format!(

@@ -26,7 +26,7 @@ pub struct Replica {
     pub dir: PathBuf,
     pub batches: Batches,
     /// Records count once they are synced; else when they are written.
-    flushes: bool,
+    pub flushes: bool,
     /// It did not always sync: what is committed may be lost with the power.
     pub without_flush: bool,
     /// What the process that runs has said.
