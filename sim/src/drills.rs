@@ -232,6 +232,8 @@ impl Drills {
             Drill::MetadataSegments => Box::pin(self.metadata_segments()),
             Drill::BusyController => Box::pin(self.busy_controller()),
             Drill::SlowDeletion => Box::pin(self.slow_deletion()),
+            Drill::LostMarker => Box::pin(self.lost_marker()),
+            Drill::TornTopicId => Box::pin(self.torn_topic_id()),
             Drill::DistantFollower => Box::pin(self.distant_follower()),
             Drill::FailedSyncs => Box::pin(self.failed_syncs()),
             Drill::TornTails => Box::pin(self.torn_tails()),

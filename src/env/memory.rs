@@ -18,6 +18,7 @@ use super::tokio::{TokioEnv, TokioTask};
 
 pub mod clock;
 pub mod net;
+#[cfg(test)]
 pub mod tests;
 
 #[derive(Clone)]

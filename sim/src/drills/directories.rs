@@ -6,15 +6,16 @@
 use std::path::{Path, PathBuf};
 
 use ottla::client::fetch::{FetchOptions, LATEST};
+use ottla::log::txn_index::AbortedTxn;
 use ottla::protocol::error::ErrorCode;
-use ottla::types::Offset;
+use ottla::types::{Offset, ProducerId};
 
 use super::{Drills, Outcome, PATIENCE_MS, SMALL_SEGMENTS, batch, expect, expect_code, text};
 use crate::check::state::image::{segment_path, segments};
 use crate::check::state::log_dir;
 use crate::disk::files_below;
 use crate::disk::volume::Volume;
-use crate::plan::DATA_DIR;
+use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::world::Kill;
 
 const THREE_VOTERS: &str = r#"{"leaderId":2,"leaderEpoch":7000,"votedId":-1,"data_version":0,
@@ -204,6 +205,41 @@ impl Drills {
         within!(self, PATIENCE_MS, self.world.is_serving(0));
         self.client(0).delete_topic(&self.topic).await.map_err(text)?;
         within!(self, 5000, !self.exists(&dir) && self.record_bytes() == 0);
+        self.start_watched(0, disk);
+        Ok(())
+    }
+
+    /// An entry of the transaction index is written before its marker. A start removes it if the marker is lost.
+    pub(super) async fn lost_marker(&mut self) -> Outcome {
+        self.create(&[0], &[]).await?;
+        self.fill(0, 1, 10).await?;
+        let disk = self.stopped(0).await?;
+        let (dir, mut volume) = (self.dir_of_log(&disk), disk.clone());
+        let last_segment = segment_path(&dir, *segments(&disk, &dir).last().ok_or("no segment")?);
+        let (index, first, last) = (last_segment.with_extension("txnindex"), Offset(0), Offset(1));
+        let entry = AbortedTxn { producer: ProducerId(1), first, last, last_stable_offset: last };
+        volume.put(&index, entry.encode().to_vec());
+        remove_files(&mut volume, dir.parent().ok_or("no log directory")?, ".kafka_cleanshutdown");
+        self.start_unwatched(0, volume);
+        within!(self, PATIENCE_MS, self.offset(0, LATEST).await == Some(last));
+        let is_kept = |volume: &Volume| volume.exists(&index) && !volume.get(&index).is_empty();
+        expect("the entry is kept", self.world.disk(0).with_volume(is_kept), false)?;
+        self.start_watched(0, disk);
+        Ok(())
+    }
+
+    /// A log of the same name was begun in the other directory, and a power cut has torn its topic id.
+    pub(super) async fn torn_topic_id(&mut self) -> Outcome {
+        self.create(&[0], &[]).await?;
+        self.fill(0, 1, 10).await?;
+        let disk = self.stopped(0).await?;
+        let (dir, mut volume) = (self.dir_of_log(&disk), disk.clone());
+        let other = if dir.starts_with(DATA_DIR) { SECOND_DIR } else { DATA_DIR };
+        let begun = Path::new(other).join(dir.file_name().ok_or("no name")?);
+        volume.create_dir_all(&begun).map_err(text)?;
+        volume.put(&begun.join("partition.metadata"), "version: 0\ntopic_");
+        self.start_unwatched(0, volume);
+        within!(self, PATIENCE_MS, self.first_batch(0, 0).await == Some(Offset(0)));
         self.start_watched(0, disk);
         Ok(())
     }

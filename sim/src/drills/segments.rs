@@ -187,6 +187,13 @@ impl Drills {
             remove_files(&mut volume, &dir, lost);
             self.start_unwatched(0, volume);
             within!(self, PATIENCE_MS, self.world.is_serving(0));
+            // A start may notice the damage. Otherwise the records before it are served.
+            let is_served = self.offset(0, LATEST).await.is_some();
+            expect(
+                "the first record",
+                self.first_batch(0, 0).await,
+                is_served.then_some(Offset(0)),
+            )?;
             for offset in 0..RECORDS {
                 let found =
                     [self.first_batch(0, offset).await, self.offset(0, first_ms + offset).await];

@@ -25,11 +25,10 @@ const COMPLAINT_LINES: usize = 40;
 const ROUNDS_MAX: usize = 20;
 
 /// Settings that make a mutant sooner than they slow it down.
-const PROFILE: [&str; 4] = [
+const PROFILE: [&str; 3] = [
     "profile.sim.package.ottla-sim.debug=false",
     "profile.sim.package.ottla.debug=false",
     "profile.sim.package.ottla.opt-level=1",
-    "profile.sim.package.ottla.codegen-units=256",
 ];
 
 /// What the compiler made of the copy.
@@ -179,7 +178,7 @@ impl Workshop {
 
     fn cargo(&self, verb: &str, target: &str) -> Command {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or("cargo".into()));
-        cargo.current_dir(self.tree()).env("CARGO_INCREMENTAL", "1");
+        cargo.current_dir(self.tree());
         cargo.args([verb, "--quiet", "--message-format", "json"]);
         cargo.arg("--target-dir").arg(self.dir.join(target));
         cargo

@@ -70,6 +70,8 @@ pub enum Drill {
     MetadataSegments,
     BusyController,
     SlowDeletion,
+    LostMarker,
+    TornTopicId,
     DistantFollower,
     MixedGroup,
     CompactionLimits,
@@ -86,7 +88,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 64] = [
+    const ALL: [Drill; 66] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -142,6 +144,8 @@ impl Drill {
         Drill::MetadataSegments,
         Drill::BusyController,
         Drill::SlowDeletion,
+        Drill::LostMarker,
+        Drill::TornTopicId,
         Drill::DistantFollower,
         Drill::MixedGroup,
         Drill::CompactionLimits,
@@ -171,6 +175,7 @@ impl Drill {
             {
                 false
             }
+            Drill::TornTopicId => plan.nodes.len() == 1 && plan.has_second_dir(),
             Drill::FailingMove => plan.has_second_dir(),
             Drill::CoordinatorMoves => plan.has_second_dir() && !plan.members.is_empty(),
             Drill::FailureAfterMove => plan.has_second_dir(),
@@ -200,6 +205,7 @@ impl Drill {
             | Drill::MetadataSegments
             | Drill::BusyController
             | Drill::SlowDeletion
+            | Drill::LostMarker
             | Drill::MixedGroup
             | Drill::CompactionLimits
             | Drill::DamagedSegments

@@ -59,6 +59,12 @@ fn check_real_time_order(
     Ok(())
 }
 
+/// A batch with acks=1 may be lost with its leader. If it was sent more than once, as producers with sequences
+/// do on purpose, a later copy may land at the offset that was acknowledged.
+fn may_have_come_again(batch: &Batch) -> bool {
+    batch.acks == 1 && (batch.attempts > 1 || batch.sequence.is_some())
+}
+
 fn floors(tables: &HistoryIndex, log: &Log, copies: &[BatchCopy]) -> Vec<OffsetFloor> {
     let end_told = |&place: &usize| match *tables.what(place) {
         HistoryEvent::Read { high_watermark, .. } => {
@@ -72,13 +78,11 @@ fn floors(tables: &HistoryIndex, log: &Log, copies: &[BatchCopy]) -> Vec<OffsetF
     let mut floors: Vec<OffsetFloor> = log.entries.iter().filter_map(end_told).collect();
     for copy in copies {
         let batch = &tables.batches[copy.batch];
-        // One that was acknowledged elsewhere and is lost says nothing. Nor does one with acks=1 that was sent
-        // more than once: after its loss another copy may land at the same offset.
-        let may_be_repeated = batch.attempts > 1 || batch.sequence.is_some();
+        // One that was acknowledged elsewhere and is lost says nothing.
         if let (BatchOutcome::Acknowledged { base: Some(base), .. }, Some(place)) =
             (batch.outcome, batch.resolved)
             && base == copy.base
-            && !(batch.acks == 1 && may_be_repeated)
+            && !may_have_come_again(batch)
         {
             floors.push(OffsetFloor { offset: base + batch.records.len() as i64, place });
         }
@@ -113,7 +117,9 @@ fn check_send_order(
         if let (Some(first), BatchOutcome::Acknowledged { base, .. }) = (first, batch.outcome) {
             let base = base.unwrap_or(first.base);
             // One that is not where it was acknowledged is lost, and says nothing.
-            if copies.binary_search(&BatchCopy { batch: index, base }).is_ok() {
+            if copies.binary_search(&BatchCopy { batch: index, base }).is_ok()
+                && !may_have_come_again(batch)
+            {
                 last.insert(batch.process, (batch, base));
             }
         }

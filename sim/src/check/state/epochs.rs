@@ -34,10 +34,9 @@ pub fn recovered(
     }
     // Compaction keeps the first batch of each epoch but 0, and that batch may lie below the start. Without it a
     // copy cannot know where the epoch began.
-    let last_deleted = batches.appended().take_while(|batch| batch.end <= start).last();
     if let Some(first) = batches.appended().find(|batch| batch.end > start)
         && batches.is_cleaned(first.base)
-        && (first.epoch == LeaderEpoch(0) || last_deleted.is_some_and(|it| it.epoch == first.epoch))
+        && (first.epoch == LeaderEpoch(0) || start > Offset(0))
     {
         derived.remove(0);
         known.retain(|(epoch, _)| *epoch > first.epoch);
