@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::*;
 use crate::broker::registration::{self, RegisterError};
 use crate::controller::testing::TestController;
+use crate::log::deleted_files;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
 
@@ -49,10 +50,10 @@ async fn a_shutdown_that_the_controller_refuses_is_not_asked_for_again() {
     let world = World::start(&[]).await;
     replace_registration(&world).await;
     let refused = tokio::select! {
-    biased;
-           refused = registration::controlled_shutdown(&world.broker) => refused,
-           () = world.pass(SECOND) => panic!("it still asks"),
-       };
+        biased;
+        refused = registration::controlled_shutdown(&world.broker) => refused,
+        () = world.pass(SECOND) => panic!("it still asks"),
+    };
     assert!(matches!(refused, Err(RegisterError::Refused(ErrorCode::StaleBrokerEpoch))));
 }
 
@@ -92,4 +93,19 @@ async fn the_cleaner_leaves_the_space_of_the_reserve_alone() {
     disk.set_fault(|_| None);
     world.pass(30 * SECOND).await;
     assert!(compaction::log_bytes(&world) < before);
+}
+
+#[tokio::test]
+async fn a_deleted_log_whose_removal_fails_is_removed_later() {
+    let world = World::start(&[]).await;
+    let (disk, log) = (world.env.disk(), Path::new("/disk/data/t-0.1-delete"));
+    disk.put(&log.join("records"), vec![1]);
+    let is_there = || disk.paths().iter().any(|path| path.starts_with(log));
+    disk.set_fault(move |path| path.starts_with(log).then_some(io::ErrorKind::Other));
+    world.broker.directories()[0].files.remove_log_later(log.into(), Duration::ZERO);
+    world.pass(SECOND).await;
+    assert!(is_there());
+    disk.set_fault(|_| None);
+    world.pass(deleted_files::RETRY_INTERVAL).await;
+    assert!(!is_there());
 }
