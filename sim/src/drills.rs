@@ -185,6 +185,7 @@ impl Drills {
             Drill::UncleanElection => Box::pin(self.unclean_election()),
             Drill::ControllerFailover => Box::pin(self.controller_failover()),
             Drill::PowerCutOfAll => Box::pin(self.power_cut_of_all()),
+            Drill::PowerCutOfLeader => Box::pin(self.power_cut_of_leader()),
             Drill::Unregistration => Box::pin(self.unregistration()),
             Drill::WrongPeers => Box::pin(self.wrong_peers()),
             Drill::StaleClient => Box::pin(self.stale_client()),

@@ -172,6 +172,7 @@ impl<E: Env> Broker<E> {
                 self.quarantine_stray_logs(std::mem::take(&mut places), &image).await;
             }
             self.recently_fenced().on_image(&self.image(), &image, clock.now());
+            self.abort_calls_to_fenced(&image);
             publisher.publish(image.clone());
             if delta.begins_leader_epoch_of(self.node) {
                 self.leadership_gained.send_replace(Some(clock.now()));
@@ -179,6 +180,18 @@ impl<E: Env> Broker<E> {
             self.forget_offsets(&delta);
             self.follow_coordinators(&image);
             self.env.probe(|| probe::Event::MetadataPublished { end });
+        }
+    }
+
+    /// Ends the calls to brokers that were fenced, removed or restarted since the published image. Fetches
+    /// and transaction markers would otherwise wait for a dead connection, and all later ones behind them.
+    fn abort_calls_to_fenced(&self, next: &MetadataImage) {
+        for broker in self.image().brokers_alive() {
+            if next.broker(broker.id).is_none_or(|now| now.fenced || now.epoch != broker.epoch)
+                && let Some(address) = self.leader_address(broker.id)
+            {
+                self.quorum.pool().abort_calls(&address);
+            }
         }
     }
 

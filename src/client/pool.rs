@@ -5,8 +5,11 @@
 //! after an error.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+
+use tokio::sync::Notify;
 
 use super::connection::Connection;
 use super::{CallError, ClientOptions};
@@ -26,11 +29,16 @@ pub struct ConnectionPool<E: Env> {
 struct Shared<E: Env> {
     env: E,
     options: ClientOptions,
-    slots: Mutex<BTreeMap<(Address, &'static str), Slot<E>>>,
+    slots: Mutex<Slots<E>>,
 }
 
-/// `None` before the first call, and after a failed one.
-type Slot<E> = Arc<tokio::sync::Mutex<Option<Connection<E>>>>;
+type Slots<E> = BTreeMap<(Address, &'static str), Arc<Slot<E>>>;
+
+struct Slot<E: Env> {
+    /// `None` before the first call, and after a failed one.
+    connection: tokio::sync::Mutex<Option<Connection<E>>>,
+    aborted: Notify,
+}
 
 impl<E: Env> Clone for ConnectionPool<E> {
     fn clone(&self) -> ConnectionPool<E> {
@@ -56,7 +64,7 @@ impl<E: Env> ConnectionPool<E> {
         let Shared { env, options, .. } = &*self.shared;
         let slot = self.slot(to, purpose);
         let exchange = async {
-            let mut place = slot.lock().await;
+            let mut place = slot.connection.lock().await;
             // The peer closes a connection that is idle for long, and may have restarted since.
             place.take_if(Connection::is_closed);
             // The connection is put back only after its response was read. Otherwise the next call would
@@ -70,11 +78,30 @@ impl<E: Env> ConnectionPool<E> {
             Ok(answer)
         };
         let timed_out = CallError::TimedOut { api: R::API, limit };
-        env.clock().timeout(limit, exchange).await.unwrap_or(Err(timed_out))
+        tokio::select! {
+            biased;
+            answer = env.clock().timeout(limit, exchange) => answer.unwrap_or(Err(timed_out)),
+            () = slot.aborted.notified() => {
+                Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the node is gone").into())
+            }
+        }
     }
 
-    fn slot(&self, to: &Address, purpose: &'static str) -> Slot<E> {
-        let mut slots = self.shared.slots.lock().expect("nothing panics while it holds the slots");
-        slots.entry((to.clone(), purpose)).or_default().clone()
+    /// Fails the calls that wait for this address. To be called when the process there is known to be gone:
+    /// a machine that lost its power has closed no connection, so they would wait until their limit.
+    pub fn abort_calls(&self, to: &Address) {
+        for (_, slot) in self.slots().iter().filter(|((address, _), _)| address == to) {
+            slot.aborted.notify_waiters();
+        }
+    }
+
+    fn slot(&self, to: &Address, purpose: &'static str) -> Arc<Slot<E>> {
+        let unused =
+            || Arc::new(Slot { connection: tokio::sync::Mutex::default(), aborted: Notify::new() });
+        self.slots().entry((to.clone(), purpose)).or_insert_with(unused).clone()
+    }
+
+    fn slots(&self) -> MutexGuard<'_, Slots<E>> {
+        self.shared.slots.lock().expect("nothing panics while it holds the slots")
     }
 }

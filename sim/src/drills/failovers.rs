@@ -157,6 +157,27 @@ impl Drills {
         Ok(())
     }
 
+    /// A machine that lost its power has closed no connection. When it leads again, its follower must not
+    /// still wait for a response of the former process.
+    pub(super) async fn power_cut_of_leader(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.create(&[leader, follower], &[]).await?;
+        self.fill(leader, 1, 10).await?;
+        // The next fetch is waiting at the leader by then.
+        self.sleep(200).await;
+        let epoch_of_leader = |drills: &Drills| drills.checker.image().active_epoch(id_of(leader));
+        let before = epoch_of_leader(self);
+        self.world.kill(leader, Kill::Power(SurvivingWrites::Scattered));
+        self.world.start(leader);
+        within!(self, PATIENCE_MS, epoch_of_leader(self).is_some_and(|it| Some(it) != before));
+        within!(self, PATIENCE_MS, self.world.is_serving(leader));
+        self.client(follower).delete_topic(&self.topic).await.map_err(text)?;
+        self.topic = "AfterPowerCut".into();
+        self.create(&[leader, follower], &[]).await?;
+        within!(self, 3 * PROMPT_MS, self.takes_records(leader).await);
+        expect("size of the in-sync set", self.partition().isr.len(), 2)
+    }
+
     /// A dead broker is listed for a moment after its partitions have moved. It can be removed, and come back.
     pub(super) async fn unregistration(&mut self) -> Outcome {
         let [dead, other] = self.two_brokers();

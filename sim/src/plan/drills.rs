@@ -34,6 +34,7 @@ pub enum Drill {
     UncleanElection,
     ControllerFailover,
     PowerCutOfAll,
+    PowerCutOfLeader,
     Unregistration,
     WrongPeers,
     StaleClient,
@@ -88,7 +89,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 66] = [
+    const ALL: [Drill; 67] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -108,6 +109,7 @@ impl Drill {
         Drill::UncleanElection,
         Drill::ControllerFailover,
         Drill::PowerCutOfAll,
+        Drill::PowerCutOfLeader,
         Drill::Unregistration,
         Drill::WrongPeers,
         Drill::StaleClient,
@@ -171,6 +173,7 @@ impl Drill {
             | Drill::FailingTruncation
             | Drill::FailingDeletion
             | Drill::FailingMove
+            | Drill::PowerCutOfLeader
                 if is_relaxed =>
             {
                 false
