@@ -297,6 +297,10 @@ impl NodeDisk {
         let _ = self.state().volume.remove(path);
     }
 
+    pub fn put_empty_file(&self, path: &Path) {
+        self.state().volume.put(path, "");
+    }
+
     /// How often what was not synced may have been lost: with the power, or because a process was
     /// told of an error and gave it up.
     pub fn losses(&self) -> u64 {

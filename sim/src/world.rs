@@ -54,10 +54,11 @@ struct Node {
     clock: NodeClock,
     disk: NodeDisk,
     incarnations: u64,
-    /// The last fault that ended a process here, and the number of starts since then. They key the
-    /// random numbers of the next process, so that earlier faults have no influence on it.
+    /// The last fault that ended a process here, and the number of starts after each one. They key the
+    /// random numbers of the next process, so that other faults have no influence on it. No key is used twice:
+    /// a new disk would get the directory id of a former one.
     last_fault_id: u64,
-    starts: u64,
+    starts: BTreeMap<u64, u64>,
     /// The process that runs.
     process: Option<NodeHandle>,
     /// When it was started, or resumed after a pause.
@@ -125,7 +126,7 @@ impl World {
             disk,
             incarnations: 0,
             last_fault_id: 0,
-            starts: 0,
+            starts: BTreeMap::new(),
             process: None,
             runs_since: Duration::ZERO,
             serving: Arc::default(),
@@ -150,8 +151,9 @@ impl World {
         let name = format!("{}.{incarnation}", state.name);
         let host = Handle::current().create_node().name(name).build();
         state.process = Some(host.clone());
-        let key = state.last_fault_id << 16 | state.starts;
-        state.starts += 1;
+        let starts = state.starts.entry(state.last_fault_id).or_default();
+        let key = state.last_fault_id << 16 | *starts;
+        *starts += 1;
         let prng = |subsystem| Prng::stream(self.seed, subsystem, node as u64, 1 + key);
         state.disk.set_prng(prng(Subsystem::Disk));
         self.network.power_on(node);
@@ -188,7 +190,7 @@ impl World {
     pub fn kill(&self, node: usize, how: Kill) {
         let (cause, starts) = {
             let state = &self.nodes()[node];
-            (state.last_fault_id, state.starts)
+            (state.last_fault_id, state.starts.get(&state.last_fault_id).copied().unwrap_or(0))
         };
         let fate = Prng::stream(self.seed, Subsystem::Fault, cause, 1 + starts);
         self.kill_with(node, how, cause, fate);
@@ -198,9 +200,7 @@ impl World {
     pub fn kill_with(&self, node: usize, how: Kill, cause: u64, mut fate: Prng) {
         let mut nodes = self.nodes();
         let state = &mut nodes[node];
-        if state.last_fault_id != cause {
-            (state.last_fault_id, state.starts) = (cause, 0);
-        }
+        state.last_fault_id = cause;
         self.record(&state.name, TraceEvent::Kill(format!("{how:?}")));
         let host = state.process.take();
         match how {

@@ -1,4 +1,5 @@
-//! Removes the files of segments that retention or compaction have renamed to `.deleted`.
+//! Removes files that are not needed any more: segments that retention or compaction have renamed to `.deleted`,
+//! and old snapshots of the metadata.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -49,7 +50,7 @@ async fn try_remove<E: Env>(env: &E, paths: Vec<PathBuf>) -> Vec<PathBuf> {
             && error.kind() != io::ErrorKind::NotFound
         {
             if remaining.is_empty() {
-                warn!(path = %path.display(), %error, "cannot remove a deleted segment");
+                warn!(path = %path.display(), %error, "cannot remove a file that is not needed");
             }
             remaining.push(path);
         }

@@ -24,7 +24,9 @@ impl LogSummary<'_> {
     /// Compares the log of a replica that ends at `offset`, with a last record of `last_epoch`.
     pub fn check_fetch(&self, offset: Offset, last_epoch: LeaderEpoch) -> FetchCheck {
         let start = self.start;
-        if let (Some(first), Some(latest)) = (self.snapshots.first(), self.snapshots.last()) {
+        // The log start moves before the older snapshots are deleted, and these say nothing of the record before it.
+        let first = self.snapshots.iter().find(|snapshot| snapshot.end >= start);
+        if let (Some(first), Some(latest)) = (first, self.snapshots.last()) {
             let needs_snapshot = match offset {
                 Offset(0) => latest.end > Offset(0),
                 _ => {
@@ -74,6 +76,20 @@ mod tests {
             let log = LogSummary { epochs: &epochs, snapshots: &[id], start: end, end };
             let needs_it = log.check_fetch(Offset(0), epoch) == FetchCheck::NeedsSnapshot(id);
             assert_eq!(needs_it, end > Offset(0));
+        }
+    }
+
+    #[test]
+    fn a_snapshot_below_the_log_start_does_not_vouch_for_a_diverged_replica() {
+        let (start, mut epochs) = (Offset(7), LeaderEpochs::default());
+        epochs.assign(LeaderEpoch(2), start);
+        let older = SnapshotId { end: Offset(5), epoch: LeaderEpoch(1) };
+        let latest = SnapshotId { end: start, epoch: LeaderEpoch(2) };
+        let log =
+            LogSummary { epochs: &epochs, snapshots: &[older, latest], start, end: Offset(9) };
+        for offset in [start, Offset(8)] {
+            assert_eq!(log.check_fetch(offset, older.epoch), FetchCheck::NeedsSnapshot(latest));
+            assert_eq!(log.check_fetch(offset, latest.epoch), FetchCheck::Agrees);
         }
     }
 

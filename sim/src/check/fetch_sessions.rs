@@ -79,11 +79,11 @@ impl SessionChecker {
                         "{place:?} is answered to request {epoch} of session {id}, and has no news: {data:?}"
                     ));
                 }
-                // Deleted while the fetch waited, it ends the wait; deleted before, it does not.
-                has_reason |= has_records
-                    || has_redirect
-                    || (now.code != 0
-                        && !(now.is_unknown() && told.is_some_and(|told| told.is_unknown())));
+                // Deleted while the fetch waited, it ends the wait; deleted before, it does not. A topic that the
+                // broker has come to know since the last answer has another code when it is deleted.
+                let was_unknown =
+                    now.is_unknown() && told.is_some_and(|told| told.code == now.code);
+                has_reason |= has_records || has_redirect || (now.code != 0 && !was_unknown);
                 *told = Some(now);
             }
         }

@@ -78,6 +78,36 @@ impl Drills {
         self.restart_with(&[]).await
     }
 
+    /// Deleted files that cannot be removed at first do not keep their disk space until the next start.
+    pub(super) async fn failing_removals(&mut self) -> Outcome {
+        let configs = [&SMALL_SEGMENTS[..], &[("file.delete.delay.ms", "3000")]].concat();
+        self.restart_with(&FREQUENT_RETENTION).await?;
+        self.create(&[0], &configs).await?;
+        self.fill(0, RECORDS as usize, 1000).await?;
+        let dir = self.world.disk(0).with_volume(|volume| self.dir_of_log(volume));
+        let mut client = self.client(0);
+        let topic = client.topic(&self.topic).await.map_err(text)?;
+        client.delete_records(&topic, 0, Some(Offset(RECORDS - 1))).await.map_err(text)?;
+        self.fail_removal(&dir, |name| name.ends_with(".log.deleted")).await?;
+        client.delete_topic(&self.topic).await.map_err(text)?;
+        let is_deleted = |name: &str| name.starts_with(&topic.name) && name.ends_with("-delete");
+        self.fail_removal(dir.parent().ok_or("no log directory")?, is_deleted).await?;
+        self.restart_with(&[]).await
+    }
+
+    /// Waits for an entry of `dir`, lets its first removal fail, and waits until it is gone.
+    async fn fail_removal(&self, dir: &Path, is_meant: impl Fn(&str) -> bool) -> Outcome {
+        let disk = self.world.disk(0);
+        let find = || {
+            let entries = disk.with_volume(|volume| volume.list(dir)).ok()?;
+            entries.iter().find(|entry| is_meant(&entry.name)).map(|entry| dir.join(&entry.name))
+        };
+        within!(self, PATIENCE_MS, find().is_some());
+        disk.arm(Fault::FailRemove, find().as_deref(), self.prng.fork(1));
+        within!(self, 20_000, find().is_none());
+        Ok(())
+    }
+
     /// A log moves to the other directory: slowly, so that it can be watched, and back with an error.
     pub(super) async fn failing_move(&mut self) -> Outcome {
         let node = self.any_broker();

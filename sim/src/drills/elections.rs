@@ -1,14 +1,24 @@
 //! Drills with the quorum of the controllers.
 
+use std::path::Path;
+
+use ottla::directory::name::METADATA_LOG;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use ottla::protocol::messages::update_features_request::{FeatureUpdateKey, UpdateFeaturesRequest};
+use ottla::quorum::raft::messages::{FetchCheck, FetchRequest};
+use ottla::quorum::snapshot::SnapshotId;
+use ottla::quorum::voters::ReplicaKey;
+use ottla::quorum::wire;
+use ottla::types::{NodeId, Offset};
 
 use super::options::{SAFE_DOWNGRADE, UPGRADE};
 use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, expect_code, text};
+use crate::broker::CLUSTER_ID;
 use crate::check::state::replication::id_of;
 use crate::net::link::LinkFault;
+use crate::plan::DATA_DIR;
 use crate::plan::fault::ReplicatedLog;
 use crate::workload::voters;
 use crate::world::Kill;
@@ -72,6 +82,42 @@ impl Drills {
             took_ms.push(self.replace_controller(resigns).await?);
         }
         self.set_sync_ms(&controllers, None);
+        Ok(())
+    }
+
+    /// A replica with a record of the former leader where the new one has its own gets no records, also not while
+    /// the leader deletes the log up to there.
+    pub(super) async fn diverged_replica(&mut self) -> Outcome {
+        let former = self.controller();
+        self.world.kill(former, Kill::Process);
+        within!(self, PATIENCE_MS, self.controller() != former);
+        let (leader, begun_ms) = (self.controller(), self.now_ms());
+        self.set_sync_ms(&[leader], Some(50));
+        self.world.start(former);
+        let dir = Path::new(DATA_DIR).join(METADATA_LOG);
+        while self.now_ms() - begun_ms < 8000 {
+            self.sleep(10).await;
+            let files = self.world.disk(leader).with_volume(|it| it.list(&dir)).map_err(text)?;
+            let ids: Vec<_> = files.iter().filter_map(|it| SnapshotId::parse(&it.name)).collect();
+            let [older, next, ..] = ids[..] else { continue };
+            if older.epoch == next.epoch {
+                continue;
+            }
+            let fetch = FetchRequest {
+                id: 0,
+                replica: ReplicaKey { id: NodeId(77), directory: None },
+                epoch: next.epoch,
+                offset: next.end,
+                last_epoch: older.epoch,
+                high_watermark: Offset(0),
+            };
+            let request = wire::fetch_request(CLUSTER_ID, &fetch, (0, 1000));
+            let response = self.call_at(Target::controller(leader), &request).await?;
+            let fetched = wire::read_fetch_response(response).ok_or("no partition")?.result;
+            let agrees = fetched.is_ok_and(|fetched| fetched.check == FetchCheck::Agrees);
+            expect(&format!("{next} continues epoch {}", older.epoch.0), agrees, false)?;
+        }
+        self.set_sync_ms(&[leader], None);
         Ok(())
     }
 

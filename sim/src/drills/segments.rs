@@ -81,6 +81,9 @@ impl Drills {
 
         self.start_watched(0, disk);
         within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
+        // As if an earlier cleaning had failed to remove it.
+        let leftover = segment_path(first.parent().ok_or("no log")?, Offset(1));
+        self.world.disk(0).put_empty_file(&leftover.with_extension("log.cleaned"));
         let begun_ms = self.now_ms();
         self.set_topic_option(0, "min.cleanable.dirty.ratio", "0.5").await?;
         while self.first_batch(0, 0).await != Some(Offset(1)) {
@@ -94,6 +97,27 @@ impl Drills {
         // Reads that have begun may still open the old files.
         expect("the old segment is still there", self.record_bytes() > 20 * BYTES as u64, true)?;
         within!(self, 6000, self.record_bytes() < 11 * BYTES as u64);
+        self.restart_with(&[]).await
+    }
+
+    /// A segment begins at the recovery point, and the process dies before the next checkpoint. No later checkpoint
+    /// knows of its producer snapshot, so the start must sync it.
+    pub(super) async fn crash_after_roll(&mut self) -> Outcome {
+        self.restart_with(&[("log.flush.offset.checkpoint.interval.ms", "20000")]).await?;
+        self.create(&[0], &[("segment.ms", "1000000")]).await?;
+        for after_ms in [0, 2_000_000] {
+            self.sleep(if after_ms > 0 { 25_000 } else { 0 }).await;
+            let records = batch(None, self.world.clock(0).wall_ms() + after_ms, 10);
+            expect_code("Produce", self.send(0, 0, records).await?.error_code, ErrorCode::None)?;
+        }
+        self.world.kill(0, Kill::Process);
+        self.world.start(0);
+        within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
+        let is_unsynced = self.world.disk(0).with_volume(|volume| {
+            let snapshot = segment_path(&self.dir_of_log(volume), Offset(1));
+            volume.has_unsynced_writes(&snapshot.with_extension("snapshot"))
+        });
+        expect("the snapshot is unsynced", is_unsynced, false)?;
         self.restart_with(&[]).await
     }
 

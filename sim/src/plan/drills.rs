@@ -47,6 +47,7 @@ pub enum Drill {
     RareRequests,
     CoordinatorMoves,
     QuickElections,
+    DivergedReplica,
     VoterRemoval,
     CommitLatency,
     LaggingFollower,
@@ -67,6 +68,8 @@ pub enum Drill {
     FailingTruncation,
     FailingDeletion,
     FailingMove,
+    FailingRemovals,
+    CrashAfterRoll,
     WithoutElr,
     MetadataSegments,
     BusyController,
@@ -89,7 +92,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 67] = [
+    const ALL: [Drill; 70] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -122,6 +125,7 @@ impl Drill {
         Drill::RareRequests,
         Drill::CoordinatorMoves,
         Drill::QuickElections,
+        Drill::DivergedReplica,
         Drill::VoterRemoval,
         Drill::CommitLatency,
         Drill::LaggingFollower,
@@ -142,6 +146,8 @@ impl Drill {
         Drill::FailingTruncation,
         Drill::FailingDeletion,
         Drill::FailingMove,
+        Drill::FailingRemovals,
+        Drill::CrashAfterRoll,
         Drill::WithoutElr,
         Drill::MetadataSegments,
         Drill::BusyController,
@@ -213,6 +219,8 @@ impl Drill {
             | Drill::CompactionLimits
             | Drill::DamagedSegments
             | Drill::FailingDeletion
+            | Drill::FailingRemovals
+            | Drill::CrashAfterRoll
             | Drill::ManyPartitions => plan.nodes.len() == 1,
             Drill::RetryAfterRetention | Drill::DerivedFilesLost => {
                 plan.nodes.len() == 1 && !plan.options.contains_key("producer.id.expiration.ms")
@@ -223,7 +231,9 @@ impl Drill {
             }
             Drill::UncleanCancellation => has_spares && plan.brokers().count() >= 3,
             Drill::DirectoryFailure => has_spares && plan.has_second_dir(),
-            Drill::ControllerFailover | Drill::QuickElections => plan.controllers().count() >= 3,
+            Drill::ControllerFailover | Drill::QuickElections | Drill::DivergedReplica => {
+                plan.controllers().count() >= 3
+            }
             // A shorter session may end while the quorum elects its leader.
             Drill::PowerCutOfAll => {
                 // And the records of relaxed topics must be kept.

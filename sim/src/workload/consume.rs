@@ -15,6 +15,7 @@ use ottla::client::{CallError, Client, Topic};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use ottla::protocol::records::batch::Batch;
 use ottla::protocol::wire::Text;
 use ottla::types::{NodeId, Offset, TopicId};
@@ -335,21 +336,33 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
         partition: u32,
         timestamp: i64,
     ) -> Result<Option<OffsetAndTimestamp>, CallError> {
+        self.check_incarnation(topic, partition).await?;
         let asked = self.workload.now();
         let found = self.client.list_offset(topic, partition, timestamp).await?;
-        let index = self.workload.plan.topics.iter().position(|other| other.name == topic.name);
-        if index.is_some_and(|index| self.workload.plan.is_deleted(index))
-            && self.client.topic(&topic.name).await?.id != topic.id
-        {
-            self.needs_refresh = true;
-            return Err(CallError::IncompleteResponse);
-        }
+        self.check_incarnation(topic, partition).await?;
         let (offset, found_ms) =
             (found.map(|found| found.offset.0), found.and_then(|found| found.timestamp_ms));
         let topic = topic_label(topic);
         let listed = HistoryEvent::Listed { topic, partition, timestamp, offset, found_ms, asked };
         self.workload.add(self.name, listed);
         Ok(found)
+    }
+
+    /// Fails if the name is another topic's at the leader. What other brokers know may be older or newer.
+    async fn check_incarnation(&mut self, topic: &Topic, partition: u32) -> Result<(), CallError> {
+        let index = self.workload.plan.topics.iter().position(|other| other.name == topic.name);
+        if !index.is_some_and(|index| self.workload.plan.is_deleted(index)) {
+            return Ok(());
+        }
+        let named =
+            MetadataRequestTopic { name: Some(Text::new(&topic.name)), ..Default::default() };
+        let (topics, allow_auto_topic_creation) = (Some(vec![named]), false);
+        let request = MetadataRequest { topics, allow_auto_topic_creation, ..Default::default() };
+        let leader = topic.leaders.get(partition as usize).copied().flatten();
+        let response = self.client.call(leader, &request).await?;
+        let is_same = response.topics.first().is_some_and(|found| found.topic_id == topic.id);
+        self.needs_refresh |= !is_same;
+        is_same.then_some(()).ok_or(CallError::IncompleteResponse)
     }
 
     /// Seeks in every partition.

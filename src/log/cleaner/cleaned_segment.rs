@@ -158,6 +158,7 @@ impl<E: Env> CleanedSegment<E> {
         if self.bases.len() == 1 && !self.has_rewritten && self.size == self.old_bytes {
             return Ok(false);
         }
+        self.remove_leftovers().map_err(WriteError::of_write)?;
         self.index.add_time();
         let pending = self.index.pending();
         let mut files = vec![self.log.clone()];
@@ -182,8 +183,17 @@ impl<E: Env> CleanedSegment<E> {
         Ok(true)
     }
 
-    /// Removes the files. If some cannot be removed, the next start removes them, or the next cleaning
-    /// overwrites them.
+    /// Removes what earlier cleanings could not. Beside any `.cleaned` file, a start takes the `.swap` files for
+    /// incomplete and removes them, although the old segments may be gone by then.
+    fn remove_leftovers(&self) -> io::Result<()> {
+        let (own, entries) = (self.path(FileKind::Log), self.env.disk().list(&self.dir)?);
+        let cleaned = entries.iter().filter(|entry| entry.name.ends_with(".cleaned"));
+        let mut others =
+            cleaned.map(|entry| self.dir.join(&entry.name)).filter(|path| *path != own);
+        others.try_for_each(|path| listing::remove_if_exists(&self.env, &path))
+    }
+
+    /// Removes the files. Those that cannot be removed now go before the next replacement, or at the next start.
     pub fn discard(&self) {
         for kind in KINDS {
             let _ = listing::remove_if_exists(&self.env, &self.path(kind));

@@ -318,6 +318,13 @@ impl<E: Env> Opening<'_, E> {
         Ok(())
     }
 
+    /// A segment that begins at the recovery point may have been begun after the checkpoint. Then nobody has
+    /// synced its snapshot.
+    pub(super) async fn sync_snapshot(&self, base: Offset) -> io::Result<()> {
+        let path = segment_path(self.dir, base, FileKind::Snapshot);
+        self.sync(&[self.env.disk().open(&path, Open::Existing)?]).await
+    }
+
     /// A log that ends before its durable end has lost synced records, unless they were deleted. An invalid
     /// batch below the recovery point was synced, too.
     fn check_undamaged(&self, last: &LoadedSegment) -> Result<(), OpenError> {

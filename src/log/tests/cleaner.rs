@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::log::cleaner::throttle::Throttle;
 use crate::log::cleaner::{CleanError, CleanerOptions};
-use crate::log::segment::{FileKind, segment_path};
+use crate::log::segment::{FileKind, cleaned_segment_path, segment_path};
 use crate::log::write_error::WriteError;
 use crate::protocol::records::control::ControlType;
 
@@ -253,6 +253,24 @@ fn the_power_may_go_at_any_moment_of_a_cleaning_and_of_the_start_after_it() {
                     assert_eq!(latest(&log, Offset(0)).await, written.expected(0));
                 }
             }
+        }
+    });
+}
+
+#[test]
+fn a_file_that_an_earlier_cleaning_could_not_remove_costs_no_segment_after_a_power_loss() {
+    run(async {
+        let env = memory();
+        let mut written = Written::new(&env).await;
+        written.fill().await;
+        let known = known(&written.log);
+        let leftover = cleaned_segment_path(Path::new(DIR), Offset(0), FileKind::Snapshot);
+        env.disk().put(&leftover, vec![]);
+        env.disk().record_power_losses(1);
+        clean(&mut written.log, 0).await.unwrap();
+        for lost in env.disk().power_losses() {
+            let (log, _) = open(&env.with_disk(lost), &compacted(), known).await.unwrap();
+            written.check(&log).await;
         }
     });
 }

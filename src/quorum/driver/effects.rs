@@ -249,7 +249,8 @@ impl<E: Env> Shared<E> {
         probes::snapshot_written(&self.env, snapshot);
         info!(%snapshot, "the metadata log continues from a snapshot of the leader");
         let replaced: Vec<_> = replaced.into_iter().filter(|id| *id != snapshot).collect();
-        self.remove_snapshots(&replaced).await
+        self.remove_snapshots(&replaced).await;
+        Ok(())
     }
 
     /// Waits until a truncation is durable. Before that, removed records could appear again after a crash.

@@ -100,7 +100,7 @@ impl<E: Env> Quorum<E> {
             closed: Default::default(),
         };
         let quorum = Quorum { shared: Arc::new(shared) };
-        quorum.shared.remove_snapshots(&outdated).await?;
+        quorum.shared.remove_snapshots(&outdated).await;
 
         quorum.replay_control(recovery_point, log_end.end).await?;
         quorum.check_voters()?;

@@ -7,6 +7,7 @@ use std::io;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, File, Open};
+use crate::log::deleted_files;
 use crate::log::write_error::WriteError;
 use crate::quorum::driver::error::QuorumError;
 use crate::quorum::driver::open::io_error;
@@ -58,7 +59,7 @@ impl<E: Env> Quorum<E> {
                 removal.remove_files().await;
             }
             self.shared.replica().snapshots.retain(|&id| id != oldest);
-            self.shared.remove_snapshots(&[oldest]).await?;
+            self.shared.remove_snapshots(&[oldest]).await;
         }
         Ok(())
     }
@@ -86,16 +87,8 @@ impl<E: Env> Quorum<E> {
 
 impl<E: Env> Shared<E> {
     /// Removes the files of snapshots that are not in use any more.
-    pub(super) async fn remove_snapshots(&self, ids: &[SnapshotId]) -> Result<(), QuorumError> {
-        for id in ids {
-            let path = self.dir.join(id.to_string());
-            match self.env.disk().remove_large(&path).await {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(io_error("remove", &path)(error));
-                }
-                _ => {}
-            }
-        }
-        Ok(())
+    pub(super) async fn remove_snapshots(&self, ids: &[SnapshotId]) {
+        let paths = ids.iter().map(|id| self.dir.join(id.to_string()));
+        deleted_files::remove(&self.env, paths.collect()).await;
     }
 }

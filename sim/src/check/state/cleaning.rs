@@ -92,6 +92,14 @@ impl CleanedSegment {
             let evidence = format!("{log}: the cleaned segment at {} is not durable", old[0]);
             return broken(RecoveryKeepsDurable, evidence);
         }
+        // After a crash in the middle of the replacement, a start would remove the new segment because of it.
+        let own = format!("{:020}.", old[0].0);
+        let mut names = volume.list(dir).into_iter().flatten().map(|entry| entry.name);
+        if let Some(name) = names.find(|name| name.ends_with(".cleaned") && !name.starts_with(&own))
+        {
+            let evidence = format!("{log}: {name} lies beside the cleaned segment at {}", old[0]);
+            return broken(RecoveryKeepsDurable, evidence);
+        }
         let all = read_known(batches, volume, dir);
         let is_old = |whole: &&Whole| old.contains(&whole.known.segment);
         let Some(first) = all.iter().find(is_old) else { return Ok(CleanedSegment::default()) };
