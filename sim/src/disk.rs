@@ -297,6 +297,11 @@ impl NodeDisk {
         let _ = self.state().volume.remove(path);
     }
 
+    /// The same for a directory, with all that is in it.
+    pub fn remove_dir(&self, path: &Path) {
+        let _ = self.state().volume.remove_dir_all(path);
+    }
+
     pub fn put_empty_file(&self, path: &Path) {
         self.state().volume.put(path, "");
     }

@@ -308,7 +308,7 @@ impl Nemesis {
         self.run_after(1000, move |world| world.start(node));
     }
 
-    /// Removes the segments from the one that has the last record below the recovery point.
+    /// Removes the segments from the one that has the last record below the recovery point, or the whole log.
     fn damage_replica(&self, node: usize) {
         let (disk, topic) = (self.world.disk(node), &self.plan.topics[0].name);
         disk.sync_everything();
@@ -317,6 +317,9 @@ impl Nemesis {
         let bases = disk.with_volume(|volume| segments(volume, &dir));
         for base in &bases[bases.partition_point(|base| *base < point) - 1..] {
             disk.remove_file(&segment_path(&dir, *base));
+        }
+        if point.0 % 4 == 0 {
+            disk.remove_dir(&dir);
         }
         self.world.record("nemesis", format!("{} is damaged below {point}", dir.display()));
     }

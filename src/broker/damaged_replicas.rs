@@ -13,6 +13,7 @@ use crate::broker::Broker;
 use crate::broker::metadata_changes::{LogToOpen, LogsToOpen};
 use crate::directory::name::{LogState, TopicPartition};
 use crate::env::Env;
+use crate::env::disk::Disk;
 use crate::log::recovery::OpenError;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::{DIRECTORY_LOST, PartitionRegistration, Topic};
@@ -129,9 +130,12 @@ impl<E: Env> Broker<E> {
         let path = directory.files.log_path(&name);
         directory.remove_entries(&name);
         self.remove_stale_entries(directory, &name, &path).await?;
-        let renamed = directory.files.rename_log(&name, LogState::Stray);
         let failed = |error| OpenError::Io { dir: path.clone(), error };
-        let renamed = renamed.map_err(failed)?;
+        if !self.env.disk().exists(&path).map_err(failed)? {
+            warn!(log = %name, "the directory of a replica is missing: it is copied anew");
+            return Ok(());
+        }
+        let renamed = directory.files.rename_log(&name, LogState::Stray).map_err(failed)?;
         directory.files.sync_names().await.map_err(failed)?;
         warn!(log = %name, renamed = %renamed.display(), "damaged replica set aside: it is copied anew");
         Ok(())

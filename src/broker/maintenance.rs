@@ -275,13 +275,14 @@ impl<E: Env> Broker<E> {
         self.checkpoint_log_starts(directory, logs).await
     }
 
-    /// Writes all checkpoints, without the entries of deleted logs.
+    /// Writes all checkpoints, without the entries of deleted logs. The high watermarks come first: without its
+    /// recovery point a damaged log is opened with fewer records, and must not have its former high watermark.
     pub(super) async fn rewrite_checkpoints(
         &self,
         directory: &LogDirectory<E>,
     ) -> CheckpointOutcome {
-        match self.write_recovery_checkpoints(directory, &[]).await {
-            CheckpointOutcome::Written => self.checkpoint_high_watermarks(directory).await,
+        match self.checkpoint_high_watermarks(directory).await {
+            CheckpointOutcome::Written => self.write_recovery_checkpoints(directory, &[]).await,
             failed => failed,
         }
     }

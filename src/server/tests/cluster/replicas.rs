@@ -5,6 +5,7 @@ use crate::client::fetch::{Fetched, fetched_partitions};
 use crate::client::fetch_session::request_without_session;
 use crate::controller::features;
 use crate::directory::meta_properties::MetaProperties;
+use crate::env::disk::Disk;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::protocol::messages::broker_registration_request::{BrokerRegistrationRequest, Listener};
@@ -280,6 +281,26 @@ async fn damaged_replicas_are_copied_anew_from_one_that_is_whole() {
     cluster.wait_for_isr(&topic, 3).await;
     writer.write(&topic, 5).await;
     assert_eq!(cluster.read(&topic, 25).await, writer.written, "once each, and in order");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_replica_whose_directory_was_removed_is_copied_anew() {
+    let often = vec![("log.flush.offset.checkpoint.interval.ms", "100")];
+    let mut cluster = Cluster::start_with(often).await;
+    let topic = cluster.create_topic("kept").await;
+    Appender::new(&cluster).await.write(&topic, 20).await;
+    let follower = cluster.leader(&topic).await % 3 + 1;
+    wait_for_checkpoint(&cluster.nodes[follower - 1].as_ref().unwrap().disk, 20).await;
+    let (disk, segment) = (cluster.kill(follower), Path::new(KEPT));
+    let whole = disk.contents(segment);
+    disk.remove_dir_all(segment.parent().unwrap()).unwrap();
+    cluster.start_node(follower, disk.clone());
+    let copied = async {
+        while disk.contents(segment) != whole {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, copied).await.expect("the copy is whole again");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
