@@ -171,6 +171,7 @@ impl Drills {
         self.begin(drill).await
     }
 
+    #[expect(clippy::too_many_lines, reason = "one line for each drill")]
     fn begin(&mut self, drill: Drill) -> Boxed<'_, ()> {
         match drill {
             Drill::Options => Box::pin(self.options()),

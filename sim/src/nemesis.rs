@@ -321,6 +321,8 @@ impl Nemesis {
         if point.0 % 4 == 0 {
             disk.remove_dir(&dir);
         }
+        // A power loss must not bring them back.
+        disk.sync_everything();
         self.world.record("nemesis", format!("{} is damaged below {point}", dir.display()));
     }
 

@@ -1,5 +1,5 @@
 //! Removes files that are not needed any more: segments that retention or compaction have renamed to `.deleted`,
-//! and old snapshots of the metadata.
+//! and old or incomplete snapshots of the metadata.
 
 use std::io;
 use std::path::{Path, PathBuf};

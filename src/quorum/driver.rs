@@ -387,8 +387,12 @@ impl<E: Env> Quorum<E> {
         };
         let bytes = env.offload(encode).await;
         self.checkpoint_up_to(id.end).await?;
-        let written = snapshot::write(env.disk(), dir, id, bytes, env.random_u64() >> 1).await;
-        written.inspect_err(|error| self.shared.on_snapshot_write_failed(error))?;
+        let unique = env.random_u64() >> 1;
+        if let Err(error) = snapshot::write(env.disk(), dir, id, bytes, unique).await {
+            self.shared.on_snapshot_write_failed(&error);
+            self.shared.remove_part(id, unique).await;
+            return Err(error.into());
+        }
         probes::snapshot_written(env, id);
         {
             let mut replica = self.shared.replica();

@@ -176,7 +176,12 @@ pub fn encode(
     out.freeze()
 }
 
-/// Writes a snapshot. Returns when it is durable.
+/// The file of a snapshot while it is written or received. Each attempt has another `unique`.
+pub fn part_path(dir: &Path, id: SnapshotId, unique: u64) -> PathBuf {
+    dir.join(format!("{:020}-{:010}-{unique}{PART_SUFFIX}", id.end.0, id.epoch.0))
+}
+
+/// Writes a snapshot. Returns when it is durable. After an error the file at `part_path` may remain.
 pub async fn write<D: Disk>(
     disk: &D,
     dir: &Path,
@@ -184,18 +189,12 @@ pub async fn write<D: Disk>(
     bytes: Bytes,
     unique: u64,
 ) -> Result<(), SnapshotError> {
-    let path = dir.join(id.to_string());
-    let name = format!("{:020}-{:010}-{unique}{PART_SUFFIX}", id.end.0, id.epoch.0);
-    let part = dir.join(name);
+    let (path, part) = (dir.join(id.to_string()), part_path(dir, id, unique));
     let unwritten = |error| unwritten(&path, error);
     let unsynced = |error| SnapshotError::Io { what: "sync", path: path.clone(), error };
     let file = atomic_write::write_unsynced(disk, &part, &bytes).map_err(unwritten)?;
     file.sync().await.map_err(unsynced)?;
-    if let Err(error) = disk.rename(&part, &path) {
-        // The next attempt has another name, so nothing but a start would free the space.
-        let _ = disk.remove(&part);
-        return Err(unwritten(error));
-    }
+    disk.rename(&part, &path).map_err(unwritten)?;
     disk.sync_dir(dir).await.map_err(unsynced)
 }
 
@@ -215,16 +214,10 @@ impl<D: Disk> SnapshotDownload<D> {
         id: SnapshotId,
         unique: u64,
     ) -> Result<SnapshotDownload<D>, SnapshotError> {
-        let name = format!("{:020}-{:010}-{unique}{PART_SUFFIX}", id.end.0, id.epoch.0);
-        let part = dir.join(name);
+        let part = part_path(dir, id, unique);
         let file = disk.open(&part, Open::OrCreate);
         let file = file.map_err(|error| unwritten(&part, error))?;
         Ok(SnapshotDownload { id, dir: dir.to_owned(), part, file, position: 0 })
-    }
-
-    /// The file that the bytes are written to.
-    pub fn part(&self) -> &Path {
-        &self.part
     }
 
     /// The number of received bytes.
@@ -265,10 +258,6 @@ impl FetchedSnapshot {
             disk.rename(&self.part, &self.dir.join(self.id.to_string()))?;
         }
         disk.sync_dir(&self.dir).await
-    }
-
-    pub fn discard<D: Disk>(&self, disk: &D) -> io::Result<()> {
-        disk.remove(&self.part)
     }
 }
 
@@ -404,14 +393,5 @@ mod tests {
         }
         assert_eq!(list(&disk, dir).unwrap(), [ID]);
         assert_eq!(disk.list(dir).unwrap().len(), 1);
-    }
-
-    #[test]
-    fn a_fetched_snapshot_that_is_not_needed_leaves_no_file() {
-        let (disk, dir) = (crate::env::memory::MemoryDisk::default(), PathBuf::from("/data"));
-        let part = dir.join("fetched.checkpoint.part");
-        disk.put(&part, vec![1]);
-        FetchedSnapshot { id: ID, dir: dir.clone(), part }.discard(&disk).unwrap();
-        assert_eq!(disk.list(&dir).unwrap().len(), 0);
     }
 }

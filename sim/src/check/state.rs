@@ -455,6 +455,7 @@ impl State {
         let LogState { replica, .. } = self.log_state(log);
         match event {
             Event::HighWatermark { offset, epoch, .. } => {
+                replica.leader_epoch = *epoch;
                 self.high_watermark(disk, log, *offset, *epoch)?
             }
             Event::MetadataCommitted { offset, epoch } => {

@@ -165,6 +165,39 @@ impl Drill {
         Drill::RestoredBroker,
     ];
 
+    /// These restart the only node with other options, or change its disk.
+    const OF_ONE_NODE: &[Drill] = &[
+        Drill::StalledSenders,
+        Drill::WrongDirectory,
+        Drill::FailingRolls,
+        Drill::Restarts,
+        Drill::LargeLog,
+        Drill::DamagedLog,
+        Drill::StalledSync,
+        Drill::CutAfterRetention,
+        Drill::CrashLoop,
+        Drill::GroupLimits,
+        Drill::CoordinatorMemory,
+        Drill::WrongTransactions,
+        Drill::ConnectionLimits,
+        Drill::MemoryLimits,
+        Drill::SessionLimits,
+        Drill::TopicPolicy,
+        Drill::FailedSyncs,
+        Drill::TornTails,
+        Drill::MetadataSegments,
+        Drill::BusyController,
+        Drill::SlowDeletion,
+        Drill::LostMarker,
+        Drill::MixedGroup,
+        Drill::CompactionLimits,
+        Drill::DamagedSegments,
+        Drill::FailingDeletion,
+        Drill::FailingRemovals,
+        Drill::CrashAfterRoll,
+        Drill::ManyPartitions,
+    ];
+
     /// Whether the plan has the nodes for it.
     pub fn fits(self, plan: &Plan) -> bool {
         let has_spares = plan.spare_brokers().len() >= 2;
@@ -193,35 +226,7 @@ impl Drill {
             }
             Drill::KraftUpgrade => plan.nodes.len() > 1 && !plan.has_dynamic_voters(),
             Drill::VoterRemoval => plan.has_dynamic_voters(),
-            Drill::StalledSenders
-            | Drill::WrongDirectory
-            | Drill::FailingRolls
-            | Drill::Restarts
-            | Drill::LargeLog
-            | Drill::DamagedLog
-            | Drill::StalledSync
-            | Drill::CutAfterRetention
-            | Drill::CrashLoop
-            | Drill::GroupLimits
-            | Drill::CoordinatorMemory
-            | Drill::WrongTransactions
-            | Drill::ConnectionLimits
-            | Drill::MemoryLimits
-            | Drill::SessionLimits
-            | Drill::TopicPolicy
-            | Drill::FailedSyncs
-            | Drill::TornTails
-            | Drill::MetadataSegments
-            | Drill::BusyController
-            | Drill::SlowDeletion
-            | Drill::LostMarker
-            | Drill::MixedGroup
-            | Drill::CompactionLimits
-            | Drill::DamagedSegments
-            | Drill::FailingDeletion
-            | Drill::FailingRemovals
-            | Drill::CrashAfterRoll
-            | Drill::ManyPartitions => plan.nodes.len() == 1,
+            _ if Drill::OF_ONE_NODE.contains(&self) => plan.nodes.len() == 1,
             Drill::RetryAfterRetention | Drill::DerivedFilesLost => {
                 plan.nodes.len() == 1 && !plan.options.contains_key("producer.id.expiration.ms")
             }

@@ -212,9 +212,15 @@ impl<E: Env> Shared<E> {
                 // Nothing has changed yet.
                 Err(error) => return Err(failed(error.into_io())),
             };
-            match self.replica().log.truncate(cut, now_ms) {
+            let log = &mut self.replica().log;
+            match log.truncate(cut, now_ms) {
                 Ok(()) => break,
                 Err(TruncateError::LogChanged) => {}
+                // Some records may be gone. Only a start can go on from there, also if the disk was just full.
+                Err(error) if log.is_failed() => {
+                    probes::truncated(log);
+                    return Err(failed(std::io::Error::other(error.to_string())));
+                }
                 Err(error) => return Err(failed(error.into_io())),
             }
         }

@@ -241,8 +241,8 @@ impl<E: Env> OpeningLog<'_, E> {
         let mut log = Log::create_anew(env.clone(), dir, id, config, snapshot.end, now_ms).await?;
         // This must be durable before anything is appended. The log has no flusher yet.
         log.flush().await.map_err(failed)?;
-        snapshot::finish_restart(env.disk(), dir, snapshot).await.map_err(failed)?;
         probes::truncated(&log);
+        snapshot::finish_restart(env.disk(), dir, snapshot).await.map_err(failed)?;
         Ok(log)
     }
 }

@@ -6,63 +6,55 @@ use tracing::{info, warn};
 
 use crate::client::pool::Address;
 use crate::env::Env;
-use crate::env::disk::Disk;
+use crate::log::deleted_files;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_snapshot_request::{self, FetchSnapshotRequest};
 use crate::protocol::wire::{Records, Text};
 use crate::quorum::control::ControlState;
 use crate::quorum::driver::{Shared, probes};
-use crate::quorum::snapshot::{FetchedSnapshot, SnapshotDownload, SnapshotId};
+use crate::quorum::snapshot::{self, FetchedSnapshot, SnapshotDownload, SnapshotId};
 use crate::types::{DirectoryId, NodeId};
 
 impl<E: Env> Shared<E> {
     pub(super) async fn fetch_snapshot(self: Arc<Self>, from: NodeId, id: SnapshotId) {
-        let disk = self.env.disk();
-        match self.download(from, id).await {
+        let unique = self.env.random_u64() >> 1;
+        match self.download(from, id, unique).await {
             Ok((control, fetched)) => {
                 let is_needed = self.with_replica(|replica, now| {
                     let effects = &mut replica.effects;
                     let is_needed = replica.raft.on_snapshot_fetched(id, control, now, effects);
                     if is_needed {
-                        replica.fetched_snapshot = Some(fetched.clone());
+                        replica.fetched_snapshot = Some(fetched);
                         probes::voters(&self.env, &replica.raft);
                     }
                     is_needed
                 });
-                if !is_needed && let Err(error) = fetched.discard(disk) {
-                    warn!(snapshot = %id, %error, "cannot remove a fetched metadata snapshot");
-                }
                 info!(snapshot = %id, is_needed, "fetched a metadata snapshot");
+                if is_needed {
+                    return;
+                }
             }
             Err(why) => {
                 warn!(snapshot = %id, %why, "cannot fetch a metadata snapshot");
                 self.with_replica(|replica, now| replica.raft.on_snapshot_failed(id, now));
             }
         }
+        self.remove_part(id, unique).await;
+    }
+
+    /// Removes the file of a snapshot that did not get its name. The next attempt has another file.
+    pub(super) async fn remove_part(&self, id: SnapshotId, unique: u64) {
+        deleted_files::remove(&self.env, vec![snapshot::part_path(&self.dir, id, unique)]).await;
     }
 
     async fn download(
         self: &Arc<Self>,
         from: NodeId,
         id: SnapshotId,
+        unique: u64,
     ) -> Result<(ControlState, FetchedSnapshot), String> {
-        let (disk, unique) = (self.env.disk(), self.env.random_u64() >> 1);
-        let download = SnapshotDownload::begin(disk, &self.dir, id, unique);
-        let download = download.map_err(|error| error.to_string())?;
-        let part = download.part().to_owned();
-        let received = self.receive(download, from, id).await;
-        received.inspect_err(|_| {
-            // The next attempt begins with a new file.
-            let _ = disk.remove(&part);
-        })
-    }
-
-    async fn receive(
-        self: &Arc<Self>,
-        mut download: SnapshotDownload<E::Disk>,
-        from: NodeId,
-        id: SnapshotId,
-    ) -> Result<(ControlState, FetchedSnapshot), String> {
+        let download = SnapshotDownload::begin(self.env.disk(), &self.dir, id, unique);
+        let mut download = download.map_err(|error| error.to_string())?;
         let (address, epoch) = {
             let replica = self.replica();
             (self.address_of(&replica, from), replica.raft.epoch())

@@ -49,6 +49,8 @@ pub struct Replica {
     pub compared_end: Offset,
     /// It copied records of another replica.
     pub has_followed: bool,
+    /// The latest one that the replica knows of.
+    pub leader_epoch: LeaderEpoch,
     pub truncations: u64,
     /// How often the node had lost its power when the log was opened last.
     losses: u64,
@@ -76,6 +78,7 @@ impl Replica {
             compared_end: Offset(0),
             truncations: 0,
             has_followed: false,
+            leader_epoch: LeaderEpoch(-1),
             losses: 0,
             deleted: false,
         }

@@ -234,8 +234,16 @@ impl State {
         log: Log,
         (start, end): (Offset, Offset),
     ) -> Verdict {
+        let registered = self.metadata.image().partition(log.topic, log.partition).cloned();
         let LogState { replica, sequences, segments } = self.log_state(log);
         replica.has_followed = true;
+        // A later leader may have committed what an earlier one lacked. A replica that nobody counts on may
+        // still follow the earlier one, and copies these records again.
+        let follows_former = registered.is_some_and(|now| {
+            replica.leader_epoch < now.leader_epoch
+                && replica.committed_end <= end
+                && now.complete_replicas().all(|id| id != id_of(log.node))
+        });
         let (first, snapshot) = disk.with_volume(|v| {
             let first = image::segments(v, &replica.dir).first().copied();
             (first.unwrap_or(start), image::newest_snapshot(v, &replica.dir, end))
@@ -248,7 +256,7 @@ impl State {
         sequences.on_rebuilt(snapshot, start);
         segments.on_recovered();
         let committed_log = self.committed_log(log);
-        if let Some(batch) = lost.iter().find(|batch| committed_log.has(batch)) {
+        if let Some(batch) = lost.iter().find(|batch| committed_log.has(batch) && !follows_former) {
             let evidence = format!("{log} is cut at {end}, and this is committed: {batch:?}");
             return broken(TruncationKeepsCommitted, evidence);
         }
