@@ -145,7 +145,8 @@ impl Drills {
             expect("leader of the quorum", described.leader_id, id_of(self.controller()).0)
         };
         let (took_ms, ()) = tokio::try_join!(election, description)?;
-        if self.plan.brokers().any(|broker| broker == leader) {
+        // One that resigns gives up its controlled shutdown if a lagging broker cannot connect to it.
+        if !resigns && self.plan.brokers().any(|broker| broker == leader) {
             // The new controller needs one heartbeat of each other broker.
             within!(self, 2800, self.checker.is_fenced(leader));
         }
