@@ -376,7 +376,10 @@ impl<E: Env> Broker<E> {
         directory: &Arc<LogDirectory<E>>,
         name: &TopicPartition,
     ) {
-        self.report_opened(key, &log, directory.files.log_path(name), None);
+        // In an offline directory the name of the copy may not be durable, and it is never served.
+        if directory.flusher.offline().is_none() {
+            self.report_opened(key, &log, directory.files.log_path(name), None);
+        }
         let (image, config) = (self.image(), old.config());
         let flusher = directory.flusher.clone();
         let id = (old.topic.clone(), old.topic_id, old.index);
