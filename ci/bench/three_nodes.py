@@ -167,8 +167,11 @@ def many_partitions(cluster, scale):
 
     figures["kill -9 to new leaders s"] = seconds_of(fence)
     for node in cluster.nodes.values():
-        node.kill()
         node.start_seconds_max = 300
+    figures["start of one s"] = seconds_of(cluster.start)
+    cluster.wait_until_in_sync(topics[-1])
+    for node in cluster.nodes.values():
+        node.kill()
     return figures | {"start of all s": seconds_of(cluster.start)}
 
 
