@@ -416,7 +416,7 @@ impl State {
             }
             Event::Truncated { start, end, .. } => self.truncated(disk, log, (*start, *end))?,
             Event::DuplicateBatch { base, end, sent, .. } => {
-                sequences.on_duplicate(log, sent, (*base, *end))?;
+                sequences.on_duplicate(log, sent, (*base, *end), &replica.batches)?;
             }
             Event::OutOfOrderSequence { sent, .. } => sequences.on_refused(log, sent)?,
             Event::ProducersChecked { producers, .. } => {

@@ -80,9 +80,19 @@ impl ExpectedProducers {
     }
 
     /// A batch was answered with a place in the log, as a retry of what is there.
-    pub fn on_duplicate(&self, log: Log, sent: &BatchSequence, place: (Offset, Offset)) -> Verdict {
+    pub fn on_duplicate(
+        &self,
+        log: Log,
+        sent: &BatchSequence,
+        place: (Offset, Offset),
+        all: &Batches,
+    ) -> Verdict {
+        // A truncation brings expired producers back, and the broker may not have said yet which ones.
+        let is_there =
+            |batch: &Batch| (batch.base, batch.end) == place && batch.sent == Some(*sent);
+        let is_remembered_again = self.rebuilt.is_some() && all.appended().any(is_there);
         let found = self.find(sent);
-        if found != Some(place) {
+        if found != Some(place) && !is_remembered_again {
             let evidence = format!(
                 "{log} answers {sent:?} with {place:?}, as a retry; the batch of these sequences is \
                  at {found:?}"
@@ -385,10 +395,14 @@ mod tests {
 
     #[test]
     fn a_retry_gets_the_place_of_the_first_attempt() {
-        three().on_duplicate(LOG, &sent(0, 2), (Offset(2), Offset(4))).unwrap();
-        let elsewhere = three().on_duplicate(LOG, &sent(0, 2), (Offset(4), Offset(6)));
+        three()
+            .on_duplicate(LOG, &sent(0, 2), (Offset(2), Offset(4)), &Batches::default())
+            .unwrap();
+        let elsewhere =
+            three().on_duplicate(LOG, &sent(0, 2), (Offset(4), Offset(6)), &Batches::default());
         assert_eq!(broke(elsewhere), Some(SequencesContiguous));
-        let nothing = three().on_duplicate(LOG, &sent(0, 6), (Offset(4), Offset(6)));
+        let nothing =
+            three().on_duplicate(LOG, &sent(0, 6), (Offset(4), Offset(6)), &Batches::default());
         assert_eq!(broke(nothing), Some(SequencesContiguous));
     }
 
