@@ -1,9 +1,12 @@
 """Which fetches are answered at once, and which after their wait. What counts is whether each `waited`."""
 
-import threading
+import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 from cases_fetch import _fill
+from peer import TooSlow
 
 WAIT_MS = 1000
 UNKNOWN_ID = uuid.UUID(int=0x1234567890ABCDEF1234567890ABCDEF)
@@ -41,10 +44,20 @@ def _delete_records(peer, topic, offset):
     peer.quietly("DeleteRecords", 2, timeout_ms=5000, topics=[{"name": topic, "partitions": partitions}])
 
 
-def _later(action, *arguments):
-    timer = threading.Timer(0.3 * WAIT_MS / 1000, action, arguments)
-    timer.start()
-    return timer
+def _fetch_beside(action, peer, version, note, asked, **more):
+    """A fetch, and `action` while it waits. It means nothing if the action takes longer than the wait."""
+    wait_ms = WAIT_MS * peer.slowness
+
+    def act():
+        time.sleep(0.3 * wait_ms / 1000)
+        action()
+        return time.monotonic()
+
+    with ThreadPoolExecutor(1) as pool:
+        deadline, done = time.monotonic() + 0.9 * wait_ms / 1000, pool.submit(act)
+        _fetch(peer, version, note, asked, max_wait_ms=wait_ms, **more)
+    if done.result() > deadline:
+        raise TooSlow(f"{note}: that took longer than the {wait_ms} ms that the fetch waits")
 
 
 def waits_only_for_what_may_come(peer):
@@ -139,18 +152,11 @@ def what_happens_while_a_fetch_waits(peer):
     for version in (11, 13):
         topic, other = peer.create(peer.name(f"t-{version}"), retention_ms=-1), peer.create(peer.name(f"other-{version}"))
         _fill(peer, topic, 3)
-        late = _later(_delete_records, peer, topic, 4)
-        _fetch(peer, version, "its start passes", [(topic, 0, 2)], min_bytes=50_000)
-        late.join()
-        late = _later(_delete_records, peer, topic, 5)
-        _fetch(peer, version, "its start moves below", [(topic, 0, 6)])
-        late.join()
-        late = _later(_fill, peer, other, 1)
-        _fetch(peer, version, "records come, too few", [(topic, 0, 6), (other, 0, 0)], min_bytes=50_000)
-        late.join()
-        late = _later(_fill, peer, topic, 1)
-        _fetch(peer, version, "records come", [(topic, 0, 6), (other, 0, 2)])
-        late.join()
-        late = _later(_delete, peer, other)
-        _fetch(peer, version, "it is deleted", [(topic, 0, 8), (other, 0, 2)])
-        late.join()
+        for note, action, asked, least in [
+            ("its start passes", partial(_delete_records, peer, topic, 4), [(topic, 0, 2)], 50_000),
+            ("its start moves below", partial(_delete_records, peer, topic, 5), [(topic, 0, 6)], 1),
+            ("records come, too few", partial(_fill, peer, other, 1), [(topic, 0, 6), (other, 0, 0)], 50_000),
+            ("records come", partial(_fill, peer, topic, 1), [(topic, 0, 6), (other, 0, 2)], 1),
+            ("it is deleted", partial(_delete, peer, other), [(topic, 0, 8), (other, 0, 2)], 1),
+        ]:
+            _fetch_beside(action, peer, version, note, asked, min_bytes=least)

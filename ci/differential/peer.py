@@ -38,8 +38,13 @@ KEYS = [
 ORDERED = {"synonyms", "record_errors", "records", "aborted_transactions"}
 
 
+class TooSlow(Exception):
+    """The machine was too busy for the order of events that the case is about. It is run again with more time."""
+
+
 class Peer:
-    def __init__(self, broker, case):
+    def __init__(self, broker, case, slowness=1):
+        self.slowness = slowness
         self.cluster = broker if isinstance(broker, Cluster) else None
         self.broker, self.case = broker.nodes[1] if self.cluster else broker, case
         self.address = self.broker.address

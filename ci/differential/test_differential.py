@@ -1,5 +1,7 @@
 """Runs every case against both brokers and compares the transcripts."""
 
+import contextlib
+
 import pytest
 
 import cases_admin
@@ -16,7 +18,7 @@ import cases_produce
 import cases_transactions
 import cases_waits
 from compare import differences
-from peer import Peer
+from peer import Peer, TooSlow
 
 MODULES = [cases_connection, cases_metadata, cases_produce, cases_fetch, cases_fetch_waits, cases_fields, cases_groups]
 MODULES += [cases_consumer_groups, cases_admin, cases_options, cases_waits, cases_transactions, cases_cluster]
@@ -30,13 +32,15 @@ CASES = {
 
 # A busy machine makes an answer late, never early: what differs in time alone is asked again.
 ATTEMPTS = 3
+# How much longer a case may take after `TooSlow`. Beside a build, one sync can take seconds.
+SLOWNESS = (1, 3, 10)
 
 
 @pytest.mark.parametrize("name", CASES)
 def test_agrees(name, request, accepted):
     pair = request.getfixturevalue("clusters" if CASES[name].__module__ == cases_cluster.__name__ else "pair")
     for attempt in range(ATTEMPTS):
-        transcripts = [transcript(CASES[name], broker, f"{name}-{attempt}" if attempt else name) for broker in pair]
+        transcripts = run_on_both(CASES[name], pair, f"{name}-{attempt}" if attempt else name)
         assert transcripts[1], "the case asked nothing"
         found = [d for d in differences(*transcripts) if not accepted.covers(name, d[0])]
         if not found or any(not path.endswith(".waited") for path, *_ in found):
@@ -48,8 +52,15 @@ def test_agrees(name, request, accepted):
     assert not found, f"{len(found)} fields differ\n{report}"
 
 
-def transcript(case, broker, name):
-    peer = Peer(broker, name)
+def run_on_both(case, pair, name):
+    for slowness in SLOWNESS[:-1]:
+        with contextlib.suppress(TooSlow):
+            return [transcript(case, broker, name, slowness) for broker in pair]
+    return [transcript(case, broker, name, SLOWNESS[-1]) for broker in pair]
+
+
+def transcript(case, broker, name, slowness):
+    peer = Peer(broker, name if slowness == 1 else f"{name}-slow-{slowness}", slowness)
     try:
         case(peer)
     finally:
