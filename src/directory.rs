@@ -18,6 +18,7 @@ use crate::directory::offset_checkpoint::{CheckpointOffsets, OffsetCheckpoint, O
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::types::Offset;
+use crate::types::partition_map::PartitionMap;
 
 pub mod error;
 pub mod files;
@@ -49,7 +50,7 @@ struct Written {
     removed: BTreeSet<(OffsetCheckpoint, TopicPartition)>,
     /// Logs of an earlier start that were neither opened nor deleted yet. Their entries are kept: without
     /// its recovery point, a damaged log would look like an interrupted write, and would be truncated.
-    unclaimed: BTreeSet<TopicPartition>,
+    unclaimed: PartitionMap<TopicPartition, ()>,
     /// The counters of the flusher at the last checkpoint.
     counts: FlushCounts,
 }
@@ -75,7 +76,8 @@ impl<E: Env> LogDirectory<E> {
         let opened = MetadataOffsetFile::open(env, path).await;
         let metadata_offset = opened.map_err(io_error("read the metadata offset in", path))?;
         let flusher = Flusher::start(env, directory.path(), directory.id());
-        let untouched = offsets.values().flat_map(|offsets| offsets.keys()).cloned().collect();
+        let untouched =
+            offsets.values().flat_map(|offsets| offsets.keys()).map(|name| (name, ())).collect();
         let written = Mutex::new(Written { offsets, unclaimed: untouched, ..Written::default() });
         let writing = tokio::sync::Mutex::default();
         Ok(LogDirectory { files: directory, flusher, metadata_offset, written, writing })
@@ -93,7 +95,7 @@ impl<E: Env> LogDirectory<E> {
     pub fn startup_offsets(&self, name: &TopicPartition) -> Option<CheckpointOffsets> {
         let written = self.written();
         let at = |which| written.offsets[&which].get(name).copied();
-        written.unclaimed.contains(name).then(|| CheckpointOffsets {
+        written.unclaimed.get(name).map(|()| CheckpointOffsets {
             recovery_point: at(OffsetCheckpoint::RecoveryPoint).unwrap_or_default(),
             log_start: at(OffsetCheckpoint::LogStart),
             high_watermark: at(OffsetCheckpoint::Replication).unwrap_or_default(),
@@ -132,7 +134,7 @@ impl<E: Env> LogDirectory<E> {
             let written = self.written();
             let names =
                 OffsetCheckpoint::ALL.iter().flat_map(|which| written.offsets[which].keys());
-            names.filter(|name| !is_known(name)).cloned().collect()
+            names.filter(|name| !is_known(name)).collect()
         };
         names.iter().for_each(|name| self.remove_entries(name));
         !names.is_empty()
@@ -221,7 +223,7 @@ impl Written {
         // This copies the entries only while a writer holds them.
         let offsets = Arc::make_mut(offsets);
         match to {
-            Some(offset) => offsets.insert(name.clone(), offset),
+            Some(offset) => offsets.insert(name, offset),
             None => offsets.remove(name),
         };
         self.unwritten.insert(which);
@@ -268,7 +270,7 @@ mod tests {
             assert!(!directory.has_stale_entries(&kept));
             directory.write_checkpoint(which).await.unwrap();
             let read = directory.files.read_offsets(which).await.unwrap();
-            assert_eq!(read, Offsets::from([(kept.clone(), Offset(2))]));
+            assert_eq!(read, Offsets::from_iter([(kept.clone(), Offset(2))]));
         }
         assert!(!directory.has_stale_entries(&deleted));
     }

@@ -14,6 +14,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::env::{Env, FileOf};
 use crate::log::checkpoint::{
     CompletedCheckpoint, LEADER_EPOCH_FILE, LogCheckpoint, PendingCheckpoint,
@@ -45,6 +47,7 @@ pub mod epochs;
 pub mod flush_batch;
 pub mod index;
 mod offsets;
+pub mod packed;
 pub mod partition_metadata;
 mod pending_flush;
 pub mod probes;
@@ -83,7 +86,7 @@ pub struct Log<E: Env> {
 }
 
 /// The options of one log, in Kafka's words and units.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogConfig {
     pub segment_bytes: u32,
     pub segment_ms: u64,

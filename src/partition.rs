@@ -6,11 +6,13 @@
 //!
 //! `produce` and `fetch` serve clients, `replication` serves and fetches from other brokers, `list_offsets`
 //! finds offsets, `maintenance` has checkpoints and retention. `events` writes all log lines and probes.
+//! `packed` has the lock, and makes the state of an idle partition small.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::io;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use tokio::sync::RwLock;
@@ -26,6 +28,7 @@ use crate::metadata::topic::PartitionRegistration;
 use crate::partition::changes::ChangedPartitions;
 use crate::partition::isr_changes::IsrChanges;
 use crate::partition::maintenance::log_config;
+use crate::partition::packed::{StoredState, Usage};
 use crate::partition::replica::{Effect, Replica};
 use crate::partition::verification::Verifications;
 use crate::partition::waiters::{WaiterId, Waiters};
@@ -42,6 +45,7 @@ pub mod leader;
 pub mod led_partition;
 pub mod list_offsets;
 pub mod maintenance;
+mod packed;
 pub mod produce;
 pub mod relocation;
 pub mod replica;
@@ -58,12 +62,7 @@ pub struct Partition<E: Env> {
     pub index: i32,
     flusher: Flusher<E>,
     flush_flags: FlushFlags,
-    /// Tasks that write or rename files of the log hold this for reading, so that the directory is not
-    /// renamed meanwhile.
-    directory_in_use: RwLock<()>,
-    /// Held by a task that deletes, truncates or replaces segments, so that there is only one at a time.
-    segment_changes: tokio::sync::Mutex<()>,
-    state: Mutex<State<E>>,
+    state: Mutex<StoredState<E>>,
 }
 
 struct State<E: Env> {
@@ -81,6 +80,11 @@ struct State<E: Env> {
     is_changed: bool,
     /// The list of partitions that need another in-sync set. `None` before `on_hosted`.
     isr_changes: Option<Arc<IsrChanges<E>>>,
+    /// Tasks that write or rename files of the log hold this for reading, so that the directory is not
+    /// renamed meanwhile.
+    directory_in_use: Arc<RwLock<()>>,
+    /// Held by a task that deletes, truncates or replaces segments, so that there is only one at a time.
+    segment_changes: Arc<tokio::sync::Mutex<()>>,
     truncation: Option<Box<replication::PendingTruncation>>,
     unavailable: Option<Unavailable>,
     /// By the metadata, a replica is not in sync.
@@ -133,6 +137,8 @@ impl<E: Env> Partition<E> {
             changes: None,
             is_changed: false,
             isr_changes: None,
+            directory_in_use: Arc::default(),
+            segment_changes: Arc::default(),
             truncation: None,
             unavailable: None,
             is_under_replicated: false,
@@ -147,16 +153,10 @@ impl<E: Env> Partition<E> {
             index,
             flusher,
             flush_flags: FlushFlags::default(),
-            directory_in_use: RwLock::default(),
-            segment_changes: tokio::sync::Mutex::default(),
-            state: Mutex::new(state),
+            state: Mutex::new(StoredState::Unpacked(Box::new(state), Usage::Unlisted)),
         };
         partition.check_first_segment();
         Arc::new(partition)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State<E>> {
-        self.state.lock().expect("a panic under the lock ends the process")
     }
 
     /// To be called when the log is durable and the broker serves it. From now on its changes are in the
@@ -171,6 +171,14 @@ impl<E: Env> Partition<E> {
         state.changes = Some(changes);
         self.set_isr_changes(&mut state, isr_changes);
         self.mark_changed(&mut state);
+    }
+
+    /// To be called after an error of the log. If its files may differ from its state now, only a start can
+    /// mend it, and other brokers must take over until then.
+    fn take_offline_if_failed(&self, state: &State<E>, error: &impl fmt::Display) {
+        if state.log.is_failed() {
+            self.flusher.take_offline(io::Error::other(format!("{self}: {error}")));
+        }
     }
 
     /// Adds this partition to the next checkpoint.
@@ -225,7 +233,10 @@ impl<E: Env> Partition<E> {
             }
             Effect::HighWatermark(offset) => {
                 state.log.on_high_watermark(offset);
-                self.report_high_watermark(state.replica.leader_epoch(), offset);
+                // After a truncation that failed half-way the replica does not know its log any more.
+                if !state.log.is_failed() {
+                    self.report_high_watermark(state.replica.leader_epoch(), offset);
+                }
             }
             Effect::Wake => state.waiters.wake_all(),
             Effect::RaiseLogStart(start) => {

@@ -11,9 +11,10 @@ use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ottla::config::builder::{ConfigBuilder, StartupConfig};
@@ -45,12 +46,23 @@ thread_local! {
     static ALLOCATED: Cell<Allocated> = const { Cell::new(Allocated { times: 0, bytes: 0 }) };
     /// This thread runs the tasks of a broker.
     static IS_BROKER: Cell<bool> = const { Cell::new(false) };
+    /// What this thread allocates and frees counts for `WEIGHT_BYTES`.
+    static IS_WEIGHED: Cell<bool> = const { Cell::new(false) };
+}
+
+static WEIGHT_BYTES: AtomicIsize = AtomicIsize::new(0);
+
+fn weigh(bytes: isize) {
+    if IS_WEIGHED.try_with(Cell::get).unwrap_or(false) {
+        WEIGHT_BYTES.fetch_add(bytes, Ordering::Relaxed);
+    }
 }
 
 /// Allocations of the thread that runs the tasks of a broker.
 static BROKER_TIMES: AtomicUsize = AtomicUsize::new(0);
 
 fn count(bytes: usize) {
+    weigh(bytes as isize);
     // The thread may be ending, and its cell gone.
     let _ = ALLOCATED.try_with(|cell| {
         let Allocated { times, bytes: before } = cell.get();
@@ -75,10 +87,12 @@ unsafe impl GlobalAlloc for Counting {
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count(size);
+        weigh(-(layout.size() as isize));
         unsafe { System.realloc(at, layout, size) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
+        weigh(-(layout.size() as isize));
         unsafe { System.dealloc(at, layout) }
     }
 }
@@ -325,4 +339,25 @@ fn a_restart_allocates_little_for_each_partition() {
     let many = restart();
     let each = (many - few) / PARTITIONS;
     assert!(each < TIMES_MAX, "{each} for a partition");
+}
+
+#[test]
+fn an_idle_partition_holds_half_a_kilobyte() {
+    const PARTITIONS: isize = 2000;
+    const BYTES_MAX: isize = 512;
+    let dir = tempfile::tempdir().unwrap();
+    let (tell, weight) = mpsc::channel();
+    IS_WEIGHED.set(true);
+    run_broker(dir.path(), move |address| {
+        let (empty, begun) = (WEIGHT_BYTES.load(Ordering::Relaxed), Instant::now());
+        let each = || (WEIGHT_BYTES.load(Ordering::Relaxed) - empty) / PARTITIONS;
+        drop(create(address, PARTITIONS as i32));
+        // They are packed after a second or two.
+        while each() > BYTES_MAX && begun.elapsed() < Duration::from_secs(50) {
+            thread::sleep(Duration::from_millis(50));
+        }
+        tell.send(each()).unwrap();
+    });
+    let each = weight.recv().unwrap();
+    assert!(each <= BYTES_MAX, "{each} bytes for a partition");
 }

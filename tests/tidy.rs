@@ -124,6 +124,7 @@ const PURE: &[&str] = &[
     "quorum/raft.rs",
     "quorum/state.rs",
     "quorum/voters.rs",
+    "types",
     "types.rs",
 ];
 

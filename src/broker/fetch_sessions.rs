@@ -76,7 +76,8 @@ pub type Place = u64;
 pub struct FetchSession<E: Env> {
     request: RequestKind,
     reader: Reader,
-    partitions: BTreeMap<Place, CachedPartition<E>>,
+    /// Boxed, because places only grow, which leaves the nodes of the map half empty.
+    partitions: BTreeMap<Place, Box<CachedPartition<E>>>,
     places: BTreeMap<TopicKey, BTreeMap<i32, Place>>,
     place_next: Place,
     /// The partitions that the next request reads.
@@ -316,14 +317,15 @@ impl<E: Env> FetchSession<E> {
         let topic = self.places.get(&target.key.topic);
         let Some(&place) = topic.and_then(|places| places.get(&target.key.partition)) else {
             let (high_watermark, log_start) = (UNKNOWN, UNKNOWN);
-            return self.push(CachedPartition { target, high_watermark, log_start, watched: None });
+            let cached = CachedPartition { target, high_watermark, log_start, watched: None };
+            return self.push(Box::new(cached));
         };
         let cached = self.partitions.get_mut(&place).expect("every key has its place");
         cached.target = RequestedPartition { name: cached.target.name.take(), ..target };
         self.active.insert(place);
     }
 
-    fn push(&mut self, cached: CachedPartition<E>) {
+    fn push(&mut self, cached: Box<CachedPartition<E>>) {
         let (place, key) = (self.place_next, cached.target.key.clone());
         self.place_next += 1;
         self.places.entry(key.topic).or_default().insert(key.partition, place);

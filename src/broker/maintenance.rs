@@ -104,6 +104,7 @@ impl<E: Env> Broker<E> {
                 last = clock.now();
             }
             for (directory, waits) in self.directories.iter().zip(&mut waits_for_room) {
+                self.pack_unused_partitions(directory);
                 directory.sync_metadata_offset().await;
                 let due = due || *waits;
                 if !directory.has_flushed() && !due {
@@ -122,6 +123,15 @@ impl<E: Env> Broker<E> {
                 if *waits && awaited {
                     self.write_missing_indexes(directory, &logs).await;
                 }
+            }
+        }
+    }
+
+    fn pack_unused_partitions(&self, directory: &LogDirectory<E>) {
+        let changes = self.partitions.changes_in(directory);
+        for id in changes.take_used().keys() {
+            if self.partitions.get(id).is_some_and(|partition| partition.pack_if_unused()) {
+                changes.add_used(id);
             }
         }
     }
@@ -178,6 +188,7 @@ impl<E: Env> Broker<E> {
             }
             if done == CheckpointOutcome::Written {
                 done = self.checkpoint_chunk(directory, some, &begin, room).await;
+                some.iter().for_each(|partition| partition.pack());
             }
         }
         if done == CheckpointOutcome::Written {
@@ -408,6 +419,7 @@ impl<E: Env> Broker<E> {
                     }
                     Err(error) => warn!(%partition, %error, "cannot delete old segments"),
                 }
+                partition.pack();
             }
             for directory in &self.directories {
                 self.checkpoint_log_starts(directory, &[]).await;
@@ -422,6 +434,7 @@ impl<E: Env> Broker<E> {
             self.env.clock().sleep(PRODUCER_EXPIRATION_INTERVAL).await;
             for HostedPartition { partition, .. } in self.partitions.all() {
                 partition.expire_producers();
+                partition.pack();
             }
         }
     }

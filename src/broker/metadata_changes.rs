@@ -34,7 +34,7 @@ use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::metadata::topic::{self, Topic};
 use crate::partition::maintenance::log_config;
 use crate::partition::{Partition, Unavailable};
-use crate::types::{Offset, TopicIdPartition};
+use crate::types::{Offset, TopicId, TopicIdPartition};
 
 /// One partition to open.
 pub(super) struct LogToOpen<E: Env> {
@@ -164,7 +164,8 @@ impl<E: Env> Broker<E> {
             // The log is new, or could not be opened before. In the second case its records are still where they
             // were, and it is recovered as after a crash.
             let unopened = self.partitions.directory_of_unopened((topic.id, index));
-            let directory = unopened.unwrap_or_else(|| self.directory_for(partition, logs));
+            let known = unopened.or_else(|| self.partitions.take_undeleted((topic.id, index)));
+            let directory = known.unwrap_or_else(|| self.directory_for(partition, logs));
             LocatedLog { directory, clean_shutdown: false, found: false }
         });
         Some(LogToOpen { topic: topic.clone(), index, located, config, is_damaged: false })
@@ -474,7 +475,7 @@ impl<E: Env> Broker<E> {
                 let name = TopicPartition::new(&*log.topic.name, log.index);
                 directory.remove_entries(&name);
                 if self.env.disk().exists(&directory.files.log_path(&name)).unwrap_or(true) {
-                    logs.push((name, None));
+                    logs.push((log.topic.id, name, None));
                 }
             }
             if !logs.is_empty() {
@@ -497,8 +498,8 @@ impl<E: Env> Broker<E> {
         for directory in &self.directories {
             let of = |hosted: &&HostedPartition<E>| Arc::ptr_eq(&hosted.directory, directory);
             let logs = deleted.iter().filter(of).map(|hosted| &*hosted.partition);
-            let logs: Vec<_> =
-                logs.map(|it| (TopicPartition::new(&*it.topic, it.index), Some(it))).collect();
+            let name = |it: &Partition<E>| TopicPartition::new(&*it.topic, it.index);
+            let logs: Vec<_> = logs.map(|it| (it.topic_id, name(it), Some(it))).collect();
             self.delete_logs(directory, &logs).await;
         }
     }
@@ -509,11 +510,24 @@ impl<E: Env> Broker<E> {
     async fn delete_logs(
         &self,
         directory: &Arc<LogDirectory<E>>,
-        logs: &[(TopicPartition, Option<&Partition<E>>)],
+        logs: &[(TopicId, TopicPartition, Option<&Partition<E>>)],
     ) {
+        if !self.try_delete_logs(directory, logs).await {
+            for (topic_id, name, _) in logs {
+                self.partitions.insert_undeleted((*topic_id, name.partition), directory.clone());
+            }
+        }
+    }
+
+    /// Returns false if some of the logs may still have their names after a restart.
+    async fn try_delete_logs(
+        &self,
+        directory: &Arc<LogDirectory<E>>,
+        logs: &[(TopicId, TopicPartition, Option<&Partition<E>>)],
+    ) -> bool {
         let mut done = self.rewrite_checkpoints(directory).await;
         while done == CheckpointOutcome::DiskFull && !self.stopping.load(Ordering::Relaxed) {
-            for (name, open) in logs {
+            for (_, name, open) in logs {
                 if let Some(partition) = open {
                     partition.wait_until_unused().await;
                 }
@@ -526,10 +540,10 @@ impl<E: Env> Broker<E> {
         }
         if done != CheckpointOutcome::Written {
             // The next start finds them, and sets them aside as stray logs.
-            return;
+            return false;
         }
         let mut renamed = Vec::with_capacity(logs.len());
-        for (name, open) in logs {
+        for (_, name, open) in logs {
             if let Some(partition) = open {
                 partition.wait_until_unused().await;
             }
@@ -539,18 +553,20 @@ impl<E: Env> Broker<E> {
                 Err(error) => error!(log = %name, %error, "cannot delete a log"),
             }
         }
+        let is_complete = renamed.len() == logs.len();
         if renamed.is_empty() {
-            return;
+            return is_complete;
         }
         if let Err(error) = directory.files.sync_names().await {
             let path = directory.files.path().display();
             error!(directory = %path, %error, "cannot make the deletion of logs durable");
             directory.flusher.take_offline(error);
-            return;
+            return false;
         }
         for (path, delay) in renamed {
             directory.files.remove_log_later(path, delay);
         }
+        is_complete
     }
 
     /// Renames the logs that belong to no topic. Their checkpoint entries are removed first.
@@ -590,7 +606,14 @@ impl<E: Env> Broker<E> {
             let at =
                 self.directories.iter().position(is_inside).expect("it was found in one of them");
             let path = located.directory.files.log_path(&name);
+            let remains = || {
+                if let Some(topic) = image.topic(&name.topic) {
+                    let id = (topic.id, name.partition);
+                    self.partitions.insert_undeleted(id, located.directory.clone());
+                }
+            };
             if outcomes[at] != CheckpointOutcome::Written {
+                remains();
                 warn!(path = %path.display(), "stray log not renamed: its directory is full or offline");
                 continue;
             }
@@ -605,7 +628,10 @@ impl<E: Env> Broker<E> {
                         self.env.probe(|| probe::Event::LogDeleted { topic, partition });
                     }
                 }
-                Err(error) => error!(log = %name, %error, "cannot rename a stray log"),
+                Err(error) => {
+                    remains();
+                    error!(log = %name, %error, "cannot rename a stray log");
+                }
             }
         }
     }

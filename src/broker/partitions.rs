@@ -1,6 +1,6 @@
 //! The partitions on this node: found by id, by topic and by log directory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::directory::LogDirectory;
@@ -8,17 +8,20 @@ use crate::env::Env;
 use crate::metadata::topic::Topic;
 use crate::partition::Partition;
 use crate::partition::changes::ChangedPartitions;
+use crate::types::partition_map::PartitionMap;
 use crate::types::{DirectoryId, TopicId, TopicIdPartition};
 
 pub(super) struct Partitions<E: Env>(RwLock<Indexes<E>>);
 
 struct Indexes<E: Env> {
-    /// In the order of ids, so that the partitions of a topic are together.
-    hosted: BTreeMap<TopicIdPartition, HostedPartition<E>>,
+    hosted: PartitionMap<TopicIdPartition, HostedPartition<E>>,
     /// The same partitions, by the id of their directory.
     by_directory: BTreeMap<DirectoryId, DirectoryPartitions<E>>,
     /// Partitions of this broker that could not be opened, with their directories. The log says why.
     unopened: BTreeMap<TopicIdPartition, UnopenedLog<E>>,
+    /// Replicas that have left this broker, and whose files could not be deleted. At most one entry for each
+    /// log on the disk.
+    undeleted: BTreeMap<TopicIdPartition, Arc<LogDirectory<E>>>,
 }
 
 struct UnopenedLog<E: Env> {
@@ -27,7 +30,7 @@ struct UnopenedLog<E: Env> {
 }
 
 struct DirectoryPartitions<E: Env> {
-    ids: BTreeSet<TopicIdPartition>,
+    ids: PartitionMap<TopicIdPartition, ()>,
     changes: Arc<ChangedPartitions<E>>,
 }
 
@@ -45,12 +48,13 @@ impl<E: Env> Clone for HostedPartition<E> {
 
 impl<E: Env> Partitions<E> {
     pub fn new(directories: &[Arc<LogDirectory<E>>]) -> Partitions<E> {
-        let empty = || DirectoryPartitions { ids: BTreeSet::new(), changes: Arc::default() };
+        let empty = || DirectoryPartitions { ids: PartitionMap::new(), changes: Arc::default() };
         let by_directory = directories.iter().map(|directory| (directory.files.id(), empty()));
         Partitions(RwLock::new(Indexes {
-            hosted: BTreeMap::new(),
+            hosted: PartitionMap::new(),
             by_directory: by_directory.collect(),
             unopened: BTreeMap::new(),
+            undeleted: BTreeMap::new(),
         }))
     }
 
@@ -76,6 +80,17 @@ impl<E: Env> Partitions<E> {
         self.read().unopened.get(&id).map(|log| log.directory.clone())
     }
 
+    /// To be called when the files of a replica that has left this broker remain in `directory`.
+    pub fn insert_undeleted(&self, id: TopicIdPartition, directory: Arc<LogDirectory<E>>) {
+        self.write().undeleted.insert(id, directory);
+    }
+
+    /// Where a replica that comes back to this broker must be opened. A second log of it, in another
+    /// directory, would prevent the next start.
+    pub fn take_undeleted(&self, id: TopicIdPartition) -> Option<Arc<LogDirectory<E>>> {
+        self.write().undeleted.remove(&id)
+    }
+
     /// Every open partition, in the order of topic ids.
     pub fn all(&self) -> Vec<HostedPartition<E>> {
         self.read().hosted.values().cloned().collect()
@@ -83,14 +98,13 @@ impl<E: Env> Partitions<E> {
 
     pub fn of_topic(&self, topic_id: TopicId) -> Vec<Arc<Partition<E>>> {
         let indexes = self.read();
-        let hosted = indexes.hosted.range((topic_id, i32::MIN)..=(topic_id, i32::MAX));
-        hosted.map(|(_, hosted)| hosted.partition.clone()).collect()
+        indexes.hosted.of_topic(&topic_id).map(|hosted| hosted.partition.clone()).collect()
     }
 
     pub fn in_directory(&self, directory: &LogDirectory<E>) -> Vec<Arc<Partition<E>>> {
         let indexes = self.read();
         let ids = &indexes.by_directory[&directory.files.id()].ids;
-        ids.iter().map(|id| indexes.hosted[id].partition.clone()).collect()
+        ids.keys().filter_map(|id| Some(indexes.hosted.get(&id)?.partition.clone())).collect()
     }
 
     pub fn count_in(&self, directory: &LogDirectory<E>) -> usize {
@@ -106,8 +120,8 @@ impl<E: Env> Partitions<E> {
     pub fn insert(&self, id: TopicIdPartition, hosted: HostedPartition<E>) {
         let indexes = &mut *self.write();
         let directory = indexes.by_directory.get_mut(&hosted.directory.files.id());
-        directory.expect("the directory is one of the broker's").ids.insert(id);
-        let before = indexes.hosted.insert(id, hosted);
+        directory.expect("the directory is one of the broker's").ids.insert(&id, ());
+        let before = indexes.hosted.insert(&id, hosted);
         assert!(before.is_none(), "a log has one owner");
         indexes.unopened.remove(&id);
     }
@@ -126,7 +140,7 @@ impl<E: Env> Partitions<E> {
         is_damaged: bool,
     ) {
         let indexes = &mut *self.write();
-        assert!(!indexes.hosted.contains_key(&id), "an open partition is not opened again");
+        assert!(indexes.hosted.get(&id).is_none(), "an open partition is not opened again");
         indexes.unopened.insert(id, UnopenedLog { directory, is_damaged });
     }
 
@@ -155,7 +169,7 @@ impl<E: Env> Partitions<E> {
             indexes.unopened.remove(&id);
             let Some(hosted) = indexes.hosted.remove(&id) else { continue };
             let ids = indexes.by_directory.get_mut(&hosted.directory.files.id());
-            let was_there = ids.is_some_and(|directory| directory.ids.remove(&id));
+            let was_there = ids.is_some_and(|directory| directory.ids.remove(&id).is_some());
             assert!(was_there, "every open partition is in the index of its directory");
             removed.push(hosted);
         }

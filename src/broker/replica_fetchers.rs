@@ -35,6 +35,7 @@ use crate::protocol::messages::list_offsets_request::{
 };
 use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::{Records, Text};
+use crate::types::partition_map::PartitionMap;
 use crate::types::{LeaderEpoch, NodeId, Offset, TopicIdPartition};
 
 mod session;
@@ -53,7 +54,7 @@ struct Followed<E: Env> {
 }
 
 struct FollowedPartitions<E: Env> {
-    all: BTreeMap<TopicIdPartition, Arc<Partition<E>>>,
+    all: PartitionMap<TopicIdPartition, Arc<Partition<E>>>,
     /// The next round looks at these: they are not idle, or not followed any more.
     active: BTreeSet<TopicIdPartition>,
 }
@@ -79,7 +80,7 @@ impl<E: Env> Followed<E> {
     fn take_active(&self, is_new_session: bool) -> BTreeSet<TopicIdPartition> {
         let mut partitions = self.partitions();
         let active = std::mem::take(&mut partitions.active);
-        if is_new_session { partitions.all.keys().copied().collect() } else { active }
+        if is_new_session { partitions.all.keys().collect() } else { active }
     }
 }
 
@@ -99,7 +100,8 @@ impl<E: Env> Broker<E> {
         }
         let Some(leader) = leader else { return };
         let followed = leaders.entry(leader).or_insert_with(|| {
-            let partitions = FollowedPartitions { all: BTreeMap::new(), active: BTreeSet::new() };
+            let partitions =
+                FollowedPartitions { all: PartitionMap::new(), active: BTreeSet::new() };
             let followed =
                 Arc::new(Followed { partitions: Mutex::new(partitions), changed: Notify::new() });
             let fetching = self.clone().fetch_from(leader, followed.clone());
@@ -107,7 +109,7 @@ impl<E: Env> Broker<E> {
             followed
         });
         let mut partitions = followed.partitions();
-        partitions.all.insert(id, partition.clone());
+        partitions.all.insert(&id, partition.clone());
         partitions.active.insert(id);
         followed.changed.notify_one();
     }

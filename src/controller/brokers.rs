@@ -22,7 +22,9 @@ use crate::controller::elections::BrokerPresence;
 use crate::controller::features::{self, UnsupportedFeature};
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::sessions::Presence;
-use crate::metadata::image::{BrokerRegistration, ControllerRegistration, Endpoint, FeatureRange};
+use crate::metadata::image::{
+    BrokerRegistration, ControllerRegistration, Endpoint, FeatureRange, MetadataImage,
+};
 use crate::metadata::record::{MetadataVersion, controller_record, register_record};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
@@ -70,6 +72,13 @@ impl RegistrationError {
     }
 }
 
+/// Whether a replica is known to be in this directory. A directory that has failed leaves the registration of
+/// its broker, and may come back.
+fn is_assigned(image: &MetadataImage, directory: DirectoryId) -> bool {
+    let mut partitions = image.topics.values().flat_map(|topic| topic.partitions.values());
+    partitions.any(|partition| partition.directories.contains(&directory))
+}
+
 /// A repeated registration of the same incarnation keeps its epoch.
 impl ControllerRequest for BrokerRegistrationRequest {
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<BrokerRegistrationResponse> {
@@ -104,8 +113,13 @@ impl ControllerRequest for BrokerRegistrationRequest {
             broker_presence.lost_directories = &lost;
             broker_presence.crashed = (!is_clean || !lost.is_empty()).then_some(id);
             // Its disk tells of a clean stop before its last start, so it is a backup.
-            broker_presence.has_lost_records =
+            let is_backup =
                 before.is_some_and(|it| (0..it.epoch.0).contains(&self.previous_broker_epoch));
+            // A broker tells late where it has put a replica, or moved it. So any one may have been on the old disk.
+            let is_new = |id| !directories.contains(id) && !is_assigned(context.image, *id);
+            let has_other_disks =
+                !lost.is_empty() || (!directories.is_empty() && self.log_dirs.iter().any(is_new));
+            broker_presence.has_lost_records = is_backup || has_other_disks;
             broker_presence.update_partitions(&mut records);
         }
         let broker_epoch = epoch.0;

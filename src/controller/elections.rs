@@ -58,7 +58,7 @@ pub struct BrokerPresence<'a> {
     pub relocated: Option<NodeId>,
     /// This broker started after a crash. In relaxed topics it may lack records that it acknowledged.
     pub crashed: Option<NodeId>,
-    /// The crashed broker has found its replica damaged, or runs on a backup.
+    /// The crashed broker has found its replica damaged, or runs on a backup or on other disks.
     pub has_lost_records: bool,
     /// This broker will stop soon. It keeps partitions for which a successor is expected.
     pub leaving: Option<NodeId>,

@@ -411,7 +411,8 @@ pub mod tests {
         let directory = open(&env, dir.path()).await.unwrap();
         for which in OffsetCheckpoint::ALL {
             assert_eq!(directory.read_offsets(which).await.unwrap(), Offsets::new());
-            let offsets = Offsets::from([(TopicPartition::new("orders", 3), Offset(which as i64))]);
+            let offsets =
+                Offsets::from_iter([(TopicPartition::new("orders", 3), Offset(which as i64))]);
             directory.write_offsets(which, &offsets).await.unwrap();
             assert_eq!(directory.read_offsets(which).await.unwrap(), offsets);
         }
@@ -461,7 +462,10 @@ pub mod tests {
                 directory.read_offsets(OffsetCheckpoint::RecoveryPoint).await.unwrap();
             assert_eq!((ends.len(), recovery_points.len()), (logs, logs));
             let starts = directory.read_offsets(OffsetCheckpoint::LogStart).await.unwrap();
-            assert_eq!(starts, Offsets::from([(TopicPartition::new("trimmed", 0), Offset(60))]));
+            assert_eq!(
+                starts,
+                Offsets::from_iter([(TopicPartition::new("trimmed", 0), Offset(60))])
+            );
             assert_eq!(directory.read_offsets(OffsetCheckpoint::Cleaner).await.unwrap().len(), 3);
             let clean = atomic_write::read(env.disk(), &root.join(CLEAN_SHUTDOWN)).await.unwrap();
             let clean = clean.and_then(|contents| parse_clean_shutdown(&contents));
@@ -474,7 +478,7 @@ pub mod tests {
                 .map(|log| &log.name)
                 .collect();
             assert_eq!(live.len(), logs + 1, "all of the checkpoint and the metadata log");
-            assert!(ends.keys().all(|name| live.contains(&name)));
+            assert!(ends.keys().all(|name| live.contains(&&name)));
             for log in &found {
                 let id =
                     read_text(env.disk(), &log.path.join(PARTITION_METADATA_FILE)).await.unwrap();

@@ -235,6 +235,10 @@ impl<E: Env> Flusher<E> {
         &self.shared.reserve
     }
 
+    pub fn directory(&self) -> &Path {
+        &self.shared.directory
+    }
+
     pub fn offline(&self) -> Option<&Arc<DirectoryOffline>> {
         self.shared.offline.get()
     }

@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use crate::types::partition_map::PartitionName;
+
 /// Names one log: a topic and its partition.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicPartition {
@@ -29,6 +31,18 @@ pub const METADATA_LOG: &str = "__cluster_metadata-0";
 
 /// Linux allows no longer names.
 const NAME_BYTES_MAX: usize = 255;
+
+impl PartitionName for TopicPartition {
+    type Topic = String;
+
+    fn parts(&self) -> (&String, i32) {
+        (&self.topic, self.partition)
+    }
+
+    fn from_parts(topic: &String, index: i32) -> TopicPartition {
+        TopicPartition::new(topic, index)
+    }
+}
 
 impl TopicPartition {
     pub fn new(topic: impl Into<String>, partition: i32) -> TopicPartition {

@@ -3,14 +3,14 @@
 //! An offset checkpoint is a line "0", the number of entries, then one line for each: topic,
 //! partition, offset. Kafka creates the files empty, so an empty one is valid and has no entries.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::name::TopicPartition;
 use crate::log::checkpoint_file::{self, FormatError, number};
 use crate::types::Offset;
+use crate::types::partition_map::PartitionMap;
 
-pub type Offsets = BTreeMap<TopicPartition, Offset>;
+pub type Offsets = PartitionMap<TopicPartition, Offset>;
 
 /// The offset checkpoints of a log directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +56,7 @@ impl OffsetCheckpoint {
 
 pub fn render_offsets(offsets: &Offsets) -> String {
     let mut text = checkpoint_file::header(offsets.len());
-    for (TopicPartition { topic, partition }, offset) in offsets {
+    for (topic, partition, offset) in offsets.iter() {
         writeln!(text, "{topic} {partition} {offset}").expect("a string takes all");
     }
     text
@@ -79,7 +79,7 @@ pub fn parse_offsets(text: &str) -> Result<Offsets, FormatError> {
         let partition: i32 = number(line, "partition", partition)?;
         let offset: i64 = number(line, "offset", offset)?;
         let name = TopicPartition::new(topic, partition);
-        if offsets.insert(name, Offset(offset)).is_some() {
+        if offsets.insert(&name, Offset(offset)).is_some() {
             return Err(FormatError::at(line, format!("{topic} {partition} is there twice")));
         }
     }
@@ -105,7 +105,7 @@ mod tests {
             (TopicPartition::new("plain", 2), Offset(604)),
             (TopicPartition::new("empty", 0), Offset(0)),
         ];
-        assert_eq!(read, Offsets::from(expected));
+        assert_eq!(read, Offsets::from_iter(expected));
         assert_eq!(render_offsets(&read), "0\n2\nempty 0 0\nplain 2 604\n");
     }
 
@@ -136,6 +136,7 @@ mod tests {
                 0..30,
             )
         ) {
+            let offsets = Offsets::from_iter(offsets);
             prop_assert_eq!(parse_offsets(&render_offsets(&offsets)), Ok(offsets));
         }
 

@@ -4,15 +4,20 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
+
 use crate::env::disk::{Disk, File, Open};
 use crate::log::LogConfig;
 use crate::log::index::{OFFSET_ENTRY_BYTES, OffsetEntry, SegmentIndex, TIME_ENTRY_BYTES};
+use crate::log::packed::no_files;
 use crate::log::recovery::load::LoadedSegment;
 use crate::log::segment::{ClosedSegment, FileKind, Measured, segment_path};
 use crate::log::txn_index::{AbortedTxn, ENTRY_BYTES};
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::Offset;
 
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
 pub struct ActiveSegment<F> {
     base: Offset,
     /// Bytes of whole batches. The file may be longer after a failed write.
@@ -29,12 +34,15 @@ pub struct ActiveSegment<F> {
     recent: VecDeque<RecentBatch>,
     /// The positions at which the latest flushes began. The high watermark is often at one of these.
     flushes: [(Offset, u32); FLUSHES_REMEMBERED],
+    #[serde(serialize_with = "no_files", skip_deserializing)]
     log: Option<F>,
+    #[serde(serialize_with = "no_files", skip_deserializing)]
     offset_index: Option<F>,
+    #[serde(serialize_with = "no_files", skip_deserializing)]
     time_index: Option<F>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 struct RecentBatch {
     first: Offset,
     end: Offset,

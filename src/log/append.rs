@@ -15,6 +15,7 @@ use crate::log::producer_state::{
 };
 use crate::log::txn_index::{self, AbortedTxn, ENTRY_BYTES};
 use crate::log::txn_marker::TxnMarker;
+use crate::log::write_error::is_out_of_resources;
 use crate::protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
 use crate::types::{LeaderEpoch, Offset};
 
@@ -280,10 +281,11 @@ impl<E: Env> Log<E> {
                 self.segments.write_snapshot(base, &producer_snapshot::encode(&self.producers))?,
             ),
         };
-        let rolled = self.segments.roll(base, now_ms).inspect_err(|_| {
-            if snapshot.is_some() {
-                let _ = self.segments.remove_snapshot(base);
-            }
+        let rolled = self.segments.roll(base, now_ms).inspect_err(|error| {
+            // The old segment may go on beyond `base`. A start would then take these files for its end.
+            self.failed |=
+                !is_out_of_resources(error) && self.segments.remove_unused(base).is_err();
+            self.failed |= snapshot.is_some() && self.segments.remove_snapshot(base).is_err();
         });
         let closed = rolled?;
         if let Some(snapshot) = snapshot {

@@ -5,11 +5,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::env::disk::{Disk, File};
 use crate::env::{Env, FileOf};
 use crate::log::atomic_write::write_unsynced;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::offsets::LogOffsets;
+use crate::log::packed::no_files;
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::segments::Segments;
 use crate::log::unwritten_indexes::{self, UnwrittenIndexes};
@@ -23,8 +26,11 @@ pub const LEADER_EPOCH_FILE: &str = "leader-epoch-checkpoint";
 const SNAPSHOT_BYTES: u64 = 4 << 20;
 
 /// What the next checkpoint of a log has to make durable.
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
 pub struct PendingCheckpoint<F> {
     /// Index files and snapshots that are no longer written to.
+    #[serde(serialize_with = "no_files", skip_deserializing)]
     files: Vec<F>,
     /// The segment whose transaction index is among `files`.
     txn_index_of: Option<Offset>,

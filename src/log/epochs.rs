@@ -3,15 +3,17 @@
 //! Pure. Invariants, checked after every change: epochs and start offsets both strictly grow, so the
 //! records of a leader are between its entry and the next one.
 
+use serde::{Deserialize, Serialize};
+
 use crate::log::checkpoint_file;
 use crate::types::{LeaderEpoch, Offset};
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderEpochs {
     entries: Vec<EpochEntry>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochEntry {
     pub epoch: LeaderEpoch,
     pub start: Offset,

@@ -10,6 +10,8 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use serde::{Deserialize, Serialize};
+
 use crate::env::disk::File;
 use crate::log::LogConfig;
 
@@ -19,7 +21,7 @@ pub const TIME_ENTRY_BYTES: u32 = 12;
 /// Entries are kept in memory up to this number, so that most appends write to one file only.
 const PENDING_MAX: usize = 256;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsetEntry {
     /// The batch's last offset, relative to the segment's base.
     pub last: u32,
@@ -27,7 +29,7 @@ pub struct OffsetEntry {
     pub position: u32,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeEntry {
     pub timestamp_ms: i64,
     /// The last offset of the batch with this timestamp, relative to the segment's base.
@@ -35,7 +37,7 @@ pub struct TimeEntry {
 }
 
 /// Both indexes of one segment, for adding entries.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentIndex {
     /// Entries in the files.
     offsets_written: u32,

@@ -2,9 +2,11 @@
 //!
 //! start <= end, recovery_point <= durable_end <= end: asserted after each change.
 
+use serde::{Deserialize, Serialize};
+
 use crate::types::Offset;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogOffsets {
     /// Records below were deleted.
     start: Offset,

@@ -5,17 +5,24 @@
 
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
+
 use crate::log::flush_batch::FlushBatch;
+use crate::log::packed::no_files;
 use crate::types::Offset;
 
 /// What the next flush of one log has to sync.
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
 pub struct PendingFlush<F> {
     /// Closed segments with unsynced records.
+    #[serde(serialize_with = "no_files", skip_deserializing)]
     closed_segments: Vec<F>,
     /// The active segment has unsynced records.
     active_segment: bool,
     /// The active segment after a failed write. The disk may have a part of the batch after the last
     /// record, and a wrong length.
+    #[serde(serialize_with = "no_files", skip_deserializing)]
     partial_write: Option<F>,
     /// `partition.metadata` is not synced. The records depend on it. The file is closed.
     partition_metadata: bool,

@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::protocol::records::batch::{BatchHeader, sequence_plus};
 use crate::types::{Offset, ProducerId, ProducerIdAndEpoch};
 
@@ -15,7 +17,7 @@ pub const BATCHES_RETAINED: usize = 5;
 
 const NO_SEQUENCE: i32 = -1;
 
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProducerStates {
     by_id: BTreeMap<ProducerId, ProducerState>,
     /// The first offset of each open transaction.
@@ -24,7 +26,7 @@ pub struct ProducerStates {
     unreplicated_txns: BTreeMap<Offset, Offset>,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ProducerState {
     pub(super) epoch: i16,
     /// Oldest first.
@@ -37,7 +39,7 @@ pub struct ProducerState {
 }
 
 /// The fields of an appended batch by which a duplicate is recognized.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchMetadata {
     pub last_sequence: i32,
     pub last_offset: Offset,

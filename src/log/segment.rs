@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
+
 use crate::types::Offset;
 
 /// The types of files of a segment, which are the endings of their names.
@@ -65,7 +67,7 @@ pub fn parse_name(name: &str) -> Option<(Offset, FileKind)> {
 }
 
 /// A closed segment. Nothing is appended to it any more.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClosedSegment {
     pub base: Offset,
     pub has_txn_index: bool,
@@ -73,7 +75,7 @@ pub struct ClosedSegment {
     pub measured: Option<Measured>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measured {
     pub bytes: u64,
     /// The largest timestamp of its records, or the time of the last write if no record has one.

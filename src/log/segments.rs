@@ -11,6 +11,7 @@ use crate::env::{Env, FileOf};
 use crate::log::LogConfig;
 use crate::log::active_segment::ActiveSegment;
 use crate::log::atomic_write::write_unsynced;
+use crate::log::packed::{Packer, Unpacker};
 use crate::log::read::{ActiveSegmentView, LogView, SegmentView};
 use crate::log::recovery::listing;
 use crate::log::recovery::load::{self, LoadedSegment};
@@ -50,6 +51,19 @@ impl<E: Env> Segments<E> {
         let segments = Segments { env, dir, closed, active, unwritten_indexes };
         segments.check();
         segments
+    }
+
+    /// See `Log::pack`. A log with unwritten indexes waits for a checkpoint, so it is not idle.
+    #[must_use]
+    pub fn pack(&self, parent: &Path, to: &mut Packer<'_>) -> Option<()> {
+        let Segments { env: _, dir, closed, active, unwritten_indexes } = self;
+        let name = dir.strip_prefix(parent).ok().filter(|_| unwritten_indexes.is_empty())?;
+        to.put(&(name, active, &**closed))
+    }
+
+    pub fn unpack(env: &E, parent: &Path, from: &mut Unpacker<'_>) -> Segments<E> {
+        let (name, active, closed): (&Path, _, _) = from.take();
+        Segments::new(env, &parent.join(name), closed, active, Arc::default())
     }
 
     pub fn env(&self) -> &E {
@@ -240,7 +254,7 @@ impl<E: Env> Segments<E> {
     }
 
     /// Closes the active segment and begins one at `base`. Returns the closed one, whose files are still
-    /// open. After an error nothing has changed.
+    /// open. After an error the old segment is still active.
     pub fn roll(&mut self, base: Offset, now_ms: i64) -> io::Result<ActiveSegment<FileOf<E>>> {
         assert!(base > self.active.base(), "segments do not overlap");
         let mut next = ActiveSegment::new(base, now_ms);
@@ -250,6 +264,12 @@ impl<E: Env> Segments<E> {
         Arc::make_mut(&mut self.closed).push(old.closed(now_ms));
         self.check();
         Ok(old)
+    }
+
+    /// Removes the empty file that a failed `roll` may have left.
+    pub fn remove_unused(&self, base: Offset) -> io::Result<()> {
+        assert!(base > self.active.base(), "only a segment that was never active is unused");
+        listing::remove_if_exists(&self.env, &segment_path(&self.dir, base, FileKind::Log))
     }
 
     /// Closes the files, and frees the buffers.

@@ -240,8 +240,7 @@ impl MetadataImage {
         };
         let topic = self.topics.get_mut(&m.topic_id);
         let topic = topic.ok_or(ApplyError::UnknownTopic { record, id: m.topic_id })?;
-        let partitions = &mut Arc::make_mut(topic).partitions;
-        if partitions.insert(m.partition_id, Arc::new(partition)).is_none() {
+        if Arc::make_mut(topic).set_partition(m.partition_id, partition) {
             self.partition_count += 1;
         }
         Ok(())
@@ -250,9 +249,12 @@ impl MetadataImage {
     fn change_partition(&mut self, m: &PartitionChangeRecord) -> Result<(), ApplyError> {
         let (record, id, index) = ("PartitionChangeRecord", m.topic_id, m.partition_id);
         let topic = self.topics.get_mut(&id).ok_or(ApplyError::UnknownTopic { record, id })?;
-        let partition = Arc::make_mut(topic).partitions.get_mut(&index);
+        let partition = topic.partition(index);
         let partition = partition.ok_or(ApplyError::UnknownPartition { record, id, index })?;
-        Arc::make_mut(partition).change(m)
+        let mut partition = PartitionRegistration::clone(partition);
+        partition.change(m)?;
+        Arc::make_mut(topic).set_partition(index, partition);
+        Ok(())
     }
 
     fn set_config(&mut self, m: &ConfigRecord) {

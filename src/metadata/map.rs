@@ -109,6 +109,7 @@ impl<K: Ord + Clone, V: Clone> CowMap<K, V> {
                 self.len += 1;
                 if chunk.len() > CHUNK_LEN_MAX {
                     let upper = chunk.split_off(CHUNK_LEN_MAX / 2);
+                    chunk.shrink_to_fit();
                     chunks.insert(at + 1, Arc::new(upper));
                 }
                 None

@@ -1,9 +1,13 @@
 //! A topic and its partitions, as the metadata log states them.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::metadata::map::CowMap;
 use crate::types::{DirectoryId, LeaderEpoch, NodeId, TopicId};
+
+/// How many partitions before a changed one are searched for an equal registration.
+const NEIGHBOURS_COMPARED: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topic {
@@ -56,6 +60,17 @@ impl Topic {
 
     pub fn partition(&self, index: i32) -> Option<&Arc<PartitionRegistration>> {
         self.partitions.get(&index)
+    }
+
+    /// Adds or replaces a partition. Returns whether it is new.
+    ///
+    /// Placement repeats after a few partitions, and those on the same brokers have the same history. So
+    /// most registrations are equal to one nearby, and share its memory.
+    pub fn set_partition(&mut self, index: i32, partition: PartitionRegistration) -> bool {
+        let from = index.saturating_sub(NEIGHBOURS_COMPARED as i32);
+        let nearby = self.partitions.range_from(Bound::Included(&from)).map(|(_, other)| other);
+        let equal = nearby.take(NEIGHBOURS_COMPARED).find(|other| ***other == partition).cloned();
+        self.partitions.insert(index, equal.unwrap_or_else(|| Arc::new(partition))).is_none()
     }
 
     pub fn partition_count(&self) -> i32 {

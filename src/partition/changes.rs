@@ -1,11 +1,11 @@
-//! The changed partitions of a log directory, so that a checkpoint need not check all of them.
+//! The changed partitions of a log directory, so that periodic tasks need not check all of them.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use crate::env::Env;
 use crate::partition::Partition;
 use crate::types::TopicIdPartition;
+use crate::types::partition_map::PartitionMap;
 
 pub struct ChangedPartitions<E: Env>(Mutex<Lists<E>>);
 
@@ -13,12 +13,15 @@ struct Lists<E: Env> {
     /// Partitions that changed since their offsets were last collected for the checkpoint files.
     offsets: Vec<Weak<Partition<E>>>,
     /// Partitions that changed since the last checkpoint of their logs.
-    logs: BTreeMap<TopicIdPartition, Weak<Partition<E>>>,
+    logs: PartitionMap<TopicIdPartition, Weak<Partition<E>>>,
+    /// Partitions that were used lately, and will be packed when they are not any more.
+    used: PartitionMap<TopicIdPartition, ()>,
 }
 
 impl<E: Env> Default for ChangedPartitions<E> {
     fn default() -> ChangedPartitions<E> {
-        ChangedPartitions(Mutex::new(Lists { offsets: Vec::new(), logs: BTreeMap::new() }))
+        let (logs, used) = Default::default();
+        ChangedPartitions(Mutex::new(Lists { offsets: Vec::new(), logs, used }))
     }
 }
 
@@ -30,10 +33,11 @@ impl<E: Env> ChangedPartitions<E> {
     /// Returns the partitions whose offsets may have changed since the last call.
     pub fn take_offsets_changed(&self) -> Vec<Arc<Partition<E>>> {
         let lists = &mut *self.lock();
-        let changed: Vec<_> = lists.offsets.drain(..).filter_map(|it| it.upgrade()).collect();
+        let changed: Vec<_> =
+            std::mem::take(&mut lists.offsets).iter().filter_map(Weak::upgrade).collect();
         for partition in &changed {
             let id = (partition.topic_id, partition.index);
-            lists.logs.insert(id, Arc::downgrade(partition));
+            lists.logs.insert(&id, Arc::downgrade(partition));
         }
         changed
     }
@@ -46,7 +50,16 @@ impl<E: Env> ChangedPartitions<E> {
     /// Returns the partitions for a checkpoint that begins now. Later changes are for the next one.
     pub fn take_logs_changed(&self) -> Vec<Arc<Partition<E>>> {
         let logs = std::mem::take(&mut self.lock().logs);
-        logs.into_values().filter_map(|partition| partition.upgrade()).collect()
+        logs.values().filter_map(Weak::upgrade).collect()
+    }
+
+    pub fn add_used(&self, id: TopicIdPartition) {
+        self.lock().used.insert(&id, ());
+    }
+
+    /// Returns the candidates for `Partition::pack_if_unused`.
+    pub fn take_used(&self) -> PartitionMap<TopicIdPartition, ()> {
+        std::mem::take(&mut self.lock().used)
     }
 
     fn lock(&self) -> MutexGuard<'_, Lists<E>> {

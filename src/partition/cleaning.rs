@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::RwLockReadGuard;
+use tokio::sync::OwnedRwLockReadGuard;
 
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
@@ -19,7 +19,7 @@ use crate::log::cleaner::replacement::SegmentReplacement;
 use crate::log::cleaner::throttle::Throttle;
 use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::write_error::WriteError;
-use crate::partition::Partition;
+use crate::partition::{Partition, State};
 
 /// The shortest delay before old files are removed, even if `file.delete.delay.ms` is lower. Reads that
 /// have begun may still open them.
@@ -41,22 +41,25 @@ pub struct DirtyLog {
 pub struct PartitionCleaning<'a, E: Env> {
     partition: &'a Arc<Partition<E>>,
     /// While this is held, the directory of the log is not renamed.
-    _stays: RwLockReadGuard<'a, ()>,
+    _stays: OwnedRwLockReadGuard<()>,
     cleaning: LogCleaning<E>,
     rules: CleaningRules,
+}
+
+impl<E: Env> State<E> {
+    pub(super) fn may_need_cleaning(&self) -> bool {
+        let is_compacted = self.config.cleanup_policy.compact && self.unavailable.is_none();
+        is_compacted && self.log.has_dirty_segments()
+    }
 }
 
 impl<E: Env> Partition<E> {
     /// Checks whether the log should be cleaned. `None` if the topic is not compacted, or if too little of
     /// the log is dirty by the topic's options.
     pub async fn find_dirty_log(&self) -> Result<Option<DirtyLog>, CleanError> {
-        let config = {
-            let state = self.lock();
-            let is_compacted = state.config.cleanup_policy.compact && state.unavailable.is_none();
-            if !is_compacted || !state.log.has_dirty_segments() {
-                return Ok(None);
-            }
-            state.config.clone()
+        let config = match self.lock_if_unpacked() {
+            Some(state) if state.may_need_cleaning() => state.config.clone(),
+            _ => return Ok(None),
         };
         self.measure().await?;
         let now_ms = self.env.clock().wall_ms();
@@ -136,7 +139,7 @@ impl<E: Env> PartitionCleaning<'_, E> {
     /// Replaces old segments by a cleaned one. Readers of the old ones can continue.
     pub async fn replace(&mut self, segment: SegmentReplacement<E>) -> Result<(), CleanError> {
         let partition = self.partition;
-        let _alone = partition.segment_changes.lock().await;
+        let _alone = partition.hold_segments().await;
         if !partition.lock().log.can_replace(&self.cleaning, &segment) {
             segment.discard().await.map_err(WriteError::Failed)?;
             return Err(CleanError::Interrupted);

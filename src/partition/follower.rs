@@ -6,11 +6,13 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::log::epochs::{EpochEndOffset, LeaderEpochs};
 use crate::partition::replica::Effect;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Follower {
     pub leader: NodeId,
     state: FetchState,
@@ -24,7 +26,7 @@ pub struct Follower {
     pub log_start: Offset,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum FetchState {
     Ready,
     Fetching(ReplicaFetch),
@@ -39,7 +41,7 @@ enum FetchState {
 }
 
 /// The parameters of a follower's fetch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaFetch {
     pub leader: NodeId,
     pub leader_epoch: LeaderEpoch,

@@ -4,16 +4,18 @@
 //! valid. So it waits for every replica that may be a member. Then each possible next leader has all
 //! committed records.
 
+use serde::{Deserialize, Serialize};
+
 use crate::types::NodeId;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Isr {
     committed: Vec<NodeId>,
     /// The change that was proposed to the controller. There is only one proposal at a time.
     pending: Option<IsrChange>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IsrChange {
     Expand(NodeId),
     Shrink(Vec<NodeId>),

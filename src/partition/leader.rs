@@ -6,11 +6,13 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::metadata::topic::PartitionRegistration;
 use crate::partition::isr::Isr;
 use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Leader {
     isr: Isr,
     /// The other replicas, in the order of the assignment.
@@ -19,7 +21,7 @@ pub struct Leader {
     epoch_start_offset: Offset,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct FollowerProgress {
     id: NodeId,
     /// The broker epoch in the metadata. `None` while the broker is fenced or shuts down.
@@ -35,7 +37,7 @@ struct FollowerProgress {
 }
 
 /// The last fetch of a follower.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Fetched {
     at: Instant,
     end: Offset,
@@ -217,6 +219,14 @@ impl Leader {
                 follower.caught_up_at = Some(now);
             }
         }
+    }
+
+    /// Whether every follower has all records, or else has fallen behind and left the in-sync set.
+    pub fn ignores_ticks(&self, log_end: Offset) -> bool {
+        self.followers.iter().all(|follower| match follower.fetched {
+            Some(fetched) if fetched.end == log_end => follower.is_caught_up,
+            _ => !follower.is_caught_up && !self.isr.committed().contains(&follower.id),
+        })
     }
 
     /// Returns the members that have fallen behind.

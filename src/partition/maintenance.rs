@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::RwLockReadGuard;
+use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard};
 
 use crate::config::topic::TopicConfig;
 use crate::directory::offset_checkpoint::CheckpointOffsets;
@@ -48,15 +48,15 @@ impl<E: Env> Partition<E> {
     }
 
     pub fn has_pending_log_start(&self) -> bool {
-        self.lock().replica.pending_log_start().is_some()
+        self.lock_if_unpacked().is_some_and(|state| state.replica.pending_log_start().is_some())
     }
 
     pub fn has_unwritten_indexes(&self) -> bool {
-        self.lock().log.has_unwritten_indexes()
+        self.lock_if_unpacked().is_some_and(|state| state.log.has_unwritten_indexes())
     }
 
     pub fn bytes_since_checkpoint(&self) -> u64 {
-        self.lock().log.bytes_since_checkpoint()
+        self.lock_if_unpacked().map_or(0, |state| state.log.bytes_since_checkpoint())
     }
 
     /// How long deleted files remain for readers. On a full disk they are removed at once.
@@ -76,14 +76,21 @@ impl<E: Env> Partition<E> {
 
     /// While this lock is held, the directory of the log is not renamed. A task holds it while it opens or
     /// renames files there. `None` if the log is being deleted.
-    pub fn hold_directory(&self) -> Option<RwLockReadGuard<'_, ()>> {
-        self.directory_in_use.try_read().ok()
+    pub fn hold_directory(&self) -> Option<OwnedRwLockReadGuard<()>> {
+        self.lock().directory_in_use.clone().try_read_owned().ok()
+    }
+
+    /// Waits until no other task deletes, truncates or replaces segments.
+    pub(super) async fn hold_segments(&self) -> OwnedMutexGuard<()> {
+        let segment_changes = self.lock().segment_changes.clone();
+        segment_changes.lock_owned().await
     }
 
     /// After `on_deleted`: returns when no task uses the directory any more, so that it can be renamed.
     pub async fn wait_until_unused(&self) {
         drop(self.flusher.between_flushes().await);
-        drop(self.directory_in_use.write().await);
+        let directory_in_use = self.lock().directory_in_use.clone();
+        drop(directory_in_use.write().await);
     }
 
     /// Begins a checkpoint, so that recovery starts at a later offset. `None` if nothing has changed since
@@ -166,7 +173,7 @@ impl<E: Env> Partition<E> {
     pub async fn delete_old_segments(self: &Arc<Self>) -> io::Result<usize> {
         self.measure().await?;
         let Some(_stays) = self.hold_directory() else { return Ok(0) };
-        let _alone = self.segment_changes.lock().await;
+        let _alone = self.hold_segments().await;
         let Some(removal) = self.begin_delete_old_segments()? else { return Ok(0) };
         match removal.rename_files().await {
             Ok(()) => {}
@@ -208,11 +215,14 @@ impl<E: Env> Partition<E> {
                 // The reserve does not help a log with unwritten indexes: it cannot roll.
                 Err(error)
                     if !state.log.has_unwritten_indexes()
+                        && !state.log.is_failed()
                         && self
                             .flusher
                             .reserve()
                             .release_if_full(&error, ReserveUse::Essential) => {}
-                removal => break removal?,
+                removal => {
+                    break removal.inspect_err(|it| self.take_offline_if_failed(&state, it))?;
+                }
             }
         };
         let first = removal.as_ref().map_or(state.log.first_base(), |removal| removal.next());

@@ -162,6 +162,7 @@ impl<E: Env> Partition<E> {
             false => Err(io::Error::from(io::ErrorKind::StorageFull).into()),
         };
         let info = appended.inspect_err(|error| {
+            self.take_offline_if_failed(state, error);
             if let AppendError::Io(error) = error
                 && is_out_of_resources(error)
             {

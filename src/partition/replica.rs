@@ -11,6 +11,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::config::topic::TopicConfig;
 use crate::log::epochs::LeaderEpochs;
 use crate::metadata::topic::PartitionRegistration;
@@ -19,7 +21,7 @@ use crate::partition::isr::IsrChange;
 use crate::partition::leader::{FollowerState, Leader};
 use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Replica {
     local_id: NodeId,
     role: Role,
@@ -38,7 +40,7 @@ pub struct Replica {
     pending_log_start: Option<Offset>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 enum Role {
     Leader(Leader),
     Follower(Follower),
@@ -47,7 +49,7 @@ enum Role {
 }
 
 /// The topic's options that decide when records count.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct ReplicaConfig {
     min_insync_replicas: usize,
     flush_messages: i64,
@@ -448,6 +450,11 @@ impl Replica {
             effects.push(Effect::AlterPartition);
         }
         self.advance_and_wake(effects);
+    }
+
+    /// Whether `on_tick` changes nothing, at whatever time, until another event comes.
+    pub fn ignores_ticks(&self) -> bool {
+        !matches!(&self.role, Role::Leader(leader) if !leader.ignores_ticks(self.log_end))
     }
 
     /// Whether a leader knows no more about the in-sync set than the metadata of `partition_epoch` says.

@@ -121,7 +121,8 @@ impl<E: Env> Partition<E> {
     /// To be called every half `replica.lag.time.max.ms`.
     pub fn on_tick(self: &Arc<Self>, lag_max: Duration) {
         let now = self.env.clock().now();
-        let state = &mut *self.lock();
+        let Some(mut state) = self.lock_if_unpacked() else { return };
+        let state = &mut *state;
         state.replica.on_tick(lag_max, now, &mut state.effects);
         // An idle partition is no work for the next checkpoint.
         if !state.effects.is_empty() {
@@ -227,7 +228,7 @@ impl<E: Env> Partition<E> {
                 replica.on_appended(end, wants_flush, now, effects);
             });
         }
-        appended.map(|_| None)
+        appended.inspect_err(|error| self.take_offline_if_failed(&state, error)).map(|_| None)
     }
 
     /// Ends a fetch that has no response.
@@ -280,7 +281,7 @@ impl<E: Env> Partition<E> {
         truncation: ReplicaTruncation,
     ) -> Result<(), TruncateError> {
         let Some(_stays) = self.hold_directory() else { return Ok(()) };
-        let _alone = self.segment_changes.lock().await;
+        let _alone = self.hold_segments().await;
         loop {
             let now_ms = self.env.clock().wall_ms();
             let begun = {

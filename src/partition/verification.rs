@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::env::Env;
 use crate::log::append::AppendError;
 use crate::log::producer_state::{AppendOrigin, ProducerError, ProducerState, ProducerStates};
@@ -17,7 +19,7 @@ use crate::partition::{Partition, State};
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::{LeaderEpoch, ProducerId, ProducerIdAndEpoch, VerificationGuard};
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Verifications {
     /// The permission is valid only in this leader epoch, because another leader may have written markers.
     leader_epoch: LeaderEpoch,
@@ -25,7 +27,7 @@ pub struct Verifications {
     last_guard: u64,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Entry {
     guard: VerificationGuard,
     epoch: i16,

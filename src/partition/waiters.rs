@@ -40,6 +40,10 @@ impl Waiters {
         self.wakers.binary_search_by_key(&waiter, |(id, _)| *id).ok()
     }
 
+    pub fn shrink_to_fit(&mut self) {
+        self.wakers.shrink_to_fit();
+    }
+
     /// The number of changes of the partition.
     pub fn version(&self) -> u64 {
         self.version

@@ -54,6 +54,7 @@ pub struct Batch {
     /// In the order of their seeds.
     pub reports: Vec<Report>,
     pub took: Duration,
+    speeds: Vec<f64>,
 }
 
 impl Batch {
@@ -79,11 +80,11 @@ impl Batch {
         progress.end_line();
         let mut reports = progress.reports;
         reports.sort_by_key(|report| report.seed);
-        Batch { first_seed, reports, took }
+        Batch { first_seed, reports, took, speeds: progress.speeds }
     }
 
     pub fn line(&self) -> String {
-        line(&self.reports, self.took)
+        line(&self.reports, &self.speeds, self.took)
     }
 
     pub fn simulated_ms(&self) -> u64 {
@@ -106,11 +107,12 @@ impl Work {
             if seed >= self.end {
                 return;
             }
+            let begun = Instant::now();
             let report = each(seed);
             if report.is_bad() && !self.keep_going {
                 self.stopped.store(true, Ordering::Relaxed);
             }
-            self.progress().add(report);
+            self.progress().add(report, begun.elapsed());
         }
     }
 
@@ -124,23 +126,27 @@ struct Progress {
     is_terminal: bool,
     last_line: Instant,
     reports: Vec<Report>,
+    /// How many times faster than real time each seed ran; ascending.
+    speeds: Vec<f64>,
 }
 
 impl Default for Progress {
     fn default() -> Progress {
         let (begun, is_terminal) = (Instant::now(), std::io::stderr().is_terminal());
-        Progress { begun, is_terminal, last_line: begun, reports: vec![] }
+        Progress { begun, is_terminal, last_line: begun, reports: vec![], speeds: vec![] }
     }
 }
 
 impl Progress {
-    fn add(&mut self, report: Report) {
+    fn add(&mut self, report: Report, took: Duration) {
+        let speed = report.simulated_ms as f64 / 1000.0 / took.as_secs_f64().max(0.001);
+        self.speeds.insert(self.speeds.partition_point(|other| *other < speed), speed);
         self.reports.push(report);
         if self.is_terminal {
-            eprint!("\r{}", line(&self.reports, self.begun.elapsed()));
+            eprint!("\r{}", line(&self.reports, &self.speeds, self.begun.elapsed()));
         } else if self.last_line.elapsed() >= LINE_EVERY {
             self.last_line = Instant::now();
-            eprintln!("{}", line(&self.reports, self.begun.elapsed()));
+            eprintln!("{}", line(&self.reports, &self.speeds, self.begun.elapsed()));
         }
     }
 
@@ -151,13 +157,15 @@ impl Progress {
     }
 }
 
-fn line(reports: &[Report], took: Duration) -> String {
+fn line(reports: &[Report], speeds: &[f64], took: Duration) -> String {
     let seconds = took.as_secs_f64().max(0.001);
     let simulated: u64 = reports.iter().map(|report| report.simulated_ms).sum();
     let faults: u64 = reports.iter().flat_map(|report| report.faults.values()).sum();
     let failures = reports.iter().filter(|report| report.is_bad()).count();
+    let [median, slowest] = [speeds.len() / 2, 0].map(|at| speeds.get(at).copied().unwrap_or(0.0));
     format!(
-        "{} seeds, {:.1} seeds/s, {:.0} simulated seconds/s, {faults} faults, {failures} failures",
+        "{} seeds, {:.1} seeds/s, {:.0} simulated seconds/s (a seed: median {median:.0}, slowest \
+         {slowest:.0}), {faults} faults, {failures} failures",
         reports.len(),
         reports.len() as f64 / seconds,
         simulated as f64 / 1000.0 / seconds,

@@ -29,6 +29,8 @@ use crate::plan::clients::{ConsumerPlan, Seek};
 
 /// Between looks at the topics: they may grow, or be others.
 const REFRESH_NANOS: u64 = 5_000_000_000;
+/// A fetch gets one segment. A consumer that is still behind after so many may have thousands to go.
+const FETCHES_BEFORE_HURRY: u32 = 300;
 
 pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize) {
     workload.wait_for_topics(env).await;
@@ -47,7 +49,10 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
         };
         match ended {
             Ok(true) => return reader.close().await,
-            Ok(false) if quiet => continue,
+            Ok(false) if quiet => {
+                reader.quiet_fetches += 1;
+                continue;
+            }
             Ok(false) => {}
             Err(error) => {
                 reader.needs_refresh = true;
@@ -86,6 +91,8 @@ struct ConsumerClient<'a, E: Env> {
     refreshed_at: u64,
     /// After an error, look at the topics again.
     needs_refresh: bool,
+    /// Fetches since the producers have ended.
+    quiet_fetches: u32,
 }
 
 /// A fetch session and its checker.
@@ -123,13 +130,18 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
             sessions: 0,
             refreshed_at: 0,
             needs_refresh: true,
+            quiet_fetches: 0,
         }
     }
 
     fn options(&self) -> FetchOptions {
         let ConsumerPlan { wait_ms, bytes_min, bytes_max, .. } = *self.ours;
         // It asks one broker after another. To wait for news of one would delay what others still have.
-        let wait_ms_max = if self.workload.is_quiet() { wait_ms.min(20) } else { wait_ms };
+        let wait_ms_max = match self.workload.is_quiet() {
+            false => wait_ms,
+            true if self.quiet_fetches < FETCHES_BEFORE_HURRY => wait_ms.min(20),
+            true => 0,
+        };
         FetchOptions { wait_ms_max, bytes_min, bytes_max }
     }
 

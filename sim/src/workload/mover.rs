@@ -1,7 +1,7 @@
 //! Moves partitions to other brokers, takes moves back and asks for elections while everything else goes on,
 //! as an administrator does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ottla::client::{CallError, Client, check_error_code};
@@ -26,18 +26,20 @@ use crate::check::Invariant::DescriptionsMatchCluster;
 use crate::plan::{DATA_DIR, Move, PlannedMove, SECOND_DIR};
 
 const TIMEOUT_MS: i32 = 5000;
+/// A request that took this long may have been forwarded twice, and the first copy may still arrive.
+const REPEATED_AFTER: Duration = Duration::from_millis(500);
 
 pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     workload.wait_for_topics(env).await;
     let begun = env.clock().now();
     let mut mover =
-        Mover { workload, name, client: workload.client(env, name), moved: BTreeSet::new() };
+        Mover { workload, name, client: workload.client(env, name), moved: BTreeMap::new() };
     for planned in &workload.plan.moves {
         env.clock().sleep_until(begun.after(Duration::from_millis(planned.at_ms))).await;
         if workload.is_healed() {
             return;
         }
-        if let Err(error) = mover.step(planned).await {
+        if let Err(error) = mover.step(env.clock(), planned).await {
             workload.back_off(env, name, &error).await;
         }
     }
@@ -47,19 +49,23 @@ struct Mover<'a, E: Env> {
     workload: &'a Workload,
     name: &'a str,
     client: Client<E>,
-    /// Nobody else moves any.
-    moved: BTreeSet<(Text, i32)>,
+    /// Nobody else moves any. With the targets of requests that may still be on their way.
+    moved: BTreeMap<(Text, i32), Vec<Vec<i32>>>,
 }
 
 impl<E: Env> Mover<'_, E> {
-    async fn step(&mut self, planned: &PlannedMove) -> Result<(), CallError> {
+    async fn step(&mut self, clock: &E::Clock, planned: &PlannedMove) -> Result<(), CallError> {
         let topics = &self.workload.plan.topics;
         let topic = Text::new(&topics[planned.topic % topics.len()].name);
         match &planned.what {
             Move::To { brokers } => {
                 let target = self.target(&topic, planned.partition, brokers).await?;
-                self.moved.insert((topic.clone(), planned.partition));
+                let begun = clock.now();
                 let result = self.reassign(&topic, planned.partition, Some(&target)).await;
+                let late = self.moved.entry((topic.clone(), planned.partition)).or_default();
+                if result.is_err() || clock.now().since(begun) >= REPEATED_AFTER {
+                    late.push(target.clone());
+                }
                 self.workload.note(self.name, format!("{topic} to {target:?}: {result:?}"));
                 if result? {
                     self.check_listed(&topic, planned.partition, &target).await?;
@@ -142,8 +148,10 @@ impl<E: Env> Mover<'_, E> {
         let listed = answer.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|it| (topic.name.clone(), it.partition_index))
         });
-        let is_known = { listed }.all(|partition| self.moved.contains(&partition));
-        let fits = found.len() < 2 && found.iter().all(|listed| fits(listed, target));
+        let is_known = { listed }.all(|partition| self.moved.contains_key(&partition));
+        let late = &self.moved[&(topic.clone(), partition)];
+        let is_asked = |listed| fits(listed, target) || late.iter().any(|late| fits(listed, late));
+        let fits = found.len() < 2 && found.into_iter().all(is_asked);
         if !(is_known && fits) {
             let evidence = format!("{topic}-{partition} is to move to {target:?}: {answer:?}");
             self.workload.broken(DescriptionsMatchCluster, evidence);

@@ -4,11 +4,10 @@
 //! A partition that cannot take records now is removed from the session. Otherwise the leader would send
 //! the same records again.
 
-use std::collections::BTreeMap;
-
 use crate::protocol::messages::fetch_request::{
     FetchPartition, FetchRequest, FetchTopic, ForgottenTopic,
 };
+use crate::types::partition_map::PartitionMap;
 use crate::types::{Offset, TopicId, TopicIdPartition};
 
 #[derive(Debug, Default)]
@@ -18,10 +17,10 @@ pub struct FollowerSession {
     /// The epoch of the next request; 0 asks for a new session.
     epoch: i32,
     /// The partitions of the session, as the leader knows them.
-    remembered: BTreeMap<TopicIdPartition, SessionPartition>,
+    remembered: PartitionMap<TopicIdPartition, SessionPartition>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct SessionPartition {
     requested: FetchPartition,
     /// The last response of the leader; `None` before the first.
@@ -55,8 +54,9 @@ impl FollowerSession {
             request.topics.push(FetchTopic { topic_id, ..FetchTopic::default() });
         }
         request.topics.last_mut().expect("it was just pushed").partitions.push(params.clone());
-        let known = self.remembered.entry((topic_id, params.partition)).or_default();
-        known.requested = params;
+        let id = (topic_id, params.partition);
+        let answered = self.last_answer(id);
+        self.remembered.insert(&id, SessionPartition { requested: params, answered });
     }
 
     /// Has `request` remove the partition, if it is in the session.
@@ -94,7 +94,7 @@ impl FollowerSession {
     /// The next request names all partitions, and ends the session at the leader.
     pub fn reset(&mut self) {
         self.epoch = 0;
-        self.remembered.clear();
+        self.remembered = PartitionMap::new();
     }
 }
 

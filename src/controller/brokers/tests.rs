@@ -1,7 +1,7 @@
 use super::*;
 use crate::controller::testing::TestController;
 use crate::metadata::record::MetadataVersion;
-use crate::metadata::topic::{LeaderRecoveryState, PartitionRegistration};
+use crate::metadata::topic::{DIRECTORY_UNASSIGNED, LeaderRecoveryState, PartitionRegistration};
 use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
@@ -102,6 +102,34 @@ fn a_disk_from_before_the_last_start_may_lack_records() {
     restart(&mut controller, 3, backed_up);
     let state = partition(&controller, "durable").leader_recovery_state;
     assert_eq!(state, LeaderRecoveryState::Recovering);
+}
+
+#[test]
+fn a_replica_whose_directory_is_not_known_may_have_been_on_a_replaced_disk() {
+    let [first, second, third] = [101, 102, 103].map(|id| DirectoryId([id; 16]));
+    for (log_dirs, state) in [
+        (vec![first, second], LeaderRecoveryState::Recovered),
+        (vec![first], LeaderRecoveryState::Recovering),
+        // The third may replace one that has failed, and so has left the registration.
+        (vec![first, second, third], LeaderRecoveryState::Recovering),
+    ] {
+        let mut controller = TestController::with_broker();
+        let start = |controller: &mut TestController, incarnation, log_dirs| {
+            let registration = TestController::registration(incarnation);
+            let registered =
+                controller.handle(&BrokerRegistrationRequest { log_dirs, ..registration });
+            controller.handle(&TestController::heartbeat(registered.broker_epoch));
+        };
+        start(&mut controller, 2, vec![first, second]);
+        let (name, num_partitions, replication_factor) = (Text::new("new"), 1, 1);
+        let topic =
+            CreatableTopic { name, num_partitions, replication_factor, ..Default::default() };
+        let topics = vec![topic];
+        controller.handle(&CreateTopicsRequest { topics, timeout_ms: 1, validate_only: false });
+        assert_eq!(partition(&controller, "new").directories, [DIRECTORY_UNASSIGNED]);
+        start(&mut controller, 3, log_dirs);
+        assert_eq!(partition(&controller, "new").leader_recovery_state, state);
+    }
 }
 
 #[test]

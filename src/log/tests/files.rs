@@ -1,5 +1,7 @@
 //! The files beside the records: what a start removes, rebuilds and syncs.
 
+use std::io;
+
 use super::*;
 use crate::env::disk::Disk;
 use crate::log::flush_batch::FlushBatch;
@@ -184,6 +186,29 @@ fn a_truncation_outside_the_log_has_nothing_to_prepare() {
         let mut log = three_segments(&memory(), &small()).await;
         for (to, is_inside) in [(0, false), (1, true), (5, true), (6, false)] {
             assert_eq!(log.begin_truncate(Offset(to)).unwrap().is_some(), is_inside, "{to}");
+        }
+    });
+}
+
+#[test]
+fn a_failed_roll_leaves_no_file_or_the_log_counts_as_failed() {
+    run(async {
+        for failures in [1, 2] {
+            let env = memory();
+            let mut log = three_segments(&env, &small()).await;
+            let (end, mut failures_left) = (log.end(), failures);
+            let path = segment_path(log.dir(), end, FileKind::Log);
+            // As if the file was created, and the next call has failed.
+            env.disk().put(&path, Vec::new());
+            let failing = path.clone();
+            env.disk().set_fault(move |path| {
+                let fails = path == failing && failures_left > 0;
+                failures_left -= i32::from(fails);
+                fails.then_some(io::ErrorKind::Other)
+            });
+            log.roll(end, 0).unwrap_err();
+            let is_left = env.disk().contents(&path).is_some();
+            assert_eq!((is_left, log.is_failed()), (failures == 2, failures == 2));
         }
     });
 }

@@ -167,6 +167,9 @@ impl<E: Env> Shared<E> {
         match fetched.check {
             FetchCheck::Agrees => {
                 if let Err(error) = self.append_fetched(replica, fetched.records) {
+                    if replica.log.is_failed() {
+                        return Err(error.to_string());
+                    }
                     warn!(%error, "cannot append fetched records of the metadata log");
                     replica.raft.on_fetch_failed(id, now);
                     return Ok(());

@@ -7,6 +7,7 @@ use std::path::Path;
 use ottla::config::builder::StartupConfig;
 use ottla::config::topic::TopicConfig;
 use ottla::controller::context::owned_overrides;
+use ottla::directory::name::TopicPartition;
 use ottla::directory::offset_checkpoint::{OffsetCheckpoint, parse_offsets};
 use ottla::log::producer_snapshot;
 use ottla::metadata::image::{ConfigResource, MetadataImage};
@@ -202,8 +203,7 @@ impl LogFiles<'_> {
         let dir = &self.replica.dir;
         let bytes = self.read(&dir.with_file_name(which.file_name())).unwrap_or_default();
         let offsets = parse_offsets(&String::from_utf8_lossy(&bytes)).unwrap_or_default();
-        let found = offsets.iter().find(|(name, _)| dir.ends_with(name.to_string()));
-        found.map(|(_, offset)| *offset)
+        offsets.get(&TopicPartition::parse(dir.file_name()?.to_str()?)?).copied()
     }
 
     fn reaches(&self, what: &str, offset: Offset, wanted: Offset) -> Done {

@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use ottla::directory::meta_properties::MetaProperties;
+use ottla::directory::name::TopicPartition;
 use ottla::directory::offset_checkpoint::{OffsetCheckpoint, Offsets, parse_offsets};
 use ottla::log::checkpoint::LEADER_EPOCH_FILE;
 use ottla::log::epochs::LeaderEpochs;
@@ -87,9 +88,10 @@ fn check_offset(
     (dir, offsets): (&Path, &Offsets),
     replica: &Replica,
 ) -> Verdict {
-    let is_it = |name: &str| replica.dir == dir.join(name);
-    let found = offsets.iter().find(|(name, _)| is_it(&name.to_string()));
-    let Some((name, &offset)) = found else { return Ok(()) };
+    let name =
+        replica.dir.strip_prefix(dir).ok().and_then(|it| TopicPartition::parse(it.to_str()?));
+    let Some(name) = name else { return Ok(()) };
+    let Some(&offset) = offsets.get(&name) else { return Ok(()) };
     let max = match which {
         OffsetCheckpoint::LogStart => replica.latest_start(),
         // A follower is told what is committed, and may not have synced it yet.
