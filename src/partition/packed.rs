@@ -1,7 +1,7 @@
-//! An idle partition is kept serialized, in an eighth of the memory (decision 0030).
+//! An idle partition is kept serialized, in a fraction of the memory (decision 0030).
 //!
-//! Nothing is lost by that, and no other code knows of it: `Partition::lock` unpacks the state, in about a
-//! microsecond. Once a second the broker packs the partitions that nobody has locked since the last time.
+//! Nothing is lost by that, and requests do not know of it: `Partition::lock` unpacks the state.
+//! Once a second the broker packs the partitions that nobody has locked since the last time.
 //!
 //! **Invariant.** A packed partition has no open file, and no work for the tasks that run every few seconds.
 //! So these skip it (`lock_if_unpacked`).
