@@ -372,7 +372,7 @@ impl<E: Env> Log<E> {
         if !self.has_unwritten_indexes() {
             self.segments.write_index()?;
         }
-        Ok(Some(self.checkpoint(self.pending_checkpoint.is_snapshot_due())))
+        self.checkpoint(self.pending_checkpoint.is_snapshot_due()).map(Some)
     }
 
     /// Completes the files of a log at a shutdown, after its last flush. The recovery point will be the end
@@ -397,15 +397,24 @@ impl<E: Env> Log<E> {
             self.segments.complete_index()?;
         }
         self.pending_checkpoint.on_index_completed();
-        Ok(Some(self.checkpoint(snapshot)))
+        self.checkpoint(snapshot).map(Some)
     }
 
-    fn checkpoint(&mut self, with_snapshot: bool) -> LogCheckpoint<E> {
-        let is_base = |offset| self.segments.is_base(offset);
-        let recovery_point = self.offsets.recovery_point();
-        let changes = self.pending_checkpoint.begin(with_snapshot, recovery_point, is_base);
-        let snapshot = with_snapshot.then(|| producer_snapshot::encode(&self.producers));
-        LogCheckpoint::new(&self.segments, &self.offsets, changes, snapshot, &self.epochs)
+    /// Snapshots are written and removed here, under the lock of the log, so a truncation knows all of them. One
+    /// that it missed would later pass for the state after other records.
+    fn checkpoint(&mut self, with_snapshot: bool) -> io::Result<LogCheckpoint<E>> {
+        let (point, is_base) = (self.recovery_point(), |offset| self.segments.is_base(offset));
+        for offset in self.pending_checkpoint.obsolete_snapshots(point, is_base) {
+            self.segments.remove_snapshot(offset)?;
+            self.pending_checkpoint.on_snapshots_deleted(&[offset]);
+        }
+        if with_snapshot {
+            let snapshot = producer_snapshot::encode(&self.producers);
+            let file = self.segments.write_snapshot(self.end(), &snapshot)?;
+            self.pending_checkpoint.on_snapshot(self.end(), file);
+        }
+        let changes = self.pending_checkpoint.begin();
+        Ok(LogCheckpoint::new(&self.segments, &self.offsets, changes, &self.epochs))
     }
 
     /// To be called when the checkpoint is on the disk. The log may have new records by then. If it was
@@ -417,13 +426,12 @@ impl<E: Env> Log<E> {
         }
         self.offsets.on_checkpointed(done.recovery_point);
         self.segments.on_indexes_written();
-        self.pending_checkpoint.finish(done.bytes, done.snapshot);
+        self.pending_checkpoint.finish(done.bytes);
     }
 
     /// To be called when the disk was full. The next checkpoint then includes the work of this one.
     pub fn on_checkpoint_abandoned(&mut self, abandoned: LogCheckpoint<E>) {
-        let was_truncated = abandoned.truncations() != self.offsets.truncations();
-        self.pending_checkpoint.abandon_checkpoint(abandoned.into_changes(), was_truncated);
+        self.pending_checkpoint.abandon_checkpoint(abandoned.into_changes());
     }
 }
 
@@ -486,7 +494,7 @@ impl<E: Env> Log<E> {
     /// To be called when the files of `deletion` were renamed durably. The log then begins after them.
     pub fn on_segments_deleted(&mut self, deletion: &SegmentDeletion<E>) {
         self.segments.delete_before(deletion.next());
-        self.pending_checkpoint.on_segments_deleted(deletion.bases());
+        self.pending_checkpoint.on_snapshots_deleted(deletion.bases());
         self.raise_start(deletion.next());
     }
 

@@ -170,9 +170,13 @@ def many_partitions(cluster, scale):
         node.start_seconds_max = 300
     figures["start of one s"] = seconds_of(cluster.start)
     cluster.wait_until_in_sync(topics[-1])
-    for node in cluster.nodes.values():
-        node.kill()
-    return figures | {"start of all s": seconds_of(cluster.start)}
+    # The first start reads whatever the page cache has dropped meanwhile. The second one finds it there.
+    for name in ["start of all s", "start of all, files in the cache s"]:
+        for node in cluster.nodes.values():
+            node.kill()
+        figures[name] = seconds_of(cluster.start)
+        cluster.wait_until_in_sync(topics[-1])
+    return figures
 
 
 def scenario(number, title, run):

@@ -4,6 +4,7 @@
 //! run, so the cluster has a past, and the state checkers still watch.
 
 use std::fmt::Debug;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,6 +69,7 @@ mod failovers;
 mod groups;
 mod limits;
 mod logs;
+mod lost_directories;
 mod mixed_group;
 mod node;
 mod options;
@@ -242,6 +244,15 @@ impl Drills {
             Drill::DistantFollower => Box::pin(self.distant_follower()),
             Drill::FailedSyncs => Box::pin(self.failed_syncs()),
             Drill::TornTails => Box::pin(self.torn_tails()),
+            Drill::ReturningReplica => Box::pin(self.returning_replica()),
+            Drill::UnreadableLog => Box::pin(self.unreadable_log()),
+            Drill::FailureDuringRemoval => Box::pin(self.failure_during_removal()),
+            Drill::DiskReplacedWithoutLeader => Box::pin(self.disk_replaced_without_leader()),
+            Drill::LeaderChangeInTruncation => Box::pin(self.leader_change_in_truncation()),
+            Drill::FailingMetadataRoll => Box::pin(self.failing_metadata_roll()),
+            Drill::AbsentFollower => Box::pin(self.absent_follower()),
+            Drill::ClosedConnection => Box::pin(self.closed_connection()),
+            Drill::FailingMarkers => Box::pin(self.failing_markers()),
             Drill::DamagedLeader => Box::pin(self.damaged_leader()),
             Drill::RestoredBroker => Box::pin(self.restored_broker()),
         }
@@ -301,6 +312,10 @@ impl Drills {
         [(); 2].map(|()| spare.remove(self.prng.index(spare.len())))
     }
 
+    fn third_broker(&self, two: [usize; 2]) -> Outcome<usize> {
+        Ok(self.plan.brokers().find(|node| !two.contains(node)).ok_or("no third broker")?)
+    }
+
     fn any_broker(&mut self) -> usize {
         *self.prng.pick(&self.plan.brokers().collect::<Vec<_>>())
     }
@@ -309,6 +324,11 @@ impl Drills {
     fn partition(&self) -> Arc<PartitionRegistration> {
         let image = self.checker.image();
         image.topic(&self.topic).and_then(|topic| topic.partition(0)).cloned().unwrap_or_default()
+    }
+
+    /// The partitions of the topic.
+    fn indexes(&self) -> Range<i32> {
+        0..self.checker.image().topic(&self.topic).map_or(0, |topic| topic.partition_count())
     }
 
     fn topic_id(&self) -> Outcome<TopicId> {

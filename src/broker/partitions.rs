@@ -104,7 +104,8 @@ impl<E: Env> Partitions<E> {
     pub fn in_directory(&self, directory: &LogDirectory<E>) -> Vec<Arc<Partition<E>>> {
         let indexes = self.read();
         let ids = &indexes.by_directory[&directory.files.id()].ids;
-        ids.keys().filter_map(|id| Some(indexes.hosted.get(&id)?.partition.clone())).collect()
+        let hosted = |id| indexes.hosted.get(&id).expect("a directory lists only open partitions");
+        ids.keys().map(|id| hosted(id).partition.clone()).collect()
     }
 
     pub fn count_in(&self, directory: &LogDirectory<E>) -> usize {

@@ -12,7 +12,6 @@ use crate::log::index::{OFFSET_ENTRY_BYTES, OffsetEntry, SegmentIndex, TIME_ENTR
 use crate::log::packed::no_files;
 use crate::log::recovery::load::LoadedSegment;
 use crate::log::segment::{ClosedSegment, FileKind, Measured, segment_path};
-use crate::log::txn_index::{AbortedTxn, ENTRY_BYTES};
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::Offset;
 
@@ -262,20 +261,6 @@ impl<F: File> ActiveSegment<F> {
     pub fn create<D: Disk<File = F>>(&mut self, disk: &D, dir: &Path) -> io::Result<()> {
         assert_eq!(self.size, 0, "a segment is created before it is written to");
         self.open(disk, dir)
-    }
-
-    /// Adds an entry to the transaction index. Returns its file.
-    pub fn append_aborted_txn<D: Disk<File = F>>(
-        &self,
-        disk: &D,
-        dir: &Path,
-        aborted: &AbortedTxn,
-    ) -> io::Result<F> {
-        let file = disk.open(&segment_path(dir, self.base, FileKind::TxnIndex), Open::OrCreate)?;
-        // A write that failed may have left a part of an entry.
-        let entries = file.len()? / ENTRY_BYTES as u64;
-        file.write_at(entries * ENTRY_BYTES as u64, &[IoSlice::new(&aborted.encode())])?;
-        Ok(file)
     }
 
     /// Writes the index entries that are in memory only.

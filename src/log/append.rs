@@ -10,9 +10,7 @@ use crate::env::{Env, FileOf};
 use crate::log::Log;
 use crate::log::epochs::StaleLeaderEpoch;
 use crate::log::producer_snapshot;
-use crate::log::producer_state::{
-    AppendOrigin, CompletedTxn, EndTxnMarker, ProducerCheck, ProducerError,
-};
+use crate::log::producer_state::{AppendOrigin, EndTxnMarker, ProducerCheck, ProducerError};
 use crate::log::txn_index::{self, AbortedTxn, ENTRY_BYTES};
 use crate::log::txn_marker::TxnMarker;
 use crate::log::write_error::is_out_of_resources;
@@ -218,29 +216,38 @@ impl<E: Env> Log<E> {
         parts: &[IoSlice<'_>],
     ) -> Result<(), AppendError> {
         let ended = marker.and_then(|marker| self.producers.ended_by(first, marker));
-        let aborted = ended.filter(|ended| ended.aborted);
-        let txn_index = aborted.map(|aborted| self.index_aborted_txn(&aborted)).transpose()?;
-        let written = self.segments.write(parts);
-        if written.is_err() {
-            let file = self.segments.active().log_if_open().cloned();
-            file.into_iter().for_each(|file| self.pending_flush.on_partial_write(file));
-            // The transaction is still open.
-            if txn_index.is_some_and(|file| remove_last_entry(&file).is_err()) {
-                self.failed = true;
-            }
+        let Some(aborted) = ended.filter(|ended| ended.aborted) else {
+            return Ok(self.write_records(parts)?);
+        };
+        let entry = AbortedTxn {
+            producer: aborted.producer,
+            first: aborted.first,
+            last: aborted.last,
+            last_stable_offset: self.producers.last_stable_offset_after(&aborted),
+        };
+        let txn_index = self.open_txn_index()?;
+        let at = txn_index.len()? / ENTRY_BYTES as u64 * ENTRY_BYTES as u64;
+        let indexed = txn_index.write_at(at, &[IoSlice::new(&entry.encode())]);
+        let written = indexed.and_then(|()| self.write_records(parts));
+        // The transaction is still open. Even a write that has failed may have left the whole entry.
+        if written.is_err() && txn_index.set_len(at).is_err() {
+            self.failed = true;
         }
         Ok(written?)
     }
 
-    /// Returns the transaction index, with an entry of this transaction.
-    fn index_aborted_txn(&mut self, ended: &CompletedTxn) -> io::Result<FileOf<E>> {
-        let aborted = AbortedTxn {
-            producer: ended.producer,
-            first: ended.first,
-            last: ended.last,
-            last_stable_offset: self.producers.last_stable_offset_after(ended),
-        };
-        let (file, is_new) = self.segments.append_aborted_txn(&aborted)?;
+    fn write_records(&mut self, parts: &[IoSlice<'_>]) -> io::Result<()> {
+        let written = self.segments.write(parts);
+        if written.is_err() {
+            let file = self.segments.active().log_if_open().cloned();
+            file.into_iter().for_each(|file| self.pending_flush.on_partial_write(file));
+        }
+        written
+    }
+
+    /// Opens the transaction index for a change, which the next checkpoint makes durable.
+    fn open_txn_index(&mut self) -> io::Result<FileOf<E>> {
+        let (file, is_new) = self.segments.open_txn_index()?;
         if is_new {
             self.pending_flush.on_directory_changed();
         }
@@ -295,10 +302,4 @@ impl<E: Env> Log<E> {
         self.pending_checkpoint.on_segment_closed(closed.index_files());
         Ok(())
     }
-}
-
-/// Takes the last entry of a transaction index back.
-fn remove_last_entry<F: File>(txn_index: &F) -> io::Result<()> {
-    let entries = txn_index.len()? / ENTRY_BYTES as u64;
-    txn_index.set_len(entries.saturating_sub(1) * ENTRY_BYTES as u64)
 }

@@ -13,7 +13,6 @@ use crate::log::atomic_write::write_unsynced;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::offsets::LogOffsets;
 use crate::log::packed::no_files;
-use crate::log::segment::{FileKind, segment_path};
 use crate::log::segments::Segments;
 use crate::log::unwritten_indexes::{self, UnwrittenIndexes};
 use crate::log::write_error::WriteError;
@@ -140,9 +139,8 @@ impl<F: Clone> PendingCheckpoint<F> {
         }
     }
 
-    /// Segments and their snapshots were deleted.
-    pub fn on_segments_deleted(&mut self, bases: &[Offset]) {
-        self.snapshots.retain(|offset| !bases.contains(offset));
+    pub fn on_snapshots_deleted(&mut self, deleted: &[Offset]) {
+        self.snapshots.retain(|offset| !deleted.contains(offset));
     }
 
     /// The log was truncated, so a checkpoint in progress is invalid. `files` became shorter, and must be
@@ -160,41 +158,32 @@ impl<F: Clone> PendingCheckpoint<F> {
         self.files = Vec::new();
     }
 
-    /// Moves the pending changes to a checkpoint. Recovery uses the newest snapshot at or below the
-    /// recovery point, so older ones are deleted. Those at the base of a segment remain, as in Kafka.
-    pub fn begin(
-        &mut self,
-        with_snapshot: bool,
+    /// Recovery uses the newest snapshot at or below the recovery point, so older ones are not needed. Those
+    /// at the base of a segment remain, as in Kafka.
+    pub fn obsolete_snapshots(
+        &self,
         recovery_point: Offset,
         is_segment_base: impl Fn(Offset) -> bool,
-    ) -> Changes<F> {
+    ) -> Vec<Offset> {
+        let usable = self.snapshots.partition_point(|offset| *offset <= recovery_point);
+        let older = self.snapshots[..usable.saturating_sub(1)].iter().copied();
+        older.filter(|offset| !is_segment_base(*offset)).collect()
+    }
+
+    /// Moves the pending changes to a checkpoint.
+    pub fn begin(&mut self) -> Changes<F> {
         let others = std::mem::replace(&mut self.in_progress, true);
         assert!(!others, "one checkpoint at a time, so that it covers what came before");
         self.txn_index_of = None;
-        let newest = self.snapshots.iter().rev().find(|offset| **offset <= recovery_point).copied();
-        let is_obsolete = |offset: Offset| {
-            newest.is_some_and(|newest| offset < newest) && !is_segment_base(offset)
-        };
-        let (obsolete_snapshots, kept) = std::mem::take(&mut self.snapshots)
-            .into_iter()
-            .partition(|&offset| is_obsolete(offset));
-        self.snapshots = kept;
-        let bytes_since_snapshot = self.bytes_since_snapshot;
-        if with_snapshot {
-            self.bytes_since_snapshot = 0;
-        }
         Changes {
             files: std::mem::take(&mut self.files),
             epochs_changed: std::mem::take(&mut self.epochs_changed),
-            obsolete_snapshots,
-            with_snapshot,
-            bytes_since_snapshot,
             bytes: self.bytes_since_checkpoint,
         }
     }
 
     /// The checkpoint in progress is on the disk.
-    pub fn finish(&mut self, bytes: u64, snapshot: Option<Offset>) {
+    pub fn finish(&mut self, bytes: u64) {
         assert!(self.in_progress, "a checkpoint ends once");
         self.in_progress = false;
         assert!(
@@ -202,31 +191,14 @@ impl<F: Clone> PendingCheckpoint<F> {
             "a checkpoint covers what was written before"
         );
         self.bytes_since_checkpoint -= bytes;
-        if let Some(offset) = snapshot
-            && !self.snapshots.contains(&offset)
-        {
-            self.snapshots.push(offset);
-            self.snapshots.sort_unstable();
-        }
-        self.check();
     }
 
-    /// The checkpoint in progress found no disk space. Its changes are pending again. If the log was
-    /// truncated meanwhile, only the files are used.
-    pub fn abandon_checkpoint(&mut self, changes: Changes<F>, was_truncated: bool) {
+    /// The checkpoint in progress found no disk space. Its changes are pending again.
+    pub fn abandon_checkpoint(&mut self, changes: Changes<F>) {
         assert!(self.in_progress, "a checkpoint ends once");
         self.in_progress = false;
         self.files.extend(changes.files);
         self.epochs_changed |= changes.epochs_changed;
-        if was_truncated {
-            return;
-        }
-        if changes.with_snapshot {
-            self.bytes_since_snapshot += changes.bytes_since_snapshot;
-        }
-        self.snapshots.extend(changes.obsolete_snapshots);
-        self.snapshots.sort_unstable();
-        self.snapshots.dedup();
     }
 
     /// The log was truncated during a checkpoint, so the checkpoint is ignored.
@@ -243,9 +215,6 @@ impl<F: Clone> PendingCheckpoint<F> {
 pub struct Changes<F> {
     files: Vec<F>,
     epochs_changed: bool,
-    obsolete_snapshots: Vec<Offset>,
-    with_snapshot: bool,
-    bytes_since_snapshot: u64,
     /// Bytes since the previous checkpoint.
     bytes: u64,
 }
@@ -258,7 +227,6 @@ pub struct LogCheckpoint<E: Env> {
     changes: Changes<FileOf<E>>,
     /// Index files of the active segment, and those that the checkpoint writes.
     files: Vec<FileOf<E>>,
-    snapshot: Option<(Offset, Vec<u8>)>,
     epochs: Option<LeaderEpochs>,
     indexes: Arc<UnwrittenIndexes>,
     recovery_point: Offset,
@@ -270,24 +238,21 @@ pub struct LogCheckpoint<E: Env> {
 pub struct CompletedCheckpoint {
     pub(super) recovery_point: Offset,
     pub(super) truncations: u32,
-    pub(super) snapshot: Option<Offset>,
     pub(super) bytes: u64,
 }
 
 impl<E: Env> LogCheckpoint<E> {
-    /// A checkpoint with these `changes`. `snapshot` has the producers at the end of the log.
+    /// A checkpoint with these `changes`.
     pub(super) fn new(
         segments: &Segments<E>,
         offsets: &LogOffsets,
         changes: Changes<FileOf<E>>,
-        snapshot: Option<Vec<u8>>,
         epochs: &LeaderEpochs,
     ) -> LogCheckpoint<E> {
         LogCheckpoint {
             env: segments.env().clone(),
             dir: segments.dir().to_path_buf(),
             files: segments.active().index_files().cloned().collect(),
-            snapshot: snapshot.map(|bytes| (offsets.end(), bytes)),
             epochs: changes.epochs_changed.then(|| epochs.clone()),
             indexes: segments.unwritten_indexes().clone(),
             recovery_point: offsets.durable_end(),
@@ -301,10 +266,6 @@ impl<E: Env> LogCheckpoint<E> {
         self.recovery_point
     }
 
-    pub(super) fn truncations(&self) -> u32 {
-        self.truncations
-    }
-
     /// Returns the changes that the checkpoint took over.
     pub(super) fn into_changes(self) -> Changes<FileOf<E>> {
         self.changes
@@ -313,10 +274,6 @@ impl<E: Env> LogCheckpoint<E> {
     /// Writes the files to the page cache.
     fn write(&mut self) -> io::Result<()> {
         let disk = self.env.disk();
-        if let Some((offset, bytes)) = &self.snapshot {
-            let path = segment_path(&self.dir, *offset, FileKind::Snapshot);
-            self.files.push(write_unsynced(disk, &path, bytes)?);
-        }
         if let Some(epochs) = &self.epochs {
             let text = epochs.to_text();
             self.files.push(write_unsynced(disk, &self.temporary_epochs(), text.as_bytes())?);
@@ -339,14 +296,7 @@ impl<E: Env> LogCheckpoint<E> {
         if self.epochs.is_some() {
             disk.rename(&self.temporary_epochs(), &self.dir.join(LEADER_EPOCH_FILE))?;
         }
-        unwritten_indexes::publish(disk, &self.dir, &self.indexes)?;
-        for offset in &self.changes.obsolete_snapshots {
-            match disk.remove(&segment_path(&self.dir, *offset, FileKind::Snapshot)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
-        }
-        Ok(())
+        unwritten_indexes::publish(disk, &self.dir, &self.indexes)
     }
 
     fn temporary_epochs(&self) -> PathBuf {
@@ -356,7 +306,6 @@ impl<E: Env> LogCheckpoint<E> {
     fn complete(self) -> CompletedCheckpoint {
         CompletedCheckpoint {
             recovery_point: self.recovery_point,
-            snapshot: self.snapshot.map(|(offset, _)| offset),
             truncations: self.truncations,
             bytes: self.changes.bytes,
         }
@@ -430,15 +379,16 @@ mod tests {
     fn the_snapshot_of_a_roll_is_synced_by_the_next_checkpoint() {
         let mut pending = pending(&[]);
         pending.on_snapshot(Offset(5), "snapshot");
-        assert_eq!(pending.begin(false, Offset(0), |_| true).files, ["snapshot"]);
+        assert_eq!(pending.begin().files, ["snapshot"]);
     }
 
     #[test]
-    fn snapshots_stay_in_order_when_the_log_rolls_during_a_checkpoint() {
-        let mut pending = pending(&[]);
-        pending.begin(true, Offset(0), |_| true);
-        pending.on_snapshot(Offset(9), "of the roll");
-        pending.finish(0, Some(Offset(5)));
-        assert_eq!(pending.snapshots(), [Offset(5), Offset(9)]);
+    fn a_snapshot_is_obsolete_if_recovery_can_use_a_newer_one() {
+        let obsolete = |point| {
+            pending(&[2, 4, 6, 8]).obsolete_snapshots(Offset(point), |offset| offset == Offset(4))
+        };
+        assert_eq!(obsolete(3), []);
+        assert_eq!(obsolete(7), [Offset(2)]);
+        assert_eq!(obsolete(8), [Offset(2), Offset(6)]);
     }
 }

@@ -161,7 +161,7 @@ impl<E: Env> Log<E> {
     pub fn on_replaced(&mut self, replacement: &SegmentReplacement<E>) {
         let merged = &replacement.old()[1..];
         self.segments.replace(replacement.old(), replacement.segment().clone());
-        self.pending_checkpoint.on_segments_deleted(merged);
+        self.pending_checkpoint.on_snapshots_deleted(merged);
     }
 
     /// To be called when all segments of a cleaning are in place.

@@ -17,7 +17,6 @@ use crate::log::recovery::listing;
 use crate::log::recovery::load::{self, LoadedSegment};
 use crate::log::retention::SegmentSummary;
 use crate::log::segment::{ClosedSegment, FileKind, Measured, segment_path};
-use crate::log::txn_index::AbortedTxn;
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::write_error::is_out_of_resources;
 use crate::protocol::records::batch::BatchHeader;
@@ -196,10 +195,10 @@ impl<E: Env> Segments<E> {
         self.active.on_flush_begun(end);
     }
 
-    /// Adds an entry to the transaction index of the active segment. Returns its file, and whether the file
-    /// is new.
-    pub fn append_aborted_txn(&mut self, aborted: &AbortedTxn) -> io::Result<(FileOf<E>, bool)> {
-        let file = self.active.append_aborted_txn(self.env.disk(), &self.dir, aborted)?;
+    /// Opens the transaction index of the active segment. Returns its file, and whether the file is new.
+    pub fn open_txn_index(&mut self) -> io::Result<(FileOf<E>, bool)> {
+        let path = segment_path(&self.dir, self.active.base(), FileKind::TxnIndex);
+        let file = self.env.disk().open(&path, Open::OrCreate)?;
         Ok((file, self.active.add_txn_index()))
     }
 

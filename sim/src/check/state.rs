@@ -379,8 +379,8 @@ impl State {
         let now = self.now;
         if let Event::LogOpened { .. } = event {
             let is_gone = self.logs.get(&log).is_some_and(|state| state.replica.deleted);
-            if is_gone && self.metadata.has_topic(log.topic) {
-                // The partition has moved away and come back.
+            if is_gone && !self.metadata.knows_of_deletion(log.node, log.topic) {
+                // The partition has moved away and come back. A broker that lags may learn that late.
                 self.logs.remove(&log);
                 self.lost_ends.remove(&log);
             }

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use ottla::client::fetch::{EARLIEST, LATEST};
+use ottla::directory::name::METADATA_LOG;
 use ottla::metadata::image::ConfigResource;
 use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
 use ottla::protocol::messages::produce_request::ProduceRequest;
@@ -13,13 +14,16 @@ use ottla::types::Offset;
 
 use super::options::{DELETE, SET};
 use super::{
-    Drills, FREQUENT_RETENTION, Outcome, PATIENCE_MS, SMALL_SEGMENTS, batch, expect, text,
+    Drills, FREQUENT_RETENTION, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, SMALL_SEGMENTS, batch,
+    expect, text,
 };
+use crate::check::state::image::segment_path;
 use crate::check::state::replication::id_of;
 use crate::disk::faults::Fault;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::net::link::LinkFault;
 use crate::plan::{DATA_DIR, SECOND_DIR};
+use crate::workload::BROKER_PORT;
 use crate::world::Kill;
 
 const RECORDS: i64 = 8;
@@ -46,6 +50,70 @@ impl Drills {
         self.fill(self.leader().ok_or("no leader")?, 1, 10).await?;
         let end = self.checker.durable_end(leader, &self.topic);
         expect("end of the former leader", self.checker.durable_end(former, &self.topic), end)
+    }
+
+    /// The leader changes again while a follower prepares to truncate its logs. No checkpoint may vouch for the
+    /// records that are gone.
+    pub(super) async fn leader_change_in_truncation(&mut self) -> Outcome {
+        let [former, second] = self.two_brokers();
+        let third = self.third_broker([former, second])?;
+        self.create_partitions(2, &[former, second, third], &[]).await?;
+        self.fill(former, 1, 10).await?;
+        self.break_links(former, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
+        for index in [0, 1] {
+            let request = self.produce_request(index, batch(None, 1, 10))?;
+            self.call(former, &ProduceRequest { acks: 1, ..request }).await?;
+        }
+        self.elect_first_of(&[second, third, former]).await?;
+        // Until the recovery points are beyond the uncommitted records.
+        self.sleep(self.option("log.flush.offset.checkpoint.interval.ms").unwrap_or(60_000) + 3000)
+            .await;
+        let disk = self.world.disk(former);
+        let dir = disk.with_volume(|volume| self.dir_of_log(volume));
+        let checkpoint = dir.with_file_name("recovery-point-offset-checkpoint.tmp");
+        self.set_sync_ms(&[former], Some(500));
+        self.heal_links();
+        let is_truncated = || self.checker.durable_end(former, &self.topic) < Offset(2);
+        within!(self, PATIENCE_MS, is_truncated() || disk.with_volume(|it| it.exists(&checkpoint)));
+        self.elect_first_of(&[third, second, former]).await?;
+        within!(self, PATIENCE_MS, is_truncated());
+        let (checkpoint, too_far) = (checkpoint.with_extension(""), format!("{} 0 2", self.topic));
+        for _ in 0..30 {
+            self.sleep(100).await;
+            let contents = disk.with_volume(|volume| volume.get(&checkpoint));
+            let is_too_far = String::from_utf8_lossy(&contents).lines().any(|line| line == too_far);
+            expect("the recovery point is beyond the end", is_too_far, false)?;
+        }
+        self.mend_and_restart(former, Kill::Process).await
+    }
+
+    /// A follower cannot begin the next segment of its metadata log until the leader has deleted these records. It
+    /// goes on from a snapshot, and its next start must not take the failed segment for a part of the log.
+    pub(super) async fn failing_metadata_roll(&mut self) -> Outcome {
+        self.restart_with(&[
+            ("metadata.log.max.record.bytes.between.snapshots", "1"),
+            ("metadata.max.retention.bytes", "1"),
+            ("metadata.max.idle.interval.ms", "0"),
+            ("metadata.log.segment.ms", "100"),
+        ])
+        .await?;
+        let leader = self.controller();
+        let follower = self.plan.spare_brokers().into_iter().find(|it| *it != leader);
+        let follower = follower.ok_or("no follower")?;
+        let broker = self.plan.brokers().find(|it| *it != follower).ok_or("no other broker")?;
+        self.create(&[broker], &[]).await?;
+        self.sleep(MOVE_REPORTED_MS).await;
+        let next =
+            segment_path(&Path::new(DATA_DIR).join(METADATA_LOG), self.checker.metadata_end());
+        let disk = self.world.disk(follower);
+        (0..500).for_each(|nth| disk.arm(Fault::FailWrite, Some(&next), self.prng.fork(nth)));
+        for hours in 1..=5 {
+            self.set_topic_option(broker, "retention.ms", &(hours * 3_600_000).to_string()).await?;
+            self.sleep(200).await;
+        }
+        self.propagate().await?;
+        self.mend_and_restart(follower, Kill::Process).await?;
+        self.restart_with(&[]).await
     }
 
     /// Segments are deleted, and then the whole topic. A new one of its name begins empty.
@@ -166,9 +234,14 @@ impl Drills {
     /// After some time the disk is mended, and the node is started anew.
     async fn recover(&mut self, node: usize, after_ms: u64) -> Outcome {
         self.sleep(after_ms).await;
+        let how = *self.prng.pick(&[Kill::Process, Kill::Power(SurvivingWrites::Scattered)]);
+        self.mend_and_restart(node, how).await
+    }
+
+    /// Mends the disk, kills the node, and waits until the cluster is whole again.
+    pub(super) async fn mend_and_restart(&self, node: usize, how: Kill) -> Outcome {
         let planned = &self.plan.nodes[node];
         self.world.disk(node).heal(planned.latency.clone(), planned.hardware.disk_bytes);
-        let how = *self.prng.pick(&[Kill::Process, Kill::Power(SurvivingWrites::Scattered)]);
         self.world.kill(node, how);
         self.world.start(node);
         within!(self, PATIENCE_MS, self.is_healthy());

@@ -30,6 +30,8 @@ const CHECK_QUORUM_MS: u64 = 3000;
 
 /// Less than any follower waits for a silent leader.
 const QUICK_ELECTION_MS: u64 = 700;
+/// A broker waits so long before it asks the leader again.
+const RETRY_BACKOFF_MS: u64 = 50;
 /// The votes of an attempt may be split, but not of so many.
 const ATTEMPTS: usize = 8;
 
@@ -83,6 +85,23 @@ impl Drills {
         }
         self.set_sync_ms(&controllers, None);
         Ok(())
+    }
+
+    /// A broker notices that the controller has closed an idle connection before it sends a request on it.
+    pub(super) async fn closed_connection(&mut self) -> Outcome {
+        let leader = self.controller();
+        let broker = self.plan.brokers().find(|it| *it != leader).ok_or("no other broker")?;
+        let mut fastest_ms = u64::MAX;
+        for _ in 0..ATTEMPTS {
+            let mut client = self.client(broker);
+            voters::describe(&mut client).await.map_err(text)?;
+            self.world.network.reset_connections(leader, 1.0, &mut self.prng);
+            self.sleep(1000).await;
+            let begun_ms = self.now_ms();
+            voters::describe(&mut client).await.map_err(text)?;
+            fastest_ms = fastest_ms.min(self.now_ms() - begun_ms);
+        }
+        expect(&format!("{fastest_ms} ms are without a retry"), fastest_ms < RETRY_BACKOFF_MS, true)
     }
 
     /// A replica with a record of the former leader where the new one has its own gets no records, also not while

@@ -19,7 +19,6 @@ use super::{
 };
 use crate::check::state::log_dir;
 use crate::check::state::replication::id_of;
-use crate::disk::faults::Fault as DiskFault;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::disk::volume::Volume;
 use crate::plan::{DATA_DIR, SECOND_DIR};
@@ -65,7 +64,7 @@ impl Drills {
         let (disk, log) = (self.world.disk(leader), format!("{}-0", self.topic));
         let dir = disk.with_volume(|volume| log_dir(volume, &log));
         expect("directory", &dir, &Path::new(SECOND_DIR).join(log))?;
-        disk.arm(DiskFault::FailSync, Some(Path::new(SECOND_DIR)), self.prng.fork(1));
+        self.fail_second_dir(leader);
         self.produce(leader, 10).await?;
         within!(self, 3000 + PROMPT_MS, self.takes_records(follower).await);
         let directories = self.checker.image().broker(id_of(leader)).map(|it| it.directories.len());
@@ -96,7 +95,7 @@ impl Drills {
         let is_moved =
             |volume: &Volume| log_dir(volume, &format!("{moving}-0")).starts_with(DATA_DIR);
         within!(self, PATIENCE_MS, disk.with_volume(is_moved));
-        disk.arm(DiskFault::FailSync, Some(Path::new(SECOND_DIR)), self.prng.fork(1));
+        self.fail_second_dir(node);
         self.produce(node, 10).await?;
         expect("end of a log in a failed directory", self.offset(node, LATEST).await, None)?;
         expect("its producers are listed", self.producers(node).await.is_ok(), false)?;
@@ -258,8 +257,15 @@ impl Drills {
         Ok(response.brokers.iter().any(|listed| listed.node_id == id_of(broker).0))
     }
 
+    /// The same replicas in another order, and the first one leads.
+    pub(super) async fn elect_first_of(&self, nodes: &[usize]) -> Outcome {
+        self.reassign(nodes[0], Some(nodes)).await?;
+        self.elect(nodes[0], PREFERRED).await.map(drop)
+    }
+
     async fn elect(&self, node: usize, election_type: i8) -> Outcome<i16> {
-        let topic = TopicPartitions { topic: self.topic.clone(), partitions: vec![0] };
+        let topic =
+            TopicPartitions { topic: self.topic.clone(), partitions: self.indexes().collect() };
         let request = ElectLeadersRequest {
             election_type,
             topic_partitions: Some(vec![topic]),

@@ -34,13 +34,15 @@ const STALL_MS: u64 = 60_000;
 const SESSION_IDLE_MS: u64 = 120_000;
 
 impl Drills {
-    /// Stops the only node in order, and starts it with these options on top of those of the plan.
+    /// Stops one node after the other in order, and starts it with these options on top of those of the plan.
     pub(super) async fn restart_with(&self, options: &[(&'static str, &'static str)]) -> Outcome {
         self.operator.set_options(options);
-        self.stop(0);
-        within!(self, PATIENCE_MS, !self.world.is_running(0));
-        self.world.start(0);
-        within!(self, PATIENCE_MS, self.is_healthy());
+        for node in 0..self.plan.nodes.len() {
+            self.stop(node);
+            within!(self, PATIENCE_MS, !self.world.is_running(node));
+            self.world.start(node);
+            within!(self, PATIENCE_MS, self.is_healthy());
+        }
         Ok(())
     }
 

@@ -129,6 +129,17 @@ impl Drills {
         Ok(())
     }
 
+    /// A follower that has never fetched leaves the in-sync set, although the partition is idle.
+    pub(super) async fn absent_follower(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.break_links(leader, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
+        self.create(&[leader, follower], &[]).await?;
+        let lag_ms = self.option("replica.lag.time.max.ms").ok_or("no lag time")?;
+        within!(self, 2 * lag_ms + PROMPT_MS, self.partition().isr == [id_of(leader)]);
+        self.heal_links();
+        Ok(())
+    }
+
     /// A follower that is never at the end, but keeps up, stays in the in-sync set.
     pub(super) async fn distant_follower(&mut self) -> Outcome {
         let [leader, follower] = self.two_brokers();
@@ -215,8 +226,7 @@ impl Drills {
     /// A reassignment whose original replica is gone can be cancelled only if unclean elections are allowed.
     pub(super) async fn unclean_cancellation(&mut self) -> Outcome {
         let [source, quick] = self.two_brokers();
-        let slow =
-            self.plan.brokers().find(|it| ![source, quick].contains(it)).ok_or("no third")?;
+        let slow = self.third_broker([source, quick])?;
         self.create(&[source], &[&SMALL_SEGMENTS[..], &[("min.insync.replicas", "1")]].concat())
             .await?;
         self.fill(source, 12, 1000).await?;
@@ -237,9 +247,13 @@ impl Drills {
         self.set_throttle("follower", slow, None).await
     }
 
+    /// Reassigns all partitions of the topic. Returns the error code of the first one.
     pub(super) async fn reassign(&self, node: usize, to: Option<&[usize]>) -> Outcome<i16> {
-        let replicas = to.map(|nodes| nodes.iter().map(|node| id_of(*node).0).collect());
-        let partitions = vec![ReassignablePartition { partition_index: 0, replicas }];
+        let partition = |partition_index| ReassignablePartition {
+            partition_index,
+            replicas: to.map(|nodes| nodes.iter().map(|node| id_of(*node).0).collect()),
+        };
+        let partitions = self.indexes().map(partition).collect();
         let topics = vec![ReassignableTopic { name: self.topic.clone(), partitions }];
         let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
         let response = self.call(node, &request).await?;

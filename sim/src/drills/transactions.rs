@@ -1,7 +1,8 @@
-//! A drill with the transaction coordinator of one node: a producer that makes mistakes, and its expiry.
+//! Drills with the transactions of one node: a producer that makes mistakes, its expiry, and markers that fail.
 
 use bytes::Bytes;
 use ottla::client::fetch::FetchOptions;
+use ottla::log::txn_index::ENTRY_BYTES;
 use ottla::metadata::image::ConfigResource;
 use ottla::protocol::error::ErrorCode::{
     self, InvalidGroupId, InvalidProducerIdMapping, InvalidRegularExpression, InvalidRequest,
@@ -30,6 +31,8 @@ use super::groups::SMALL_OFFSETS_TOPIC;
 use super::options::{DELETE, SET};
 use super::refusals::{Case, Target, errors};
 use super::{Drills, Outcome, PATIENCE_MS, expect, text};
+use crate::check::state::image::segment_path;
+use crate::disk::faults::Fault;
 
 const EXPIRATION_MS: u64 = 20_000;
 
@@ -85,6 +88,55 @@ impl Drills {
         self.expect_error(to, &find, InvalidRequest).await.map(drop)
     }
 
+    /// A write fails while a transaction is aborted, to the transaction index or to the log. The marker is written
+    /// later, and the index has one entry for it.
+    pub(super) async fn failing_markers(&mut self) -> Outcome {
+        // A write that fails leaves the whole entry once in 35 times.
+        const TRANSACTIONS: u64 = 60;
+        self.restart_with(&ALONE).await?;
+        self.create(&[0], &[("segment.index.bytes", "4096"), ("segment.ms", "1000000")]).await?;
+        let (disk, to) = (self.world.disk(0), Target::broker(0));
+        let log = segment_path(&disk.with_volume(|volume| self.dir_of_log(volume)), Offset(0));
+        let index = log.with_extension("txnindex");
+        let mut producer = Err(String::new());
+        for nth in 0..=TRANSACTIONS {
+            // This aborts the transaction before.
+            within!(self, PATIENCE_MS, {
+                producer = self.init_transactions(0).await;
+                producer.is_ok()
+            });
+            if nth > 0 {
+                let bytes = disk.with_volume(|volume| volume.get(&index).len()) as u64;
+                expect("bytes of the index", bytes, nth * ENTRY_BYTES as u64)?;
+            }
+            if nth < TRANSACTIONS {
+                let request = self.produce_as(producer.clone()?, true, 0)?;
+                self.expect_ok(to.version(12), &request).await?;
+                let failing = if nth % 10 == 0 { &log } else { &index };
+                disk.arm(Fault::FailWrite, Some(failing), self.prng.fork(nth));
+            }
+        }
+        self.restart_with(&[]).await
+    }
+
+    /// One record of a producer whose transactional id is the name of the topic.
+    fn produce_as(
+        &self,
+        (id, epoch): (i64, i16),
+        transactional: bool,
+        base_sequence: i32,
+    ) -> Outcome<ProduceRequest> {
+        let producer = Some(Producer { id: ProducerId(id), epoch, base_sequence });
+        let options = BatchOptions { producer, transactional, ..Default::default() };
+        let mut batch = BatchBuilder::new(options);
+        let (timestamp_ms, value) = (self.world.clock(0).wall_ms(), Some(Bytes::new()));
+        batch.push(NewRecord { timestamp_ms, value, ..NewRecord::default() });
+        let mut request = self.produce_request(0, batch.build())?;
+        request.topic_data[0].topic_id = TopicId::ZERO;
+        let transactional_id = transactional.then(|| self.topic.clone());
+        Ok(ProduceRequest { transactional_id, ..request })
+    }
+
     /// Older versions do not have PRODUCER_FENCED (KIP-588).
     async fn expect_fenced<R: Request>(&self, since: i16, request: &R) -> Outcome {
         let to = Target::broker(0);
@@ -127,18 +179,8 @@ impl Drills {
     /// Under transaction version 1 a partition takes records only after it was added (KIP-890).
     async fn wrong_writes(&self, init: &InitProducerIdRequest) -> Outcome {
         let to = Target::broker(0);
-        let produce = |transactional, base_sequence| {
-            let (id, epoch) = (ProducerId(init.producer_id), init.producer_epoch);
-            let producer = Some(Producer { id, epoch, base_sequence });
-            let options = BatchOptions { producer, transactional, ..Default::default() };
-            let mut batch = BatchBuilder::new(options);
-            let (timestamp_ms, value) = (self.world.clock(0).wall_ms(), Some(Bytes::new()));
-            batch.push(NewRecord { timestamp_ms, value, ..NewRecord::default() });
-            let mut request = self.produce_request(0, batch.build())?;
-            request.topic_data[0].topic_id = TopicId::ZERO;
-            let transactional_id = transactional.then(|| self.topic.clone());
-            Outcome::Ok(ProduceRequest { transactional_id, ..request })
-        };
+        let producer = (init.producer_id, init.producer_epoch);
+        let produce = |transactional, sequence| self.produce_as(producer, transactional, sequence);
         self.expect_error(to.version(10), &produce(true, 0)?, InvalidTxnState).await?;
         self.expect_error(to.version(11), &produce(true, 0)?, TransactionAbortable).await?;
         let topic = AddPartitionsToTxnTopic { name: self.topic.clone(), partitions: vec![0] };

@@ -82,6 +82,15 @@ pub enum Drill {
     DamagedSegments,
     StartWithinBatch,
     UncleanCancellation,
+    ReturningReplica,
+    UnreadableLog,
+    FailureDuringRemoval,
+    DiskReplacedWithoutLeader,
+    LeaderChangeInTruncation,
+    FailingMetadataRoll,
+    AbsentFollower,
+    ClosedConnection,
+    FailingMarkers,
     /// After the others, which count on all voters.
     KraftUpgrade,
     /// It ends a run: the checkers do not watch its leader afterwards.
@@ -92,7 +101,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 70] = [
+    const ALL: [Drill; 79] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -160,6 +169,15 @@ impl Drill {
         Drill::DamagedSegments,
         Drill::StartWithinBatch,
         Drill::UncleanCancellation,
+        Drill::ReturningReplica,
+        Drill::UnreadableLog,
+        Drill::FailureDuringRemoval,
+        Drill::DiskReplacedWithoutLeader,
+        Drill::LeaderChangeInTruncation,
+        Drill::FailingMetadataRoll,
+        Drill::AbsentFollower,
+        Drill::ClosedConnection,
+        Drill::FailingMarkers,
         Drill::KraftUpgrade,
         Drill::DamagedLeader,
         Drill::RestoredBroker,
@@ -196,6 +214,7 @@ impl Drill {
         Drill::FailingRemovals,
         Drill::CrashAfterRoll,
         Drill::ManyPartitions,
+        Drill::FailingMarkers,
     ];
 
     /// Whether the plan has the nodes for it.
@@ -212,6 +231,8 @@ impl Drill {
             | Drill::FailingTruncation
             | Drill::FailingDeletion
             | Drill::FailingMove
+            | Drill::FailureDuringRemoval
+            | Drill::DiskReplacedWithoutLeader
             | Drill::PowerCutOfLeader
                 if is_relaxed =>
             {
@@ -220,7 +241,10 @@ impl Drill {
             Drill::TornTopicId => plan.nodes.len() == 1 && plan.has_second_dir(),
             Drill::FailingMove => plan.has_second_dir(),
             Drill::CoordinatorMoves => plan.has_second_dir() && !plan.members.is_empty(),
-            Drill::FailureAfterMove => plan.has_second_dir(),
+            Drill::FailureAfterMove | Drill::UnreadableLog | Drill::FailureDuringRemoval => {
+                plan.has_second_dir()
+            }
+            Drill::ClosedConnection => plan.brokers().count() >= 2,
             Drill::InternalTopicsDeleted => {
                 !plan.members.is_empty() && !plan.transactors.is_empty()
             }
@@ -230,12 +254,18 @@ impl Drill {
             Drill::RetryAfterRetention | Drill::DerivedFilesLost => {
                 plan.nodes.len() == 1 && !plan.options.contains_key("producer.id.expiration.ms")
             }
-            Drill::DamagedLeader | Drill::RestoredBroker => plan.pure_brokers().len() >= 2,
+            Drill::DamagedLeader | Drill::RestoredBroker | Drill::DiskReplacedWithoutLeader => {
+                plan.pure_brokers().len() >= 2
+            }
             Drill::FullDisk | Drill::IndexesWithoutSpace => {
                 plan.nodes.len() == 1 && !plan.has_second_dir()
             }
-            Drill::UncleanCancellation => has_spares && plan.brokers().count() >= 3,
-            Drill::DirectoryFailure => has_spares && plan.has_second_dir(),
+            Drill::UncleanCancellation | Drill::LeaderChangeInTruncation => {
+                has_spares && plan.brokers().count() >= 3
+            }
+            Drill::DirectoryFailure | Drill::ReturningReplica => {
+                has_spares && plan.has_second_dir()
+            }
             Drill::ControllerFailover | Drill::QuickElections | Drill::DivergedReplica => {
                 plan.controllers().count() >= 3
             }

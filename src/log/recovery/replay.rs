@@ -87,7 +87,14 @@ async fn newest_snapshot<E: Env>(
     let mut snapshots = snapshots.to_vec();
     while let Some(&offset) = snapshots.last() {
         let path = segment_path(&view.dir, offset, FileKind::Snapshot);
-        let file = view.env.disk().open(&path, Open::Existing)?;
+        let file = match view.env.disk().open(&path, Open::Existing) {
+            // A checkpoint may remove an old one while a truncation is prepared.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                snapshots.pop();
+                continue;
+            }
+            opened => opened?,
+        };
         let len = file.len()?;
         if len <= SNAPSHOT_BYTES_MAX {
             let bytes = index::read(&file, 0, len as u32).await?;

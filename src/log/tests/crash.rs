@@ -472,16 +472,17 @@ fn a_full_disk_refuses_the_end_of_a_transaction_until_there_is_room() {
         let end = |log: &mut Log<MemoryEnv>| {
             log.append_as_leader(&abort, LeaderEpoch(0), AppendOrigin::Coordinator, 0)
         };
+        let index = segment_path(Path::new(DIR), Offset(0), FileKind::TxnIndex);
         // Too little for the entry of the index, or for the marker after it.
         for room in [0, 20, 34, 100] {
             env.disk().set_space(Some(room));
             assert!(matches!(end(&mut log), Err(AppendError::Io(_))), "{room} bytes are too few");
             assert_eq!((log.end(), log.last_stable_offset(Offset(1))), (Offset(1), Offset(0)));
+            assert_eq!(env.disk().contents(&index).unwrap_or_default(), b"", "nothing is left");
         }
         env.disk().set_space(None);
         end(&mut log).unwrap();
         assert_eq!(log.last_stable_offset(log.end()), Offset(2));
-        let index = segment_path(Path::new(DIR), Offset(0), FileKind::TxnIndex);
         assert_eq!(env.disk().contents(&index).unwrap().len(), 34, "one entry");
     });
 }

@@ -317,3 +317,49 @@ fn a_search_by_time_does_not_pass_over_a_missing_segment() {
         }
     });
 }
+
+/// A log with enough records for its next checkpoint to write a snapshot of the producers.
+async fn with_snapshot_due(env: &MemoryEnv) -> Log<MemoryEnv> {
+    let (mut log, _) = open(env, &LogConfig::default(), unclean(Offset(0))).await.unwrap();
+    append_megabytes(&mut log).await;
+    log
+}
+
+async fn append_megabytes(log: &mut Log<MemoryEnv>) {
+    for _ in 0..5 {
+        let sequence = log.end().0 as i32;
+        append(log, &numbered(Some((1, sequence)), 1, 1 << 20, 0));
+    }
+    sync(log).await;
+}
+
+#[test]
+fn a_truncation_removes_the_snapshot_of_a_checkpoint_in_progress() {
+    run(async {
+        let env = memory();
+        let mut log = with_snapshot_due(&env).await;
+        let begun = log.begin_checkpoint().unwrap().unwrap();
+        let cut = log.begin_truncate(Offset(3)).unwrap().unwrap().resolve().await.unwrap();
+        log.truncate(cut, 0).unwrap();
+        finish(&mut log, begun).await;
+        assert_eq!(env.disk().contents(&path(5, FileKind::Snapshot)), None);
+    });
+}
+
+#[test]
+fn a_truncation_does_without_a_snapshot_that_a_checkpoint_has_removed() {
+    run(async {
+        let env = memory();
+        let mut log = with_snapshot_due(&env).await;
+        checkpoint(&mut log).await;
+        append_megabytes(&mut log).await;
+        checkpoint(&mut log).await;
+        append_megabytes(&mut log).await;
+        let truncation = log.begin_truncate(Offset(7)).unwrap().unwrap();
+        checkpoint(&mut log).await;
+        assert_eq!(env.disk().contents(&path(5, FileKind::Snapshot)), None, "it is obsolete");
+        log.truncate(truncation.resolve().await.unwrap(), 0).unwrap();
+        sync(&mut log).await;
+        assert_eq!(append(&mut log, &numbered(Some((1, 6)), 1, 10, 0)).base, Offset(6), "a retry");
+    });
+}

@@ -41,6 +41,8 @@ pub struct Metadata {
     images: BTreeMap<Offset, Arc<MetadataImage>>,
     /// Of all topics there ever were.
     topic_ids: BTreeSet<TopicId>,
+    /// The end of the first image without the topic.
+    deleted_topics: BTreeMap<TopicId, Offset>,
     broker_epochs: BTreeMap<NodeId, BrokerEpoch>,
     producer_ids: BTreeSet<ProducerId>,
     /// By node, also of processes before.
@@ -56,6 +58,11 @@ pub struct Metadata {
 impl Metadata {
     pub fn has_topic(&self, id: TopicId) -> bool {
         id == TopicId::METADATA || self.image.topic_by_id(id).is_some()
+    }
+
+    /// Whether the broker on `node` has served metadata in which the topic is deleted.
+    pub fn knows_of_deletion(&self, node: usize, id: TopicId) -> bool {
+        self.deleted_topics.get(&id).is_some_and(|end| *end <= self.published(node))
     }
 
     pub fn image(&self) -> &Arc<MetadataImage> {
@@ -141,6 +148,7 @@ impl Metadata {
             let created = topic.partitions.iter();
             created.for_each(|(&index, new)| self.on_partition((topic.id, index), None, new));
         }
+        self.deleted_topics.extend(delta.topics_removed.iter().map(|topic| (topic.id, end)));
         for change in &delta.partitions_changed {
             check_partition(log, end, change)?;
             let PartitionChange { topic, index, old, new } = change;

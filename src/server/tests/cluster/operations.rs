@@ -31,7 +31,7 @@ impl Cluster {
         self.client().topic(name).await.unwrap()
     }
 
-    pub(super) async fn move_to(&self, topic: &Topic, replicas: &[i32]) {
+    async fn begin_move(&self, topic: &Topic, replicas: &[i32]) {
         let partition =
             ReassignablePartition { partition_index: 0, replicas: Some(replicas.to_vec()) };
         let (name, partitions) = (Text::new(&topic.name), vec![partition]);
@@ -41,6 +41,10 @@ impl Cluster {
         };
         let altered = self.client().call(None, &request).await.unwrap();
         assert_eq!(altered.responses[0].partitions[0].error_code, 0, "{altered:?}");
+    }
+
+    pub(super) async fn move_to(&self, topic: &Topic, replicas: &[i32]) {
+        self.begin_move(topic, replicas).await;
         let moved = async {
             let everything = ListPartitionReassignmentsRequest::default();
             while !self.client().call(None, &everything).await.unwrap().topics.is_empty() {
@@ -160,4 +164,31 @@ async fn a_replica_is_added_to_a_log_that_starts_in_the_middle_of_a_batch() {
         let found = client.list_offset(&topic, 0, timestamp).await.unwrap();
         assert_eq!(found.unwrap().offset, offset);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_replica_that_could_not_be_deleted_comes_back_to_the_same_directory() {
+    let mut cluster = Cluster::start_with(vec![("log.dirs", "/disk/data,/disk/more")]).await;
+    let disk = cluster.nodes[2].as_ref().expect("it runs").disk.clone();
+    let is_in = |dir: &str, name: &str| {
+        disk.contents(&Path::new(dir).join(format!("{name}-0/partition.metadata"))).is_some()
+    };
+    // The first log goes to the directory of the metadata log, which must not fail.
+    cluster.create_on("first", &[1, 2, 3]).await;
+    let topic = cluster.create_on("returns", &[1, 2, 3]).await;
+    let mut writer = Appender::new(&cluster).await;
+    writer.write(&topic, 1).await;
+    assert!(is_in("/disk/more", "returns"));
+    disk.set_fault(|path| path.starts_with("/disk/more").then_some(std::io::ErrorKind::Other));
+    cluster.move_to(&topic, &[1, 2]).await;
+    cluster.begin_move(&topic, &[1, 2, 3]).await;
+    // The broker applies changes in their order.
+    let later = cluster.create_on("later", &[1, 3]).await;
+    writer.write(&later, 1).await;
+    assert!(!is_in("/disk/data", "returns"), "two logs would prevent the next start");
+    disk.set_fault(|_| None);
+    cluster.kill(3);
+    cluster.start_node(3, disk.clone());
+    cluster.wait_until_ready().await;
+    cluster.wait_for_isr(&topic, 3).await;
 }
