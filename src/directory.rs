@@ -5,6 +5,7 @@
 //! have entries of an earlier log with the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::{Arc, Mutex};
 
 use tracing::{debug, warn};
@@ -128,7 +129,7 @@ impl<E: Env> LogDirectory<E> {
         }
     }
 
-    /// Removes the entries of logs that `is_known` does not know. Returns whether there were any.
+    /// Removes the entries of logs that `is_known` does not know. Returns whether the files must be written.
     pub fn forget_unknown_logs(&self, is_known: impl Fn(&TopicPartition) -> bool) -> bool {
         let names: BTreeSet<TopicPartition> = {
             let written = self.written();
@@ -137,7 +138,7 @@ impl<E: Env> LogDirectory<E> {
             names.filter(|name| !is_known(name)).collect()
         };
         names.iter().for_each(|name| self.remove_entries(name));
-        !names.is_empty()
+        !self.written().removed.is_empty()
     }
 
     /// Updates the entries of changed logs. `gather` runs under the lock, so that the entries of a log that
@@ -183,6 +184,13 @@ impl<E: Env> LogDirectory<E> {
             written.removed.retain(|(removed_from, _)| *removed_from != which);
         }
         Ok(offsets)
+    }
+
+    /// Makes the names of the logs durable. After an error the directory is offline.
+    pub async fn sync_names(&self) -> io::Result<()> {
+        self.files.sync_names().await.inspect_err(|error| {
+            self.flusher.take_offline(io::Error::new(error.kind(), error.to_string()));
+        })
     }
 
     /// Records how far the metadata log is committed. To be called before this node acts on the commit.

@@ -238,9 +238,10 @@ impl<E: Env> Log<E> {
         self.producers.remove_expired(now_ms, self.config.producer_id_expiration_ms);
     }
 
-    /// The last stable offset: `read_committed` consumers read up to here.
+    /// The last stable offset: `read_committed` consumers read up to here. An open transaction may have begun
+    /// in records that are deleted.
     pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
-        self.producers.last_stable_offset(high_watermark)
+        self.producers.last_stable_offset(high_watermark).max(self.start().min(high_watermark))
     }
 
     /// To be called when the high watermark moved.
@@ -255,6 +256,11 @@ impl<E: Env> Log<E> {
     /// The segment whose range contains `offset`: its base, and the base of the next one.
     pub fn segment_of(&self, offset: Offset) -> (Offset, Offset) {
         self.segments.range_of(offset, self.end())
+    }
+
+    /// A truncation to this offset leaves no records. It is the start, unless the first segment is missing.
+    pub fn first_offset(&self) -> Offset {
+        self.start().max(self.first_base())
     }
 
     /// The base offset of the oldest segment.
@@ -275,7 +281,7 @@ impl<E: Env> Log<E> {
 
     /// Closes the files of an idle log, and frees its buffers. The next append opens them again.
     pub fn release(&mut self) {
-        let is_idle = !self.is_dirty() && !self.has_unwritten_indexes();
+        let is_idle = self.is_flushed() && !self.has_unwritten_indexes();
         if is_idle && self.segments.write_index().is_ok() {
             self.segments.release();
         }
@@ -318,6 +324,10 @@ impl<E: Env> Log<E> {
             return None;
         }
         let active = self.segments.active().log_if_open();
+        if self.failed && active.is_none() {
+            // A restart has removed the records, and could not create the next segment.
+            return None;
+        }
         let to = (end, self.offsets.truncations());
         self.pending_flush.begin(to, self.segments.dir(), active, batch);
         self.segments.on_flush_begun(end);
@@ -366,7 +376,8 @@ impl<E: Env> Log<E> {
     /// would change nothing.
     pub fn begin_checkpoint(&mut self) -> io::Result<Option<LogCheckpoint<E>>> {
         let moves = self.recovery_point() < self.durable_end() || self.has_unwritten_indexes();
-        if !moves && !self.pending_checkpoint.has_changes() {
+        // The state of a log that has failed does not describe its records.
+        if self.failed || (!moves && !self.pending_checkpoint.has_changes()) {
             return Ok(None);
         }
         if !self.has_unwritten_indexes() {
@@ -501,16 +512,34 @@ impl<E: Env> Log<E> {
     /// Prepares the removal of all records from `to` on. `None` if there are none, or if all records must
     /// be removed: then the caller uses `truncate_fully_and_start_at`.
     pub fn begin_truncate(&mut self, to: Offset) -> io::Result<Option<Truncation<E>>> {
-        if to >= self.end() || to <= self.start() {
+        if to >= self.end() || to <= self.first_offset() {
             return Ok(None);
         }
+        self.prepare_truncation(to).map(Some)
+    }
+
+    /// Prepares the removal of the segments that begin after `start`, if there are any. That must be durable
+    /// before `truncate_fully_and_start_at`: a power loss could leave one of them alone, and the log would seem
+    /// to start there.
+    pub fn begin_truncate_segments_after(
+        &mut self,
+        start: Offset,
+    ) -> io::Result<Option<Truncation<E>>> {
+        let start = start.max(self.first_offset());
+        if self.segments.active().base() <= start {
+            return Ok(None);
+        }
+        self.prepare_truncation(self.segment_of(start).1).map(Some)
+    }
+
+    fn prepare_truncation(&mut self, to: Offset) -> io::Result<Truncation<E>> {
         self.segments.check_indexes_written()?;
         self.segments.write_index()?;
         let snapshots = self.pending_checkpoint.snapshots();
         let snapshots = snapshots.iter().copied().filter(|at| *at <= to).collect();
         let view = self.segments.view(self.end(), [to, self.start()]);
         let truncations = self.offsets.truncations();
-        Ok(Some(Truncation::new(view, self.config.clone(), snapshots, to, truncations)))
+        Ok(Truncation::new(view, self.config.clone(), snapshots, to, truncations))
     }
 
     /// Removes the records. Nothing can be appended before that is flushed.
@@ -543,14 +572,14 @@ impl<E: Env> Log<E> {
 
     /// Removes everything and starts again, empty, at `start`.
     pub fn truncate_fully_and_start_at(&mut self, start: Offset, now_ms: i64) -> io::Result<()> {
-        // The new segment gets the file descriptor of the old one. If there is none, nothing has changed yet.
-        self.segments.open_active()?;
+        // If there is none for the new segment, nothing has changed yet.
+        let reserved = self.segments.reserve_descriptor()?;
         self.failed = true;
         remove_if_exists(self.env(), &self.dir().join(LEADER_EPOCH_FILE))?;
         for &offset in self.pending_checkpoint.snapshots() {
             self.segments.remove_snapshot(offset)?;
         }
-        self.segments.restart(start, now_ms)?;
+        self.segments.restart(start, reserved, now_ms)?;
         self.offsets.restart(start);
         self.cleaned_end = self.cleaned_end.map(|_| start);
         self.epochs.clear();

@@ -169,7 +169,8 @@ impl<E: Env> Partition<E> {
         let mut state = self.lock();
         assert!(state.changes.is_none(), "a log has one owner");
         state.changes = Some(changes);
-        self.set_isr_changes(&mut state, isr_changes);
+        state.isr_changes = Some(isr_changes);
+        self.queue_isr_proposal(&state);
         self.mark_changed(&mut state);
     }
 
@@ -245,8 +246,9 @@ impl<E: Env> Partition<E> {
                 }
             }
             Effect::AlterPartition => {
-                if let Some(changes) = &state.isr_changes {
-                    changes.add(self);
+                // One that is gone would take the place of its successor in the queue.
+                if state.unavailable.is_none() {
+                    self.queue_isr_proposal(state);
                 }
             }
             // `replication` handles these effects.
@@ -284,13 +286,17 @@ impl<E: Env> Partition<E> {
         state.config = config;
     }
 
-    /// Begins to sync each record, if `config` says so. To be called before `on_registration`, because a new
-    /// leader epoch may rely on that. Other options follow afterwards: a lower `min.insync.replicas` must not
-    /// reach a leader that is deposed.
+    /// Begins to sync each record, and to need more replicas, if `config` says so. To be called before
+    /// `on_registration`, because a new epoch may rely on that. Other options follow afterwards: a lower
+    /// `min.insync.replicas` must not reach a leader that is deposed.
     pub fn tighten_durability(self: &Arc<Self>, config: &TopicConfig) {
         let mut state = self.lock();
-        if config.flush_messages == 1 && state.replica.counts_unflushed() {
-            let config = TopicConfig { flush_messages: 1, ..TopicConfig::clone(&state.config) };
+        let old = &state.config;
+        let flush_messages = if config.flush_messages == 1 { 1 } else { old.flush_messages };
+        let min_insync_replicas = config.min_insync_replicas.max(old.min_insync_replicas);
+        if (flush_messages, min_insync_replicas) != (old.flush_messages, old.min_insync_replicas) {
+            let config =
+                TopicConfig { flush_messages, min_insync_replicas, ..TopicConfig::clone(old) };
             self.apply(&mut state, |replica, effects| replica.on_configured(&config, effects));
         }
     }

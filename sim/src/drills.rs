@@ -253,6 +253,9 @@ impl Drills {
             Drill::AbsentFollower => Box::pin(self.absent_follower()),
             Drill::ClosedConnection => Box::pin(self.closed_connection()),
             Drill::FailingMarkers => Box::pin(self.failing_markers()),
+            Drill::AbandonedMove => Box::pin(self.abandoned_move()),
+            Drill::MoveOntoOldLog => Box::pin(self.move_onto_old_log()),
+            Drill::FailingCreation => Box::pin(self.failing_creation()),
             Drill::DamagedLeader => Box::pin(self.damaged_leader()),
             Drill::RestoredBroker => Box::pin(self.restored_broker()),
         }

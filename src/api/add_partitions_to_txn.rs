@@ -74,7 +74,8 @@ async fn add<E: Env>(
         return results(&topics, |_, _| ErrorCode::InvalidRequest);
     }
     let mut partitions = TopicPartitions::new();
-    for topic in &topics {
+    // A topic without partitions may have any name.
+    for topic in topics.iter().filter(|topic| !topic.partitions.is_empty()) {
         partitions.entry(topic.name.clone()).or_default().extend(&topic.partitions);
     }
     let producer = ProducerIdAndEpoch {

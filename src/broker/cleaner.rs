@@ -74,7 +74,7 @@ impl<E: Env> Broker<E> {
         uncleanable: &mut Uncleanable,
     ) -> bool {
         let HostedPartition { partition, directory } = hosted;
-        let (begun, start) = (self.env.clock().now(), partition.log_start());
+        let begun = self.env.clock().now();
         match self.try_clean_log(hosted, dirty).await {
             Ok(()) => {
                 let took_ms = self.env.clock().now().since(begun).as_millis() as u64;
@@ -90,9 +90,7 @@ impl<E: Env> Broker<E> {
                 directory.flusher.take_offline(error);
             }
             Err(CleanError::Read(ReadError::Io(error))) if is_out_of_resources(&error) => {}
-            // Retention deleted the segment meanwhile.
-            Err(CleanError::Read(ReadError::SegmentMissing)) if partition.log_start() > start => {}
-            Err(_) if partition.was_truncated_since(dirty) => {}
+            Err(_) if partition.has_shrunk_since(dirty) => {}
             Err(CleanError::Read(ReadError::Io(error))) => {
                 error!(%partition, %error, "cannot read a log for its compaction");
                 let until = self.env.clock().now().after(READ_RETRY_INTERVAL);

@@ -136,7 +136,7 @@ impl<E: Env> Broker<E> {
             return Ok(());
         }
         let renamed = directory.files.rename_log(&name, LogState::Stray).map_err(failed)?;
-        directory.files.sync_names().await.map_err(failed)?;
+        directory.sync_names().await.map_err(failed)?;
         warn!(log = %name, renamed = %renamed.display(), "damaged replica set aside: it is copied anew");
         Ok(())
     }

@@ -17,13 +17,14 @@ use crate::broker::Broker;
 use crate::broker::damaged_replicas::is_replaceable;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::metadata::record::MetadataVersion;
 use crate::metadata::topic::{
     DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, PartitionRegistration,
 };
 use crate::protocol::messages::assign_replicas_to_dirs_request::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };
-use crate::types::{DirectoryId, NodeId, TopicId, TopicIdPartition, Uuid};
+use crate::types::{DirectoryId, NodeId, TopicId, Uuid};
 
 /// Replicas of one request.
 const REPLICAS_MAX: usize = 2000;
@@ -49,7 +50,11 @@ impl<E: Env> Broker<E> {
         if self.directories.len() == 1 && self.image().brokers.len() == 1 {
             return;
         }
+        let mut has_reported_loss = false;
         loop {
+            while !MetadataVersion::of(&self.image()).has_directories() {
+                self.env.clock().sleep(INTERVAL).await;
+            }
             // First, because a log may be opened in between.
             let has_unopened = self.partitions.has_unopened();
             let (mut assignments, mut is_waiting) = self.unknown_directories();
@@ -57,9 +62,11 @@ impl<E: Env> Broker<E> {
             let lost = self.lost_replicas().await;
             if !lost.is_empty() {
                 assignments.insert(DIRECTORY_LOST, lost);
+                has_reported_loss = true;
             }
             let is_complete = assignments.is_empty() && !is_waiting;
-            if is_complete && self.directories.len() == 1 {
+            // An attempt to report a loss may arrive when the replica is whole again.
+            if is_complete && self.directories.len() == 1 && !has_reported_loss {
                 return;
             }
             if !assignments.is_empty() {
@@ -74,12 +81,10 @@ impl<E: Env> Broker<E> {
         let image = self.image();
         let own: BTreeSet<DirectoryId> = self.directories.iter().map(|it| it.files.id()).collect();
         let (mut assignments, mut count, mut is_waiting) = (Assignments::new(), 0, false);
-        for hosted in self.partitions.all() {
-            let (id, index): TopicIdPartition = (hosted.partition.topic_id, hosted.partition.index);
+        for ((id, index), actual) in self.partitions.directories() {
             let topic = image.topic_by_id(id);
             let Some(partition) = topic.and_then(|topic| topic.partition(index)) else { continue };
-            let actual = hosted.directory.files.id();
-            match next_step(partition, self.node, actual, &own) {
+            match next_step(partition, self.node, actual, &own, image.elr_enabled()) {
                 Step::Nothing => {}
                 Step::Assign if count < REPLICAS_MAX => {
                     count += 1;
@@ -125,6 +130,7 @@ fn next_step(
     node: NodeId,
     actual: DirectoryId,
     own: &BTreeSet<DirectoryId>,
+    elr_enabled: bool,
 ) -> Step {
     let Some(known) = partition.directory_of(node) else { return Step::Nothing };
     if known == actual {
@@ -133,8 +139,9 @@ fn next_step(
     if [DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING].contains(&known) || own.contains(&known) {
         return Step::Assign;
     }
-    // The loss took it out of the in-sync set, unless it was the last member. It may be quick to join again.
-    let has_rejoined = partition.isr.len() > 1 && partition.isr.contains(&node);
+    // The loss took it out of the in-sync set; without eligible replicas only if it was not the last member. It may
+    // be quick to join again.
+    let has_rejoined = (elr_enabled || partition.isr.len() > 1) && partition.isr.contains(&node);
     if has_rejoined || is_replaceable(partition, node) { Step::Assign } else { Step::Wait }
 }
 
@@ -158,17 +165,21 @@ mod tests {
     #[test]
     fn a_replica_that_began_anew_is_told_of_once_others_have_its_records() {
         let own = BTreeSet::from([NEW]);
-        let step = |partition: &PartitionRegistration| next_step(partition, NodeId(1), NEW, &own);
+        let step =
+            |partition: &PartitionRegistration| next_step(partition, NodeId(1), NEW, &own, false);
         assert_eq!(step(&partition(NEW, &[1, 2], Some(1))), Step::Nothing);
         assert_eq!(step(&partition(DIRECTORY_UNASSIGNED, &[1], Some(1))), Step::Assign);
         assert_eq!(step(&partition(OLD, &[2], Some(2))), Step::Assign);
         assert_eq!(step(&partition(OLD, &[1, 2], Some(2))), Step::Assign, "it has caught up");
         assert_eq!(step(&partition(OLD, &[1], None)), Step::Wait, "it was the last member");
         assert_eq!(step(&partition(OLD, &[], None)), Step::Wait, "nobody else has the records");
+        let is_left = next_step(&partition(OLD, &[1], None), NodeId(1), NEW, &own, true);
+        assert_eq!(is_left, Step::Assign, "it has caught up, and the others have left");
         let eligible =
             PartitionRegistration { elr: vec![NodeId(1)], ..partition(OLD, &[2], Some(2)) };
         assert_eq!(step(&eligible), Step::Wait);
-        let moved = next_step(&partition(OLD, &[1], Some(1)), NodeId(1), NEW, &[OLD, NEW].into());
+        let moved =
+            next_step(&partition(OLD, &[1], Some(1)), NodeId(1), NEW, &[OLD, NEW].into(), false);
         assert_eq!(moved, Step::Assign, "its files were moved, and are all there");
     }
 }

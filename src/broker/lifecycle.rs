@@ -223,6 +223,8 @@ impl<E: Env> Broker<E> {
         }
         let metadata_end = self.quorum.status().borrow().committed_end;
         let metadata_end = metadata_end.min(self.quorum.durable_end());
+        // The next start takes a metadata log without the registration of this epoch for damaged.
+        let epoch = Some(self.epoch()).filter(|epoch| epoch.0 < self.quorum.durable_end().0);
         for directory in &self.directories {
             directory.record_metadata_offset(metadata_end);
             directory.sync_metadata_offset().await;
@@ -241,17 +243,17 @@ impl<E: Env> Broker<E> {
                 error!(directory = %path, why = ?done, "not shut down cleanly: the next start takes longer");
                 continue;
             }
-            // The state of logs that could not be opened is unknown.
-            let unopened = self.partitions.unopened_in(directory);
-            if unopened > 0 {
+            // The next start must recover these, if it needs them.
+            let logs = self.partitions.unclosed_in(directory);
+            if logs > 0 {
                 let path = directory.files.path().display();
-                warn!(directory = %path, logs = unopened, "not shut down cleanly: some logs could not be opened");
+                warn!(directory = %path, logs, "not shut down cleanly: some logs could not be opened or deleted");
                 continue;
             }
             if unclosed.is_some_and(|unclosed| Arc::ptr_eq(unclosed, directory)) {
                 continue;
             }
-            while let Err(error) = directory.files.close(Some(self.epoch())).await {
+            while let Err(error) = directory.files.close(epoch).await {
                 if let DirectoryError::DiskFull { error, .. } = &error
                     && directory.flusher.reserve().release_if_full(error, ReserveUse::Essential)
                 {

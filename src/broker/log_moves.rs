@@ -22,6 +22,7 @@ use crate::directory::LogDirectory;
 use crate::directory::name::{LogState, TopicPartition};
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::disk::Disk;
 use crate::log::Log;
 use crate::log::append::AppendError;
 use crate::log::recovery::{CheckpointState, OpenError};
@@ -64,6 +65,8 @@ enum MoveError {
     Cancelled,
     #[error("the log was truncated or compacted meanwhile")]
     LogChanged,
+    #[error("{} could not be deleted; a restart sets it aside", .0.display())]
+    NameTaken(PathBuf),
     #[error("the log directory takes no checkpoints: {0:?}")]
     Checkpoint(CheckpointOutcome),
     #[error(transparent)]
@@ -199,9 +202,6 @@ impl<E: Env> Broker<E> {
     async fn begin_copy(&self, moving: &LogMove<E>) -> Result<LogCopy<E>, MoveError> {
         let LogMove { partition, to, .. } = moving;
         let name = TopicPartition::new(&*partition.topic, partition.index);
-        // An earlier log of this name may have been here.
-        to.remove_entries(&name);
-        self.remove_stale_entries(to, &name, &to.files.log_path(&name)).await?;
         let source = partition.copy_source();
         let mut first = partition.read_to_copy(source.start, CHUNK_BYTES).await?;
         let first = Batch::split(&mut first)?.map(|batch| batch.header().base_offset());
@@ -302,7 +302,9 @@ impl<E: Env> Broker<E> {
         };
         let name = TopicPartition::new(&*partition.topic, partition.index);
         if let Err(error) = self.complete_copy(moving, &mut copy, &name, &from).await {
+            to.remove_entries(&name);
             partition.abandon_replacement();
+            self.reload_coordinator(&name);
             return Err(error);
         }
         // There is no way back now: the next start may find the copy under its name, and remove the old log.
@@ -314,14 +316,19 @@ impl<E: Env> Broker<E> {
         self.serve_copy(key, partition, copy.log, to, &name);
         // After an error the next start may also find only the old log. Then both stay, and neither is served.
         if to.flusher.offline().is_none() {
-            self.remove_moved(&from, &name, partition.file_delete_delay()).await;
+            self.remove_moved(&from, &name, partition).await;
         }
         Ok(())
     }
 
     /// The mark in the old log must last as long as its name: without it a start finds two logs, and cannot
     /// choose. The next start removes what an error leaves.
-    async fn remove_moved(&self, from: &LogDirectory<E>, name: &TopicPartition, delay: Duration) {
+    async fn remove_moved(
+        &self,
+        from: &Arc<LogDirectory<E>>,
+        name: &TopicPartition,
+        old: &Partition<E>,
+    ) {
         let renamed = from.files.rename_log(name, LogState::Deleted);
         from.remove_entries(name);
         self.rewrite_checkpoints(from).await;
@@ -330,8 +337,11 @@ impl<E: Env> Broker<E> {
         }
         match renamed {
             Ok(_) if from.flusher.offline().is_some() => {}
-            Ok(path) => from.files.remove_log_later(path, delay),
-            Err(error) => warn!(log = %name, %error, "cannot remove a log that was moved"),
+            Ok(path) => from.files.remove_log_later(path, old.file_delete_delay()),
+            Err(error) => {
+                warn!(log = %name, %error, "cannot remove a log that was moved");
+                self.partitions.insert_undeleted((old.topic_id, old.index), from.clone());
+            }
         }
     }
 
@@ -345,6 +355,13 @@ impl<E: Env> Broker<E> {
         from: &LogDirectory<E>,
     ) -> Result<(), MoveError> {
         let LogMove { partition, to, .. } = moving;
+        // A start would take another log of this name for the copy, and remove the marked log.
+        for other in self.directories.iter().filter(|other| !std::ptr::eq(&***other, from)) {
+            let path = other.files.log_path(name);
+            if self.env.disk().exists(&path)? {
+                return Err(MoveError::NameTaken(path));
+            }
+        }
         while self.copy_some(moving, copy).await? > 0 {}
         let source = partition.copy_source();
         copy.log.raise_start(source.start);
@@ -398,12 +415,16 @@ impl<E: Env> Broker<E> {
         self.partitions.remove([key]);
         self.update_fetcher(old);
         self.host(key, HostedPartition { partition, directory: directory.clone() }, name);
-        // A coordinator has the old partition in its hands.
+        self.reload_coordinator(name);
+    }
+
+    /// A coordinator still has the old partition, or has found it unavailable.
+    fn reload_coordinator(self: &Arc<Self>, name: &TopicPartition) {
         match name.topic.as_str() {
-            group::TOPIC => self.groups.resign(key.1),
-            transaction::TOPIC => self.transactions.resign(key.1),
+            group::TOPIC => self.groups.resign(name.partition),
+            transaction::TOPIC => self.transactions.resign(name.partition),
             _ => return,
         }
-        self.follow_coordinators(&image);
+        self.follow_coordinators(&self.image());
     }
 }

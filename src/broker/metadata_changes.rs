@@ -584,54 +584,54 @@ impl<E: Env> Broker<E> {
             });
             used.is_none_or(|used| !Arc::ptr_eq(&used, &found.directory))
         });
-        let is_known = |name: &TopicPartition| {
+        for directory in &self.directories {
+            let inside =
+                located_logs.iter().filter(|(_, it)| Arc::ptr_eq(&it.directory, directory));
+            let strays = inside.map(|((name, _), _)| name).collect();
+            self.set_aside_strays(directory, &strays, image).await;
+        }
+    }
+
+    async fn set_aside_strays(
+        &self,
+        directory: &Arc<LogDirectory<E>>,
+        strays: &BTreeSet<&TopicPartition>,
+        image: &MetadataImage,
+    ) {
+        let is_mine = |name: &TopicPartition| {
             let partition =
                 image.topic(&name.topic).and_then(|topic| topic.partition(name.partition));
             partition.is_some_and(|partition| partition.replicas.contains(&self.node))
         };
-        let mut outcomes = Vec::with_capacity(self.directories.len());
-        for directory in &self.directories {
-            let inside =
-                located_logs.iter().filter(|(_, it)| Arc::ptr_eq(&it.directory, directory));
-            let strays: BTreeSet<&TopicPartition> = inside.map(|((name, _), _)| name).collect();
-            let is_known = |name: &TopicPartition| is_known(name) && !strays.contains(name);
-            outcomes.push(match directory.forget_unknown_logs(is_known) {
-                true => self.rewrite_checkpoints(directory).await,
-                false => CheckpointOutcome::Written,
-            });
-        }
-        for ((name, _), located) in located_logs {
-            let is_inside =
-                |directory: &Arc<LogDirectory<E>>| Arc::ptr_eq(directory, &located.directory);
-            let at =
-                self.directories.iter().position(is_inside).expect("it was found in one of them");
-            let path = located.directory.files.log_path(&name);
-            let remains = || {
-                if let Some(topic) = image.topic(&name.topic) {
-                    let id = (topic.id, name.partition);
-                    self.partitions.insert_undeleted(id, located.directory.clone());
-                }
-            };
-            if outcomes[at] != CheckpointOutcome::Written {
-                remains();
+        let is_forgotten = !directory.forget_unknown_logs(|it| is_mine(it) && !strays.contains(it))
+            || self.rewrite_checkpoints(directory).await == CheckpointOutcome::Written;
+        let mut renamed = BTreeSet::new();
+        for &name in strays {
+            if !is_forgotten {
+                let path = directory.files.log_path(name);
                 warn!(path = %path.display(), "stray log not renamed: its directory is full or offline");
                 continue;
             }
-            match located.directory.files.rename_log(&name, LogState::Stray) {
-                Ok(renamed) => {
-                    warn!(log = %name, renamed = %renamed.display(), "stray log renamed");
-                    // It may be of an earlier topic, beside the log of this one.
-                    if let Some(topic) = image.topic(&name.topic)
-                        && !is_known(&name)
-                    {
-                        let (topic, partition) = (topic.id, name.partition);
-                        self.env.probe(|| probe::Event::LogDeleted { topic, partition });
-                    }
+            match directory.files.rename_log(name, LogState::Stray) {
+                Ok(path) => {
+                    warn!(log = %name, renamed = %path.display(), "stray log renamed");
+                    renamed.insert(name);
                 }
-                Err(error) => {
-                    remains();
-                    error!(log = %name, %error, "cannot rename a stray log");
-                }
+                Err(error) => error!(log = %name, %error, "cannot rename a stray log"),
+            }
+        }
+        // If a power loss brought one back beside a new log in another directory, the next start could not choose.
+        if !renamed.is_empty() && directory.sync_names().await.is_err() {
+            renamed.clear();
+        }
+        for &name in strays {
+            let Some(topic) = image.topic(&name.topic) else { continue };
+            let (topic, partition) = (topic.id, name.partition);
+            if !renamed.contains(name) {
+                self.partitions.insert_undeleted((topic, partition), directory.clone());
+            } else if !is_mine(name) {
+                // Otherwise it was of an earlier topic, beside the log of this one.
+                self.env.probe(|| probe::Event::LogDeleted { topic, partition });
             }
         }
     }

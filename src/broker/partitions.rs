@@ -112,10 +112,25 @@ impl<E: Env> Partitions<E> {
         self.read().by_directory[&directory.files.id()].ids.len()
     }
 
-    /// Logs that could not be opened.
-    pub fn unopened_in(&self, directory: &LogDirectory<E>) -> usize {
+    /// How many logs in `directory` could not be opened, or not be deleted.
+    pub fn unclosed_in(&self, directory: &LogDirectory<E>) -> usize {
         let indexes = self.read();
-        indexes.unopened.values().filter(|log| std::ptr::eq(&*log.directory, directory)).count()
+        let unopened = indexes.unopened.values().map(|log| &log.directory);
+        let all = unopened.chain(indexes.undeleted.values());
+        all.filter(|found| std::ptr::eq(&***found, directory)).count()
+    }
+
+    /// Where the replicas are that are open, or could not be opened because their directory has failed.
+    pub fn directories(&self) -> Vec<(TopicIdPartition, DirectoryId)> {
+        let indexes = self.read();
+        let hosted = indexes.hosted.values().map(|hosted| {
+            ((hosted.partition.topic_id, hosted.partition.index), hosted.directory.files.id())
+        });
+        let failed = indexes
+            .unopened
+            .iter()
+            .filter(|(_, log)| !log.is_damaged && log.directory.flusher.offline().is_some());
+        hosted.chain(failed.map(|(id, log)| (*id, log.directory.files.id()))).collect()
     }
 
     pub fn insert(&self, id: TopicIdPartition, hosted: HostedPartition<E>) {

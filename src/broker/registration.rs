@@ -159,11 +159,12 @@ async fn register_again<E: Env>(
     broker: &Broker<E>,
     registration: &BrokerRegistrationRequest,
 ) -> Result<(), RegisterError> {
-    let known = broker.image().broker(broker.node()).map(|known| known.incarnation);
+    let known = broker.image().broker(broker.node()).map(|known| (known.incarnation, known.epoch));
     match known {
         None => return Err(RegisterError::Removed(broker.node())),
-        // This node has not read yet what the controller knows.
-        Some(known) if known == registration.incarnation_id => {
+        // This node has not read yet what the controller knows. Or an attempt of its own has arrived late.
+        Some((incarnation, epoch)) if incarnation == registration.incarnation_id => {
+            broker.epoch.fetch_max(epoch.0, Ordering::Relaxed);
             broker.env().clock().sleep(REGISTRATION_RETRY_INTERVAL).await;
             return Ok(());
         }

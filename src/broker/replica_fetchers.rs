@@ -19,6 +19,7 @@ use crate::broker::Broker;
 use crate::broker::maintenance::CheckpointOutcome;
 use crate::client::CallError;
 use crate::client::pool::Address;
+use crate::directory::offset_checkpoint::OffsetCheckpoint;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::epochs::EpochEndOffset;
@@ -292,7 +293,7 @@ impl<E: Env> Broker<E> {
             topic.partitions.into_iter().map(move |data| ((id, data.partition_index), data))
         });
         let mut answered: BTreeMap<TopicIdPartition, PartitionData> = answered.collect();
-        let (mut pause, mut truncations) = (None, Vec::new());
+        let mut results = Vec::with_capacity(fetching.len());
         for (&id, (partition, fetch)) in fetching {
             let (result, batches) = match answered.remove(&id) {
                 Some(data) if data.error_code == ErrorCode::OffsetOutOfRange.code() => {
@@ -305,6 +306,19 @@ impl<E: Env> Broker<E> {
                 let rate = self.settings().quotas.follower_replication_throttled_rate;
                 let bytes = batches.iter().map(|batch| u64::from(batch.size_bytes())).sum();
                 self.follower_throttle.record(bytes, rate, self.env.clock().now());
+            }
+            // For all partitions first, so that one checkpoint has them.
+            let has_gap = has_gap(fetch, &batches);
+            if has_gap {
+                partition.allow_gaps();
+            }
+            results.push((partition, fetch, result, batches, has_gap));
+        }
+        let (mut pause, mut truncations) = (None, Vec::new());
+        for (partition, fetch, result, batches, has_gap) in results {
+            if has_gap && !self.checkpoint_gaps(partition).await {
+                partition.on_replica_fetch_failed(fetch, backoff);
+                continue;
             }
             if let Some(batch_base) = unaligned_start(fetch, &batches) {
                 self.restart_replica(partition, fetch, batch_base, (&result, &batches)).await;
@@ -323,6 +337,14 @@ impl<E: Env> Broker<E> {
             self.truncate_replica(partition, fetch, truncation).await;
         }
         pause
+    }
+
+    /// The topic may not be compacted any more. Then only the checkpoint keeps recovery from cutting the log at a gap.
+    async fn checkpoint_gaps(&self, partition: &Partition<E>) -> bool {
+        let id = (partition.topic_id, partition.index);
+        let Some(directory) = self.partitions.directory_of(id) else { return false };
+        let _working = self.disk_work.read().await;
+        self.write(&directory, OffsetCheckpoint::Cleaner).await.is_ok()
     }
 
     /// Waits until the records of this round are durable, because the next round acknowledges them.
@@ -416,7 +438,7 @@ impl<E: Env> Broker<E> {
         &self,
         partition: &Arc<Partition<E>>,
         fetch: &ReplicaFetch,
-        truncation: ReplicaTruncation,
+        mut truncation: ReplicaTruncation,
     ) {
         let id = (partition.topic_id, partition.index);
         let Some(directory) = self.partitions.directory_of(id) else { return };
@@ -430,6 +452,7 @@ impl<E: Env> Broker<E> {
                         return;
                     }
                     Err(TruncateError::LogChanged) => {}
+                    Err(TruncateError::EndsEarlier(end)) => truncation = ReplicaTruncation::To(end),
                     Err(error) => {
                         let error = error.into_io();
                         if !is_out_of_resources(&error) || partition.is_log_failed() {
@@ -447,6 +470,12 @@ impl<E: Env> Broker<E> {
             self.env.clock().sleep(METADATA_BACKOFF).await;
         }
     }
+}
+
+/// Whether the leader's compaction has removed batches between these, or before them.
+fn has_gap(fetch: &ReplicaFetch, batches: &[Batch]) -> bool {
+    let ends = std::iter::once(fetch.fetch_offset).chain(batches.iter().map(|it| it.next_offset()));
+    batches.iter().zip(ends).any(|(batch, end)| batch.base_offset() > end)
 }
 
 /// The offset of the first batch, if it is before that of the fetch, and the log is empty.

@@ -18,7 +18,7 @@ use crate::broker::batched_calls::BatchedCall;
 use crate::coordinator::driver::{CoordinatorError, Uncommitted};
 use crate::coordinator::group::{self, Groups};
 use crate::coordinator::runtime::WriteError;
-use crate::coordinator::transaction::{TopicPartitions, Work};
+use crate::coordinator::transaction::{TopicPartitions, Transactions, Work};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::append::AppendError;
@@ -35,7 +35,7 @@ use crate::protocol::messages::write_txn_markers_response::{
     WritableTxnMarkerResult, WriteTxnMarkersResponse,
 };
 use crate::protocol::wire::Text;
-use crate::types::{LeaderEpoch, NodeId, Offset};
+use crate::types::{NodeId, Offset};
 
 /// The pause before a marker is sent again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
@@ -84,12 +84,14 @@ impl<E: Env> Broker<E> {
         loop {
             self.transactions().wait_for_work().await;
             for partition in self.transactions().led().into_keys() {
-                let work = self.transactions().notify(Some(partition), |it, _| it.take_work());
-                for work in work.unwrap_or_default() {
-                    let broker = self.clone();
+                let taken = self.transactions().begin(Some(partition), |it, _| it.take_work());
+                let Ok((work, taken)) = taken else { continue };
+                let taken = Arc::new(taken);
+                for work in work {
+                    let (broker, taken) = (self.clone(), taken.clone());
                     self.env.spawn("end-transaction", async move {
                         match work {
-                            Work::End(id) => broker.end_transaction(partition, &id).await,
+                            Work::End(id) => broker.end_transaction(&taken, &id).await,
                             Work::Abort(id) => broker.abort_late_transaction(&id).await,
                         }
                     });
@@ -111,19 +113,14 @@ impl<E: Env> Broker<E> {
         }
     }
 
-    /// Returns when the transaction has ended, or when another broker coordinates it.
-    async fn end_transaction(&self, partition: i32, id: &Text) {
+    /// Returns when the transaction has ended, or when the shard from which this work was `taken` has.
+    async fn end_transaction(&self, taken: &Uncommitted<Transactions, LedPartition<E>>, id: &Text) {
         let (transactions, version) = (self.transactions(), self.transaction_version());
-        let (mut epoch, mut remaining): (Option<LeaderEpoch>, Option<TopicPartitions>) =
-            (None, None);
+        let mut remaining: Option<TopicPartitions> = None;
         while !self.stopping.load(Ordering::Relaxed) {
-            let found =
-                transactions.begin(Some(partition), |transactions, _| transactions.ending(id));
+            let found = transactions.begin_after(taken, |transactions, _| transactions.ending(id));
             let Ok((Some(ending), decision)) = found else { return };
             let coordinator_epoch = decision.epoch();
-            if *epoch.get_or_insert(coordinator_epoch) != coordinator_epoch {
-                return;
-            }
             // No marker is written before the decision is committed.
             match transactions.committed(&decision).await {
                 Ok(()) => {
@@ -143,11 +140,11 @@ impl<E: Env> Broker<E> {
                 Err(_) => return,
             }
             if remaining.as_ref().is_some_and(BTreeMap::is_empty) {
-                let ended = transactions.notify(Some(partition), |transactions, ctx| {
+                let ended = transactions.begin_after(taken, |transactions, ctx| {
                     transactions.set_version(version);
                     transactions.on_ended(id, ending.producer, ctx)
                 });
-                if !matches!(ended, Ok(Err(_))) {
+                if !matches!(ended, Ok((Err(_), _))) {
                     return;
                 }
             }

@@ -85,7 +85,7 @@ fn assign(
     let others_have_all = partition.complete_replicas().any(|id| id != broker.id);
     let is_damaged = directory == DIRECTORY_LOST && others_have_all;
     if is_damaged {
-        (broker_presence.crashed, broker_presence.has_lost_records) = (Some(broker.id), true);
+        (broker_presence.restarted, broker_presence.has_lost_records) = (Some(broker.id), true);
     }
     let elections = broker_presence.topic(topic);
     let isr = match is_online {

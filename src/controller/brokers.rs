@@ -88,7 +88,11 @@ impl ControllerRequest for BrokerRegistrationRequest {
         let id = NodeId(self.broker_id);
         let before = context.image.broker(id);
         let known = before.filter(|broker| broker.incarnation == self.incarnation_id);
-        let epoch = known.map_or(BrokerEpoch(context.next_offset.0), |known| known.epoch);
+        // The registration comes last. Many changes need several batches, and a retry must repeat those that a
+        // change of the controller has lost.
+        let mut records = if known.is_none() { restart_changes(context, self) } else { vec![] };
+        let offset = context.next_offset.plus(records.len() as u64);
+        let epoch = known.map_or(BrokerEpoch(offset.0), |known| known.epoch);
         let broker = BrokerRegistration {
             id,
             epoch,
@@ -102,26 +106,7 @@ impl ControllerRequest for BrokerRegistrationRequest {
             directories: self.log_dirs.clone(),
             cordoned_directories: Some(vec![]),
         };
-        let mut records: Vec<MetadataRecord> = vec![register_record(&broker).into()];
-        if known.is_none() {
-            let is_clean = before.is_some_and(|it| it.epoch.0 == self.previous_broker_epoch);
-            let started = [(id, Presence::Expected)];
-            let directories = before.map_or(&[][..], |before| &before.directories);
-            let is_lost = |directory: &&DirectoryId| !self.log_dirs.contains(directory);
-            let lost: Vec<DirectoryId> = directories.iter().filter(is_lost).copied().collect();
-            let mut broker_presence = BrokerPresence::of(context, &started);
-            broker_presence.lost_directories = &lost;
-            broker_presence.crashed = (!is_clean || !lost.is_empty()).then_some(id);
-            // Its disk tells of a clean stop before its last start, so it is a backup.
-            let is_backup =
-                before.is_some_and(|it| (0..it.epoch.0).contains(&self.previous_broker_epoch));
-            // A broker tells late where it has put a replica, or moved it. So any one may have been on the old disk.
-            let is_new = |id| !directories.contains(id) && !is_assigned(context.image, *id);
-            let has_other_disks =
-                !lost.is_empty() || (!directories.is_empty() && self.log_dirs.iter().any(is_new));
-            broker_presence.has_lost_records = is_backup || has_other_disks;
-            broker_presence.update_partitions(&mut records);
-        }
+        records.push(register_record(&broker).into());
         let broker_epoch = epoch.0;
         let response =
             BrokerRegistrationResponse { broker_epoch, ..BrokerRegistrationResponse::default() };
@@ -131,6 +116,34 @@ impl ControllerRequest for BrokerRegistrationRequest {
     fn error_response(&self, error: &ControllerError) -> BrokerRegistrationResponse {
         registration_error(error.code())
     }
+}
+
+/// What a new process of a broker means for its partitions.
+fn restart_changes(
+    context: &Context<'_>,
+    request: &BrokerRegistrationRequest,
+) -> Vec<MetadataRecord> {
+    let BrokerRegistrationRequest { log_dirs, previous_broker_epoch, .. } = request;
+    let id = NodeId(request.broker_id);
+    let (before, started) = (context.image.broker(id), [(id, Presence::Expected)]);
+    let directories = before.map_or(&[][..], |before| &before.directories);
+    let lost: Vec<DirectoryId> =
+        directories.iter().filter(|directory| !log_dirs.contains(directory)).copied().collect();
+    let mut broker_presence = BrokerPresence::of(context, &started);
+    broker_presence.lost_directories = &lost;
+    broker_presence.restarted = Some(id);
+    broker_presence.has_crashed = before.is_none_or(|it| it.epoch.0 != *previous_broker_epoch);
+    // Its disk tells of a clean stop before its last start, so it is a backup.
+    let is_backup = before.is_some_and(|it| (0..it.epoch.0).contains(previous_broker_epoch));
+    // A broker tells late where it has put a replica, or moved it. So any one may have been on the old disk.
+    let is_new = |id| !directories.contains(id) && !is_assigned(context.image, *id);
+    let has_other_disks =
+        !lost.is_empty() || (!directories.is_empty() && log_dirs.iter().any(is_new));
+    // Nothing is known of the disks of a broker that an operator had removed.
+    broker_presence.has_lost_records = before.is_none() || is_backup || has_other_disks;
+    let mut records = Vec::new();
+    broker_presence.update_partitions(&mut records);
+    records
 }
 
 fn registration_error(error: ErrorCode) -> BrokerRegistrationResponse {

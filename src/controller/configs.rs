@@ -14,6 +14,7 @@ use crate::controller::api_error::ApiError;
 use crate::controller::context::{Context, owned_overrides};
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::topics::{BATCH_RECORDS_MAX, check_name};
+use crate::metadata::apply::NO_LEADER_CHANGE;
 use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
@@ -30,7 +31,7 @@ use crate::protocol::messages::incremental_alter_configs_response::{
     AlterConfigsResourceResponse, IncrementalAlterConfigsResponse,
 };
 use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::protocol::wire::Text;
+use crate::protocol::wire::{STRING_BYTES_MAX, Text};
 use crate::types::NodeId;
 
 #[cfg(test)]
@@ -40,6 +41,9 @@ const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
+
+/// Of one request. Each record repeats the name of its resource, and other nodes must be able to fetch the batch.
+const TEXT_BYTES_MAX: usize = 4 << 20;
 
 const FLUSH_MESSAGES: &str = "flush.messages";
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
@@ -59,14 +63,15 @@ impl ControllerRequest for IncrementalAlterConfigsRequest {
             responses.push(result(resource, altered.as_ref().err()));
             records.extend(altered.unwrap_or_default());
         }
-        if records.len() > BATCH_RECORDS_MAX {
+        if records.len() > BATCH_RECORDS_MAX || text_bytes(&records) > TEXT_BYTES_MAX {
             // The records must be in one batch. Otherwise a smaller min.insync.replicas could be active
             // while the ELR still has replicas that it makes incomplete.
             let message = "Unable to perform excessively large batch operation.";
             let error = ApiError::new(ErrorCode::PolicyViolation, message);
             return ControllerResult::new(vec![], same_error_for_all(self, &error));
         }
-        records.extend(new_leader_epochs(context.image, &records));
+        records.extend(restored_candidates(context.image, &records));
+        records.extend(new_epochs(context.image, &records));
         if self.validate_only {
             records.clear();
         }
@@ -79,29 +84,35 @@ impl ControllerRequest for IncrementalAlterConfigsRequest {
     }
 }
 
-/// Begins a new leader epoch wherever `records` may change whether each record is synced. From now on elections
-/// rely on that, so a replica that has not heard of it must not acknowledge anything (docs/decisions/0027).
-fn new_leader_epochs(image: &MetadataImage, records: &[MetadataRecord]) -> Vec<MetadataRecord> {
-    let (mut named, mut is_default) = (BTreeSet::new(), false);
-    for record in records {
-        let MetadataRecord::Config(config) = record else { continue };
-        match (config.resource_type, config.name.as_str()) {
-            (ConfigResource::TOPIC, FLUSH_MESSAGES) => {
-                named.extend([config.resource_name.as_str()])
-            }
-            (ConfigResource::BROKER, "log.flush.interval.messages") => is_default = true,
-            _ => {}
+fn text_bytes(records: &[MetadataRecord]) -> usize {
+    let bytes = records.iter().map(|record| match record {
+        MetadataRecord::Config(it) => {
+            it.resource_name.len() + it.name.len() + it.value.as_ref().map_or(0, |it| it.len())
         }
-    }
-    let is_changed = |name: &str| {
-        named.contains(name) || (is_default && image.topic_config(name, FLUSH_MESSAGES).is_none())
-    };
+        _ => 0,
+    });
+    bytes.sum()
+}
+
+/// Elections rely on two options from now on, so a replica that has not heard of their change must not act
+/// (docs/decisions/0027). After `flush.messages` a new leader epoch keeps it from acknowledging records. After
+/// `min.insync.replicas` a new partition epoch keeps a leader from shrinking its in-sync set.
+fn new_epochs(image: &MetadataImage, records: &[MetadataRecord]) -> Vec<MetadataRecord> {
+    let changes_flush =
+        changes_option(image, records, FLUSH_MESSAGES, "log.flush.interval.messages");
+    let changes_isr_min = changes_option(image, records, MIN_INSYNC_REPLICAS, MIN_INSYNC_REPLICAS);
     let mut epochs = Vec::new();
-    for topic in image.topics.values().filter(|topic| is_changed(&topic.name)) {
+    for topic in image.topics.values() {
+        let is_new_leader = changes_flush(&topic.name);
+        let is_new_minimum = image.elr_enabled() && changes_isr_min(&topic.name);
+        if !is_new_leader && !is_new_minimum {
+            continue;
+        }
         for (&partition_id, partition) in topic.partitions.iter() {
             if let Some(NodeId(leader)) = partition.leader
                 && partition.replicas.len() > 1
             {
+                let leader = if is_new_leader { leader } else { NO_LEADER_CHANGE };
                 let (topic_id, unchanged) = (topic.id, PartitionChangeRecord::default());
                 epochs.push(
                     PartitionChangeRecord { topic_id, partition_id, leader, ..unchanged }.into(),
@@ -110,6 +121,59 @@ fn new_leader_epochs(image: &MetadataImage, records: &[MetadataRecord]) -> Vec<M
         }
     }
     epochs
+}
+
+/// A partition without a leader commits nothing, so its eligible replicas stay complete. If `records` cleared
+/// them for good, and its last leader, only an unclean election could give it a leader again.
+fn restored_candidates(image: &MetadataImage, records: &[MetadataRecord]) -> Vec<MetadataRecord> {
+    let cleared: BTreeSet<&str> = (records.iter())
+        .filter_map(|record| match record {
+            MetadataRecord::ClearElr(clear) => Some(clear.topic_name.as_str()),
+            _ => None,
+        })
+        .collect();
+    let ids = |nodes: &[NodeId]| Some(nodes.iter().map(|node| node.0).collect());
+    let mut restored = Vec::new();
+    for topic in
+        image.topics.values().filter(|it| cleared.contains("") || cleared.contains(&*it.name))
+    {
+        for (&partition_id, partition) in
+            topic.partitions.iter().filter(|(_, it)| it.leader.is_none())
+        {
+            let change = PartitionChangeRecord {
+                topic_id: topic.id,
+                partition_id,
+                eligible_leader_replicas: ids(&partition.elr),
+                last_known_elr: ids(&partition.last_known_elr),
+                ..PartitionChangeRecord::default()
+            };
+            restored.push(change.into());
+        }
+    }
+    restored
+}
+
+/// Tells for a topic whether `records` may change its `option`, which brokers call `default`.
+fn changes_option<'a>(
+    image: &'a MetadataImage,
+    records: &'a [MetadataRecord],
+    option: &'a str,
+    default: &str,
+) -> impl Fn(&str) -> bool + 'a {
+    let (mut named, mut is_default) = (BTreeSet::new(), false);
+    for record in records {
+        let MetadataRecord::Config(config) = record else { continue };
+        match (config.resource_type, config.name.as_str()) {
+            (ConfigResource::TOPIC, name) if name == option => {
+                named.insert(config.resource_name.as_str());
+            }
+            (ConfigResource::BROKER, name) if name == default => is_default = true,
+            _ => {}
+        }
+    }
+    move |topic| {
+        named.contains(topic) || (is_default && image.topic_config(topic, option).is_none())
+    }
 }
 
 fn same_error_for_all(
@@ -288,6 +352,12 @@ fn changes(
                 Some(edit_list(key, current, (edit, value), layers)?)
             }
         };
+        // APPEND may make a value that no record can hold.
+        if changed.as_ref().is_some_and(|value| value.len() > STRING_BYTES_MAX) {
+            let message =
+                format!("The value of {} would exceed {STRING_BYTES_MAX} bytes.", config.name);
+            return refuse(ErrorCode::InvalidConfig, message);
+        }
         changes.insert(config.name.to_string(), changed);
     }
     Ok(changes)

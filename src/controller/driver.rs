@@ -478,7 +478,14 @@ impl<E: Env> Controller<E> {
         let _appending = self.quorum.hold_appends().await;
         let mut term = Term::new(&self.env, led, replay, settings, self.session_timeout);
         term.follow_quorum(&self.env, &self.quorum);
-        let begun = term.append_all(&self.env, &self.quorum, settings, &records).await;
+        let begun = loop {
+            match term.append_all(&self.env, &self.quorum, settings, &records).await {
+                Err(StartError::Quorum(error)) if error.is_disk_full() => {
+                    self.env.clock().sleep(term::DISK_FULL_RETRY_INTERVAL).await;
+                }
+                begun => break begun,
+            }
+        };
         info!(epoch = led.epoch.0, offset = self.committed.end().0, "controller is active");
         self.term = Some(term);
         self.brokers.follow(self.committed.image());

@@ -56,9 +56,11 @@ pub struct BrokerPresence<'a> {
     pub lost_directories: &'a [DirectoryId],
     /// The replica of this broker is in a directory that works, whichever one the image names.
     pub relocated: Option<NodeId>,
-    /// This broker started after a crash. In relaxed topics it may lack records that it acknowledged.
-    pub crashed: Option<NodeId>,
-    /// The crashed broker has found its replica damaged, or runs on a backup or on other disks.
+    /// This broker has started anew. Its replicas are empty where it lacks their directories.
+    pub restarted: Option<NodeId>,
+    /// It did so after a crash. In relaxed topics it may lack records that it acknowledged.
+    pub has_crashed: bool,
+    /// It has found its replica damaged, or runs on a backup or on other disks.
     pub has_lost_records: bool,
     /// This broker will stop soon. It keeps partitions for which a successor is expected.
     pub leaving: Option<NodeId>,
@@ -77,7 +79,8 @@ impl<'a> BrokerPresence<'a> {
             changes,
             lost_directories: &[],
             relocated: None,
-            crashed: None,
+            restarted: None,
+            has_crashed: false,
             has_lost_records: false,
             leaving: None,
         }
@@ -241,12 +244,13 @@ impl TopicElections<'_> {
     /// The broker, if its replica may have lost records: it crashed without syncs, or its disk was replaced.
     /// Without eligible leader replicas Kafka ignores crashes.
     fn lost(&self, partition: &PartitionRegistration) -> Option<NodeId> {
-        let crashed = self.broker_presence.crashed?;
-        let may_lack = !self.options.is_durable && self.broker_presence.image.elr_enabled();
-        let is_lost = may_lack
-            || self.broker_presence.has_lost_records
-            || !self.broker_presence.has_directory(partition, crashed);
-        is_lost.then_some(crashed)
+        let presence = self.broker_presence;
+        let restarted = presence.restarted?;
+        let may_lack = !self.options.is_durable && presence.image.elr_enabled();
+        let is_lost = (may_lack && presence.has_crashed)
+            || presence.has_lost_records
+            || !presence.has_directory(partition, restarted);
+        is_lost.then_some(restarted)
     }
 }
 

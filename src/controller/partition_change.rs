@@ -176,6 +176,9 @@ impl PartitionChangeBuilder<'_> {
                 isr = vec![leader];
                 elr.retain(|&replica| replica != leader);
             }
+            if self.can_commit(target, &isr) {
+                elr.clear();
+            }
             return ElectionResult { leader: Some(leader), isr, elr, unclean: false };
         }
         match self.unclean_leader(target, &isr, &elr) {
@@ -189,10 +192,14 @@ impl PartitionChangeBuilder<'_> {
         }
     }
 
-    /// Replicas outside the ISR that hold every committed record. While the ISR is smaller than
-    /// `min.insync.replicas`, the high watermark does not move, so they stay complete.
+    fn can_commit(&self, target: &Target, isr: &[NodeId]) -> bool {
+        isr.len() >= self.isr_min.min(target.replicas.len())
+    }
+
+    /// Replicas outside the ISR that hold every committed record. While there is no leader, or the ISR is smaller
+    /// than `min.insync.replicas`, the high watermark does not move, so they stay complete.
     fn target_elr(&self, target: &Target, isr: &[NodeId]) -> Vec<NodeId> {
-        if !self.elr_enabled || isr.len() >= self.isr_min.min(target.replicas.len()) {
+        if !self.elr_enabled || (self.partition.leader.is_some() && self.can_commit(target, isr)) {
             return vec![];
         }
         let mut elr = self.partition.elr.clone();

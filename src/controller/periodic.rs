@@ -14,6 +14,7 @@ use crate::types::Instant;
 
 /// `unclean.leader.election.interval.ms`, which Kafka does not document.
 const ELECTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const ELECTION_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 pub struct PeriodicTasks {
     balance_at: Option<Instant>,
@@ -32,6 +33,11 @@ impl PeriodicTasks {
 
     pub fn on_appended(&mut self, now: Instant) {
         self.last_append = now;
+    }
+
+    /// To be called when elections may not have been written, as those of a heartbeat. Later heartbeats cause none.
+    pub fn on_elections_lost(&mut self, now: Instant) {
+        self.elect_at = self.elect_at.min(now.after(ELECTION_RETRY_DELAY));
     }
 
     /// When `run` has something to do next.

@@ -353,7 +353,24 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         partition: Option<i32>,
         decide: impl FnOnce(&mut S, &mut Context<'_, S>) -> T,
     ) -> Result<(T, Uncommitted<S, L>), CoordinatorError> {
-        let led = self.find(partition)?;
+        self.begin_in(self.find(partition)?, decide)
+    }
+
+    /// As `begin`, in the shard that has made the `earlier` decision. A shard that was loaded since then has
+    /// begun the same work anew, also in the same epoch.
+    pub fn begin_after<T>(
+        &self,
+        earlier: &Uncommitted<S, L>,
+        decide: impl FnOnce(&mut S, &mut Context<'_, S>) -> T,
+    ) -> Result<(T, Uncommitted<S, L>), CoordinatorError> {
+        self.begin_in(earlier.led.clone(), decide)
+    }
+
+    fn begin_in<T>(
+        &self,
+        led: Arc<Led<S, L>>,
+        decide: impl FnOnce(&mut S, &mut Context<'_, S>) -> T,
+    ) -> Result<(T, Uncommitted<S, L>), CoordinatorError> {
         let (output, end) =
             self.on_event(&led, |active, moment, log| active.shard.on_event(moment, log, decide))?;
         Ok((output, Uncommitted { led, end }))

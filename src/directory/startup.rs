@@ -18,7 +18,7 @@ use crate::directory::files::{CleanShutdown, FoundLog, read_text};
 use crate::directory::name::{LogState, METADATA_LOG, METADATA_TOPIC, TopicPartition};
 use crate::directory::open::{Owner, open_all};
 use crate::env::Env;
-use crate::env::disk::{Disk, File, Open};
+use crate::env::disk::Disk;
 use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use crate::types::{BrokerEpoch, DirectoryId, NodeId, Offset, TopicId};
 
@@ -110,23 +110,16 @@ pub async fn format<E: Env>(
     Ok(Formatted { new, metadata_id })
 }
 
-/// The file of the topic id does not count: a power loss may have torn it.
-fn is_without_bytes<E: Env>(env: &E, log: &Path) -> Result<bool, DirectoryError> {
-    let looked = || {
-        let entries = env.disk().list(log)?.into_iter();
-        for entry in entries.filter(|entry| entry.name != PARTITION_METADATA_FILE) {
-            let path = log.join(&entry.name);
-            if entry.is_dir || env.disk().open(&path, Open::Existing)?.len()? > 0 {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    };
-    looked().map_err(io_error("look at", log))
-}
-
 /// Two logs of one name must be of different topics.
-async fn namesakes<E: Env>(env: &E, found: &[Vec<FoundLog>]) -> Result<Namesakes, DirectoryError> {
+async fn namesakes<E: Env>(
+    env: &E,
+    directories: &[Arc<LogDirectory<E>>],
+    found: &[Vec<FoundLog>],
+) -> Result<Namesakes, DirectoryError> {
+    let has_recovery_point = |name: &TopicPartition, path: &Path| {
+        let inside = directories.iter().find(|it| Some(it.files.path()) == path.parent());
+        inside.and_then(|it| it.startup_offsets(name)).is_some_and(|it| it.recovery_point.0 > 0)
+    };
     let mut places: BTreeMap<&TopicPartition, Vec<&PathBuf>> = BTreeMap::new();
     for FoundLog { name, state, path } in found.iter().flatten() {
         if *state == LogState::Live && name.topic != METADATA_TOPIC {
@@ -134,15 +127,15 @@ async fn namesakes<E: Env>(env: &E, found: &[Vec<FoundLog>]) -> Result<Namesakes
         }
     }
     let mut namesakes = Namesakes::new();
-    for paths in places.into_values().filter(|paths| paths.len() > 1) {
+    for (name, paths) in places.into_iter().filter(|(_, paths)| paths.len() > 1) {
         let mut seen: BTreeMap<TopicId, &PathBuf> = BTreeMap::new();
         for path in &paths {
             let file = path.join(PARTITION_METADATA_FILE);
             let text = read_text(env.disk(), &file).await?;
             let id = text.as_deref().and_then(partition_metadata::parse);
-            // One that was only begun, on a full disk for example, is nobody's.
+            // The id is synced with the first records. So a log without it was only begun, and is nobody's.
             let id = match id {
-                None if is_without_bytes(env, path)? => Some(TopicId::ZERO),
+                None if !has_recovery_point(name, path) => Some(TopicId::ZERO),
                 known => known,
             };
             if id == Some(TopicId::ZERO) {
@@ -194,7 +187,7 @@ impl<E: Env> LogDirectories<E> {
             logs: BTreeMap::new(),
         };
         let (found, moved) = opened.find_logs(env)?;
-        let namesakes = namesakes(env, &found).await?;
+        let namesakes = namesakes(env, &opened.directories, &found).await?;
         opened.check_metadata(env, &metadata)?;
         opened.get(&metadata).files.format().await?;
         for directory in &opened.directories {
@@ -208,6 +201,7 @@ impl<E: Env> LogDirectories<E> {
             files.sync_names().await.map_err(io_error("sync", files.path()))?;
             opened.deleted.push((opened.directories[directory].clone(), renamed));
         }
+        opened.forget_logs_found_elsewhere(&found);
         opened.sort_logs(found, &namesakes);
         Ok(opened)
     }
@@ -246,21 +240,37 @@ impl<E: Env> LogDirectories<E> {
             }
         }
         let mut moved = Vec::new();
-        for (name, places) in places.into_iter().filter(|(_, places)| places.len() == 2) {
+        for (name, places) in places.into_iter().filter(|(_, places)| places.len() > 1) {
             let mut marked = Vec::new();
-            for at in places {
+            for &at in &places {
                 let files = &self.directories[at].files;
                 let is_marked = files.is_marked_moved(&name);
                 if is_marked.map_err(io_error("look at", &files.log_path(&name)))? {
                     marked.push(at);
                 }
             }
-            // Two marks are no work of a broker.
-            if let [at] = marked[..] {
-                moved.push((at, name));
+            // A broker never marks the newest one.
+            if marked.len() + 1 == places.len() {
+                moved.extend(marked.into_iter().map(|at| (at, name.clone())));
             }
         }
         Ok(moved)
+    }
+
+    /// An interrupted move leaves checkpoint entries in both directories. A later log of that name would seem to
+    /// have lost records.
+    fn forget_logs_found_elsewhere(&self, found: &[Vec<FoundLog>]) {
+        if self.directories.len() == 1 {
+            return;
+        }
+        fn live(logs: &[FoundLog]) -> impl Iterator<Item = &TopicPartition> {
+            logs.iter().filter(|log| log.state == LogState::Live).map(|log| &log.name)
+        }
+        let anywhere: BTreeSet<_> = found.iter().flat_map(|logs| live(logs)).collect();
+        for (directory, logs) in self.directories.iter().zip(found) {
+            let here: BTreeSet<_> = live(logs).collect();
+            directory.forget_unknown_logs(|name| here.contains(name) || !anywhere.contains(name));
+        }
     }
 
     /// Checks that the metadata log is in `expected` and nowhere else, or that the node is new.

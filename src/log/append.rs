@@ -272,6 +272,8 @@ impl<E: Env> Log<E> {
         self.pending_flush.on_appended();
         self.pending_checkpoint.on_appended(batch.size_bytes());
         match marker {
+            // Compaction leaves the header of some markers.
+            None if batch.is_control() => {}
             None => self.producers.on_data_batch(batch),
             Some(marker) => _ = self.producers.on_marker(batch, marker),
         }
@@ -293,6 +295,7 @@ impl<E: Env> Log<E> {
             self.failed |=
                 !is_out_of_resources(error) && self.segments.remove_unused(base).is_err();
             self.failed |= snapshot.is_some() && self.segments.remove_snapshot(base).is_err();
+            self.pending_flush.on_directory_changed();
         });
         let closed = rolled?;
         if let Some(snapshot) = snapshot {

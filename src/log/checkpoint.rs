@@ -147,6 +147,8 @@ impl<F: Clone> PendingCheckpoint<F> {
     /// synced.
     pub fn on_truncated(&mut self, files: Vec<F>, snapshots: Vec<Offset>, replayed_bytes: u64) {
         self.files.extend(files);
+        // A segment at the same base may come again, with another file.
+        self.txn_index_of = None;
         self.snapshots = snapshots;
         self.bytes_since_snapshot = replayed_bytes;
         self.bytes_since_checkpoint = 0;

@@ -118,19 +118,23 @@ impl<E: Env> SegmentDeletion<E> {
         let disk = self.env.disk();
         self.sync_producers().await?;
         disk.sync_dir(&self.dir).await.map_err(WriteError::of_sync)?;
-        for base in &self.bases {
-            for kind in FILE_KINDS {
-                let from = segment_path(&self.dir, *base, kind);
-                match disk.rename(&from, &deleted_segment_path(&self.dir, *base, kind)) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        return Err(WriteError::of_write(error));
-                    }
-                    _ => {}
-                }
-            }
+        for &base in &self.bases {
+            // Records without their transaction index would all look committed. A start removes indexes without
+            // records.
+            self.rename(base, FileKind::Log)?;
             disk.sync_dir(&self.dir).await.map_err(WriteError::of_sync)?;
+            let mut others = FILE_KINDS.into_iter().filter(|kind| *kind != FileKind::Log);
+            others.try_for_each(|kind| self.rename(base, kind))?;
         }
         Ok(())
+    }
+
+    fn rename(&self, base: Offset, kind: FileKind) -> Result<(), WriteError> {
+        let from = segment_path(&self.dir, base, kind);
+        match self.env.disk().rename(&from, &deleted_segment_path(&self.dir, base, kind)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            renamed => renamed.map_err(WriteError::of_write),
+        }
     }
 
     /// Syncs the producer snapshot. Afterwards only this snapshot has the producers of the deleted records.

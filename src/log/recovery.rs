@@ -125,7 +125,12 @@ impl<E: Env> Log<E> {
         now_ms: i64,
     ) -> Result<(Log<E>, RecoveryReport), OpenError> {
         let opening = Opening { env, dir, topic_id, config, known, now_ms };
-        opening.run().await
+        let (mut log, report) = opening.run().await?;
+        // The next checkpoint vouches for its start, and nothing else would flush it before.
+        if report.created && known.log_start > Offset(0) && !known.synced_by_owner {
+            log.flush().await.map_err(|error| opening.io(error))?;
+        }
+        Ok((log, report))
     }
 
     /// Creates an empty log at `start`, in place of what `dir` may have of an earlier one. An interrupted call
@@ -290,9 +295,8 @@ impl<E: Env> Opening<'_, E> {
         if epochs.truncate_start(start) || epochs_changed {
             pending_checkpoint.on_epochs_changed();
         }
-        // After a crash the names of the newest files may not be durable.
-        let is_unsure = !self.known.clean_shutdown;
-        let directory = is_unsure && segments.active().base() >= self.known.recovery_point;
+        // After a crash the names of the newest files may not be durable, nor the removal of truncated ones.
+        let directory = !self.known.clean_shutdown;
         let parent = directory && first_base >= self.known.recovery_point;
         (report.start, report.end) = (start, end);
         Ok(Log {

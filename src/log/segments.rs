@@ -372,14 +372,16 @@ impl<E: Env> Segments<E> {
         Ok(cut)
     }
 
-    /// Opens the file of the active segment, if it is not open.
-    pub fn open_active(&mut self) -> io::Result<()> {
-        self.active.open(self.env.disk(), &self.dir)
+    /// Takes a file descriptor for `restart`. That of the active segment may be shared with a read or a flush.
+    pub fn reserve_descriptor(&self) -> io::Result<FileOf<E>> {
+        let path = segment_path(&self.dir, self.active.base(), FileKind::Log);
+        self.env.disk().open(&path, Open::OrCreate)
     }
 
     /// Removes all segments, and begins one at `base`.
-    pub fn restart(&mut self, base: Offset, now_ms: i64) -> io::Result<()> {
+    pub fn restart(&mut self, base: Offset, reserved: FileOf<E>, now_ms: i64) -> io::Result<()> {
         self.remove_while(|_| true)?;
+        drop(reserved);
         self.active = ActiveSegment::new(base, now_ms);
         self.active.create(self.env.disk(), &self.dir)?;
         self.unwritten_indexes = Arc::default();

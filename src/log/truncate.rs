@@ -45,6 +45,9 @@ pub struct PreparedTruncation {
 pub enum TruncateError {
     #[error("the log changed while the truncation was prepared")]
     LogChanged,
+    /// The checkpoints were prepared for a later offset.
+    #[error("the log would end at offset {0} already")]
+    EndsEarlier(Offset),
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error("cannot truncate: {0}")]

@@ -20,6 +20,7 @@ use crate::log::cleaner::throttle::Throttle;
 use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::write_error::WriteError;
 use crate::partition::{Partition, State};
+use crate::types::Offset;
 
 /// The shortest delay before old files are removed, even if `file.delete.delay.ms` is lower. Reads that
 /// have begun may still open them.
@@ -35,6 +36,8 @@ pub struct DirtyLog {
     min_compaction_lag_ms: i64,
     /// Of the log. After another one the range may not be in closed segments any more.
     truncations: u32,
+    /// Of the oldest segment. Retention may delete the range.
+    first_base: Offset,
 }
 
 /// A partition that is being cleaned.
@@ -65,11 +68,14 @@ impl<E: Env> Partition<E> {
         let now_ms = self.env.clock().wall_ms();
         let before = |lag_ms: i64| now_ms.saturating_sub(lag_ms);
         let min_lag_ms = Some(config.min_compaction_lag_ms).filter(|lag_ms| *lag_ms > 0);
-        let (range, segments, truncations) = {
+        let (range, segments, truncations, first_base) = {
             let state = self.lock();
             let stable_end = state.log.last_stable_offset(state.replica.high_watermark());
-            match state.log.cleanable(stable_end, min_lag_ms.map(before)) {
-                Some(range) => (range, state.log.dirty_segments(range), state.log.truncations()),
+            let log = &state.log;
+            match log.cleanable(stable_end, min_lag_ms.map(before)) {
+                Some(range) => {
+                    (range, log.dirty_segments(range), log.truncations(), log.first_base())
+                }
                 None => return Ok(None),
             }
         };
@@ -84,11 +90,14 @@ impl<E: Env> Partition<E> {
             found_ms,
             min_compaction_lag_ms,
             truncations,
+            first_base,
         }))
     }
 
-    pub fn was_truncated_since(&self, dirty: &DirtyLog) -> bool {
-        self.lock().log.truncations() != dirty.truncations
+    /// Whether a truncation or retention has removed segments since `find_dirty_log`.
+    pub fn has_shrunk_since(&self, dirty: &DirtyLog) -> bool {
+        let log = &self.lock().log;
+        (log.truncations(), log.first_base()) != (dirty.truncations, dirty.first_base)
     }
 
     /// Allows gaps between batches. To be called before a log is cleaned, and followed by a checkpoint.

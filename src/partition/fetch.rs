@@ -177,7 +177,12 @@ impl<E: Env> State<E> {
         let Some(fetched) = params.last_fetched_epoch else { return Ok(None) };
         let (requested, start, end) = (params.fetch_offset, self.log.start(), self.log.end());
         let out_of_range = OffsetOutOfRange { requested, start, end };
-        let known = self.log.end_offset_for(fetched).ok_or(out_of_range)?;
+        let mut known = self.log.end_offset_for(fetched).ok_or(out_of_range)?;
+        // A compacted log may start in a gap. Nothing tells which epoch had the records before its first batch.
+        let first = self.log.epochs().entries().first();
+        if params.from_follower && first.is_some_and(|first| fetched < first.epoch) {
+            known.end = known.end.min(start);
+        }
         if requested < start {
             return Err(out_of_range.into());
         }

@@ -18,6 +18,8 @@ pub struct Follower {
     state: FetchState,
     /// The number of fetches in this leader epoch.
     fetches: u64,
+    /// The leader has found that the logs do not diverge.
+    is_compared: bool,
     /// The high watermark in the last response of the leader.
     pub leader_high_watermark: Offset,
     /// The start of the leader's log in that response.
@@ -92,6 +94,7 @@ impl Follower {
             leader,
             state: FetchState::Ready,
             fetches: 0,
+            is_compared: false,
             leader_high_watermark: Offset(0),
             leader_log_start: Offset(0),
             log_start: Offset(0),
@@ -115,6 +118,31 @@ impl Follower {
         Some(fetch)
     }
 
+    /// A leader whose log starts where this one ends finds no divergence, whatever is here. So records that may
+    /// not be committed count as diverging, unless they are from this leader.
+    pub fn unless_incomparable(
+        &self,
+        fetch: &ReplicaFetch,
+        result: ReplicaFetchResult,
+        high_watermark: Offset,
+    ) -> ReplicaFetchResult {
+        let end = fetch.fetch_offset;
+        match (result, fetch.last_fetched_epoch) {
+            (ReplicaFetchResult::Records { log_start, .. }, Some(epoch))
+                if !self.is_compared
+                    && epoch < fetch.leader_epoch
+                    && high_watermark < end
+                    && end <= log_start =>
+            {
+                ReplicaFetchResult::Diverging {
+                    epoch_end: EpochEndOffset { epoch, end },
+                    log_start,
+                }
+            }
+            _ => result,
+        }
+    }
+
     /// Handles a response. Returns whether it belongs to the current fetch.
     pub fn on_response(
         &mut self,
@@ -130,7 +158,7 @@ impl Follower {
         let log_end = fetch.fetch_offset;
         let (state, effect) = match *result {
             ReplicaFetchResult::Records { high_watermark, log_start, is_empty } => {
-                self.leader_high_watermark = high_watermark;
+                (self.is_compared, self.leader_high_watermark) = (true, high_watermark);
                 (self.leader_log_start, self.log_start) = (log_start, fetch.log_start);
                 (FetchState::Ready, (!is_empty).then_some(Effect::Append))
             }

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::NodeId;
+use crate::types::{BrokerEpoch, NodeId};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Isr {
@@ -17,7 +17,8 @@ pub struct Isr {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IsrChange {
-    Expand(NodeId),
+    /// With the broker epoch in which the replica has caught up. A later process may lack records (KIP-903).
+    Expand(NodeId, Option<BrokerEpoch>),
     Shrink(Vec<NodeId>),
 }
 
@@ -34,12 +35,20 @@ impl Isr {
 
     /// Whether `id` is a member, or will be one if the proposal is accepted.
     pub fn may_contain(&self, id: NodeId) -> bool {
-        self.committed.contains(&id) || self.pending == Some(IsrChange::Expand(id))
+        self.committed.contains(&id) || self.joining().is_some_and(|(joining, _)| joining == id)
+    }
+
+    /// The replica that is proposed as a member, with its broker epoch.
+    pub fn joining(&self) -> Option<(NodeId, Option<BrokerEpoch>)> {
+        match self.pending {
+            Some(IsrChange::Expand(id, broker_epoch)) => Some((id, broker_epoch)),
+            _ => None,
+        }
     }
 
     /// The size of the largest set that may be valid.
     pub fn maximal_len(&self) -> usize {
-        self.committed.len() + usize::from(matches!(self.pending, Some(IsrChange::Expand(_))))
+        self.committed.len() + usize::from(self.joining().is_some())
     }
 
     pub fn is_pending(&self) -> bool {
@@ -50,7 +59,7 @@ impl Isr {
     pub fn proposed(&self) -> Option<Vec<NodeId>> {
         let mut members = self.committed.clone();
         match self.pending.as_ref()? {
-            IsrChange::Expand(id) => members.push(*id),
+            IsrChange::Expand(id, _) => members.push(*id),
             IsrChange::Shrink(ids) => members.retain(|id| !ids.contains(id)),
         }
         Some(members)
@@ -59,7 +68,7 @@ impl Isr {
     pub fn propose(&mut self, change: IsrChange) {
         assert!(self.pending.is_none(), "one change at a time");
         match &change {
-            IsrChange::Expand(id) => assert!(!self.committed.contains(id), "{id:?} is a member"),
+            IsrChange::Expand(id, _) => assert!(!self.committed.contains(id), "{id:?} is a member"),
             IsrChange::Shrink(ids) => {
                 assert!(!ids.is_empty() && ids.iter().all(|id| self.committed.contains(id)));
             }

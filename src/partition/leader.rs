@@ -143,8 +143,16 @@ impl Leader {
     }
 
     /// The broker epoch to name when `id` is proposed as a member.
-    pub fn fetched_epoch(&self, id: NodeId) -> Option<BrokerEpoch> {
-        self.followers.iter().find(|follower| follower.id == id)?.fetched_epoch
+    pub fn proposed_epoch(&self, id: NodeId) -> Option<BrokerEpoch> {
+        match self.isr.joining() {
+            Some((joining, broker_epoch)) if joining == id => broker_epoch,
+            _ => self.followers.iter().find(|follower| follower.id == id)?.fetched_epoch,
+        }
+    }
+
+    /// The offset of the last fetch of `id`.
+    pub fn fetch_offset(&self, id: NodeId) -> Option<Offset> {
+        Some(self.followers.iter().find(|follower| follower.id == id)?.fetched?.end)
     }
 
     /// The offset up to which all required replicas have the records. `local_end` is the end of this

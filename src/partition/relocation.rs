@@ -64,6 +64,7 @@ impl<E: Env> Partition<E> {
         let mut state = self.lock();
         let is_ready = state.unavailable.is_none()
             && state.truncation.is_none()
+            && !state.replica.must_truncate()
             && state.replica.is_isr_settled(partition_epoch);
         if is_ready {
             state.unavailable = Some(Unavailable::Moving);
@@ -80,6 +81,7 @@ impl<E: Env> Partition<E> {
         }
         state.waiters.wake_all();
         self.mark_changed(&mut state);
+        self.queue_isr_proposal(&state);
         // Flushes of the last moments did nothing.
         if let Err(offline) = self.flusher.request_flush(self) {
             state.set_offline(offline);

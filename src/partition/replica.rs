@@ -427,14 +427,15 @@ impl Replica {
         let counts_unflushed = self.counts_unflushed();
         let Role::Leader(leader) = &mut self.role else { return };
         let low_watermark = leader.low_watermark(Offset(i64::MAX));
+        let goes_back = leader.fetch_offset(fetch.replica) > Some(fetch.fetch_offset);
         leader.on_fetch(fetch, log_end, lag_max, now);
-        if leader.low_watermark(Offset(i64::MAX)) > low_watermark {
-            // DeleteRecords may wait for this replica.
+        // DeleteRecords may wait for this replica. And after a late fetch its session must tell its offset again.
+        if leader.low_watermark(Offset(i64::MAX)) > low_watermark || goes_back {
             effects.push(Effect::Wake);
         }
         // The follower is proposed as a member before the high watermark moves past it.
         if leader.may_join(fetch.replica, high_watermark, counts_unflushed) {
-            leader.isr_mut().propose(IsrChange::Expand(fetch.replica));
+            leader.isr_mut().propose(IsrChange::Expand(fetch.replica, fetch.broker_epoch));
             effects.push(Effect::AlterPartition);
         }
         self.advance_and_wake(effects);
@@ -452,6 +453,11 @@ impl Replica {
         self.advance_and_wake(effects);
     }
 
+    /// Whether a follower fetches again only after a truncation.
+    pub fn must_truncate(&self) -> bool {
+        matches!(&self.role, Role::Follower(follower) if follower.is_truncating())
+    }
+
     /// Whether `on_tick` changes nothing, at whatever time, until another event comes.
     pub fn ignores_ticks(&self) -> bool {
         !matches!(&self.role, Role::Leader(leader) if !leader.ignores_ticks(self.log_end))
@@ -467,7 +473,7 @@ impl Replica {
     pub fn isr_proposal(&self) -> Option<IsrProposal> {
         let Role::Leader(leader) = &self.role else { return None };
         let isr = leader.isr().proposed()?;
-        let isr = isr.into_iter().map(|id| (id, leader.fetched_epoch(id))).collect();
+        let isr = isr.into_iter().map(|id| (id, leader.proposed_epoch(id))).collect();
         let (leader_epoch, partition_epoch) = (self.leader_epoch, self.partition_epoch);
         Some(IsrProposal { leader_epoch, partition_epoch, isr })
     }
@@ -569,6 +575,7 @@ impl Replica {
             return;
         }
         let Role::Follower(follower) = &mut self.role else { return };
+        let result = &follower.unless_incomparable(fetch, *result, self.high_watermark);
         let is_current = follower.on_response(fetch, result, epochs, now, effects);
         if is_current && matches!(result, ReplicaFetchResult::Records { .. }) {
             self.advance_and_wake(effects);

@@ -12,10 +12,9 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::append::AppendError;
 use crate::log::read::OffsetOutOfRange;
-use crate::log::truncate::TruncateError;
+use crate::log::truncate::{TruncateError, Truncation};
 use crate::partition::fetch::{FetchError, FetchParams};
 use crate::partition::follower::{ReplicaFetch, ReplicaFetchResult};
-use crate::partition::isr_changes::IsrChanges;
 use crate::partition::leader::FollowerState;
 use crate::partition::replica::{Effect, IsrProposal, IsrProposalResult};
 use crate::partition::waiters::WaiterId;
@@ -130,16 +129,11 @@ impl<E: Env> Partition<E> {
         }
     }
 
-    /// Sets the list for changes of in-sync sets, and adds this partition if it has a proposal already.
-    pub(super) fn set_isr_changes(
-        self: &Arc<Self>,
-        state: &mut State<E>,
-        changes: Arc<IsrChanges<E>>,
-    ) {
-        if state.replica.isr_proposal().is_some() {
+    /// Has a proposal sent that was made while the partition was not served.
+    pub(super) fn queue_isr_proposal(self: &Arc<Self>, state: &State<E>) {
+        if let (Some(changes), Some(_)) = (&state.isr_changes, state.replica.isr_proposal()) {
             changes.add(self);
         }
-        state.isr_changes = Some(changes);
     }
 
     /// The pending proposal for the controller, if there still is one.
@@ -200,9 +194,9 @@ impl<E: Env> Partition<E> {
     ) -> Result<Option<ReplicaTruncation>, AppendError> {
         let (now, now_ms) = (self.env.clock().now(), self.env.clock().wall_ms());
         let mut state = self.lock();
-        if state.unavailable.is_some() {
-            return Ok(None);
-        }
+        // The fetch must end all the same: after a move that fails, the partition is served again.
+        let failed = ReplicaFetchResult::Failed { retry_after: Duration::ZERO };
+        let result = if state.unavailable.is_some() { &failed } else { result };
         {
             let State { replica, log, effects, .. } = &mut *state;
             replica.on_fetch_response(fetch, result, log.epochs(), now, effects);
@@ -244,7 +238,7 @@ impl<E: Env> Partition<E> {
             return;
         }
         let (recovery_point_max, log_start) = match truncation {
-            ReplicaTruncation::To(end) if end > state.log.start() => (end, None),
+            ReplicaTruncation::To(end) if end > state.log.first_offset() => (end, None),
             // All segments are removed, one after another, so the log may end anywhere after a crash.
             ReplicaTruncation::To(start) | ReplicaTruncation::FullyAndStartAt(start) => {
                 (Offset(0), Some(start.min(state.log.end())))
@@ -289,28 +283,11 @@ impl<E: Env> Partition<E> {
                 if state.unavailable.is_some() || !state.replica.is_truncating(fetch) {
                     return Ok(());
                 }
-                match truncation {
-                    ReplicaTruncation::To(to) => match state.log.begin_truncate(to)? {
-                        Some(begun) => begun,
-                        None => {
-                            if to < state.log.end() {
-                                // Retention has moved the start here since `begin_truncation`.
-                                if state.truncation.as_ref().is_none_or(|it| it.log_start.is_none())
-                                {
-                                    return Err(TruncateError::LogChanged);
-                                }
-                                self.restart_log(&mut state, to, now_ms)?;
-                            }
-                            self.on_truncated(&mut state);
-                            break;
-                        }
-                    },
-                    ReplicaTruncation::FullyAndStartAt(start) => {
-                        self.restart_log(&mut state, start, now_ms)?;
-                        self.on_truncated(&mut state);
-                        break;
-                    }
-                }
+                let Some(begun) = self.prepare_or_restart(&mut state, truncation, now_ms)? else {
+                    self.on_truncated(&mut state);
+                    break;
+                };
+                begun
             };
             let cut = match begun.resolve().await {
                 Err(TruncateError::LogChanged) => continue,
@@ -319,6 +296,9 @@ impl<E: Env> Partition<E> {
             let mut state = self.lock();
             if state.unavailable.is_some() || !state.replica.is_truncating(fetch) {
                 return Ok(());
+            }
+            if state.truncation.as_ref().is_some_and(|it| cut.end() < it.recovery_point_max) {
+                return Err(TruncateError::EndsEarlier(cut.end()));
             }
             match state.log.truncate(cut, now_ms) {
                 Err(TruncateError::LogChanged) => {}
@@ -335,6 +315,31 @@ impl<E: Env> Partition<E> {
         }
         self.wait_until_truncation_flushed().await;
         Ok(())
+    }
+
+    /// `None` if the truncation is made already. A log with segments after its new start only loses those. The next
+    /// fetch then asks for the rest.
+    fn prepare_or_restart(
+        &self,
+        state: &mut State<E>,
+        truncation: ReplicaTruncation,
+        now_ms: i64,
+    ) -> Result<Option<Truncation<E>>, TruncateError> {
+        let start = match truncation {
+            ReplicaTruncation::To(to) if to > state.log.first_offset() || to >= state.log.end() => {
+                return Ok(state.log.begin_truncate(to)?);
+            }
+            ReplicaTruncation::To(start) | ReplicaTruncation::FullyAndStartAt(start) => start,
+        };
+        // Retention has moved the start here since `begin_truncation`.
+        if state.truncation.as_ref().is_none_or(|pending| pending.log_start.is_none()) {
+            return Err(TruncateError::LogChanged);
+        }
+        let later = state.log.begin_truncate_segments_after(start)?;
+        if later.is_none() {
+            self.restart_log(state, start, now_ms)?;
+        }
+        Ok(later)
     }
 
     /// The old segments are gone, so the new one must not wait for space.

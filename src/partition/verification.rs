@@ -15,6 +15,7 @@ use crate::log::producer_state::{AppendOrigin, ProducerError, ProducerState, Pro
 use crate::log::txn_marker::TxnMarker;
 use crate::partition::fetch::FetchError;
 use crate::partition::produce::{AppendTerms, ProduceError};
+use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State};
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::{LeaderEpoch, ProducerId, ProducerIdAndEpoch, VerificationGuard};
@@ -25,6 +26,8 @@ pub struct Verifications {
     leader_epoch: LeaderEpoch,
     by_producer: BTreeMap<ProducerId, Entry>,
     last_guard: u64,
+    /// The last guard of an earlier leader epoch.
+    last_outdated_guard: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -47,7 +50,7 @@ impl Verifications {
     ) -> VerificationGuard {
         if self.leader_epoch != leader_epoch {
             self.by_producer.clear();
-            self.leader_epoch = leader_epoch;
+            (self.leader_epoch, self.last_outdated_guard) = (leader_epoch, self.last_guard);
         }
         let ProducerIdAndEpoch { id, epoch } = producer;
         if let Some(entry) = self.by_producer.get_mut(&id)
@@ -115,6 +118,13 @@ impl Verifications {
         }
         // The epoch is checked first, because a fenced producer can continue if it gets the right error.
         producers.check(batch, AppendOrigin::Coordinator).map_err(AppendError::from)?;
+        let is_outdated = |guard: VerificationGuard| {
+            self.leader_epoch != leader_epoch || guard.0 <= self.last_outdated_guard
+        };
+        if terms.guard.is_some_and(is_outdated) {
+            // The transaction may well be open. The producer tries again, and is verified again.
+            return Err(LeadershipError::NotLeader(leader_epoch).into());
+        }
         let allowed = terms.guard.and_then(|guard| self.sequence_min(leader_epoch, id, guard));
         let expected = allowed.ok_or(ProduceError::NotInTransaction { producer: id })?;
         let sent = batch.base_sequence();

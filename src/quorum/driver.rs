@@ -376,7 +376,9 @@ impl<E: Env> Quorum<E> {
         let (voters, covered_bytes) = {
             let replica = self.shared.replica();
             assert!(id.end <= replica.raft.high_watermark(), "only what is committed is kept");
-            if *closed || replica.snapshots.last().is_some_and(|latest| *latest >= id) {
+            // The voters before a fetched snapshot are forgotten, also while it is not installed yet.
+            let fetched = replica.fetched_snapshot.as_ref().map(|fetched| fetched.id);
+            if *closed || replica.snapshots.last().copied().max(fetched) >= Some(id) {
                 return Ok(());
             }
             let voters = replica.raft.control().voters_before(id.end).cloned();
@@ -537,15 +539,8 @@ impl<E: Env> Replica<E> {
 
     /// Builds the first batch of an epoch, with the leader-change record. `own_voter` describes this replica, if
     /// the voters should say so.
-    fn begin_epoch(
-        &mut self,
-        epoch: LeaderEpoch,
-        granting: &[NodeId],
-        own_voter: Option<Voter>,
-        now_ms: i64,
-    ) -> Result<Batch, AppendError> {
+    fn first_batch(&self, granting: &[NodeId], own_voter: Option<Voter>, now_ms: i64) -> Batch {
         let (me, current) = (self.raft.me(), self.raft.voters().clone());
-        self.log.begin_epoch(epoch)?;
         let mut batch =
             BatchBuilder::new(BatchOptions { control: true, ..BatchOptions::default() });
         let change = control::leader_change(me.id, &current, granting);
@@ -561,7 +556,7 @@ impl<E: Env> Replica<E> {
             batch.push_control(ControlType::KRaftVersion, now_ms, control::kraft_version(level));
             batch.push_control(ControlType::KRaftVoters, now_ms, control::voters(&voters));
         }
-        Ok(batch.build_batch())
+        batch.build_batch()
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use ottla::client::fetch::LATEST;
 use ottla::types::Offset;
 
-use super::{Drills, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, PROMPT_MS, expect};
+use super::{Drills, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect};
 use crate::check::state::replication::id_of;
 use crate::disk::faults::Fault;
 use crate::disk::power_loss::SurvivingWrites;
@@ -76,6 +76,65 @@ impl Drills {
             within!(self, PATIENCE_MS, self.offset(node, LATEST).await == Some(Offset(2)));
         }
         Ok(())
+    }
+
+    /// A move fails in its last step, while a fetch of the follower is answered. The follower goes on.
+    pub(super) async fn abandoned_move(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.create(&[leader, follower], &[]).await?;
+        self.fill(leader, 2, 10).await?;
+        self.move_topic(follower, &self.topic, DATA_DIR).await?;
+        let disk = self.world.disk(follower);
+        let log = disk.with_volume(|volume| self.dir_of_log(volume));
+        disk.arm(
+            Fault::FailRename,
+            Some(&log.join("moved-to-another-log-directory.tmp")),
+            self.prng.fork(1),
+        );
+        // An idle partition would not be in the fetch.
+        self.fill(leader, 1, 10).await?;
+        self.set_sync_ms(&[follower], Some(200));
+        self.begin_move(follower, &self.topic, SECOND_DIR).await?;
+        self.sleep(5000).await;
+        self.set_sync_ms(&[follower], None);
+        within!(self, 2 * PROMPT_MS, self.takes_records(leader).await);
+        expect("size of the in-sync set", self.partition().isr.len(), 2)
+    }
+
+    /// The old log cannot be removed after a move. A move back must not take it for the copy.
+    pub(super) async fn move_onto_old_log(&mut self) -> Outcome {
+        let node = self.any_broker();
+        self.create(&[node], &[]).await?;
+        self.fill(node, 2, 10).await?;
+        self.move_topic(node, &self.topic, DATA_DIR).await?;
+        self.set_sync_ms(&[node], Some(100));
+        self.move_unreported(node, SECOND_DIR).await?;
+        let old = Path::new(DATA_DIR).join(format!("{}-0", self.topic));
+        self.world.disk(node).arm(Fault::FailRename, Some(&old), self.prng.fork(1));
+        self.sleep(3000).await;
+        self.move_topic(node, &self.topic, DATA_DIR).await?;
+        self.mend_and_restart(node, Kill::Process).await?;
+        within!(self, PATIENCE_MS, self.offset(node, LATEST).await == Some(Offset(2)));
+        Ok(())
+    }
+
+    /// A leader cannot create its logs in one directory. The controller does not know yet where they are.
+    pub(super) async fn failing_creation(&mut self) -> Outcome {
+        const PARTITIONS: i32 = 4;
+        let [leader, follower] = self.two_brokers();
+        for index in 0..PARTITIONS {
+            let log = Path::new(SECOND_DIR).join(format!("{}-{index}", self.topic));
+            self.world.disk(leader).arm(Fault::FailOpen, Some(&log), self.prng.fork(1));
+        }
+        self.create_partitions(PARTITIONS, &[leader, follower], &[]).await?;
+        for index in 0..PARTITIONS {
+            let takes = async |node| {
+                let response = self.send(node, index, batch(None, 1, 10)).await;
+                response.is_ok_and(|response| response.error_code == 0)
+            };
+            within!(self, 2 * MOVE_REPORTED_MS, takes(leader).await || takes(follower).await);
+        }
+        self.mend_and_restart(leader, Kill::Process).await
     }
 
     /// A broker that was eligible starts with an empty disk while the leader is down. It must not lead, and may be in

@@ -116,7 +116,21 @@ impl Drills {
                 disk.arm(Fault::FailWrite, Some(failing), self.prng.fork(nth));
             }
         }
+        self.end_empty_transaction(producer?).await?;
         self.restart_with(&[]).await
+    }
+
+    /// A request may add no partitions, and begins a transaction all the same.
+    async fn end_empty_transaction(&self, (producer_id, producer_epoch): (i64, i16)) -> Outcome {
+        let add = AddPartitionsToTxnRequest {
+            v3_and_below_transactional_id: self.topic.clone(),
+            v3_and_below_producer_id: producer_id,
+            v3_and_below_producer_epoch: producer_epoch,
+            ..Default::default()
+        };
+        self.expect_ok(Target::broker(0).version(3), &add).await?;
+        within!(self, PATIENCE_MS, self.init_transactions(0).await.is_ok());
+        Ok(())
     }
 
     /// One record of a producer whose transactional id is the name of the topic.

@@ -91,6 +91,9 @@ pub enum Drill {
     AbsentFollower,
     ClosedConnection,
     FailingMarkers,
+    AbandonedMove,
+    MoveOntoOldLog,
+    FailingCreation,
     /// After the others, which count on all voters.
     KraftUpgrade,
     /// It ends a run: the checkers do not watch its leader afterwards.
@@ -101,7 +104,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 79] = [
+    const ALL: [Drill; 82] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -178,6 +181,9 @@ impl Drill {
         Drill::AbsentFollower,
         Drill::ClosedConnection,
         Drill::FailingMarkers,
+        Drill::AbandonedMove,
+        Drill::MoveOntoOldLog,
+        Drill::FailingCreation,
         Drill::KraftUpgrade,
         Drill::DamagedLeader,
         Drill::RestoredBroker,
@@ -241,9 +247,10 @@ impl Drill {
             Drill::TornTopicId => plan.nodes.len() == 1 && plan.has_second_dir(),
             Drill::FailingMove => plan.has_second_dir(),
             Drill::CoordinatorMoves => plan.has_second_dir() && !plan.members.is_empty(),
-            Drill::FailureAfterMove | Drill::UnreadableLog | Drill::FailureDuringRemoval => {
-                plan.has_second_dir()
-            }
+            Drill::FailureAfterMove
+            | Drill::UnreadableLog
+            | Drill::MoveOntoOldLog
+            | Drill::FailureDuringRemoval => plan.has_second_dir(),
             Drill::ClosedConnection => plan.brokers().count() >= 2,
             Drill::InternalTopicsDeleted => {
                 !plan.members.is_empty() && !plan.transactors.is_empty()
@@ -263,9 +270,10 @@ impl Drill {
             Drill::UncleanCancellation | Drill::LeaderChangeInTruncation => {
                 has_spares && plan.brokers().count() >= 3
             }
-            Drill::DirectoryFailure | Drill::ReturningReplica => {
-                has_spares && plan.has_second_dir()
-            }
+            Drill::DirectoryFailure
+            | Drill::ReturningReplica
+            | Drill::AbandonedMove
+            | Drill::FailingCreation => has_spares && plan.has_second_dir(),
             Drill::ControllerFailover | Drill::QuickElections | Drill::DivergedReplica => {
                 plan.controllers().count() >= 3
             }

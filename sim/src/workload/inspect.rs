@@ -491,25 +491,22 @@ impl<E: Env> Inspector<'_, E> {
         expect_equal("topic of the quorum", &*topic.topic_name, METADATA_TOPIC)?;
         expect_equal("partitions of the quorum", topic.partitions.len(), 1)?;
         let quorum = &topic.partitions[0];
-        expect_equal(
-            "partition of the quorum",
-            (quorum.partition_index, quorum.error_code),
-            (0, 0),
-        )?;
+        expect_equal("index and error", (quorum.partition_index, quorum.error_code), (0, 0))?;
         expect_equal("leader of the quorum", known.contains(&quorum.leader_id), true)?;
         let leader = quorum.leader_id as usize - 1;
         if let Some(state) = self.workload.harness.file(leader, QUORUM_STATE) {
             let epoch = format!("\"leaderEpoch\":{},", quorum.leader_epoch);
             expect_equal(&format!("{epoch} is in {state}"), state.contains(&epoch), true)?;
         }
-        let voters = quorum.current_voters.iter().map(|voter| voter.replica_id);
-        expect_equal("voters", voters.collect::<Vec<_>>(), known.clone())?;
-        let observers = quorum.observers.iter().map(|observer| observer.replica_id);
+        let voters = &quorum.current_voters;
+        expect_equal("voters", &voters.iter().map(|it| it.replica_id).collect(), &known)?;
+        let observers = current_observers(&quorum.observers, voters);
+        let ids: BTreeSet<_> = observers.iter().map(|observer| observer.replica_id).collect();
         let others = self.brokers().into_iter().filter(|broker| !known.contains(broker));
-        expect_equal("observers", observers.collect::<BTreeSet<_>>(), others.collect())?;
+        expect_equal("observers", ids, others.collect())?;
         let is_leader = |it: &&ReplicaState| it.replica_id == quorum.leader_id;
         let leader = quorum.current_voters.iter().find(is_leader).expect("it was found above");
-        for replica in quorum.current_voters.iter().chain(&quorum.observers) {
+        for replica in quorum.current_voters.iter().chain(observers) {
             let is_ahead = replica.log_end_offset > leader.log_end_offset;
             expect_equal("a replica is ahead of the leader", is_ahead, false)?;
             let is_later = replica.last_caught_up_timestamp > replica.last_fetch_timestamp;
@@ -582,4 +579,16 @@ impl<E: Env> Inspector<'_, E> {
         let known: BTreeSet<(i8, String)> = of_topics.chain(of_brokers).collect();
         expect_equal("resources with a configuration", got.collect::<BTreeSet<_>>(), known)
     }
+}
+
+/// A voter with a new disk is listed with the old one, too, for some minutes.
+fn current_observers<'a>(
+    all: &'a [ReplicaState],
+    voters: &[ReplicaState],
+) -> Vec<&'a ReplicaState> {
+    let is_former_voter = |observer: &ReplicaState| {
+        let mut same = voters.iter().filter(|voter| voter.replica_id == observer.replica_id);
+        same.any(|voter| voter.replica_directory_id != observer.replica_directory_id)
+    };
+    all.iter().filter(|observer| !is_former_voter(observer)).collect()
 }

@@ -6,6 +6,7 @@ use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerId
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use crate::protocol::messages::feature_level_record::FeatureLevelRecord;
+use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
 use crate::protocol::wire::Text;
 use crate::types::{IncarnationId, LeaderEpoch};
 
@@ -244,4 +245,35 @@ fn a_controller_that_will_not_come_back_is_removed_at_the_newest_level_alone() {
     assert!(controller.image.controllers.contains_key(&NodeId(5)));
     assert_eq!(remove(&mut controller, 5), 0);
     assert!(!controller.image.controllers.contains_key(&NodeId(5)));
+}
+
+#[test]
+fn a_clean_start_without_a_directory_that_had_failed_takes_its_replicas_out_of_sync() {
+    let mut controller = TestController::with_brokers(2);
+    controller.create("t", &[&[1, 2]]);
+    // The failure has taken the directory out of the registration, while no other replica could lead.
+    let failed = PartitionChangeRecord {
+        topic_id: controller.topic("t").id,
+        partition_id: 0,
+        leader: -1,
+        directories: Some(vec![DirectoryId([99; 16]), DirectoryId([102; 16])]),
+        ..PartitionChangeRecord::default()
+    };
+    controller.apply(&[failed.into()]);
+    let previous_broker_epoch = controller.epoch(1);
+    controller.handle(&BrokerRegistrationRequest {
+        previous_broker_epoch,
+        ..TestController::registration(9)
+    });
+    assert_eq!(controller.partition("t", 0).complete_replicas().collect::<Vec<_>>(), [NodeId(2)]);
+}
+
+#[test]
+fn a_broker_that_was_unregistered_comes_back_without_records_and_is_registered_last() {
+    let mut controller = TestController::with_brokers(2);
+    controller.create("lone", &[&[2]]);
+    controller.handle(&UnregisterBrokerRequest { broker_id: 2 });
+    let epoch = controller.handle(&TestController::registration_of(2, 9)).broker_epoch;
+    assert_eq!(controller.partition("lone", 0).complete_replicas().count(), 0);
+    assert_eq!(epoch + 1, controller.image.provenance.end.0);
 }

@@ -215,3 +215,54 @@ fn no_record_clears_eligible_replicas_where_there_are_none() {
     alter(&mut controller, &[(TOPIC, "a", &[(MIN_INSYNC_REPLICAS, SET, Some("1"))])]);
     assert_eq!(controller.image.provenance.end.0, before.0 + 1);
 }
+
+#[test]
+fn a_leader_that_knows_an_older_minimum_of_in_sync_replicas_has_an_older_partition_epoch() {
+    let mut controller = TestController::with_brokers(2);
+    controller.create("a", &[&[1, 2]]);
+    controller.create("b", &[&[2, 1]]);
+    let mut epochs_after = |kind, resource| {
+        alter(&mut controller, &[(kind, resource, &[(MIN_INSYNC_REPLICAS, SET, Some("2"))])]);
+        let partitions = ["a", "b"].map(|topic| controller.partition(topic, 0).clone());
+        partitions.map(|partition| (partition.leader_epoch.0, partition.partition_epoch))
+    };
+    assert_eq!(epochs_after(TOPIC, "a"), [(0, 1), (0, 0)]);
+    assert_eq!(epochs_after(BROKER, ""), [(0, 1), (0, 1)]);
+}
+
+#[test]
+fn a_partition_without_a_leader_keeps_its_candidates_when_the_minimum_changes() {
+    let mut controller = TestController::with_brokers(2);
+    controller.create("a", &[&[1, 2]]);
+    let waiting = PartitionChangeRecord {
+        topic_id: controller.topic("a").id,
+        partition_id: 0,
+        leader: -1,
+        isr: Some(vec![]),
+        eligible_leader_replicas: Some(vec![2]),
+        last_known_elr: Some(vec![1]),
+        ..PartitionChangeRecord::default()
+    };
+    controller.apply(&[waiting.into()]);
+    for (kind, resource) in [(TOPIC, "a"), (BROKER, "")] {
+        alter(&mut controller, &[(kind, resource, &[(MIN_INSYNC_REPLICAS, SET, Some("2"))])]);
+        let partition = controller.partition("a", 0);
+        assert_eq!((partition.elr, partition.last_known_elr), (vec![NodeId(2)], vec![NodeId(1)]));
+    }
+}
+
+#[test]
+fn changes_that_no_record_or_no_batch_can_hold_are_refused() {
+    let mut controller = controller();
+    let name = "leader.replication.throttled.replicas";
+    let list = |broker| (0..3000).map(|it| format!("{it}:{broker}")).collect::<Vec<_>>().join(",");
+    let codes = [(SET, 1), (APPEND, 2)].map(|(operation, broker)| {
+        alter(&mut controller, &[(TOPIC, "a", &[(name, operation, Some(&list(broker)))])])[0].0
+    });
+    assert_eq!(codes, [0, ErrorCode::InvalidConfig.code()]);
+    let names: Vec<String> = (0..200).map(|it| format!("option{it}")).collect();
+    let changes: Vec<_> = names.iter().map(|name| (&**name, SET, Some("1"))).collect();
+    let broker = format!("{}1", "0".repeat(30_000));
+    let refused = alter(&mut controller, &[(BROKER, &broker, &changes)]);
+    assert_eq!(refused[0].0, ErrorCode::PolicyViolation.code());
+}

@@ -25,7 +25,7 @@ use crate::quorum::raft::voter_changes::KRaftVersion;
 use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 /// On a full disk, the second half of a decision is tried again after this pause.
-const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long to wait for other brokers that end at the same time, and the pause before suspects are checked
 /// again.
@@ -142,10 +142,13 @@ impl Term {
         }
         let (context, tasks) = self.split(settings, now, quorum.kraft_version());
         let records = tasks.run(&context);
-        // On a full disk these tasks are skipped until their next time.
+        // On a full disk these tasks are skipped until their next time, except for elections.
         self.tasks.on_appended(now);
         match self.append_all(env, quorum, settings, &records).await {
-            Err(StartError::Quorum(error)) if error.is_disk_full() => Ok(()),
+            Err(StartError::Quorum(error)) if error.is_disk_full() => {
+                self.tasks.on_elections_lost(now);
+                Ok(())
+            }
             done => done,
         }
     }
@@ -220,6 +223,7 @@ impl Term {
             // The heartbeat counts all the same, because it is this controller that was slow, not the
             // broker.
             heartbeat.inspect(|heartbeat| self.sessions.on_heartbeat(heartbeat, now));
+            heartbeat.inspect(|_| self.tasks.on_elections_lost(now));
             operation.fail(ControllerError::TimedOut { api });
             return Ok(());
         }
@@ -257,6 +261,7 @@ impl Term {
                 Ok(())
             }
             Err(StartError::Quorum(error)) if error.is_disk_full() => {
+                heartbeat.inspect(|_| self.tasks.on_elections_lost(now));
                 operation.fail(ControllerError::DiskFull);
                 Ok(())
             }

@@ -112,6 +112,9 @@ impl ClassicGroup {
         group.generation = record.generation;
         for member in record.members {
             let id = member.member_id.detach();
+            if group.members.contains_key(&id) {
+                continue;
+            }
             let mut member = Member::from_record(member, known.clone());
             // An instance id belongs to one member only, even if the log has two.
             let instance = member.instance_id.take();

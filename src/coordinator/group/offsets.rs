@@ -12,6 +12,9 @@ use crate::protocol::messages::offset_commit_value::OffsetCommitValue;
 use crate::protocol::wire::Text;
 use crate::types::{Offset, TopicId};
 
+/// The most bytes that the id of a group may take in the keys of one commit.
+const GROUP_ID_BYTES_MAX: usize = 16 << 20;
+
 /// Since this version, a group that does not exist has an error code of its own.
 const GROUP_NOT_FOUND_SINCE: i16 = 9;
 /// Stands for the broker's retention time.
@@ -180,6 +183,10 @@ impl Groups {
         }
         if committed.is_empty() {
             return Ok(codes);
+        }
+        // Each key repeats the id of the group, so a small request can make a huge batch.
+        if committed.len().saturating_mul(request.group_id.len()) > GROUP_ID_BYTES_MAX {
+            return Err(WriteError::TooLarge.code());
         }
         // The offsets of a transaction are kept beside the known ones.
         let known = self.groups.get(&request.group_id).filter(|_| transaction.is_none());

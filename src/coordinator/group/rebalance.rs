@@ -5,6 +5,9 @@ use crate::coordinator::group::{GroupContext, GroupResponse, GroupTimer};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
 
+/// Members choose their rebalance timeout. With 0 the timer would never rest.
+const STATIC_WAIT_MIN_MS: u64 = 100;
+
 impl ClassicGroup {
     /// The members or their metadata changed: all members have to join again.
     pub(super) fn rebalance(&mut self, ctx: &mut GroupContext<'_>) {
@@ -76,7 +79,7 @@ impl ClassicGroup {
         }
         if nobody_joined && has_statics {
             // Static members may be restarting. They are removed only when their sessions end.
-            return self.wait_for_joins(self.rebalance_timeout_ms(), ctx);
+            return self.wait_for_joins(self.rebalance_timeout_ms().max(STATIC_WAIT_MIN_MS), ctx);
         }
         self.elect_leader();
         self.generation = self.generation.checked_add(1).unwrap_or(1);

@@ -4,7 +4,7 @@
 //! waits a moment for that, because the client would retry only after a pause.
 
 use crate::coordinator::runtime::RequestId;
-use crate::coordinator::transaction::state::TransactionState;
+use crate::coordinator::transaction::state::{EPOCH_MAX, TransactionState};
 use crate::coordinator::transaction::{
     TopicPartitions, TransactionContext, TransactionTimer, Transactions,
 };
@@ -98,7 +98,7 @@ impl Transactions {
         if producer.id != known.producer.id {
             return Err(ErrorCode::InvalidProducerIdMapping);
         }
-        if producer.epoch != known.producer.epoch {
+        if producer.epoch != known.producer.epoch || producer.epoch > EPOCH_MAX {
             return Err(ErrorCode::ProducerFenced);
         }
         Ok(())

@@ -167,11 +167,11 @@ impl Transaction {
         assert!(!self.state.is_prepared() && self.state != Ongoing, "its transaction has ended");
         let ProducerIdAndEpoch { id, epoch } = self.producer;
         let (producer, last_epoch) = match expected {
-            Some(expected) if expected == self.last_epoch && expected != epoch => {
-                // The producer repeats a request whose response it never got.
-                (self.producer, self.last_epoch)
+            Some(expected) if expected != epoch && expected != self.last_epoch => {
+                return Err(ErrorCode::ProducerFenced.into());
             }
-            Some(expected) if expected != epoch => return Err(ErrorCode::ProducerFenced.into()),
+            // The producer repeats a request whose response it never got.
+            Some(expected) if expected != epoch && epoch <= EPOCH_MAX => (self.producer, expected),
             expected => {
                 let next = match epoch < EPOCH_MAX {
                     true => ProducerIdAndEpoch { id, epoch: epoch + 1 },
@@ -222,7 +222,7 @@ impl Transaction {
         }
     }
 
-    /// The state after the decision. A transaction without partitions ends at once.
+    /// The state after the decision. A transaction that has not begun ends at once.
     pub fn decided(
         &self,
         aborts: bool,
@@ -238,7 +238,10 @@ impl Transaction {
             EndedBy::Producer { version } => (true, version, epoch),
             EndedBy::Coordinator { version, last_epoch } => (true, version, last_epoch),
         };
-        assert!(!raises_epoch || epoch <= EPOCH_MAX, "an epoch is left to fence the producer");
+        if epoch > EPOCH_MAX {
+            // This epoch only fences the last one, and no producer has it.
+            return Err(ErrorCode::ProducerFenced.into());
+        }
         let is_last = version >= EPOCHS_RAISED_SINCE && epoch >= EPOCH_MAX;
         let next_producer_id = match is_last {
             true => Some(spare.ok_or(Refusal::NeedsProducerId)?),
@@ -255,7 +258,7 @@ impl Transaction {
             version,
             ..self.clone()
         };
-        Ok(if decided.partitions.is_empty() { decided.ended(now_ms) } else { decided })
+        Ok(if self.state == Ongoing { decided } else { decided.ended(now_ms) })
     }
 
     /// The state when all partitions have their marker.

@@ -526,3 +526,43 @@ fn operators_find_what_they_look_for() {
     let unknown = world.shard.machine().describe(&Text::from("x")).error_code;
     assert_eq!(unknown, ErrorCode::TransactionalIdNotFound.code());
 }
+
+#[test]
+fn a_transaction_that_began_without_partitions_ends_like_any_other() {
+    for version in [0, 2] {
+        for aborts in [Some(false), Some(true), None] {
+            let mut world = World::new(version);
+            let (producer, partitions) = (world.init(None).unwrap(), TopicPartitions::new());
+            let requested = AddPartitions { id: id(), producer, partitions, version };
+            world.on_event(|machine, ctx| machine.on_add_partitions(requested, RequestId(0), ctx));
+            let mut world = world.fail_over();
+            assert_eq!(world.state(), TransactionState::Ongoing);
+            match aborts {
+                Some(aborts) => drop(world.end(producer, aborts).unwrap()),
+                None => world.pass(2 * TIMEOUT_MS as u64),
+            }
+            world.work();
+            assert!(!world.state().is_prepared());
+            assert_eq!(world.state().aborts(), aborts != Some(false));
+        }
+    }
+}
+
+#[test]
+fn no_producer_gets_or_uses_the_epoch_that_fences_the_last_one() {
+    for version in [0, 2] {
+        let mut world = World::new(version);
+        let mut producer = world.init(None).unwrap();
+        while producer.epoch < EPOCH_MAX {
+            producer = world.init(Some(producer)).unwrap();
+        }
+        world.add(producer, 0).unwrap();
+        assert_eq!(world.init(Some(producer)), Err(ErrorCode::ConcurrentTransactions));
+        world.begin_add(next(producer), 0);
+        world.work();
+        assert!(world.add(next(producer), 0).is_err());
+        assert!(world.end(next(producer), false).is_err());
+        let new = world.init(Some(producer)).unwrap();
+        assert_eq!(new, ProducerIdAndEpoch { id: ProducerId(1), epoch: 0 });
+    }
+}

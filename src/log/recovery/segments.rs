@@ -153,6 +153,9 @@ impl<E: Env> Opening<'_, E> {
         if !whole || !at_point || loaded.end < durable_end {
             return Ok(None);
         }
+        if !clean && !self.known.synced_by_owner {
+            self.sync_end(base).await.map_err(|error| self.io(error))?;
+        }
         for (n, (base, files)) in closed.iter().enumerate() {
             let closed_late = !clean && n + 1 == closed.len() && loaded.base == recovery_point;
             if closed_late || !files.has_indexes() {
@@ -168,6 +171,13 @@ impl<E: Env> Opening<'_, E> {
             trimmed.map_err(|error| self.io(error))?;
         }
         Ok(Some(loaded))
+    }
+
+    /// The last process may have ended before a truncation was durable.
+    async fn sync_end(&self, last: Offset) -> io::Result<()> {
+        let disk = self.env.disk();
+        disk.open(&segment_path(self.dir, last, FileKind::Log), Open::Existing)?.sync().await?;
+        disk.sync_dir(self.dir).await
     }
 
     /// An index file of a closed segment is missing: it is rebuilt from the batches. Bytes after the last

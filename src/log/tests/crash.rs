@@ -620,3 +620,81 @@ proptest! {
         run(survives(steps, seed));
     }
 }
+
+fn abort_transaction(log: &mut Log<MemoryEnv>, producer: i64) {
+    append(log, &in_transaction(producer, None));
+    let abort = in_transaction(producer, Some(ControlType::Abort));
+    log.append_as_leader(&abort, LeaderEpoch(0), AppendOrigin::Coordinator, 0).unwrap();
+}
+
+#[test]
+fn a_checkpoint_syncs_a_transaction_index_that_was_made_again_after_a_truncation() {
+    run(async {
+        let env = memory();
+        let (mut log, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+        append(&mut log, &batch(1, 10, 0));
+        sync(&mut log).await;
+        for is_truncated in [true, false] {
+            log.roll(Offset(1), 0).unwrap();
+            abort_transaction(&mut log, 1);
+            if is_truncated {
+                let cut = log.begin_truncate(Offset(1)).unwrap().unwrap().resolve().await.unwrap();
+                log.truncate(cut, 0).unwrap();
+            }
+            sync(&mut log).await;
+        }
+        checkpoint(&mut log).await;
+        let index = segment_path(Path::new(DIR), Offset(1), FileKind::TxnIndex);
+        let written = env.disk().contents(&index).unwrap();
+        assert_eq!(env.disk().after_power_loss(|_| 0).contents(&index), Some(written));
+    });
+}
+
+#[test]
+fn a_power_loss_during_a_deletion_leaves_no_records_without_their_transaction_index() {
+    for seed in (1..40).step_by(2) {
+        run(async {
+            let env = memory();
+            let (mut log, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+            abort_transaction(&mut log, 1);
+            sync(&mut log).await;
+            log.roll(log.end(), 0).unwrap();
+            sync(&mut log).await;
+            checkpoint(&mut log).await;
+            log.raise_start(log.end());
+            let deletion = log.begin_delete_old_segments(log.end(), 0).unwrap().unwrap();
+            env.disk().record_power_losses(seed);
+            deletion.rename_files().await.unwrap();
+            for lost in env.disk().power_losses() {
+                let has = |kind| lost.contents(&segment_path(Path::new(DIR), Offset(0), kind));
+                assert!(has(FileKind::Log).is_none() || has(FileKind::TxnIndex).is_some());
+            }
+        });
+    }
+}
+
+#[test]
+fn a_marker_that_compaction_has_emptied_opens_no_transaction_on_a_follower() {
+    run(async {
+        let (mut log, _) = open(&memory(), &small(), unclean(Offset(0))).await.unwrap();
+        let producer = Some(build::Producer { id: ProducerId(1), epoch: 0, base_sequence: -1 });
+        let (transactional, control) = (true, true);
+        let options = BatchOptions { producer, transactional, control, ..BatchOptions::default() };
+        let mut emptied = BatchBuilder::new(options);
+        emptied.extend_to(0);
+        let emptied = emptied.build_batch().at_offset(Offset(0), LeaderEpoch(0));
+        log.append_as_follower(&[emptied], LeaderEpoch(0), 0).unwrap();
+        assert_eq!(log.last_stable_offset(Offset(1)), Offset(1));
+    });
+}
+
+#[test]
+fn the_last_stable_offset_is_not_before_the_start() {
+    run(async {
+        let (mut log, _) = open(&memory(), &small(), unclean(Offset(0))).await.unwrap();
+        append(&mut log, &in_transaction(1, None));
+        append(&mut log, &batch(3, 10, 0));
+        log.raise_start(Offset(2));
+        assert_eq!(log.last_stable_offset(Offset(4)), Offset(2));
+    });
+}

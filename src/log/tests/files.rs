@@ -209,6 +209,14 @@ fn a_failed_roll_leaves_no_file_or_the_log_counts_as_failed() {
             log.roll(end, 0).unwrap_err();
             let is_left = env.disk().contents(&path).is_some();
             assert_eq!((is_left, log.is_failed()), (failures == 2, failures == 2));
+            if is_left {
+                assert!(log.begin_checkpoint().unwrap().is_none(), "its state is unknown");
+            } else {
+                append(&mut log, &batch(1, 10, 0));
+                let mut flush = FlushBatch::default();
+                log.begin_flush(&mut flush);
+                assert!(flush.directories().contains(log.dir()), "the file must not come back");
+            }
         }
     });
 }
@@ -361,5 +369,50 @@ fn a_truncation_does_without_a_snapshot_that_a_checkpoint_has_removed() {
         log.truncate(truncation.resolve().await.unwrap(), 0).unwrap();
         sync(&mut log).await;
         assert_eq!(append(&mut log, &numbered(Some((1, 6)), 1, 10, 0)).base, Offset(6), "a retry");
+    });
+}
+
+#[test]
+fn the_segments_after_a_new_start_are_removed_first_even_if_they_are_empty() {
+    run(async {
+        let env = memory();
+        let (mut log, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+        append(&mut log, &batch(1, 10, 0));
+        log.roll(Offset(1), 0).unwrap();
+        assert!(log.begin_truncate_segments_after(Offset(1)).unwrap().is_none());
+        let later = log.begin_truncate_segments_after(Offset(0)).unwrap().unwrap();
+        log.truncate(later.resolve().await.unwrap(), 0).unwrap();
+        assert_eq!((log.segment_count(), log.end()), (1, Offset(1)));
+        assert!(log.begin_truncate_segments_after(Offset(0)).unwrap().is_none());
+    });
+}
+
+#[test]
+fn a_start_after_a_crash_makes_a_truncation_durable() {
+    run(async {
+        let env = memory();
+        let mut log = three_segments(&env, &small()).await;
+        checkpoint(&mut log).await;
+        let cut = log.begin_truncate(Offset(1)).unwrap().unwrap().resolve().await.unwrap();
+        log.truncate(cut, 0).unwrap();
+        let end = log.end();
+        drop(log);
+        open(&env, &small(), unclean(end)).await.unwrap();
+        let (lost, first) = (env.disk().after_power_loss(|_| 0), path(0, FileKind::Log));
+        assert_eq!(lost.contents(&first), env.disk().contents(&first));
+        let logs = lost.paths().into_iter().filter(|it| it.extension() == first.extension());
+        assert_eq!(logs.count(), 1);
+    });
+}
+
+#[test]
+fn a_log_that_a_start_begins_anew_is_durable() {
+    run(async {
+        let env = memory();
+        let start = three_segments(&env, &small()).await.end().plus(5);
+        let known = CheckpointState { log_start: start, ..unclean(Offset(0)) };
+        open(&env, &small(), known).await.unwrap();
+        let lost = env.with_disk(env.disk().after_power_loss(|_| 0));
+        assert_eq!(open(&lost, &small(), unclean(start)).await.unwrap().0.start(), start);
     });
 }

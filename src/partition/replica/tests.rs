@@ -412,3 +412,48 @@ fn a_follower_without_epochs_truncates_to_the_end_that_the_leader_names() {
     let done = effects(|it| replica.on_fetch_response(&fetch, &diverging, &epochs, at(0), it));
     assert_eq!(done, [Effect::Truncate(Offset(4))]);
 }
+
+#[test]
+fn a_repeated_proposal_names_the_process_that_had_caught_up() {
+    let mut replica = leader_of(&[LOCAL, OTHER], &config(1, 1));
+    assert_eq!(fetch(&mut replica, THIRD, 0, at(1)), [Effect::AlterPartition]);
+    let restarted = FollowerState {
+        replica: THIRD,
+        broker_epoch: Some(BrokerEpoch(8)),
+        fetch_offset: Offset(0),
+        durable_end: Offset(0),
+        log_start: Offset(0),
+    };
+    effects(|it| replica.on_follower_fetch(&restarted, LAG_MAX, at(2), it));
+    assert!(replica.isr_proposal().unwrap().isr.contains(&(THIRD, Some(BrokerEpoch(7)))));
+}
+
+#[test]
+fn a_late_fetch_wakes_the_current_one() {
+    let mut replica = leader_of(&[LOCAL, OTHER], &config(1, 1));
+    append(&mut replica, 2);
+    assert_eq!(fetch(&mut replica, OTHER, 2, at(1)), []);
+    assert_eq!(fetch(&mut replica, OTHER, 2, at(1)), []);
+    assert_eq!(fetch(&mut replica, OTHER, 1, at(1)), [Effect::Wake]);
+}
+
+#[test]
+fn uncommitted_records_that_end_where_the_leader_starts_count_as_diverging() {
+    let is_emptied = |epoch_of_records, own_high_watermark, log_start| {
+        let mut epochs = LeaderEpochs::default();
+        epochs.assign(LeaderEpoch(epoch_of_records), Offset(0));
+        let mut replica =
+            Replica::new(LOCAL, &config(1, 1), Offset(own_high_watermark), Offset(10));
+        let news = registration(OTHER, 5, &[OTHER]);
+        effects(|it| replica.on_registration(&news, all_active, at(0), it));
+        let fetch = replica.begin_fetch(Offset(0), &epochs, at(0)).unwrap();
+        let (high_watermark, log_start) = (Offset(10), Offset(log_start));
+        let agrees = ReplicaFetchResult::Records { high_watermark, log_start, is_empty: true };
+        effects(|it| replica.on_fetch_response(&fetch, &agrees, &epochs, at(0), it))
+            == [Effect::TruncateFullyAndStartAt(Offset(10))]
+    };
+    assert!(is_emptied(2, 5, 10));
+    assert!(!is_emptied(5, 5, 10), "they are from this leader");
+    assert!(!is_emptied(2, 10, 10), "they are committed");
+    assert!(!is_emptied(2, 5, 9), "the leader has compared them");
+}

@@ -124,3 +124,28 @@ async fn a_read_that_meets_damage_reports_its_segment() {
     leader.on_read_error(START, &crate::log::read::ReadError::SegmentMissing);
     assert!(leader.lock().damage_reported.contains(&START));
 }
+
+#[tokio::test]
+async fn a_follower_diverges_in_a_gap_at_the_start_of_the_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let partition = follower(&dir).await;
+    let mut batch = BatchBuilder::new(BatchOptions::default());
+    batch.push(NewRecord::default());
+    let batch = batch.build_batch().at_offset(START.plus(10), LeaderEpoch(7));
+    let mut state = partition.lock();
+    state.log.append_as_follower(&[batch], LeaderEpoch(7), 0).unwrap();
+    let diverges_at = |from_follower| {
+        let params = FetchParams {
+            fetch_offset: START.plus(5),
+            bytes_max: 1000,
+            at_least_one: true,
+            read_committed: false,
+            from_follower,
+            leader_only: true,
+            current_epoch: LeaderEpoch(7),
+            last_fetched_epoch: Some(LeaderEpoch(6)),
+        };
+        state.diverging_epoch(&params).unwrap().map(|known| known.end)
+    };
+    assert_eq!((diverges_at(true), diverges_at(false)), (Some(START), None));
+}

@@ -63,6 +63,9 @@ impl<E: Env> Quorum<E> {
         begin: impl Fn(&mut Log<E>) -> io::Result<Option<checkpoint::LogCheckpoint<E>>>,
     ) -> Result<(), WriteError> {
         let Shared { env, options, flusher, .. } = &*self.shared;
+        if self.shared.replica().log.is_failed() {
+            return Err(WriteError::Failed(io::Error::other("a change of the log failed halfway")));
+        }
         let begun = begin(&mut self.shared.replica().log).map_err(WriteError::of_write)?;
         let mut begun: Vec<_> = begun.into_iter().collect();
         let done = checkpoint::write_checkpoints(env, &options.metadata_dir, &mut begun).await;

@@ -152,7 +152,7 @@ impl<E: Env> Shared<E> {
         match effect {
             Effect::Persist(state) => self.persist(state).await,
             Effect::BecomeLeader { epoch, granting } => self.become_leader(*epoch, granting),
-            Effect::Truncate { end } => self.truncate(*end).await,
+            Effect::Truncate { end } => self.truncate_or_restart(*end).await,
             Effect::RestartLog { snapshot } => self.restart_log(*snapshot).await,
             other => unreachable!("{other:?} takes no time"),
         }
@@ -183,7 +183,7 @@ impl<E: Env> Shared<E> {
         }
         let start = replica.log.end();
         let own_voter = self.options.is_reachable.then(|| self.options.own_voter());
-        let batch = replica.begin_epoch(epoch, granting, own_voter, now_ms)?;
+        let batch = replica.first_batch(granting, own_voter, now_ms);
         self.append(&mut replica, &batch, now_ms)?;
         drop(replica);
         probes::led(&self.env, epoch, start);
@@ -192,6 +192,21 @@ impl<E: Env> Shared<E> {
         let led = Some(LedEpoch { epoch, start });
         self.status.send_modify(|status| (status.led, status.is_current) = (led, true));
         Ok(())
+    }
+
+    /// A truncation to the start removes all segments. After a crash only a mark tells that none are missing.
+    async fn truncate_or_restart(self: &Arc<Self>, to: Offset) -> Result<(), QuorumError> {
+        let snapshot = {
+            let replica = self.replica();
+            let removes_all = Offset(0) < to && to <= replica.log.start();
+            replica.snapshots.last().copied().filter(|_| removes_all)
+        };
+        let Some(snapshot) = snapshot else { return self.truncate(to).await };
+        assert_eq!(snapshot.end, to, "a snapshot has only committed records, and reaches the log");
+        let (disk, failed) = (self.env.disk(), |error| io_error("restart", &self.dir)(error));
+        snapshot::begin_restart(disk, &self.dir, snapshot).await.map_err(failed)?;
+        self.truncate(to).await?;
+        snapshot::finish_restart(disk, &self.dir, snapshot).await.map_err(failed)
     }
 
     async fn truncate(self: &Arc<Self>, to: Offset) -> Result<(), QuorumError> {

@@ -43,8 +43,9 @@ impl<E: Env> Quorum<E> {
         let now_ms = env.clock().wall_ms();
         disk.create_dir_all(&dir).map_err(io_error("create", &dir))?;
         let snapshots = snapshot::list(disk, &dir).map_err(io_error("list", &dir))?;
-        if !options.clean {
-            // The process may have ended before the name of its latest snapshot was durable.
+        if !options.clean || !options.is_alone() {
+            // The process may have ended before the name of its latest snapshot was durable, or that of its state.
+            // Even a clean stop does not wait for that one, but the only voter writes it anew.
             disk.sync_dir(&dir).await.map_err(io_error("sync", &dir))?;
         }
         let snapshot = match snapshots.last() {

@@ -3,6 +3,7 @@
 //! The first member of the newer protocol turns a classic group of consumers into a consumer group, and
 //! the last one that leaves turns it back. Members of the older protocol stay members meanwhile.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -177,8 +178,13 @@ fn upgraded(
         _ => 0,
     };
     draft.apply(ConsumerRecord::Epoch(Some(ConsumerGroupMetadataValue { epoch, metadata_hash })));
+    let mut assigned = BTreeSet::new();
     for (id, member) in &classic.members {
         let target = read_assignment(&member.assignment, image);
+        // The leader of a classic group may assign as it likes.
+        if !target.iter().all(|partition| assigned.insert(*partition)) {
+            return Err(refused("a partition is assigned to several members"));
+        }
         draft.apply(ConsumerRecord::Target(id.clone(), Some(target)));
     }
     draft.set_assignment_epoch(0);

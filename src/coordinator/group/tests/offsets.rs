@@ -203,3 +203,13 @@ fn a_deleted_offset_does_not_come_back_with_its_transaction() {
     assert_eq!(committed(&world), None);
     assert_eq!(committed(&world.fail_over()), None);
 }
+
+#[test]
+fn a_commit_whose_keys_would_be_huge_is_refused_before_they_are_made() {
+    let mut world = World::new();
+    let mut request = commit((&nobody(), -1), 6, "");
+    request.group_id = Text::new(&"g".repeat(30_000));
+    request.topics[0].partitions = vec![request.topics[0].partitions[0].clone(); 1000];
+    let refused = world.on_event(|groups, ctx| groups.on_commit(&request, 9, ctx));
+    assert_eq!(refused, Err(WriteError::TooLarge.code()));
+}

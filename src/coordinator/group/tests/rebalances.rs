@@ -219,3 +219,19 @@ fn members_outlive_their_coordinator_for_one_session() {
     world.pass(10_000);
     assert_eq!(world.heartbeat(&member), Err(ErrorCode::UnknownMemberId));
 }
+
+#[test]
+fn the_wait_for_a_static_member_without_a_rebalance_timeout_takes_time() {
+    let mut world = World::new();
+    let group_instance_id = Some(Text::from("one"));
+    let hasty = JoinGroupRequest { group_instance_id, rebalance_timeout_ms: 0, ..join("", "a") };
+    let dynamic = world.begin_join(join("", "a"), 3);
+    world.begin_join(hasty, 9);
+    world.pass(6000);
+    let member_id = world.joined(dynamic).member_id;
+    let leaving = MemberIdentity { member_id, ..MemberIdentity::default() };
+    world.on_event(|groups, ctx| groups.on_leave("g", &[leaving], ctx));
+    // This would not return if the timer were set for the same moment again and again.
+    world.pass(1000);
+    assert_eq!(world.state(), State::PreparingRebalance(None));
+}

@@ -178,3 +178,16 @@ fn a_classic_member_in_a_consumer_group_is_told_when_a_topic_grows() {
     world.pass(1000);
     assert_eq!(old.beat(&mut world), Err(ErrorCode::RebalanceInProgress));
 }
+
+#[test]
+fn a_classic_group_with_two_owners_of_a_partition_is_not_upgraded() {
+    let mut world = World::new(CONFIG);
+    let mut old = Classic::default();
+    old.join(&mut world);
+    old.sync(&mut world, Some(all_of_a()));
+    world.on_event(|groups, _| {
+        let members = &mut groups.groups.get_mut(GROUP).unwrap().members.members;
+        members.insert(Text::from("twin"), members[&old.0.member_id].clone());
+    });
+    assert_eq!(Consumer::new("new", &["a"]).beat(&mut world), Err(ErrorCode::GroupIdNotFound));
+}
