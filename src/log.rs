@@ -572,7 +572,7 @@ impl<E: Env> Log<E> {
 
     /// Removes everything and starts again, empty, at `start`.
     pub fn truncate_fully_and_start_at(&mut self, start: Offset, now_ms: i64) -> io::Result<()> {
-        // If there is none for the new segment, nothing has changed yet.
+        // If there is no file descriptor for the new segment, nothing has changed yet.
         let reserved = self.segments.reserve_descriptor()?;
         self.failed = true;
         remove_if_exists(self.env(), &self.dir().join(LEADER_EPOCH_FILE))?;

@@ -129,7 +129,7 @@ impl<E: Env> Partition<E> {
         }
     }
 
-    /// Has a proposal sent that was made while the partition was not served.
+    /// Queues the pending proposal for the controller, if there is one.
     pub(super) fn queue_isr_proposal(self: &Arc<Self>, state: &State<E>) {
         if let (Some(changes), Some(_)) = (&state.isr_changes, state.replica.isr_proposal()) {
             changes.add(self);
