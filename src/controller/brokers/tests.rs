@@ -260,6 +260,8 @@ fn a_clean_start_without_a_directory_that_had_failed_takes_its_replicas_out_of_s
         ..PartitionChangeRecord::default()
     };
     controller.apply(&[failed.into()]);
+    // With a heartbeat of the other broker it would leave anyway.
+    controller.begin_term();
     let previous_broker_epoch = controller.epoch(1);
     controller.handle(&BrokerRegistrationRequest {
         previous_broker_epoch,
