@@ -87,7 +87,9 @@ struct Shared<E: Env> {
     env: E,
     broker: Arc<Broker<E>>,
     limits: Limits,
-    memory: RequestMemory,
+    memory: Arc<RequestMemory>,
+    /// For the listeners of the controller: however busy clients keep a node, votes and heartbeats are read.
+    controller_memory: Arc<RequestMemory>,
     connections: Connections,
     shutdown: Shutdown,
     log_limiter: LogLimiter,
@@ -149,7 +151,8 @@ impl<E: Env> Server<E> {
         let shared = Arc::new(Shared {
             env: env.clone(),
             broker,
-            memory: RequestMemory::new(limits.queued_bytes_max),
+            memory: Arc::new(RequestMemory::new(limits.queued_bytes_max)),
+            controller_memory: Arc::new(RequestMemory::new(limits.queued_bytes_max)),
             connections: Connections::default(),
             limits,
             shutdown: Shutdown::default(),
@@ -208,7 +211,7 @@ async fn accept<E: Env>(
 fn accept_connection<E: Env>(shared: &Arc<Shared<E>>, listener: &ListenerInfo, conn: ConnOf<E>) {
     let peer = conn.peer();
     let (config, conns_max) = (&shared.broker.settings().config, shared.env.conns_max());
-    match shared.connections.acquire(peer.ip(), config, conns_max) {
+    match shared.connections.acquire(peer.ip(), listener.role, config, conns_max) {
         Ok(place) => {
             debug!(%peer, listener = %listener.name, "connected");
             shared.env.spawn("connection", serve(shared.clone(), listener.clone(), conn, place));

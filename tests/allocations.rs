@@ -201,13 +201,13 @@ fn absurd_counts_cost_no_memory() {
 }
 
 #[test]
-fn reading_records_costs_at_most_a_hundred_bytes_per_byte() {
+fn reading_a_record_allocates_nothing_for_its_headers() {
     let tiny = Header { key: Bytes::new(), value: None };
     let record = NewRecord { headers: vec![tiny; 10_000], ..NewRecord::default() };
     let batch = batch(Codec::None, 1, record);
     let (records, cost) = allocated(|| batch.records(1 << 20).collect::<Vec<_>>());
     assert_eq!(records.len(), 1);
-    assert!(cost.bytes < 100 * batch.size_bytes() as usize, "{cost:?}");
+    assert!(cost.bytes < 1024, "{cost:?}");
 }
 
 fn start_of(dir: &Path) -> StartupConfig {

@@ -45,8 +45,9 @@ enum Step {
 }
 
 impl<E: Env> Broker<E> {
-    /// Ends when all is said: with one directory there is nothing to choose.
-    pub async fn assign_directories(self: Arc<Self>) {
+    /// Ends when all is said: with one directory there is nothing to choose. `had_elr` says whether eligible leader
+    /// replicas were enabled at the registration, because that has decided whether a lost replica left the ISR.
+    pub async fn assign_directories(self: Arc<Self>, had_elr: bool) {
         if self.directories.len() == 1 && self.image().brokers.len() == 1 {
             return;
         }
@@ -57,7 +58,7 @@ impl<E: Env> Broker<E> {
             }
             // First, because a log may be opened in between.
             let has_unopened = self.partitions.has_unopened();
-            let (mut assignments, mut is_waiting) = self.unknown_directories();
+            let (mut assignments, mut is_waiting) = self.unknown_directories(had_elr);
             is_waiting |= has_unopened;
             let lost = self.lost_replicas().await;
             if !lost.is_empty() {
@@ -77,14 +78,14 @@ impl<E: Env> Broker<E> {
     }
 
     /// Replicas to tell of, and whether others have to wait.
-    fn unknown_directories(&self) -> (Assignments, bool) {
+    fn unknown_directories(&self, had_elr: bool) -> (Assignments, bool) {
         let image = self.image();
         let own: BTreeSet<DirectoryId> = self.directories.iter().map(|it| it.files.id()).collect();
         let (mut assignments, mut count, mut is_waiting) = (Assignments::new(), 0, false);
         for ((id, index), actual) in self.partitions.directories() {
             let topic = image.topic_by_id(id);
             let Some(partition) = topic.and_then(|topic| topic.partition(index)) else { continue };
-            match next_step(partition, self.node, actual, &own, image.elr_enabled()) {
+            match next_step(partition, self.node, actual, &own, had_elr) {
                 Step::Nothing => {}
                 Step::Assign if count < REPLICAS_MAX => {
                     count += 1;
@@ -130,7 +131,7 @@ fn next_step(
     node: NodeId,
     actual: DirectoryId,
     own: &BTreeSet<DirectoryId>,
-    elr_enabled: bool,
+    had_elr: bool,
 ) -> Step {
     let Some(known) = partition.directory_of(node) else { return Step::Nothing };
     if known == actual {
@@ -141,7 +142,7 @@ fn next_step(
     }
     // The loss took it out of the in-sync set; without eligible replicas only if it was not the last member. It may
     // be quick to join again.
-    let has_rejoined = (elr_enabled || partition.isr.len() > 1) && partition.isr.contains(&node);
+    let has_rejoined = (had_elr || partition.isr.len() > 1) && partition.isr.contains(&node);
     if has_rejoined || is_replaceable(partition, node) { Step::Assign } else { Step::Wait }
 }
 

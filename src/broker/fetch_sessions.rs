@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::env::Env;
+use crate::metadata::topic::NAME_LEN_MAX;
 use crate::partition::replication::FollowerId;
 use crate::partition::watch::{PartitionWatch, Watched};
 use crate::protocol::messages::fetch_request::FetchRequest;
@@ -27,6 +28,8 @@ use crate::types::{Instant, NodeId, Offset, TopicId};
 const IDLE_MAX: Duration = Duration::from_secs(120);
 /// The most partitions of a session. A client that adds more must start again with a full fetch.
 const PARTITIONS_MAX: usize = 100_000;
+/// The most partitions in the sessions of all consumers. Each takes about 200 bytes, whether it exists or not.
+const CONSUMER_PARTITIONS_MAX: usize = 5 * PARTITIONS_MAX;
 
 /// How a request names topics: by name up to version 12, by id from then on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,6 +72,12 @@ pub struct Reader {
     pub nearer: Vec<NodeId>,
 }
 
+impl Reader {
+    fn is_follower(&self) -> bool {
+        self.follower.is_some() && !self.is_unauthorized
+    }
+}
+
 /// Partitions are served in the order of their places. One that gets records moves to the end.
 pub type Place = u64;
 
@@ -80,6 +89,8 @@ pub struct FetchSession<E: Env> {
     partitions: BTreeMap<Place, Box<CachedPartition<E>>>,
     places: BTreeMap<TopicKey, BTreeMap<i32, Place>>,
     place_next: Place,
+    /// A request had a name that is too long for any topic. Such a session is not kept.
+    has_oversized_name: bool,
     /// The partitions that the next request reads.
     active: BTreeSet<Place>,
     /// Reports places.
@@ -124,6 +135,8 @@ struct Slot<E: Env> {
     /// The epoch that the next request must have.
     epoch: i32,
     used: Instant,
+    /// What counts towards `CONSUMER_PARTITIONS_MAX`.
+    consumer_partitions: usize,
     /// `None` while a request has it.
     session: Option<FetchSession<E>>,
 }
@@ -167,7 +180,12 @@ impl<E: Env> FetchSessionCache<E> {
         }
         (slot.epoch, slot.used) = (next_epoch(epoch), now);
         let session = slot.session.take().map(|session| session.changed_by(request, by_id));
-        let Some(mut session) = session.filter(|it| it.partitions.len() <= PARTITIONS_MAX) else {
+        let before = slot.consumer_partitions;
+        slot.consumer_partitions = session.as_ref().map_or(0, FetchSession::consumer_partitions);
+        let has_grown = slot.consumer_partitions > before;
+        let fits =
+            |it: &FetchSession<E>| it.is_bounded() && (!has_grown || self.has_room_for(0, now));
+        let Some(mut session) = session.filter(fits) else {
             self.slots.remove(&id);
             return Err(SessionError::IdNotFound);
         };
@@ -197,15 +215,30 @@ impl<E: Env> FetchSessionCache<E> {
     }
 
     fn open(&mut self, by_id: bool, session: FetchSession<E>, draw: u64, now: Instant) -> i32 {
-        if session.partitions.len() > PARTITIONS_MAX || !self.make_room(&session.reader, now) {
+        let consumer_partitions = session.consumer_partitions();
+        let fits = session.is_bounded() && self.has_room_for(consumer_partitions, now);
+        if !fits || !self.make_room(&session.reader, now) {
             return 0;
         }
         let mut id = (draw & 0x7fff_ffff) as i32;
         while id == 0 || self.slots.contains_key(&id) {
             id = id.wrapping_add(1) & i32::MAX;
         }
-        self.slots.insert(id, Slot { by_id, epoch: 1, used: now, session: Some(session) });
+        let session = Some(session);
+        self.slots.insert(id, Slot { by_id, epoch: 1, used: now, consumer_partitions, session });
         id
+    }
+
+    /// Whether consumers may have so many partitions more. If necessary, idle sessions are dropped.
+    fn has_room_for(&mut self, partitions: usize, now: Instant) -> bool {
+        let fits = |slots: &BTreeMap<i32, Slot<E>>| {
+            let cached: usize = slots.values().map(|slot| slot.consumer_partitions).sum();
+            cached + partitions <= CONSUMER_PARTITIONS_MAX
+        };
+        fits(&self.slots) || {
+            self.slots.retain(|_, slot| now.since(slot.used) <= IDLE_MAX);
+            fits(&self.slots)
+        }
     }
 
     /// As in Kafka, consumers cannot keep a follower from having a session.
@@ -213,7 +246,7 @@ impl<E: Env> FetchSessionCache<E> {
         if self.slots.len() < self.slots_max {
             return true;
         }
-        let is_follower = reader.follower.is_some() && !reader.is_unauthorized;
+        let is_follower = reader.is_follower();
         match self.slots.iter().min_by_key(|(_, slot)| slot.used) {
             Some((&id, oldest)) if is_follower || now.since(oldest.used) > IDLE_MAX => {
                 self.slots.remove(&id);
@@ -232,6 +265,7 @@ impl<E: Env> FetchSession<E> {
             partitions: BTreeMap::new(),
             places: BTreeMap::new(),
             place_next: 0,
+            has_oversized_name: false,
             active: BTreeSet::new(),
             watch: PartitionWatch::default(),
         }
@@ -244,6 +278,14 @@ impl<E: Env> FetchSession<E> {
 
     pub fn partition_count(&self) -> usize {
         self.partitions.len()
+    }
+
+    fn consumer_partitions(&self) -> usize {
+        if self.reader.is_follower() { 0 } else { self.partitions.len() }
+    }
+
+    fn is_bounded(&self) -> bool {
+        self.partitions.len() <= PARTITIONS_MAX && !self.has_oversized_name
     }
 
     /// The partitions that this request must read. Each needs a call of `on_read`.
@@ -295,6 +337,7 @@ impl<E: Env> FetchSession<E> {
             self.forget(&topic_key(&topic.topic, topic.topic_id), &topic.partitions);
         }
         for topic in request.topics {
+            self.has_oversized_name |= topic.topic.len() > NAME_LEN_MAX;
             let topic_key = topic_key(&topic.topic, topic.topic_id);
             for partition in topic.partitions {
                 self.set(RequestedPartition {
@@ -430,6 +473,34 @@ mod tests {
 
     fn full() -> PartitionOutcome {
         PartitionOutcome { has_records: true, ..quiet() }
+    }
+
+    #[test]
+    fn all_consumers_together_have_a_bounded_number_of_partitions() {
+        let (mut cache, all) = (Cache::new(10), Vec::from_iter(0..PARTITIONS_MAX as i32));
+        let open = |cache: &mut Cache, partitions: &[i32], follower, now| {
+            let mut session = cache.begin(request(0, 0, partitions), false, now).unwrap();
+            session.take_active(&Reader { follower, ..Reader::default() });
+            cache.finish(session, ID as u64, now).unwrap()
+        };
+        let small = open(&mut cache, &[0], None, NOW);
+        assert_ne!(open(&mut cache, &all[1..], None, NOW), 0);
+        for _ in 1..CONSUMER_PARTITIONS_MAX / PARTITIONS_MAX {
+            assert_ne!(open(&mut cache, &all, None, NOW), 0);
+        }
+        assert_eq!(open(&mut cache, &[0], None, NOW), 0);
+        let follower = FollowerId { replica: NodeId(2), broker_epoch: None };
+        assert_ne!(open(&mut cache, &all, Some(follower), NOW), 0);
+        let grown = cache.begin(request(small, 1, &[1]), false, NOW);
+        assert_eq!(grown.err(), Some(SessionError::IdNotFound));
+        assert_ne!(open(&mut cache, &all, None, NOW.after(2 * IDLE_MAX)), 0, "the others are idle");
+    }
+
+    #[test]
+    fn a_name_that_no_topic_can_have_is_not_kept() {
+        let (mut cache, mut long) = (opened(), request(ID, 1, &[0]));
+        long.topics[0].topic = Text::new(&"t".repeat(NAME_LEN_MAX + 1));
+        assert_eq!(cache.begin(long, false, NOW).err(), Some(SessionError::IdNotFound));
     }
 
     #[test]

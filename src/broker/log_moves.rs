@@ -358,8 +358,11 @@ impl<E: Env> Broker<E> {
         // A start would take another log of this name for the copy, and remove the marked log.
         for other in self.directories.iter().filter(|other| !std::ptr::eq(&***other, from)) {
             let path = other.files.log_path(name);
-            if self.env.disk().exists(&path)? {
-                return Err(MoveError::NameTaken(path));
+            match self.env.disk().exists(&path) {
+                Ok(true) => return Err(MoveError::NameTaken(path)),
+                // A dead disk must not prevent moves between the others.
+                Err(error) if other.flusher.offline().is_none() => return Err(error.into()),
+                Ok(false) | Err(_) => {}
             }
         }
         while self.copy_some(moving, copy).await? > 0 {}

@@ -110,9 +110,11 @@ pub async fn register<E: Env>(
     controller: &ControllerHandle<E>,
     registration: BrokerRegistrationRequest,
 ) -> Result<(BrokerEpoch, Offset), RegisterError> {
-    let deadline = env.clock().now().after(REGISTRATION_MAX);
+    let mut first_answer = None;
     loop {
         let (response, end) = ask(env, controller, registration.clone()).await?;
+        // Time without a controller does not count.
+        let deadline = first_answer.get_or_insert(env.clock().now()).after(REGISTRATION_MAX);
         match accepted(response.error_code) {
             Err(RegisterError::Refused(ErrorCode::DuplicateBrokerRegistration))
                 if env.clock().now() < deadline =>

@@ -134,7 +134,9 @@ impl<E: Env> Broker<E> {
             }
             // A round must not be cancelled: each partition that began a fetch needs its result.
             let pause = match self.leader_address(leader) {
-                Some(address) => self.fetch_round(&address, &mut session, &followed).await,
+                Some(address) => {
+                    self.fetch_round((leader, &address), &mut session, &followed).await
+                }
                 None => Some(METADATA_BACKOFF),
             };
             if let Some(pause) = pause {
@@ -173,6 +175,7 @@ impl<E: Env> Broker<E> {
     /// Builds the request for all partitions that can take records now.
     fn begin_round(
         &self,
+        leader: NodeId,
         session: &mut FollowerSession,
         followed: &Followed<E>,
     ) -> (FetchRequest, Fetching<E>) {
@@ -199,6 +202,14 @@ impl<E: Env> Broker<E> {
             // A replica that is in sync must remain so.
             let waits = must_wait && partition.is_throttled_on(self.node) && partition.is_behind();
             let begun = if waits { None } else { self.begin_fetch(&partition) };
+            let begun = begun.filter(|(fetch, _)| {
+                // The partition is about to move to another fetcher, which must not wait for the old leader.
+                let has_moved = fetch.leader != leader;
+                if has_moved {
+                    partition.on_replica_fetch_failed(fetch, Duration::ZERO);
+                }
+                !has_moved
+            });
             let Some((fetch, params)) = begun else {
                 // It may be ready again long before the others have news.
                 request.max_wait_ms = request.max_wait_ms.min(METADATA_BACKOFF.as_millis() as i32);
@@ -248,11 +259,11 @@ impl<E: Env> Broker<E> {
     /// Runs one round. Returns the pause before the next one, if there should be one.
     async fn fetch_round(
         self: &Arc<Self>,
-        leader: &Address,
+        (leader_id, leader): (NodeId, &Address),
         session: &mut FollowerSession,
         followed: &Followed<E>,
     ) -> Option<Duration> {
-        let (request, mut fetching) = self.begin_round(session, followed);
+        let (request, mut fetching) = self.begin_round(leader_id, session, followed);
         if session.is_empty() {
             session.reset();
             return Some(METADATA_BACKOFF);

@@ -108,24 +108,24 @@ pub struct JsonRecord<'a> {
     partition: u32,
     offset: i64,
     timestamp_ms: i64,
-    key: Option<JsonBytes<'a>>,
-    value: Option<JsonBytes<'a>>,
+    key: Option<JsonBytes>,
+    value: Option<JsonBytes>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    headers: Vec<(JsonBytes<'a>, Option<JsonBytes<'a>>)>,
+    headers: Vec<(JsonBytes, Option<JsonBytes>)>,
 }
 
 /// Text is a string. Other bytes are an object, so that they cannot be confused with text.
 #[derive(Serialize)]
 #[serde(untagged)]
-enum JsonBytes<'a> {
-    Text(&'a str),
+enum JsonBytes {
+    Text(String),
     Binary { base64: String },
 }
 
-impl<'a> JsonBytes<'a> {
-    fn new(bytes: &'a [u8]) -> JsonBytes<'a> {
+impl JsonBytes {
+    fn new(bytes: &[u8]) -> JsonBytes {
         match std::str::from_utf8(bytes) {
-            Ok(text) => JsonBytes::Text(text),
+            Ok(text) => JsonBytes::Text(text.to_owned()),
             Err(_) => JsonBytes::Binary { base64: base64(bytes) },
         }
     }
@@ -184,7 +184,7 @@ mod tests {
             record: Record {
                 key: key.map(Bytes::from_static),
                 value: Some(Bytes::from_static(b"v")),
-                headers: vec![header],
+                headers: vec![header].into(),
                 ..Record::default()
             },
         }

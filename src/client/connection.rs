@@ -67,9 +67,11 @@ impl<E: Env> Connection<E> {
                     continue;
                 }
             };
+            // An address that swallows packets must leave time for the others.
+            let limit = options.request_timeout() / addresses.len().max(1) as u32;
             for address in addresses {
                 let connecting = env.net().connect(address);
-                match env.clock().timeout(options.request_timeout(), connecting).await {
+                match env.clock().timeout(limit, connecting).await {
                     Ok(Ok(conn)) => return Connection::open(env, conn, options).await,
                     Ok(Err(error)) => last = error,
                     Err(_) => last = io::ErrorKind::TimedOut.into(),

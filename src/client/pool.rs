@@ -87,10 +87,11 @@ impl<E: Env> ConnectionPool<E> {
         }
     }
 
-    /// Fails the calls that wait for this address. To be called when the process there is known to be gone:
-    /// a machine that lost its power has closed no connection, so they would wait until their limit.
+    /// Fails the calls that wait for this address, and closes its idle connections. To be called when the process
+    /// there is known to be gone: a machine that lost its power has closed nothing, so calls would wait until their
+    /// limit.
     pub fn abort_calls(&self, to: &Address) {
-        for (_, slot) in self.slots().iter().filter(|((address, _), _)| address == to) {
+        for (_, slot) in self.slots().extract_if(.., |(address, _), _| address == to) {
             slot.aborted.notify_waiters();
         }
     }

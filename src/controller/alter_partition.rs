@@ -7,11 +7,14 @@
 //! remove one replica while another one is offline.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::controller::context::Context;
 use crate::controller::elections::{BrokerPresence, TopicElections};
 use crate::controller::partition_change::Target;
-use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
+use crate::controller::request::{
+    ControllerError, ControllerRequest, ControllerResult, URGENT_ATTEMPT_MAX,
+};
 use crate::controller::sessions::Presence;
 use crate::metadata::apply::NO_LEADER_CHANGE;
 use crate::metadata::topic::{LeaderRecoveryState, PartitionRegistration, Topic};
@@ -33,6 +36,8 @@ mod tests;
 const ANY_EPOCH: i64 = -1;
 
 impl ControllerRequest for AlterPartitionRequest {
+    const FIRST_ATTEMPT_MAX: Duration = URGENT_ATTEMPT_MAX;
+
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<AlterPartitionResponse> {
         let &AlterPartitionRequest { broker_id, broker_epoch, .. } = self;
         let registered = context.image.broker(NodeId(broker_id)).map(|broker| broker.epoch.0);

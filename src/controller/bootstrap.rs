@@ -55,11 +55,16 @@ pub fn activation_records(
         };
         records.push(minimum.into());
     }
-    if level.is_some_and(MetadataVersion::has_transactions) {
-        let name = Some(Text::new("Bootstrap records"));
-        records.insert(0, BeginTransactionRecord { name }.into());
-        records.push(EndTransactionRecord::default().into());
+    match level.is_some_and(MetadataVersion::has_transactions) {
+        true => in_transaction("Bootstrap records", records),
+        false => records,
     }
+}
+
+/// The records as one metadata transaction (KIP-868): in several batches, too, all count or none.
+pub fn in_transaction(name: &str, mut records: Vec<MetadataRecord>) -> Vec<MetadataRecord> {
+    records.insert(0, BeginTransactionRecord { name: Some(Text::new(name)) }.into());
+    records.push(EndTransactionRecord::default().into());
     records
 }
 

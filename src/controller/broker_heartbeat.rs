@@ -7,9 +7,13 @@
 //! A broker stops in two steps. First other brokers take over its partitions, while it still serves. When
 //! they have read the change, the broker is fenced, and may stop.
 
+use std::time::Duration;
+
 use crate::controller::context::Context;
 use crate::controller::elections::{BrokerPresence, is_active};
-use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
+use crate::controller::request::{
+    ControllerError, ControllerRequest, ControllerResult, URGENT_ATTEMPT_MAX,
+};
 use crate::controller::sessions::{Heartbeat, Presence};
 use crate::metadata::image::{BrokerRegistration, MetadataImage};
 use crate::protocol::error::ErrorCode;
@@ -44,6 +48,8 @@ enum Step {
 }
 
 impl ControllerRequest for BrokerHeartbeatRequest {
+    const FIRST_ATTEMPT_MAX: Duration = URGENT_ATTEMPT_MAX;
+
     fn heartbeat(&self) -> Option<Heartbeat> {
         Some(Heartbeat {
             broker: NodeId(self.broker_id),

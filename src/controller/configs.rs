@@ -11,11 +11,13 @@ use std::collections::BTreeSet;
 use crate::config::alter::{self, Changes, ListEdit, ResourceType, edit_list};
 use crate::config::layers::Layers;
 use crate::controller::api_error::ApiError;
+use crate::controller::bootstrap;
 use crate::controller::context::{Context, owned_overrides};
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::topics::{BATCH_RECORDS_MAX, check_name};
 use crate::metadata::apply::NO_LEADER_CHANGE;
 use crate::metadata::image::{ConfigResource, MetadataImage};
+use crate::metadata::record::MetadataVersion;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::alter_configs_request::AlterConfigsRequest;
@@ -72,6 +74,12 @@ impl ControllerRequest for IncrementalAlterConfigsRequest {
         }
         records.extend(restored_candidates(context.image, &records));
         records.extend(new_epochs(context.image, &records));
+        if records.len() > BATCH_RECORDS_MAX
+            && MetadataVersion::of(context.image).has_transactions()
+        {
+            // Otherwise the next controller could have the new option without all new epochs.
+            records = bootstrap::in_transaction("Altered configuration", records);
+        }
         if self.validate_only {
             records.clear();
         }

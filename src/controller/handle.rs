@@ -71,10 +71,11 @@ impl<E: Env> ControllerHandle<E> {
     async fn submit<R: ControllerRequest>(&self, request: Arc<R>) -> Committed<R> {
         let clock = self.env.clock();
         let deadline = clock.now().after(request.timeout());
+        let mut attempt_max = R::FIRST_ATTEMPT_MAX;
         loop {
             let attempt = match self.quorum.is_leader() {
                 true => self.decide(request.clone(), deadline).await,
-                false => self.forward(&*request, deadline).await,
+                false => self.forward(&*request, deadline, &mut attempt_max).await,
             };
             match attempt {
                 Err(ControllerError::NotController) if clock.now() < deadline => {
@@ -110,10 +111,16 @@ impl<E: Env> ControllerHandle<E> {
 
     /// Forwards the request to the controller on another node. If the connection breaks, the outcome is
     /// unknown, and the request is sent again, as Kafka's brokers do.
-    async fn forward<R: ControllerRequest>(&self, request: &R, deadline: Instant) -> Committed<R> {
+    async fn forward<R: ControllerRequest>(
+        &self,
+        request: &R,
+        deadline: Instant,
+        attempt_max: &mut Duration,
+    ) -> Committed<R> {
         let (leader, address) = self.quorum.other_leader().ok_or(ControllerError::NotController)?;
         let address = address.ok_or(ControllerError::NotController)?;
-        let limit = deadline.since(self.env.clock().now());
+        let left = deadline.since(self.env.clock().now());
+        let limit = left.min(*attempt_max);
         let answer = tokio::select! {
             biased;
             answer = self.quorum.pool().call(&address, R::NAME, request, limit) => answer,
@@ -130,6 +137,10 @@ impl<E: Env> ControllerHandle<E> {
                     Some(error) => Err(error),
                     None => Ok((response, Offset(header.metadata_end.max(0)))),
                 }
+            }
+            Err(CallError::TimedOut { .. }) if limit < left => {
+                *attempt_max *= 2;
+                Err(ControllerError::NotController)
             }
             Err(CallError::TimedOut { api, .. }) => Err(ControllerError::TimedOut { api }),
             Err(_) => Err(ControllerError::NotController),

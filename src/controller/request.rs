@@ -20,7 +20,14 @@ use crate::types::{Instant, Offset};
 /// For requests that carry no timeout of their own.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The first attempt of requests that the cluster depends on: a third of a broker's default session.
+pub const URGENT_ATTEMPT_MAX: Duration = Duration::from_secs(3);
+
 pub trait ControllerRequest: Request + Sized + Send + Sync + 'static {
+    /// After so long without a response the connection may be dead, and the request is sent on a new one. Each
+    /// further attempt waits twice as long.
+    const FIRST_ATTEMPT_MAX: Duration = Duration::MAX;
+
     /// How long the sender waits. In Kafka zero means that the request times out at once.
     fn timeout(&self) -> Duration {
         TIMEOUT

@@ -24,6 +24,7 @@ use crate::controller::partitions::{self, PartitionAssignment};
 use crate::controller::placement::ReplicaPlacer;
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
 use crate::metadata::image::{ConfigResource, MetadataImage};
+use crate::metadata::topic::NAME_LEN_MAX;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::config_record::ConfigRecord;
@@ -46,7 +47,6 @@ mod tests;
 /// The most records in one atomic batch.
 pub const BATCH_RECORDS_MAX: usize = 10_000;
 const PARTITIONS_PER_REQUEST_MAX: i64 = 10_000;
-const NAME_LEN_MAX: usize = 249;
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
 impl ControllerRequest for CreateTopicsRequest {

@@ -23,6 +23,7 @@ pub mod disk;
 mod files;
 pub mod lock;
 pub mod net;
+mod resolver;
 mod send;
 
 #[cfg(not(target_os = "linux"))]
@@ -69,7 +70,7 @@ impl TokioEnv {
             conns_max,
             work: WorkerThreads::new("ottla-work", runtime.metrics().num_workers()),
             clock: TokioClock::start(),
-            net: TokioNet,
+            net: TokioNet::default(),
             disk: TokioDisk::new(runtime.clone(), files_max),
             runtime,
         }))

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use crate::metadata::map::CowMap;
 use crate::types::{DirectoryId, LeaderEpoch, NodeId, TopicId};
 
+/// The longest name of a topic, in characters.
+pub const NAME_LEN_MAX: usize = 249;
+
 /// How many partitions before a changed one are searched for an equal registration.
 const NEIGHBOURS_COMPARED: usize = 32;
 

@@ -20,10 +20,11 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use super::Shared;
 use super::close_reason::CloseReason;
 use super::incoming::IncomingFrame;
-use super::memory::{MemoryPermit, Purpose};
+use super::memory::{MemoryPermit, Purpose, RequestMemory};
 use super::offloaded::run_offloaded;
 use crate::api::table::Class;
 use crate::api::{self, ClientInfo, EncodedResponse, Response, Stage};
+use crate::config::listener::ListenerRole;
 use crate::env::clock::{Clock, Elapsed};
 use crate::env::disk::File;
 use crate::env::net::Conn;
@@ -45,8 +46,7 @@ const READ_STALL_MAX: Duration = Duration::from_secs(60);
 pub const READ_STALL_BYTES: usize = 4 << 10;
 /// A peer that holds memory while others wait for some must send at least this much a second.
 const CONTENDED_BYTES_PER_SEC_MIN: u64 = 64 << 10;
-/// When responses that were not read yet fill their memory pool, a peer that reads nothing for this long
-/// is disconnected.
+/// A peer that holds memory while others wait for some is disconnected if it reads nothing for this long.
 const CONTENDED_STALL_MAX: Duration = Duration::from_secs(2);
 /// Smaller responses are not counted in the memory pool.
 const RESPONSE_BYTES_UNCOUNTED: u64 = 16 << 10;
@@ -68,6 +68,7 @@ type PendingPermit = Pin<Box<dyn Future<Output = MemoryPermit> + Send>>;
 pub struct Connection<E: Env> {
     shared: Arc<Shared<E>>,
     client: Arc<ClientInfo>,
+    memory: Arc<RequestMemory>,
     reader: ReaderOf<E>,
     writer: WriterOf<E>,
     buffer: BytesMut,
@@ -103,6 +104,23 @@ struct Progress {
     bytes: usize,
 }
 
+/// What a connection keeps from others while it writes.
+#[derive(Clone, Copy)]
+struct HeldMemory {
+    for_large_request: bool,
+    /// Memory goes to the first in the queue, also if that one is busy writing.
+    is_queued: bool,
+    for_responses: bool,
+}
+
+impl HeldMemory {
+    fn is_wanted(self, memory: &RequestMemory) -> bool {
+        let others_wait = memory.large_waiters() > usize::from(self.is_queued);
+        (self.for_responses && !memory.has_response_room())
+            || ((self.for_large_request || self.is_queued) && others_wait)
+    }
+}
+
 enum Event {
     Read(io::Result<usize>),
     MemoryReserved(MemoryPermit),
@@ -114,9 +132,14 @@ enum Event {
 impl<E: Env> Connection<E> {
     pub fn new(shared: Arc<Shared<E>>, conn: ConnOf<E>, client: Arc<ClientInfo>) -> Connection<E> {
         let (reader, writer) = conn.split();
+        let memory = match client.listener.role {
+            ListenerRole::Controller => shared.controller_memory.clone(),
+            ListenerRole::Client | ListenerRole::InterBroker => shared.memory.clone(),
+        };
         Connection {
             shared,
             client,
+            memory,
             reader,
             writer,
             buffer: BytesMut::new(),
@@ -152,9 +175,8 @@ impl<E: Env> Connection<E> {
             let waits_for = self.start_requests().await?;
             self.write_responses().await?;
             let busy = !self.in_flight.is_empty();
-            if shared.shutdown.is_set()
-                && self.in_flight.iter().all(|request| request.class.is_long_poll())
-            {
+            let stopping = shared.shutdown.is_set();
+            if stopping && !self.owes_response() {
                 return Err(CloseReason::Shutdown);
             }
             match waits_for {
@@ -164,7 +186,8 @@ impl<E: Env> Connection<E> {
                 }
                 _ => {}
             }
-            match self.next_event(waits_for, idle_timer.as_mut(), shutdown.as_mut()).await {
+            match self.next_event(waits_for, stopping, idle_timer.as_mut(), shutdown.as_mut()).await
+            {
                 Event::Read(Ok(0)) => self.peer_finished = true,
                 Event::Read(Err(error)) => return Err(error.into()),
                 Event::Read(Ok(count)) => {
@@ -184,8 +207,9 @@ impl<E: Env> Connection<E> {
                 Event::Shutdown => {}
                 Event::IdleTimer => {
                     let now = clock.now();
-                    // The peer waits for the broker, so it is not idle.
-                    if busy || self.pending_permit.is_some() {
+                    // The peer waits for the broker, so it is not idle. After a close it may be gone.
+                    let waits = if self.peer_finished { self.owes_response() } else { busy };
+                    if waits || self.pending_permit.is_some() {
                         active = now;
                     }
                     let idle = now.since(active);
@@ -206,6 +230,11 @@ impl<E: Env> Connection<E> {
         }
     }
 
+    /// The client chose how long a long poll waits. Every other response is our task.
+    fn owes_response(&self) -> bool {
+        self.in_flight.iter().any(|request| !request.class.is_long_poll())
+    }
+
     fn peer_closed(&self) -> CloseReason {
         if self.buffer.is_empty() {
             CloseReason::PeerClosed
@@ -224,16 +253,14 @@ impl<E: Env> Connection<E> {
         let is_next = reached.frames > before.frames;
         let bytes = if is_next { usize::MAX } else { reached.bytes.saturating_sub(before.bytes) };
         let time = now.since(before.at);
-        // The client chose how long a long poll waits. Every other response is our task.
-        let owed = self.in_flight.iter().any(|request| !request.class.is_long_poll());
-        if self.pending_permit.is_none() && !owed {
+        if !self.owes_response() {
             let waiting = self.in_flight.iter().map(|request| &request.permit);
             let is_wanted = self.permit.iter().chain(waiting).any(MemoryPermit::has_waiters);
             if is_wanted && (bytes as u64) < CONTENDED_BYTES_PER_SEC_MIN * time.as_secs() {
                 return Err(CloseReason::TooSlow(time));
             }
             let is_within = !self.buffer.is_empty() && self.in_flight.is_empty();
-            if is_within && bytes < READ_STALL_BYTES {
+            if is_within && self.pending_permit.is_none() && bytes < READ_STALL_BYTES {
                 let is_over = time >= READ_STALL_MAX;
                 return if is_over { Err(CloseReason::ReadStalled(time)) } else { Ok(()) };
             }
@@ -254,10 +281,10 @@ impl<E: Env> Connection<E> {
     async fn next_event(
         &mut self,
         waits_for: WaitsFor,
+        stopping: bool,
         idle_timer: Pin<&mut (impl Future<Output = ()> + Send)>,
         shutdown: Pin<&mut (impl Future<Output = ()> + Send)>,
     ) -> Event {
-        let stopping = self.shared.shutdown.is_set();
         let (in_flight, pending_permit) = (&mut self.in_flight, &mut self.pending_permit);
         let busy = !in_flight.is_empty();
         let buffer = &mut self.buffer;
@@ -317,11 +344,11 @@ impl<E: Env> Connection<E> {
 
     /// Whether the frame has the memory that it needs. If not, this puts it in the queue.
     fn reserve_memory(&mut self, purpose: Purpose, bytes: usize) -> bool {
-        if self.shared.memory.try_reserve(purpose, &mut self.permit, bytes) {
+        if self.memory.try_reserve(purpose, &mut self.permit, bytes) {
             return true;
         }
-        let (shared, permit) = (self.shared.clone(), self.permit.take());
-        let raise = async move { shared.memory.reserve(purpose, permit, bytes).await };
+        let (memory, permit) = (self.memory.clone(), self.permit.take());
+        let raise = async move { memory.reserve(purpose, permit, bytes).await };
         self.pending_permit = Some(Box::pin(raise));
         false
     }
@@ -340,7 +367,8 @@ impl<E: Env> Connection<E> {
         let (broker, client) = (self.shared.broker.clone(), self.client.clone());
         match api::handle(broker, client, frame) {
             Stage::Submitted(response) if is_expensive => {
-                Stage::Submitted(Box::pin(run_offloaded(self.shared.clone(), response)))
+                let (env, memory) = (self.shared.env.clone(), self.memory.clone());
+                Stage::Submitted(Box::pin(run_offloaded(env, memory, response)))
             }
             stage => stage,
         }
@@ -376,7 +404,7 @@ impl<E: Env> Connection<E> {
         let in_files: u64 = response.file_slices.iter().map(|slice| slice.len).sum();
         let in_memory = response.encoded.len - in_files;
         if in_memory > RESPONSE_BYTES_UNCOUNTED {
-            self.unsent_permits.extend(self.shared.memory.reserve_response(in_memory as usize));
+            self.unsent_permits.extend(self.memory.reserve_response(in_memory as usize));
         }
         let mut file_slices = response.file_slices.into_iter();
         let (mut copied, mut in_parts) = (0, false);
@@ -414,12 +442,21 @@ impl<E: Env> Connection<E> {
         Ok(())
     }
 
+    fn held_memory(&self) -> HeldMemory {
+        let mut permits = self.permit.iter().chain(self.in_flight.iter().map(|it| &it.permit));
+        HeldMemory {
+            for_large_request: permits.any(|permit| self.memory.is_large(permit)),
+            is_queued: self.pending_permit.is_some(),
+            for_responses: !self.unsent_permits.is_empty(),
+        }
+    }
+
     async fn write_file_slice(&mut self, slice: api::FileSlice<E>) -> Result<(), CloseReason> {
-        let shared = self.shared.clone();
+        let (env, held) = (&self.shared.env, self.held_memory());
         let (mut at, end) = (slice.at, slice.at + slice.len);
         while at < end {
-            let sending = shared.env.send_file(&mut self.writer, &slice.file, at, end - at);
-            at += until_stalled(&shared, !self.unsent_permits.is_empty(), sending).await?;
+            let sending = env.send_file(&mut self.writer, &slice.file, at, end - at);
+            at += until_stalled(env, &self.memory, held, sending).await?;
         }
         Ok(())
     }
@@ -440,8 +477,9 @@ impl<E: Env> Connection<E> {
     }
 
     async fn write_some(&mut self, slices: &VecDeque<Bytes>) -> Result<usize, CloseReason> {
+        let held = self.held_memory();
         let writing = poll_fn(|cx| poll_write(Pin::new(&mut self.writer), slices, cx));
-        match until_stalled(&self.shared, !self.unsent_permits.is_empty(), writing).await? {
+        match until_stalled(&self.shared.env, &self.memory, held, writing).await? {
             0 => Err(io::Error::from(io::ErrorKind::WriteZero).into()),
             written => Ok(written),
         }
@@ -467,18 +505,19 @@ fn poll_write(
 /// Waits until the peer has read some bytes. Closes the connection if the peer reads nothing for long, and
 /// earlier if others wait for its memory.
 async fn until_stalled<E: Env, T: Send>(
-    shared: &Shared<E>,
-    holds_memory: bool,
+    env: &E,
+    memory: &RequestMemory,
+    held: HeldMemory,
     writing: impl Future<Output = io::Result<T>> + Send,
 ) -> Result<T, CloseReason> {
     let mut writing = pin!(writing);
     let mut stalled = Duration::ZERO;
     while stalled < WRITE_STALL_MAX {
-        match shared.env.clock().timeout(CONTENDED_STALL_MAX, writing.as_mut()).await {
+        match env.clock().timeout(CONTENDED_STALL_MAX, writing.as_mut()).await {
             Ok(written) => return Ok(written?),
             Err(Elapsed) => stalled += CONTENDED_STALL_MAX,
         }
-        if holds_memory && !shared.memory.has_response_room() {
+        if held.is_wanted(memory) {
             return Err(CloseReason::TooSlow(stalled));
         }
     }

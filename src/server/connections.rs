@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use crate::config::broker::BrokerConfig;
+use crate::config::listener::ListenerRole;
 
 /// Counts open connections; clones share the count.
 #[derive(Clone, Default)]
@@ -44,10 +45,11 @@ pub enum TooManyConnections {
 
 impl Connections {
     /// Counts one more connection, if the current options (`max.connections` and the like) and the limit of
-    /// open files allow it.
+    /// open files allow it. Clients that take all of `max.connections` do not lock out the quorum.
     pub fn acquire(
         &self,
         ip: IpAddr,
+        role: ListenerRole,
         config: &BrokerConfig,
         conns_max: usize,
     ) -> Result<ConnectionSlot, TooManyConnections> {
@@ -55,17 +57,17 @@ impl Connections {
         let per_ip_max = overrides.get(&ip).copied().unwrap_or(config.max_connections_per_ip);
         let per_ip_max = per_ip_max.max(0) as usize;
         let mut open = self.shared.open();
-        if open.total >= config.max_connections.max(0) as usize {
+        if role != ListenerRole::Controller && open.total >= config.max_connections.max(0) as usize
+        {
             return Err(TooManyConnections::Total(open.total));
         }
         if open.total >= conns_max {
             return Err(TooManyConnections::Descriptors(open.total));
         }
-        let from_ip = open.per_ip.entry(ip).or_default();
-        if *from_ip >= per_ip_max {
+        if open.per_ip.get(&ip).copied().unwrap_or(0) >= per_ip_max {
             return Err(TooManyConnections::PerIp(per_ip_max));
         }
-        *from_ip += 1;
+        *open.per_ip.entry(ip).or_default() += 1;
         open.total += 1;
         Ok(ConnectionSlot { connections: self.clone(), ip })
     }
@@ -108,6 +110,7 @@ impl Drop for ConnectionSlot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::listener::ListenerRole::{Client, Controller};
     use crate::config::value::ConnectionLimits;
 
     fn config() -> BrokerConfig {
@@ -124,11 +127,22 @@ mod tests {
     fn holds_each_address_to_its_limit() {
         let (connections, config) = (Connections::default(), config());
         let ip = IpAddr::from([10, 0, 0, 1]);
-        let first = connections.acquire(ip, &config, 8).unwrap();
-        let _second = connections.acquire(ip, &config, 8).unwrap();
-        assert_eq!(connections.acquire(ip, &config, 8).err(), Some(TooManyConnections::PerIp(2)));
+        let first = connections.acquire(ip, Client, &config, 8).unwrap();
+        let _second = connections.acquire(ip, Client, &config, 8).unwrap();
+        assert_eq!(
+            connections.acquire(ip, Client, &config, 8).err(),
+            Some(TooManyConnections::PerIp(2))
+        );
         drop(first);
-        assert!(connections.acquire(ip, &config, 8).is_ok());
+        assert!(connections.acquire(ip, Client, &config, 8).is_ok());
+    }
+
+    #[test]
+    fn a_refused_address_is_not_remembered() {
+        let connections = Connections::default();
+        let config = BrokerConfig { max_connections_per_ip: 0, ..config() };
+        assert!(connections.acquire(IpAddr::from([10, 0, 0, 1]), Client, &config, 8).is_err());
+        assert!(connections.shared.open().per_ip.is_empty());
     }
 
     #[test]
@@ -136,17 +150,21 @@ mod tests {
         let (connections, config) = (Connections::default(), config());
         let favoured = IpAddr::from([10, 0, 0, 9]);
         let _three: Vec<_> =
-            (0..3).map(|_| connections.acquire(favoured, &config, 8).unwrap()).collect();
-        let _fourth = connections.acquire(IpAddr::from([10, 0, 0, 1]), &config, 8).unwrap();
+            (0..3).map(|_| connections.acquire(favoured, Client, &config, 8).unwrap()).collect();
+        let _fourth = connections.acquire(IpAddr::from([10, 0, 0, 1]), Client, &config, 8).unwrap();
         assert_eq!(
-            connections.acquire(IpAddr::from([10, 0, 0, 2]), &config, 8).err(),
+            connections.acquire(IpAddr::from([10, 0, 0, 2]), Client, &config, 8).err(),
             Some(TooManyConnections::Total(4))
         );
         let ip = IpAddr::from([10, 0, 0, 2]);
-        assert_eq!(connections.acquire(ip, &config, 4).err(), Some(TooManyConnections::Total(4)));
+        assert_eq!(
+            connections.acquire(ip, Client, &config, 4).err(),
+            Some(TooManyConnections::Total(4))
+        );
+        assert!(connections.acquire(ip, Controller, &config, 8).is_ok());
         let config = BrokerConfig { max_connections: 9, ..config };
         assert_eq!(
-            connections.acquire(ip, &config, 4).err(),
+            connections.acquire(ip, Client, &config, 4).err(),
             Some(TooManyConnections::Descriptors(4))
         );
     }

@@ -50,15 +50,16 @@ impl IncomingFrame {
     /// arrives, that is at most four times what has arrived: a size that was only announced reserves nothing,
     /// and the first bytes fit into the buffer that every connection has.
     pub fn memory_needed(&self) -> (Purpose, usize) {
+        let large = if self.class == Class::Append { Purpose::Records } else { Purpose::Large };
         if !self.is_whole() {
             let ahead = if self.arrived < SMALL_BYTES_MAX { 0 } else { 4 * self.arrived };
-            return (Purpose::Large, ahead.min(self.size));
+            return (large, ahead.min(self.size));
         }
         // Records stay in the frame; anything else takes memory when it is decoded.
         let decoded_bytes =
             if self.class == Class::Append { 0 } else { decoded_bytes_max(self.size) };
         match self.size + decoded_bytes {
-            bytes if bytes > SMALL_BYTES_MAX => (Purpose::Large, bytes),
+            bytes if bytes > SMALL_BYTES_MAX => (large, bytes),
             bytes if self.class.is_long_poll() => (Purpose::LongPoll, bytes),
             bytes => (Purpose::Small, bytes),
         }
@@ -67,8 +68,7 @@ impl IncomingFrame {
     /// Whether the response may need much time or memory.
     pub fn is_expensive(&self) -> bool {
         let (purpose, _) = self.memory_needed();
-        let is_large = purpose == Purpose::Large && self.class != Class::Append;
-        self.is_whole() && (is_large || self.class == Class::Listing)
+        self.is_whole() && (purpose == Purpose::Large || self.class == Class::Listing)
     }
 
     /// Whether the frame is large. A large frame gets a buffer of its own, and is read only up to its end.

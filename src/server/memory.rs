@@ -25,6 +25,8 @@ pub enum Purpose {
     LongPoll,
     /// Requests that need more, also while they arrive.
     Large,
+    /// Large Produce requests. They share the pool of `Large`.
+    Records,
 }
 
 pub struct RequestMemory {
@@ -37,6 +39,9 @@ pub struct RequestMemory {
     /// all connections have incomplete frames, one of them can still read its frame to the end, and then
     /// the next.
     overdraft: Arc<Semaphore>,
+    /// The same for Produce requests. They keep their memory until followers have fetched, so a large Fetch
+    /// must never depend on them.
+    records_overdraft: Arc<Semaphore>,
     long_requests: Semaphore,
 }
 
@@ -70,6 +75,7 @@ impl RequestMemory {
             large: part(3),
             response: part(2),
             overdraft: Arc::new(Semaphore::new(1)),
+            records_overdraft: Arc::new(Semaphore::new(1)),
             long_requests: Semaphore::new(LONG_REQUESTS_MAX),
         }
     }
@@ -78,7 +84,7 @@ impl RequestMemory {
         match purpose {
             Purpose::Small => &self.small,
             Purpose::LongPoll => &self.long_poll,
-            Purpose::Large => &self.large,
+            Purpose::Large | Purpose::Records => &self.large,
         }
     }
 
@@ -111,10 +117,13 @@ impl RequestMemory {
         let units = part.missing_units(held.as_ref(), bytes).unwrap_or(0);
         let _waiting = WaiterCount::enter(&part.waiting);
         let free = part.free.clone().acquire_many_owned(units);
+        let may_overdraw = matches!(purpose, Purpose::Large | Purpose::Records);
+        let overdraft =
+            if purpose == Purpose::Records { &self.records_overdraft } else { &self.overdraft };
         tokio::select! {
             biased;
             permit = free => part.add(held, permit.expect(NEVER_CLOSED)),
-            beyond = self.overdraft.clone().acquire_owned(), if purpose == Purpose::Large => {
+            beyond = overdraft.clone().acquire_owned(), if may_overdraw => {
                 let none = part.free.clone().try_acquire_many_owned(0).expect("nothing is always free");
                 MemoryPermit { overdraft: Some(beyond.expect(NEVER_CLOSED)), ..part.add(held, none) }
             }
@@ -135,6 +144,15 @@ impl RequestMemory {
         let turn = self.long_requests.acquire().await.expect(NEVER_CLOSED);
         drop(self.response.free.acquire().await.expect(NEVER_CLOSED));
         turn
+    }
+
+    /// How many large requests wait for memory.
+    pub fn large_waiters(&self) -> usize {
+        self.large.waiting.load(Ordering::Relaxed)
+    }
+
+    pub fn is_large(&self, permit: &MemoryPermit) -> bool {
+        Arc::ptr_eq(&permit.waiting, &self.large.waiting)
     }
 
     pub fn has_response_room(&self) -> bool {

@@ -211,7 +211,7 @@ async fn start_on<E: Env>(
             .await?;
     let Started { controller: handle, metadata: published, publisher, mut updates, quorum, .. } =
         started;
-    let heartbeat_interval = registration::heartbeat_interval(&config);
+    let interval = registration::heartbeat_interval(&config);
     let parts = BrokerDeps {
         layers,
         config,
@@ -245,13 +245,13 @@ async fn start_on<E: Env>(
         if !published.wait_until_published(at).await {
             return Err(RunError::Unpublished);
         }
+        let had_elr = broker.image().elr_enabled();
         registration::unfence(&broker, &registration).await?;
         server.accept(for_clients);
-        let heartbeats =
-            registration::send_heartbeats(broker.clone(), heartbeat_interval, registration);
+        let heartbeats = registration::send_heartbeats(broker.clone(), interval, registration);
         broker.track_task(env.spawn("heartbeats", heartbeats));
         broker.resume_moves(unfinished_moves);
-        let assigning = broker.clone().assign_directories();
+        let assigning = broker.clone().assign_directories(had_elr);
         broker.track_task(env.spawn("assign-directories", assigning));
     } else {
         broker.start(None, updates, publisher, disks.logs);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-use super::Shared;
+use super::memory::RequestMemory;
 use crate::api::{Response, ResponseFuture};
 use crate::env::Env;
 
@@ -24,7 +24,8 @@ impl Wake for Woken {
 
 /// Polls `response` in `Env::offload`, when there is memory for its result.
 pub async fn run_offloaded<E: Env>(
-    shared: Arc<Shared<E>>,
+    env: E,
+    memory: Arc<RequestMemory>,
     mut response: ResponseFuture<E>,
 ) -> Response<E> {
     loop {
@@ -36,8 +37,8 @@ pub async fn run_offloaded<E: Env>(
             (response, polled)
         };
         let (unfinished, polled) = {
-            let _turn = shared.memory.begin_long_request().await;
-            shared.env.offload(step).await
+            let _turn = memory.begin_long_request().await;
+            env.offload(step).await
         };
         match polled {
             Poll::Ready(answer) => return answer,

@@ -432,3 +432,4 @@ mod broker_tasks;
 mod cluster;
 mod compaction;
 mod log_dirs;
+mod memory;

@@ -148,8 +148,8 @@ pub fn saw(start: Offset, batches: &[Batch]) -> Value {
             layout.extend(batch.timestamp_ms_of(&record).to_be_bytes());
             put_bytes(&mut layout, record.key.as_ref());
             put_bytes(&mut layout, record.value.as_ref());
-            layout.extend((record.headers.len() as i32).to_be_bytes());
-            for header in &record.headers {
+            layout.extend((record.headers.iter().len() as i32).to_be_bytes());
+            for header in record.headers.iter() {
                 put_bytes(&mut layout, Some(&header.key));
                 put_bytes(&mut layout, header.value.as_ref());
             }

@@ -101,7 +101,7 @@ pub fn hash_records(batch: &Batch, from: Offset) -> RecordHashes {
             continue;
         }
         base.get_or_insert(offset.0);
-        let (value, headers) = (record.value.as_ref(), &record.headers[..]);
+        let (value, headers) = (record.value.as_ref(), &record.headers.to_vec()[..]);
         let timestamp_ms = match append_ms {
             None => batch.header().timestamp_ms_of(&record),
             Some(_) => stated_ms(value, headers).unwrap_or_default(),

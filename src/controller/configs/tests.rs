@@ -266,3 +266,23 @@ fn changes_that_no_record_or_no_batch_can_hold_are_refused() {
     let refused = alter(&mut controller, &[(BROKER, &broker, &changes)]);
     assert_eq!(refused[0].0, ErrorCode::PolicyViolation.code());
 }
+
+#[test]
+fn new_epochs_that_need_several_batches_are_one_transaction() {
+    use MetadataRecord::{BeginTransaction, Config, EndTransaction};
+    let mut controller = TestController::with_brokers(2);
+    for topic in ["a", "b"] {
+        controller.create(topic, &vec![&[1, 2][..]; BATCH_RECORDS_MAX / 2]);
+    }
+    let mut decide = |resource_type, resource, option| {
+        let (name, value) = (Text::new(option), Some(Text::new("1")));
+        let configs = vec![AlterableConfig { name, config_operation: SET, value }];
+        let resource_name = Text::new(resource);
+        let resources = vec![AlterConfigsResource { resource_type, resource_name, configs }];
+        let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+        controller.with_context(|context| request.decide(context)).records
+    };
+    assert!(matches!(decide(TOPIC, "a", FLUSH_MESSAGES)[..], [Config(_), ..]));
+    let of_all = decide(BROKER, "", "log.flush.interval.messages");
+    assert!(matches!(of_all[..], [BeginTransaction(_), Config(_), .., EndTransaction(_)]));
+}

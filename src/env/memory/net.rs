@@ -25,7 +25,11 @@ pub struct MemoryNet(Arc<Mutex<State>>);
 struct State {
     listeners: BTreeMap<SocketAddr, mpsc::Sender<MemoryConn>>,
     ports_drawn: u16,
+    lost_request: LostRequest,
 }
+
+/// The API key of the next request that gets lost.
+type LostRequest = Arc<Mutex<Option<i16>>>;
 
 pub struct MemoryListener {
     local: SocketAddr,
@@ -51,6 +55,7 @@ struct Contents {
     writer: Option<Waker>,
     reads: u64,
     writes: u64,
+    lost_request: LostRequest,
 }
 
 pub struct MemoryReader(Pipe);
@@ -94,6 +99,11 @@ impl MemoryNet {
         self.state().ports_drawn
     }
 
+    /// The next request of this API never arrives, and its connection stays open.
+    pub fn lose_request(&self, key: i16) {
+        *self.state().lost_request.lock().unwrap() = Some(key);
+    }
+
     fn draw_port(&self) -> u16 {
         let mut state = self.state();
         state.ports_drawn += 1;
@@ -123,6 +133,7 @@ impl Net for MemoryNet {
     async fn connect(&self, to: SocketAddr) -> io::Result<MemoryConn> {
         let from = SocketAddr::from((Ipv4Addr::LOCALHOST, self.draw_port()));
         let (there, back) = (Pipe::default(), Pipe::default());
+        there.contents().lost_request = self.state().lost_request.clone();
         let conn = |local, peer, reads: &Pipe, writes: &Pipe| MemoryConn {
             local,
             peer,
@@ -203,6 +214,11 @@ impl AsyncWrite for MemoryWriter {
         let mut contents = self.0.contents();
         if contents.is_cut {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
+        }
+        let key = parts.first().and_then(|frame| frame.get(4..6));
+        let is_lost = |lost: &mut i16| key == Some(&lost.to_be_bytes());
+        if contents.lost_request.lock().unwrap().take_if(is_lost).is_some() {
+            return Poll::Ready(Ok(parts.iter().map(|part| part.len()).sum()));
         }
         let (before, mut room) = (contents.bytes.len(), PIPE_BYTES - contents.bytes.len());
         if room == 0 {

@@ -8,6 +8,7 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::resolver::Resolver;
 use crate::env::net::{Conn, Listener, Net};
 
 /// Connections the kernel keeps for us until we accept them; it may allow fewer
@@ -18,15 +19,17 @@ const BACKLOG: i32 = 4096;
 /// connected, and vanished ones are detected.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Copy, Debug)]
-pub struct TokioNet;
+#[derive(Clone, Debug, Default)]
+pub struct TokioNet {
+    resolver: Resolver,
+}
 
 impl Net for TokioNet {
     type Conn = TokioConn;
     type Listener = TokioListener;
 
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        let addresses: Vec<_> = tokio::net::lookup_host((host, port)).await?.collect();
+        let addresses = self.resolver.resolve(host, port).await?;
         if addresses.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("{host} has no address")));
         }
@@ -123,8 +126,9 @@ mod tests {
     const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
     async fn pair() -> (TokioConn, TokioConn) {
-        let listener = TokioNet.listen(ANY_PORT).await.unwrap();
-        let (ours, theirs) = tokio::join!(TokioNet.connect(listener.local()), listener.accept());
+        let listener = TokioNet::default().listen(ANY_PORT).await.unwrap();
+        let net = TokioNet::default();
+        let (ours, theirs) = tokio::join!(net.connect(listener.local()), listener.accept());
         (ours.unwrap(), theirs.unwrap())
     }
 
@@ -155,9 +159,10 @@ mod tests {
 
     #[tokio::test]
     async fn both_loopbacks_can_have_one_port() {
-        let v4 = TokioNet.listen(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))).await.unwrap();
+        let v4 =
+            TokioNet::default().listen(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))).await.unwrap();
         let port = v4.local().port();
-        match TokioNet.listen(SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))).await {
+        match TokioNet::default().listen(SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))).await {
             Ok(v6) => assert_eq!(v6.local().port(), port),
             // A machine without IPv6.
             Err(error) => assert_ne!(error.kind(), io::ErrorKind::AddrInUse, "{error}"),
@@ -166,17 +171,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_in_use_is_an_error() {
-        let first = TokioNet.listen(ANY_PORT).await.unwrap();
-        let second = TokioNet.listen(first.local()).await;
+        let first = TokioNet::default().listen(ANY_PORT).await.unwrap();
+        let second = TokioNet::default().listen(first.local()).await;
         assert_eq!(second.unwrap_err().kind(), io::ErrorKind::AddrInUse);
     }
 
     #[tokio::test]
     async fn hundreds_of_connections_wait_to_be_accepted() {
-        let listener = TokioNet.listen(ANY_PORT).await.unwrap();
+        let listener = TokioNet::default().listen(ANY_PORT).await.unwrap();
         let mut waiting = Vec::new();
         for _ in 0..400 {
-            let connected = TokioNet.connect(listener.local());
+            let net = TokioNet::default();
+            let connected = net.connect(listener.local());
             let in_time = tokio::time::timeout(Duration::from_secs(10), connected).await;
             waiting.push(in_time.expect("the backlog takes it").unwrap());
         }
@@ -187,7 +193,7 @@ mod tests {
 
     #[tokio::test]
     async fn names_have_addresses() {
-        let found = TokioNet.resolve("localhost", 9092).await.unwrap();
+        let found = TokioNet::default().resolve("localhost", 9092).await.unwrap();
         assert!(found.iter().all(|address| address.ip().is_loopback() && address.port() == 9092));
     }
 }

@@ -15,7 +15,7 @@ use crate::log::cleaner::hashed_records::HashedRecords;
 use crate::log::cleaner::offset_map::{KeyHash, OffsetMap};
 use crate::log::cleaner::transactions::Transactions;
 use crate::protocol::records::batch::{Batch, BatchHeader};
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use crate::protocol::records::build::{BatchBuilder, BatchOptions, Producer};
 use crate::protocol::records::record::Record;
 use crate::types::{LeaderEpoch, Offset, ProducerId};
 
@@ -181,9 +181,7 @@ fn with_records(batch: &Batch, records: Vec<Record>, delete_horizon_ms: Option<i
         ..options(batch)
     });
     for record in records {
-        let timestamp_ms = batch.timestamp_ms_of(&record);
-        let Record { offset_delta, key, value, headers, .. } = record;
-        rewritten.push_at(offset_delta, NewRecord { timestamp_ms, key, value, headers });
+        rewritten.push_record(batch.timestamp_ms_of(&record), record);
     }
     rewritten.extend_to(batch.offset_count() as i32 - 1);
     rewritten.build_batch()
@@ -222,6 +220,7 @@ mod tests {
     use crate::log::cleaner::dirty_keys::DirtyKeys;
     use crate::log::producer_state::EndTxnMarker;
     use crate::log::txn_index::{self, AbortedTxn};
+    use crate::protocol::records::build::NewRecord;
     use crate::protocol::records::control::ControlType;
 
     const NOW_MS: i64 = 1_000_000;

@@ -83,14 +83,21 @@ impl BatchBuilder {
         self.push_at(self.last_offset_delta + 1, record);
     }
 
-    /// Appends at `offset_delta` after the base offset: compaction leaves gaps.
+    /// Appends at `offset_delta` after the base offset.
     pub fn push_at(&mut self, offset_delta: i32, record: NewRecord) {
-        assert!(offset_delta > self.last_offset_delta, "offsets grow");
         let NewRecord { timestamp_ms, key, value, headers } = record;
+        let record =
+            Record { offset_delta, key, value, headers: headers.into(), ..Record::default() };
+        self.push_record(timestamp_ms, record);
+    }
+
+    /// Appends a record of another batch, at the same offset: compaction leaves gaps.
+    pub fn push_record(&mut self, timestamp_ms: i64, record: Record) {
+        let offset_delta = record.offset_delta;
+        assert!(offset_delta > self.last_offset_delta, "offsets grow");
         let base_timestamp_ms = *self.base_timestamp_ms.get_or_insert(timestamp_ms);
         let timestamp_delta = timestamp_ms.wrapping_sub(base_timestamp_ms);
-        let record = Record { attributes: 0, timestamp_delta, offset_delta, key, value, headers };
-        record.encode(&mut self.records);
+        Record { attributes: 0, timestamp_delta, ..record }.encode(&mut self.records);
         self.record_count += 1;
         self.last_offset_delta = offset_delta;
         self.max_timestamp_ms = self.max_timestamp_ms.max(timestamp_ms);

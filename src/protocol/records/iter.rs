@@ -351,7 +351,7 @@ mod tests {
                 offset_delta,
                 key,
                 value,
-                headers,
+                headers: headers.into(),
             },
         )
     }

@@ -15,8 +15,16 @@ pub struct Record {
     pub offset_delta: i32,
     pub key: Option<Bytes>,
     pub value: Option<Bytes>,
-    /// In the producer's order; a key may come twice.
-    pub headers: Vec<Header>,
+    pub headers: Headers,
+}
+
+/// The headers of a record in the producer's order; a key may come twice. They stay encoded, because a header
+/// of two bytes would take 64 otherwise, and a record may have millions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Headers {
+    count: u32,
+    /// Exactly `count` valid headers.
+    encoded: Bytes,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +73,7 @@ impl Record {
         let offset_delta = read_varint(|| next(&mut body))?;
         let key = bytes_or_null(&mut body)?;
         let value = bytes_or_null(&mut body)?;
-        let headers = headers(&mut body)?;
+        let headers = Headers::split(&mut body)?;
         match body.len() {
             0 => Ok(Record { attributes, timestamp_delta, offset_delta, key, value, headers }),
             remaining => Err(RecordError::TrailingBytes { remaining }),
@@ -81,11 +89,8 @@ impl Record {
         write_varint(out, self.offset_delta);
         write_bytes_or_null(out, self.key.as_ref());
         write_bytes_or_null(out, self.value.as_ref());
-        write_varlong(out, self.headers.len() as i64);
-        for header in &self.headers {
-            write_bytes_or_null(out, Some(&header.key));
-            write_bytes_or_null(out, header.value.as_ref());
-        }
+        write_varlong(out, self.headers.count.into());
+        out.extend_from_slice(&self.headers.encoded);
         assert_eq!(out.len() - start, body_bytes, "a record is as long as it says");
     }
 
@@ -96,28 +101,58 @@ impl Record {
     }
 
     fn body_bytes(&self) -> usize {
-        let headers = self.headers.iter();
-        let headers = headers.map(|h| field_bytes(Some(&h.key)) + field_bytes(h.value.as_ref()));
         1 + varlong_bytes(self.timestamp_delta)
             + varlong_bytes(i64::from(self.offset_delta))
             + field_bytes(self.key.as_ref())
             + field_bytes(self.value.as_ref())
-            + varlong_bytes(self.headers.len() as i64)
-            + headers.sum::<usize>()
+            + varlong_bytes(self.headers.count.into())
+            + self.headers.encoded.len()
     }
 }
 
-fn headers(body: &mut Bytes) -> Result<Vec<Header>, RecordError> {
-    let count = read_varint(|| next(body))?;
-    let remaining = body.len();
-    let bounded = usize::try_from(count).ok().filter(|&n| n <= remaining / HEADER_BYTES_MIN);
-    let bounded = bounded.ok_or(RecordError::HeaderCount { count, remaining })?;
-    let mut headers = Vec::with_capacity(bounded);
-    for _ in 0..bounded {
-        let key = bytes_or_null(body)?.ok_or(RecordError::HeaderKey)?;
-        headers.push(Header { key, value: bytes_or_null(body)? });
+impl Headers {
+    fn split(body: &mut Bytes) -> Result<Headers, RecordError> {
+        let count = read_varint(|| next(body))?;
+        let remaining = body.len();
+        let fits = |count: &u32| *count as usize <= remaining / HEADER_BYTES_MIN;
+        let fitting = u32::try_from(count).ok().filter(fits);
+        let count = fitting.ok_or(RecordError::HeaderCount { count, remaining })?;
+        if count == 0 {
+            return Ok(Headers::default());
+        }
+        let mut encoded = body.clone();
+        (0..count).try_for_each(|_| Header::split(body).map(drop))?;
+        encoded.truncate(remaining - body.len());
+        Ok(Headers { count, encoded })
     }
-    Ok(headers)
+
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = Header> + use<> {
+        let mut rest = self.encoded.clone();
+        (0..self.count).map(move |_| Header::split(&mut rest).expect("they were read before"))
+    }
+
+    pub fn to_vec(&self) -> Vec<Header> {
+        self.iter().collect()
+    }
+}
+
+impl From<Vec<Header>> for Headers {
+    fn from(headers: Vec<Header>) -> Headers {
+        let mut encoded = Vec::new();
+        for header in &headers {
+            write_bytes_or_null(&mut encoded, Some(&header.key));
+            write_bytes_or_null(&mut encoded, header.value.as_ref());
+        }
+        let count = u32::try_from(headers.len()).expect("a record has less than 2 GiB");
+        Headers { count, encoded: encoded.into() }
+    }
+}
+
+impl Header {
+    fn split(body: &mut Bytes) -> Result<Header, RecordError> {
+        let key = bytes_or_null(body)?.ok_or(RecordError::HeaderKey)?;
+        Ok(Header { key, value: bytes_or_null(body)? })
+    }
 }
 
 /// Any negative length means null.

@@ -63,7 +63,7 @@ fn dump(out: &mut String, batch: &Batch) {
     for record in records(batch) {
         let size = |field: &Option<Bytes>| field.as_ref().map_or(-1, |bytes| bytes.len() as i64);
         let keys: Vec<_> =
-            record.headers.iter().map(|h| std::str::from_utf8(&h.key).unwrap()).collect();
+            record.headers.iter().map(|h| String::from_utf8(h.key.into()).unwrap()).collect();
         let headers = if keys.is_empty() { "-".to_owned() } else { keys.join(",") };
         let control = match batch.is_control() {
             true => format!("{:?}", ControlType::from_key(record.key.as_ref()).unwrap()),
@@ -126,8 +126,7 @@ fn built_like(batch: &Batch, compression: Compression) -> Batch {
     for record in records(batch) {
         // Under LogAppendTime the records still carry the time of their creation.
         let timestamp_ms = batch.base_timestamp_ms() + record.timestamp_delta;
-        let Record { offset_delta, key, value, headers, .. } = record;
-        builder.push_at(offset_delta, NewRecord { timestamp_ms, key, value, headers });
+        builder.push_record(timestamp_ms, record);
     }
     builder.extend_to((batch.offset_count() - 1) as i32);
     builder.build_batch().with_timestamps(batch.timestamp_type(), batch.max_timestamp_ms())
@@ -324,7 +323,7 @@ proptest! {
             assert_eq!(batch.timestamp_ms_of(&record), timestamp_ms);
             let Record { key, value, headers, .. } = record;
             let timestamp_ms = expected.timestamp_ms;
-            assert_eq!(NewRecord { timestamp_ms, key, value, headers }, *expected);
+            assert_eq!(NewRecord { timestamp_ms, key, value, headers: headers.to_vec() }, *expected);
         }
         assert_eq!(batch.record_count() as usize, sent.len());
         assert_eq!(batch.last_offset(), offset);

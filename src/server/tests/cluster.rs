@@ -322,6 +322,20 @@ async fn a_killed_leader_is_replaced_long_before_its_session_ends() {
     assert_ne!(next, leader);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_connection_that_swallows_a_heartbeat_does_not_end_the_session() {
+    const BROKER_HEARTBEAT: i16 = 63;
+    // The controller must stay the same, because a new one gets a heartbeat at once.
+    let options =
+        vec![("broker.session.timeout.ms", "5000"), ("controller.quorum.fetch.timeout.ms", "5000")];
+    let cluster = Cluster::start_with(options).await;
+    let topic = cluster.create_topic("calm").await;
+    cluster.env.net().lose_request(BROKER_HEARTBEAT);
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    // Shorter than the 30 seconds of the request.
+    cluster.wait_for_isr(&topic, 3).await;
+}
+
 /// With acks=0 there are no responses, so a later request on the same connection must not wait for them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_producer_without_acknowledgements_finds_the_leader_after_a_time_without_one() {

@@ -97,7 +97,7 @@ impl Stored {
                 timestamp_ms: header.base_timestamp_ms().wrapping_add(record.timestamp_delta),
                 key: record.key.clone(),
                 value: record.value.clone(),
-                headers: record.headers.clone(),
+                headers: record.headers.to_vec(),
             };
             if got != *wanted || record.offset_delta != at {
                 return Some(format!("record {at}: {got:?} instead of {wanted:?}"));

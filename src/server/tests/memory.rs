@@ -1,0 +1,88 @@
+//! Clients that hold the memory for requests must not keep others waiting for long.
+
+use super::*;
+
+const FETCH: i16 = 11;
+const BUDGET: (&str, &str) = ("queued.max.request.bytes", "65536");
+
+/// It needs more memory than a small request may have.
+fn large_fetch(max_wait_ms: i32) -> FetchRequest {
+    FetchRequest { max_wait_ms, min_bytes: 1, rack_id: Text::new(&"r".repeat(5000)), ..fetch() }
+}
+
+impl Peer {
+    async fn send_all(&mut self, requests: &[FetchRequest]) {
+        let frames = requests.iter().map(|request| self.frame(request, FETCH)).collect::<Vec<_>>();
+        self.send(&frames.concat()).await;
+        settle().await;
+    }
+
+    /// The seconds until a large request is answered.
+    async fn seconds_to_fetch(&mut self, world: &World) -> u32 {
+        self.send_all(&[FetchRequest { topics: vec![], ..large_fetch(0) }]).await;
+        for seconds in 0..30 {
+            tokio::select! {
+                biased;
+                _ = self.receive() => return seconds,
+                () = settle() => world.pass(SECOND).await,
+            }
+        }
+        panic!("it still waits for memory");
+    }
+}
+
+#[tokio::test]
+async fn a_long_poll_gives_way_also_if_the_next_request_waits_behind_it() {
+    let world = World::start(&[BUDGET]).await;
+    let mut other = world.connect().await;
+    other.create("t").await;
+    let mut hoarders = [world.connect().await, world.connect().await];
+    for _ in 0..2 {
+        for hoarder in &mut hoarders {
+            hoarder.send_all(&[large_fetch(i32::MAX)]).await;
+        }
+    }
+    assert!(other.seconds_to_fetch(&world).await >= 5);
+}
+
+#[tokio::test]
+async fn a_request_behind_records_that_are_not_read_gives_way() {
+    let world = World::start(&[BUDGET]).await;
+    let mut other = world.connect().await;
+    other.create("t").await;
+    for _ in 0..10 {
+        other.call(&produce(500, -1), PRODUCE).await;
+    }
+    let mut hoarders = [world.connect().await, world.connect().await];
+    for hoarder in &mut hoarders {
+        let waiting = FetchRequest { max_wait_ms: 1000, min_bytes: i32::MAX, ..fetch() };
+        hoarder.send_all(&[waiting, large_fetch(0)]).await;
+    }
+    assert!((1..5).contains(&other.seconds_to_fetch(&world).await));
+}
+
+/// Otherwise followers could not fetch the records for which the producers wait.
+#[tokio::test]
+async fn a_large_fetch_does_not_wait_for_producers() {
+    let world = World::start(&[BUDGET]).await;
+    let mut other = world.connect().await;
+    let mut producers = [world.connect().await, world.connect().await];
+    for producer in &mut producers {
+        let frame = producer.frame(&produce(2000, -1), PRODUCE);
+        producer.send(&frame[..80_000]).await;
+        settle().await;
+    }
+    assert_eq!(other.seconds_to_fetch(&world).await, 0);
+}
+
+#[tokio::test]
+async fn a_long_poll_does_not_keep_the_connection_of_a_client_that_has_left() {
+    let world = World::start(&[("connections.max.idle.ms", "20000")]).await;
+    let (mut gone, mut waiting) = (world.connect().await, world.connect().await);
+    gone.create("t").await;
+    gone.send_all(&[large_fetch(i32::MAX)]).await;
+    waiting.send_all(&[large_fetch(i32::MAX)]).await;
+    gone.writer.shutdown().await.unwrap();
+    world.pass(30 * SECOND).await;
+    assert!(gone.is_closed().await && !waiting.is_closed().await);
+}
