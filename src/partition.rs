@@ -304,10 +304,12 @@ impl<E: Env> Partition<E> {
     /// Returns when everything written so far is durable as the current options require, or when this can
     /// no longer happen. So stricter options are confirmed only when they hold.
     pub async fn wait_until_acked(&self) {
-        let end = self.lock().log.end();
+        let mut end = self.lock().log.end();
         let mut waiter = WaiterId::default();
         let poll = |cx: &mut Context<'_>| {
             let mut state = self.lock();
+            // Another thread may have truncated the log.
+            end = end.min(state.log.end());
             if state.replica.acked_end() >= end || state.unavailable.is_some() {
                 return Poll::Ready(());
             }

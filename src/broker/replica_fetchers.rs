@@ -94,7 +94,10 @@ impl<E: Env> Broker<E> {
         let mut leaders = self.fetchers.0.lock().expect("nothing panics while it holds them");
         for (other, followed) in leaders.iter().filter(|(other, _)| Some(**other) != leader) {
             let mut partitions = followed.partitions();
-            if partitions.all.remove(&id).is_some() {
+            // After a move the same replica has a new partition, which the old one must not take away.
+            let is_concerned = |it: &Arc<_>| leader.is_some() || Arc::ptr_eq(it, partition);
+            if partitions.all.get(&id).is_some_and(is_concerned) {
+                partitions.all.remove(&id);
                 partitions.active.insert(id);
                 debug!(%partition, leader = other.0, "no longer fetched");
             }

@@ -173,12 +173,12 @@ impl Disk for TokioDisk {
     }
 
     fn has_syncfs(&self, dir: &Path) -> bool {
-        self.files.root(dir).is_ok_and(|root| honours_syncfs(&root.dir))
+        self.files.root(dir).is_ok_and(|root| root.has_syncfs)
     }
 
     async fn sync_all(&self, dir: &Path) -> io::Result<()> {
         let root = self.files.root(dir)?;
-        if !honours_syncfs(&root.dir) {
+        if !root.has_syncfs {
             let dir = dir.to_owned();
             return offload(&self.files.runtime, move || sync_below(&dir)).await;
         }
@@ -207,7 +207,7 @@ fn names_of_mount_points() -> Option<BTreeSet<OsString>> {
 
 /// File systems whose syncfs is known to write everything and to wait for it. Others answer at once and
 /// do nothing, as FUSE does.
-fn honours_syncfs(root: &fs::File) -> bool {
+pub(super) fn honours_syncfs(root: &fs::File) -> bool {
     const EXT4: u32 = 0xEF53;
     const XFS: u32 = 0x5846_5342;
     const BTRFS: u32 = 0x9123_683E;

@@ -25,13 +25,14 @@ use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockWriteGuard, Weak};
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use tokio::runtime;
 use tokio::sync::Semaphore;
 
+use super::disk::honours_syncfs;
 use super::{BLOCKING_THREADS_MAX, WorkerThreads, offload};
 use crate::env::disk::Open;
 
@@ -44,11 +45,12 @@ const RECENT_MAX: usize = 64;
 const CLOCK_STEPS_MAX: usize = 64;
 
 /// Disk space is freed in steps of so many bytes. Larger ones take as long in all, but where the file system
-/// informs the device, each sync of a log then waits for up to 100 ms.
-const FREED_BYTES: u64 = 1 << 20;
+/// informs the device, each sync of a log then waits for up to 100 ms. Smaller ones may cut a large page, whose
+/// rest the kernel then fills with zeroes, even if a socket still has to send it.
+const FREED_BYTES: u64 = 2 << 20;
 /// After each step the device needs time for what it was informed of, and nothing tells how much. But where
 /// less than a quarter of the disk is free, new records may need the space sooner.
-const FREE_PAUSE_MIN: Duration = Duration::from_millis(8);
+const FREE_PAUSE_MIN: Duration = Duration::from_millis(16);
 const SCARCE_PARTS: u64 = 4;
 
 pub struct Files {
@@ -100,8 +102,29 @@ struct Device {
 
 /// A descriptor that remains open, and gets the error of every failed write-back on its file system.
 pub struct Root {
-    pub(super) dir: fs::File,
+    dir: fs::File,
     device: Arc<Device>,
+    pub(super) has_syncfs: bool,
+    /// The kernel reports a failed write-back to one call only, and every other must fail as well.
+    failure: OnceLock<Errno>,
+    /// Shared by the calls that may not have stored their failure yet.
+    syncing: RwLock<()>,
+}
+
+impl Root {
+    fn sync(&self, syncfs: impl FnOnce(&fs::File) -> Result<(), Errno>) -> Result<(), Errno> {
+        let syncing = self.syncing.read().expect(NO_PANIC);
+        if let Err(error) = syncfs(&self.dir) {
+            self.failure.get_or_init(|| error);
+        }
+        drop(syncing);
+        drop(self.syncing.write().expect(NO_PANIC));
+        self.failure.get().map_or(Ok(()), |error| Err(*error))
+    }
+
+    fn can_sync(&self, device: &Arc<Device>) -> bool {
+        self.has_syncfs && Arc::ptr_eq(&self.device, device)
+    }
 }
 
 /// Closes the latest files. Their handles refer to `Files`, which would never be dropped otherwise.
@@ -264,20 +287,36 @@ impl Files {
         let discard = move || {
             let file = fs::File::options().write(true).open(&path);
             let is_open = files.remove(&path, |path| fs::remove_file(path))?;
-            if let (Ok(file), false) = (file, is_open) { free(&file) } else { Ok(()) }
+            match file {
+                // With another link the file is still somebody's backup.
+                Ok(file) if !is_open && is_removed(&file) => free(&file),
+                _ => Ok(()),
+            }
         };
         offload(self.removals.threads(), discard).await
     }
 
-    /// Keeps the descriptor for that. One more for each file system that is synced as a whole.
+    /// The descriptor through which the file system of `dir` is synced as a whole. It is kept, and serves the
+    /// directories below, too.
     pub fn root(&self, dir: &Path) -> io::Result<Arc<Root>> {
         let mut roots = self.roots.lock().expect(NO_PANIC);
         if let Some(root) = roots.get(dir) {
             return Ok(root.clone());
         }
+        let device = self.device(fs::metadata(dir)?.dev());
+        let mut above = dir.ancestors().filter_map(|above| roots.get(above));
+        if let Some(root) = above.find(|root| Arc::ptr_eq(&root.device, &device)) {
+            return Ok(root.clone());
+        }
         let dir_file = fs::File::open(dir)?;
-        let device = self.device(dir_file.metadata()?.dev());
-        let root = Arc::new(Root { dir: dir_file, device });
+        let (has_syncfs, failure) = (honours_syncfs(&dir_file), OnceLock::new());
+        let root = Arc::new(Root {
+            dir: dir_file,
+            device,
+            has_syncfs,
+            failure,
+            syncing: RwLock::default(),
+        });
         roots.insert(dir.to_owned(), root.clone());
         Ok(root)
     }
@@ -288,7 +327,7 @@ impl Files {
         match offload(&self.runtime, move || fs::File::open(path)?.sync_all()).await {
             Err(error) if is_no_descriptor(&error) => {
                 let device = self.device(fs::metadata(dir)?.dev());
-                let root = self.root_above(dir).filter(|root| Arc::ptr_eq(&root.device, &device));
+                let root = self.root_above(dir).filter(|root| root.can_sync(&device));
                 self.sync_all(root.ok_or(error)?).await
             }
             synced => synced,
@@ -299,7 +338,7 @@ impl Files {
     pub async fn sync_all(&self, root: Arc<Root>) -> io::Result<()> {
         let device = root.device.clone();
         let epoch = device.epoch.fetch_add(1, Ordering::SeqCst);
-        offload(&self.runtime, move || rustix::fs::syncfs(&root.dir)).await?;
+        offload(&self.runtime, move || root.sync(|dir| rustix::fs::syncfs(dir))).await?;
         device.epoch_synced.fetch_max(epoch, Ordering::SeqCst);
         Ok(())
     }
@@ -553,7 +592,7 @@ impl Handle {
     /// The descriptor that learns of failed write-backs of this file.
     fn root(&self) -> Option<&Arc<Root>> {
         let root = self.directory.root.as_ref();
-        root.filter(|root| Arc::ptr_eq(&root.device, &self.device))
+        root.filter(|root| root.can_sync(&self.device))
     }
 
     /// Gives up the descriptor. `None` if the file needs it. With `insists` only unavoidable reasons count.
@@ -626,7 +665,7 @@ fn free(file: &fs::File) -> io::Result<()> {
     let is_scarce = disk.f_bavail.saturating_mul(SCARCE_PARTS) < disk.f_blocks;
     let pause_min = if is_scarce { Duration::ZERO } else { FREE_PAUSE_MIN };
     while len > 0 {
-        len = len.saturating_sub(FREED_BYTES);
+        len = (len - 1) / FREED_BYTES * FREED_BYTES;
         let began = Instant::now();
         file.set_len(len)?;
         std::thread::sleep((2 * began.elapsed()).max(pause_min));
@@ -641,4 +680,42 @@ fn is_removed(file: &fs::File) -> bool {
 /// Whether the process or the system has no free descriptor.
 fn is_no_descriptor(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failed_write_back_fails_the_syncs_beside_it_and_after_it() {
+        let (files, dir) =
+            (Files::new(runtime::Handle::current(), 16), tempfile::tempdir().unwrap());
+        let root = files.root(dir.path()).unwrap();
+        let both = std::sync::Barrier::new(2);
+        std::thread::scope(|threads| {
+            let slow_failure = |_: &fs::File| {
+                both.wait();
+                std::thread::sleep(Duration::from_millis(50));
+                Err(Errno::IO)
+            };
+            let root = &root;
+            threads.spawn(move || root.sync(slow_failure));
+            both.wait();
+            assert_eq!(root.sync(|_| Ok(())), Err(Errno::IO));
+        });
+        fs::create_dir(dir.path().join("log")).unwrap();
+        let below = files.root(&dir.path().join("log")).unwrap();
+        assert!(files.sync_all(below).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_file_with_another_link_keeps_its_bytes() {
+        let (files, dir) =
+            (Files::new(runtime::Handle::current(), 16), tempfile::tempdir().unwrap());
+        let [segment, backup] = ["segment", "backup"].map(|name| dir.path().join(name));
+        fs::write(&segment, "records").unwrap();
+        fs::hard_link(&segment, &backup).unwrap();
+        files.discard(&segment).await.unwrap();
+        assert_eq!(fs::read(backup).unwrap(), b"records");
+    }
 }
