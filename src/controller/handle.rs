@@ -119,8 +119,8 @@ impl<E: Env> ControllerHandle<E> {
     ) -> Committed<R> {
         let (leader, address) = self.quorum.other_leader().ok_or(ControllerError::NotController)?;
         let address = address.ok_or(ControllerError::NotController)?;
-        let left = deadline.since(self.env.clock().now());
-        let limit = left.min(*attempt_max);
+        let remaining = deadline.since(self.env.clock().now());
+        let limit = remaining.min(*attempt_max);
         let answer = tokio::select! {
             biased;
             answer = self.quorum.pool().call(&address, R::NAME, request, limit) => answer,
@@ -138,7 +138,7 @@ impl<E: Env> ControllerHandle<E> {
                     None => Ok((response, Offset(header.metadata_end.max(0)))),
                 }
             }
-            Err(CallError::TimedOut { .. }) if limit < left => {
+            Err(CallError::TimedOut { .. }) if limit < remaining => {
                 *attempt_max *= 2;
                 Err(ControllerError::NotController)
             }
