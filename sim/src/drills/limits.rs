@@ -18,6 +18,7 @@ use ottla::protocol::messages::delete_topics_request::DeleteTopicsRequest;
 use ottla::protocol::messages::describe_configs_request::DescribeConfigsRequest;
 use ottla::protocol::messages::fetch_request::FetchRequest;
 use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla::protocol::wire::Text;
 use ottla::types::Offset;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -89,7 +90,16 @@ impl Drills {
             tokio::try_join!(biased; produce(), produce(), produce())?;
             Ok(self.now_ms() - begun_ms)
         };
-        let (took_ms, (), ()) = tokio::try_join!(biased; producers, stall(), stall())?;
+        // It may be that of a follower, for which producers wait.
+        let fetch =
+            FetchRequest { rack_id: Text::new(&"r".repeat(5000)), ..FetchRequest::default() };
+        let fetcher = async {
+            self.sleep(1000).await;
+            self.call(0, &fetch).await.map_err(text)?;
+            let took_ms = self.now_ms() - begun_ms - 1000;
+            expect(&format!("a large fetch is served in {took_ms} ms"), took_ms < 2000, true)
+        };
+        let (took_ms, ..) = tokio::try_join!(biased; producers, fetcher, stall(), stall())?;
         expect(&format!("large requests are served in {took_ms} ms"), took_ms < 10_000, true)?;
         // Each response has tens of kilobytes, and nobody reads them.
         let all = describe(ConfigResource::BROKER, "1", None);
