@@ -135,10 +135,10 @@ options! {
     socket_request_max_bytes: i32 = "104857600" in at_least(1),
         "socket.request.max.bytes", ReadOnly;
     /// The most bytes of requests in memory. If there are more, connections are not read until others have
-    /// their responses. -1 means no limit.
+    /// their responses. The controller's listeners have as much again. -1 means no limit.
     queued_max_request_bytes: i64 = "268435456" instead of "-1" in at_least(-1),
         "queued.max.request.bytes", ReadOnly;
-    /// The most connections at the same time.
+    /// The most connections at the same time. The controller's listeners accept more.
     max_connections: i32 = "2147483647" in at_least(1), "max.connections", ClusterWide;
     /// The most connections at the same time from one address.
     max_connections_per_ip: i32 = "2147483647" in at_least(0),
