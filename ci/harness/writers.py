@@ -141,6 +141,8 @@ class JavaWriter:
             records = read_all(broker, self.topic, partition)
             records = {(partition, offset): int(value) for offset, value in records.items()}
             numbers = [records[at] for at in sorted(records)]
-            assert numbers == sorted(set(numbers)), "doubled or out of order"
+            places = sorted(records)
+            falls = [(at, before, number) for at, before, number in zip(places[1:], numbers, numbers[1:]) if number <= before]
+            assert not falls, f"doubled or out of order (partition and offset, number before, number): {falls[:5]}"
             lost = {at: n for at, n in acknowledged.items() if at[0] == partition and records.get(at) != n}
             assert not lost, f"acknowledged, and not there: {sorted(lost.items())[:5]} of {len(lost)}"

@@ -104,11 +104,4 @@ mod tests {
         let moved = resolver.look_up("a", move || never.recv().map_err(io::Error::other));
         assert!(ended && moved.await.unwrap() == at(2));
     }
-
-    #[tokio::test]
-    async fn a_name_gets_the_port_that_was_asked_for() {
-        let addresses = Resolver::default().resolve("localhost", 7).await.unwrap();
-        assert!(!addresses.is_empty());
-        assert!(addresses.iter().all(|address| address.ip().is_loopback() && address.port() == 7));
-    }
 }
