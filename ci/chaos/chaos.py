@@ -8,6 +8,7 @@ import argparse
 import contextlib
 import os
 import random
+import shutil
 import signal
 import subprocess
 import tempfile
@@ -111,14 +112,30 @@ def create_topic(cluster, name, partitions=1):
 
 
 def one_round(seed, seconds):
-    chance, directory = random.Random(seed), Path(tempfile.mkdtemp(prefix="chaos-"))
-    print(f"ci/chaos/run --seed {seed} --seconds {seconds}   # logs of a failure stay in {directory}", flush=True)
+    directory = Path(tempfile.mkdtemp(prefix="chaos-"))
+    print(f"ci/chaos/run --seed {seed} --seconds {seconds}   # logs and data of a failure stay in {directory}", flush=True)
     cluster = Cluster(directory, ["ottla"] * 3, options=OPTIONS, hosts=HOSTS)
     for id, node in cluster.nodes.items():
         node.launcher = ["ip", "netns", "exec", f"node{id}"]
         node.data.mkdir()
         run(f"mount -t tmpfs -o size=512m tmpfs {node.data}")
-    cluster.start()
+    try:
+        cluster.start()
+        write_and_check(cluster, directory, seed, seconds)
+    except BaseException:
+        kill_all(cluster)
+        # The disks end with this process.
+        for node in cluster.nodes.values():
+            shutil.copytree(node.data, node.data.with_name("data-at-failure"), ignore=shutil.ignore_patterns("filler"))
+        raise
+    kill_all(cluster)
+    for node in cluster.nodes.values():
+        run(f"umount {node.data}")
+    cluster.discard()
+
+
+def write_and_check(cluster, directory, seed, seconds):
+    chance = random.Random(seed)
     topic, original = create_topic(cluster, "numbers", 3), create_topic(cluster, "original")
     writers = [Writer(cluster, topic, f"writer-{partition}", partition, pause=0.01) for partition in range(3)]
     source = Writer(cluster, original, "source", 0, pause=0.2)
@@ -158,10 +175,6 @@ def one_round(seed, seconds):
         copier.kill()
     acknowledged = sum(writer.sent for writer in writers) + len(in_java.acknowledged())
     print(f"  {acknowledged} records are there once, and each client has copied {len(expected)} once", flush=True)
-    kill_all(cluster)
-    for node in cluster.nodes.values():
-        run(f"umount {node.data}")
-    cluster.discard()
 
 
 def main():

@@ -61,8 +61,8 @@ def test_indexes(stopped):
 def test_producer_snapshot(stopped):
     snapshots = sorted((stopped.data / f"{stopped.topic}-0").glob("*.snapshot"))
     assert snapshots[-1].name == f"{PER_CODEC * len(CODECS):020}.snapshot"
-    producers = re.findall(r"producerId: \d+ producerEpoch: 0 .*lastSequence: (\d+)", dump(files=snapshots[-1:]))
-    assert producers == [str(PER_CODEC - 1)] * len(CODECS)
+    producers = re.findall(r"producerId: (\d+) producerEpoch: 0 .*lastSequence: (\d+)", dump(files=snapshots[-1:]))
+    assert list(dict(producers).values()) == [str(PER_CODEC - 1)] * len(CODECS)
 
 
 def test_metadata(stopped):

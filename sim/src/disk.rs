@@ -204,16 +204,21 @@ impl NodeDisk {
         self.state().faults.reasons().clone()
     }
 
-    /// Files that the process that runs was told it could not sync.
+    /// Files and directories that the process that runs was told it could not sync.
     pub fn failed_syncs(&self) -> BTreeSet<PathBuf> {
         self.state().faults.failed_syncs().clone()
     }
 
-    /// Where faults wait for a moment of this disk.
+    /// Whether a sync of the process that runs has failed, of one file or of all.
+    pub fn has_failed_sync(&self) -> bool {
+        !self.state().faults.failed_syncs().is_empty()
+    }
+
     pub fn unsafe_replacement(&self) -> Option<PathBuf> {
         self.state().unsafe_replacement.clone()
     }
 
+    /// Where faults wait for a moment of this disk.
     pub fn triggers(&self) -> &Triggers {
         &self.triggers
     }
@@ -485,7 +490,7 @@ impl Disk for SimDisk {
         let State { volume, faults, failed_syncs, .. } = &mut *state;
         let struck = faults.take(Fault::FailSync, dir);
         if struck.is_some() || failures != *failed_syncs {
-            faults.record_reason(FailureReason::Error);
+            faults.sync_failed(dir);
             if let Some(mut prng) = struck {
                 volume.fail_sync_all(dir, upto, &mut prng);
                 *failed_syncs += 1;

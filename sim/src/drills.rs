@@ -256,6 +256,10 @@ impl Drills {
             Drill::AbandonedMove => Box::pin(self.abandoned_move()),
             Drill::MoveOntoOldLog => Box::pin(self.move_onto_old_log()),
             Drill::FailingCreation => Box::pin(self.failing_creation()),
+            Drill::RetriesAfterRestart => Box::pin(self.retries_after_restart()),
+            Drill::CutOffCoordinator => Box::pin(self.cut_off_coordinator()),
+            Drill::CutOffTransactionCoordinator => Box::pin(self.cut_off_transaction_coordinator()),
+            Drill::LogLostAfterMove => Box::pin(self.log_lost_after_move()),
             Drill::DamagedLeader => Box::pin(self.damaged_leader()),
             Drill::RestoredBroker => Box::pin(self.restored_broker()),
         }

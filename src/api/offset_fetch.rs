@@ -9,9 +9,13 @@
 //!
 //! A partition without a commit has offset -1, and no error.
 
+use std::collections::BTreeMap;
+
 use crate::api::RequestContext;
-use crate::coordinator::group::Group;
+use crate::coordinator::driver::CoordinatorError;
 use crate::coordinator::group::offsets::CommittedOffset;
+use crate::coordinator::group::{Group, record};
+use crate::coordinator::runtime::WriteError;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
@@ -28,14 +32,18 @@ const ERROR_SINCE: i16 = 2;
 const GROUPS_SINCE: i16 = 8;
 const IDS_SINCE: i16 = 10;
 
+/// For each partition of the offsets topic that a request is about: whether this node is its latest leader.
+type Confirmations = BTreeMap<Option<i32>, Result<(), CoordinatorError>>;
+
 pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
+    let mut confirmations = Confirmations::new();
     if ctx.version >= GROUPS_SINCE {
         let mut groups = Vec::with_capacity(request.groups.len());
         for group in &request.groups {
-            groups.push(fetch(&ctx, group, request.require_stable).await);
+            groups.push(fetch(&ctx, group, request.require_stable, &mut confirmations).await);
         }
         return OffsetFetchResponse { groups, ..OffsetFetchResponse::default() };
     }
@@ -52,7 +60,7 @@ pub async fn handle<E: Env>(
         topics,
         ..OffsetFetchRequestGroup::default()
     };
-    let fetched = fetch(&ctx, &group, request.require_stable).await;
+    let fetched = fetch(&ctx, &group, request.require_stable, &mut confirmations).await;
     let error_code = fetched.error_code;
     // The oldest version has no error field for the group, only for each partition.
     let topics = match ctx.version {
@@ -79,6 +87,7 @@ async fn fetch<E: Env>(
     ctx: &RequestContext<E>,
     requested: &OffsetFetchRequestGroup,
     require_stable: bool,
+    confirmations: &mut Confirmations,
 ) -> OffsetFetchResponseGroup {
     let image = ctx.broker.image();
     let by_id = ctx.version >= IDS_SINCE;
@@ -99,13 +108,42 @@ async fn fetch<E: Env>(
         }
         Ok(topics)
     });
-    let fetched = fetched.await.unwrap_or_else(|unavailable| Err(ErrorCode::from(&unavailable)));
+    let fetched = async {
+        if require_stable {
+            confirm(ctx, partition, confirmations).await?;
+        }
+        fetched.await
+    };
+    let fetched = fetched.await.unwrap_or_else(|unavailable| match unavailable {
+        // Older Java consumers give up after COORDINATOR_NOT_AVAILABLE here.
+        CoordinatorError::Write(WriteError::TimedOut) => Err(ErrorCode::NotCoordinator),
+        unavailable => Err(ErrorCode::from(&unavailable)),
+    });
     let error = fetched.as_ref().err().copied().unwrap_or(ErrorCode::None);
     OffsetFetchResponseGroup {
         group_id: requested.group_id.clone(),
         topics: fetched.unwrap_or_default(),
         error_code: error.code(),
     }
+}
+
+/// With the offsets of a former coordinator, a transaction would handle records twice.
+async fn confirm<E: Env>(
+    ctx: &RequestContext<E>,
+    partition: Option<i32>,
+    confirmations: &mut Confirmations,
+) -> Result<(), CoordinatorError> {
+    if let Some(known) = confirmations.get(&partition) {
+        return *known;
+    }
+    let confirmed =
+        match ctx.broker.groups().confirm_leadership(partition, record::no_change()).await {
+            // Consumers must be able to start while a disk is full, or too few replicas are in sync.
+            Err(CoordinatorError::Write(WriteError::Unavailable)) => Ok(()),
+            confirmed => confirmed,
+        };
+    confirmations.insert(partition, confirmed);
+    confirmed
 }
 
 fn some_offsets(

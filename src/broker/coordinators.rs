@@ -38,6 +38,10 @@ impl<E: Env> Log for LedPartition<E> {
         LedPartition::epoch(self)
     }
 
+    fn leads_alone(&self) -> bool {
+        LedPartition::leads_alone(self)
+    }
+
     fn range(&self) -> (Offset, Offset) {
         LedPartition::range(self)
     }

@@ -165,16 +165,17 @@ impl<E: Env> Broker<E> {
             // were, and it is recovered as after a crash.
             let unopened = self.partitions.directory_of_unopened((topic.id, index));
             let known = unopened.or_else(|| self.partitions.take_undeleted((topic.id, index)));
-            let directory = known.unwrap_or_else(|| self.directory_for(partition, logs));
+            let directory = known.unwrap_or_else(|| self.directory_for(&name, partition, logs));
             LocatedLog { directory, clean_shutdown: false, found: false }
         });
         Some(LogToOpen { topic: topic.clone(), index, located, config, is_damaged: false })
     }
 
-    /// The directory that the controller chose, or the one with the fewest logs. It is an offline one only
-    /// if all are offline.
+    /// The directory that had the log, or that the controller knows, or the one with the fewest logs. The last
+    /// is an offline one only if all are offline.
     fn directory_for(
         &self,
+        name: &TopicPartition,
         partition: &topic::PartitionRegistration,
         logs: &mut [usize],
     ) -> Arc<LogDirectory<E>> {
@@ -185,7 +186,13 @@ impl<E: Env> Broker<E> {
             let is_offline = |at: usize| self.directories[at].flusher.offline().is_some();
             (0..self.directories.len()).min_by_key(|&at| (is_offline(at), logs[at]))
         };
-        let at = named.or_else(fewest).expect("a broker has a log directory");
+        // The controller learns late where a log is. If the log is gone, only the checkpoint of its directory
+        // shows that records are missing: anywhere else it would begin empty, and still count as in sync.
+        let had_records = |directory: &Arc<LogDirectory<E>>| {
+            directory.startup_offsets(name).is_some_and(|it| it.recovery_point > Offset(0))
+        };
+        let previous = self.directories.iter().position(had_records);
+        let at = previous.or(named).or_else(fewest).expect("a broker has a log directory");
         logs[at] += 1;
         self.directories[at].clone()
     }
@@ -267,6 +274,11 @@ impl<E: Env> Broker<E> {
         let HostedPartition { partition, directory } = hosted.clone();
         self.partitions.insert(key, hosted);
         directory.claim(name);
+        // An interrupted move leaves entries in another directory. They would later pass for a lost log.
+        let others = self.directories.iter().filter(|other| !Arc::ptr_eq(other, &directory));
+        for other in others.filter(|other| other.startup_offsets(name).is_some()) {
+            other.remove_entries(name);
+        }
         partition.on_hosted(self.partitions.changes_in(&directory), self.isr_changes.clone());
         if let Some(offline) = directory.flusher.offline() {
             // `watch_directory` may have run before this partition was inserted.
@@ -616,6 +628,12 @@ impl<E: Env> Broker<E> {
                 Ok(path) => {
                     warn!(log = %name, renamed = %path.display(), "stray log renamed");
                     renamed.insert(name);
+                    // Before the sync, in which the process may end. If the partition is on this node, the log
+                    // was of an earlier topic, beside the log of this one.
+                    if let Some(topic) = image.topic(&name.topic).filter(|_| !is_mine(name)) {
+                        let (topic, partition) = (topic.id, name.partition);
+                        self.env.probe(|| probe::Event::LogDeleted { topic, partition });
+                    }
                 }
                 Err(error) => error!(log = %name, %error, "cannot rename a stray log"),
             }
@@ -624,15 +642,9 @@ impl<E: Env> Broker<E> {
         if !renamed.is_empty() && directory.sync_names().await.is_err() {
             renamed.clear();
         }
-        for &name in strays {
+        for name in strays.difference(&renamed) {
             let Some(topic) = image.topic(&name.topic) else { continue };
-            let (topic, partition) = (topic.id, name.partition);
-            if !renamed.contains(name) {
-                self.partitions.insert_undeleted((topic, partition), directory.clone());
-            } else if !is_mine(name) {
-                // Otherwise it was of an earlier topic, beside the log of this one.
-                self.env.probe(|| probe::Event::LogDeleted { topic, partition });
-            }
+            self.partitions.insert_undeleted((topic.id, name.partition), directory.clone());
         }
     }
 

@@ -115,7 +115,8 @@ impl<E: Env> Broker<E> {
     }
 
     /// Runs `decide` in the coordinator of `id`, if that is on this broker. If the decision needs a new
-    /// producer id, it is repeated with one.
+    /// producer id, it is repeated with one. One that succeeds without a record is repeated when this broker has
+    /// confirmed that it leads: a former coordinator would take a commit for a retry of the one before.
     pub async fn decide_transaction<T>(
         &self,
         id: &str,
@@ -126,14 +127,22 @@ impl<E: Env> Broker<E> {
         ) -> Result<T, Refusal>,
     ) -> Result<T, ErrorCode> {
         let (partition, version) = (self.partition_of_transaction(id), self.transaction_version());
-        let mut spare = None;
+        let (mut spare, mut is_confirmed) = (None, false);
         loop {
             let decided = self.transactions.decide(partition, |transactions, ctx| {
                 transactions.set_version(version);
-                decide(transactions, spare, ctx)
+                let end = ctx.log_end();
+                decide(transactions, spare, ctx).map(|done| (done, ctx.log_end() > end))
             });
             match decided.await.map_err(|unavailable| ErrorCode::from(&unavailable))? {
-                Ok(done) => return Ok(done),
+                Ok((done, has_record)) if has_record || is_confirmed => return Ok(done),
+                Ok(_) => {
+                    let no_change = transaction::record::no_change();
+                    let confirmed =
+                        self.transactions.confirm_leadership(partition, no_change).await;
+                    confirmed.map_err(|unavailable| ErrorCode::from(&unavailable))?;
+                    is_confirmed = true;
+                }
                 Err(Refusal::Code(code)) => return Err(code),
                 Err(Refusal::NeedsProducerId) => spare = Some(self.next_producer_id().await?),
             }

@@ -34,6 +34,8 @@ const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// A partition that this node leads, in one leader epoch. The broker implements this.
 pub trait Log: Send + Sync + 'static {
     fn epoch(&self) -> LeaderEpoch;
+    /// Whether there is no other replica that could take over.
+    fn leads_alone(&self) -> bool;
     /// The start and the end of the log.
     fn range(&self) -> (Offset, Offset);
     /// Appends a batch, unless the epoch is over. Returns the new end of the log.
@@ -385,6 +387,22 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         let (output, uncommitted) = self.begin(partition, decide)?;
         self.committed(&uncommitted).await?;
         Ok(output)
+    }
+
+    /// Returns when it is certain that no other node had taken over `partition` at the time of the call. A former
+    /// leader that is cut off does not know of its successor, but it cannot commit `no_change` (decision 0034).
+    pub async fn confirm_leadership(
+        &self,
+        partition: Option<i32>,
+        no_change: Record,
+    ) -> Result<(), CoordinatorError> {
+        let led = self.find(partition)?;
+        if led.log.leads_alone() {
+            return Ok(());
+        }
+        let (appended, uncommitted) = self.begin_in(led, |_, ctx| ctx.append(vec![no_change]))?;
+        appended?;
+        self.committed(&uncommitted).await
     }
 
     /// Handles a request whose response may come with a later event.

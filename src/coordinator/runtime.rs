@@ -279,6 +279,10 @@ impl<S: StateMachine> Context<'_, S> {
         Ok(Offset(self.end.0 - count))
     }
 
+    pub fn log_end(&self) -> Offset {
+        *self.end
+    }
+
     pub fn append_marker(&mut self, marker: &TxnMarker) -> Result<(), WriteError> {
         *self.end = self.journal.append_marker(marker)?;
         Ok(())

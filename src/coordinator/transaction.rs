@@ -28,7 +28,7 @@ pub mod admin;
 pub mod end;
 pub mod init;
 pub mod partitions;
-mod record;
+pub mod record;
 pub mod state;
 #[cfg(test)]
 mod tests;

@@ -1,9 +1,12 @@
 //! The file `<offset>.snapshot`: the state of all producers at an offset.
 //!
-//! version i16 = 1, CRC-32C u32 of all that follows, count i32, then for each producer: id i64,
+//! version i16 = 1, CRC-32C u32 of all that follows, count i32, then for each entry: producer id i64,
 //! epoch i16, last sequence i32, last offset i64, offset delta i32, timestamp i64, coordinator
 //! epoch i32 (-1 before any marker), first offset of the open transaction i64 (-1 without one).
 //! Pure.
+//!
+//! A producer has an entry for each batch that it may still send again, the oldest first. Kafka writes only the last
+//! one, and keeps only the last one when it reads ours (decision 0033).
 
 use bytes::Buf;
 
@@ -13,7 +16,7 @@ use crate::types::{Offset, ProducerId};
 
 const VERSION: i16 = 1;
 const HEAD_BYTES: usize = 6;
-const PRODUCER_BYTES: usize = 46;
+const ENTRY_BYTES: usize = 46;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProducerSnapshotError {
@@ -23,35 +26,47 @@ pub enum ProducerSnapshotError {
     Version(i16),
     #[error("checksum {stored:#010x} in the snapshot, {computed:#010x} over its bytes")]
     Crc { stored: u32, computed: u32 },
-    #[error("{count} producers in {bytes} bytes")]
+    #[error("{count} entries in {bytes} bytes")]
     Count { count: i32, bytes: usize },
     #[error("a producer with an impossible sequence, offset or delta")]
     Producer,
 }
 
 pub fn encode(producers: &ProducerStates) -> Vec<u8> {
-    let count = producers.iter().len();
-    let mut out = Vec::with_capacity(HEAD_BYTES + 4 + count * PRODUCER_BYTES);
+    let count: usize = producers.iter().map(|(_, it)| it.batches().len().max(1)).sum();
+    let mut out = Vec::with_capacity(HEAD_BYTES + 4 + count * ENTRY_BYTES);
     out.extend(VERSION.to_be_bytes());
     out.extend([0; 4]);
     out.extend((count as i32).to_be_bytes());
     for (id, producer) in producers.iter() {
-        let (sequence, offset, delta) = match producer.last() {
-            Some(last) => (last.last_sequence, last.last_offset.0, last.offset_delta),
-            None => (-1, -1, 0),
-        };
-        out.extend(id.0.to_be_bytes());
-        out.extend(producer.epoch().to_be_bytes());
-        out.extend(sequence.to_be_bytes());
-        out.extend(offset.to_be_bytes());
-        out.extend(delta.to_be_bytes());
-        out.extend(producer.timestamp_ms().to_be_bytes());
-        out.extend(producer.coordinator_epoch().to_be_bytes());
-        out.extend(producer.current_txn_first_offset().map_or(-1, |first| first.0).to_be_bytes());
+        for batch in producer.batches().split_last().map_or(&[][..], |(_, earlier)| earlier) {
+            // Kafka expires each entry by itself. An earlier one must not outlive the last.
+            let timestamp_ms = batch.timestamp_ms.min(producer.timestamp_ms());
+            write_entry(&mut out, (id, producer), Some(batch), timestamp_ms);
+        }
+        write_entry(&mut out, (id, producer), producer.last(), producer.timestamp_ms());
     }
     let crc = records::crc(0, &out[HEAD_BYTES..]);
     out[2..HEAD_BYTES].copy_from_slice(&crc.to_be_bytes());
     out
+}
+
+fn write_entry(
+    out: &mut Vec<u8>,
+    (id, producer): (ProducerId, &ProducerState),
+    batch: Option<&BatchMetadata>,
+    timestamp_ms: i64,
+) {
+    let (sequence, offset, delta) =
+        batch.map_or((-1, -1, 0), |it| (it.last_sequence, it.last_offset.0, it.offset_delta));
+    out.extend(id.0.to_be_bytes());
+    out.extend(producer.epoch().to_be_bytes());
+    out.extend(sequence.to_be_bytes());
+    out.extend(offset.to_be_bytes());
+    out.extend(delta.to_be_bytes());
+    out.extend(timestamp_ms.to_be_bytes());
+    out.extend(producer.coordinator_epoch().to_be_bytes());
+    out.extend(producer.current_txn_first_offset().map_or(-1, |first| first.0).to_be_bytes());
 }
 
 /// Reads a snapshot, without producers that have expired meanwhile.
@@ -73,23 +88,26 @@ pub fn decode(
         return Err(ProducerSnapshotError::Crc { stored, computed });
     }
     let count = bytes.get_i32();
-    if usize::try_from(count).ok().and_then(|n| n.checked_mul(PRODUCER_BYTES)) != Some(bytes.len())
-    {
+    if usize::try_from(count).ok().and_then(|n| n.checked_mul(ENTRY_BYTES)) != Some(bytes.len()) {
         return Err(ProducerSnapshotError::Count { count, bytes: bytes.len() });
     }
     let mut producers = ProducerStates::default();
     for _ in 0..count {
-        let (id, producer) = read_producer(&mut bytes)?;
-        if !producer.is_expired(now_ms, expiry_ms) {
-            producers.restore(id, producer);
-        }
+        let (id, producer) = read_entry(&mut bytes, &producers)?;
+        producers.restore(id, producer);
     }
+    producers.remove_expired(now_ms, expiry_ms);
     Ok(producers)
 }
 
-fn read_producer(bytes: &mut &[u8]) -> Result<(ProducerId, ProducerState), ProducerSnapshotError> {
-    let id = ProducerId(bytes.get_i64());
-    let mut producer = ProducerState::new(bytes.get_i16());
+/// Returns the state of the producer after the entry.
+fn read_entry(
+    bytes: &mut &[u8],
+    known: &ProducerStates,
+) -> Result<(ProducerId, ProducerState), ProducerSnapshotError> {
+    let (id, epoch) = (ProducerId(bytes.get_i64()), bytes.get_i16());
+    let earlier = known.get(id).filter(|earlier| earlier.epoch() == epoch);
+    let mut producer = earlier.cloned().unwrap_or_else(|| ProducerState::new(epoch));
     let last_sequence = bytes.get_i32();
     let last_offset = Offset(bytes.get_i64());
     let offset_delta = bytes.get_i32();

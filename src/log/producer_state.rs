@@ -2,8 +2,7 @@
 //! sequence, and knows the open transactions.
 //!
 //! Pure. `check` is called before a write, `on_data_batch` and `on_marker` after it has succeeded, so a
-//! failed write changes nothing. Replaying the batches of a log gives the same state, except that a
-//! snapshot has only the last batch of each producer.
+//! failed write changes nothing. Replaying the batches of a log gives the same state.
 
 use std::collections::BTreeMap;
 
@@ -250,10 +249,12 @@ impl ProducerStates {
     }
 
     pub(super) fn restore(&mut self, id: ProducerId, producer: ProducerState) {
-        if let Some(first) = producer.current_txn_first_offset {
-            self.ongoing_txns.insert(first, id);
+        let first = producer.current_txn_first_offset;
+        let replaced = self.by_id.insert(id, producer);
+        if let Some(earlier) = replaced.and_then(|it| it.current_txn_first_offset) {
+            self.ongoing_txns.remove(&earlier);
         }
-        self.by_id.insert(id, producer);
+        self.ongoing_txns.extend(first.map(|first| (first, id)));
     }
 }
 
@@ -293,7 +294,7 @@ impl ProducerState {
         self.current_txn_first_offset
     }
 
-    pub(super) fn is_expired(&self, now_ms: i64, expiration_ms: i64) -> bool {
+    fn is_expired(&self, now_ms: i64, expiration_ms: i64) -> bool {
         let idle_ms = now_ms.saturating_sub(self.timestamp_ms);
         self.current_txn_first_offset.is_none() && idle_ms >= expiration_ms
     }

@@ -178,10 +178,16 @@ impl<E: Env> State<E> {
         let (requested, start, end) = (params.fetch_offset, self.log.start(), self.log.end());
         let out_of_range = OffsetOutOfRange { requested, start, end };
         let mut known = self.log.end_offset_for(fetched).ok_or(out_of_range)?;
-        // A compacted log may start in a gap. Nothing tells which epoch had the records before its first batch.
+        // A compacted log may start in a gap.
         let first = self.log.epochs().entries().first();
         if params.from_follower && first.is_some_and(|first| fetched < first.epoch) {
-            known.end = known.end.min(start);
+            if start == Offset(0) && known.end > start {
+                // Compaction keeps the first batch of each epoch but 0, so the gap belongs to that one.
+                known.epoch = LeaderEpoch(0);
+            } else {
+                // The first batches of other epochs may have been deleted. Nothing tells whose the gap is.
+                known.end = known.end.min(start);
+            }
         }
         if requested < start {
             return Err(out_of_range.into());

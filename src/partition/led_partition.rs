@@ -36,6 +36,10 @@ impl<E: Env> LedPartition<E> {
         self.epoch
     }
 
+    pub fn leads_alone(&self) -> bool {
+        self.partition.lock().replica.leads_alone()
+    }
+
     /// The start and the end of the log.
     pub fn range(&self) -> (Offset, Offset) {
         let state = self.partition.lock();

@@ -172,6 +172,11 @@ impl Replica {
         matches!(self.role, Role::Leader(_))
     }
 
+    /// Whether this replica leads, and there is no other that could take over.
+    pub fn leads_alone(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.replica_count() == 1)
+    }
+
     pub fn followed_leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Follower(follower) => Some(follower.leader),

@@ -6,7 +6,7 @@
 //!
 //! 1. `quorum-state` is written durably before any effect that depends on it.
 //! 2. The committed end never falls, and records below it are never truncated.
-//! 3. After a failed sync nothing more is appended or committed: the node must stop.
+//! 3. After a failed sync nothing more counts as durable here, and nothing more is applied: the node must stop.
 
 use std::collections::BTreeMap;
 use std::io;

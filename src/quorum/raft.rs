@@ -46,6 +46,8 @@ pub struct Raft {
     high_watermark: Offset,
     /// The id of the latest fetch.
     last_fetch_id: u64,
+    /// How often this replica has asked for the leader as an observer.
+    leader_searches: usize,
     /// State of the generator that spreads election timeouts.
     rng_state: u64,
 }
@@ -178,6 +180,7 @@ impl Raft {
             log,
             high_watermark: committed,
             last_fetch_id: 0,
+            leader_searches: 0,
             rng_state: seed,
         }
     }
@@ -579,6 +582,7 @@ impl Raft {
             Role::Unattached { elect_at } | Role::Candidate { elect_at, lost: false, .. } => {
                 elect_at
             }
+            _ if !self.may_stand() => self.search_time(now),
             _ => self.election_time(now),
         };
         if epoch > self.epoch {
@@ -623,6 +627,12 @@ impl Raft {
     ) {
         let response = Response { epoch: self.epoch, leader: self.leader, result };
         effects.push(Effect::Respond { request, response });
+    }
+
+    /// When an observer asks for the leader next. That disturbs nobody, and its broker sends no heartbeats
+    /// until it knows.
+    fn search_time(&self, now: Instant) -> Instant {
+        now.after(self.options.election_timeout / 2)
     }
 
     /// A random time between one and two election timeouts from now.

@@ -29,14 +29,14 @@ const PARTITIONS: [(&str, u32, u64); 9] = [
     ("recreated-1", 1 << 30, 7 * DAY_MS),
 ];
 
-/// Producers come in any order, and so does the checksum over them.
+/// Kafka writes the producers in any order, and only the last entry of each.
 fn comparable(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut files = files(dir);
     for (name, bytes) in &mut files {
         if name.ends_with(".snapshot") {
-            let mut producers: Vec<&[u8]> = bytes[10..].chunks(46).collect();
-            producers.sort();
-            *bytes = [&bytes[..2], &bytes[6..10], &producers.concat()].concat();
+            let last: BTreeMap<_, _> = bytes[10..].chunks(46).map(|it| (&it[..8], it)).collect();
+            let producers: Vec<&[u8]> = last.into_values().collect();
+            *bytes = [&bytes[..2], &producers.concat()].concat();
         }
     }
     files

@@ -312,6 +312,15 @@ fn check_durable(disk: &NodeDisk, log: Log, replica: &mut Replica, end: Offset) 
     disk.with_volume(|volume| replica.on_durable(volume, end))
 }
 
+fn check_indexes(disk: &NodeDisk, log: Log, replica: &Replica) -> Verdict {
+    // A failed sync may garble any page that was not synced. The next start writes these anew.
+    if disk.has_failed_sync() {
+        return Ok(());
+    }
+    let (batches, dir, start) = (&replica.batches, &replica.dir, replica.complete_from());
+    disk.with_volume(|volume| indexes::check(log, batches, (volume, dir), start))
+}
+
 fn check_retention(disk: &NodeDisk, log: Log, replica: &mut Replica, event: &Event) -> Verdict {
     match event {
         Event::SegmentsExpired { first, rules, .. } => {
@@ -409,7 +418,7 @@ impl State {
                 }
                 let (batches, durable_end) = (&replica.batches, replica.durable_end);
                 segments.on_appended(log, &appended, batches, durable_end, now)?;
-                self.committed_log(log).on_written(log, &appended)?;
+                self.on_batch_written(disk, log, &appended)?;
             }
             Event::Replicated { base, end, epoch, .. } => {
                 self.replicated(disk, log, (*base, *end), *epoch)?;
@@ -421,9 +430,7 @@ impl State {
             Event::OutOfOrderSequence { sent, .. } => sequences.on_refused(log, sent)?,
             Event::ProducersChecked { producers, .. } => {
                 sequences.on_producers(log, producers, &replica.batches)?;
-                let (batches, dir, start) =
-                    (&replica.batches, &replica.dir, replica.complete_from());
-                disk.with_volume(|v| indexes::check(log, batches, (v, dir), start))?;
+                check_indexes(disk, log, replica)?;
             }
             Event::Durable { end, .. } => check_durable(disk, log, replica, *end)?,
             Event::Acknowledged { base, end, acks, .. } => {

@@ -3,7 +3,7 @@
 //!
 //! One client writes to a partition, one batch after another, so it knows the order of the values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Invariant, Violation};
@@ -60,6 +60,13 @@ impl TableChecker {
         self.writes[number].outcome = outcome;
     }
 
+    /// Whether a record was acknowledged at `end` or beyond it.
+    pub fn has_stored_from(&self, end: i64) -> bool {
+        self.writes.iter().any(|write| {
+            matches!(write.outcome, WriteOutcome::Stored { offset: Some(offset) } if offset >= end)
+        })
+    }
+
     /// A record was read. `number` is `None` when it does not say who wrote it.
     pub fn on_read(
         &self,
@@ -98,9 +105,14 @@ impl TableChecker {
     /// The reader has reached the end, and the log begins at `start` now. Nothing was written meanwhile.
     pub fn on_end(&self, reading: &TableReading, start: i64, took: Duration) -> Verdict {
         let mut latest: BTreeMap<u32, (usize, &Write)> = BTreeMap::new();
+        // A later tombstone that was stored without an answer removes the value, and goes itself.
+        let mut maybe_deleted = BTreeSet::new();
         for (number, write) in self.writes.iter().enumerate() {
             if let WriteOutcome::Stored { .. } = write.outcome {
                 latest.insert(write.key, (number, write));
+                maybe_deleted.remove(&write.key);
+            } else if write.is_tombstone && write.outcome == WriteOutcome::Unknown {
+                maybe_deleted.insert(write.key);
             }
         }
         for (key, (number, write)) in latest {
@@ -115,7 +127,8 @@ impl TableChecker {
             };
             // Who reads slowly may see an old value and miss the tombstone.
             let may_miss = self.tombstones_stay.is_none_or(|stay| took >= stay * 9 / 10);
-            let is_gone = write.is_tombstone && (found.is_none() || may_miss);
+            let is_deleted = write.is_tombstone || maybe_deleted.contains(&key);
+            let is_gone = is_deleted && (found.is_none() || may_miss);
             if !found.is_some_and(is_later) && !is_gone {
                 let evidence = format!(
                     "the latest of key {key} is record {number}, {write:?}; a reader from {start} \
@@ -185,5 +198,19 @@ mod tests {
         let refused = table.on_write(1, false);
         table.on_outcome(refused, WriteOutcome::NotStored);
         assert_eq!(read(&table, 4, 1, refused), Some(Invariant::OnlySentIsRead));
+    }
+
+    #[test]
+    fn a_tombstone_without_an_answer_may_delete_only_what_was_written_before() {
+        let mut table = table();
+        let finds_nothing =
+            |table: &TableChecker| table.on_end(&TableReading::default(), 0, Duration::ZERO);
+        table.on_write(1, false);
+        assert!(finds_nothing(&table).is_err(), "a value deletes nothing");
+        table.on_write(1, true);
+        assert!(finds_nothing(&table).is_ok());
+        let later = table.on_write(1, false);
+        table.on_outcome(later, WriteOutcome::Stored { offset: Some(6) });
+        assert!(finds_nothing(&table).is_err());
     }
 }

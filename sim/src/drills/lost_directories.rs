@@ -6,6 +6,7 @@ use ottla::client::fetch::LATEST;
 use ottla::types::Offset;
 
 use super::{Drills, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect};
+use crate::check::state::log_dir;
 use crate::check::state::replication::id_of;
 use crate::disk::faults::Fault;
 use crate::disk::power_loss::SurvivingWrites;
@@ -15,6 +16,28 @@ use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::world::Kill;
 
 impl Drills {
+    /// A log disappears before the controller has heard that it moved. It does not begin empty in its old place.
+    pub(super) async fn log_lost_after_move(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.create(&[leader, follower], &[("min.insync.replicas", "2")]).await?;
+        self.fill(leader, 4, 10).await?;
+        self.move_topic(follower, &self.topic, DATA_DIR).await?;
+        self.begin_move(follower, &self.topic, SECOND_DIR).await?;
+        let (disk, log) = (self.world.disk(follower), format!("{}-0", self.topic));
+        let is_moved = |volume: &Volume| {
+            log_dir(volume, &log).starts_with(SECOND_DIR)
+                && volume.list(&Path::new(DATA_DIR).join(&log)).is_err()
+        };
+        within!(self, PATIENCE_MS, disk.with_volume(is_moved));
+        let dir = self.checker.give_up_replica(follower, &self.topic, Offset(4));
+        self.stopped(follower).await?;
+        disk.remove_dir(&dir.ok_or("the replica is needed")?);
+        disk.sync_everything();
+        self.world.start(follower);
+        within!(self, PATIENCE_MS, self.is_healthy() && self.takes_records(leader).await);
+        Ok(())
+    }
+
     /// A replica leaves a broker whose directory has failed, and comes back. The next start finds one log of it.
     pub(super) async fn returning_replica(&mut self) -> Outcome {
         let [leader, follower] = self.two_brokers();

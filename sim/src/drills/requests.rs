@@ -12,9 +12,13 @@ use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
 use ottla::protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
+use ottla::protocol::messages::end_txn_request::EndTxnRequest;
 use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
 use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
 use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ottla::protocol::messages::offset_fetch_request::{
+    OffsetFetchRequest, OffsetFetchRequestGroup,
+};
 use ottla::protocol::wire::Text;
 use ottla::protocol::wire::writer::Writer;
 use ottla::types::{NodeId, Offset};
@@ -25,6 +29,7 @@ use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code,
 use crate::check::state::replication::node_of;
 use crate::env::SimEnv;
 use crate::net::address_of;
+use crate::net::link::LinkFault;
 use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::workload::BROKER_PORT;
 
@@ -195,6 +200,67 @@ impl Drills {
         Ok(())
     }
 
+    /// A coordinator that is cut off may have a successor with later offsets. It does not call its own stable.
+    pub(super) async fn cut_off_coordinator(&mut self) -> Outcome {
+        const GROUP: &str = "cut-off";
+        let node = self.any_broker();
+        let mut client = self.client(node);
+        within!(self, PATIENCE_MS, client.committed_offsets(GROUP, None).await.is_ok());
+        within!(self, PATIENCE_MS, self.is_healthy());
+        let coordinator = node_of(client.coordinator(GROUP).await.map_err(text)?);
+        let groups = vec![OffsetFetchRequestGroup { group_id: GROUP.into(), ..Default::default() }];
+        let request = OffsetFetchRequest { groups, require_stable: true, ..Default::default() };
+        let is_served = async |drills: &Drills| {
+            let response = drills.call(coordinator, &request).await;
+            response.is_ok_and(|it| it.groups.iter().all(|group| group.error_code == 0))
+        };
+        if !self.can_be_replaced(coordinator, "__consumer_offsets") {
+            return Ok(());
+        }
+        within!(self, PATIENCE_MS, is_served(self).await);
+        self.break_links(coordinator, &LinkFault::Cut { port: None }, true);
+        expect("stable offsets are served", is_served(self).await, false)?;
+        self.heal_links();
+        Ok(())
+    }
+
+    /// A coordinator that is cut off cannot tell a repeated EndTxn from the end of the next transaction.
+    pub(super) async fn cut_off_transaction_coordinator(&mut self) -> Outcome {
+        let node = self.any_broker();
+        self.create(&[node], &[]).await?;
+        let mut producer;
+        within!(self, PATIENCE_MS, {
+            producer = self.init_transactions(node).await.ok();
+            producer.is_some() && self.is_healthy()
+        });
+        let (producer_id, producer_epoch) = producer.unwrap_or_default();
+        let (coordinator, transactional_id) =
+            (self.transaction_coordinator(node).await?, self.topic.clone());
+        if !self.can_be_replaced(coordinator, "__transaction_state") {
+            return Ok(());
+        }
+        // An empty transaction can be aborted. The second request is a retry.
+        let end = EndTxnRequest { transactional_id, producer_id, producer_epoch, committed: false };
+        let is_confirmed = async |drills: &Drills| {
+            drills.call(coordinator, &end).await.is_ok_and(|it| it.error_code == 0)
+        };
+        for _ in 0..2 {
+            within!(self, PATIENCE_MS, is_confirmed(self).await);
+        }
+        self.break_links(coordinator, &LinkFault::Cut { port: None }, true);
+        expect("the end is confirmed", is_confirmed(self).await, false)?;
+        self.heal_links();
+        Ok(())
+    }
+
+    /// Whether another broker can take over the internal topic, and the quorum goes on without this one.
+    fn can_be_replaced(&self, coordinator: usize, topic: &str) -> bool {
+        let image = self.checker.image();
+        let partition = image.topic(topic).and_then(|topic| topic.partition(0));
+        partition.is_some_and(|partition| partition.replicas.len() > 1)
+            && self.plan.spare_brokers().contains(&coordinator)
+    }
+
     /// A coordinator forgets everything when its topic is deleted, and begins anew with the next request.
     pub(super) async fn internal_topics_deleted(&mut self) -> Outcome {
         let node = self.any_broker();
@@ -239,18 +305,22 @@ impl Drills {
 
     /// Returns the id and the epoch of the producer.
     pub(super) async fn init_transactions(&self, node: usize) -> Outcome<(i64, i16)> {
-        let (key_type, coordinator_keys) = (TRANSACTIONAL_ID, vec![self.topic.clone()]);
-        let request = FindCoordinatorRequest { key_type, coordinator_keys, ..Default::default() };
-        let found = self.call(node, &request).await?.coordinators.pop().ok_or("no coordinator")?;
-        expect_code("FindCoordinator", found.error_code, ErrorCode::None)?;
         let request = InitProducerIdRequest {
             transactional_id: Some(self.topic.clone()),
             transaction_timeout_ms: 10_000,
             ..Default::default()
         };
-        let response = self.call(node_of(NodeId(found.node_id)), &request).await?;
+        let response = self.call(self.transaction_coordinator(node).await?, &request).await?;
         expect_code("InitProducerId", response.error_code, ErrorCode::None)?;
         Ok((response.producer_id, response.producer_epoch))
+    }
+
+    async fn transaction_coordinator(&self, node: usize) -> Outcome<usize> {
+        let (key_type, coordinator_keys) = (TRANSACTIONAL_ID, vec![self.topic.clone()]);
+        let request = FindCoordinatorRequest { key_type, coordinator_keys, ..Default::default() };
+        let found = self.call(node, &request).await?.coordinators.pop().ok_or("no coordinator")?;
+        expect_code("FindCoordinator", found.error_code, ErrorCode::None)?;
+        Ok(node_of(NodeId(found.node_id)))
     }
 
     /// Sends a frame as it is, and returns the response without its length.

@@ -94,6 +94,10 @@ pub enum Drill {
     AbandonedMove,
     MoveOntoOldLog,
     FailingCreation,
+    RetriesAfterRestart,
+    CutOffCoordinator,
+    CutOffTransactionCoordinator,
+    LogLostAfterMove,
     /// After the others, which count on all voters.
     KraftUpgrade,
     /// It ends a run: the checkers do not watch its leader afterwards.
@@ -104,7 +108,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 82] = [
+    const ALL: [Drill; 86] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -184,6 +188,10 @@ impl Drill {
         Drill::AbandonedMove,
         Drill::MoveOntoOldLog,
         Drill::FailingCreation,
+        Drill::RetriesAfterRestart,
+        Drill::CutOffCoordinator,
+        Drill::CutOffTransactionCoordinator,
+        Drill::LogLostAfterMove,
         Drill::KraftUpgrade,
         Drill::DamagedLeader,
         Drill::RestoredBroker,
@@ -251,6 +259,9 @@ impl Drill {
             | Drill::UnreadableLog
             | Drill::MoveOntoOldLog
             | Drill::FailureDuringRemoval => plan.has_second_dir(),
+            Drill::CutOffCoordinator => has_spares && !plan.members.is_empty(),
+            Drill::CutOffTransactionCoordinator => has_spares && !plan.transactors.is_empty(),
+            Drill::RetriesAfterRestart => !plan.options.contains_key("producer.id.expiration.ms"),
             Drill::ClosedConnection => plan.brokers().count() >= 2,
             Drill::InternalTopicsDeleted => {
                 !plan.members.is_empty() && !plan.transactors.is_empty()
@@ -273,6 +284,7 @@ impl Drill {
             Drill::DirectoryFailure
             | Drill::ReturningReplica
             | Drill::AbandonedMove
+            | Drill::LogLostAfterMove
             | Drill::FailingCreation => has_spares && plan.has_second_dir(),
             Drill::ControllerFailover | Drill::QuickElections | Drill::DivergedReplica => {
                 plan.controllers().count() >= 3

@@ -194,6 +194,13 @@ impl<E: Env> Table<'_, E> {
         let topic = client.topic(topic).await?;
         let end = client.list_offset(&topic, partition, LATEST).await?;
         let end = end.ok_or(CallError::IncompleteResponse)?.offset;
+        // A former leader that is cut off tells of its old end, as in Kafka. If the records are really
+        // lost, the last reading never ends, or one after further writes misses them.
+        let plan = &self.workload.plan;
+        let may_be_cut_off = plan.nodes.len() > 1 && !plan.faults.is_empty();
+        if may_be_cut_off && self.partitions[partition as usize].has_stored_from(end.0) {
+            return Err(CallError::IncompleteResponse);
+        }
         let start = client.list_offset(&topic, partition, EARLIEST).await?;
         let mut position = start.ok_or(CallError::IncompleteResponse)?.offset;
         let (mut reading, mut start) = (TableReading::default(), position);
@@ -212,6 +219,9 @@ impl<E: Env> Table<'_, E> {
                 }
                 position = batch.header().next_offset().max(position);
             }
+            // The time after healing is the broker's. A log is long where a clock that went back
+            // holds up compaction, and the pauses alone would use that time up.
+            let pause = if self.workload.is_healed() { Duration::ZERO } else { pause };
             self.env.clock().sleep(pause).await;
         }
         let took = Duration::from_nanos(self.workload.now() - begun);

@@ -96,6 +96,11 @@ pub fn offset_deletion(group: &Text, topic: &Text, partition: i32) -> Result<Rec
     Ok(Record { key: encode_key(&key)?, value: None })
 }
 
+/// Deletes an offset that cannot exist. Its key is always the same, so compaction keeps one at most.
+pub fn no_change() -> Record {
+    offset_deletion(&Text::default(), &Text::default(), -1).expect("empty names are not too long")
+}
+
 fn encode_key<M: Message>(key: &M) -> Result<Bytes, EncodeError> {
     encode(M::KEY, KEY_VERSION, key)
 }

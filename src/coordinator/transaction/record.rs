@@ -98,6 +98,11 @@ pub fn deletion(id: &Text) -> Result<Record, EncodeError> {
     Ok(Record { key: encode(KEY_VERSION, &key)?, value: None })
 }
 
+/// Deletes a transactional id that cannot exist.
+pub fn no_change() -> Record {
+    deletion(&Text::default()).expect("an empty id is not too long")
+}
+
 fn encode<M: Message>(version: i16, message: &M) -> Result<Bytes, EncodeError> {
     let mut writer = Writer::new();
     writer.put("version", &version)?;

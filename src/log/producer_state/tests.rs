@@ -185,3 +185,9 @@ fn a_marker_of_an_older_coordinator_is_fenced_and_a_newer_epoch_empties_the_stat
     assert!(producers.check(&data(1, 5, 1, 11), CLIENT).is_err(), "a new epoch begins at 0");
     assert!(producers.check(&data(1, 0, 1, 11), CLIENT).is_ok());
 }
+
+#[test]
+fn a_snapshot_keeps_all_five_batches() {
+    use crate::log::producer_snapshot::{decode, encode};
+    assert_eq!(decode(&encode(&five()), 1001, 1 << 40).unwrap(), five());
+}

@@ -13,15 +13,19 @@ const START: Offset = Offset(5);
 type Follower = Arc<Partition<TokioEnv>>;
 
 async fn follower(dir: &tempfile::TempDir) -> Follower {
+    follower_from(dir, START).await
+}
+
+async fn follower_from(dir: &tempfile::TempDir, start: Offset) -> Follower {
     let (env, id) = (TokioEnv::new(tokio::runtime::Handle::current()), TopicId([1; 16]));
-    let log = Log::create_anew(env.clone(), dir.path(), id, Arc::default(), START, 0).await;
+    let log = Log::create_anew(env.clone(), dir.path(), id, Arc::default(), start, 0).await;
     let flusher = Flusher::start(&env, dir.path(), DirectoryId([1; 16]));
     Partition::new(
         &env,
         ("t".into(), id, 0),
         NodeId(1),
         log.unwrap(),
-        START,
+        start,
         Arc::default(),
         flusher,
     )
@@ -148,4 +152,31 @@ async fn a_follower_diverges_in_a_gap_at_the_start_of_the_log() {
         state.diverging_epoch(&params).unwrap().map(|known| known.end)
     };
     assert_eq!((diverges_at(true), diverges_at(false)), (Some(START), None));
+}
+
+#[tokio::test]
+async fn a_gap_at_offset_0_belongs_to_epoch_0() {
+    let dir = tempfile::tempdir().unwrap();
+    let partition = follower_from(&dir, Offset(0)).await;
+    let mut batch = BatchBuilder::new(BatchOptions::default());
+    batch.push(NewRecord::default());
+    let batch = batch.build_batch().at_offset(Offset(78), LeaderEpoch(6));
+    let mut state = partition.lock();
+    state.log.append_as_follower(&[batch], LeaderEpoch(6), 0).unwrap();
+    let diverges_at = |epoch, offset| {
+        let params = FetchParams {
+            fetch_offset: Offset(offset),
+            bytes_max: 1000,
+            at_least_one: true,
+            read_committed: false,
+            from_follower: true,
+            leader_only: true,
+            current_epoch: LeaderEpoch(6),
+            last_fetched_epoch: Some(LeaderEpoch(epoch)),
+        };
+        state.diverging_epoch(&params).unwrap().map(|known| (known.epoch.0, known.end.0))
+    };
+    assert_eq!(diverges_at(0, 84), Some((0, 78)));
+    assert_eq!(diverges_at(0, 78), None);
+    assert_eq!(diverges_at(2, 75), Some((0, 78)), "epoch 2 has written nothing that counts");
 }

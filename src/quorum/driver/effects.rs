@@ -196,6 +196,11 @@ impl<E: Env> Shared<E> {
 
     /// A truncation to the start removes all segments. After a crash only a mark tells that none are missing.
     async fn truncate_or_restart(self: &Arc<Self>, to: Offset) -> Result<(), QuorumError> {
+        if to == Offset(0) {
+            // There is no snapshot to mark. If a power loss left only a later segment, the log could not be opened.
+            let (_, first_segment_end) = self.replica().log.segment_of(to);
+            self.truncate(first_segment_end).await?;
+        }
         let snapshot = {
             let replica = self.replica();
             let removes_all = Offset(0) < to && to <= replica.log.start();

@@ -19,7 +19,7 @@ use crate::quorum::driver::{Replica, Shared, probes};
 use crate::quorum::raft::messages::{FetchCheck, FetchRequest, Request};
 use crate::quorum::voters::ReplicaKey;
 use crate::quorum::wire::{self, Fetched, PeerResponse};
-use crate::types::{Instant, NodeId};
+use crate::types::{Instant, NodeId, Offset};
 
 /// As Kafka: how long a leader keeps a fetch that finds nothing new.
 pub const FETCH_WAIT_MAX_MS: i32 = 500;
@@ -210,6 +210,7 @@ impl<E: Env> Shared<E> {
         }
         let (now_ms, epoch) = (self.env.clock().wall_ms(), replica.raft.epoch());
         let base = replica.log.end();
+        check_contiguous(&batches, base)?;
         let appended = replica.log.append_as_follower(&batches, epoch, now_ms);
         if let Err(AppendError::Io(error)) = &appended {
             // The next fetch brings the same records.
@@ -250,4 +251,35 @@ impl<E: Env> Replica<E> {
 fn split(records: Records) -> Result<Vec<Batch>, BatchError> {
     let Records::Bytes(bytes) = records else { unreachable!("what was decoded has its bytes") };
     Batch::split_all(bytes)
+}
+
+/// The metadata log has no gaps. The checksum does not cover the offset, and a leader whose sync has failed
+/// may send any bytes.
+fn check_contiguous(batches: &[Batch], mut end: Offset) -> Result<(), AppendError> {
+    for batch in batches {
+        if batch.base_offset() != end {
+            return Err(AppendError::OutOfOrder { found: batch.base_offset(), end });
+        }
+        end = batch.next_offset();
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+    use crate::types::LeaderEpoch;
+
+    #[test]
+    fn a_fetched_batch_after_a_gap_is_refused() {
+        let at = |offset| {
+            let mut batch = BatchBuilder::new(BatchOptions::default());
+            batch.push(NewRecord::default());
+            batch.build_batch().at_offset(Offset(offset), LeaderEpoch(1))
+        };
+        assert!(check_contiguous(&[at(5), at(6)], Offset(5)).is_ok());
+        assert!(check_contiguous(&[at(5), at(7)], Offset(5)).is_err());
+        assert!(check_contiguous(&[at(6)], Offset(5)).is_err());
+    }
 }

@@ -285,14 +285,15 @@ impl Raft {
     /// Lets an observer ask any voter. If that voter is not the leader, its response names the leader.
     pub(super) fn look_for_leader(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         assert!(!self.may_stand(), "voters hear of a leader, or stand for election");
-        self.role = Role::Unattached { elect_at: self.election_time(now) };
-        let fraction = self.random_fraction();
+        self.role = Role::Unattached { elect_at: self.search_time(now) };
         let servers = (0..self.options.bootstrap_servers).map(|nth| NodeId(-2 - nth));
         // With a new disk this replica is none of the voters, but its id may be among them.
         let voters = self.others().map(|voter| voter.id).filter(|id| *id != self.me.id);
         let others: Vec<NodeId> = voters.chain(servers).collect();
-        if let Some(&any) = others.get((fraction * others.len() as f64) as usize) {
-            self.send_fetch(any, effects);
+        // In turn, because one may be down, and a bootstrap server may be this node itself.
+        if let Some(turn) = self.leader_searches.checked_rem(others.len()) {
+            self.leader_searches += 1;
+            self.send_fetch(others[turn], effects);
         }
     }
 

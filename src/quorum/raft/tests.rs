@@ -613,3 +613,21 @@ fn a_leader_tells_no_high_watermark_that_stands_at_the_start_of_its_epoch() {
     raft.on_start(state(4, None, None), START, &mut vec![]);
     assert_eq!((raft.is_leader(), raft.advertised_high_watermark()), (true, None));
 }
+
+#[test]
+fn a_removed_leader_soon_asks_one_voter_after_another_for_its_successor() {
+    let mut raft = leader_of_three();
+    raft.on_appended(Offset(12), LeaderEpoch(5));
+    let record = ControlRecord::Voters(voters(3).without(NodeId(1)));
+    raft.on_control_record(Offset(11), record, START, &mut vec![]);
+    fetch(&mut raft, key(2), 5, 12);
+    fetch(&mut raft, key(3), 5, 12);
+    raft.on_durable(Offset(12), START, &mut vec![]);
+    assert_eq!(name(raft.role()), "resigned");
+    tick(&mut raft);
+    for voter in [2, 3] {
+        let (now, effects) = tick(&mut raft);
+        assert!(matches!(effects[..], [Effect::Send { to, .. }] if to == NodeId(voter)));
+        assert!(now.since(START) < OPTIONS.fetch_timeout);
+    }
+}

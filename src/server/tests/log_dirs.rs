@@ -1,6 +1,7 @@
 //! Replicas that move from one log directory to another.
 
 use super::*;
+use crate::env::disk::Disk;
 use crate::protocol::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
@@ -122,4 +123,24 @@ async fn what_cannot_move_is_answered_with_kafkas_codes() {
     assert_eq!(peer.move_to("/disk/a", 9).await, 3);
     let (here, _) = peer.places().await;
     assert_eq!(peer.move_to(&here, 0).await, 0, "it is there already");
+}
+
+#[tokio::test]
+async fn a_log_that_is_gone_does_not_begin_empty_in_another_directory() {
+    let options = [OPTIONS[0], ("log.flush.offset.checkpoint.interval.ms", "1000")];
+    let world = World::start(&options).await;
+    let mut peer = world.connect().await;
+    peer.create("t").await;
+    assert!(peer.write(20).await);
+    assert_eq!(peer.places().await.0, "/disk/a");
+    assert_eq!(peer.move_to("/disk/b", 0).await, 0);
+    // Long enough for a checkpoint. The controller learns of the move after ten seconds.
+    world.pass(5 * SECOND).await;
+    assert_eq!(peer.places().await, ("/disk/b".to_owned(), None));
+    let disk = world.env.disk().after_power_loss(|bound| bound - 1);
+    disk.remove_dir_all(Path::new("/disk/b/t-0")).unwrap();
+    let world = World::start_on(disk, &OPTIONS).await;
+    let answer = world.connect().await.call(&produce(1, -1), PRODUCE).await;
+    assert_eq!(answer.responses[0].partition_responses[0].error_code, 56, "records are missing");
+    assert!(!world.env.disk().exists(Path::new("/disk/a/t-0")).unwrap());
 }

@@ -104,7 +104,7 @@ impl ExpectedProducers {
 
     /// A batch was refused because its sequence does not follow.
     pub fn on_refused(&self, log: Log, sent: &BatchSequence) -> Verdict {
-        // A snapshot has the last batch of a producer alone.
+        // The broker has not said yet whom it remembers after a truncation.
         if self.rebuilt.is_some() {
             return Ok(());
         }

@@ -53,9 +53,24 @@ pub struct Metadata {
     partitions: BTreeMap<(TopicId, i32, LeaderEpoch), Arc<PartitionRegistration>>,
     /// Changed, and not looked at yet.
     changed: Vec<ChangedPartition>,
+    /// Batches that are not committed yet, as they were written.
+    written: BTreeMap<(Offset, LeaderEpoch), Batch>,
 }
 
 impl Metadata {
+    pub fn on_written(&mut self, batch: Batch) {
+        if batch.next_offset() > self.end() {
+            self.written.insert((batch.base_offset(), batch.leader_epoch()), batch);
+        }
+    }
+
+    /// The batch that is committed at `base`. No other one up to there will be.
+    pub fn take_written(&mut self, base: Offset, epoch: LeaderEpoch) -> Option<Batch> {
+        let batch = self.written.remove(&(base, epoch));
+        self.written.retain(|(at, _), _| *at > base);
+        batch
+    }
+
     pub fn has_topic(&self, id: TopicId) -> bool {
         id == TopicId::METADATA || self.image.topic_by_id(id).is_some()
     }

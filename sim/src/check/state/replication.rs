@@ -20,6 +20,22 @@ use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId};
 use std::collections::BTreeSet;
 
 impl State {
+    /// A node has appended the batch, and it reads back with the right checksum.
+    pub(super) fn on_batch_written(
+        &mut self,
+        disk: &NodeDisk,
+        log: Log,
+        batch: &image::Batch,
+    ) -> Verdict {
+        if log.topic == TopicId::METADATA
+            && let Some(whole) =
+                disk.with_volume(|v| batch.whole(v, View::Cache, &self.logs[&log].replica.dir))
+        {
+            self.metadata.on_written(whole);
+        }
+        self.committed_log(log).on_written(log, batch)
+    }
+
     /// What it covers joins what is committed.
     pub(super) fn high_watermark(
         &mut self,
@@ -57,8 +73,10 @@ impl State {
             }
             committed_log.on_committed(log, batch)?;
             if log.topic == TopicId::METADATA {
-                // Others may have synced it already, and this node not.
-                let whole = disk.with_volume(|v| batch.whole(v, View::Cache, &replica.dir));
+                // Others may have synced it, and a failed sync may have garbled it here. Only what
+                // recovery has found was not seen when it was written.
+                let read = || disk.with_volume(|v| batch.whole(v, View::Cache, &replica.dir));
+                let whole = metadata.take_written(batch.base, batch.epoch).or_else(read);
                 whole.map_or(Ok(()), |whole| metadata.on_committed(log, &whole))?;
             }
         }
