@@ -40,7 +40,8 @@ fn expect_reads_only(wire: &mut Wire) {
     for topic in TOPICS {
         let read = wire.read_all(topic);
         assert_eq!((&*read[0], &*read[3]), ("first", "last"));
-        let refused = wire.produce(topic, batch(&[&"x".repeat(10_000)]));
+        // Larger than the few blocks that a recovery frees, and smaller than a file of the reserve.
+        let refused = wire.produce(topic, batch(&[&"x".repeat(100_000)]));
         assert_eq!(code(refused.error_code), ErrorCode::KafkaStorageError);
     }
     assert_eq!(code(wire.try_create("new", 1, &[]).error_code), ErrorCode::KafkaStorageError);
