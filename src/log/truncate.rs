@@ -94,6 +94,7 @@ impl<E: Env> Truncation<E> {
         let span = ReplayRange {
             end,
             rewrite_from: None,
+            is_synced: false,
             // With this time no producer expires.
             now_ms: 0,
             expiration_ms: self.config.producer_id_expiration_ms,

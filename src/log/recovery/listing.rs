@@ -43,15 +43,22 @@ impl SegmentFiles {
 /// replacement of segments.
 pub async fn list<E: Env>(env: &E, dir: &Path) -> io::Result<LogFiles> {
     let names = names(env, dir)?;
+    let mut listing = sort(&names);
+    let is_replacing = |name: &String| name.ends_with(".swap") || name.ends_with(".cleaned");
+    if names.iter().any(is_replacing) || listing.segments.values().any(|files| !files.log) {
+        // The last process may have ended before it had synced these names. A power loss could take them back,
+        // and keep the removals that follow from them.
+        env.disk().sync_dir(dir).await?;
+    }
     let mut changed = remove_leftovers(env, dir, &names).await?;
     let swapped = swapped(&names);
     if !swapped.is_empty() {
         swap_in(env, dir, &swapped, &names).await?;
         changed = true;
     }
-    let names = if changed { self::names(env, dir)? } else { names };
-    let mut listing = sort(&names);
-    listing.changed = changed;
+    if changed {
+        listing = LogFiles { changed, ..sort(&self::names(env, dir)?) };
+    }
     let orphans: Vec<Offset> =
         listing.segments.iter().filter(|(_, files)| !files.log).map(|(base, _)| *base).collect();
     for base in orphans {

@@ -23,6 +23,8 @@ pub struct ReplayRange {
     pub end: Offset,
     /// The transaction index is trusted only below this offset, and rebuilt after it.
     pub rewrite_from: Option<Offset>,
+    /// Whether all that the last process has written is durable by now.
+    pub is_synced: bool,
     pub now_ms: i64,
     pub expiration_ms: i64,
 }
@@ -64,7 +66,7 @@ pub async fn restore_producers<E: Env>(
         },
     };
     if let Some(point) = span.rewrite_from {
-        cut_transaction_indexes(view, point).await?;
+        cut_transaction_indexes(view, point, span.is_synced).await?;
     }
     let mut from = from;
     while from < span.end {
@@ -172,7 +174,11 @@ impl<E: Env> Replay<'_, E> {
 }
 
 /// Removes the entries of markers from `point` on.
-async fn cut_transaction_indexes<E: Env>(view: &LogView<E>, point: Offset) -> io::Result<()> {
+async fn cut_transaction_indexes<E: Env>(
+    view: &LogView<E>,
+    point: Offset,
+    is_synced: bool,
+) -> io::Result<()> {
     for at in 0..=view.closed.len() {
         let part = view.segment(at);
         // A segment's index holds the markers in it. The last one may have lost a marker at its very end.
@@ -184,6 +190,9 @@ async fn cut_transaction_indexes<E: Env>(view: &LogView<E>, point: Offset) -> io
         let kept = entries_below(&file, point).await? * ENTRY_BYTES as u64;
         if kept < len {
             file.set_len(kept)?;
+        }
+        // The last process may have cut it, and ended before that was durable.
+        if kept < len || !is_synced {
             file.sync().await?;
         }
     }

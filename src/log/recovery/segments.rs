@@ -169,8 +169,24 @@ impl<E: Env> Opening<'_, E> {
         } else if !clean && (files.index || files.time_index) {
             let trimmed = load::trim_index(&self.env, self.dir, base, &loaded.index);
             trimmed.map_err(|error| self.io(error))?;
+            if !self.known.synced_by_owner {
+                self.sync_indexes(base, files).await.map_err(|error| self.io(error))?;
+            }
         }
         Ok(Some(loaded))
+    }
+
+    /// No checkpoint syncs them before they get another entry, so entries that were cut off could come back.
+    async fn sync_indexes(&self, base: Offset, files: SegmentFiles) -> io::Result<()> {
+        let kinds = [(FileKind::Index, files.index), (FileKind::TimeIndex, files.time_index)];
+        for (kind, _) in kinds.into_iter().filter(|(_, exists)| *exists) {
+            self.env
+                .disk()
+                .open(&segment_path(self.dir, base, kind), Open::Existing)?
+                .sync()
+                .await?;
+        }
+        Ok(())
     }
 
     /// The last process may have ended before a truncation was durable.

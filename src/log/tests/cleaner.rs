@@ -3,9 +3,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
+use crate::log::cleaner::cleaning::LogCleaning;
 use crate::log::cleaner::throttle::Throttle;
 use crate::log::cleaner::{CleanError, CleanerOptions};
-use crate::log::segment::{FileKind, cleaned_segment_path, segment_path};
+use crate::log::segment::{
+    FILE_KINDS, FileKind, cleaned_segment_path, segment_path, swap_segment_path,
+};
 use crate::log::write_error::WriteError;
 use crate::protocol::records::control::ControlType;
 
@@ -165,18 +168,26 @@ async fn latest(log: &Log<MemoryEnv>, from: Offset) -> BTreeMap<u8, u8> {
     latest.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
 }
 
-async fn clean(log: &mut Log<MemoryEnv>, now_ms: i64) -> Result<(), CleanError> {
+async fn begin_cleaning(
+    log: &mut Log<MemoryEnv>,
+    now_ms: i64,
+) -> Result<Option<LogCleaning<MemoryEnv>>, CleanError> {
     if let Some(measuring) = log.begin_measure() {
         let measured = measuring.execute().await?;
         assert!(log.on_measured(measured).is_empty());
     }
     let stable_end = log.last_stable_offset(log.end());
-    let Some(range) = log.cleanable(stable_end, None) else { return Ok(()) };
+    let Some(range) = log.cleanable(stable_end, None) else { return Ok(None) };
     log.allow_gaps();
     log.set_config(merging());
     let throttle = Throttle::new(log.env(), f64::MAX, Arc::new(|| true));
-    let mut cleaning = log.begin_cleaning(range, OPTIONS, throttle, now_ms);
+    let cleaning = log.begin_cleaning(range, OPTIONS, throttle, now_ms);
     log.set_config(Arc::new(compacted()));
+    Ok(Some(cleaning))
+}
+
+async fn clean(log: &mut Log<MemoryEnv>, now_ms: i64) -> Result<(), CleanError> {
+    let Some(mut cleaning) = begin_cleaning(log, now_ms).await? else { return Ok(()) };
     while let Some(segment) = cleaning.next_segment().await? {
         assert!(log.can_replace(&cleaning, &segment));
         segment.prepare().await?;
@@ -252,6 +263,31 @@ fn the_power_may_go_at_any_moment_of_a_cleaning_and_of_the_start_after_it() {
                     let (log, _) = open(&env, &compacted(), known).await.unwrap();
                     assert_eq!(latest(&log, Offset(0)).await, written.expected(0));
                 }
+            }
+        }
+    });
+}
+
+#[test]
+fn a_start_does_not_rely_on_swap_files_whose_names_are_not_durable() {
+    run(async {
+        for seed in (1..40).step_by(2) {
+            let env = memory();
+            let mut written = Written::new(&env).await;
+            written.fill().await;
+            let known = known(&written.log);
+            let mut cleaning = begin_cleaning(&mut written.log, 0).await.unwrap().unwrap();
+            let base = cleaning.next_segment().await.unwrap().unwrap().segment().base;
+            // The process ends before it syncs these names.
+            for kind in FILE_KINDS {
+                let from = cleaned_segment_path(Path::new(DIR), base, kind);
+                let _ = env.disk().rename(&from, &swap_segment_path(Path::new(DIR), base, kind));
+            }
+            env.disk().record_power_losses(seed);
+            open(&env, &compacted(), known).await.unwrap();
+            for lost in env.disk().power_losses() {
+                let (log, _) = open(&env.with_disk(lost), &compacted(), known).await.unwrap();
+                written.check(&log).await;
             }
         }
     });
