@@ -40,9 +40,7 @@ pub fn encode(producers: &ProducerStates) -> Vec<u8> {
     out.extend((count as i32).to_be_bytes());
     for (id, producer) in producers.iter() {
         for batch in producer.batches().split_last().map_or(&[][..], |(_, earlier)| earlier) {
-            // Kafka expires each entry by itself. An earlier one must not outlive the last.
-            let timestamp_ms = batch.timestamp_ms.min(producer.timestamp_ms());
-            write_entry(&mut out, (id, producer), Some(batch), timestamp_ms);
+            write_entry(&mut out, (id, producer), Some(batch), batch.timestamp_ms);
         }
         write_entry(&mut out, (id, producer), producer.last(), producer.timestamp_ms());
     }
@@ -164,6 +162,24 @@ mod tests {
             Offset(198),
             "an open transaction stays open"
         );
+    }
+
+    #[test]
+    fn a_batch_keeps_its_time_although_a_later_one_is_older() {
+        let mut producer = ProducerState::new(0);
+        for (n, timestamp_ms) in [(0, 2000), (1, 1000)] {
+            let last_offset = Offset(n.into());
+            producer.remember(BatchMetadata {
+                last_sequence: n,
+                last_offset,
+                offset_delta: 0,
+                timestamp_ms,
+            });
+            producer.timestamp_ms = timestamp_ms;
+        }
+        let mut producers = ProducerStates::default();
+        producers.restore(ProducerId(1), producer);
+        assert_eq!(decode(&encode(&producers), 2000, 1 << 40).unwrap(), producers);
     }
 
     #[test]
