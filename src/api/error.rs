@@ -180,6 +180,14 @@ impl From<&CoordinatorError> for ErrorCode {
     }
 }
 
+/// Older Java consumers give up if an OffsetFetch gets COORDINATOR_NOT_AVAILABLE.
+pub fn of_offset_fetch(error: &CoordinatorError) -> ErrorCode {
+    match ErrorCode::from(error) {
+        ErrorCode::CoordinatorNotAvailable => ErrorCode::NotCoordinator,
+        code => code,
+    }
+}
+
 impl From<&ListOffsetsError> for ErrorCode {
     fn from(error: &ListOffsetsError) -> ErrorCode {
         match error {

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::RequestContext;
+use crate::api::{RequestContext, error};
 use crate::coordinator::driver::CoordinatorError;
 use crate::coordinator::group::offsets::CommittedOffset;
 use crate::coordinator::group::{Group, record};
@@ -114,11 +114,8 @@ async fn fetch<E: Env>(
         }
         fetched.await
     };
-    let fetched = fetched.await.unwrap_or_else(|unavailable| match unavailable {
-        // Older Java consumers give up after COORDINATOR_NOT_AVAILABLE here.
-        CoordinatorError::Write(WriteError::TimedOut) => Err(ErrorCode::NotCoordinator),
-        unavailable => Err(ErrorCode::from(&unavailable)),
-    });
+    let fetched =
+        fetched.await.unwrap_or_else(|unavailable| Err(error::of_offset_fetch(&unavailable)));
     let error = fetched.as_ref().err().copied().unwrap_or(ErrorCode::None);
     OffsetFetchResponseGroup {
         group_id: requested.group_id.clone(),

@@ -180,11 +180,8 @@ impl<E: Env> Opening<'_, E> {
     async fn sync_indexes(&self, base: Offset, files: SegmentFiles) -> io::Result<()> {
         let kinds = [(FileKind::Index, files.index), (FileKind::TimeIndex, files.time_index)];
         for (kind, _) in kinds.into_iter().filter(|(_, exists)| *exists) {
-            self.env
-                .disk()
-                .open(&segment_path(self.dir, base, kind), Open::Existing)?
-                .sync()
-                .await?;
+            let path = segment_path(self.dir, base, kind);
+            self.env.disk().open(&path, Open::Existing)?.sync().await?;
         }
         Ok(())
     }

@@ -129,54 +129,42 @@ async fn a_read_that_meets_damage_reports_its_segment() {
     assert!(leader.lock().damage_reported.contains(&START));
 }
 
-#[tokio::test]
-async fn a_follower_diverges_in_a_gap_at_the_start_of_the_log() {
+/// Where a reader diverges from a log whose first batch comes ten offsets after its `start`, in epoch 7. Both
+/// pairs are an epoch and an offset.
+async fn diverges_in_gap(
+    start: Offset,
+    from_follower: bool,
+    (epoch, offset): (i32, i64),
+) -> Option<(i32, i64)> {
     let dir = tempfile::tempdir().unwrap();
-    let partition = follower(&dir).await;
+    let partition = follower_from(&dir, start).await;
     let mut batch = BatchBuilder::new(BatchOptions::default());
     batch.push(NewRecord::default());
-    let batch = batch.build_batch().at_offset(START.plus(10), LeaderEpoch(7));
+    let batch = batch.build_batch().at_offset(start.plus(10), LeaderEpoch(7));
     let mut state = partition.lock();
     state.log.append_as_follower(&[batch], LeaderEpoch(7), 0).unwrap();
-    let diverges_at = |from_follower| {
-        let params = FetchParams {
-            fetch_offset: START.plus(5),
-            bytes_max: 1000,
-            at_least_one: true,
-            read_committed: false,
-            from_follower,
-            leader_only: true,
-            current_epoch: LeaderEpoch(7),
-            last_fetched_epoch: Some(LeaderEpoch(6)),
-        };
-        state.diverging_epoch(&params).unwrap().map(|known| known.end)
+    let params = FetchParams {
+        fetch_offset: Offset(offset),
+        bytes_max: 1000,
+        at_least_one: true,
+        read_committed: false,
+        from_follower,
+        leader_only: true,
+        current_epoch: LeaderEpoch(7),
+        last_fetched_epoch: Some(LeaderEpoch(epoch)),
     };
-    assert_eq!((diverges_at(true), diverges_at(false)), (Some(START), None));
+    state.diverging_epoch(&params).unwrap().map(|known| (known.epoch.0, known.end.0))
+}
+
+#[tokio::test]
+async fn a_follower_diverges_in_a_gap_at_the_start_of_the_log() {
+    assert_eq!(diverges_in_gap(START, true, (6, 10)).await, Some((6, START.0)));
+    assert_eq!(diverges_in_gap(START, false, (6, 10)).await, None);
 }
 
 #[tokio::test]
 async fn a_gap_at_offset_0_belongs_to_epoch_0() {
-    let dir = tempfile::tempdir().unwrap();
-    let partition = follower_from(&dir, Offset(0)).await;
-    let mut batch = BatchBuilder::new(BatchOptions::default());
-    batch.push(NewRecord::default());
-    let batch = batch.build_batch().at_offset(Offset(78), LeaderEpoch(6));
-    let mut state = partition.lock();
-    state.log.append_as_follower(&[batch], LeaderEpoch(6), 0).unwrap();
-    let diverges_at = |epoch, offset| {
-        let params = FetchParams {
-            fetch_offset: Offset(offset),
-            bytes_max: 1000,
-            at_least_one: true,
-            read_committed: false,
-            from_follower: true,
-            leader_only: true,
-            current_epoch: LeaderEpoch(6),
-            last_fetched_epoch: Some(LeaderEpoch(epoch)),
-        };
-        state.diverging_epoch(&params).unwrap().map(|known| (known.epoch.0, known.end.0))
-    };
-    assert_eq!(diverges_at(0, 84), Some((0, 78)));
-    assert_eq!(diverges_at(0, 78), None);
-    assert_eq!(diverges_at(2, 75), Some((0, 78)), "epoch 2 has written nothing that counts");
+    assert_eq!(diverges_in_gap(Offset(0), true, (0, 14)).await, Some((0, 10)));
+    assert_eq!(diverges_in_gap(Offset(0), true, (0, 10)).await, None);
+    assert_eq!(diverges_in_gap(Offset(0), true, (2, 7)).await, Some((0, 10)));
 }
