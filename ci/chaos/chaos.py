@@ -123,9 +123,10 @@ def one_round(seed, seconds):
         cluster.start()
         write_and_check(cluster, directory, seed, seconds)
     except BaseException:
-        kill_all(cluster)
         # The disks end with this process.
         for node in cluster.nodes.values():
+            if node.runs():
+                node.kill()
             shutil.copytree(node.data, node.data.with_name("data-at-failure"), ignore=shutil.ignore_patterns("filler"))
         raise
     kill_all(cluster)
