@@ -235,7 +235,7 @@ impl<E: Env> Log<E> {
 
     /// Forgets idle producers (`producer.id.expiration.ms`). To be called from time to time.
     pub fn expire_producers(&mut self, now_ms: i64) {
-        self.producers.remove_expired(now_ms, self.config.producer_id_expiration_ms);
+        self.producers.remove_expired(now_ms, self.config.producer_id_expiration_ms, |_| true);
     }
 
     /// The last stable offset: `read_committed` consumers read up to here. An open transaction may have begun

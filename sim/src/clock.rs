@@ -71,8 +71,10 @@ impl NodeClock {
 
 impl State {
     fn local(&self, global: Duration) -> Duration {
-        let elapsed = (global - self.global_base).as_nanos() as i128;
-        let local = elapsed * (1_000_000 + self.drift_ppm as i128) / 1_000_000;
+        let elapsed = (global - self.global_base).as_nanos() as i64;
+        // In two parts, so that 64 bits are enough.
+        let rate = 1_000_000 + self.drift_ppm;
+        let local = elapsed / 1_000_000 * rate + elapsed % 1_000_000 * rate / 1_000_000;
         self.local_base + Duration::from_nanos(local as u64)
     }
 

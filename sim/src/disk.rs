@@ -388,15 +388,19 @@ impl Disk for SimDisk {
         let mut state = self.state_if_alive()?;
         let State { volume, faults, .. } = &mut *state;
         faults.fail_if_armed(Fault::FailOpen, path)?;
-        faults.check_open_files(volume.open_files())?;
-        let is_new = !volume.exists(path);
+        if faults.take(Fault::NoSpace, path).is_some() {
+            faults.on_disk_full();
+            return Err(ErrorKind::StorageFull.into());
+        }
+        faults.check_open_files(|| volume.open_files())?;
+        let is_new = !matches!(how, Open::Existing) && !volume.exists(path);
         let ino = volume.open(path, how, self.node.clock.wall_ms()).inspect_err(|error| {
             if error.kind() == ErrorKind::StorageFull {
                 faults.on_disk_full();
             }
         })?;
         drop(state);
-        self.node.record(format!("open {} {how:?} = {}", path.display(), ino.0));
+        self.node.record(TraceEvent::Open { path: text(path).into(), ino: ino.0, is_new });
         if is_new {
             self.names_changed(path);
         }
@@ -410,7 +414,7 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.node.record(format!("rename {} to {}", from.display(), to.display()));
+        self.node.record(["rename ", text(from), " to ", text(to)].concat());
         self.state_if_alive()?.faults.fail_if_armed(Fault::FailRename, from)?;
         let mut state = self.state_if_alive()?;
         state.volume.rename(from, to)?;
@@ -428,7 +432,7 @@ impl Disk for SimDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.node.record(format!("remove {}", path.display()));
+        self.node.record(["remove ", text(path)].concat());
         self.state_if_alive()?.faults.fail_if_armed(Fault::FailRemove, path)?;
         self.state_if_alive()?.volume.remove(path)?;
         self.names_changed(path);
@@ -478,7 +482,7 @@ impl Disk for SimDisk {
         state.faults.fail_if_armed(Fault::FailSyncDir, dir)?;
         state.volume.finish_sync_dir(ino, upto);
         drop(state);
-        self.node.record(format!("sync dir {}", dir.display()));
+        self.node.record(["sync dir ", text(dir)].concat());
         Ok(())
     }
 
@@ -663,6 +667,10 @@ impl Drop for SimLock {
             state.volume.unlock(self.file.handle.ino);
         }
     }
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("the names of simulated files are text")
 }
 
 /// Where a test or a nemesis looks for files of one kind.

@@ -260,6 +260,7 @@ impl Drills {
             Drill::CutOffCoordinator => Box::pin(self.cut_off_coordinator()),
             Drill::CutOffTransactionCoordinator => Box::pin(self.cut_off_transaction_coordinator()),
             Drill::LogLostAfterMove => Box::pin(self.log_lost_after_move()),
+            Drill::InterruptedDeletion => Box::pin(self.interrupted_deletion()),
             Drill::DamagedLeader => Box::pin(self.damaged_leader()),
             Drill::RestoredBroker => Box::pin(self.restored_broker()),
         }

@@ -123,7 +123,8 @@ impl Env for SimEnv {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> SimTask {
-        let counted = self.process.tasks.begin(name);
+        // Each wrapper around a future would double its size.
+        let (counted, task) = (self.process.tasks.begin(name), Box::pin(task));
         let task = async move {
             task.await;
             drop(counted);

@@ -7,6 +7,7 @@ use crate::check::state::StateChecker;
 use crate::check::{Invariant, Violation};
 use crate::nemesis::replace_unneeded_disk;
 use crate::plan::Plan;
+use crate::plan::fault::Fault;
 use crate::world::{Kill, World};
 
 /// A session ends, a checkpoint follows, then a compaction, then the removal of its files: a minute each.
@@ -34,7 +35,10 @@ pub async fn wait_for_background_work(
 ) -> Result<(), Violation> {
     let nodes = (0..plan.nodes.len()).map(|node| broker::settings(plan, node));
     let nodes: Vec<_> = nodes.collect::<Result<_, _>>().expect("the nodes have started with them");
-    let until = world.now() + BACKGROUND_WORK_MAX;
+    // With a clock that is behind, records pass `min.compaction.lag.ms` as slowly as they were written.
+    let has_jumped = plan.faults.iter().any(|it| matches!(it.fault, Fault::WallJump { .. }));
+    let lag = Duration::from_millis(if has_jumped { plan.lasts_ms } else { 0 });
+    let until = world.now() + BACKGROUND_WORK_MAX + lag;
     while let Some(evidence) = checker.unfinished_work(world, &nodes) {
         if world.now() > until {
             return Err(Violation::new(Invariant::BackgroundWorkDone, evidence));

@@ -83,7 +83,7 @@ impl Scheduler {
         loop {
             let event = {
                 let mut queue = self.queue.lock().unwrap();
-                queue.driver = Some(cx.waker().clone());
+                queue.driver.get_or_insert_with(|| cx.waker().clone());
                 let due = queue.events.first_entry().filter(|e| e.key().0 <= self.time.elapsed());
                 match due {
                     Some(entry) => entry.remove(),

@@ -54,6 +54,11 @@ pub enum TraceEvent {
     Pause,
     Resume,
     Probe(Event),
+    Open {
+        path: Box<str>,
+        ino: u64,
+        is_new: bool,
+    },
     /// Bytes that reached the page cache of a file.
     Write {
         ino: u64,
@@ -164,6 +169,8 @@ impl fmt::Display for TraceEvent {
             TraceEvent::Resume => f.write_str("resume"),
             TraceEvent::Probe(event) => write!(f, "{event:?}"),
             TraceEvent::Write { ino, at, bytes } => write!(f, "write {bytes} at {at} of {ino}"),
+            TraceEvent::Open { path, ino, is_new: true } => write!(f, "create {path} = {ino}"),
+            TraceEvent::Open { path, ino, .. } => write!(f, "open {path} = {ino}"),
             TraceEvent::SetLen { ino, len } => write!(f, "set len {len} of {ino}"),
             TraceEvent::Sync { ino } => write!(f, "sync of {ino}"),
             TraceEvent::Arrive { connection, to, bytes } => {
@@ -175,15 +182,14 @@ impl fmt::Display for TraceEvent {
 }
 
 /// A hash of our own: that of the standard library may change between versions.
-struct TraceHasher(u64);
+#[derive(Default)]
+pub struct TraceHasher(u64);
 
 impl Hasher for TraceHasher {
     fn write(&mut self, bytes: &[u8]) {
-        for chunk in bytes.chunks(8) {
-            let mut word = [0; 8];
-            word[..chunk.len()].copy_from_slice(chunk);
-            self.write_u64(u64::from_le_bytes(word));
-        }
+        let (words, rest) = bytes.as_chunks();
+        words.iter().for_each(|word| self.write_u64(u64::from_le_bytes(*word)));
+        self.write_u64(rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)));
         self.write_u64(bytes.len() as u64);
     }
 

@@ -27,8 +27,9 @@ use crate::env::clock::Clock;
 use crate::env::disk::Disk;
 use crate::env::{Env, probe};
 use crate::log::Log;
+use crate::log::deleted_files::empty_log;
 use crate::log::recovery::{CheckpointState, OpenError};
-use crate::log::write_error::is_out_of_resources;
+use crate::log::write_error::{WriteError, is_out_of_resources};
 use crate::metadata::delta::MetadataDelta;
 use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::metadata::topic::{self, Topic};
@@ -386,9 +387,11 @@ impl<E: Env> Broker<E> {
         let (log, recovered, now_ms) = loop {
             let (env, now_ms) = (self.env.clone(), self.env.clock().wall_ms());
             match Log::open(env, &path, topic.id, config.clone(), known, now_ms).await {
-                Err(OpenError::TopicIdMismatch { found, .. }) if !retried => {
-                    // The log belongs to an earlier topic of this name, whose deletion was interrupted.
-                    warn!(path = %path.display(), %found, "orphaned log renamed: its topic has another id");
+                Err(why @ (OpenError::TopicIdMismatch { .. } | OpenError::Deleted { .. }))
+                    if !retried =>
+                {
+                    // The deletion of an earlier log of this name was interrupted.
+                    warn!(%why, "orphaned log renamed");
                     directory.remove_entries(name);
                     self.remove_stale_entries(directory, name, &path).await?;
                     directory
@@ -543,8 +546,10 @@ impl<E: Env> Broker<E> {
                 if let Some(partition) = open {
                     partition.wait_until_unused().await;
                 }
-                if let Err(error) = directory.files.empty_log(name).await {
-                    warn!(log = %name, %error, "cannot remove the files of a deleted log");
+                match empty_log(&self.env, &directory.files.log_path(name)).await {
+                    Ok(()) => {}
+                    Err(WriteError::DiskFull(error)) => directory.flusher.warn_disk_full(&error),
+                    Err(WriteError::Failed(error)) => directory.flusher.take_offline(error),
                 }
             }
             self.env.clock().sleep(DISK_FULL_RETRY_INTERVAL).await;

@@ -27,7 +27,6 @@ use super::name::{LogState, TopicPartition};
 use super::offset_checkpoint::{self, OffsetCheckpoint, Offsets};
 use crate::log::atomic_write;
 use crate::log::checkpoint_file::FormatError;
-use crate::log::partition_metadata::PARTITION_METADATA_FILE;
 use crate::log::write_error::WriteError;
 
 pub struct DirectoryFiles<E: Env> {
@@ -163,18 +162,6 @@ impl<E: Env> DirectoryFiles<E> {
     /// Makes the names of the logs durable.
     pub async fn sync_names(&self) -> io::Result<()> {
         self.env.disk().sync_dir(&self.path).await
-    }
-
-    /// Removes the files of a log, except `partition.metadata`, which has its topic id. The directory
-    /// remains.
-    pub async fn empty_log(&self, name: &TopicPartition) -> io::Result<()> {
-        let (disk, path) = (self.env.disk(), self.log_path(name));
-        for entry in disk.list(&path)? {
-            if entry.name != PARTITION_METADATA_FILE {
-                disk.remove_large(&path.join(entry.name)).await?;
-            }
-        }
-        Ok(())
     }
 
     /// Removes a renamed log after `delay`, because readers may still use its files.

@@ -10,8 +10,13 @@ use tracing::warn;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::Disk;
+use crate::log::partition_metadata::PARTITION_METADATA_FILE;
 use crate::log::segment::{FILE_KINDS, deleted_segment_path};
+use crate::log::write_error::WriteError;
 use crate::types::Offset;
+
+/// A file of this name marks a log that is deleted, although its directory is not renamed yet.
+pub const DELETED_LOG_FILE: &str = "log-deleted";
 
 /// The pause after a removal that failed.
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -30,6 +35,28 @@ pub async fn remove<E: Env>(env: &E, paths: Vec<PathBuf>) {
     if !remaining.is_empty() {
         env.spawn("remove-segments", retry(env.clone(), remaining));
     }
+}
+
+/// Frees the space of a deleted log that must keep its name for now. Its topic id stays.
+///
+/// The log is marked first. Otherwise, if the process ends and the partition comes back to this broker, the files
+/// that are left would pass for the whole log. A full disk has no room for a new file, so a small one is renamed.
+pub async fn empty_log<E: Env>(env: &E, dir: &Path) -> Result<(), WriteError> {
+    let disk = env.disk();
+    let entries = disk.list(dir).map_err(WriteError::of_write)?;
+    let mut names: Vec<&str> = entries.iter().map(|entry| &entry.name[..]).collect();
+    let is_marked = names.contains(&DELETED_LOG_FILE);
+    names.retain(|name| ![PARTITION_METADATA_FILE, DELETED_LOG_FILE].contains(name));
+    // A log without such a file has one segment, and never had a checkpoint.
+    if !is_marked && let Some(small) = names.iter().rposition(|name| !name.contains(".log")) {
+        let renamed = disk.rename(&dir.join(names.remove(small)), &dir.join(DELETED_LOG_FILE));
+        renamed.map_err(WriteError::of_write)?;
+    }
+    if !names.is_empty() {
+        disk.sync_dir(dir).await.map_err(WriteError::of_sync)?;
+    }
+    try_remove(env, names.iter().map(|name| dir.join(name)).collect()).await;
+    Ok(())
 }
 
 async fn retry<E: Env>(env: E, mut remaining: Vec<PathBuf>) {

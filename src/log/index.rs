@@ -50,9 +50,6 @@ pub struct SegmentIndex {
     max_time: Option<TimeEntry>,
     /// Log bytes since the batch of the last entry began, or since the segment was opened.
     bytes_since: u32,
-    /// An earlier process wrote the last entry of the time index. If its sync failed, the entry can be read
-    /// and is not on the disk. So it is written again with the next ones, which would lie behind a hole.
-    must_rewrite_time: bool,
 }
 
 impl SegmentIndex {
@@ -94,10 +91,6 @@ impl SegmentIndex {
     /// Adds the largest timestamp if the last entry does not have it. To be called when a segment is closed,
     /// too.
     pub fn add_time(&mut self) {
-        if std::mem::take(&mut self.must_rewrite_time) {
-            self.times_written -= 1;
-            self.times.push(self.last_time.expect("it is the last one that was written"));
-        }
         let Some(max) = self.max_time else { return };
         if self.last_time.map_or(-1, |last| last.timestamp_ms) < max.timestamp_ms {
             self.times.push(max);
@@ -108,7 +101,6 @@ impl SegmentIndex {
     /// The log was opened: the bytes since the last entry count from 0 again, as in Kafka.
     pub fn on_opened(&mut self) {
         self.bytes_since = 0;
-        self.must_rewrite_time = self.times_written > 0 && self.times.is_empty();
     }
 
     pub fn max_time(&self) -> Option<TimeEntry> {
@@ -278,20 +270,6 @@ mod tests {
     use super::*;
     use crate::env::disk::{Disk, Open};
     use crate::env::memory::MemoryDisk;
-
-    #[test]
-    fn the_last_time_of_an_earlier_process_is_written_again_with_the_next_one() {
-        let mut index = SegmentIndex::resume(0, 2, Some(TimeEntry { timestamp_ms: 5, last: 3 }));
-        index.on_opened();
-        assert!(!index.has_pending(), "an idle log writes nothing");
-        for (last, times_at, entries) in [(4, 12, 2), (5, 36, 1)] {
-            index.on_known_batch(OffsetEntry { last, position: 100 }, 10, i64::from(last) + 5);
-            index.add_time();
-            let pending = index.pending();
-            assert_eq!((pending.times_at, pending.times.len()), (times_at, entries * 12));
-            index.on_written();
-        }
-    }
 
     #[tokio::test]
     async fn a_search_finds_each_entry_of_an_index_of_many_blocks() {

@@ -67,12 +67,7 @@ fn write_entry(
     out.extend(producer.current_txn_first_offset().map_or(-1, |first| first.0).to_be_bytes());
 }
 
-/// Reads a snapshot, without producers that have expired meanwhile.
-pub fn decode(
-    mut bytes: &[u8],
-    now_ms: i64,
-    expiry_ms: i64,
-) -> Result<ProducerStates, ProducerSnapshotError> {
+pub fn decode(mut bytes: &[u8]) -> Result<ProducerStates, ProducerSnapshotError> {
     if bytes.len() < HEAD_BYTES + 4 {
         return Err(ProducerSnapshotError::Cut(bytes.len()));
     }
@@ -94,7 +89,6 @@ pub fn decode(
         let (id, producer) = read_entry(&mut bytes, &producers)?;
         producers.restore(id, producer);
     }
-    producers.remove_expired(now_ms, expiry_ms);
     Ok(producers)
 }
 
@@ -155,7 +149,7 @@ mod tests {
         let producers = some();
         let bytes = encode(&producers);
         assert_eq!(bytes.len(), 10 + 46 * 3);
-        let read = decode(&bytes, 1000, 1 << 40).unwrap();
+        let read = decode(&bytes).unwrap();
         assert_eq!(read, producers);
         assert_eq!(
             read.last_stable_offset(Offset(300)),
@@ -179,12 +173,13 @@ mod tests {
         }
         let mut producers = ProducerStates::default();
         producers.restore(ProducerId(1), producer);
-        assert_eq!(decode(&encode(&producers), 2000, 1 << 40).unwrap(), producers);
+        assert_eq!(decode(&encode(&producers)).unwrap(), producers);
     }
 
     #[test]
-    fn leaves_out_whom_it_need_not_remember() {
-        let read = decode(&encode(&some()), 5000, 4000).unwrap();
+    fn a_producer_with_an_open_transaction_does_not_expire() {
+        let mut read = decode(&encode(&some())).unwrap();
+        read.remove_expired(5000, 4000, |_| true);
         let ids: Vec<_> = read.iter().map(|(id, _)| id.0).collect();
         assert_eq!(ids, [2], "0 and 1 expired; 2 has a transaction open");
     }
@@ -193,12 +188,12 @@ mod tests {
     fn every_changed_or_missing_byte_is_noticed() {
         let bytes = encode(&some());
         for len in 0..bytes.len() {
-            assert!(decode(&bytes[..len], 0, 1).is_err(), "cut to {len}");
+            assert!(decode(&bytes[..len]).is_err(), "cut to {len}");
         }
         for at in 0..bytes.len() {
             let mut bad = bytes.clone();
             bad[at] ^= 0x10;
-            assert!(decode(&bad, 0, 1).is_err(), "byte {at}");
+            assert!(decode(&bad).is_err(), "byte {at}");
         }
     }
 }

@@ -243,9 +243,14 @@ impl ProducerStates {
         }
     }
 
-    /// Removes producers that have no open transaction, and wrote nothing for `expiration_ms`.
-    pub fn remove_expired(&mut self, now_ms: i64, expiration_ms: i64) {
-        self.by_id.retain(|_, producer| !producer.is_expired(now_ms, expiration_ms));
+    /// Removes the producers that `may_expire`, have no open transaction, and wrote nothing for `expiration_ms`.
+    pub fn remove_expired(
+        &mut self,
+        now_ms: i64,
+        expiration_ms: i64,
+        may_expire: impl Fn(ProducerId) -> bool,
+    ) {
+        self.by_id.retain(|id, it| !(it.is_expired(now_ms, expiration_ms) && may_expire(*id)));
     }
 
     pub(super) fn restore(&mut self, id: ProducerId, producer: ProducerState) {

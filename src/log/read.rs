@@ -343,16 +343,13 @@ impl<E: Env> LogView<E> {
     /// Opens a file of a segment. Retention may have renamed it already, or a cleaned file may be replacing
     /// it, so these names are tried, too.
     pub fn open(&self, base: Offset, kind: FileKind) -> io::Result<FileOf<E>> {
-        let path = segment_path(&self.dir, base, kind);
-        let deleted = deleted_segment_path(&self.dir, base, kind);
-        let swap = swap_segment_path(&self.dir, base, kind);
-        for path in [&path, &deleted, &swap] {
-            match self.env.disk().open(path, Open::Existing) {
+        for path in [segment_path, deleted_segment_path, swap_segment_path] {
+            match self.env.disk().open(&path(&self.dir, base, kind), Open::Existing) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 opened => return opened,
             }
         }
-        self.env.disk().open(&path, Open::Existing)
+        self.env.disk().open(&segment_path(&self.dir, base, kind), Open::Existing)
     }
 
     /// The file of records, and how many of its bytes are valid.

@@ -77,6 +77,8 @@ pub struct RecoveryReport {
 pub enum OpenError {
     #[error("{} belongs to topic {found}, not {expected}", dir.display())]
     TopicIdMismatch { dir: PathBuf, found: TopicId, expected: TopicId },
+    #[error("{} is what an interrupted deletion has left", dir.display())]
+    Deleted { dir: PathBuf },
     /// Synced records are missing or changed. Nothing was removed, and the replica must not be served.
     #[error(
         "{} is damaged: it should be whole up to offset {durable_end}, and is not at offset \
@@ -179,6 +181,9 @@ impl<E: Env> Opening<'_, E> {
             other => Some(other.map_err(|error| self.io(error))?),
         };
         let Some(listing) = listing else { return self.create(report) };
+        if listing.is_deleted {
+            return Err(OpenError::Deleted { dir: self.dir.to_owned() });
+        }
         self.check_identity().await?;
         if listing.segments.is_empty() {
             return self.create(report);

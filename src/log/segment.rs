@@ -1,5 +1,6 @@
 //! The names of a segment's files, and the state of a closed segment.
 
+use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -32,31 +33,38 @@ impl FileKind {
     }
 }
 
-/// `<20 digits>.<kind>`
-pub fn file_name(base: Offset, kind: FileKind) -> String {
-    format!("{:020}.{}", base.0, kind.ending())
-}
-
+/// `<dir>/<20 digits>.<kind>`
 pub fn segment_path(dir: &Path, base: Offset, kind: FileKind) -> PathBuf {
-    dir.join(file_name(base, kind))
+    path_with_suffix(dir, base, kind, "")
 }
 
 /// The path of a deleted file, until its readers have finished.
 pub fn deleted_segment_path(dir: &Path, base: Offset, kind: FileKind) -> PathBuf {
-    dir.join(format!("{}.deleted", file_name(base, kind)))
+    path_with_suffix(dir, base, kind, ".deleted")
 }
 
 /// The path of a file that a cleaning writes.
 pub fn cleaned_segment_path(dir: &Path, base: Offset, kind: FileKind) -> PathBuf {
-    dir.join(format!("{}.cleaned", file_name(base, kind)))
+    path_with_suffix(dir, base, kind, ".cleaned")
 }
 
 /// The path of a complete file of a cleaning, which replaces old ones.
 pub fn swap_segment_path(dir: &Path, base: Offset, kind: FileKind) -> PathBuf {
-    dir.join(format!("{}.swap", file_name(base, kind)))
+    path_with_suffix(dir, base, kind, ".swap")
 }
 
-/// Reads a name that `file_name` has made. `None` for other names, also for those with a second ending.
+/// In one allocation, because each read of a closed segment needs some paths.
+fn path_with_suffix(dir: &Path, base: Offset, kind: FileKind, suffix: &str) -> PathBuf {
+    const ZEROES: &str = "00000000000000000000";
+    let mut path = PathBuf::with_capacity(dir.as_os_str().len() + 2 * ZEROES.len());
+    path.push(dir);
+    path.push(&ZEROES[base.0.max(1).ilog10() as usize + 1..]);
+    write!(path.as_mut_os_string(), "{}.{}{suffix}", base.0, kind.ending())
+        .expect("a string takes any text");
+    path
+}
+
+/// Reads a name that `segment_path` has made. `None` for other names, also for those with a second ending.
 pub fn parse_name(name: &str) -> Option<(Offset, FileKind)> {
     let (digits, ending) = name.split_once('.')?;
     let kind = FILE_KINDS.into_iter().find(|kind| kind.ending() == ending)?;

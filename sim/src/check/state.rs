@@ -217,6 +217,7 @@ impl StateChecker {
             state.lost_ends.insert(log, lost.replica.acked_end());
         }
         state.quorum.forget(node);
+        state.metadata.forget(node);
     }
 
     /// What befell a cluster, and how often: a batch in which something never came about shows less than
@@ -312,12 +313,14 @@ fn check_durable(disk: &NodeDisk, log: Log, replica: &mut Replica, end: Offset) 
     disk.with_volume(|volume| replica.on_durable(volume, end))
 }
 
-fn check_indexes(disk: &NodeDisk, log: Log, replica: &Replica) -> Verdict {
+fn check_indexes(disk: &NodeDisk, log: Log, replica: &mut Replica) -> Verdict {
     // A failed sync may garble any page that was not synced. The next start writes these anew.
     if disk.has_failed_sync() {
         return Ok(());
     }
-    let (batches, dir, start) = (&replica.batches, &replica.dir, replica.complete_from());
+    let (batches, dir) = (&replica.batches, &replica.dir);
+    let start = replica.complete_from().max(replica.indexes_checked_end);
+    replica.indexes_checked_end = batches.iter().next_back().map_or(start, |last| last.segment);
     disk.with_volume(|volume| indexes::check(log, batches, (volume, dir), start))
 }
 
@@ -391,7 +394,6 @@ impl State {
             if is_gone && !self.metadata.knows_of_deletion(log.node, log.topic) {
                 // The partition has moved away and come back. A broker that lags may learn that late.
                 self.logs.remove(&log);
-                self.lost_ends.remove(&log);
             }
             return self.recovered(disk, log, event);
         }
@@ -450,7 +452,9 @@ impl State {
                 let acked_end = replica.acked_end();
                 replica.on_deleted();
                 *sequences = ExpectedProducers::default();
-                self.lost_ends.insert(log, acked_end);
+                // The partition may come and go once more before a slow leader counts this.
+                let lost_end = self.lost_ends.entry(log).or_default();
+                *lost_end = acked_end.max(*lost_end);
             }
             _ => self.check_ends(disk, log, event)?,
         }
@@ -481,7 +485,8 @@ impl State {
                 self.tell_others_of_start(log);
             }
             Event::SegmentsCleaned { old, rules, .. } => self.cleaned(disk, log, old, rules)?,
-            Event::SegmentsReplaced { .. } => {
+            Event::SegmentsReplaced { base, .. } => {
+                replica.indexes_checked_end = replica.indexes_checked_end.min(*base);
                 replica.batches.on_replaced();
             }
             Event::SegmentsExpired { .. } | Event::LogStartMoved { .. } => {
@@ -507,15 +512,12 @@ impl State {
         self.forget_previous_logs(log, dir);
         let LogState { replica, sequences, segments } = self.log_state(log);
         segments.on_recovered();
-        let (change, snapshot) = disk.with_volume(|volume| {
-            let change = replica.on_recovered(volume, dir, span, losses)?;
-            files::check_epochs(volume, dir)?;
-            Ok::<_, Violation>((change, image::newest_snapshot(volume, dir, *end)))
-        })?;
+        let change = disk.with_volume(|volume| replica.on_recovered(volume, dir, span, losses))?;
+        disk.with_volume(|volume| files::check_epochs(volume, dir))?;
         epochs::recovered(log, epochs, &replica.batches, span)?;
         sequences.on_truncated(&change.lost, &replica.batches);
         change.found.iter().for_each(|batch| sequences.apply(batch));
-        sequences.on_recovered(log, producers, &replica.batches, (snapshot, *start))?;
+        sequences.on_recovered(log, producers, &replica.batches, *start)?;
         // With the power on every replica keeps what it has.
         let relaxed = replica.without_flush && losses > 0;
         let committed_log = self.committed_log(log);

@@ -141,6 +141,15 @@ impl Progress {
     fn add(&mut self, report: Report, took: Duration) {
         let speed = report.simulated_ms as f64 / 1000.0 / took.as_secs_f64().max(0.001);
         self.speeds.insert(self.speeds.partition_point(|other| *other < speed), speed);
+        if let Some(failure) = report.failure.as_ref().filter(|_| report.is_bad()) {
+            // A long batch may be ended before its summary.
+            self.end_line();
+            eprintln!(
+                "seed {} failed: {}",
+                report.seed,
+                failure.evidence.lines().next().unwrap_or_default()
+            );
+        }
         self.reports.push(report);
         if self.is_terminal {
             eprint!("\r{}", line(&self.reports, &self.speeds, self.begun.elapsed()));

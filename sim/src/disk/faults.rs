@@ -25,6 +25,8 @@ pub enum Fault {
     FailOpen,
     FailRename,
     FailRemove,
+    /// ENOSPC when a file is opened.
+    NoSpace,
     /// A bit of the answer is flipped; the disk itself is sound.
     FlipRead,
     /// It is confirmed, reads back, and never reaches the disk.
@@ -110,8 +112,8 @@ impl Faults {
     }
 
     /// Fails when so many open files are the limit.
-    pub fn check_open_files(&mut self, open: usize) -> io::Result<()> {
-        if self.files_max.is_none_or(|max| open < max as usize) {
+    pub fn check_open_files(&mut self, open: impl Fn() -> usize) -> io::Result<()> {
+        if self.files_max.is_none_or(|max| open() < max as usize) {
             return Ok(());
         }
         self.record_reason(FailureReason::NoFiles);

@@ -97,7 +97,7 @@ impl Image {
     pub fn to_vec(&self) -> Vec<u8> {
         let mut all = BytesMut::new();
         self.read(0, self.len as usize, &mut all);
-        all.to_vec()
+        all.into()
     }
 }
 

@@ -5,7 +5,7 @@
 //! right), so a kept change brings the earlier ones of its inode along. Nothing else is promised.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Component, Path};
+use std::path::Path;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InodeId(pub u64);
@@ -73,17 +73,8 @@ impl Tree {
         path: &Path,
         view: impl Fn(&Dir) -> &BTreeMap<String, InodeId>,
     ) -> Option<InodeId> {
-        let mut at = ROOT;
-        for component in path.components() {
-            match component {
-                Component::RootDir | Component::CurDir => {}
-                Component::Normal(name) => {
-                    at = *view(self.dirs.get(&at)?).get(name.to_str()?)?;
-                }
-                Component::Prefix(_) | Component::ParentDir => return None,
-            }
-        }
-        Some(at)
+        let mut names = path.to_str()?.split('/').filter(|name| !matches!(*name, "" | "."));
+        names.try_fold(ROOT, |at, name| view(self.dirs.get(&at)?).get(name).copied())
     }
 
     /// Where `path` is or would be; `None` when its parent is no directory.
@@ -190,12 +181,8 @@ impl Tree {
 
     /// Moves the changes that `covered` accepts from the journal to the durable view, in order.
     fn keep(&mut self, mut covered: impl FnMut(u64, &Op) -> bool) {
-        for (seq, op) in std::mem::take(&mut self.journal) {
-            if covered(seq, &op) {
-                op.apply(&mut self.dirs, &mut self.references);
-            } else {
-                self.journal.push((seq, op));
-            }
+        for (_, op) in self.journal.extract_if(.., |(seq, op)| covered(*seq, op)) {
+            op.apply(&mut self.dirs, &mut self.references);
         }
     }
 

@@ -28,7 +28,7 @@ const EVICTED_AFTER_FAILURE: f64 = 0.3;
 #[derive(Clone)]
 pub struct Volume {
     tree: Tree,
-    files: BTreeMap<InodeId, FileData>,
+    files: BTreeMap<InodeId, Box<FileData>>,
     /// Orders every change of the volume.
     seq: u64,
     capacity_bytes: u64,
@@ -95,7 +95,10 @@ impl Volume {
                 }
                 let seq = self.next_seq();
                 let ino = self.tree.create(seq, place, false);
-                self.files.insert(ino, FileData { modified_ms: wall_ms, ..FileData::default() });
+                self.files.insert(
+                    ino,
+                    Box::new(FileData { modified_ms: wall_ms, ..FileData::default() }),
+                );
                 ino
             }
         };
@@ -205,6 +208,12 @@ impl Volume {
             is_dir: self.tree.is_dir(*ino),
         };
         Ok(entries.iter().map(entry).collect())
+    }
+
+    /// The names in a directory, sorted. None if it does not exist.
+    pub fn names(&self, dir: &Path) -> impl DoubleEndedIterator<Item = &str> {
+        let entries = self.tree.find(dir).and_then(|dir| self.tree.entries(dir));
+        entries.into_iter().flat_map(BTreeMap::keys).map(String::as_str)
     }
 
     pub fn exists(&self, path: &Path) -> bool {

@@ -5,7 +5,10 @@ use std::path::Path;
 use ottla::client::fetch::LATEST;
 use ottla::types::Offset;
 
-use super::{Drills, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect};
+use super::{
+    Drills, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, batch, expect,
+};
+use crate::check::state::image::segment_path;
 use crate::check::state::log_dir;
 use crate::check::state::replication::id_of;
 use crate::disk::faults::Fault;
@@ -36,6 +39,27 @@ impl Drills {
         self.world.start(follower);
         within!(self, PATIENCE_MS, self.is_healthy() && self.takes_records(leader).await);
         Ok(())
+    }
+
+    /// A replica leaves a broker that cannot write its checkpoints. The process ends when some of the files are
+    /// removed, and the replica comes back. It is copied anew, from its first record.
+    pub(super) async fn interrupted_deletion(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        self.create(&[leader, follower], &SMALL_SEGMENTS).await?;
+        self.fill(leader, 8, 10).await?;
+        self.sleep(self.option("log.flush.offset.checkpoint.interval.ms").unwrap_or(60_000) + 3000)
+            .await;
+        let disk = self.world.disk(follower);
+        let dir = disk.with_volume(|volume| self.dir_of_log(volume));
+        let checkpoint = dir.with_file_name("recovery-point-offset-checkpoint.tmp");
+        (0..100).for_each(|nth| disk.arm(Fault::NoSpace, Some(&checkpoint), self.prng.fork(nth)));
+        self.reassign(leader, Some(&[leader])).await?;
+        let first = segment_path(&dir, Offset(0));
+        within!(self, PATIENCE_MS, !disk.with_volume(|volume| volume.exists(&first)));
+        self.world.kill(follower, Kill::Power(SurvivingWrites::Scattered));
+        within!(self, PATIENCE_MS, self.reassign(leader, Some(&[leader, follower])).await.is_ok());
+        self.mend_and_restart(follower, Kill::Process).await?;
+        expect("end of the copy", self.checker.durable_end(follower, &self.topic), Offset(8))
     }
 
     /// A replica leaves a broker whose directory has failed, and comes back. The next start finds one log of it.

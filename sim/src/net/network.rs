@@ -384,10 +384,10 @@ impl Network {
         state.remove_if_closed(id);
     }
 
-    /// Tells the peer that there is room again.
+    /// Tells the peer that there is room again. Like TCP, not for a few bytes.
     pub(super) fn report(&self, state: &mut State, id: u64, side: usize) {
         let Some(ends) = state.connections.get_mut(&id) else { return };
-        if ends[side].reporting || ends[side].unreported == 0 {
+        if ends[side].reporting || ends[side].unreported < ends[1 - side].window / 8 {
             return;
         }
         ends[side].reporting = true;

@@ -98,6 +98,7 @@ pub enum Drill {
     CutOffCoordinator,
     CutOffTransactionCoordinator,
     LogLostAfterMove,
+    InterruptedDeletion,
     /// After the others, which count on all voters.
     KraftUpgrade,
     /// It ends a run: the checkers do not watch its leader afterwards.
@@ -108,7 +109,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 86] = [
+    const ALL: [Drill; 87] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -192,6 +193,7 @@ impl Drill {
         Drill::CutOffCoordinator,
         Drill::CutOffTransactionCoordinator,
         Drill::LogLostAfterMove,
+        Drill::InterruptedDeletion,
         Drill::KraftUpgrade,
         Drill::DamagedLeader,
         Drill::RestoredBroker,
@@ -247,6 +249,7 @@ impl Drill {
             | Drill::FailingMove
             | Drill::FailureDuringRemoval
             | Drill::DiskReplacedWithoutLeader
+            | Drill::InterruptedDeletion
             | Drill::PowerCutOfLeader
                 if is_relaxed =>
             {

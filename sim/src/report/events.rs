@@ -52,9 +52,10 @@ impl Kind {
             | TraceEvent::Pause
             | TraceEvent::Resume => Kind::Process,
             TraceEvent::Probe(_) => Kind::Probe,
-            TraceEvent::Write { .. } | TraceEvent::SetLen { .. } | TraceEvent::Sync { .. } => {
-                Kind::Disk
-            }
+            TraceEvent::Open { .. }
+            | TraceEvent::Write { .. }
+            | TraceEvent::SetLen { .. }
+            | TraceEvent::Sync { .. } => Kind::Disk,
             TraceEvent::Arrive { .. } => Kind::Net,
             TraceEvent::Text(_) if &*entry.place == "nemesis" => Kind::Fault,
             TraceEvent::Text(_) if &*entry.place == "net" => Kind::Net,

@@ -135,12 +135,12 @@ fn sequences_wrap_between_batches_and_inside_one() {
 #[test]
 fn idle_producers_expire_but_not_within_a_transaction() {
     let mut producers = five();
-    producers.remove_expired(1001 + 99, 100);
+    producers.remove_expired(1001 + 99, 100, |_| true);
     assert!(producers.get(ID).is_some());
-    producers.remove_expired(1001 + 100, 100);
+    producers.remove_expired(1001 + 100, 100, |_| true);
     assert!(producers.get(ID).is_none());
     producers.on_data_batch(&in_transaction(0, 0, 20));
-    producers.remove_expired(1 << 50, 100);
+    producers.remove_expired(1 << 50, 100, |_| true);
     assert!(producers.get(ID).is_some());
 }
 
@@ -189,5 +189,5 @@ fn a_marker_of_an_older_coordinator_is_fenced_and_a_newer_epoch_empties_the_stat
 #[test]
 fn a_snapshot_keeps_all_five_batches() {
     use crate::log::producer_snapshot::{decode, encode};
-    assert_eq!(decode(&encode(&five()), 1001, 1 << 40).unwrap(), five());
+    assert_eq!(decode(&encode(&five())).unwrap(), five());
 }

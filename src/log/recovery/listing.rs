@@ -9,7 +9,7 @@ use crate::env::disk::{Disk, File, Open};
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::deleted_files;
 use crate::log::scan::{BatchScanner, Step};
-use crate::log::segment::{FileKind, file_name, parse_name, segment_path, swap_segment_path};
+use crate::log::segment::{FileKind, parse_name, segment_path, swap_segment_path};
 use crate::types::Offset;
 
 /// The files that belong to the log.
@@ -20,6 +20,8 @@ pub struct LogFiles {
     /// Ascending.
     pub snapshots: Vec<Offset>,
     pub has_epochs: bool,
+    /// Any of the files may be missing; see `deleted_files::empty_log`.
+    pub is_deleted: bool,
     /// A file was removed or renamed, so the directory must be synced.
     pub changed: bool,
 }
@@ -73,7 +75,7 @@ pub async fn list<E: Env>(env: &E, dir: &Path) -> io::Result<LogFiles> {
 /// without them.
 pub fn remove_segment<E: Env>(env: &E, dir: &Path, base: Offset) -> io::Result<()> {
     for kind in [FileKind::Index, FileKind::TimeIndex, FileKind::TxnIndex, FileKind::Log] {
-        remove_if_exists(env, &dir.join(file_name(base, kind)))?;
+        remove_if_exists(env, &segment_path(dir, base, kind))?;
     }
     Ok(())
 }
@@ -81,7 +83,7 @@ pub fn remove_segment<E: Env>(env: &E, dir: &Path, base: Offset) -> io::Result<(
 /// Removes the index files of a segment. The next start rebuilds both if one is missing.
 pub fn remove_index<E: Env>(env: &E, dir: &Path, base: Offset) -> io::Result<()> {
     for kind in [FileKind::Index, FileKind::TimeIndex] {
-        remove_if_exists(env, &dir.join(file_name(base, kind)))?;
+        remove_if_exists(env, &segment_path(dir, base, kind))?;
     }
     Ok(())
 }
@@ -101,9 +103,8 @@ fn names<E: Env>(env: &E, dir: &Path) -> io::Result<Vec<String>> {
 fn sort(names: &[String]) -> LogFiles {
     let mut listing = LogFiles::default();
     for name in names {
-        if name == LEADER_EPOCH_FILE {
-            listing.has_epochs = true;
-        }
+        listing.has_epochs |= name == LEADER_EPOCH_FILE;
+        listing.is_deleted |= name == deleted_files::DELETED_LOG_FILE;
         let Some((base, kind)) = parse_name(name) else { continue };
         if kind == FileKind::Snapshot {
             listing.snapshots.push(base);

@@ -351,10 +351,12 @@ async fn entry<E: Env>(
         return Ok(Entry::start(base));
     }
     let times = env.disk().open(&segment_path(dir, base, FileKind::TimeIndex), Open::Existing)?;
-    let times_to = if rebuild { last.unwrap_or(0) } else { relative };
-    let time = index::floor_time(&times, u32::MAX, |time| time.last <= times_to).await?;
+    // A checkpoint has synced the times up to that entry. A later one is from a roll or a stop: if its sync
+    // failed, it can be read although it is not on the disk.
+    let times_to = if below.is_some() { last } else { Some(relative) };
+    let time = index::floor_time(&times, u32::MAX, |time| Some(time.last) <= times_to).await?;
     if let Some((_, time)) = time
-        && (rebuild || below.is_some())
+        && below.is_some()
         && !confirms(log, base, &offsets, time).await?
     {
         return Ok(Entry::start(base));

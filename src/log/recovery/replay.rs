@@ -1,6 +1,7 @@
 //! Restores producers and transactions up to an offset, from the newest valid snapshot and the batches
 //! after it.
 
+use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 
 use crate::env::disk::{Disk, File, Open};
@@ -13,7 +14,7 @@ use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_index::{self, AbortedTxn, ENTRY_BYTES, MARKER_BYTES_MAX};
 use crate::protocol::records::batch::BatchHeader;
-use crate::types::Offset;
+use crate::types::{Offset, ProducerId};
 
 /// The largest snapshot that is read.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
@@ -45,7 +46,7 @@ pub async fn restore_producers<E: Env>(
     snapshots: &[Offset],
     span: &ReplayRange,
 ) -> Result<RestoredProducers, ReadError> {
-    let (mut producers, snapshots) = newest_snapshot(view, snapshots, span).await?;
+    let (mut producers, snapshots) = newest_snapshot(view, snapshots).await?;
     let first = view.segment(0).base;
     let newest = snapshots.last().copied().unwrap_or(Offset(0));
     if newest < first {
@@ -58,6 +59,7 @@ pub async fn restore_producers<E: Env>(
     let mut replay = Replay {
         view,
         span,
+        writers: BTreeSet::new(),
         restored: RestoredProducers {
             producers,
             snapshots,
@@ -77,14 +79,16 @@ pub async fn restore_producers<E: Env>(
         }
         from = part.end;
     }
-    Ok(replay.restored)
+    // Not before the replay: a later marker would bring a producer back without its sequence.
+    let Replay { mut restored, writers, .. } = replay;
+    restored.producers.remove_expired(span.now_ms, span.expiration_ms, |id| !writers.contains(&id));
+    Ok(restored)
 }
 
 /// Reads the newest valid snapshot, and removes invalid ones.
 async fn newest_snapshot<E: Env>(
     view: &LogView<E>,
     snapshots: &[Offset],
-    span: &ReplayRange,
 ) -> io::Result<(ProducerStates, Vec<Offset>)> {
     let mut snapshots = snapshots.to_vec();
     while let Some(&offset) = snapshots.last() {
@@ -100,9 +104,7 @@ async fn newest_snapshot<E: Env>(
         let len = file.len()?;
         if len <= SNAPSHOT_BYTES_MAX {
             let bytes = index::read(&file, 0, len as u32).await?;
-            if let Ok(producers) =
-                producer_snapshot::decode(&bytes, span.now_ms, span.expiration_ms)
-            {
+            if let Ok(producers) = producer_snapshot::decode(&bytes) {
                 return Ok((producers, snapshots));
             }
         }
@@ -115,6 +117,8 @@ async fn newest_snapshot<E: Env>(
 struct Replay<'a, E: Env> {
     view: &'a LogView<E>,
     span: &'a ReplayRange,
+    /// The producers of the batches after the snapshot.
+    writers: BTreeSet<ProducerId>,
     restored: RestoredProducers,
 }
 
@@ -134,7 +138,8 @@ impl<E: Env> Replay<'_, E> {
                 _ => return Ok(()),
             };
             self.restored.replayed_bytes += u64::from(batch.size_bytes());
-            if batch.producer_id().is_some() {
+            if let Some(producer) = batch.producer_id() {
+                self.writers.insert(producer);
                 if batch.is_control() {
                     self.marker(part, &mut scanner, &batch).await?;
                 } else {

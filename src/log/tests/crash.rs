@@ -698,3 +698,23 @@ fn the_last_stable_offset_is_not_before_the_start() {
         assert_eq!(log.last_stable_offset(Offset(4)), Offset(2));
     });
 }
+
+#[test]
+fn a_start_forgets_no_producer_that_wrote_after_the_snapshot() {
+    run(async {
+        let (env, config) = (memory(), LogConfig { producer_id_expiration_ms: 100, ..small() });
+        let (mut log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
+        for producer in [1, 2] {
+            append(&mut log, &numbered(Some((producer, 0)), 1, 10, -100));
+        }
+        log.roll(log.end(), 0).unwrap();
+        let abort = in_transaction(1, Some(ControlType::Abort));
+        log.append_as_leader(&abort, LeaderEpoch(0), AppendOrigin::Coordinator, 0).unwrap();
+        sync(&mut log).await;
+        checkpoint(&mut log).await;
+
+        let (mut log, _) = open(&env, &config, unclean(log.end())).await.unwrap();
+        assert!(log.producers().get(ProducerId(2)).is_none());
+        append(&mut log, &numbered(Some((1, 1)), 1, 10, 0));
+    });
+}

@@ -416,3 +416,41 @@ fn a_log_that_a_start_begins_anew_is_durable() {
         assert_eq!(open(&lost, &small(), unclean(start)).await.unwrap().0.start(), start);
     });
 }
+
+#[test]
+fn after_a_crash_only_the_times_that_a_checkpoint_has_synced_are_kept() {
+    run(async {
+        let (env, times) = (memory(), path(0, FileKind::TimeIndex));
+        let (mut log, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+        for (bytes, timestamp_ms) in [(200, 10), (10, 11), (10, 12)] {
+            append(&mut log, &batch(1, bytes, timestamp_ms));
+        }
+        sync(&mut log).await;
+        checkpoint(&mut log).await;
+        let synced = env.disk().contents(&times);
+        log.segments.complete_index().unwrap();
+        assert_ne!(env.disk().contents(&times), synced);
+
+        let (log, _) = open(&env, &small(), unclean(Offset(3))).await.unwrap();
+        assert_eq!(env.disk().contents(&times), synced);
+        let latest = log.timestamp_lookup().largest_timestamp(Offset(3)).await.unwrap();
+        assert_eq!(latest.unwrap().timestamp_ms, 12);
+    });
+}
+
+#[test]
+fn a_log_that_was_partly_emptied_is_not_opened() {
+    run(async {
+        let env = memory();
+        let known = close(three_segments(&env, &small()).await).await;
+        let second = path(2, FileKind::Log);
+        let records = env.disk().contents(&second).unwrap();
+        for _ in 0..2 {
+            crate::log::deleted_files::empty_log(&env, Path::new(DIR)).await.unwrap();
+            assert_eq!(env.disk().list(Path::new(DIR)).unwrap().len(), 2, "topic id and mark");
+        }
+        let lost = env.with_disk(env.disk().after_power_loss(|_| 0));
+        lost.disk().put(&second, records);
+        assert!(matches!(open(&lost, &small(), known).await, Err(OpenError::Deleted { .. })));
+    });
+}

@@ -10,6 +10,8 @@ use super::{EncodeError, Nullable, Records, STRING_BYTES_MAX, Value};
 
 /// From this size on, it is cheaper to send bytes separately than to copy them.
 const PIECE_BYTES_MIN: usize = 1 << 10;
+/// Most messages fit, so their buffer never grows.
+const INITIAL_BYTES: usize = 128;
 const LENGTH_PREFIX_BYTES: usize = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +79,7 @@ pub struct Tags {
 
 impl Writer {
     pub fn new() -> Writer {
-        Writer::default()
+        Writer { buffer: BytesMut::with_capacity(INITIAL_BYTES), ..Writer::default() }
     }
 
     pub fn version(&self) -> i16 {

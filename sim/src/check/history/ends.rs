@@ -125,7 +125,9 @@ impl EndChecker<'_> {
             let HistoryEvent::Read { base, asked, last, .. } = *self.tables.what(place) else {
                 continue;
             };
-            if !last && self.rules.excuses.contains(&Excuse::CutOff) {
+            // A follower hears of the new start with its next fetch.
+            let lagging = [Excuse::CutOff, Excuse::FollowerReads];
+            if !last && lagging.iter().any(|excuse| self.rules.excuses.contains(excuse)) {
                 continue;
             }
             let Some(start) = last_before(starts, &highest, asked) else { continue };

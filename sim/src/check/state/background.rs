@@ -146,7 +146,7 @@ impl LogFiles<'_> {
         }
         let newest = image::newest_snapshot(self.volume, dir, *end);
         let snapshot = self.read(&dir.join(format!("{:020}.snapshot", newest.0)));
-        let error = snapshot.and_then(|bytes| producer_snapshot::decode(&bytes, 0, i64::MAX).err());
+        let error = snapshot.and_then(|bytes| producer_snapshot::decode(&bytes).err());
         self.expect(error.is_none(), || format!("the producer snapshot at {newest}: {error:?}"))
     }
 

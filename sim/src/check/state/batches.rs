@@ -50,10 +50,14 @@ impl Batches {
 
     /// All that was appended, also what compaction has removed.
     pub fn appended(&self) -> impl Iterator<Item = &Batch> {
-        let mut all: BTreeMap<Offset, &Batch> = BTreeMap::new();
-        all.extend(self.list.iter().map(|batch| (batch.base, batch)));
-        all.extend(self.originals.iter().map(|(base, batch)| (*base, batch)));
-        all.into_values()
+        let (mut kept, mut originals) =
+            (self.list.iter().peekable(), self.originals.values().peekable());
+        std::iter::from_fn(move || {
+            let next = originals.peek().map_or(Offset(i64::MAX), |original| original.base);
+            kept.next_if(|batch| batch.base <= next)
+                .filter(|batch| batch.base < next)
+                .or_else(|| originals.next())
+        })
     }
 
     /// Whether compaction has taken records from the batch at `base`, or all of it.
@@ -159,8 +163,7 @@ impl Batches {
         };
         let follows = self.list.back().and_then(|last| read(last.segment, last.position_end()));
         // Where the leader's log was compacted, the first batch of a segment may begin after it.
-        let newest = || segments(volume, dir).into_iter().filter(|it| *it <= base).max();
-        follows.or_else(|| read(newest()?, 0))
+        follows.or_else(|| read(image::segment_of(volume, dir, base)?, 0))
     }
 
     /// Looks for all batches below `end` on the disk that were not found there yet. Segments that end

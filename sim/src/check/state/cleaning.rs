@@ -94,13 +94,14 @@ impl CleanedSegment {
         }
         // After a crash in the middle of the replacement, a start would remove the new segment because of it.
         let own = format!("{:020}.", old[0].0);
-        let mut names = volume.list(dir).into_iter().flatten().map(|entry| entry.name);
+        let mut names = volume.names(dir);
         if let Some(name) = names.find(|name| name.ends_with(".cleaned") && !name.starts_with(&own))
         {
             let evidence = format!("{log}: {name} lies beside the cleaned segment at {}", old[0]);
             return broken(RecoveryKeepsDurable, evidence);
         }
-        let all = read_known(batches, volume, dir);
+        // Earlier records replace none of these.
+        let all = read_known(batches.after_offset(old[0].min(rules.first_dirty)), volume, dir);
         let is_old = |whole: &&Whole| old.contains(&whole.known.segment);
         let Some(first) = all.iter().find(is_old) else { return Ok(CleanedSegment::default()) };
         let mut cleaned: Vec<Batch> = read_segment(volume, &path, old[0]);
@@ -270,13 +271,17 @@ impl Whole {
     }
 }
 
-/// All batches of a log that are known, with what is in the files.
-fn read_known(batches: &Batches, volume: &Volume, dir: &Path) -> Vec<Whole> {
-    let read = |known: &Batch| {
-        let image = View::Cache.file(volume, &segment_path(dir, known.segment))?;
-        Whole::read(image, known)
-    };
-    let mut all: Vec<Whole> = batches.iter().filter_map(read).collect();
+/// The batches with what is in the files.
+fn read_known<'a>(
+    batches: impl Iterator<Item = &'a Batch>,
+    volume: &Volume,
+    dir: &Path,
+) -> Vec<Whole> {
+    let (batches, mut all) = (batches.collect::<Vec<_>>(), Vec::new());
+    for segment in batches.chunk_by(|one, next| one.segment == next.segment) {
+        let image = View::Cache.file(volume, &segment_path(dir, segment[0].segment));
+        all.extend(segment.iter().filter_map(|known| Whole::read(image?, known)));
+    }
     // The next marker of a producer says what becomes of the records before it.
     let mut aborts: BTreeMap<ProducerId, bool> = BTreeMap::new();
     for whole in all.iter_mut().rev().filter(|whole| whole.batch.header().is_transactional()) {

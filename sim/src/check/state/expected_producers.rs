@@ -22,9 +22,10 @@ const REMEMBERED: usize = 5;
 #[derive(Default)]
 pub struct ExpectedProducers {
     by_id: BTreeMap<ProducerId, ExpectedProducer>,
-    /// The log was cut, and the broker read anew what it remembers: from the snapshot at the first offset on,
-    /// of a log that starts at the second.
-    rebuilt: Option<(Offset, Offset)>,
+    /// The log was cut, and the broker read anew what it remembers. The log started here then.
+    rebuilt: Option<Offset>,
+    /// Where a forgotten producer wrote again. Later snapshots lack its earlier batches.
+    forgotten_ends: BTreeMap<ProducerId, Offset>,
     /// The latest time at which the broker forgot idle producers. They are not in its snapshots either.
     expired_at_ms: Option<i64>,
 }
@@ -60,6 +61,9 @@ impl ExpectedProducers {
             forgotten: false,
         };
         let known = self.by_id.entry(sent.producer).or_insert_with(fresh);
+        if known.forgotten {
+            self.forgotten_ends.insert(sent.producer, batch.base);
+        }
         if known.forgotten || known.epoch != sent.epoch {
             *known = fresh();
         }
@@ -159,18 +163,17 @@ impl ExpectedProducers {
     }
 
     /// A follower cut its log.
-    pub fn on_rebuilt(&mut self, snapshot: Offset, start: Offset) {
-        let earlier = self.rebuilt.map_or(snapshot, |(earlier, _)| earlier.max(snapshot));
-        self.rebuilt = Some((earlier, start));
+    pub fn on_rebuilt(&mut self, start: Offset) {
+        self.rebuilt = Some(start);
     }
 
     /// What the broker remembers while it runs: exactly what its log says, but for those that it
     /// forgets now.
     pub fn on_producers(&mut self, log: Log, told: &ProducerStates, batches: &Batches) -> Verdict {
-        if let Some((snapshot, start)) = self.rebuilt.take() {
+        if let Some(start) = self.rebuilt.take() {
             // Records may have been deleted since.
             let start = batches.appended().next().map_or(start, |first| first.base.max(start));
-            return self.on_recovered(log, told, batches, (snapshot, start));
+            return self.on_recovered(log, told, batches, start);
         }
         self.expired_at_ms = self.expired_at_ms.max(told.expired_at_ms);
         let by_id: BTreeMap<ProducerId, &ProducerState> =
@@ -200,15 +203,14 @@ impl ExpectedProducers {
         Ok(())
     }
 
-    /// What a log that was opened remembers of its `batches`. Of those before `replayed_from`, where
-    /// the newest snapshot stands, it may remember a producer's last alone; where records are
-    /// deleted, less. An older snapshot than last time may bring back what was not remembered then.
+    /// What a log that was opened remembers of its `batches`: all that a producer may repeat, but for those that
+    /// are deleted or were forgotten. An older snapshot than last time may bring these back.
     pub fn on_recovered(
         &mut self,
         log: Log,
         told: &ProducerStates,
         batches: &Batches,
-        (replayed_from, start): (Offset, Offset),
+        start: Offset,
     ) -> Verdict {
         self.rebuilt = None;
         self.expired_at_ms = self.expired_at_ms.max(told.expired_at_ms);
@@ -226,10 +228,11 @@ impl ExpectedProducers {
             if let Some(told) = by_id.get(id) {
                 known.allow_cleaned(told, is_cleaned);
             }
+            let forgotten_end = self.forgotten_ends.get(id).copied().unwrap_or_default();
             let deleted = known.batches.back().is_none_or(|last| last.end <= start);
             match by_id.get(id) {
                 Some(told)
-                    if known.matches(told) && known.ends_with(told, replayed_from, start) =>
+                    if known.matches(told) && known.ends_with(told, forgotten_end, start) =>
                 {
                     *known = ExpectedProducer::from(told);
                 }
@@ -245,8 +248,7 @@ impl ExpectedProducers {
                 }
                 told => {
                     let evidence = format!(
-                        "{log} remembers {told:?} of {id:?} after a restart (snapshot at \
-                         {replayed_from}); its batches say {known:?}"
+                        "{log} remembers {told:?} of {id:?} after a restart; its batches say {known:?}"
                     );
                     return broken(ProducerStateMatchesLog, evidence);
                 }
@@ -316,15 +318,13 @@ impl ExpectedProducer {
         expired_at_ms.is_some_and(|at| at.saturating_sub(self.timestamp_ms) >= expiration_ms)
     }
 
-    /// Of those that are not deleted, the last batches are told: the very last one, and all from
-    /// `replayed_from` on.
-    fn ends_with(&self, told: &ProducerState, replayed_from: Offset, start: Offset) -> bool {
+    /// Of those that are not deleted, the last batches are told: at least all from `forgotten_end` on.
+    fn ends_with(&self, told: &ProducerState, forgotten_end: Offset, start: Offset) -> bool {
         let left = |batch: &&ProducerBatch| batch.end > start;
         let told: Vec<_> = told.batches.iter().filter(left).collect();
         let known: Vec<_> = self.batches.iter().filter(left).collect();
-        let from = replayed_from.max(start);
-        let replayed = known.iter().filter(|batch| batch.base >= from).count();
-        told.len() >= replayed.max(1).min(known.len()) && known.ends_with(&told)
+        let needed = known.iter().filter(|batch| batch.base >= forgotten_end).count();
+        told.len() >= needed && known.ends_with(&told)
     }
 }
 
@@ -439,38 +439,25 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_keeps_the_last_batch_of_each() {
-        let from = |at, told: &ProducerStates| {
-            three().on_recovered(LOG, told, &Batches::default(), (Offset(at), Offset(0)))
-        };
-        from(6, &remembered(2..3)).unwrap();
-        from(2, &remembered(1..3)).unwrap();
-        assert_eq!(
-            broke(from(2, &remembered(2..3))),
-            Some(ProducerStateMatchesLog),
-            "two were to be replayed"
-        );
-        assert_eq!(
-            broke(from(6, &remembered(1..2))),
-            Some(ProducerStateMatchesLog),
-            "an old snapshot"
-        );
-        assert_eq!(
-            broke(from(6, &ProducerStates::default())),
-            Some(ProducerStateMatchesLog),
-            "forgotten"
-        );
+    fn a_restart_keeps_all_batches_that_may_come_again() {
+        let recovered = |told| three().on_recovered(LOG, &told, &Batches::default(), Offset(0));
+        recovered(remembered(0..3)).unwrap();
+        for wrong in [remembered(1..3), remembered(0..2), ProducerStates::default()] {
+            assert_eq!(broke(recovered(wrong)), Some(ProducerStateMatchesLog));
+        }
     }
 
     #[test]
-    fn an_older_snapshot_brings_back_what_was_not_remembered() {
-        let batches: Batches = (0..3).map(|n| numbered(n, 7, 0, 2 * n as i32)).collect();
+    fn a_restart_may_bring_back_what_had_expired() {
+        let batches: Batches = (0..4).map(|n| numbered(n, 7, 0, 2 * n as i32)).collect();
         let mut sequences = three();
-        let mut recovered =
-            |at, told| sequences.on_recovered(LOG, &told, &batches, (Offset(at), Offset(0)));
-        recovered(6, remembered(2..3)).unwrap();
-        recovered(0, remembered(0..3)).unwrap();
-        assert_eq!(broke(recovered(0, remembered(1..3))), Some(ProducerStateMatchesLog));
+        let nobody = ProducerStates { expired_at_ms: Some(1000), known: vec![], expiration_ms: 1 };
+        sequences.on_producers(LOG, &nobody, &batches).unwrap();
+        sequences.on_appended(LOG, &numbered(3, 7, 0, 6)).unwrap();
+        let mut recovered = |told| sequences.on_recovered(LOG, &told, &batches, Offset(0));
+        recovered(remembered(3..4)).unwrap();
+        recovered(remembered(0..4)).unwrap();
+        assert_eq!(broke(recovered(remembered(4..4))), Some(ProducerStateMatchesLog));
     }
 
     #[test]
@@ -482,21 +469,11 @@ mod tests {
             let mut sequences = three();
             sequences.on_producers(LOG, &nobody(expired_at_ms), &batches)?;
             sequences.on_truncated(&[numbered(2, 7, 0, 4)], &batches);
-            sequences.on_rebuilt(Offset(0), Offset(0));
+            sequences.on_rebuilt(Offset(0));
             sequences.on_producers(LOG, &nobody(None), &batches)
         };
         cut(Some(1000)).unwrap();
         assert_eq!(broke(cut(Some(999))), Some(ProducerStateMatchesLog));
-    }
-
-    #[test]
-    fn a_restart_after_a_truncation_reads_from_a_newer_snapshot() {
-        let batches: Batches = (0..3).map(|n| numbered(n, 7, 0, 2 * n as i32)).collect();
-        let mut sequences = three();
-        sequences.on_rebuilt(Offset(0), Offset(0));
-        let last = remembered(2..3);
-        sequences.on_recovered(LOG, &last, &batches, (Offset(6), Offset(0))).unwrap();
-        sequences.on_producers(LOG, &last, &batches).unwrap();
     }
 
     #[test]
@@ -509,19 +486,10 @@ mod tests {
     #[test]
     fn what_was_deleted_need_not_be_remembered() {
         three()
-            .on_recovered(
-                LOG,
-                &ProducerStates::default(),
-                &Batches::default(),
-                (Offset(6), Offset(6)),
-            )
+            .on_recovered(LOG, &ProducerStates::default(), &Batches::default(), Offset(6))
             .unwrap();
-        let kept = three().on_recovered(
-            LOG,
-            &ProducerStates::default(),
-            &Batches::default(),
-            (Offset(6), Offset(5)),
-        );
+        let kept =
+            three().on_recovered(LOG, &ProducerStates::default(), &Batches::default(), Offset(5));
         assert_eq!(broke(kept), Some(ProducerStateMatchesLog));
     }
 }

@@ -2,15 +2,18 @@
 //!
 //! Read by the broker's own parser of batches, and by nothing else of it.
 
+use std::hash::Hasher;
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
 use ottla::env::probe::BatchSequence;
+use ottla::log::segment::FileKind;
 use ottla::protocol::records::batch::{self, BatchHeader, HEADER_BYTES};
 use ottla::types::{LeaderEpoch, Offset};
 
 use crate::disk::image::Image;
 use crate::disk::volume::Volume;
+use crate::trace::TraceHasher;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum View {
@@ -46,21 +49,30 @@ impl View {
 }
 
 pub fn segment_path(dir: &Path, segment: Offset) -> PathBuf {
-    dir.join(format!("{:020}.log", segment.0))
+    ottla::log::segment::segment_path(dir, segment, FileKind::Log)
 }
 
 /// The first offsets of the segments that processes see, oldest first.
 pub fn segments(volume: &Volume, dir: &Path) -> Vec<Offset> {
-    let entries = volume.list(dir).unwrap_or_default();
-    let bases = entries.iter().filter_map(|entry| entry.name.strip_suffix(".log")?.parse().ok());
-    bases.map(Offset).collect()
+    offsets_in_names(volume, dir, ".log").collect()
+}
+
+/// The base of the newest segment that begins at or below `offset`.
+pub fn segment_of(volume: &Volume, dir: &Path, offset: Offset) -> Option<Offset> {
+    offsets_in_names(volume, dir, ".log").rfind(|base| *base <= offset)
 }
 
 /// The offset of the newest snapshot of the producers' state at or below `end`; 0 without one.
 pub fn newest_snapshot(volume: &Volume, dir: &Path, end: Offset) -> Offset {
-    let entries = volume.list(dir).unwrap_or_default();
-    let offsets = entries.iter().filter_map(|e| e.name.strip_suffix(".snapshot")?.parse().ok());
-    offsets.map(Offset).filter(|offset| *offset <= end).max().unwrap_or_default()
+    offsets_in_names(volume, dir, ".snapshot").rfind(|offset| *offset <= end).unwrap_or_default()
+}
+
+fn offsets_in_names(
+    volume: &Volume,
+    dir: &Path,
+    ending: &str,
+) -> impl DoubleEndedIterator<Item = Offset> {
+    volume.names(dir).filter_map(move |name| name.strip_suffix(ending)?.parse().ok().map(Offset))
 }
 
 /// The whole, sound batch at `position`; `None` when there is none.
@@ -127,11 +139,7 @@ const CRC: std::ops::Range<usize> = 17..21;
 
 fn hash(batch: &[u8]) -> u64 {
     let parts = [&batch[..EPOCH.start], &batch[EPOCH.end..CRC.start], &batch[CRC.end..]];
-    parts.into_iter().fold(batch.len() as u64, |hash, part| {
-        part.chunks(8).fold(hash, |hash, chunk| {
-            let mut word = [0; 8];
-            word[..chunk.len()].copy_from_slice(chunk);
-            (hash ^ u64::from_le_bytes(word)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
-        })
-    })
+    let mut hasher = TraceHasher::default();
+    parts.into_iter().for_each(|part| hasher.write(part));
+    hasher.finish()
 }

@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use bytes::Buf;
+use ottla::log::segment::{FileKind, segment_path};
 use ottla::log::txn_index;
 use ottla::types::Offset;
 
@@ -23,7 +24,8 @@ pub fn check(
     (volume, dir): (&Volume, &Path),
     start: Offset,
 ) -> Verdict {
-    let all: Vec<&Batch> = batches.iter().collect();
+    let first = batches.after_offset(start).next().map_or(start, |batch| batch.segment);
+    let all: Vec<&Batch> = batches.after_offset(first).collect();
     let segments = all.chunk_by(|one, next| one.segment == next.segment);
     let count = segments.clone().count();
     for (n, segment) in segments.enumerate() {
@@ -33,15 +35,15 @@ pub fn check(
         if segment[0].position > 0 || is_gone || batches.is_being_replaced(base) {
             continue;
         }
-        let bytes = |ending: &str| {
-            let path = dir.join(format!("{:020}.{ending}", base.0));
+        let bytes = |kind| {
+            let path = segment_path(dir, base, kind);
             View::Cache.file(volume, &path).map(|image| image.to_vec()).unwrap_or_default()
         };
         let is_closed = n + 1 < count;
-        let checked = check_offsets(segment, &bytes("index"))
-            .and_then(|()| check_times(segment, &bytes("timeindex"), is_closed))
+        let checked = check_offsets(segment, &bytes(FileKind::Index))
+            .and_then(|()| check_times(segment, &bytes(FileKind::TimeIndex), is_closed))
             .and_then(|()| match segment.iter().any(|batch| batch.is_control) {
-                true => check_aborted(segment, &bytes("txnindex")),
+                true => check_aborted(segment, &bytes(FileKind::TxnIndex)),
                 false => Ok(()),
             });
         if let Err(what) = checked {

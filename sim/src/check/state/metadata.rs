@@ -51,6 +51,8 @@ pub struct Metadata {
     snapshots: BTreeMap<usize, Offset>,
     /// The last state of each partition in each epoch of its leaders.
     partitions: BTreeMap<(TopicId, i32, LeaderEpoch), Arc<PartitionRegistration>>,
+    /// The fewest replicas that it had in that epoch.
+    replica_counts: BTreeMap<(TopicId, i32, LeaderEpoch), usize>,
     /// Changed, and not looked at yet.
     changed: Vec<ChangedPartition>,
     /// Batches that are not committed yet, as they were written.
@@ -103,6 +105,11 @@ impl Metadata {
         self.partitions.get(&(topic, index, epoch))
     }
 
+    /// The leader of this epoch knows of at least so many replicas. It hears late of those that are added.
+    pub fn replica_count_min(&self, log: Log, epoch: LeaderEpoch) -> usize {
+        self.replica_counts.get(&(log.topic, log.partition, epoch)).copied().unwrap_or(usize::MAX)
+    }
+
     /// So many replicas have a record before its producer is told.
     pub fn isr_min(&self, topic: TopicId) -> usize {
         let name = self.image.topic_by_id(topic).map(|topic| topic.name.clone());
@@ -121,6 +128,11 @@ impl Metadata {
     /// A node has a metadata log.
     pub fn on_opened(&mut self, node: usize) {
         self.snapshots.entry(node).or_default();
+    }
+
+    /// A node has lost its disk. It may fetch an older snapshot than it had.
+    pub fn forget(&mut self, node: usize) {
+        self.snapshots.insert(node, Offset(0));
     }
 
     /// Somebody is told of a decision.
@@ -206,6 +218,8 @@ impl Metadata {
         new: &Arc<PartitionRegistration>,
     ) {
         self.partitions.insert((id.0, id.1, new.leader_epoch), new.clone());
+        let count = self.replica_counts.entry((id.0, id.1, new.leader_epoch)).or_insert(usize::MAX);
+        *count = new.replicas.len().min(*count);
         self.changed.push((id, old, new.clone()));
     }
 
@@ -310,9 +324,7 @@ pub fn check_start(volume: &Volume, dir: &Path, start: Offset) -> Verdict {
     }
     // A newer one may be about to get its name.
     let is_durable = |id: &SnapshotId| volume.durable(&dir.join(id.to_string())).is_some();
-    let entries = volume.list(dir).unwrap_or_default();
-    let ids = entries.iter().filter_map(|entry| SnapshotId::parse(&entry.name));
-    match ids.filter(is_durable).max() {
+    match volume.names(dir).filter_map(SnapshotId::parse).rfind(is_durable) {
         Some(id) if id.end >= start => values(volume, View::Disk, dir, id).map(|_| ()),
         newest => {
             let evidence =

@@ -47,6 +47,8 @@ pub struct Replica {
     expired_end: Offset,
     /// Batches below were compared with what is committed.
     pub compared_end: Offset,
+    /// The indexes of the segments below were checked, and have had no reason to change since.
+    pub indexes_checked_end: Offset,
     /// It copied records of another replica.
     pub has_followed: bool,
     /// The latest one that the replica knows of.
@@ -76,6 +78,7 @@ impl Replica {
             requested_start: Offset(0),
             expired_end: Offset(0),
             compared_end: Offset(0),
+            indexes_checked_end: Offset(0),
             truncations: 0,
             has_followed: false,
             leader_epoch: LeaderEpoch(-1),
@@ -124,7 +127,7 @@ impl Replica {
         let change = self.batches.recover(log, (volume, dir), (start, end))?;
         (self.start, self.end, self.high_watermark) = (start, end, start);
         self.committed_end = self.committed_end.min(end);
-        self.expired_end = start;
+        (self.expired_end, self.indexes_checked_end) = (start, Offset(0));
         self.acknowledged_end = acknowledged.min(end);
         // What recovery keeps counts as durable from then on.
         self.on_durable(volume, end)?;
@@ -163,6 +166,7 @@ impl Replica {
     pub fn on_truncated(&mut self, first: Offset, (start, end): (Offset, Offset)) -> Vec<Batch> {
         let lost = self.batches.truncate(first, end);
         self.truncations += 1;
+        self.indexes_checked_end = Offset(0);
         // Where it begins anew, all its segments are replaced one after another.
         let begins_anew = end > self.end || start == end;
         // The checkpoint tells a partition how far it was. The metadata log has a snapshot for that.

@@ -181,7 +181,8 @@ impl State {
     pub(super) fn check_acknowledged(&self, log: Log, end: Offset) -> Verdict {
         let id = (log.topic, log.partition);
         let Some(partition) = self.metadata.image().partition(id.0, id.1) else { return Ok(()) };
-        let needed = self.metadata.isr_min(log.topic).min(partition.replicas.len());
+        let known = self.metadata.replica_count_min(log, self.logs[&log].replica.leader_epoch);
+        let needed = self.metadata.isr_min(log.topic).min(partition.replicas.len()).min(known);
         let holders = partition.replicas.iter().filter(|id| self.holds(node_of(**id), log, end));
         let holders: Vec<_> = holders.collect();
         if holders.len() < needed {
@@ -262,16 +263,13 @@ impl State {
                 && replica.committed_end <= end
                 && now.complete_replicas().all(|id| id != id_of(log.node))
         });
-        let (first, snapshot) = disk.with_volume(|v| {
-            let first = image::segments(v, &replica.dir).first().copied();
-            (first.unwrap_or(start), image::newest_snapshot(v, &replica.dir, end))
-        });
-        let lost = replica.on_truncated(first, (start, end));
+        let first = disk.with_volume(|v| image::segments(v, &replica.dir).first().copied());
+        let lost = replica.on_truncated(first.unwrap_or(start), (start, end));
         sequences.on_truncated(&lost, &replica.batches);
         if start == end {
             sequences.on_restarted();
         }
-        sequences.on_rebuilt(snapshot, start);
+        sequences.on_rebuilt(start);
         segments.on_recovered();
         let committed_log = self.committed_log(log);
         if let Some(batch) = lost.iter().find(|batch| committed_log.has(batch) && !follows_former) {

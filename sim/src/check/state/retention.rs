@@ -43,6 +43,10 @@ impl ExpiredSegments {
         dir: &Path,
         high_watermark: Offset,
     ) -> Verdict {
+        let has_rules = self.rules.retention_ms.or(self.rules.retention_bytes).is_some();
+        if !has_rules && self.first <= self.from {
+            return Ok(());
+        }
         let segments = measure_segments(batches, volume, dir);
         self.check_segments(&segments)?;
         self.check_kept(&segments, high_watermark)

@@ -234,7 +234,10 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
             let partition = topic.and_then(|topic| topic.partition_responses.first());
             partition.map_or(ErrorCode::UnknownServerError.code(), |it| it.error_code)
         };
-        self.ask(to, &request, u32::MAX, code).await?;
+        let answered = self.ask(to, &request, u32::MAX, code).await;
+        // A refused batch leaves a gap in the sequence, which only the next epoch closes (KIP-360).
+        self.in_doubt |= answered.is_err();
+        answered?;
         self.produced = Some(request);
         Ok(())
     }
