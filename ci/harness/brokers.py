@@ -23,6 +23,11 @@ TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 CLUSTER_ID = "b3R0bGFvdHRsYW90dGxhMA"
 
 
+def poll_seconds(began):
+    """The pause between two looks at a start: it adds a hundredth to the measured time at most."""
+    return (time.monotonic() - began) / 100
+
+
 class Broker:
     kind = ""
     start_seconds_max = 180
@@ -53,7 +58,7 @@ class Broker:
         self.learn_port(began)
         while not answers_metadata(self.port, self.host):
             self.fail_if_gone(began)
-            time.sleep(0.002)
+            time.sleep(poll_seconds(began))
         self.start_seconds = time.monotonic() - exec_at
         return self
 
@@ -128,7 +133,7 @@ class Ottla(Broker):
     def learn_port(self, began):
         while not self.ports_file.exists():
             self.fail_if_gone(began)
-            time.sleep(0.002)
+            time.sleep(poll_seconds(began))
         self.port = int(json.loads(self.ports_file.read_text())["bootstrap"].rpartition(":")[2])
 
 

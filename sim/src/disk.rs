@@ -30,6 +30,7 @@ use crate::triggers::Window;
 pub mod faults;
 pub mod image;
 pub mod power_loss;
+mod steps;
 pub mod tree;
 pub mod volume;
 
@@ -84,6 +85,7 @@ struct State {
     /// It is not the first disk of its node.
     is_replaced: bool,
     faults: Faults,
+    steps: steps::Steps,
     /// A sync of everything reports a failure that happened while it ran.
     failed_syncs: u64,
     /// The first file that was renamed with unsynced writes, or written in place although it must be replaced.
@@ -125,6 +127,7 @@ impl NodeDisk {
             power_losses: 0,
             is_replaced: false,
             faults: Faults::default(),
+            steps: Default::default(),
             failed_syncs: 0,
             unsafe_replacement: None,
         };
@@ -366,10 +369,26 @@ impl SimDisk {
         Ok(())
     }
 
-    fn begin_sync(&self) -> io::Result<u64> {
+    /// Of `dir`, or of a file in it.
+    fn begin_sync(&self, dir: &Path) -> io::Result<u64> {
         let upto = self.state_if_alive()?.volume.begin_sync();
         self.node.triggers.fire(Window::Syncing);
+        if self.node.triggers.is_awaited(Window::RareStep) {
+            let is_chosen = {
+                let State { steps, prng, .. } = &mut *self.node.state();
+                steps.on_sync(dir, prng)
+            };
+            if is_chosen {
+                self.node.triggers.fire(Window::RareStep);
+            }
+        }
         Ok(upto)
+    }
+
+    fn add_to_step(&self, call: &'static str, path: &Path) {
+        if self.node.triggers.is_awaited(Window::RareStep) {
+            self.node.state().steps.on_call(call, path);
+        }
     }
 
     /// Names change.
@@ -402,6 +421,7 @@ impl Disk for SimDisk {
         drop(state);
         self.node.record(TraceEvent::Open { path: text(path).into(), ino: ino.0, is_new });
         if is_new {
+            self.add_to_step("create", path);
             self.names_changed(path);
         }
         let (disk, path) = (self.clone(), path.to_owned());
@@ -424,6 +444,7 @@ impl Disk for SimDisk {
             state.unsafe_replacement.get_or_insert_with(|| from.to_owned());
         }
         drop(state);
+        self.add_to_step("rename to", to);
         self.names_changed(from);
         if to.extension().is_some_and(|kind| kind == "swap") {
             self.node.triggers.fire(Window::Swapping);
@@ -435,6 +456,7 @@ impl Disk for SimDisk {
         self.node.record(["remove ", text(path)].concat());
         self.state_if_alive()?.faults.fail_if_armed(Fault::FailRemove, path)?;
         self.state_if_alive()?.volume.remove(path)?;
+        self.add_to_step("remove", path);
         self.names_changed(path);
         Ok(())
     }
@@ -476,7 +498,7 @@ impl Disk for SimDisk {
 
     async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let ino = self.state_if_alive()?.volume.dir(dir)?;
-        let upto = self.begin_sync()?;
+        let upto = self.begin_sync(dir)?;
         self.wait_for_device(|latency| &latency.sync_micros).await?;
         let mut state = self.state_if_alive()?;
         state.faults.fail_if_armed(Fault::FailSyncDir, dir)?;
@@ -488,7 +510,7 @@ impl Disk for SimDisk {
 
     async fn sync_all(&self, dir: &Path) -> io::Result<()> {
         self.state_if_alive()?.volume.dir(dir)?;
-        let (upto, failures) = (self.begin_sync()?, self.state_if_alive()?.failed_syncs);
+        let (upto, failures) = (self.begin_sync(dir)?, self.state_if_alive()?.failed_syncs);
         self.wait_for_device(|latency| &latency.sync_micros).await?;
         let mut state = self.state_if_alive()?;
         let State { volume, faults, failed_syncs, .. } = &mut *state;
@@ -581,6 +603,7 @@ impl File for SimFile {
         state.faults.fail_if_armed(Fault::FailWrite, &self.handle.path)?;
         state.volume.set_len(self.handle.ino, len, wall_ms);
         drop(state);
+        self.disk().add_to_step("truncate", &self.handle.path);
         self.record(TraceEvent::SetLen { ino: self.ino(), len });
         Ok(())
     }
@@ -633,7 +656,9 @@ impl File for SimFile {
     }
 
     async fn sync(&self) -> io::Result<()> {
-        let upto = self.disk().begin_sync()?;
+        let path = &self.handle.path;
+        self.disk().add_to_step("sync", path);
+        let upto = self.disk().begin_sync(path.parent().unwrap_or(path))?;
         self.disk().wait_for_device(|latency| &latency.sync_micros).await?;
         let mut state = self.disk().state_if_alive()?;
         let State { volume, faults, failed_syncs, .. } = &mut *state;

@@ -23,6 +23,8 @@ pub enum Window {
     Replacing,
     /// A compacted segment takes the place of others.
     Swapping,
+    /// A sync begins, of a kind that has been rare in this run (`disk/steps.rs`). Faults take these one at a time.
+    RareStep,
     /// Something has just happened on any node.
     After(Milestone),
 }
@@ -112,10 +114,15 @@ impl Triggers {
         self.waiting.lock().unwrap().push((window, Box::new(then)));
     }
 
+    pub fn is_awaited(&self, window: Window) -> bool {
+        self.waiting.lock().unwrap().iter().any(|(awaited, _)| *awaited == window)
+    }
+
     pub fn fire(&self, window: Window) {
         let called: Vec<_> = {
             let mut waiting = self.waiting.lock().unwrap();
-            waiting.extract_if(.., |(awaited, _)| *awaited == window).collect()
+            let count = if window == Window::RareStep { 1 } else { usize::MAX };
+            waiting.extract_if(.., |(awaited, _)| *awaited == window).take(count).collect()
         };
         called.into_iter().for_each(|(_, then)| then());
     }

@@ -397,6 +397,10 @@ impl State {
             }
             return self.recovered(disk, log, event);
         }
+        if self.damaged.contains(&log) && !matches!(event, Event::LogDeleted { .. }) {
+            // Its process has not ended yet.
+            return Ok(());
+        }
         let LogState { replica, sequences, segments } = self.log_state(log);
         if replica.deleted {
             return Ok(());

@@ -36,6 +36,9 @@ const WITHOUT_FLUSH: f64 = 0.15;
 const DRILLS_ALONE_EVERY: u64 = 3;
 const SHORT_RUN_MS_MAX: u64 = 60_000;
 
+/// One in so many runs has faults at the rare steps of its disks, too.
+const RARE_STEPS_EVERY: u64 = 5;
+
 /// The shares of runs that begin with a story.
 const CLUSTERS_WITH_STORY: f64 = 0.4;
 const SINGLE_NODES_WITH_STORY: f64 = 0.03;
@@ -149,6 +152,9 @@ impl Plan {
             plan.draw_ends(&mut stream(8, 0));
         }
         plan.draw_coordinated(&stream);
+        if seed % RARE_STEPS_EVERY == 1 && !plan.faults.is_empty() {
+            faults::add_at_rare_steps(&mut stream(45, 0), &mut plan);
+        }
         plan.draw_rare_options(&mut stream(43, 0));
         plan.draw_drills(&mut stream(42, 0), DRILLS_PER_RUN);
         let relaxing = &mut stream(6, 0);

@@ -81,6 +81,28 @@ pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
     faults
 }
 
+/// Adds short faults that wait for rare steps of the disks. They wait in line, so the second of a pair often meets
+/// the start that cleans up after the first.
+pub fn add_at_rare_steps(prng: &mut Prng, plan: &mut Plan) {
+    let every_ms = *prng.pick(&[2000, 6000]);
+    let mut drawn = FaultDraw { plan, faults: vec![] };
+    for at_ms in (every_ms..plan.lasts_ms).step_by(every_ms as usize) {
+        let node = prng.index(plan.nodes.len());
+        let first = *prng.pick(&[Class::Crash, Class::Crash, Class::DiskErrors, Class::Shortage]);
+        for class in [first, *prng.pick(&[Class::PowerLoss, Class::PowerLoss, Class::DiskErrors])] {
+            let mut fault = drawn.fault(prng, class, node);
+            if let Some(lasts_ms) = fault.lasts_ms() {
+                *lasts_ms %= every_ms / 2;
+            }
+            drawn.push(at_ms, Some(Trigger { window: Window::RareStep, into_micros: 0 }), fault);
+        }
+    }
+    let ids = plan.faults.len() as u64 + 1..;
+    let added = ids.zip(drawn.faults).map(|(id, planned)| PlannedFault { id, ..planned });
+    plan.faults.extend(added);
+    plan.faults.sort_by_key(|planned| planned.at_ms);
+}
+
 /// Frequent and long faults add up: without a pause a cluster may serve nobody for the rest of the run, and
 /// then nothing is checked. So all faults end with their wave, and the cluster recovers before the next one.
 fn into_waves(faults: &mut Vec<PlannedFault>, wave_ms: u64) {
@@ -388,7 +410,10 @@ mod tests {
         let classes: BTreeSet<_> = faults.iter().map(|planned| planned.fault.class()).collect();
         assert_eq!(classes, Class::ALL.into_iter().collect());
         let windows: BTreeSet<_> = faults.iter().filter_map(|p| Some(p.trigger?.window)).collect();
-        assert_eq!(windows, Window::ALL.into_iter().chain([Window::Swapping]).collect());
+        assert_eq!(
+            windows,
+            Window::ALL.into_iter().chain([Window::Swapping, Window::RareStep]).collect()
+        );
     }
 
     #[test]
