@@ -261,6 +261,8 @@ impl Drills {
             Drill::CutOffTransactionCoordinator => Box::pin(self.cut_off_transaction_coordinator()),
             Drill::LogLostAfterMove => Box::pin(self.log_lost_after_move()),
             Drill::InterruptedDeletion => Box::pin(self.interrupted_deletion()),
+            Drill::FailedIndexSync => Box::pin(self.failed_index_sync()),
+            Drill::InterruptedCleaning => Box::pin(self.interrupted_cleaning()),
             Drill::DamagedLeader => Box::pin(self.damaged_leader()),
             Drill::RestoredBroker => Box::pin(self.restored_broker()),
         }

@@ -141,6 +141,9 @@ pub const DATA_DIR: &str = "/data";
 
 /// Some nodes have this log directory, too, on the same disk. The metadata stays in the first one.
 pub const SECOND_DIR: &str = "/more";
+/// Until a node has a snapshot of the metadata, each start syncs the whole file system, and so hides a missing sync.
+pub const EARLY_SNAPSHOTS: (&str, &str) =
+    ("metadata.log.max.record.bytes.between.snapshots", "1000");
 
 /// The option that gives nodes a second log directory.
 pub const LOG_DIRS: &str = "log.dirs";

@@ -145,8 +145,10 @@ fn deleting_topics_frees_a_full_disk() {
     thread::scope(|scope| {
         scope.spawn(|| wire.delete("t"));
         eventually("its records are gone before there is room for a checkpoint", || {
-            let names = fs::read_dir(second.join("t-0")).unwrap();
-            names.map(|entry| entry.unwrap().file_name()).eq(["partition.metadata"])
+            let entries = fs::read_dir(second.join("t-0")).unwrap();
+            let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
+            names.sort();
+            names == ["log-deleted", "partition.metadata"]
         });
         faults.free_disk();
     });

@@ -387,14 +387,18 @@ impl State {
         }
     }
 
+    /// The partition may have moved away and come back. A broker that lags may learn that late.
+    fn forget_if_returned(&mut self, log: Log) {
+        let is_gone = self.logs.get(&log).is_some_and(|state| state.replica.deleted);
+        if is_gone && !self.metadata.knows_of_deletion(log.node, log.topic) {
+            self.logs.remove(&log);
+        }
+    }
+
     fn check_log(&mut self, disk: &NodeDisk, log: Log, event: &Event) -> Verdict {
         let now = self.now;
         if let Event::LogOpened { .. } = event {
-            let is_gone = self.logs.get(&log).is_some_and(|state| state.replica.deleted);
-            if is_gone && !self.metadata.knows_of_deletion(log.node, log.topic) {
-                // The partition has moved away and come back. A broker that lags may learn that late.
-                self.logs.remove(&log);
-            }
+            self.forget_if_returned(log);
             return self.recovered(disk, log, event);
         }
         if self.damaged.contains(&log) && !matches!(event, Event::LogDeleted { .. }) {

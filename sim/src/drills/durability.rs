@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use ottla::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
 use ottla::client::fetch_session::request_without_session;
 use ottla::protocol::error::ErrorCode::{self, InvalidProducerEpoch, OutOfOrderSequenceNumber};
@@ -16,7 +17,7 @@ use ottla::protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use ottla::protocol::messages::metadata_request::MetadataRequest;
-use ottla::protocol::records::build::Producer;
+use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use ottla::types::Offset;
 
 use super::refusals::Target;
@@ -25,6 +26,7 @@ use super::{expect, expect_code, text};
 use crate::check::state::image::segment_path;
 use crate::disk::faults::Fault;
 use crate::disk::power_loss::SurvivingWrites;
+use crate::plan::EARLY_SNAPSHOTS;
 use crate::world::Kill;
 
 const SYNC_MS: u64 = 5;
@@ -112,6 +114,32 @@ impl Drills {
         Ok(())
     }
 
+    /// A stop cannot sync the last entry of a time index. The entries of the next process must not follow a hole.
+    pub(super) async fn failed_index_sync(&mut self) -> Outcome {
+        const CHECKPOINTED_MS: u64 = 2500;
+        self.restart_with(&[("log.flush.offset.checkpoint.interval.ms", "500")]).await?;
+        self.create(&[0], &[("segment.index.bytes", "120"), ("index.interval.bytes", "500")])
+            .await?;
+        let disk = self.world.disk(0);
+        let dir = disk.with_volume(|volume| self.dir_of_log(volume));
+        let index = segment_path(&dir, Offset(0)).with_extension("timeindex");
+        for round in 0..3 {
+            self.fill(0, 1, 1000).await?;
+            self.fill(0, 2, 10).await?;
+            self.sleep(CHECKPOINTED_MS).await;
+            disk.arm(Fault::FailSync, Some(&index), self.prng.fork(round));
+            self.stopped(0).await?;
+            self.mend_and_restart(0, Kill::Process).await?;
+        }
+        self.fill(0, 12, 1000).await?;
+        self.sleep(CHECKPOINTED_MS).await;
+        self.mend_and_restart(0, POWER_CUT).await?;
+        // The indexes are checked at a checkpoint.
+        self.fill(0, 1, 10).await?;
+        self.sleep(CHECKPOINTED_MS).await;
+        self.restart_with(&[]).await
+    }
+
     /// When a client has seen the start of the log move, a power cut does not bring the records back.
     pub(super) async fn cut_after_retention(&mut self) -> Outcome {
         self.restart_with(&FREQUENT_RETENTION).await?;
@@ -172,6 +200,60 @@ impl Drills {
             within!(self, PATIENCE_MS, self.world.is_serving(0) && self.takes_records(0).await);
         }
         Ok(())
+    }
+
+    /// The process ends at some step of a replacement of segments, and the power fails when the next start has begun
+    /// to complete it. The state checkers judge each recovery.
+    pub(super) async fn interrupted_cleaning(&mut self) -> Outcome {
+        let often = [
+            ("log.cleaner.enable", "true"),
+            ("log.cleaner.backoff.ms", "200"),
+            ("log.flush.offset.checkpoint.interval.ms", "500"),
+            EARLY_SNAPSHOTS,
+        ];
+        self.restart_with(&often).await?;
+        let configs = [
+            ("cleanup.policy", "compact"),
+            ("min.cleanable.dirty.ratio", "0"),
+            ("segment.ms", "1"),
+        ];
+        self.create(&[0], &configs).await?;
+        let disk = self.world.disk(0);
+        let dir = disk.with_volume(|volume| self.dir_of_log(volume));
+        let names = || disk.with_volume(|it| Vec::from_iter(it.names(&dir).map(str::to_owned)));
+        let mut keys = 1..=u8::MAX;
+        for round in 0..ROUNDS as u64 {
+            self.set_sync_ms(&[0], Some(SYNC_MS));
+            while !self.comes_about(|| names().iter().any(|it| it.ends_with(".swap"))).await {
+                // One record that the next batch replaces, and one that must stay.
+                self.write_keys([0, keys.next().ok_or("the log is not compacted")?]).await?;
+            }
+            self.sleep((round % 4).saturating_sub(1) * SYNC_MS).await;
+            self.world.kill(0, Kill::Process);
+            let left = names();
+            self.world.start(0);
+            self.comes_about(|| names() != left).await;
+            self.mend_and_restart(0, POWER_CUT).await?;
+        }
+        self.restart_with(&[]).await
+    }
+
+    /// Watches for a second, and so closely that no sync passes unseen.
+    async fn comes_about(&self, condition: impl Fn() -> bool) -> bool {
+        let begun_ms = self.now_ms();
+        while !condition() && self.now_ms() - begun_ms < 1000 {
+            self.sleep(SYNC_MS / 2).await;
+        }
+        condition()
+    }
+
+    async fn write_keys(&self, keys: [u8; 2]) -> Outcome {
+        let mut batch = BatchBuilder::new(BatchOptions::default());
+        let timestamp_ms = self.world.clock(0).wall_ms();
+        for key in keys.map(|key| Some(Bytes::from(vec![key]))) {
+            batch.push(NewRecord { timestamp_ms, value: key.clone(), key, ..NewRecord::default() });
+        }
+        expect_code("Produce", self.send(0, 0, batch.build()).await?.error_code, ErrorCode::None)
     }
 
     /// Sequence numbers wrap around, and a new epoch begins at 0 and fences the old one.

@@ -65,10 +65,13 @@ impl Drills {
         self.create(&[0], &SMALL_SEGMENTS).await?;
         self.fill(0, 3, 10).await?;
         for spare_files in 0..5 {
-            let before = self.open_files();
+            let mut before = self.open_files();
             disk.limit_space(1 << 24, Some(spare_files));
             for _ in 0..3 * FILES_BESIDE_MAX {
-                self.produce(0, 10).await?;
+                // Other logs may free inodes. A roll that succeeds keeps files open until the next checkpoint.
+                if self.produce(0, 10).await? == 0 {
+                    before = self.open_files();
+                }
             }
             self.expect_few_more_files(before)?;
             disk.set_capacity(self.plan.nodes[0].hardware.disk_bytes);

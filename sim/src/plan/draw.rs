@@ -157,14 +157,17 @@ impl Plan {
         }
         plan.draw_rare_options(&mut stream(43, 0));
         plan.draw_drills(&mut stream(42, 0), DRILLS_PER_RUN);
-        let relaxing = &mut stream(6, 0);
-        if relaxing.happens(WITHOUT_FLUSH) {
-            plan.disable_flush(*relaxing.pick(&[2, 100, i64::MAX]));
-            for topic in plan.topics.iter_mut().filter(|_| relaxing.happens(0.5)) {
+        plan.draw_relaxed_topics(&mut stream(6, 0));
+        plan
+    }
+
+    fn draw_relaxed_topics(&mut self, prng: &mut Prng) {
+        if prng.happens(WITHOUT_FLUSH) {
+            self.disable_flush(*prng.pick(&[2, 100, i64::MAX]));
+            for topic in self.topics.iter_mut().filter(|_| prng.happens(0.5)) {
                 topic.configs.insert("flush.ms".to_string(), "700".to_string());
             }
         }
-        plan
     }
 
     fn draw_rare_options(&mut self, prng: &mut Prng) {

@@ -98,7 +98,9 @@ pub enum Drill {
     CutOffCoordinator,
     CutOffTransactionCoordinator,
     LogLostAfterMove,
+    FailedIndexSync,
     InterruptedDeletion,
+    InterruptedCleaning,
     /// After the others, which count on all voters.
     KraftUpgrade,
     /// It ends a run: the checkers do not watch its leader afterwards.
@@ -109,7 +111,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 87] = [
+    const ALL: [Drill; 89] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -193,7 +195,9 @@ impl Drill {
         Drill::CutOffCoordinator,
         Drill::CutOffTransactionCoordinator,
         Drill::LogLostAfterMove,
+        Drill::FailedIndexSync,
         Drill::InterruptedDeletion,
+        Drill::InterruptedCleaning,
         Drill::KraftUpgrade,
         Drill::DamagedLeader,
         Drill::RestoredBroker,
@@ -231,6 +235,8 @@ impl Drill {
         Drill::CrashAfterRoll,
         Drill::ManyPartitions,
         Drill::FailingMarkers,
+        Drill::FailedIndexSync,
+        Drill::InterruptedCleaning,
     ];
 
     /// Whether the plan has the nodes for it.
@@ -250,6 +256,8 @@ impl Drill {
             | Drill::FailureDuringRemoval
             | Drill::DiskReplacedWithoutLeader
             | Drill::InterruptedDeletion
+            | Drill::FailedIndexSync
+            | Drill::InterruptedCleaning
             | Drill::PowerCutOfLeader
                 if is_relaxed =>
             {

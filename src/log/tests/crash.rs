@@ -705,7 +705,7 @@ fn a_start_forgets_no_producer_that_wrote_after_the_snapshot() {
         let (env, config) = (memory(), LogConfig { producer_id_expiration_ms: 100, ..small() });
         let (mut log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
         for producer in [1, 2] {
-            append(&mut log, &numbered(Some((producer, 0)), 1, 10, -100));
+            append(&mut log, &numbered(Some((producer, 0)), 1, 10, 0));
         }
         log.roll(log.end(), 0).unwrap();
         let abort = in_transaction(1, Some(ControlType::Abort));
@@ -713,7 +713,8 @@ fn a_start_forgets_no_producer_that_wrote_after_the_snapshot() {
         sync(&mut log).await;
         checkpoint(&mut log).await;
 
-        let (mut log, _) = open(&env, &config, unclean(log.end())).await.unwrap();
+        let later = Log::open(env, Path::new(DIR), ID, Arc::new(config), unclean(log.end()), 100);
+        let (mut log, _) = later.await.unwrap();
         assert!(log.producers().get(ProducerId(2)).is_none());
         append(&mut log, &numbered(Some((1, 1)), 1, 10, 0));
     });

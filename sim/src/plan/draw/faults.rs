@@ -12,7 +12,7 @@ use super::partitions;
 use crate::disk::faults::Fault as DiskFault;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::plan::fault::{Class, Damage, Fault, PlannedFault, Repair, Trigger};
-use crate::plan::{CONTROLLER_PORT, Plan};
+use crate::plan::{CONTROLLER_PORT, EARLY_SNAPSHOTS, Plan};
 use crate::prng::Prng;
 use crate::triggers::{Milestone, Window};
 use crate::world::Kill;
@@ -84,6 +84,9 @@ pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
 /// Adds short faults that wait for rare steps of the disks. They wait in line, so the second of a pair often meets
 /// the start that cleans up after the first.
 pub fn add_at_rare_steps(prng: &mut Prng, plan: &mut Plan) {
+    for node in &mut plan.nodes {
+        node.options.insert(EARLY_SNAPSHOTS.0.to_owned(), EARLY_SNAPSHOTS.1.to_owned());
+    }
     let every_ms = *prng.pick(&[2000, 6000]);
     let mut drawn = FaultDraw { plan, faults: vec![] };
     for at_ms in (every_ms..plan.lasts_ms).step_by(every_ms as usize) {
