@@ -238,11 +238,15 @@ impl Batches {
         (self.cleaned, self.replaced) = Default::default();
         let has_gaps = self.has_gaps();
         let cut = self.list.partition_point(|batch| batch.end <= end);
-        if self.list.get(cut).is_some_and(|batch| batch.base < end) {
+        // A log that has lost all records after its start begins anew there, which may be within a lost batch.
+        if start < end && self.list.get(cut).is_some_and(|batch| batch.base < end) {
             let evidence = format!("{log} was recovered to {end}, within a batch");
             return broken(RecoveryKeepsDurable, evidence);
         }
         let mut change = Change { lost: self.list.split_off(cut).into(), found: vec![] };
+        if start == end && self.end().is_some_and(|known| known < start) {
+            self.truncate(start, end);
+        }
         self.forget_before(start);
         let first = self.appended().next().map_or(Offset(i64::MAX), |batch| batch.base);
         if first > start && end > start {
