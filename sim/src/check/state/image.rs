@@ -1,6 +1,6 @@
 //! A log's batches as they lie in its files: in the page cache, or on the disk itself.
 //!
-//! Read by the broker's own parser of batches, and by nothing else of it.
+//! Of the broker's own code this uses only the parser of batches and the names of segments.
 
 use std::hash::Hasher;
 use std::path::{Path, PathBuf};
