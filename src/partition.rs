@@ -30,6 +30,7 @@ use crate::partition::isr_changes::IsrChanges;
 use crate::partition::maintenance::log_config;
 use crate::partition::packed::{StoredState, Usage};
 use crate::partition::replica::{Effect, Replica};
+use crate::partition::unknown_producers::UnknownProducers;
 use crate::partition::verification::Verifications;
 use crate::partition::waiters::{WaiterId, Waiters};
 use crate::types::{BrokerEpoch, NodeId, Offset, TopicId};
@@ -50,6 +51,7 @@ pub mod produce;
 pub mod relocation;
 pub mod replica;
 pub mod replication;
+mod unknown_producers;
 pub mod validation;
 pub mod verification;
 pub mod waiters;
@@ -73,6 +75,7 @@ struct State<E: Env> {
     effects: Vec<Effect>,
     waiters: Waiters,
     verifications: Verifications,
+    unknown_producers: UnknownProducers,
     config: Arc<TopicConfig>,
     /// The list of changed partitions for the next checkpoint. `None` before `on_hosted`.
     changes: Option<Arc<ChangedPartitions<E>>>,
@@ -133,6 +136,7 @@ impl<E: Env> Partition<E> {
             effects: Vec::new(),
             waiters: Waiters::default(),
             verifications: Verifications::default(),
+            unknown_producers: UnknownProducers::default(),
             config,
             changes: None,
             is_changed: false,

@@ -325,16 +325,22 @@ def idempotent_retries_and_gaps(peer):
     peer.fetch(11, topic)
 
 
+def _begin_late(peer, topic, records):
+    for note in ("unknown producer", "its retry"):
+        peer.produce(9, topic, records, note=note)
+
+
 def idempotent_sequences_wrap(peer):
     topic, pid = peer.create(), _producer(peer)
-    for sequence, count in [(2**31 - 3, 2), (2**31 - 1, 3), (2, 1), (2**31 - 1, 3)]:
+    _begin_late(peer, topic, batch([b"v"] * 2, producer_id=pid, epoch=0, sequence=2**31 - 3))
+    for sequence, count in [(2**31 - 1, 3), (2, 1), (2**31 - 1, 3)]:
         records = batch([b"v"] * count, producer_id=pid, epoch=0, sequence=sequence)
         peer.produce(9, topic, records, note=f"{sequence} +{count}")
 
 
 def idempotent_producers_start_anywhere(peer):
     topic = peer.create()
-    peer.produce(9, topic, batch(producer_id=123_456_789, epoch=3, sequence=77), note="unknown to the broker")
+    _begin_late(peer, topic, batch(producer_id=123_456_789, epoch=3, sequence=77))
     peer.produce(9, topic, batch(producer_id=123_456_789, epoch=3, sequence=78), note="goes on")
     peer.produce(9, topic, batch(producer_id=123_456_789, epoch=3, sequence=80), note="a gap")
 

@@ -102,11 +102,13 @@ def java(part, class_name, *arguments, heap="-Xmx256m", log_level="error"):
     ]
 
 
-def tool(name, *arguments, stdin=None, timeout=120):
-    """Runs one of Kafka's own command-line tools; returns the finished process, its output as text."""
+def tool_command(name, *arguments):
     class_name = TOOLS[name]
     if not class_name.startswith("kafka."):
         class_name = f"org.apache.kafka.tools.{class_name}"
-    return subprocess.run(
-        java("tools", class_name, *arguments), input=stdin, text=True, capture_output=True, timeout=timeout
-    )
+    return java("tools", class_name, *arguments)
+
+
+def tool(name, *arguments, stdin=None, timeout=120):
+    """Runs one of Kafka's own command-line tools; returns the finished process, its output as text."""
+    return subprocess.run(tool_command(name, *arguments), input=stdin, text=True, capture_output=True, timeout=timeout)

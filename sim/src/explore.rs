@@ -67,8 +67,8 @@ pub struct Arguments {
     /// Threads at once
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=64))]
     jobs: u64,
-    /// States that fit into memory, up to 2 KiB each
-    #[arg(long, default_value_t = 8_000_000)]
+    /// States that fit into memory, about 40 bytes each
+    #[arg(long, default_value_t = 200_000_000)]
     states_max: usize,
     /// Only this scope of the quorum, such as `epochs=2,timeouts=3,writes=1,crashes=1`
     #[arg(long)]

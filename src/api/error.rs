@@ -43,6 +43,10 @@ impl From<ErrorCode> for ProduceFailure {
 impl From<ProduceError> for ProduceFailure {
     fn from(error: ProduceError) -> ProduceFailure {
         let code = ErrorCode::from(&error);
+        if let ProduceError::UnknownProducer { .. } = error {
+            // The code alone would mislead whoever reads the log of the client.
+            return ProduceFailure { message: Some(Text::from(error.to_string())), ..code.into() };
+        }
         // Kafka sends messages for single records only.
         let ProduceError::Invalid(ValidationError::Records(faults)) = &error else {
             return code.into();
@@ -64,6 +68,8 @@ impl From<&ProduceError> for ErrorCode {
             ProduceError::Invalid(error) => error.into(),
             ProduceError::Append(error) => error.into(),
             ProduceError::NotInTransaction { .. } => ErrorCode::InvalidTxnState,
+            // Every client retries after this code, with the same sequences, and knows that nothing was stored.
+            ProduceError::UnknownProducer { .. } => ErrorCode::NotEnoughReplicas,
         }
     }
 }
@@ -221,7 +227,8 @@ impl From<&NotHosted> for ErrorCode {
 /// rejected the batch.
 pub fn includes_log_start(error: &ProduceError) -> bool {
     match error {
-        ProduceError::Leadership(LeadershipError::NotEnoughReplicas { .. }) => true,
+        ProduceError::Leadership(LeadershipError::NotEnoughReplicas { .. })
+        | ProduceError::UnknownProducer { .. } => true,
         ProduceError::Leadership(_)
         | ProduceError::Unavailable(_)
         | ProduceError::NotInTransaction { .. } => false,

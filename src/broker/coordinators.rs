@@ -89,7 +89,7 @@ fn write_error(error: ProduceError) -> WriteError {
         // The clock jumped between the creation of the batch and its validation.
         ProduceError::Invalid(_) => WriteError::Unavailable,
         // The disk is full, or has failed. In the second case the next attempt does not find the partition.
-        ProduceError::Append(_) => WriteError::Unavailable,
+        ProduceError::Append(_) | ProduceError::UnknownProducer { .. } => WriteError::Unavailable,
     }
 }
 

@@ -118,6 +118,7 @@ impl<E: Env> Partition<E> {
             effects: _,
             waiters,
             verifications,
+            unknown_producers,
             config,
             changes: Some(changes),
             is_changed,
@@ -143,7 +144,7 @@ impl<E: Env> Partition<E> {
         let mut buffer = [0; PACKED_BYTES_MAX];
         let mut to = Packer::new(&mut buffer);
         log.pack(self.flusher.directory(), &mut to)?;
-        to.put(&(replica, verifications, is_changed, is_under_replicated))?;
+        to.put(&(replica, verifications, unknown_producers, is_changed, is_under_replicated))?;
         to.put(&(replacements, last_append_time_ms, damage_reported))?;
         waiters.shrink_to_fit();
         Some(PackedState {
@@ -161,6 +162,7 @@ impl<E: Env> Partition<E> {
             log: Log::unpack(&self.env, self.flusher.directory(), &mut from),
             replica: from.take(),
             verifications: from.take(),
+            unknown_producers: from.take(),
             is_changed: from.take(),
             is_under_replicated: from.take(),
             replacements: from.take(),

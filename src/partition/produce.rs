@@ -20,7 +20,7 @@ use crate::partition::waiters::WaiterId;
 use crate::partition::{Partition, State, Unavailable};
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::validate::ValidationError;
-use crate::types::{LeaderEpoch, Offset, ProducerId, VerificationGuard};
+use crate::types::{LeaderEpoch, Offset, ProducerId, ProducerIdAndEpoch, VerificationGuard};
 
 /// When a batch is acknowledged (`acks`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +80,8 @@ pub enum ProduceError {
     Unavailable(#[from] Unavailable),
     #[error("producer {} has no transaction here", producer.0)]
     NotInTransaction { producer: ProducerId },
+    #[error("producer {} is unknown here, and may have batches before sequence {sequence}", producer.0)]
+    UnknownProducer { producer: ProducerId, sequence: i32 },
 }
 
 impl<E: Env> Partition<E> {
@@ -114,6 +116,9 @@ impl<E: Env> Partition<E> {
         state.check_writable(terms.acks)?;
         state.replica.check_leader(terms.epoch)?;
         state.check_transaction(batch, &terms)?;
+        if terms.origin == AppendOrigin::Client && terms.acks != Acks::None {
+            self.check_first_sequence(&mut state, batch)?;
+        }
         let stamped = validation.raise_append_time(&mut state.last_append_time_ms, batch);
         let batch = stamped.as_ref().unwrap_or(batch);
         let (epoch, now_ms) = (state.replica.leader_epoch(), validation.now_ms());
@@ -132,6 +137,21 @@ impl<E: Env> Partition<E> {
             log_append_time_ms: if has_time { info.max_timestamp_ms } else { -1 },
             log_start: state.log.start(),
         })
+    }
+
+    fn check_first_sequence(
+        &self,
+        state: &mut State<E>,
+        batch: &Batch,
+    ) -> Result<(), ProduceError> {
+        let unknown = batch.producer_id().filter(|id| state.log.producers().get(*id).is_none());
+        let Some(id) = unknown else { return Ok(()) };
+        let producer = ProducerIdAndEpoch { id, epoch: batch.producer_epoch() };
+        let (epoch, sequence) = (state.replica.leader_epoch(), batch.base_sequence());
+        match state.unknown_producers.on_batch(epoch, producer, sequence, self.env.clock().now()) {
+            true => Ok(()),
+            false => Err(ProduceError::UnknownProducer { producer: id, sequence }),
+        }
     }
 
     /// Ends a transaction, as the leader of `epoch`. Returns the new end of the log.

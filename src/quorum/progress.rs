@@ -35,7 +35,7 @@ pub struct ReplicaProgress {
     pub caught_up_wall_ms: Option<i64>,
     /// The end of the leader's log at the previous fetch. When the replica reaches it, it was caught up at
     /// that time.
-    leader_end: Offset,
+    pub leader_end: Offset,
 }
 
 impl Progress {

@@ -73,8 +73,9 @@ pub struct Connection<E: Env> {
     writer: WriterOf<E>,
     buffer: BytesMut,
     read_bytes: usize,
-    /// The number of complete frames.
+    /// The number of complete frames, and the size of the last one.
     frames: u64,
+    last_frame_size: usize,
     /// Taken for the frame at the front of `buffer`.
     permit: Option<MemoryPermit>,
     /// Kept between events, because it has a position in a queue.
@@ -145,6 +146,7 @@ impl<E: Env> Connection<E> {
             buffer: BytesMut::new(),
             read_bytes: READ_BYTES_MIN,
             frames: 0,
+            last_frame_size: 0,
             permit: None,
             pending_permit: None,
             peer_finished: false,
@@ -313,7 +315,8 @@ impl<E: Env> Connection<E> {
                 return Ok(WaitsFor::Memory);
             }
             let size_max = self.shared.limits.frame_bytes_max;
-            let Some(incoming) = IncomingFrame::peek(&self.buffer, size_max)? else {
+            let Some(incoming) = IncomingFrame::peek(&self.buffer, size_max, self.last_frame_size)?
+            else {
                 return Ok(WaitsFor::Bytes(1, None));
             };
             let (purpose, bytes) = incoming.memory_needed();
@@ -336,6 +339,7 @@ impl<E: Env> Connection<E> {
                 self.buffer.extend_from_slice(&rest);
             }
             self.frames += 1;
+            self.last_frame_size = size;
             let stage = self.start(frame, incoming.is_expensive());
             let permit = self.permit.take().expect("taken when the frame was whole");
             self.in_flight.push_back(InFlight { stage, class, permit });

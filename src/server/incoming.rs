@@ -9,18 +9,27 @@ use crate::protocol::frame::{REQUEST_BYTES_MAX, decoded_bytes_max};
 /// A length, and the key of an API.
 const PEEKED_BYTES: usize = 4 + 2;
 
+/// At most so much of the previous frame counts as arrived. It is the default of a producer's `max.request.size`.
+const PREVIOUS_BYTES_MAX: usize = 1 << 20;
+
 #[derive(Clone, Copy, Debug)]
 pub struct IncomingFrame {
     /// The size of the frame, without the length field.
     pub size: usize,
     /// The bytes that are in the buffer.
     arrived: usize,
+    /// The size of the previous frame of the connection.
+    previous_size: usize,
     pub class: Class,
 }
 
 impl IncomingFrame {
     /// Reads the length and the API key. `None` if they have not arrived yet.
-    pub fn peek(buffer: &[u8], size_max: i32) -> Result<Option<IncomingFrame>, CloseReason> {
+    pub fn peek(
+        buffer: &[u8],
+        size_max: i32,
+        previous_size: usize,
+    ) -> Result<Option<IncomingFrame>, CloseReason> {
         let Some(size) = buffer.first_chunk() else { return Ok(None) };
         let size = i32::from_be_bytes(*size);
         if size <= 0 || size > size_max {
@@ -39,7 +48,7 @@ impl IncomingFrame {
             return Err(CloseReason::FrameSize { size, size_max: REQUEST_BYTES_MAX });
         }
         let (size, arrived) = (size as usize, buffer.len() - 4);
-        Ok(Some(IncomingFrame { size, arrived: arrived.min(size), class }))
+        Ok(Some(IncomingFrame { size, arrived: arrived.min(size), previous_size, class }))
     }
 
     pub fn is_whole(&self) -> bool {
@@ -48,11 +57,13 @@ impl IncomingFrame {
 
     /// The memory to reserve before more of the frame is read, or before the request runs. While the frame
     /// arrives, that is at most four times what has arrived: a size that was only announced reserves nothing,
-    /// and the first bytes fit into the buffer that every connection has.
+    /// and the first bytes fit into the buffer that every connection has. The previous frame counts as well, so the
+    /// buffer of a steady producer need not grow, which would copy a third of its records.
     pub fn memory_needed(&self) -> (Purpose, usize) {
         let large = if self.class == Class::Append { Purpose::Records } else { Purpose::Large };
         if !self.is_whole() {
-            let ahead = if self.arrived < SMALL_BYTES_MAX { 0 } else { 4 * self.arrived };
+            let arrived = self.arrived + self.previous_size.min(PREVIOUS_BYTES_MAX);
+            let ahead = if self.is_large() && arrived >= SMALL_BYTES_MAX { 4 * arrived } else { 0 };
             return (large, ahead.min(self.size));
         }
         // Records stay in the frame; anything else takes memory when it is decoded.
@@ -85,5 +96,24 @@ impl IncomingFrame {
     pub fn readable(&self) -> Option<usize> {
         let reserved = self.memory_needed().1.max(SMALL_BYTES_MAX).min(self.size);
         self.is_large().then(|| reserved - self.arrived)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// For a Produce request of which only the API key has arrived.
+    fn reserved(size: i32, previous_size: usize) -> usize {
+        let buffer = [&size.to_be_bytes()[..], &[0, 0]].concat();
+        IncomingFrame::peek(&buffer, i32::MAX, previous_size).unwrap().unwrap().memory_needed().1
+    }
+
+    #[test]
+    fn only_a_client_that_has_sent_much_gets_memory_in_advance() {
+        assert_eq!(reserved(900_000, 100), 0);
+        assert_eq!(reserved(900_000, 800_000), 900_000);
+        assert_eq!(reserved(1000, 800_000), 0, "it fits into the buffer of the connection");
+        assert_eq!(reserved(100 << 20, 100 << 20), 4 * (PREVIOUS_BYTES_MAX + 2));
     }
 }

@@ -256,13 +256,16 @@ impl Drills {
         expect_code("Produce", self.send(0, 0, batch.build()).await?.error_code, ErrorCode::None)
     }
 
-    /// Sequence numbers wrap around, and a new epoch begins at 0 and fences the old one.
+    /// No batch overtakes the first one of a producer. Sequence numbers wrap around, and a new epoch begins at 0
+    /// and fences the old one.
     pub(super) async fn sequences(&mut self) -> Outcome {
         let node = self.any_broker();
         // An index without room for one entry: each batch has a segment of its own.
         self.create(&[node], &[("segment.index.bytes", "4")]).await?;
         let id = self.new_producer(node).await?;
         for (epoch, base_sequence, code) in [
+            (0, 1, ErrorCode::NotEnoughReplicas),
+            (0, i32::MAX, ErrorCode::NotEnoughReplicas),
             (0, i32::MAX, ErrorCode::None),
             (0, 1, OutOfOrderSequenceNumber),
             (0, 0, ErrorCode::None),

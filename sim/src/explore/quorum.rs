@@ -422,10 +422,12 @@ impl Quorum {
 
     fn fingerprint_as(&self, names: &[u8]) -> u64 {
         let mut hash = Fingerprint::default();
-        let mut by_name: Vec<u8> = (0..NODES).collect();
+        // The first change can only remove one.
+        let may_add_voter = self.scope.voter_changes > self.voter_changes.max(1);
+        let mut by_name = [0, 1, 2];
         by_name.sort_unstable_by_key(|&node| names[usize::from(node)]);
         for &id in &by_name {
-            add_node(&mut hash, &self.nodes[usize::from(id)], &by_name, names);
+            add_node(&mut hash, &self.nodes[usize::from(id)], &by_name, names, may_add_voter);
         }
         // The order of messages means nothing, so their hashes are added.
         let messages = self.network.iter().map(|message| {
@@ -572,6 +574,19 @@ impl World for Quorum {
     /// Nodes differ only in their names, so all worlds that are equal but for these have one fingerprint.
     fn fingerprint(&self) -> u64 {
         let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
-        orders.iter().map(|names| self.fingerprint_as(names)).min().expect("there is an order")
+        // Most nodes differ in more, which then decides their order.
+        let ranks = [0, 1, 2].map(|at| {
+            let Node { raft, log, durable_len, .. } = &*self.nodes[at];
+            (raft.epoch(), raft.is_leader(), raft.leader().is_some(), log.len(), *durable_len)
+        });
+        let is_ranked = |names: &&[u8; 3]| {
+            (0..3).all(|a| (0..3).all(|b| names[a] >= names[b] || ranks[a] <= ranks[b]))
+        };
+        orders
+            .iter()
+            .filter(is_ranked)
+            .map(|names| self.fingerprint_as(names))
+            .min()
+            .expect("there is an order")
     }
 }

@@ -1,11 +1,13 @@
 //! Walks all states that a small world can reach, breadth first, so that the first violation has the
 //! shortest way to it.
 //!
-//! A state is remembered by the 64 bits of its fingerprint only. With 100 million states, the chance that
-//! two of them share one is below one in a thousand.
+//! A state is remembered only by the 64 bits of its fingerprint, and by the event that first led to it. When its
+//! turn comes, it is made again from these events. With 100 million states, the chance that two of them share a
+//! fingerprint is below one in a thousand.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::fmt::Debug;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
@@ -56,87 +58,99 @@ type Step<E> = (u32, E);
 /// States that one worker looks at before the others are told what it found.
 const STATES_PER_TURN: usize = 2048;
 
-pub fn search<W: World>(first: W, limits: Limits) -> Outcome {
-    let begun = Instant::now();
-    let mut known = BTreeSet::new();
-    known.insert(first.fingerprint());
-    let mut steps: Vec<Option<Step<W::Event>>> = vec![None];
-    let (mut frontier, mut outcome) = (vec![(0, first)], Outcome::default());
-    while !frontier.is_empty() {
-        let mut next = Vec::new();
-        while !frontier.is_empty() {
-            if steps.len() >= limits.states_max || begun.elapsed() >= limits.time_max {
-                outcome.states = steps.len();
-                return outcome;
-            }
-            let turn = frontier.len().saturating_sub(STATES_PER_TURN * limits.jobs);
-            let turn = frontier.split_off(turn);
-            for found in look(&turn, limits.jobs) {
-                outcome.events += found.events;
-                if let Some((at, event, why)) = found.violation {
-                    let mut path = path(&steps, at);
-                    path.push(format!("{event:?}"));
-                    outcome.violation = Some(Violation { why, path });
-                    outcome.states = steps.len();
-                    return outcome;
-                }
-                for (fingerprint, step, world) in found.worlds {
-                    if known.insert(fingerprint) {
-                        let number = u32::try_from(steps.len()).expect("the limit is lower");
-                        steps.push(Some(step));
-                        next.push((number, world));
-                    }
-                }
-            }
-        }
-        outcome.depth += usize::from(!next.is_empty());
-        frontier = next;
-    }
-    outcome.states = steps.len();
-    outcome.is_complete = true;
-    outcome
+/// The states that were found, numbered in that order.
+struct States<W: World> {
+    first: W,
+    fingerprints: HashSet<u64>,
+    /// `None` for the first state.
+    steps: Vec<Option<Step<W::Event>>>,
 }
 
-struct Found<W: World> {
-    worlds: Vec<(u64, Step<W::Event>, W)>,
-    violation: Option<(u32, W::Event, String)>,
+pub fn search<W: World>(first: W, limits: Limits) -> Outcome {
+    let begun = Instant::now();
+    let fingerprints = HashSet::from([first.fingerprint()]);
+    let mut states = States { first, fingerprints, steps: vec![None] };
+    let mut outcome = Outcome { states: 1, ..Outcome::default() };
+    // The states before `level_end` are at most `outcome.depth` events from the first one.
+    let (mut next, mut level_end) = (0, 1);
+    while next < outcome.states {
+        if next == level_end {
+            (level_end, outcome.depth) = (outcome.states, outcome.depth + 1);
+        }
+        if outcome.states >= limits.states_max || begun.elapsed() >= limits.time_max {
+            return outcome;
+        }
+        let turn = next..level_end.min(next + STATES_PER_TURN * limits.jobs);
+        next = turn.end;
+        for found in states.look(turn, limits.jobs) {
+            outcome.events += found.events;
+            if let Some((at, event, why)) = found.violation {
+                let mut path = path(&states.steps, at);
+                path.push(format!("{event:?}"));
+                return Outcome { violation: Some(Violation { why, path }), ..outcome };
+            }
+            let new = found.states.into_iter().filter(|(it, _)| states.fingerprints.insert(*it));
+            states.steps.extend(new.map(|(_, step)| Some(step)));
+            outcome.states = states.steps.len();
+        }
+    }
+    Outcome { is_complete: true, ..outcome }
+}
+
+struct Found<E> {
+    /// With their fingerprints.
+    states: Vec<(u64, Step<E>)>,
+    violation: Option<(u32, E, String)>,
     events: u64,
 }
 
-/// Everything that can happen next in these worlds.
-fn look<W: World>(worlds: &[(u32, W)], jobs: usize) -> Vec<Found<W>> {
-    let share = worlds.len().div_ceil(jobs).max(1);
-    std::thread::scope(|scope| {
-        let workers: Vec<_> =
-            worlds.chunks(share).map(|worlds| scope.spawn(|| successors(worlds))).collect();
-        workers.into_iter().map(|worker| worker.join().expect("panics are caught")).collect()
-    })
-}
+impl<W: World> States<W> {
+    /// Everything that can happen next in the states with these numbers.
+    fn look(&self, numbers: Range<usize>, jobs: usize) -> Vec<Found<W::Event>> {
+        let (share, end) = (numbers.len().div_ceil(jobs), numbers.end);
+        std::thread::scope(|scope| {
+            let spawn = |from| scope.spawn(move || self.successors(from..end.min(from + share)));
+            let workers: Vec<_> = numbers.step_by(share).map(spawn).collect();
+            workers.into_iter().map(|worker| worker.join().expect("panics are caught")).collect()
+        })
+    }
 
-fn successors<W: World>(worlds: &[(u32, W)]) -> Found<W> {
-    let mut found = Found { worlds: vec![], violation: None, events: 0 };
-    let mut seen = BTreeSet::new();
-    for (at, world) in worlds {
-        for event in world.events() {
-            found.events += 1;
-            let mut next = world.clone();
-            match catch_unwind(AssertUnwindSafe(|| next.happen(event))) {
-                Ok(Ok(true)) => {
-                    let fingerprint = next.fingerprint();
-                    if seen.insert(fingerprint) {
-                        found.worlds.push((fingerprint, (*at, event), next));
-                    }
+    fn successors(&self, numbers: Range<usize>) -> Found<W::Event> {
+        let mut found = Found { states: vec![], violation: None, events: 0 };
+        let mut way = vec![(0, self.first.clone())];
+        for at in numbers.map(|at| u32::try_from(at).expect("the limit is lower")) {
+            let world = self.replay(at, &mut way);
+            for event in world.events() {
+                found.events += 1;
+                let mut next = world.clone();
+                match catch_unwind(AssertUnwindSafe(|| next.happen(event))) {
+                    Ok(Ok(true)) => found.states.push((next.fingerprint(), (at, event))),
+                    Ok(Ok(false)) => {}
+                    Ok(Err(why)) => found.violation = Some((at, event, why)),
+                    Err(panic) => found.violation = Some((at, event, message(panic.as_ref()))),
                 }
-                Ok(Ok(false)) => {}
-                Ok(Err(why)) => found.violation = Some((*at, event, why)),
-                Err(panic) => found.violation = Some((*at, event, message(panic.as_ref()))),
-            }
-            if found.violation.is_some() {
-                return found;
+                if found.violation.is_some() {
+                    return found;
+                }
             }
         }
+        found.states.retain(|(fingerprint, _)| !self.fingerprints.contains(fingerprint));
+        found
     }
-    found
+
+    /// Makes a state again. `way` has the states that led to the last one. Neighbours share most of them.
+    fn replay<'a>(&self, number: u32, way: &'a mut Vec<(u32, W)>) -> &'a W {
+        match way.binary_search_by_key(&number, |(number, _)| *number) {
+            Ok(at) => way.truncate(at + 1),
+            Err(_) => {
+                let (before, event) = self.steps[number as usize].expect("each way has the first");
+                let mut world = self.replay(before, way).clone();
+                assert_eq!(world.happen(event), Ok(true), "it has happened before");
+                way.push((number, world));
+            }
+        }
+        &way.last().expect("each way has the first state").1
+    }
 }
 
 fn message(panic: &(dyn std::any::Any + Send)) -> String {
@@ -229,6 +243,34 @@ mod tests {
         let outcome = search(Counters([0, 0], 3), limits(1000));
         let violation = outcome.violation.unwrap();
         assert_eq!((violation.why.as_str(), violation.path.len()), ("too much", 4));
+    }
+
+    /// Up to 16 switches, which are turned on in any order.
+    #[derive(Clone)]
+    struct Switches(u16);
+
+    impl World for Switches {
+        type Event = u8;
+
+        fn events(&self) -> Vec<u8> {
+            (0..16).collect()
+        }
+
+        fn happen(&mut self, switch: u8) -> Result<bool, String> {
+            self.0 |= 1 << switch;
+            Ok(true)
+        }
+
+        fn fingerprint(&self) -> u64 {
+            self.0.into()
+        }
+    }
+
+    #[test]
+    fn each_state_is_looked_at_once_also_if_a_level_takes_many_turns() {
+        let Outcome { states, events, depth, is_complete, .. } =
+            search(Switches(0), limits(100_000));
+        assert_eq!((states, events, depth, is_complete), (1 << 16, 16 << 16, 16, true));
     }
 
     #[test]

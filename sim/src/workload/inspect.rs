@@ -89,7 +89,8 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
         match error {
             InspectError::Call(error) => workload.back_off(env, name, &error).await,
             // Retention may have removed a file that the log still counts.
-            InspectError::Mismatch(_) if wrong < mismatches_max => {
+            InspectError::Mismatch(evidence) if wrong < mismatches_max => {
+                workload.note(name, format!("looks again: {evidence}"));
                 wrong += 1;
                 env.clock().sleep(MISMATCH_WAIT).await;
             }

@@ -87,7 +87,8 @@ impl<'a, E: Env> ProducerClient<'a, E> {
             attempts_max: if ours.retries { u32::MAX } else { 1 },
             retry_backoff_ms: RETRY.as_millis() as u64,
             delivery_timeout_ms: ours.delivery_ms,
-            first_sequence: ours.first_sequence,
+            // A broker takes another one than 0 only at the second attempt.
+            first_sequence: if ours.retries { ours.first_sequence } else { 0 },
         };
         let expected = workload.plan.expected(ours.topic);
         // With the last of a producer's batches a broker may forget the producer when it restarts.

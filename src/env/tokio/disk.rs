@@ -111,12 +111,13 @@ impl Disk for TokioDisk {
         Ok(fs::metadata(path)?.len())
     }
 
-    /// Past the handles: a start reads tens of thousands of small files.
+    /// Past the handles: a start reads tens of thousands of small files. Their one block is read on this
+    /// thread, like their names: handing that over would cost more than waiting for it.
     async fn read(&self, path: &Path, len_max: u32) -> io::Result<Bytes> {
         let mut bytes = BytesMut::new();
         let found = {
             let file = fs::File::from(open_to_look(path, OFlags::empty())?);
-            read(&file, 0, SMALL_BYTES.min(len_max), &mut bytes, ReadWriteFlags::NOWAIT)
+            read(&file, 0, SMALL_BYTES.min(len_max), &mut bytes, ReadWriteFlags::empty())
         };
         if found.is_ok_and(|count| count < SMALL_BYTES) {
             return Ok(bytes.freeze());
@@ -152,7 +153,7 @@ impl Disk for TokioDisk {
             let entry = entry?;
             let may_be_mounted =
                 || mounted.as_ref().is_none_or(|names| names.contains(&entry.file_name()));
-            if (!entry.file_type()?.is_dir() || may_be_mounted())
+            if (entry.file_type()?.is_symlink() || may_be_mounted())
                 && fs::metadata(entry.path()).is_ok_and(|at| at.is_dir() && at.dev() != home)
             {
                 found.push(entry.path());

@@ -203,6 +203,8 @@ impl Raft {
             announce_at: now.after(self.options.fetch_timeout / 2),
             described: BTreeMap::new(),
         };
+        // A sole voter has told nobody of its vote, so one write of the file is enough.
+        effects.pop_if(|last| matches!(last, Effect::Persist(_)));
         effects.push(Effect::Persist(self.state()));
         effects.push(Effect::BecomeLeader { epoch: self.epoch, granting });
         let others: Vec<NodeId> = self.others().map(|voter| voter.id).collect();

@@ -120,7 +120,7 @@ fn a_sole_voter_leads_the_next_epoch_at_once() {
         assert!(raft.is_leader());
         assert_eq!(raft.epoch(), LeaderEpoch(epoch));
         let granting = vec![NodeId(1)];
-        let [.., Effect::Persist(persisted), lead] = effects.as_slice() else { panic!() };
+        let [Effect::Persist(persisted), lead] = effects.as_slice() else { panic!() };
         assert_eq!(*persisted, state(epoch, Some(1), None), "durable before it acts as leader");
         assert_eq!(*lead, Effect::BecomeLeader { epoch: LeaderEpoch(epoch), granting });
         assert_eq!(raft.wake_at(), None, "a sole voter needs no clock");

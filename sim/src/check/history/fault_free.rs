@@ -1,6 +1,6 @@
 //! A run in which nothing is broken: no error, no second attempt, nothing unknown.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::history_index::{BatchOutcome, HistoryIndex};
 use super::{Conditions, Excuse};
@@ -15,6 +15,7 @@ const ORDINARY_ERRORS: [i16; 5] = [36, 3, 37, 100, 1];
 /// Of a topic that is just being deleted, too.
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const MESSAGE_TOO_LARGE: i16 = 10;
+const NOT_ENOUGH_REPLICAS: i16 = 19;
 const OUT_OF_ORDER_SEQUENCE_NUMBER: i16 = 45;
 
 /// A broker closes connections that were idle for so long, unless it is told otherwise
@@ -27,6 +28,7 @@ pub fn check(tables: &HistoryIndex, rules: &Conditions) -> Result<(), Violation>
     }
     // Whoever had a batch refused for its size: those after it in the same numbering do not follow.
     let mut gaps = BTreeSet::new();
+    let mut first_sequences = BTreeMap::new();
     for batch in &tables.batches {
         let numbering = batch.sequence.map(|s| (batch.log, s.producer_id, s.epoch));
         if let (BatchOutcome::Refused { code: MESSAGE_TOO_LARGE }, Some(numbering)) =
@@ -38,7 +40,19 @@ pub fn check(tables: &HistoryIndex, rules: &Conditions) -> Result<(), Violation>
         let expected = tables.expected_of(name);
         let may_be_deleted = expected.is_some_and(|expected| expected.deleted);
         let learns_late = rules.excuses.contains(&Excuse::StaleMetadata);
+        // A broker that does not know a producer refuses each sequence but 0 once.
+        let may_be_unknown = numbering.zip(batch.sequence).is_some_and(|(numbering, sequence)| {
+            *first_sequences.entry(numbering).or_insert(sequence.base) != 0
+                || gaps.contains(&numbering)
+                || expected.is_some_and(|expected| expected.producers_expire)
+        });
         let wrong = match batch.outcome {
+            BatchOutcome::Acknowledged { .. }
+            | BatchOutcome::Refused { code: NOT_ENOUGH_REPLICAS }
+                if may_be_unknown =>
+            {
+                false
+            }
             BatchOutcome::Acknowledged { .. } => batch.attempts > 1 && !learns_late,
             BatchOutcome::Refused { code: MESSAGE_TOO_LARGE } => false,
             BatchOutcome::Refused { code: OUT_OF_ORDER_SEQUENCE_NUMBER }

@@ -10,7 +10,13 @@ use ottla::types::NodeId;
 use super::{Entry, Message, Node, Value, key_of, node_of};
 use crate::explore::search::Fingerprint;
 
-pub fn add_node(hash: &mut Fingerprint, node: &Node, by_name: &[u8], names: &[u8]) {
+pub fn add_node(
+    hash: &mut Fingerprint,
+    node: &Node,
+    by_name: &[u8],
+    names: &[u8],
+    may_add_voter: bool,
+) {
     let raft = &node.raft;
     for state in [&node.state, &raft.state()] {
         hash.add(state.epoch.0 as u64);
@@ -37,7 +43,11 @@ pub fn add_node(hash: &mut Fingerprint, node: &Node, by_name: &[u8], names: &[u8
             for &voter in by_name {
                 let known = progress.find(key_of(voter));
                 hash.add(known.map_or(-2, |replica| replica.end.0) as u64);
-                hash.add(known.is_some_and(|it| it.caught_up_wall_ms.is_some()).into());
+                // Only a replica that has caught up may become a voter.
+                if may_add_voter {
+                    let behind = known.filter(|it| it.caught_up_wall_ms.is_none());
+                    hash.add(behind.map_or(-1, |it| it.leader_end.0) as u64);
+                }
             }
         }
         Role::Resigned { .. } => hash.add(5),

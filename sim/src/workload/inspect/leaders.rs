@@ -21,6 +21,7 @@ use ottla::protocol::messages::describe_configs_request::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
 use ottla::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use ottla::protocol::messages::metadata_response::{
     MetadataResponsePartition, MetadataResponseTopic,
 };
@@ -68,7 +69,7 @@ impl<E: Env> Inspector<'_, E> {
     ) -> Result<(), InspectError> {
         self.fetch_from_fenced_leader(topics).await?;
         let name = Text::new(&format!("inspected-{}", self.prng.next_u64()));
-        let id = self.create_compacted(&name).await?;
+        let id = self.create_compacted(env, &name).await?;
         let mut looks = 0;
         let leader = loop {
             let topic = self.client.topic(&name).await;
@@ -146,7 +147,7 @@ impl<E: Env> Inspector<'_, E> {
     }
 
     /// The answer tells the whole configuration, as DescribeConfigs does afterwards.
-    async fn create_compacted(&mut self, name: &Text) -> Result<TopicId, InspectError> {
+    async fn create_compacted(&mut self, env: &E, name: &Text) -> Result<TopicId, InspectError> {
         let config = CreatableTopicConfig {
             name: Text::from("cleanup.policy"),
             value: Some(Text::from("compact")),
@@ -168,8 +169,32 @@ impl<E: Env> Inspector<'_, E> {
         expect_equal("created topic", about, (name, 0, 0))?;
         let counts = (created.num_partitions, created.replication_factor);
         expect_equal("partitions and replicas", counts, (1, 1))?;
+        for broker in self.brokers() {
+            self.wait_for_topic(env, NodeId(broker), name).await?;
+        }
         self.compare_configs(created).await?;
         Ok(created.topic_id)
+    }
+
+    /// A broker with a slow disk hears of each new topic later than the others.
+    async fn wait_for_topic(
+        &mut self,
+        env: &E,
+        broker: NodeId,
+        name: &Text,
+    ) -> Result<(), InspectError> {
+        let topics =
+            Some(vec![MetadataRequestTopic { name: Some(name.clone()), ..Default::default() }]);
+        let request =
+            MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
+        for _ in 0..LOOKS_MAX {
+            let answer = self.client.call(Some(broker), &request).await?;
+            if answer.topics.iter().any(|topic| topic.error_code == 0) {
+                return Ok(());
+            }
+            env.clock().sleep(LOOK_PAUSE).await;
+        }
+        Err(InspectError::Mismatch(format!("{broker:?} does not know the new topic {name}")))
     }
 
     async fn compare_configs(

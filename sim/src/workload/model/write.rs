@@ -1,6 +1,6 @@
 //! Produce and InitProducerId: batches good and bad, of producers that number theirs and others.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use ottla::env::Env;
@@ -39,6 +39,9 @@ const LOG_START_SINCE: i16 = 5;
 /// snapshots have no more.
 const KNOWN_AGAIN: usize = 5;
 
+/// A first sequence that soon wraps around. A broker takes it at the second attempt.
+const LATE_SEQUENCE: i32 = i32::MAX - 3;
+
 /// Looks at a record that is being written.
 const WATCHES: usize = 6;
 const LATEST: i64 = -1;
@@ -54,6 +57,8 @@ const LOOKS_MAX: usize = 600;
 pub struct Sequences {
     producer: Option<(i64, i16)>,
     written: BTreeMap<i32, Written>,
+    /// Partitions that have refused `LATE_SEQUENCE` once.
+    refused: BTreeSet<i32>,
 }
 
 /// To one partition.
@@ -115,7 +120,7 @@ impl<E: Env> ModelClient<'_, E> {
         let watched = attempts.first().filter(|_| prng.happens(0.3));
         let watched = watched.and_then(|attempt| self.watched(attempt));
         let answering = self.caller.call(self.workload, &request, version, 0);
-        let answer = match watched {
+        let mut answer = match watched {
             None => answering.await?,
             Some(watched) => {
                 let watching = watched.until_readable(&mut self.observer, self.workload);
@@ -123,6 +128,9 @@ impl<E: Env> ModelClient<'_, E> {
                 seen.and(answer)?
             }
         };
+        if is_idempotent {
+            self.on_unknown_producer(&mut answer)?;
+        }
         let got = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
         check_codes(got.clone().map(|each| each.error_code), &[ErrorCode::UnknownServerError])?;
         let times: Vec<i64> = got.map(|partition| partition.log_append_time_ms).collect();
@@ -137,6 +145,20 @@ impl<E: Env> ModelClient<'_, E> {
             self.wait_until_readable().await?;
         }
         self.is_changing = false;
+        Ok(())
+    }
+
+    /// A broker may forget a producer with its records, and at a restart that it has refused a batch.
+    fn on_unknown_producer(&mut self, answer: &mut ProduceResponse) -> Result<(), Failure> {
+        let got = answer.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
+        for refused in got.filter(|it| it.error_code == ErrorCode::NotEnoughReplicas.code()) {
+            refused.error_message = None;
+            let is_repeated = !self.sequences.refused.insert(refused.index);
+            let has_deleted = self.topic().log(refused.index).is_some_and(|log| log.start > 0);
+            if !self.is_calm && (is_repeated || has_deleted) {
+                return Err(Failure::Lost("its producer is unknown".into()));
+            }
+        }
         Ok(())
     }
 
@@ -300,7 +322,7 @@ impl<E: Env> ModelClient<'_, E> {
         let wanted = InitProducerIdResponse { producer_id, ..InitProducerIdResponse::default() };
         compare(&request, version, &answer, &wanted)?;
         self.workload.add(self.name, HistoryEvent::Identity { producer_id, epoch: 0 });
-        self.sequences = Sequences { producer: Some((producer_id, 0)), written: BTreeMap::new() };
+        self.sequences = Sequences { producer: Some((producer_id, 0)), ..Sequences::default() };
         Ok(())
     }
 
@@ -397,8 +419,14 @@ impl Sequences {
             |epoch, base_sequence| Some(Producer { id: ProducerId(id), epoch, base_sequence });
         let refused = |code| Some(Outcome::Refused(Refusal { code, names_start: true }));
         let Some(written) = self.written.get(&partition) else {
-            let first = if epoch == 0 { *prng.pick(&[0, 0, i32::MAX - 3]) } else { 0 };
-            return (producer(epoch, first), None);
+            let first = if epoch == 0 { *prng.pick(&[0, 0, LATE_SEQUENCE]) } else { 0 };
+            if epoch == 0 && self.refused.contains(&partition) {
+                return (producer(epoch, LATE_SEQUENCE), None);
+            }
+            return (
+                producer(epoch, first),
+                refused(ErrorCode::NotEnoughReplicas).filter(|_| first > 0),
+            );
         };
         if written.epoch != epoch {
             let is_wrong = !may_be_forgotten && prng.happens(0.3);
