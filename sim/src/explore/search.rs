@@ -5,7 +5,7 @@
 //! turn comes, it is made again from these events. With 100 million states, the chance that two of them share a
 //! fingerprint is below one in a thousand.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -61,14 +61,14 @@ const STATES_PER_TURN: usize = 2048;
 /// The states that were found, numbered in that order.
 struct States<W: World> {
     first: W,
-    fingerprints: HashSet<u64>,
+    fingerprints: BTreeSet<u64>,
     /// `None` for the first state.
     steps: Vec<Option<Step<W::Event>>>,
 }
 
 pub fn search<W: World>(first: W, limits: Limits) -> Outcome {
     let begun = Instant::now();
-    let fingerprints = HashSet::from([first.fingerprint()]);
+    let fingerprints = BTreeSet::from([first.fingerprint()]);
     let mut states = States { first, fingerprints, steps: vec![None] };
     let mut outcome = Outcome { states: 1, ..Outcome::default() };
     // The states before `level_end` are at most `outcome.depth` events from the first one.
