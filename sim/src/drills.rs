@@ -263,6 +263,8 @@ impl Drills {
             Drill::InterruptedDeletion => Box::pin(self.interrupted_deletion()),
             Drill::FailedIndexSync => Box::pin(self.failed_index_sync()),
             Drill::InterruptedCleaning => Box::pin(self.interrupted_cleaning()),
+            Drill::FailingDiscard => Box::pin(self.failing_discard()),
+            Drill::LateSyncGroup => Box::pin(self.late_sync_group()),
             Drill::DamagedLeader => Box::pin(self.damaged_leader()),
             Drill::RestoredBroker => Box::pin(self.restored_broker()),
         }

@@ -271,7 +271,7 @@ impl<E: Env> Opening<'_, E> {
         let mut segments = Segments::new(&self.env, self.dir, closed, active, unwritten_indexes);
         let snapshots = self.usable_snapshots(&listing, first_base, end, scanned)?;
         let point = self.known.recovery_point;
-        if !self.known.clean_shutdown && segments.is_base(point) && snapshots.contains(&point) {
+        if !self.known.clean_shutdown && snapshots.contains(&point) {
             self.sync_snapshot(point).await.map_err(|error| self.io(error))?;
         }
         let span = ReplayRange {

@@ -350,13 +350,17 @@ impl<E: Env> Segments<E> {
         Ok(ReopenedSegment { active, longer_indexes: longer })
     }
 
-    /// Removes the segments after `reopened`, and truncates its files. Returns the index files that became
-    /// shorter.
+    /// Removes the segments after `reopened`, and truncates its files. Returns the index files that the next
+    /// checkpoint must sync.
     pub fn truncate(&mut self, reopened: ReopenedSegment<E>) -> io::Result<Vec<FileOf<E>>> {
         let ReopenedSegment { mut active, longer_indexes } = reopened;
         self.remove_while(|base| base > active.base())?;
         active.cut_file(self.env.disk(), &self.dir)?;
         let mut cut = Vec::new();
+        if self.active.base() == active.base() {
+            // An index that keeps all its entries may have unsynced ones, too.
+            cut.extend(self.active.index_files().cloned());
+        }
         for (file, bytes) in longer_indexes {
             file.set_len(bytes)?;
             cut.push(file);

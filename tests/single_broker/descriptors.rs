@@ -63,8 +63,10 @@ fn many_partitions_are_written_and_read_with_few_descriptors() {
     assert_eq!(open_logs(&process, "t"), [""; 0], "nothing was written yet");
     write_all(process.address(), "t", "one");
     write_all(process.address(), "t", "two");
+    // With so few descriptors, only the file that was last opened for a reader may stay open.
+    eventually("partitions at rest close their files", || open_logs(&process, "t").len() <= 1);
     read_all(process.address(), "t", &["one", "two"]);
-    eventually("partitions at rest have no file open", || open_logs(&process, "t").is_empty());
+    eventually("reads leave one file open", || open_logs(&process, "t").len() == 1);
     write_all(process.address(), "t", "three");
     process.signal(Signal::KILL);
     process.wait();

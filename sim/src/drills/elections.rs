@@ -159,11 +159,13 @@ impl Drills {
         // A broker that is asked meanwhile waits for the new leader.
         let asked = self.plan.brokers().find(|broker| *broker != leader && !resigns);
         let description = async {
-            let Some(broker) = asked else { return Ok(()) };
-            let described = voters::describe(&mut self.client(broker)).await.map_err(text)?;
-            expect("leader of the quorum", described.leader_id, id_of(self.controller()).0)
+            let Some(broker) = asked else { return Ok(None) };
+            voters::describe(&mut self.client(broker)).await.map(Some).map_err(text)
         };
-        let (took_ms, ()) = tokio::try_join!(election, description)?;
+        let (took_ms, described) = tokio::try_join!(election, description)?;
+        if let Some(described) = described {
+            expect("leader of the quorum", described.leader_id, id_of(self.controller()).0)?;
+        }
         // One that resigns gives up its controlled shutdown if a lagging broker cannot connect to it.
         if !resigns && self.plan.brokers().any(|broker| broker == leader) {
             // The new controller needs one heartbeat of each other broker.

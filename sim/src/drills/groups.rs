@@ -13,6 +13,7 @@ use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
 use ottla::protocol::messages::describe_groups_request::DescribeGroupsRequest;
 use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
 use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla::protocol::messages::join_group_response::JoinGroupResponse;
 use ottla::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
 use ottla::protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -38,8 +39,10 @@ pub const SESSION_MS: i32 = 600_000;
 pub const SMALL_OFFSETS_TOPIC: [(&str, &str); 2] =
     [("offsets.topic.replication.factor", "1"), ("offsets.topic.num.partitions", "1")];
 
+const NO_INITIAL_DELAY: (&str, &str) = ("group.initial.rebalance.delay.ms", "0");
+
 const LIMITS: [(&str, &str); 9] = [
-    ("group.initial.rebalance.delay.ms", "0"),
+    NO_INITIAL_DELAY,
     ("group.max.size", "1"),
     ("group.consumer.max.size", "1"),
     ("group.consumer.max.session.timeout.ms", "600000"),
@@ -77,6 +80,21 @@ impl Drills {
         for group in [CLASSIC, CONSUMER] {
             self.wait_for_coordinator(group).await?;
             self.expect_error(Target::broker(0), &describe(group), GroupIdNotFound).await?;
+        }
+        self.restart_with(&[]).await
+    }
+
+    /// A member that gets its assignment has a whole session from then on, also in a group that is stable already.
+    pub(super) async fn late_sync_group(&mut self) -> Outcome {
+        const GROUP: &str = "drill-late";
+        self.restart_with(&[&SMALL_OFFSETS_TOPIC[..], &[NO_INITIAL_DELAY]].concat()).await?;
+        self.create(&[0], &[]).await?;
+        self.wait_for_coordinator(GROUP).await?;
+        let join = JoinGroupRequest { session_timeout_ms: 10_000, ..self.join(GROUP) };
+        let sync = sync(GROUP, self.expect_ok(Target::broker(0), &join).await?);
+        for _ in 0..3 {
+            self.expect_ok(Target::broker(0), &sync).await?;
+            self.sleep(6000).await;
         }
         self.restart_with(&[]).await
     }
@@ -126,19 +144,12 @@ impl Drills {
         ];
         self.expect_errors(to, &join, cases).await?;
         let joined = self.expect_ok(to, &join).await?;
-        let (member_id, generation_id) = (joined.member_id, joined.generation_id);
+        let (member_id, generation_id) = (joined.member_id.clone(), joined.generation_id);
         let second = JoinGroupRequest { group_instance_id: Some("second".into()), ..join };
         self.expect_error(to, &second, GroupMaxSizeReached).await?;
         let commit = self.commit(CLASSIC, &member_id, generation_id)?;
         self.expect_error(to, &commit, RebalanceInProgress).await?;
-        let sync = SyncGroupRequest {
-            group_id: CLASSIC.into(),
-            generation_id,
-            member_id: member_id.clone(),
-            protocol_type: joined.protocol_type,
-            protocol_name: joined.protocol_name,
-            ..Default::default()
-        };
+        let sync = sync(CLASSIC, joined);
         let cases: &[Case<'_, SyncGroupRequest>] = &[
             (&|it| it.group_id = "".into(), InvalidGroupId),
             (&|it| it.group_id = "none".into(), UnknownMemberId),
@@ -292,6 +303,17 @@ impl Drills {
     pub(super) async fn wait_for_coordinator(&self, group: &str) -> Outcome {
         within!(self, PATIENCE_MS, self.has_offsets(group).await.is_ok());
         Ok(())
+    }
+}
+
+fn sync(group: &str, joined: JoinGroupResponse) -> SyncGroupRequest {
+    SyncGroupRequest {
+        group_id: Text::new(group),
+        generation_id: joined.generation_id,
+        member_id: joined.member_id,
+        protocol_type: joined.protocol_type,
+        protocol_name: joined.protocol_name,
+        ..Default::default()
     }
 }
 

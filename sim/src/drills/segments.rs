@@ -54,16 +54,8 @@ impl Drills {
         ];
         self.create(&[0], &configs).await?;
         // Only the first record is replaced. The last one begins a segment.
-        for (key, after_ms) in [0, 1, 2, 3, 4, 5, 6, 7, 8, 0, 9].into_iter().zip(0..) {
-            let mut batch = BatchBuilder::new(BatchOptions::default());
-            let (key, value) = (Some(Bytes::from(vec![key])), Some(Bytes::from(vec![7; BYTES])));
-            let timestamp_ms = self.world.clock(0).wall_ms() + after_ms / 10 * 2_000_000;
-            batch.push(NewRecord { timestamp_ms, key, value, ..NewRecord::default() });
-            expect_code(
-                "Produce",
-                self.send(0, 0, batch.build()).await?.error_code,
-                ErrorCode::None,
-            )?;
+        for (key, offset) in [0, 1, 2, 3, 4, 5, 6, 7, 8, 0, 9].into_iter().zip(0..) {
+            self.send_keyed(key, BYTES, offset / 10 * 2_000_000).await?;
         }
         self.sleep(20_000).await;
         expect("first record at a ratio of 1", self.first_batch(0, 0).await, Some(Offset(0)))?;
@@ -98,6 +90,40 @@ impl Drills {
         expect("the old segment is still there", self.record_bytes() > 20 * BYTES as u64, true)?;
         within!(self, 6000, self.record_bytes() < 11 * BYTES as u64);
         self.restart_with(&[]).await
+    }
+
+    /// A cleaning changes nothing in a segment, and cannot remove its copy. The broker must not go on as if it had.
+    pub(super) async fn failing_discard(&mut self) -> Outcome {
+        let often = [("log.cleaner.enable", "true"), ("log.cleaner.backoff.ms", "200")];
+        self.restart_with(&often).await?;
+        let configs = [
+            ("cleanup.policy", "compact"),
+            ("min.cleanable.dirty.ratio", "0.5"),
+            ("segment.ms", "1000000"),
+        ];
+        self.create(&[0], &configs).await?;
+        let disk = self.world.disk(0);
+        let dir = disk.with_volume(|volume| self.dir_of_log(volume));
+        let copy = segment_path(&dir, Offset(0)).with_extension("log.cleaned");
+        disk.arm(Fault::FailRemove, Some(&copy), self.prng.fork(1));
+        let incarnation = self.world.incarnation(0);
+        self.send_keyed(0, 10, 0).await?;
+        self.send_keyed(1, 10, 2_000_000).await?;
+        // Without its only directory, the node stops.
+        within!(self, 2 * PATIENCE_MS, {
+            self.offset(0, LATEST).await.is_none() || self.world.incarnation(0) > incarnation
+        });
+        self.mend_and_restart(0, Kill::Process).await?;
+        self.restart_with(&[]).await
+    }
+
+    /// Appends a record whose timestamp is `after_ms` in the future.
+    async fn send_keyed(&self, key: u8, bytes: usize, after_ms: i64) -> Outcome {
+        let mut batch = BatchBuilder::new(BatchOptions::default());
+        let (key, value) = (Some(Bytes::from(vec![key])), Some(Bytes::from(vec![7; bytes])));
+        let timestamp_ms = self.world.clock(0).wall_ms() + after_ms;
+        batch.push(NewRecord { timestamp_ms, key, value, ..NewRecord::default() });
+        expect_code("Produce", self.send(0, 0, batch.build()).await?.error_code, ErrorCode::None)
     }
 
     /// A segment begins at the recovery point, and the process dies before the next checkpoint. No later checkpoint

@@ -98,6 +98,8 @@ pub enum Drill {
     CutOffCoordinator,
     CutOffTransactionCoordinator,
     LogLostAfterMove,
+    LateSyncGroup,
+    FailingDiscard,
     FailedIndexSync,
     InterruptedDeletion,
     InterruptedCleaning,
@@ -111,7 +113,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 89] = [
+    const ALL: [Drill; 91] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -195,6 +197,8 @@ impl Drill {
         Drill::CutOffCoordinator,
         Drill::CutOffTransactionCoordinator,
         Drill::LogLostAfterMove,
+        Drill::LateSyncGroup,
+        Drill::FailingDiscard,
         Drill::FailedIndexSync,
         Drill::InterruptedDeletion,
         Drill::InterruptedCleaning,
@@ -237,6 +241,8 @@ impl Drill {
         Drill::FailingMarkers,
         Drill::FailedIndexSync,
         Drill::InterruptedCleaning,
+        Drill::FailingDiscard,
+        Drill::LateSyncGroup,
     ];
 
     /// Whether the plan has the nodes for it.
@@ -257,6 +263,7 @@ impl Drill {
             | Drill::DiskReplacedWithoutLeader
             | Drill::InterruptedDeletion
             | Drill::FailedIndexSync
+            | Drill::FailingDiscard
             | Drill::InterruptedCleaning
             | Drill::PowerCutOfLeader
                 if is_relaxed =>

@@ -32,6 +32,8 @@ impl ClassicGroup {
         let member = self.members.get_mut(member_id).expect("it was checked");
         if self.state == State::Stable {
             let assignment = member.assignment.clone();
+            // A client counts its session from here, and its JoinGroup may have waited long for a commit.
+            self.refresh(member_id, ctx);
             return ctx.respond(waiting, GroupResponse::Sync(self.synced(assignment)));
         }
         let before = member.syncing.replace(waiting);

@@ -132,10 +132,8 @@ impl<E: Env> CleanedSegment<E> {
     ) -> Result<Option<SegmentReplacement<E>>, CleanError> {
         let done = self.complete(&aborted).await;
         if !matches!(done, Ok(true)) {
-            self.discard();
-        }
-        if !done? {
-            return Ok(None);
+            self.discard()?;
+            return done.map(|_| None);
         }
         let largest_timestamp_ms =
             self.index.max_time().map_or(self.largest_timestamp_ms, |max| max.timestamp_ms);
@@ -193,10 +191,12 @@ impl<E: Env> CleanedSegment<E> {
         others.try_for_each(|path| listing::remove_if_exists(&self.env, &path))
     }
 
-    /// Removes the files. Those that cannot be removed now go before the next replacement, or at the next start.
-    pub fn discard(&self) {
-        for kind in KINDS {
-            let _ = listing::remove_if_exists(&self.env, &self.path(kind));
+    /// Removes the files. If even that needs space, they stay until the next replacement, or the next start.
+    pub fn discard(&self) -> Result<(), WriteError> {
+        let remove = |kind| listing::remove_if_exists(&self.env, &self.path(kind));
+        match KINDS.into_iter().try_for_each(remove).map_err(WriteError::of_write) {
+            Err(WriteError::DiskFull(_)) => Ok(()),
+            removed => removed,
         }
     }
 

@@ -53,7 +53,7 @@ impl<E: Env> LogCleaning<E> {
                 CleanedSegment::create(&self.view.env, dir, &self.config, first.base)?;
             cleaned.begin(&first, measured);
             if let Err(error) = self.fill(&mut cleaned, first).await {
-                cleaned.discard();
+                cleaned.discard()?;
                 return Err(error);
             }
             let filter = self.filter.as_mut().expect("made by the first pass");

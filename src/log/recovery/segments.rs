@@ -341,8 +341,8 @@ impl<E: Env> Opening<'_, E> {
         Ok(())
     }
 
-    /// A segment that begins at the recovery point may have been begun after the checkpoint. Then nobody has
-    /// synced its snapshot.
+    /// A roll at the recovery point may have begun after the checkpoint. Then nobody has synced its snapshot, and
+    /// its segment may not exist.
     pub(super) async fn sync_snapshot(&self, base: Offset) -> io::Result<()> {
         let path = segment_path(self.dir, base, FileKind::Snapshot);
         self.sync(&[self.env.disk().open(&path, Open::Existing)?]).await

@@ -312,6 +312,22 @@ fn a_file_that_an_earlier_cleaning_could_not_remove_costs_no_segment_after_a_pow
 }
 
 #[test]
+fn a_copy_that_cannot_be_removed_is_a_failure_of_the_disk() {
+    run(async {
+        let env = memory();
+        let mut written = Written::new(&env).await;
+        written.fill().await;
+        // The first index finds no space, and the removal of what was written fails.
+        let mut errors = [std::io::ErrorKind::StorageFull, std::io::ErrorKind::Other].into_iter();
+        let index = cleaned_segment_path(Path::new(DIR), Offset(0), FileKind::Index);
+        env.disk().set_fault(move |path| if path == index { errors.next() } else { None });
+        let cleaned = clean(&mut written.log, 0).await;
+        assert!(matches!(cleaned, Err(CleanError::Write(WriteError::Failed(_)))), "{cleaned:?}");
+        written.check(&written.log).await;
+    });
+}
+
+#[test]
 fn a_full_disk_ends_a_cleaning_and_takes_nothing() {
     run(async {
         for calls in (0..).step_by(3) {

@@ -651,6 +651,43 @@ fn a_checkpoint_syncs_a_transaction_index_that_was_made_again_after_a_truncation
 }
 
 #[test]
+fn a_checkpoint_syncs_a_time_index_that_a_truncation_left_as_it_was() {
+    run(async {
+        let env = memory();
+        let config = LogConfig { segment_bytes: 1 << 20, index_interval_bytes: 1, ..small() };
+        let (mut log, _) = open(&env, &config, unclean(Offset(0))).await.unwrap();
+        for timestamp_ms in [1, 2, 3, 1, 1, 1] {
+            append(&mut log, &batch(1, 10, timestamp_ms));
+        }
+        sync(&mut log).await;
+        let cut = log.begin_truncate(Offset(5)).unwrap().unwrap().resolve().await.unwrap();
+        log.truncate(cut, 0).unwrap();
+        sync(&mut log).await;
+        checkpoint(&mut log).await;
+        let index = segment_path(Path::new(DIR), Offset(0), FileKind::TimeIndex);
+        let written = env.disk().contents(&index).unwrap();
+        assert_eq!(env.disk().after_power_loss(|_| 0).contents(&index), Some(written));
+    });
+}
+
+#[test]
+fn a_start_syncs_the_snapshot_of_a_roll_that_made_no_segment() {
+    run(async {
+        let env = memory();
+        let (mut log, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+        append(&mut log, &batch(1, 10, 0));
+        sync(&mut log).await;
+        checkpoint(&mut log).await;
+        let snapshot = crate::log::producer_snapshot::encode(log.producers());
+        log.segments.write_snapshot(Offset(1), &snapshot).unwrap();
+        let (mut log, _) = open(&env, &small(), unclean(Offset(1))).await.unwrap();
+        sync(&mut log).await;
+        let path = segment_path(Path::new(DIR), Offset(1), FileKind::Snapshot);
+        assert_eq!(env.disk().after_power_loss(|_| 0).contents(&path), Some(snapshot.to_vec()));
+    });
+}
+
+#[test]
 fn a_power_loss_during_a_deletion_leaves_no_records_without_their_transaction_index() {
     for seed in (1..40).step_by(2) {
         run(async {

@@ -94,7 +94,10 @@ impl ExpectedProducers {
         // A truncation brings expired producers back, and the broker may not have said yet which ones.
         let is_there =
             |batch: &Batch| (batch.base, batch.end) == place && batch.sent == Some(*sent);
-        let is_remembered_again = self.rebuilt.is_some() && all.appended().any(is_there);
+        let was_there =
+            || self.by_id.get(&sent.producer).and_then(|it| it.find(sent)) == Some(place);
+        let is_remembered_again =
+            self.rebuilt.is_some() && (all.appended().any(is_there) || was_there());
         let found = self.find(sent);
         if found != Some(place) && !is_remembered_again {
             let evidence = format!(
@@ -127,11 +130,7 @@ impl ExpectedProducers {
     }
 
     fn find(&self, sent: &BatchSequence) -> Option<(Offset, Offset)> {
-        let known = self.by_id.get(&sent.producer).filter(|known| known.remembers(sent.epoch))?;
-        let same = |batch: &&ProducerBatch| {
-            (batch.first_sequence, batch.last_sequence) == (sent.first_sequence, sent.last_sequence)
-        };
-        known.batches.iter().find(same).map(|batch| (batch.base, batch.end))
+        self.by_id.get(&sent.producer).filter(|known| !known.forgotten)?.find(sent)
     }
 
     /// A crash took `lost`: what is known goes back to what the batches that are left say.
@@ -269,8 +268,13 @@ impl ExpectedProducer {
         ExpectedProducer { epoch, timestamp_ms, batches, forgotten: false }
     }
 
-    fn remembers(&self, epoch: i16) -> bool {
-        !self.forgotten && self.epoch == epoch
+    /// The offsets of the batch that `sent` repeats.
+    fn find(&self, sent: &BatchSequence) -> Option<(Offset, Offset)> {
+        let same = |batch: &&ProducerBatch| {
+            (self.epoch, batch.first_sequence, batch.last_sequence)
+                == (sent.epoch, sent.first_sequence, sent.last_sequence)
+        };
+        self.batches.iter().find(same).map(|batch| (batch.base, batch.end))
     }
 
     /// The sequence that follows, for a batch of this epoch.

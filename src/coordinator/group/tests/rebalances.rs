@@ -99,6 +99,17 @@ fn a_silent_member_is_removed_and_the_others_share() {
 }
 
 #[test]
+fn a_session_begins_anew_when_the_member_gets_its_assignment() {
+    let mut world = World::new();
+    let member = world.settle_one();
+    world.pass(9000);
+    let late = world.begin_sync(&member, &[]);
+    assert!(world.synced(late).is_ok());
+    world.pass(9000);
+    assert_eq!(world.heartbeat(&member), Ok(()));
+}
+
+#[test]
 fn who_joins_and_never_asks_for_its_assignment_is_removed() {
     let mut world = World::new();
     let first = world.begin_join(join("", "a"), 3);
