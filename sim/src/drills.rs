@@ -265,6 +265,8 @@ impl Drills {
             Drill::InterruptedCleaning => Box::pin(self.interrupted_cleaning()),
             Drill::FailingDiscard => Box::pin(self.failing_discard()),
             Drill::LateSyncGroup => Box::pin(self.late_sync_group()),
+            Drill::InterruptedFullTruncation => Box::pin(self.interrupted_full_truncation()),
+            Drill::RollAfterTruncation => Box::pin(self.roll_after_truncation()),
             Drill::DamagedLeader => Box::pin(self.damaged_leader()),
             Drill::RestoredBroker => Box::pin(self.restored_broker()),
         }

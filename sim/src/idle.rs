@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::broker;
 use crate::check::state::StateChecker;
 use crate::check::{Invariant, Violation};
+use crate::deadline::Deadline;
 use crate::nemesis::replace_unneeded_disk;
 use crate::plan::Plan;
 use crate::plan::fault::Fault;
@@ -12,6 +13,8 @@ use crate::world::{Kill, World};
 
 /// A session ends, a checkpoint follows, then a compaction, then the removal of its files: a minute each.
 const BACKGROUND_WORK_MAX: Duration = Duration::from_secs(300);
+/// A throttled cleaner with a small buffer needs many passes. After each one its files wait for their removal.
+const CLEANING_PASS_MAX: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// With Kafka's defaults a session ends 7 to 9 seconds after the process.
@@ -38,9 +41,9 @@ pub async fn wait_for_background_work(
     // With a clock that is behind, records pass `min.compaction.lag.ms` as slowly as they were written.
     let has_jumped = plan.faults.iter().any(|it| matches!(it.fault, Fault::WallJump { .. }));
     let lag = Duration::from_millis(if has_jumped { plan.lasts_ms } else { 0 });
-    let until = world.now() + BACKGROUND_WORK_MAX + lag;
+    let mut deadline = Deadline::new(world.now() + BACKGROUND_WORK_MAX + lag, CLEANING_PASS_MAX);
     while let Some(evidence) = checker.unfinished_work(world, &nodes) {
-        if world.now() > until {
+        if deadline.has_passed(world.now(), checker.cleaned_offsets(world)) {
             return Err(Violation::new(Invariant::BackgroundWorkDone, evidence));
         }
         world.sleep(POLL_INTERVAL).await;

@@ -14,6 +14,7 @@ mod clock;
 mod commands;
 #[cfg(madsim)]
 mod coverage;
+mod deadline;
 #[cfg(madsim)]
 mod disk;
 #[cfg(madsim)]

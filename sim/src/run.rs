@@ -24,6 +24,7 @@ use crate::check::small_files;
 use crate::check::state::StateChecker;
 use crate::check::{Invariant, Violation};
 use crate::coverage;
+use crate::deadline::Deadline;
 use crate::disk::{NodeDisk, files_below};
 use crate::drills;
 use crate::env::SimEnv;
@@ -44,6 +45,8 @@ use crate::world::{Hardware, Kill, Program, Running, World};
 
 /// Once healed, everything that was begun must end within this.
 const SETTLE_MAX: Duration = Duration::from_secs(90);
+/// Followers and the copying client may take longer for their backlog, if they never pause for so long.
+const BACKLOG_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Longer than any run.
 const FOREVER_MS: u64 = 1 << 40;
@@ -510,17 +513,18 @@ async fn wait_for_clients(
     workload: &Workload,
     is_enough: impl Fn() -> bool,
 ) -> Result<bool, Failure> {
-    let until = world.scheduler.now() + SETTLE_MAX;
+    let mut deadline = Deadline::new(world.now() + SETTLE_MAX, BACKLOG_PAUSE_MAX);
     while let [first, ..] = &workload.running()[..] {
         check_unexpected_stop(operator)?;
-        if world.scheduler.now() > until && !budget.is_intact() {
+        let is_late = deadline.has_passed(world.now(), workload.copied_offsets());
+        if is_late && !budget.is_intact() {
             // It may wait for destroyed records.
             return Ok(true);
         }
         if !is_enough() {
             return Ok(false);
         }
-        if world.scheduler.now() > until {
+        if is_late {
             let evidence = format!("{first} did not end within {SETTLE_MAX:?} of healing");
             return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));
         }
@@ -531,9 +535,9 @@ async fn wait_for_clients(
 
 /// Waits until all replicas are in sync, and all reassignments have ended. A restart would hide a leader that is stuck.
 async fn wait_until_replicated(world: &World, checker: &StateChecker) -> Result<(), Failure> {
-    let until = world.now() + SETTLE_MAX;
+    let mut deadline = Deadline::new(world.now() + SETTLE_MAX, BACKLOG_PAUSE_MAX);
     while let Some(partition) = checker.under_replicated() {
-        if world.now() > until {
+        if deadline.has_passed(world.now(), checker.replicated_offsets()) {
             let evidence = format!("not in sync within {SETTLE_MAX:?} of healing: {partition}");
             return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));
         }

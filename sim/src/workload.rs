@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -197,6 +197,7 @@ pub struct Workload {
     harness: Box<dyn Harness>,
     prepared: AtomicBool,
     healed: AtomicBool,
+    copied_offsets: AtomicI64,
     /// Clients that have not finished.
     running: Mutex<Vec<Role>>,
     /// The log start offsets that clients have seen.
@@ -221,6 +222,7 @@ impl Workload {
             harness: witness,
             prepared: AtomicBool::new(false),
             healed: AtomicBool::new(false),
+            copied_offsets: AtomicI64::new(0),
             running: Mutex::default(),
             starts: Mutex::default(),
             group: Mutex::default(),
@@ -246,6 +248,11 @@ impl Workload {
     /// Clients that have not finished.
     pub fn running(&self) -> Vec<Role> {
         self.running.lock().expect("nobody panics with it").clone()
+    }
+
+    /// The sum of the offsets that a copying client has committed last.
+    pub fn copied_offsets(&self) -> i64 {
+        self.copied_offsets.load(Ordering::Relaxed)
     }
 
     /// From now on the run waits for this client.

@@ -303,6 +303,11 @@ impl<E: Env> Broker<E> {
         directory: &LogDirectory<E>,
         logs: &[Arc<Partition<E>>],
     ) -> CheckpointOutcome {
+        // An empty log that starts beyond its high watermark would forget its producers after a crash. That is no
+        // reason to refuse a deletion on a full disk.
+        if logs.iter().any(|partition| partition.is_being_emptied()) {
+            self.checkpoint_high_watermarks(directory).await;
+        }
         let starts = match self.write(directory, OffsetCheckpoint::LogStart).await {
             Ok(starts) => starts,
             Err(failed) => return failed,

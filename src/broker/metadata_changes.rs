@@ -376,6 +376,7 @@ impl<E: Env> Broker<E> {
             recovery_point: checkpointed.recovery_point,
             durable_end: checkpointed.recovery_point,
             log_start: checkpointed.log_start.unwrap_or_default(),
+            is_start_uncommitted: checkpointed.log_start > Some(checkpointed.high_watermark),
             cleaned_end: checkpointed.cleaned_end,
             epoch_max: None,
             synced_by_owner,

@@ -20,7 +20,7 @@ pub struct EpochEntry {
 }
 
 /// The end offset of an epoch, for OffsetForLeaderEpoch and for the truncation of followers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct EpochEndOffset {
     pub epoch: LeaderEpoch,
     pub end: Offset,

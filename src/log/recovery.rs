@@ -45,6 +45,8 @@ pub struct CheckpointState {
     pub durable_end: Offset,
     /// From `log-start-offset-checkpoint`; 0 without an entry.
     pub log_start: Offset,
+    /// `log_start` is beyond the high watermark. Only a follower that was about to begin its log anew leaves that.
+    pub is_start_uncommitted: bool,
     /// From `cleaner-offset-checkpoint`; with an entry, offsets may be missing between batches.
     pub cleaned_end: Option<Offset>,
     /// No batch has a later leader epoch. One that says so is damaged there, which its checksum does not cover.
@@ -189,8 +191,9 @@ impl<E: Env> Opening<'_, E> {
             return self.create(report);
         }
         let loaded = self.load(&listing, &mut report).await?;
-        if loaded.last.end < self.known.log_start {
-            // All its records were deleted.
+        let (start, end) = (self.known.log_start, loaded.last.end);
+        if end < start || (end == start && self.known.is_start_uncommitted) {
+            // All its records were deleted. They may have diverged, so their producers are forgotten, too.
             return self.start_anew(&listing, report);
         }
         let log = self.assemble(loaded, listing, &mut report).await?;

@@ -4,6 +4,7 @@
 //! offset acknowledges everything before it. Only the response to the current fetch is accepted, because an
 //! earlier leader may send records that the current one does not have.
 
+use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -12,12 +13,12 @@ use crate::log::epochs::{EpochEndOffset, LeaderEpochs};
 use crate::partition::replica::Effect;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub struct Follower {
     pub leader: NodeId,
     state: FetchState,
     /// The number of fetches in this leader epoch.
-    fetches: u64,
+    fetches: FetchNumber,
     /// The leader has found that the logs do not diverge.
     is_compared: bool,
     /// The high watermark in the last response of the leader.
@@ -28,7 +29,7 @@ pub struct Follower {
     pub log_start: Offset,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 enum FetchState {
     Ready,
     Fetching(ReplicaFetch),
@@ -43,7 +44,7 @@ enum FetchState {
 }
 
 /// The parameters of a follower's fetch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReplicaFetch {
     pub leader: NodeId,
     pub leader_epoch: LeaderEpoch,
@@ -55,11 +56,19 @@ pub struct ReplicaFetch {
     pub durable_end: Offset,
     pub log_start: Offset,
     /// The number of this fetch in its leader epoch.
-    pub number: u64,
+    pub number: FetchNumber,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FetchNumber(u64);
+
+/// It only tells fetches apart. For the exhaustive search, states that differ in nothing else are the same.
+impl Hash for FetchNumber {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 /// The response of the leader, without the records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReplicaFetchResult {
     Records {
         high_watermark: Offset,
@@ -93,7 +102,7 @@ impl Follower {
         Follower {
             leader,
             state: FetchState::Ready,
-            fetches: 0,
+            fetches: FetchNumber(0),
             is_compared: false,
             leader_high_watermark: Offset(0),
             leader_log_start: Offset(0),
@@ -105,14 +114,14 @@ impl Follower {
     pub fn begin_fetch(
         &mut self,
         now: Instant,
-        fetch: impl FnOnce(NodeId, u64) -> ReplicaFetch,
+        fetch: impl FnOnce(NodeId, FetchNumber) -> ReplicaFetch,
     ) -> Option<ReplicaFetch> {
         match self.state {
             FetchState::Ready => {}
             FetchState::Delayed { until } if now >= until => {}
             _ => return None,
         }
-        self.fetches += 1;
+        self.fetches.0 += 1;
         let fetch = fetch(self.leader, self.fetches);
         self.state = FetchState::Fetching(fetch);
         Some(fetch)
@@ -148,7 +157,7 @@ impl Follower {
         &mut self,
         fetch: &ReplicaFetch,
         result: &ReplicaFetchResult,
-        epochs: &LeaderEpochs,
+        (epochs, own_high_watermark): (&LeaderEpochs, Offset),
         now: Instant,
         effects: &mut Vec<Effect>,
     ) -> bool {
@@ -167,6 +176,10 @@ impl Follower {
                 // The leader has deleted its records before `log_start`, so nobody can say whether ours are
                 // the same.
                 let truncation = match fetch.log_start < log_start && to <= log_start {
+                    // Recovery completes the removal only if the log ends there. The next fetch asks for it.
+                    true if own_high_watermark < log_start && log_start < log_end => {
+                        Effect::Truncate(log_start)
+                    }
                     true => Effect::TruncateFullyAndStartAt(log_start),
                     false => Effect::Truncate(to),
                 };

@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{BrokerEpoch, NodeId};
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub struct Isr {
     committed: Vec<NodeId>,
     /// The change that was proposed to the controller. There is only one proposal at a time.
     pending: Option<IsrChange>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum IsrChange {
     /// With the broker epoch in which the replica has caught up. A later process may lack records (KIP-903).
     Expand(NodeId, Option<BrokerEpoch>),

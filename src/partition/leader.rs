@@ -12,7 +12,7 @@ use crate::metadata::topic::PartitionRegistration;
 use crate::partition::isr::Isr;
 use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub struct Leader {
     isr: Isr,
     /// The other replicas, in the order of the assignment.
@@ -21,7 +21,7 @@ pub struct Leader {
     epoch_start_offset: Offset,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 struct FollowerProgress {
     id: NodeId,
     /// The broker epoch in the metadata. `None` while the broker is fenced or shuts down.
@@ -37,7 +37,7 @@ struct FollowerProgress {
 }
 
 /// The last fetch of a follower.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 struct Fetched {
     at: Instant,
     end: Offset,

@@ -51,6 +51,12 @@ impl<E: Env> Partition<E> {
         self.lock_if_unpacked().is_some_and(|state| state.replica.pending_log_start().is_some())
     }
 
+    /// Whether the pending start of the log is its end.
+    pub fn is_being_emptied(&self) -> bool {
+        let state = self.lock_if_unpacked();
+        state.is_some_and(|state| state.replica.pending_log_start() == Some(state.log.end()))
+    }
+
     pub fn has_unwritten_indexes(&self) -> bool {
         self.lock_if_unpacked().is_some_and(|state| state.log.has_unwritten_indexes())
     }

@@ -21,7 +21,7 @@ use crate::partition::isr::IsrChange;
 use crate::partition::leader::{FollowerState, Leader};
 use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub struct Replica {
     local_id: NodeId,
     role: Role,
@@ -40,7 +40,7 @@ pub struct Replica {
     pending_log_start: Option<Offset>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 enum Role {
     Leader(Leader),
     Follower(Follower),
@@ -49,7 +49,7 @@ enum Role {
 }
 
 /// The topic's options that decide when records count.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 struct ReplicaConfig {
     min_insync_replicas: usize,
     flush_messages: i64,
@@ -101,7 +101,7 @@ pub enum LeadershipError {
 }
 
 /// A new in-sync set that the leader proposes to the controller.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct IsrProposal {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: i32,
@@ -111,7 +111,7 @@ pub struct IsrProposal {
 }
 
 /// The result of an [`IsrProposal`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum IsrProposalResult {
     /// The state of the partition at the controller.
     Committed { leader_epoch: LeaderEpoch, partition_epoch: i32, isr: Vec<NodeId> },
@@ -581,7 +581,8 @@ impl Replica {
         }
         let Role::Follower(follower) = &mut self.role else { return };
         let result = &follower.unless_incomparable(fetch, *result, self.high_watermark);
-        let is_current = follower.on_response(fetch, result, epochs, now, effects);
+        let is_current =
+            follower.on_response(fetch, result, (epochs, self.high_watermark), now, effects);
         if is_current && matches!(result, ReplicaFetchResult::Records { .. }) {
             self.advance_and_wake(effects);
             self.follow_log_start();

@@ -10,6 +10,7 @@ use ottla::directory::name::METADATA_LOG;
 use ottla::metadata::image::ConfigResource;
 use ottla::protocol::messages::describe_log_dirs_request::DescribeLogDirsRequest;
 use ottla::protocol::messages::produce_request::ProduceRequest;
+use ottla::protocol::records::build::Producer;
 use ottla::types::Offset;
 
 use super::options::{DELETE, SET};
@@ -21,6 +22,7 @@ use crate::check::state::image::segment_path;
 use crate::check::state::replication::id_of;
 use crate::disk::faults::Fault;
 use crate::disk::power_loss::SurvivingWrites;
+use crate::disk::volume::Volume;
 use crate::net::link::LinkFault;
 use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::workload::BROKER_PORT;
@@ -85,6 +87,73 @@ impl Drills {
             expect("the recovery point is beyond the end", is_too_far, false)?;
         }
         self.mend_and_restart(former, Kill::Process).await
+    }
+
+    /// A former leader has diverged where the new one has deleted its records, and crashes before it has removed its
+    /// own. It must not take a retry of these for a duplicate.
+    pub(super) async fn interrupted_full_truncation(&mut self) -> Outcome {
+        let [former, leader] = self.two_brokers();
+        self.create(&[former, leader], &[]).await?;
+        self.fill(former, 1, 10).await?;
+        let id = self.new_producer(former).await?;
+        self.break_links(former, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
+        // Its log ends before the start of the leader's, there, or after it.
+        for base_sequence in 0..self.prng.between(1..4) as i32 {
+            let producer = Producer { id, epoch: 0, base_sequence };
+            let request = self.produce_request(
+                0,
+                batch(Some(producer), self.world.clock(former).wall_ms(), 10),
+            )?;
+            self.call(former, &ProduceRequest { acks: 1, ..request }).await?;
+        }
+        self.elect_first_of(&[leader, former]).await?;
+        self.world.kill(former, Kill::Process);
+        self.heal_links();
+        within!(self, PATIENCE_MS, self.partition().isr.len() == 1);
+        self.fill(leader, 2, 10).await?;
+        let mut client = self.client(leader);
+        let topic = client.topic(&self.topic).await.map_err(text)?;
+        client.delete_records(&topic, 0, None).await.map_err(text)?;
+        let disk = self.world.disk(former);
+        let dir = disk.with_volume(|volume| self.dir_of_log(volume));
+        let starts = dir.with_file_name("log-start-offset-checkpoint");
+        let has_start = |volume: &Volume| {
+            let entry = format!("{} 0 ", self.topic);
+            volume.exists(&starts) && String::from_utf8_lossy(&volume.get(&starts)).contains(&entry)
+        };
+        self.set_sync_ms(&[former], Some(200));
+        self.world.start(former);
+        within!(self, 2 * PATIENCE_MS, disk.with_volume(has_start) || self.is_healthy());
+        self.mend_and_restart(former, Kill::Process).await?;
+        self.elect_first_of(&[former, leader]).await?;
+        within!(self, PATIENCE_MS, self.takes_records(former).await);
+        expect("producers of diverged records", self.producers(former).await?.len(), 0)
+    }
+
+    /// A truncation leaves all entries of an index, and then the segment is closed. A checkpoint must sync them.
+    pub(super) async fn roll_after_truncation(&mut self) -> Outcome {
+        let [former, leader] = self.two_brokers();
+        let configs = [("index.interval.bytes", "500"), ("segment.ms", "1000000")];
+        self.create(&[former, leader], &configs).await?;
+        self.fill(former, 1, 600).await?;
+        self.fill(former, 1, 10).await?;
+        self.break_links(former, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
+        let request = self.produce_request(0, batch(None, 1, 10))?;
+        self.call(former, &ProduceRequest { acks: 1, ..request }).await?;
+        self.elect_first_of(&[leader, former]).await?;
+        self.heal_links();
+        let later = batch(None, self.world.clock(leader).wall_ms() + 2_000_000, 10);
+        within!(
+            self,
+            PATIENCE_MS,
+            self.send(leader, 0, later.clone()).await.is_ok_and(|it| it.error_code == 0)
+        );
+        let is_synced = |volume: &Volume| {
+            let first = segment_path(&self.dir_of_log(volume), Offset(0));
+            !volume.has_unsynced_writes(&first.with_extension("index"))
+        };
+        within!(self, 60_000 + PATIENCE_MS, self.world.disk(former).with_volume(is_synced));
+        Ok(())
     }
 
     /// A follower cannot begin the next segment of its metadata log until the leader has deleted these records. It

@@ -56,7 +56,16 @@ impl Drills {
         self.world.kill(0, Kill::Process);
         self.world.start(0);
         within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
-        expect("offset of the retry", self.produce_in_sequence(0, first, now_ms).await?, 0)
+        expect("offset of the retry", self.produce_in_sequence(0, first, now_ms).await?, 0)?;
+        // The same if a client has deleted them, before the usual checkpoint of the high watermark.
+        self.set_topic_option(0, "retention.ms", "-1").await?;
+        self.produce_in_sequence(0, (first.0, 1), now_ms).await?;
+        let mut client = self.client(0);
+        let topic = client.topic(&self.topic).await.map_err(text)?;
+        client.delete_records(&topic, 0, None).await.map_err(text)?;
+        self.mend_and_restart(0, Kill::Process).await?;
+        within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
+        expect("offset of the retry", self.produce_in_sequence(0, (first.0, 1), now_ms).await?, 1)
     }
 
     /// A roll that finds no inode, at any of its steps, keeps no files open, and succeeds later.

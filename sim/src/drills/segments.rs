@@ -131,12 +131,18 @@ impl Drills {
     pub(super) async fn crash_after_roll(&mut self) -> Outcome {
         self.restart_with(&[("log.flush.offset.checkpoint.interval.ms", "20000")]).await?;
         self.create(&[0], &[("segment.ms", "1000000")]).await?;
-        for after_ms in [0, 2_000_000] {
-            self.sleep(if after_ms > 0 { 25_000 } else { 0 }).await;
-            let records = batch(None, self.world.clock(0).wall_ms() + after_ms, 10);
-            expect_code("Produce", self.send(0, 0, records).await?.error_code, ErrorCode::None)?;
+        let records = |after_ms| batch(None, self.world.clock(0).wall_ms() + after_ms, 10);
+        expect_code("Produce", self.send(0, 0, records(0)).await?.error_code, ErrorCode::None)?;
+        self.sleep(25_000).await;
+        // The roll may also end after its snapshot.
+        let (disk, fails) = (self.world.disk(0), self.prng.fork(1).happens(0.5));
+        if fails {
+            disk.limit_space(1 << 24, Some(1));
         }
+        let code = self.send(0, 0, records(2_000_000)).await?.error_code;
+        expect("the record is taken", code == 0 || fails, true)?;
         self.world.kill(0, Kill::Process);
+        disk.set_capacity(self.plan.nodes[0].hardware.disk_bytes);
         self.world.start(0);
         within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
         let is_unsynced = self.world.disk(0).with_volume(|volume| {

@@ -6,6 +6,7 @@
 //! not everything. The leader answers a fetch when it has news.
 
 use std::fmt::Write;
+use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ scope! {
         pub writes: u8,
         /// Power losses of a broker, which registers again.
         pub crashes: u8,
+        /// Controlled shutdowns of a broker, which registers again.
+        pub restarts: u8,
         /// Sessions of living brokers that end.
         pub fencings: u8,
         /// Looks of a leader for followers that lag.
@@ -64,10 +67,11 @@ struct Broker {
     epoch: BrokerEpoch,
     /// The place of the newest metadata that it has read.
     read: usize,
+    is_stopping: bool,
     fingerprint: u64,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Hash)]
 struct Fetch {
     from: NodeId,
     epoch: BrokerEpoch,
@@ -78,6 +82,7 @@ struct Fetch {
 }
 
 /// A broker has one fetch and one proposal on their way.
+#[derive(Hash)]
 enum Message {
     Fetch(Fetch),
     Fetched { to: NodeId, fetch: ReplicaFetch, result: ReplicaFetchResult, records: Vec<Record> },
@@ -108,6 +113,10 @@ pub enum Event {
         broker: u8,
         kept: u8,
     },
+    /// From now on its heartbeats ask for a controlled shutdown.
+    Stop(u8),
+    /// It ends cleanly, also if it was not allowed to yet, and starts again.
+    Restart(u8),
     NewTerm,
 }
 
@@ -127,6 +136,7 @@ pub struct Partition {
     unheard: u8,
     writes: u8,
     crashes: u8,
+    restarts: u8,
     fencings: u8,
     lags: u8,
     terms: u8,
@@ -169,20 +179,10 @@ impl Broker {
         (ReplicaFetchResult::Records { high_watermark, log_start, is_empty }, records)
     }
 
-    /// Everything that decides what the broker does next. The numbers of fetches only tell them apart.
+    /// Everything that decides what the broker does next.
     fn renew_fingerprint(&mut self) {
         let mut hash = Fingerprint::default();
-        let core = format!("{:?}", self.replica);
-        let mut rest = core.as_str();
-        while let Some(at) = rest.find("number: ").or_else(|| rest.find("fetches: ")) {
-            hash.add_text(&rest[..at]);
-            rest = rest[at..].trim_start_matches(|byte: char| byte != ',' && byte != ' ');
-            rest = rest.trim_start_matches(|byte: char| byte == ' ' || byte.is_ascii_digit());
-        }
-        hash.add_text(rest);
-        for (epoch, number) in &self.log {
-            hash.add(epoch.0 as u64 * 100 + u64::from(*number));
-        }
+        (&self.replica, &self.log).hash(&mut hash);
         for entry in self.epochs.entries() {
             hash.add(entry.epoch.0 as u64 * 100 + entry.start.0 as u64);
         }
@@ -208,7 +208,7 @@ impl Partition {
             TopicConfig { min_insync_replicas: scope.isr_min.into(), ..TopicConfig::default() };
         let broker = |&id| {
             let epoch = BrokerEpoch(controller.epoch(id));
-            Arc::new(new_broker(NodeId(id), &config, vec![], epoch))
+            Arc::new(new_broker(NodeId(id), &config, (&[], Offset(0)), epoch))
         };
         let brokers = ids.iter().map(broker).collect();
         let mut partition = Partition {
@@ -223,6 +223,7 @@ impl Partition {
             unheard: 0,
             writes: 0,
             crashes: 0,
+            restarts: 0,
             fencings: 0,
             lags: 0,
             terms: 0,
@@ -454,23 +455,35 @@ impl Partition {
         }
     }
 
-    fn lose_power(&mut self, at: usize, kept: usize) -> Result<(), String> {
-        self.crashes += 1;
+    /// `kept`: the unsynced records that a power loss has left. `None` after a clean stop.
+    fn restart(&mut self, at: usize, kept: Option<usize>) -> Result<(), String> {
         let before = self.brokers[at].clone();
         let id = before.id;
         self.messages.retain(|message| message.requester() != id);
         let controller = Arc::make_mut(&mut self.controller);
-        let request = TestController::registration_of(id.0, 1 + self.crashes);
+        let mut request = TestController::registration_of(id.0, 1 + self.metadata.len() as u8);
+        // After a crash the checkpoint may be as old as the log.
+        let mut high_watermark = Offset(0);
+        if kept.is_none() {
+            request.previous_broker_epoch = before.epoch.0;
+            high_watermark = before.replica.high_watermark();
+        }
         let registered = controller.handle(&request);
         if registered.error_code != 0 {
             return Err(format!("broker {} may not register: {}", id.0, registered.error_code));
         }
         self.publish();
-        let log = before.log[..before.durable_len + kept].to_vec();
+        let log = &before.log[..kept.map_or(before.log.len(), |kept| before.durable_len + kept)];
         let epoch = BrokerEpoch(registered.broker_epoch);
-        self.brokers[at] = Arc::new(new_broker(id, &self.config, log, epoch));
+        self.brokers[at] = Arc::new(new_broker(id, &self.config, (log, high_watermark), epoch));
         // It opens its logs when it has read its own registration.
         self.read(at, self.metadata.len() - 1)
+    }
+
+    fn stop(&mut self, at: usize) {
+        self.restarts += 1;
+        Arc::make_mut(&mut self.brokers[at]).is_stopping = true;
+        self.heartbeat(at);
     }
 
     fn look_for_lag(&mut self, at: usize) -> Result<(), String> {
@@ -488,6 +501,7 @@ impl Partition {
             broker_id: broker.id.0,
             broker_epoch: broker.epoch.0,
             current_metadata_offset: read,
+            want_shut_down: broker.is_stopping,
             ..BrokerHeartbeatRequest::default()
         };
         Arc::make_mut(&mut self.controller).handle(&request);
@@ -513,10 +527,11 @@ impl Partition {
             || leader.replica.high_watermark() > fetch.high_watermark
     }
 
-    fn used(&self) -> [u8; 7] {
+    fn used(&self) -> [u8; 8] {
         [
             self.writes,
             self.crashes,
+            self.restarts,
             self.fencings,
             self.lags,
             self.terms,
@@ -567,11 +582,18 @@ impl World for Partition {
             if self.lags < scope.lags && broker.replica.is_leader() {
                 events.push(Event::Lag(at));
             }
-            if self.fencings < scope.fencings && is_active {
+            // A controlled shutdown ends with that, at a time that depends on the heartbeats of the others.
+            let is_leaving = broker.is_stopping && !newest.brokers[&broker.id].fenced;
+            if (self.fencings < scope.fencings && is_active) || is_leaving {
                 events.push(Event::Fence(at));
             }
             if !is_active || self.unheard & (1 << at) != 0 {
                 events.push(Event::Heartbeat(at));
+            }
+            if broker.is_stopping {
+                events.push(Event::Restart(at));
+            } else if self.restarts < scope.restarts {
+                events.push(Event::Stop(at));
             }
             if self.crashes < scope.crashes {
                 let power_loss = |kept| Event::PowerLoss { broker: at, kept };
@@ -632,11 +654,16 @@ impl World for Partition {
             }
             Event::Lag(at) => self.look_for_lag(at.into())?,
             Event::Fence(at) => {
-                self.fencings += 1;
+                self.fencings += u8::from(!self.brokers[usize::from(at)].is_stopping);
                 self.fence(at.into());
             }
             Event::Heartbeat(at) => self.heartbeat(at.into()),
-            Event::PowerLoss { broker, kept } => self.lose_power(broker.into(), kept.into())?,
+            Event::PowerLoss { broker, kept } => {
+                self.crashes += 1;
+                self.restart(broker.into(), Some(kept.into()))?;
+            }
+            Event::Stop(at) => self.stop(at.into()),
+            Event::Restart(at) => self.restart(at.into(), None)?,
             Event::NewTerm => {
                 self.terms += 1;
                 self.unheard = (1 << self.brokers.len()) - 1;
@@ -654,20 +681,18 @@ impl World for Partition {
         let oldest = self.brokers.iter().map(|broker| broker.read).min().unwrap_or(0);
         for broker in &self.brokers {
             hash.add(broker.fingerprint);
-            hash.add((broker.read - oldest) as u64);
+            hash.add(self.controller.sessions.presence(broker.id, self.controller.now) as u64);
+            hash.add(2 * (broker.read - oldest) as u64 + u64::from(broker.is_stopping));
         }
         self.metadata[oldest..].iter().for_each(|(_, fingerprint)| hash.add(*fingerprint));
         // The order of messages means nothing, so their hashes are added.
         let messages = self.messages.iter().map(|message| {
             let mut hash = Fingerprint::default();
-            message.add_to(&mut hash);
+            message.hash(&mut hash);
             hash.finish()
         });
         hash.add(messages.fold(0, u64::wrapping_add));
-        self.overtaken.iter().for_each(|message| message.add_to(&mut hash));
-        for (epoch, number) in &self.committed {
-            hash.add(epoch.0 as u64 * 100 + u64::from(*number));
-        }
+        (&self.overtaken, &self.committed).hash(&mut hash);
         self.used().into_iter().for_each(|used| hash.add(used.into()));
         hash.finish()
     }
@@ -687,54 +712,28 @@ impl Message {
     fn is_fetch(&self) -> bool {
         matches!(self, Message::Fetch(_) | Message::Fetched { .. })
     }
-
-    fn add_to(&self, hash: &mut Fingerprint) {
-        hash.add(self.requester().0 as u64 * 10 + u64::from(self.is_fetch()));
-        match self {
-            Message::Fetch(Fetch { epoch, fetch, high_watermark, is_parked, .. }) => {
-                hash.add(u64::from(*is_parked));
-                hash.add(epoch.0 as u64);
-                hash.add(high_watermark.0 as u64);
-                add_fetch(hash, fetch);
-            }
-            Message::Fetched { fetch, result, records, .. } => {
-                add_fetch(hash, fetch);
-                hash.add_text(&format!("{result:?}{records:?}"));
-            }
-            Message::Alter { epoch, proposal, .. } => {
-                hash.add(epoch.0 as u64);
-                hash.add_text(&format!("{proposal:?}"));
-            }
-            Message::Altered { proposal, result, .. } => {
-                hash.add_text(&format!("{proposal:?}{result:?}"));
-            }
-        }
-    }
 }
 
-/// The number of a fetch only tells it apart from others of the same broker, and there is one at a time.
-fn add_fetch(hash: &mut Fingerprint, fetch: &ReplicaFetch) {
-    let last = fetch.last_fetched_epoch.map_or(-1, |epoch| epoch.0);
-    let epochs = [fetch.leader.0, fetch.leader_epoch.0, last];
-    epochs.into_iter().for_each(|number| hash.add(number as u64));
-    [fetch.fetch_offset, fetch.durable_end].into_iter().for_each(|end| hash.add(end.0 as u64));
-}
-
-fn new_broker(id: NodeId, config: &TopicConfig, log: Vec<Record>, epoch: BrokerEpoch) -> Broker {
+fn new_broker(
+    id: NodeId,
+    config: &TopicConfig,
+    (log, high_watermark): (&[Record], Offset),
+    epoch: BrokerEpoch,
+) -> Broker {
     let end = Offset(log.len() as i64);
     let mut broker = Broker {
         id,
-        // The checkpoint of the high watermark may be as old as the log.
-        replica: Replica::new(id, config, Offset(0), end),
+        replica: Replica::new(id, config, high_watermark, end),
         now: Instant::default(),
         log: vec![],
         epochs: LeaderEpochs::default(),
         durable_len: log.len(),
         epoch,
         read: 0,
+        is_stopping: false,
         fingerprint: 0,
     };
-    broker.append(&log);
+    broker.append(log);
     broker.renew_fingerprint();
     broker
 }

@@ -87,6 +87,8 @@ pub enum Drill {
     FailureDuringRemoval,
     DiskReplacedWithoutLeader,
     LeaderChangeInTruncation,
+    InterruptedFullTruncation,
+    RollAfterTruncation,
     FailingMetadataRoll,
     AbsentFollower,
     ClosedConnection,
@@ -113,7 +115,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 91] = [
+    const ALL: [Drill; 93] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -186,6 +188,8 @@ impl Drill {
         Drill::FailureDuringRemoval,
         Drill::DiskReplacedWithoutLeader,
         Drill::LeaderChangeInTruncation,
+        Drill::InterruptedFullTruncation,
+        Drill::RollAfterTruncation,
         Drill::FailingMetadataRoll,
         Drill::AbsentFollower,
         Drill::ClosedConnection,
@@ -296,9 +300,10 @@ impl Drill {
             Drill::FullDisk | Drill::IndexesWithoutSpace => {
                 plan.nodes.len() == 1 && !plan.has_second_dir()
             }
-            Drill::UncleanCancellation | Drill::LeaderChangeInTruncation => {
-                has_spares && plan.brokers().count() >= 3
-            }
+            Drill::UncleanCancellation
+            | Drill::LeaderChangeInTruncation
+            | Drill::InterruptedFullTruncation
+            | Drill::RollAfterTruncation => has_spares && plan.brokers().count() >= 3,
             Drill::DirectoryFailure
             | Drill::ReturningReplica
             | Drill::AbandonedMove

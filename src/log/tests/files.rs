@@ -406,6 +406,20 @@ fn a_start_after_a_crash_makes_a_truncation_durable() {
 }
 
 #[test]
+fn a_start_completes_the_removal_of_uncommitted_records_unless_others_follow_them() {
+    for (is_start_uncommitted, following, segments) in [(true, 0, 1), (true, 1, 3), (false, 0, 3)] {
+        run(async {
+            let env = memory();
+            let end = three_segments(&env, &small()).await.end();
+            let log_start = Offset(end.0 - following);
+            let known = CheckpointState { log_start, is_start_uncommitted, ..unclean(Offset(0)) };
+            let (log, _) = open(&env, &small(), known).await.unwrap();
+            assert_eq!((log.start(), log.end(), log.segment_count()), (log_start, end, segments));
+        });
+    }
+}
+
+#[test]
 fn a_log_that_a_start_begins_anew_is_durable() {
     run(async {
         let env = memory();

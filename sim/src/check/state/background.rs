@@ -17,7 +17,7 @@ use ottla::types::{DirectoryId, Offset, TopicId};
 use super::image::{self, View};
 use super::replica::Replica;
 use super::replication::{id_of, node_of};
-use super::{Log, State, StateChecker};
+use super::{Log, LogState, State, StateChecker};
 use crate::disk::files_below;
 use crate::disk::volume::Volume;
 use crate::plan::{DATA_DIR, SECOND_DIR};
@@ -33,6 +33,25 @@ const INDEX_INTERVAL_BYTES_MAX: u64 = 4096;
 type Done = Result<(), String>;
 
 impl StateChecker {
+    /// The sum of the ends of all replicas. The logs that grow without clients do not count.
+    pub fn replicated_offsets(&self) -> i64 {
+        let state = self.state.lock().unwrap();
+        let replicas = state.logs.values().map(|it| &it.replica);
+        replicas.filter(|it| !it.is_internal()).map(|it| it.end.0).sum()
+    }
+
+    /// The sum of the offsets up to which the replicas are compacted.
+    pub fn cleaned_offsets(&self, world: &World) -> i64 {
+        let state = self.state.lock().unwrap();
+        let offsets = state.logs.iter().map(|(log, LogState { replica, .. })| {
+            let which = OffsetCheckpoint::Cleaner;
+            world
+                .disk(log.node)
+                .with_volume(|volume| LogFiles { volume, replica }.checkpointed(which).0)
+        });
+        offsets.sum()
+    }
+
     /// Something that a node has still to do.
     pub fn unfinished_work(&self, world: &World, nodes: &[StartupConfig]) -> Option<String> {
         let state = self.state.lock().unwrap();

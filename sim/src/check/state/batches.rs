@@ -163,7 +163,11 @@ impl Batches {
         };
         let follows = self.list.back().and_then(|last| read(last.segment, last.position_end()));
         // Where the leader's log was compacted, the first batch of a segment may begin after it.
-        follows.or_else(|| read(image::segment_of(volume, dir, base)?, 0))
+        let found = follows.or_else(|| read(image::segment_of(volume, dir, base)?, 0));
+        // A power loss may bring back the segment of a log that was begun anew at its end.
+        let after_unknown =
+            || read_all(volume, dir, base, true).into_iter().find(|it| it.base == base);
+        found.or_else(|| self.list.is_empty().then(after_unknown)?)
     }
 
     /// Looks for all batches below `end` on the disk that were not found there yet. Segments that end
@@ -244,7 +248,8 @@ impl Batches {
             return broken(RecoveryKeepsDurable, evidence);
         }
         let mut change = Change { lost: self.list.split_off(cut).into(), found: vec![] };
-        if start == end && self.end().is_some_and(|known| known < start) {
+        let begins_anew = || segments(volume, dir).first() == Some(&end);
+        if start == end && self.end().is_some_and(|known| known < start || begins_anew()) {
             self.truncate(start, end);
         }
         self.forget_before(start);

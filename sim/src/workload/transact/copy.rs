@@ -2,6 +2,7 @@
 //! own offsets in the same transaction. So each record is copied once, whatever happens to the loop.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use ottla::client::CallError;
 use ottla::client::fetch::LATEST;
@@ -82,7 +83,11 @@ pub async fn run<E: Env>(transactor: &mut Transactor<'_, E>, index: usize) {
         )
         .await
         {
-            Ok(Copied::Some) => true,
+            Ok(Copied::Some) => {
+                let offsets = reader.positions().values().sum();
+                transactor.workload.copied_offsets.store(offsets, Ordering::Relaxed);
+                true
+            }
             Ok(Copied::Nothing) if is_at_end(transactor, &reader).await => return,
             Ok(Copied::Nothing) => {
                 transactor.env.clock().sleep(RETRY).await;
