@@ -266,7 +266,7 @@ impl Drills {
             Drill::FailingDiscard => Box::pin(self.failing_discard()),
             Drill::LateSyncGroup => Box::pin(self.late_sync_group()),
             Drill::InterruptedFullTruncation => Box::pin(self.interrupted_full_truncation()),
-            Drill::RollAfterTruncation => Box::pin(self.roll_after_truncation()),
+            Drill::IndexAfterTruncation => Box::pin(self.index_after_truncation()),
             Drill::DamagedLeader => Box::pin(self.damaged_leader()),
             Drill::RestoredBroker => Box::pin(self.restored_broker()),
         }

@@ -70,6 +70,11 @@ impl<E: Env> Partition<E> {
             return Err(OffsetOutOfRange { requested, start, end }.into());
         }
         let FollowerId { replica, broker_epoch } = id;
+        // All its records are deleted here, so they may have diverged unseen. It joins when it has deleted them, too.
+        let is_incomparable = requested == start && (Offset(0)..start).contains(&log_start);
+        if is_incomparable && !state.replica.is_in_sync(replica) {
+            return Ok(());
+        }
         // Our followers fetch again only when the earlier records are as durable as the topic requires.
         let fetched = FollowerState {
             replica,

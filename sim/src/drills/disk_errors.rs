@@ -90,7 +90,7 @@ impl Drills {
     }
 
     /// A former leader has diverged where the new one has deleted its records, and crashes before it has removed its
-    /// own. It must not take a retry of these for a duplicate.
+    /// own. It must not be in sync with these, nor remember their producers.
     pub(super) async fn interrupted_full_truncation(&mut self) -> Outcome {
         let [former, leader] = self.two_brokers();
         self.create(&[former, leader], &[]).await?;
@@ -123,18 +123,20 @@ impl Drills {
         };
         self.set_sync_ms(&[former], Some(200));
         self.world.start(former);
-        within!(self, 2 * PATIENCE_MS, disk.with_volume(has_start) || self.is_healthy());
+        let is_in_sync = || self.partition().isr.len() == 2;
+        within!(self, 2 * PATIENCE_MS, disk.with_volume(has_start) || is_in_sync());
+        let has_records = disk.with_volume(|volume| volume.exists(&segment_path(&dir, Offset(0))));
+        expect("in sync with diverged records", is_in_sync() && has_records, false)?;
         self.mend_and_restart(former, Kill::Process).await?;
         self.elect_first_of(&[former, leader]).await?;
         within!(self, PATIENCE_MS, self.takes_records(former).await);
         expect("producers of diverged records", self.producers(former).await?.len(), 0)
     }
 
-    /// A truncation leaves all entries of an index, and then the segment is closed. A checkpoint must sync them.
-    pub(super) async fn roll_after_truncation(&mut self) -> Outcome {
+    /// A truncation leaves all entries of an index. The next checkpoint must sync them.
+    pub(super) async fn index_after_truncation(&mut self) -> Outcome {
         let [former, leader] = self.two_brokers();
-        let configs = [("index.interval.bytes", "500"), ("segment.ms", "1000000")];
-        self.create(&[former, leader], &configs).await?;
+        self.create(&[former, leader], &[("index.interval.bytes", "500")]).await?;
         self.fill(former, 1, 600).await?;
         self.fill(former, 1, 10).await?;
         self.break_links(former, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
@@ -142,15 +144,10 @@ impl Drills {
         self.call(former, &ProduceRequest { acks: 1, ..request }).await?;
         self.elect_first_of(&[leader, former]).await?;
         self.heal_links();
-        let later = batch(None, self.world.clock(leader).wall_ms() + 2_000_000, 10);
-        within!(
-            self,
-            PATIENCE_MS,
-            self.send(leader, 0, later.clone()).await.is_ok_and(|it| it.error_code == 0)
-        );
+        within!(self, PATIENCE_MS, self.takes_records(leader).await);
         let is_synced = |volume: &Volume| {
             let first = segment_path(&self.dir_of_log(volume), Offset(0));
-            !volume.has_unsynced_writes(&first.with_extension("index"))
+            !volume.has_unsynced_writes(&first.with_extension("timeindex"))
         };
         within!(self, 60_000 + PATIENCE_MS, self.world.disk(former).with_volume(is_synced));
         Ok(())

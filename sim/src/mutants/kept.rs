@@ -68,7 +68,14 @@ fn verdict(mutant: &Mutant, program: &Program, plan: &Plan) -> (Verdict, String)
         Err(error) => (mutant.judge_silence(), error),
         Ok(report) => {
             let evidence = report.failure.as_ref().map(|failure| failure.evidence.clone());
-            (mutant.judge(report.failure.as_ref()), evidence.unwrap_or_default())
+            let verdict = mutant.judge(report.failure.as_ref());
+            // Shrinking, or a new checker, may leave a plan that fails in the same way without the bug.
+            let control = || process::run(plan, None, process::limit_of(plan)).failure;
+            if matches!(verdict, Verdict::Caught(_)) && mutant.judge(control().as_ref()) == verdict
+            {
+                return (Verdict::Green, String::new());
+            }
+            (verdict, evidence.unwrap_or_default())
         }
     }
 }

@@ -88,7 +88,7 @@ pub enum Drill {
     DiskReplacedWithoutLeader,
     LeaderChangeInTruncation,
     InterruptedFullTruncation,
-    RollAfterTruncation,
+    IndexAfterTruncation,
     FailingMetadataRoll,
     AbsentFollower,
     ClosedConnection,
@@ -189,7 +189,7 @@ impl Drill {
         Drill::DiskReplacedWithoutLeader,
         Drill::LeaderChangeInTruncation,
         Drill::InterruptedFullTruncation,
-        Drill::RollAfterTruncation,
+        Drill::IndexAfterTruncation,
         Drill::FailingMetadataRoll,
         Drill::AbsentFollower,
         Drill::ClosedConnection,
@@ -303,7 +303,7 @@ impl Drill {
             Drill::UncleanCancellation
             | Drill::LeaderChangeInTruncation
             | Drill::InterruptedFullTruncation
-            | Drill::RollAfterTruncation => has_spares && plan.brokers().count() >= 3,
+            | Drill::IndexAfterTruncation => has_spares && plan.brokers().count() >= 3,
             Drill::DirectoryFailure
             | Drill::ReturningReplica
             | Drill::AbandonedMove
