@@ -85,10 +85,11 @@ pub struct Arguments {
 }
 
 /// Each of them looks closely at one thing.
-const SCOPES_OF_QUORUM: [&str; 6] = [
+const SCOPES_OF_QUORUM: [&str; 7] = [
     "epochs=1,timeouts=1,voter_changes=1",
     "epochs=1,timeouts=1,writes=1,crashes=1",
     "epochs=2,timeouts=2,crashes=1",
+    "epochs=2,timeouts=2,voter_changes=1",
     "epochs=2,timeouts=2,writes=1",
     "epochs=1,timeouts=1,writes=1,repeats=1",
     "epochs=3,timeouts=4,writes=1,crashes=1,voter_changes=1",

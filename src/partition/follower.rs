@@ -157,7 +157,7 @@ impl Follower {
         &mut self,
         fetch: &ReplicaFetch,
         result: &ReplicaFetchResult,
-        (epochs, own_high_watermark): (&LeaderEpochs, Offset),
+        epochs: &LeaderEpochs,
         now: Instant,
         effects: &mut Vec<Effect>,
     ) -> bool {
@@ -176,10 +176,6 @@ impl Follower {
                 // The leader has deleted its records before `log_start`, so nobody can say whether ours are
                 // the same.
                 let truncation = match fetch.log_start < log_start && to <= log_start {
-                    // Recovery completes the removal only if the log ends there. The next fetch asks for it.
-                    true if own_high_watermark < log_start && log_start < log_end => {
-                        Effect::Truncate(log_start)
-                    }
                     true => Effect::TruncateFullyAndStartAt(log_start),
                     false => Effect::Truncate(to),
                 };

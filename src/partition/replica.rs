@@ -581,8 +581,7 @@ impl Replica {
         }
         let Role::Follower(follower) = &mut self.role else { return };
         let result = &follower.unless_incomparable(fetch, *result, self.high_watermark);
-        let is_current =
-            follower.on_response(fetch, result, (epochs, self.high_watermark), now, effects);
+        let is_current = follower.on_response(fetch, result, epochs, now, effects);
         if is_current && matches!(result, ReplicaFetchResult::Records { .. }) {
             self.advance_and_wake(effects);
             self.follow_log_start();

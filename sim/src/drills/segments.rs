@@ -137,13 +137,12 @@ impl Drills {
         // The roll may also end after its snapshot.
         let (disk, fails) = (self.world.disk(0), self.prng.fork(1).happens(0.5));
         if fails {
-            disk.limit_space(1 << 24, Some(1));
+            let next = disk.with_volume(|volume| segment_path(&self.dir_of_log(volume), Offset(1)));
+            disk.arm(Fault::FailWrite, Some(&next), self.prng.fork(2));
         }
-        let code = self.send(0, 0, records(2_000_000)).await?.error_code;
-        expect("the record is taken", code == 0 || fails, true)?;
-        self.world.kill(0, Kill::Process);
-        disk.set_capacity(self.plan.nodes[0].hardware.disk_bytes);
-        self.world.start(0);
+        let is_taken = self.send(0, 0, records(2_000_000)).await.is_ok_and(|it| it.error_code == 0);
+        expect("the record is taken", is_taken, !fails)?;
+        self.mend_and_restart(0, Kill::Process).await?;
         within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
         let is_unsynced = self.world.disk(0).with_volume(|volume| {
             let snapshot = segment_path(&self.dir_of_log(volume), Offset(1));

@@ -335,8 +335,8 @@ fn a_log_start_counts_when_a_checkpoint_has_it() {
 fn a_follower_keeps_no_records_that_the_leader_has_deleted_and_cannot_compare() {
     let mut epochs = LeaderEpochs::default();
     epochs.assign(LeaderEpoch(2), Offset(7));
-    let truncation = |log_start, high_watermark, end| {
-        let mut replica = Replica::new(LOCAL, &config(1, 1), Offset(high_watermark), Offset(end));
+    let truncation = |log_start| {
+        let mut replica = Replica::new(LOCAL, &config(1, 1), Offset(7), Offset(37));
         let news = registration(OTHER, 5, &[OTHER]);
         effects(|it| replica.on_registration(&news, all_active, at(0), it));
         let fetch = replica.begin_fetch(Offset(7), &epochs, at(0)).unwrap();
@@ -344,11 +344,9 @@ fn a_follower_keeps_no_records_that_the_leader_has_deleted_and_cannot_compare() 
         let diverging = ReplicaFetchResult::Diverging { epoch_end, log_start: Offset(log_start) };
         effects(|it| replica.on_fetch_response(&fetch, &diverging, &epochs, at(0), it))
     };
-    assert_eq!(truncation(10, 7, 37), [Effect::Truncate(Offset(10))], "the first of two steps");
-    assert_eq!(truncation(10, 7, 10), [Effect::TruncateFullyAndStartAt(Offset(10))]);
-    assert_eq!(truncation(10, 10, 37), [Effect::TruncateFullyAndStartAt(Offset(10))]);
-    assert_eq!(truncation(9, 7, 37), [Effect::Truncate(Offset(10))]);
-    assert_eq!(truncation(0, 7, 37), [Effect::Truncate(Offset(10))]);
+    assert_eq!(truncation(10), [Effect::TruncateFullyAndStartAt(Offset(10))]);
+    assert_eq!(truncation(9), [Effect::Truncate(Offset(10))]);
+    assert_eq!(truncation(0), [Effect::Truncate(Offset(10))]);
 }
 
 #[test]
