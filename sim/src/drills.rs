@@ -267,6 +267,7 @@ impl Drills {
             Drill::LateSyncGroup => Box::pin(self.late_sync_group()),
             Drill::InterruptedFullTruncation => Box::pin(self.interrupted_full_truncation()),
             Drill::IndexAfterTruncation => Box::pin(self.index_after_truncation()),
+            Drill::FailedTruncationSync => Box::pin(self.failed_truncation_sync()),
             Drill::DamagedLeader => Box::pin(self.damaged_leader()),
             Drill::RestoredBroker => Box::pin(self.restored_broker()),
         }

@@ -36,7 +36,8 @@ impl<E: Env> Partition<E> {
         let mut recovery_point = state.log.recovery_point();
         let mut log_start = state.log.start_to_checkpoint().max(state.replica.pending_log_start());
         if let Some(truncation) = &state.truncation {
-            recovery_point = recovery_point.min(truncation.recovery_point_max);
+            // If the sync of the new length fails, only a start that scans the segment sets that again.
+            recovery_point = recovery_point.min(Offset((truncation.end_min.0 - 1).max(0)));
             log_start = truncation.log_start.or(log_start);
         }
         (!state.is_deleted()).then(|| CheckpointOffsets {

@@ -41,8 +41,8 @@ pub enum ReplicaTruncation {
 pub(super) struct PendingTruncation {
     /// The fetcher of an earlier leader may still be at work, and must not end the truncation of a later one.
     leader_epoch: LeaderEpoch,
-    /// A log that ends before its recovery point looks damaged.
-    pub recovery_point_max: Offset,
+    /// Where the log may end after a crash. One that ends before its recovery point looks damaged.
+    pub end_min: Offset,
     /// Set if all segments are removed. After a crash only the checkpoint may tell which offsets were used.
     pub log_start: Option<Offset>,
 }
@@ -242,7 +242,7 @@ impl<E: Env> Partition<E> {
         if !state.replica.is_truncating(fetch) {
             return;
         }
-        let (recovery_point_max, log_start) = match truncation {
+        let (end_min, log_start) = match truncation {
             ReplicaTruncation::To(end) if end > state.log.first_offset() => (end, None),
             // All segments are removed, one after another, so the log may end anywhere after a crash.
             ReplicaTruncation::To(start) | ReplicaTruncation::FullyAndStartAt(start) => {
@@ -250,8 +250,7 @@ impl<E: Env> Partition<E> {
             }
         };
         let leader_epoch = fetch.leader_epoch;
-        state.truncation =
-            Some(Box::new(PendingTruncation { leader_epoch, recovery_point_max, log_start }));
+        state.truncation = Some(Box::new(PendingTruncation { leader_epoch, end_min, log_start }));
         self.mark_changed(&mut state);
     }
 
@@ -302,7 +301,7 @@ impl<E: Env> Partition<E> {
             if state.unavailable.is_some() || !state.replica.is_truncating(fetch) {
                 return Ok(());
             }
-            if state.truncation.as_ref().is_some_and(|it| cut.end() < it.recovery_point_max) {
+            if state.truncation.as_ref().is_some_and(|it| cut.end() < it.end_min) {
                 return Err(TruncateError::EndsEarlier(cut.end()));
             }
             match state.log.truncate(cut, now_ms) {

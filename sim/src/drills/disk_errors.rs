@@ -18,7 +18,7 @@ use super::{
     Drills, FREQUENT_RETENTION, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, SMALL_SEGMENTS, batch,
     expect, text,
 };
-use crate::check::state::image::segment_path;
+use crate::check::state::image::{View, segment_path};
 use crate::check::state::replication::id_of;
 use crate::disk::faults::Fault;
 use crate::disk::power_loss::SurvivingWrites;
@@ -135,14 +135,7 @@ impl Drills {
 
     /// A truncation leaves all entries of an index. The next checkpoint must sync them.
     pub(super) async fn index_after_truncation(&mut self) -> Outcome {
-        let [former, leader] = self.two_brokers();
-        self.create(&[former, leader], &[("index.interval.bytes", "500")]).await?;
-        self.fill(former, 1, 600).await?;
-        self.fill(former, 1, 10).await?;
-        self.break_links(former, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
-        let request = self.produce_request(0, batch(None, 1, 10))?;
-        self.call(former, &ProduceRequest { acks: 1, ..request }).await?;
-        self.elect_first_of(&[leader, former]).await?;
+        let [former, leader] = self.diverge().await?;
         self.heal_links();
         within!(self, PATIENCE_MS, self.takes_records(leader).await);
         let is_synced = |volume: &Volume| {
@@ -151,6 +144,37 @@ impl Drills {
         };
         within!(self, 60_000 + PATIENCE_MS, self.world.disk(former).with_volume(is_synced));
         Ok(())
+    }
+
+    /// The sync of a truncation to the recovery point fails. After a restart no power loss may bring the records back.
+    pub(super) async fn failed_truncation_sync(&mut self) -> Outcome {
+        let [former, _] = self.diverge().await?;
+        self.sleep(self.option("log.flush.offset.checkpoint.interval.ms").unwrap_or(60_000) + 3000)
+            .await;
+        let disk = self.world.disk(former);
+        let path = disk.with_volume(|volume| segment_path(&self.dir_of_log(volume), Offset(0)));
+        disk.arm(Fault::FailSync, Some(&path), self.prng.fork(1));
+        self.heal_links();
+        within!(self, PATIENCE_MS, self.checker.durable_end(former, &self.topic) < Offset(3));
+        self.sleep(1000).await;
+        self.mend_and_restart(former, Kill::Process).await?;
+        let len = |view: View| disk.with_volume(|it| view.file(it, &path).map(|file| file.len()));
+        within!(self, 10_000, len(View::Disk) == len(View::Cache));
+        Ok(())
+    }
+
+    /// The first broker has led, and is cut off. It has two committed records, the second with index entries, and
+    /// one that the other broker lacks.
+    async fn diverge(&mut self) -> Outcome<[usize; 2]> {
+        let [former, leader] = self.two_brokers();
+        self.create(&[former, leader], &[("index.interval.bytes", "500")]).await?;
+        self.fill(former, 1, 600).await?;
+        self.fill(former, 1, 10).await?;
+        self.break_links(former, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
+        let request = self.produce_request(0, batch(None, 1, 10))?;
+        self.call(former, &ProduceRequest { acks: 1, ..request }).await?;
+        self.elect_first_of(&[leader, former]).await?;
+        Ok([former, leader])
     }
 
     /// A follower cannot begin the next segment of its metadata log until the leader has deleted these records. It

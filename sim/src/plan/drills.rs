@@ -89,6 +89,7 @@ pub enum Drill {
     LeaderChangeInTruncation,
     InterruptedFullTruncation,
     IndexAfterTruncation,
+    FailedTruncationSync,
     FailingMetadataRoll,
     AbsentFollower,
     ClosedConnection,
@@ -115,7 +116,7 @@ pub enum Drill {
 
 impl Drill {
     /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 93] = [
+    const ALL: [Drill; 94] = [
         Drill::StalledSync,
         Drill::FailedSyncs,
         Drill::TornTails,
@@ -190,6 +191,7 @@ impl Drill {
         Drill::LeaderChangeInTruncation,
         Drill::InterruptedFullTruncation,
         Drill::IndexAfterTruncation,
+        Drill::FailedTruncationSync,
         Drill::FailingMetadataRoll,
         Drill::AbsentFollower,
         Drill::ClosedConnection,
@@ -303,6 +305,7 @@ impl Drill {
             Drill::UncleanCancellation
             | Drill::LeaderChangeInTruncation
             | Drill::InterruptedFullTruncation
+            | Drill::FailedTruncationSync
             | Drill::IndexAfterTruncation => has_spares && plan.brokers().count() >= 3,
             Drill::DirectoryFailure
             | Drill::ReturningReplica
