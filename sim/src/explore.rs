@@ -94,10 +94,11 @@ const SCOPES_OF_QUORUM: [&str; 7] = [
     "epochs=1,timeouts=1,writes=1,repeats=1",
     "epochs=3,timeouts=4,writes=1,crashes=1,voter_changes=1",
 ];
-const SCOPES_OF_REPLICAS: [&str; 7] = [
+const SCOPES_OF_REPLICAS: [&str; 8] = [
     "writes=2,isr_min=2",
     "writes=1,lags=1,isr_min=1",
     "writes=1,fencings=1,isr_min=2",
+    "writes=1,restarts=1,isr_min=2",
     "writes=1,crashes=1,lags=1,isr_min=1",
     "writes=1,crashes=2,isr_min=2",
     "brokers=2,writes=1,fencings=1,lags=1,repeats=1,isr_min=1",

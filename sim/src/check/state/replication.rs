@@ -364,7 +364,12 @@ impl StateChecker {
     /// Describes a partition that has a replica out of sync, or is being reassigned.
     pub fn under_replicated(&self) -> Option<String> {
         let state = self.state.lock().unwrap();
-        if let Some(log) = state.damaged.first() {
+        // A reassignment may have taken the damaged replica away.
+        let is_assigned = |log: &&Log| {
+            let partition = state.metadata.image().partition(log.topic, log.partition);
+            partition.is_some_and(|it| it.replicas.contains(&id_of(log.node)))
+        };
+        if let Some(log) = state.damaged.iter().find(is_assigned) {
             return Some(format!("{log} is damaged on node {}", log.node));
         }
         state.metadata.image().topics.values().find_map(|topic| {
