@@ -98,7 +98,7 @@ impl Drills {
         let id = self.new_producer(former).await?;
         self.break_links(former, &LinkFault::Cut { port: Some(BROKER_PORT) }, true);
         // Its log ends before the start of the leader's, there, or after it.
-        for base_sequence in 0..self.prng.between(1..4) as i32 {
+        for base_sequence in 0..*self.prng.pick(&[1, 2, 2, 2, 3]) {
             let producer = Producer { id, epoch: 0, base_sequence };
             let request = self.produce_request(
                 0,
@@ -108,7 +108,6 @@ impl Drills {
         }
         self.elect_first_of(&[leader, former]).await?;
         self.world.kill(former, Kill::Process);
-        self.heal_links();
         within!(self, PATIENCE_MS, self.partition().isr.len() == 1);
         self.fill(leader, 2, 10).await?;
         let mut client = self.client(leader);
@@ -121,8 +120,13 @@ impl Drills {
             let entry = format!("{} 0 ", self.topic);
             volume.exists(&starts) && String::from_utf8_lossy(&volume.get(&starts)).contains(&entry)
         };
-        self.set_sync_ms(&[former], Some(200));
+        // A fenced broker could not join anyway.
+        within!(self, PATIENCE_MS, self.checker.is_fenced(former));
         self.world.start(former);
+        within!(self, PATIENCE_MS, !self.checker.is_fenced(former));
+        self.sleep(1000).await;
+        self.set_sync_ms(&[former], Some(200));
+        self.heal_links();
         let is_in_sync = || self.partition().isr.len() == 2;
         within!(self, 2 * PATIENCE_MS, disk.with_volume(has_start) || is_in_sync());
         let has_records = disk.with_volume(|volume| volume.exists(&segment_path(&dir, Offset(0))));
