@@ -24,7 +24,7 @@ const LAYERS: &[&[&str]] = &[
 
 /// The same of the simulator.
 const SIMULATOR_LAYERS: &[&[&str]] = &[
-    &["prng", "trace", "history", "shrink", "fields"],
+    &["deadline", "prng", "trace", "history", "shrink", "fields"],
     &["scheduler", "triggers"],
     &["clock"],
     &["disk", "net"],
