@@ -249,7 +249,11 @@ async fn last_where<F: File>(
     let first = low.saturating_sub(1);
     let at = u64::from(first) * u64::from(entry_bytes);
     let block = read(file, at, (high - first) * entry_bytes).await?;
-    let count = block.chunks_exact(entry_bytes as usize).take_while(|entry| used(entry)).count();
+    let entries = || block.chunks_exact(entry_bytes as usize);
+    // Timestamp 0 at the first offset looks like unused space, unless another entry follows it.
+    let is_zero = first == 0 && entries().take(1).flatten().all(|byte| *byte == 0);
+    let skipped = usize::from(is_zero && entries().nth(1).is_some_and(&used));
+    let count = skipped + entries().skip(skipped).take_while(|entry| used(entry)).count();
     Ok(count.checked_sub(1).map(|last| {
         let start = last * entry_bytes as usize;
         (first + last as u32, block.slice(start..start + entry_bytes as usize))

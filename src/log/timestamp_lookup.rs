@@ -58,7 +58,8 @@ impl<E: Env> TimestampLookup<E> {
             if part.base >= limit {
                 break;
             }
-            if self.largest(&part).await?.is_none_or(|largest| largest < timestamp_ms) {
+            // An index that has only timestamp 0 looks empty.
+            if self.largest(&part).await?.unwrap_or(0) < timestamp_ms {
                 continue;
             }
             if let Some(found) = self.find(&part, timestamp_ms).await? {

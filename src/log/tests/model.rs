@@ -181,6 +181,16 @@ async fn retain(log: &mut Log<MemoryEnv>, model: &mut Model, bytes: u64) {
     log.set_config(Arc::new(small()));
 }
 
+#[test]
+fn a_first_timestamp_of_0_does_not_hide_its_segment() {
+    let append = |count, bytes, timestamp| Step::Append { count, bytes, timestamp };
+    for timestamp in [0, 5] {
+        let mut steps = vec![append(1, 67, 0), Step::Kill, append(1, 10, 0), append(1, 573, 0)];
+        steps.extend([append(2, 454, timestamp), append(1, 540, 0), Step::Find { timestamp }]);
+        run(behaves(steps, false));
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
