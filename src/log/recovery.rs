@@ -45,7 +45,7 @@ pub struct CheckpointState {
     pub durable_end: Offset,
     /// From `log-start-offset-checkpoint`; 0 without an entry.
     pub log_start: Offset,
-    /// `log_start` is beyond the high watermark. Only a follower that was about to begin its log anew leaves that.
+    /// `log_start` is beyond the checkpointed high watermark. A log that ends there begins anew (decision 0037).
     pub is_start_uncommitted: bool,
     /// From `cleaner-offset-checkpoint`; with an entry, offsets may be missing between batches.
     pub cleaned_end: Option<Offset>,
