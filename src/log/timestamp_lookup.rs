@@ -95,7 +95,11 @@ impl<E: Env> TimestampLookup<E> {
                 best = Some((largest, part));
             }
         }
-        let Some((timestamp_ms, part)) = best else { return Ok(None) };
+        let Some((timestamp_ms, part)) = best.filter(|(timestamp_ms, _)| *timestamp_ms > 0) else {
+            // The indexes do not tell which segment is the first with timestamp 0.
+            let found = self.at_or_after(0, limit).await?;
+            return Ok(found.filter(|found| found.timestamp_ms == 0));
+        };
         let found = self.find(&part, timestamp_ms).await?;
         Ok(found.filter(|found| found.offset < limit))
     }

@@ -285,6 +285,20 @@ fn records_of_an_older_epoch_after_the_recovery_point_end_the_log() {
 }
 
 #[test]
+fn the_largest_timestamp_may_be_0_and_in_a_closed_segment() {
+    run(async {
+        let (mut log, _) = open(&memory(), &small(), unclean(Offset(0))).await.unwrap();
+        for timestamp_ms in [-1, -1, 0, 0, 0, 0] {
+            append(&mut log, &batch(1, 800, timestamp_ms));
+            sync(&mut log).await;
+        }
+        checkpoint(&mut log).await;
+        let largest = log.timestamp_lookup().largest_timestamp(log.end()).await.unwrap();
+        assert_eq!(largest.map(|it| (it.offset, it.timestamp_ms)), Some((Offset(2), 0)));
+    });
+}
+
+#[test]
 fn a_torn_entry_of_the_time_index_is_not_believed_after_a_crash() {
     run(async {
         let env = memory();
