@@ -169,7 +169,7 @@ def write_and_check(cluster, directory, seed, seconds):
     cluster.wait_until_in_sync(topic)
     check(cluster, topic, writers)
     in_java.check(cluster, 3)
-    expected = [value for _, value in sorted(source.acknowledged.items())]
+    expected = [source.value(number) for number in range(source.sent)]
     wait_for_each(copiers, lambda copier: expected[-1] in copier.copied())
     for copier in copiers:
         assert copier.copied() == expected, copier

@@ -111,7 +111,7 @@ def test_each_record_is_copied_once_while_nodes_die(cluster, started):
         node.kill()
         node.start()
     writer.finish()
-    expected = [value for _, value in sorted(writer.acknowledged.items())]
+    expected = [writer.value(number) for number in range(writer.sent)]
     wait_for_each(copiers, lambda copier: copier.copied()[-1] == expected[-1])
     for copier in copiers:
         assert copier.copied() == expected, copier

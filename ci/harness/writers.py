@@ -36,13 +36,17 @@ class Writer(threading.Thread):
         )
         self.sent = 0
         self.acknowledged = {}
+        self.acknowledged_without_offset = 0
         self.failures = []
         self.stopping = threading.Event()
+
+    def value(self, number):
+        return b"%s %d" % (self.name.encode(), number)
 
     def run(self):
         while not self.stopping.is_set():
             if len(self.producer) < 500:
-                value = b"%s %d" % (self.name.encode(), self.sent)
+                value = self.value(self.sent)
                 self.producer.produce(self.topic, value, partition=self.partition, on_delivery=self.delivered)
                 self.sent += 1
                 self.producer.poll(0)
@@ -53,6 +57,9 @@ class Writer(threading.Thread):
     def delivered(self, error, message):
         if error:
             self.failures.append(error)
+        elif message.offset() is None:
+            # librdkafka takes the success of a batch for that of earlier ones whose outcome it did not learn.
+            self.acknowledged_without_offset += 1
         else:
             self.acknowledged[message.offset()] = message.value()
 
@@ -61,7 +68,8 @@ class Writer(threading.Thread):
         self.join()
         assert self.producer.flush(120) == 0
         assert self.failures == []
-        assert len(self.acknowledged) == self.sent
+        assert len(self.acknowledged) + self.acknowledged_without_offset == self.sent
+        assert not self.sent or self.acknowledged[max(self.acknowledged)] == self.value(self.sent - 1), "no later batch speaks for the last"
 
 
 def wait_until_all_advance(writers):
