@@ -330,6 +330,8 @@ fn pure_files_stay_pure() {
 fn nothing_differs_from_process_to_process() {
     for source in sources("src").chain(sources("sim/src")).filter(|source| !source.is_test()) {
         for line in source.code() {
+            // The exhaustive search's own hash has no random key.
+            let line = line.replace("HashMap<u64, V, BuildHasherDefault<Fingerprint>>", "");
             for (banned, instead) in BANNED_EVERYWHERE {
                 assert!(
                     !has_word(&line, banned),

@@ -1,8 +1,8 @@
 //! `cargo sim explore`: walks every state that the production cores can reach in a small world.
 //!
 //! Random runs find what happens often. Here nothing is left to chance: within the limits of a scope, every
-//! order of messages, timeouts, syncs and power losses is tried. `search` does the walking, and each other
-//! file is a world.
+//! order of messages, timeouts, syncs and power losses is tried. `search` does the walking, `network` and
+//! `steps` keep the number of states and their cost low, and the other files are worlds.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
+use self::elections::Elections;
 use self::groups::Group;
 use self::quorum::Quorum;
 use self::replicas::Partition;
@@ -53,10 +54,13 @@ macro_rules! scope {
 }
 
 mod coordinator;
+mod elections;
 mod groups;
+mod network;
 mod quorum;
 mod replicas;
 mod search;
+mod steps;
 mod transactions;
 
 #[derive(Args)]
@@ -64,18 +68,18 @@ pub struct Arguments {
     /// Minutes for all scopes together
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     minutes: u64,
-    /// Threads at once
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=64))]
-    jobs: u64,
-    /// States that fit into memory, about 40 bytes each
+    /// States that fit into memory, about 60 bytes each
     #[arg(long, default_value_t = 200_000_000)]
     states_max: usize,
-    /// Only this scope of the quorum, such as `epochs=2,timeouts=3,writes=1,crashes=1`
+    /// Only this scope of the quorum, such as `epochs=2,timeouts=3,writes=1`
     #[arg(long)]
     quorum: Option<quorum::Scope>,
     /// Only this scope of a partition, such as `writes=2,crashes=1,lags=1,isr_min=2`
     #[arg(long)]
     replicas: Option<replicas::Scope>,
+    /// Only this scope of single changes of a partition, such as `replicas=5`
+    #[arg(long)]
+    elections: Option<elections::Scope>,
     /// Only this scope of a group, such as `classic=1,consumers=2,leaves=1,failovers=1`
     #[arg(long)]
     groups: Option<groups::Scope>,
@@ -84,25 +88,20 @@ pub struct Arguments {
     transactions: Option<transactions::Scope>,
 }
 
-/// Each of them looks closely at one thing.
-const SCOPES_OF_QUORUM: [&str; 7] = [
-    "epochs=1,timeouts=1,voter_changes=1",
-    "epochs=1,timeouts=1,writes=1,crashes=1",
-    "epochs=2,timeouts=2,crashes=1",
-    "epochs=2,timeouts=2,voter_changes=1",
-    "epochs=2,timeouts=2,writes=1",
-    "epochs=1,timeouts=1,writes=1,repeats=1",
-    "epochs=3,timeouts=4,writes=1,crashes=1,voter_changes=1",
+/// Each of them looks closely at one thing. The last one has it all, and takes minutes.
+const SCOPES_OF_QUORUM: [&str; 4] = [
+    "epochs=1,timeouts=1,writes=1,overtaking=1",
+    "epochs=1,timeouts=1,voter_changes=1,overtaking=1",
+    "epochs=2,timeouts=2",
+    "epochs=2,timeouts=2,voter_changes=1,overtaking=1",
 ];
-const SCOPES_OF_REPLICAS: [&str; 8] = [
-    "writes=2,isr_min=2",
-    "writes=1,lags=1,isr_min=1",
-    "writes=1,fencings=1,isr_min=2",
-    "writes=1,restarts=1,isr_min=2",
-    "writes=1,crashes=1,lags=1,isr_min=1",
+const SCOPES_OF_REPLICAS: [&str; 6] = [
+    "writes=1,lags=1,overtaking=1,isr_min=1",
+    "brokers=2,writes=2,crashes=1,fencings=1,isr_min=1",
+    "writes=1,fencings=1,terms=1,isr_min=2",
     "writes=1,crashes=2,isr_min=2",
-    "brokers=2,writes=1,fencings=1,lags=1,repeats=1,isr_min=1",
-    "writes=2,crashes=1,fencings=1,lags=1,terms=1,isr_min=2",
+    "brokers=2,writes=1,crashes=1,restarts=1,fencings=1,relaxed=1,isr_min=2",
+    "writes=1,crashes=1,restarts=1,fencings=1,isr_min=2",
 ];
 const SCOPES_OF_GROUPS: [&str; 4] = [
     "consumers=3,leaves=1,failovers=1",
@@ -131,8 +130,7 @@ pub fn run(arguments: &Arguments) -> i32 {
         let begun = Instant::now();
         // What a scope leaves of its share is for those after it.
         let time_max = ends_at.saturating_duration_since(begun) / (count - at) as u32;
-        let (states_max, jobs) = (arguments.states_max, arguments.jobs as usize);
-        let outcome = explore(Limits { states_max, time_max, jobs });
+        let outcome = explore(Limits { states_max: arguments.states_max, time_max });
         println!("{name}: {}", describe(&outcome, begun.elapsed()));
         if let Some(violation) = outcome.violation {
             println!("\n  {}\n\nafter", violation.why);
@@ -145,8 +143,9 @@ pub fn run(arguments: &Arguments) -> i32 {
 }
 
 fn tasks(arguments: &Arguments) -> Vec<Task> {
-    let Arguments { quorum, replicas, groups, transactions, .. } = *arguments;
+    let Arguments { quorum, replicas, elections, groups, transactions, .. } = *arguments;
     let worlds = [
+        tasks_of("--elections", elections, &["replicas=3"], Elections::new),
         tasks_of("--transactions", transactions, &SCOPES_OF_TRANSACTIONS, Cluster::new),
         tasks_of("--groups", groups, &SCOPES_OF_GROUPS, Group::new),
         tasks_of("--quorum", quorum, &SCOPES_OF_QUORUM, Quorum::new),
@@ -176,12 +175,16 @@ where
 }
 
 fn describe(outcome: &Outcome, took: Duration) -> String {
-    let Outcome { states, events, depth, is_complete, violation } = outcome;
+    let Outcome { states, events, depth, counts_max, is_complete, violation } = outcome;
     let verdict = match (violation, is_complete) {
         (Some(_), _) => "VIOLATION",
         (None, true) => "all states",
         (None, false) => "not all states",
     };
     let seconds = took.as_secs_f64();
-    format!("{verdict}: {states} states by {events} events, {depth} deep, in {seconds:.1} s")
+    let counts: String =
+        counts_max.iter().map(|(what, max)| format!("; {what} up to {max}")).collect();
+    format!(
+        "{verdict}: {states} states by {events} events, {depth} deep, in {seconds:.1} s{counts}"
+    )
 }

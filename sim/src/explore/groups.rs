@@ -233,7 +233,7 @@ impl World for Group {
         }
     }
 
-    fn fingerprint(&self) -> u64 {
+    fn fingerprint(&self, _: &mut Vec<u32>) -> u64 {
         let Group { coordinator, remaining, members, abandoned, owners, committed, .. } = self;
         let mut fingerprint = Fingerprint::default();
         // The log has all of a consumer group, and only the last generation of a classic one.

@@ -236,7 +236,7 @@ impl World for Cluster {
         self.check_open_records().map(|()| true)
     }
 
-    fn fingerprint(&self) -> u64 {
+    fn fingerprint(&self, _: &mut Vec<u32>) -> u64 {
         let mut fingerprint = Fingerprint::default();
         fingerprint.add_debug(&(self.coordinator.machine(), &self.around));
         fingerprint.finish()
@@ -597,8 +597,8 @@ mod tests {
             self.0.happen(event)
         }
 
-        fn fingerprint(&self) -> u64 {
-            self.0.fingerprint()
+        fn fingerprint(&self, choices: &mut Vec<u32>) -> u64 {
+            self.0.fingerprint(choices)
         }
     }
 
@@ -608,7 +608,7 @@ mod tests {
         for version in 0..=2 {
             let scope =
                 Scope { version, producers: 2, transactions: 2, repeats: 1, ..Scope::default() };
-            let limits = Limits { states_max: usize::MAX, time_max: Duration::MAX, jobs: 1 };
+            let limits = Limits { states_max: usize::MAX, time_max: Duration::MAX };
             let outcome = search(LateEnd(Cluster::new(scope)), limits);
             let is_found =
                 outcome.violation.is_some_and(|it| it.why.starts_with("EndDecidesOwnTransaction"));

@@ -122,7 +122,7 @@ fn fails_anyway(plan: &Plan) -> bool {
 pub fn explore(program: &Program, scope: &str, minutes_max: u64) -> Result<Trial, String> {
     let begun = Instant::now();
     let search = |mut command: Command, limit: &str| -> Result<(bool, String), String> {
-        let arguments = format!("explore --jobs 1 --minutes {minutes_max} {scope} {limit}");
+        let arguments = format!("explore --minutes {minutes_max} {scope} {limit}");
         let output = command.args(arguments.split_whitespace()).output();
         let output = output.map_err(|error| format!("no process: {error}"))?;
         let printed =

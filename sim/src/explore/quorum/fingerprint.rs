@@ -2,21 +2,24 @@
 
 use std::collections::BTreeSet;
 
+use ottla::quorum::raft::Role;
 use ottla::quorum::raft::fetch::FetchState;
 use ottla::quorum::raft::messages::{FetchCheck, Request, ResponseBody};
-use ottla::quorum::raft::{Raft, Role};
 use ottla::types::NodeId;
 
-use super::{Entry, Message, Node, Value, key_of, node_of};
+use super::node::{Body, Entry, Node, Value, key_of, node_of};
 use crate::explore::search::Fingerprint;
 
-pub fn add_node(
-    hash: &mut Fingerprint,
-    node: &Node,
-    by_name: &[u8],
-    names: &[u8],
-    may_add_voter: bool,
-) {
+/// The ways to give the nodes other names. The first one changes none.
+pub const NAMINGS: [[u8; 3]; 6] =
+    [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+
+/// Times are left out, because each timer may fire at any moment.
+pub fn of_node(node: &Node, names: &[u8], may_add_voter: bool) -> u64 {
+    let hash = &mut Fingerprint::default();
+    hash.add(names[usize::from(node.id)].into());
+    let mut by_name = [0, 1, 2];
+    by_name.sort_unstable_by_key(|&node| names[usize::from(node)]);
     let raft = &node.raft;
     for state in [&node.state, &raft.state()] {
         hash.add(state.epoch.0 as u64);
@@ -25,6 +28,9 @@ pub fn add_node(
     }
     node.log.iter().for_each(|entry| add_entry(hash, entry, names));
     hash.add(node.durable_len as u64);
+    let log = raft.log();
+    hash.add(Fingerprint::of(&(log.end, log.durable_end, log.last_epoch)));
+    hash.add(raft.voters().keys().map(|key| 1 << name_of(Some(key.id), names)).sum());
     hash.add(raft.high_watermark().0 as u64);
     match raft.role() {
         Role::Unattached { .. } => hash.add(1),
@@ -40,7 +46,7 @@ pub fn add_node(
         Role::Leader { progress, .. } => {
             hash.add(4);
             hash.add(progress.epoch_start().0 as u64);
-            for &voter in by_name {
+            for voter in by_name {
                 let known = progress.find(key_of(voter));
                 hash.add(known.map_or(-2, |replica| replica.end.0) as u64);
                 // Only a replica that has caught up may become a voter.
@@ -61,6 +67,7 @@ pub fn add_node(
             });
         }
     }
+    hash.finish()
 }
 
 fn name_of(id: Option<NodeId>, names: &[u8]) -> u64 {
@@ -79,12 +86,20 @@ pub fn add_entry(hash: &mut Fingerprint, entry: &Entry, names: &[u8]) {
     hash.add(entry.epoch.0 as u64 * 10_000 + value);
 }
 
-/// `raft` is the core that sent the request.
-pub fn add_message(hash: &mut Fingerprint, message: &Message, raft: &Raft, names: &[u8]) {
-    let Message { from, to, request, response, is_orphan, is_parked } = message;
-    hash.add(u64::from(*is_orphan) * 2 + u64::from(*is_parked));
-    hash.add(names[usize::from(*from)].into());
-    hash.add(names[usize::from(*to)].into());
+pub fn of_message(from: u8, to: u8, body: &Body, names: &[u8]) -> u64 {
+    let hash = &mut Fingerprint::default();
+    hash.add(names[usize::from(to)].into());
+    let request = match body {
+        Body::Request(request) | Body::Response(request, ..) => request,
+        Body::Parked(fetch) => {
+            let request = Body::Request(Request::Fetch(*fetch));
+            return !of_message(node_of(fetch.replica.id), to, &request, names);
+        }
+        Body::Epoch(epoch, leader) => {
+            return Fingerprint::of(&(hash.finish(), epoch, name_of(*leader, names)));
+        }
+    };
+    hash.add(names[usize::from(from)].into());
     match request {
         Request::Vote(vote) => {
             hash.add(1 + u64::from(vote.pre_vote));
@@ -95,14 +110,14 @@ pub fn add_message(hash: &mut Fingerprint, message: &Message, raft: &Raft, names
         Request::BeginEpoch(begin) => hash.add(100 + begin.epoch.0 as u64),
         Request::EndEpoch(end) => hash.add(200 + end.epoch.0 as u64),
         Request::Fetch(fetch) => {
-            hash.add(300 + u64::from(raft.awaits_fetch(fetch.id)));
+            hash.add(300);
             let (epoch, last_epoch) = (fetch.epoch.0.into(), fetch.last_epoch.0.into());
-            for number in [epoch, fetch.offset.0, last_epoch, fetch.high_watermark.0] {
+            for number in [epoch, fetch.offset.0, last_epoch] {
                 hash.add(number as u64);
             }
         }
     }
-    let Some((response, records)) = response else { return };
+    let Body::Response(_, response, records) = body else { return hash.finish() };
     hash.add(400 + response.epoch.0 as u64);
     hash.add(name_of(response.leader, names));
     records.iter().for_each(|entry| add_entry(hash, entry, names));
@@ -119,4 +134,5 @@ pub fn add_message(hash: &mut Fingerprint, message: &Message, raft: &Raft, names
         Ok(ResponseBody::BeginEpoch | ResponseBody::EndEpoch) => hash.add(2),
         Err(_) => hash.add(3),
     }
+    hash.finish()
 }
