@@ -18,6 +18,9 @@ use self::search::{Limits, Outcome, World, search};
 use self::transactions::Cluster;
 use crate::run::Kind;
 
+/// Sets of brokers are the bits of a byte. Few searches with larger numbers would end anyway.
+const SCOPE_NUMBER_MAX: u8 = 7;
+
 /// How much may happen in a world. Each number is a bound for a whole path.
 macro_rules! scope {
     (pub struct $name:ident { $($(#[$doc:meta])* pub $field:ident: u8,)+ }) => {
@@ -42,6 +45,9 @@ macro_rules! scope {
                     let (field, number) =
                         part.split_once('=').ok_or(format!("FIELD=NUMBER, not `{part}`"))?;
                     let number = number.parse().map_err(|error| format!("`{part}`: {error}"))?;
+                    if number > super::SCOPE_NUMBER_MAX {
+                        return Err(format!("`{part}`: use at most {}", super::SCOPE_NUMBER_MAX));
+                    }
                     match field {
                         $(stringify!($field) => scope.$field = number,)+
                         _ => return Err(format!("this world has no {field}")),

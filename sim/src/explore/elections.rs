@@ -193,9 +193,7 @@ impl World for Elections {
 
     fn events(&self) -> Vec<Event> {
         match self.state {
-            None => {
-                (1..=self.scope.replicas.min(7)).flat_map(State::all).map(Event::Begin).collect()
-            }
+            None => (1..=self.scope.replicas).flat_map(State::all).map(Event::Begin).collect(),
             Some(state) => state.changes().into_iter().map(Event::Change).collect(),
         }
     }

@@ -39,9 +39,9 @@ scope! {
         pub terms: u8,
         /// With 1, a fetch may still arrive after later ones, also after those of the broker's next process.
         pub overtaking: u8,
-        /// With 1, records count before they are synced. Then `crashes` must be less than `isr_min`, or some are lost.
+        /// With 1, records count before they are synced. Then `isr_min` crashes or more may lose some.
         pub relaxed: u8,
-        /// `min.insync.replicas`
+        /// `min.insync.replicas`; 1 unless it is given.
         pub isr_min: u8,
     }
 }
@@ -159,7 +159,7 @@ impl Partition {
     pub fn new(scope: Scope) -> Partition {
         let count = if scope.brokers == 0 { 3 } else { scope.brokers };
         let config = TopicConfig {
-            min_insync_replicas: scope.isr_min.into(),
+            min_insync_replicas: scope.isr_min.max(1).into(),
             flush_messages: if scope.relaxed > 0 { i64::MAX } else { 1 },
             ..TopicConfig::default()
         };
