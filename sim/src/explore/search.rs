@@ -380,7 +380,9 @@ mod tests {
             assert_eq!(with.1.symmetric_difference(&without.1).count(), 0);
         }
         compare(&Quorum::new("epochs=1,timeouts=1".parse().unwrap()));
-        compare(&Partition::new("brokers=2,writes=1,fencings=1,lags=1,isr_min=1".parse().unwrap()));
+        // In smaller scopes, a search that drops the state with more choices still reaches everything.
+        let scope = "brokers=2,writes=1,crashes=1,fencings=1,overtaking=1";
+        compare(&Partition::new(scope.parse().unwrap()));
     }
 
     #[test]
