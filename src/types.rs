@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub mod partition_map;
+pub(crate) mod retry_warning;
 
 /// A position in a partition's log. Offsets start at 0.
 #[derive(
