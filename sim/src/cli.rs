@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 
 use crate::check::Invariant;
 use crate::commands::{
-    batch, canary, corpus, determinism, judge, process, replay, run, shrink, stories,
+    batch, canary, corpus, determinism, drill, judge, process, replay, run, shrink, stories,
 };
 use crate::plan::fault::Class;
 use crate::{explore, fields, mutants};
@@ -30,6 +30,8 @@ enum Verb {
     Corpus(corpus::Arguments),
     /// Run the failure stories: fixed sequences of faults, aimed at leaders and controllers
     Stories(stories::Arguments),
+    /// Run one drill, or list all of them
+    Drill(drill::Arguments),
     /// Run each seed in two processes and compare everything that happened
     Determinism(batch::Arguments),
     /// Run seeds whose disk lies: each must fail, or the alarm is broken
@@ -59,6 +61,7 @@ pub fn main() -> i32 {
         Verb::Shrink(arguments) => shrink::shrink(&arguments),
         Verb::Corpus(arguments) => corpus::replay(&arguments),
         Verb::Stories(arguments) => stories::run(&arguments),
+        Verb::Drill(arguments) => drill::run(&arguments),
         Verb::Determinism(arguments) => determinism::compare(&arguments),
         Verb::Canary(arguments) => canary::run(&arguments),
         Verb::Mutants(arguments) => mutants::command::run(&arguments, batch::draw_seed()),

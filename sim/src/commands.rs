@@ -10,6 +10,7 @@ pub mod batch;
 pub mod canary;
 pub mod corpus;
 pub mod determinism;
+pub mod drill;
 pub mod judge;
 pub mod process;
 #[cfg(feature = "record")]

@@ -6,7 +6,7 @@
 use std::fmt::Debug;
 use std::ops::Range;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use ottla::protocol::wire::{Records, Request, Text};
 use ottla::types::TopicId;
 
 use self::refusals::Target;
+use self::tally::Tally;
 use crate::check::state::StateChecker;
 use crate::check::state::replication::{id_of, node_of};
 use crate::check::{Invariant, Violation};
@@ -38,6 +39,7 @@ use crate::net::link::{Link, LinkFault};
 use crate::operator::{Operator, Restart};
 use crate::plan::Plan;
 use crate::plan::drills::Drill;
+use crate::plan::drills::table::drill_table;
 use crate::plan::fault::ReplicatedLog;
 use crate::prng::{Prng, Subsystem};
 use crate::workload::BROKER_PORT;
@@ -77,6 +79,7 @@ mod refusals;
 mod replicas;
 mod requests;
 mod segments;
+pub mod tally;
 mod transactions;
 
 /// For a step whose speed is not what a drill is about.
@@ -106,6 +109,7 @@ pub struct Cluster {
     pub plan: Arc<Plan>,
     pub checker: Arc<StateChecker>,
     pub operator: Arc<Operator>,
+    pub tally: Arc<Mutex<Tally>>,
 }
 
 struct Drills {
@@ -117,10 +121,11 @@ struct Drills {
     prng: Prng,
     /// Of the current drill.
     topic: Text,
+    skip_reason: Option<String>,
 }
 
 /// The program of a client. It raises what it finds.
-pub async fn run(env: SimEnv, Cluster { world, plan, checker, operator }: Cluster) {
+pub async fn run(env: SimEnv, Cluster { world, plan, checker, operator, tally }: Cluster) {
     let mut prng = Prng::stream(plan.seed, Subsystem::Workload, u64::MAX, 1);
     operator.forget_repairs();
     // A connection keeps the window that it was made with.
@@ -129,11 +134,21 @@ pub async fn run(env: SimEnv, Cluster { world, plan, checker, operator }: Cluste
         world.network.reset_connections(node, 1.0, &mut prng);
     }
     let topic = Text::default();
-    let mut drills = Drills { env, world, plan: plan.clone(), checker, operator, prng, topic };
+    let mut drills = Drills {
+        env,
+        world,
+        plan: plan.clone(),
+        checker,
+        operator,
+        prng,
+        topic,
+        skip_reason: None,
+    };
     for &drill in plan.drills.iter().filter(|drill| drill.fits(&plan)) {
         if let Err(evidence) = drills.carry_out(drill).await {
             Violation::new(Invariant::DrillsSucceed, format!("{drill:?}: {evidence}")).raise();
         }
+        tally.lock().expect("no panic holds it").record(drill, drills.skip_reason.take());
     }
 }
 
@@ -157,7 +172,19 @@ fn batch(producer: Option<Producer>, timestamp_ms: i64, value_bytes: usize) -> B
     batch.build()
 }
 
+macro_rules! define_begin {
+    ($($name:ident [$($requirement:ident),*] $method:ident,)*) => {
+        fn begin(&mut self, drill: Drill) -> Boxed<'_, ()> {
+            match drill {
+                $(Drill::$name => Box::pin(self.$method()),)*
+            }
+        }
+    };
+}
+
 impl Drills {
+    drill_table!(define_begin);
+
     async fn carry_out(&mut self, drill: Drill) -> Outcome {
         within!(self, PATIENCE_MS, self.is_healthy());
         // Each log makes the starts of later drills slower.
@@ -173,104 +200,10 @@ impl Drills {
         self.begin(drill).await
     }
 
-    #[expect(clippy::too_many_lines, reason = "one line for each drill")]
-    fn begin(&mut self, drill: Drill) -> Boxed<'_, ()> {
-        match drill {
-            Drill::Options => Box::pin(self.options()),
-            Drill::RelaxedSyncs => Box::pin(self.relaxed_syncs()),
-            Drill::StalledSenders => Box::pin(self.stalled_senders()),
-            Drill::FullDisk => Box::pin(self.full_disk()),
-            Drill::Placement => Box::pin(self.placement()),
-            Drill::IdlePartition => Box::pin(self.idle_partition()),
-            Drill::Throttle => Box::pin(self.throttle()),
-            Drill::ControlledShutdown => Box::pin(self.controlled_shutdown()),
-            Drill::DirectoryFailure => Box::pin(self.directory_failure()),
-            Drill::UncleanElection => Box::pin(self.unclean_election()),
-            Drill::ControllerFailover => Box::pin(self.controller_failover()),
-            Drill::PowerCutOfAll => Box::pin(self.power_cut_of_all()),
-            Drill::PowerCutOfLeader => Box::pin(self.power_cut_of_leader()),
-            Drill::Unregistration => Box::pin(self.unregistration()),
-            Drill::WrongPeers => Box::pin(self.wrong_peers()),
-            Drill::StaleClient => Box::pin(self.stale_client()),
-            Drill::AppendTimes => Box::pin(self.append_times()),
-            Drill::RetryAfterRetention => Box::pin(self.retry_after_retention()),
-            Drill::FailingRolls => Box::pin(self.failing_rolls()),
-            Drill::ManyPartitions => Box::pin(self.many_partitions()),
-            Drill::DerivedFilesLost => Box::pin(self.derived_files_lost()),
-            Drill::WrongDirectory => Box::pin(self.wrong_directory()),
-            Drill::FailureAfterMove => Box::pin(self.failure_after_move()),
-            Drill::InternalTopicsDeleted => Box::pin(self.internal_topics_deleted()),
-            Drill::KraftUpgrade => Box::pin(self.kraft_upgrade()),
-            Drill::RareRequests => Box::pin(self.rare_requests()),
-            Drill::CoordinatorMoves => Box::pin(self.coordinator_moves()),
-            Drill::QuickElections => Box::pin(self.quick_elections()),
-            Drill::DivergedReplica => Box::pin(self.diverged_replica()),
-            Drill::VoterRemoval => Box::pin(self.voter_removal()),
-            Drill::CommitLatency => Box::pin(self.commit_latency()),
-            Drill::LaggingFollower => Box::pin(self.lagging_follower()),
-            Drill::MetadataUpgrade => Box::pin(self.metadata_upgrade()),
-            Drill::Restarts => Box::pin(self.restarts()),
-            Drill::LargeLog => Box::pin(self.large_log()),
-            Drill::DamagedLog => Box::pin(self.damaged_log()),
-            Drill::IndexesWithoutSpace => Box::pin(self.indexes_without_space()),
-            Drill::WrongAdmins => Box::pin(self.wrong_admins()),
-            Drill::GroupLimits => Box::pin(self.group_limits()),
-            Drill::CoordinatorMemory => Box::pin(self.coordinator_memory()),
-            Drill::WrongTransactions => Box::pin(self.wrong_transactions()),
-            Drill::ConnectionLimits => Box::pin(self.connection_limits()),
-            Drill::MemoryLimits => Box::pin(self.memory_limits()),
-            Drill::SessionLimits => Box::pin(self.session_limits()),
-            Drill::TopicPolicy => Box::pin(self.topic_policy()),
-            Drill::FailingTruncation => Box::pin(self.failing_truncation()),
-            Drill::FailingDeletion => Box::pin(self.failing_deletion()),
-            Drill::FailingMove => Box::pin(self.failing_move()),
-            Drill::FailingRemovals => Box::pin(self.failing_removals()),
-            Drill::CrashAfterRoll => Box::pin(self.crash_after_roll()),
-            Drill::StalledSync => Box::pin(self.stalled_sync()),
-            Drill::CutAfterRetention => Box::pin(self.cut_after_retention()),
-            Drill::CrashLoop => Box::pin(self.crash_loop()),
-            Drill::Sequences => Box::pin(self.sequences()),
-            Drill::WithoutElr => Box::pin(self.without_elr()),
-            Drill::MixedGroup => Box::pin(self.mixed_group()),
-            Drill::CompactionLimits => Box::pin(self.compaction_limits()),
-            Drill::DamagedSegments => Box::pin(self.damaged_segments()),
-            Drill::StartWithinBatch => Box::pin(self.start_within_batch()),
-            Drill::UncleanCancellation => Box::pin(self.unclean_cancellation()),
-            Drill::MetadataSegments => Box::pin(self.metadata_segments()),
-            Drill::BusyController => Box::pin(self.busy_controller()),
-            Drill::SlowDeletion => Box::pin(self.slow_deletion()),
-            Drill::LostMarker => Box::pin(self.lost_marker()),
-            Drill::TornTopicId => Box::pin(self.torn_topic_id()),
-            Drill::DistantFollower => Box::pin(self.distant_follower()),
-            Drill::FailedSyncs => Box::pin(self.failed_syncs()),
-            Drill::TornTails => Box::pin(self.torn_tails()),
-            Drill::ReturningReplica => Box::pin(self.returning_replica()),
-            Drill::UnreadableLog => Box::pin(self.unreadable_log()),
-            Drill::FailureDuringRemoval => Box::pin(self.failure_during_removal()),
-            Drill::DiskReplacedWithoutLeader => Box::pin(self.disk_replaced_without_leader()),
-            Drill::LeaderChangeInTruncation => Box::pin(self.leader_change_in_truncation()),
-            Drill::FailingMetadataRoll => Box::pin(self.failing_metadata_roll()),
-            Drill::AbsentFollower => Box::pin(self.absent_follower()),
-            Drill::ClosedConnection => Box::pin(self.closed_connection()),
-            Drill::FailingMarkers => Box::pin(self.failing_markers()),
-            Drill::AbandonedMove => Box::pin(self.abandoned_move()),
-            Drill::MoveOntoOldLog => Box::pin(self.move_onto_old_log()),
-            Drill::FailingCreation => Box::pin(self.failing_creation()),
-            Drill::RetriesAfterRestart => Box::pin(self.retries_after_restart()),
-            Drill::CutOffCoordinator => Box::pin(self.cut_off_coordinator()),
-            Drill::CutOffTransactionCoordinator => Box::pin(self.cut_off_transaction_coordinator()),
-            Drill::LogLostAfterMove => Box::pin(self.log_lost_after_move()),
-            Drill::InterruptedDeletion => Box::pin(self.interrupted_deletion()),
-            Drill::FailedIndexSync => Box::pin(self.failed_index_sync()),
-            Drill::InterruptedCleaning => Box::pin(self.interrupted_cleaning()),
-            Drill::FailingDiscard => Box::pin(self.failing_discard()),
-            Drill::LateSyncGroup => Box::pin(self.late_sync_group()),
-            Drill::InterruptedFullTruncation => Box::pin(self.interrupted_full_truncation()),
-            Drill::IndexAfterTruncation => Box::pin(self.index_after_truncation()),
-            Drill::FailedTruncationSync => Box::pin(self.failed_truncation_sync()),
-            Drill::DamagedLeader => Box::pin(self.damaged_leader()),
-            Drill::RestoredBroker => Box::pin(self.restored_broker()),
-        }
+    /// Ends a drill that the state of the cluster does not allow. The report counts it as skipped.
+    fn skip(&mut self, reason: &str) -> Outcome {
+        self.skip_reason = Some(reason.to_string());
+        Ok(())
     }
 
     fn now_ms(&self) -> u64 {

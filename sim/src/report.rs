@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::drills::tally::Tally;
 use crate::history;
 use crate::plan::Plan;
 use crate::plan::clients::TopicPlan;
@@ -233,6 +234,9 @@ fn summary(source: &Source) -> Vec<String> {
             false => format!("Faults for {lasts} s: {struck}. Then everything healed."),
         },
     ]
+    .into_iter()
+    .chain(Tally::summary([&report.drills]))
+    .collect()
 }
 
 fn topic(topic: &TopicPlan) -> String {

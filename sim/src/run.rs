@@ -27,6 +27,7 @@ use crate::coverage;
 use crate::deadline::Deadline;
 use crate::disk::{NodeDisk, files_below};
 use crate::drills;
+use crate::drills::tally::Tally;
 use crate::env::SimEnv;
 use crate::fields::{Fields, Seen};
 use crate::harness::SimHarness;
@@ -117,6 +118,8 @@ pub struct Report {
     pub faults: BTreeMap<Class, u64>,
     /// What else came about, and how often. What could have and did not is there with 0.
     pub coverage: BTreeMap<String, u64>,
+    #[serde(default)]
+    pub drills: Tally,
     /// When the plan asks for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fields: Option<Seen>,
@@ -130,6 +133,7 @@ struct RunState {
     workload: Arc<Mutex<Option<Arc<Workload>>>>,
     nemesis: Arc<Mutex<Option<Nemesis>>>,
     checker: Arc<Mutex<Option<Arc<StateChecker>>>>,
+    drills: Arc<Mutex<Tally>>,
     panic: Arc<Mutex<String>>,
 }
 
@@ -166,7 +170,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
     // The records that the disk loses must still be expected at the end.
     let plan = if plan.canary { plan.without_deletion() } else { plan };
     let plan = Arc::new(plan);
-    let scenario = scenario(plan, remains.clone(), kept_max);
+    let scenario = scenario(plan.clone(), remains.clone(), kept_max);
     let ended = catch_unwind(AssertUnwindSafe(|| runtime.block_on(scenario)));
     // Tasks that are left may panic when they are dropped. The process ends soon.
     std::mem::forget(runtime);
@@ -192,6 +196,10 @@ fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
     let checker = remains.checker.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let mut coverage = coverage::count(&history);
     coverage.extend(checker.iter().flat_map(|checker| checker.reached()));
+    let mut drills = remains.drills.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone();
+    if failure.as_ref().is_none_or(Failure::is_vacuous) {
+        drills.skip_remaining(&plan);
+    }
     let report = Report {
         seed,
         hash: world.trace.hash(),
@@ -202,6 +210,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
         refused: summary.refused,
         faults,
         coverage,
+        drills,
         fields: world.network.fields().map(Fields::seen),
         failure,
     };
@@ -278,7 +287,8 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         idle::wait_for_background_work(&world, &checker, &plan).await.map_err(violation_failure)?;
         checker.finish(&world, plan.nodes.len());
         check_not_vacuous(&plan, &checker, &summary, &nemesis)?;
-        run_drills(drills::Cluster { world, plan, checker, operator }).await?;
+        run_drills(drills::Cluster { world, plan, checker, operator, tally: remains.drills })
+            .await?;
     }
     Ok(summary)
 }

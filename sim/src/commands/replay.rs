@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::{artifacts, process};
+use super::{artifacts, process, summary};
 use crate::plan::Plan;
 use crate::run::{self, RunOutcome};
 use crate::{report, trace};
@@ -93,6 +93,7 @@ pub fn replay(arguments: &Arguments) -> i32 {
         eprintln!("{} is not written: {error}", path.display());
     }
     let Some(failure) = &report.failure else {
+        summary::print_drills(std::slice::from_ref(&report));
         println!("{}", artifacts::headline(&report));
         return 0;
     };

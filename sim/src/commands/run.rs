@@ -13,6 +13,7 @@ pub fn run(arguments: &Arguments) -> i32 {
         process::run(&plan, Some(&artifacts::dir_of(&plan)), process::limit_of(&plan))
     });
     println!("reached: {}", summary::milestones(&batch.reports));
+    summary::print_drills(&batch.reports);
     println!("{}", batch.line());
     let never_reached = summary::never_reached(&batch.reports);
     if !never_reached.is_empty() {

@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::artifacts::{self, BuildInfo};
 use super::batch::{Arguments, Batch};
 use crate::check::Invariant;
+use crate::drills::tally::Tally;
 use crate::plan::fault::Class;
 use crate::run::{Kind, Report};
 use crate::triggers::Milestone;
@@ -26,6 +27,7 @@ pub struct Summary<'a> {
     simulated_ms: u64,
     exit_code: i32,
     never_reached: Vec<String>,
+    drills_skipped: usize,
     surroundings: BuildInfo,
     runs: Vec<Run<'a>>,
 }
@@ -42,6 +44,7 @@ struct Run<'a> {
     refused: u64,
     faults: &'a BTreeMap<Class, u64>,
     coverage: &'a BTreeMap<String, u64>,
+    drills: &'a Tally,
     kind: Option<Kind>,
     invariant: Option<Invariant>,
     evidence: Option<&'a str>,
@@ -60,6 +63,7 @@ impl<'a> Summary<'a> {
             simulated_ms: batch.simulated_ms(),
             exit_code,
             never_reached: never_reached(&batch.reports),
+            drills_skipped: batch.reports.iter().map(|report| report.drills.skipped.len()).sum(),
             surroundings: BuildInfo::collect(),
             runs: batch.reports.iter().map(|report| run(report, arguments)).collect(),
         }
@@ -89,6 +93,7 @@ fn run<'a>(report: &'a Report, arguments: &Arguments) -> Run<'a> {
         refused,
         faults: &report.faults,
         coverage: &report.coverage,
+        drills: &report.drills,
         kind: failure.map(|failure| failure.kind),
         invariant: failure.and_then(|failure| failure.invariant),
         evidence: failure.map(|failure| &failure.evidence[..]),
@@ -114,6 +119,13 @@ pub fn never_reached(reports: &[Report]) -> Vec<String> {
         }
     }
     reached.into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+}
+
+/// Prints how many drills passed, and which were skipped.
+pub fn print_drills(reports: &[Report]) {
+    if let Some(text) = Tally::summary(reports.iter().map(|report| &report.drills)) {
+        println!("{text}");
+    }
 }
 
 /// For each milestone, the share of runs that reached it, of those that could.

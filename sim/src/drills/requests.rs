@@ -215,7 +215,7 @@ impl Drills {
             response.is_ok_and(|it| it.groups.iter().all(|group| group.error_code == 0))
         };
         if !self.can_be_replaced(coordinator, "__consumer_offsets") {
-            return Ok(());
+            return self.skip("no other broker can replace the coordinator");
         }
         within!(self, PATIENCE_MS, is_served(self).await);
         self.break_links(coordinator, &LinkFault::Cut { port: None }, true);
@@ -237,7 +237,7 @@ impl Drills {
         let (coordinator, transactional_id) =
             (self.transaction_coordinator(node).await?, self.topic.clone());
         if !self.can_be_replaced(coordinator, "__transaction_state") {
-            return Ok(());
+            return self.skip("no other broker can replace the coordinator");
         }
         // An empty transaction can be aborted. The second request is a retry.
         let end = EndTxnRequest { transactional_id, producer_id, producer_epoch, committed: false };

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::plan::Plan;
 use crate::prng::Prng;
 
+pub mod table;
+
 /// After the faults of an ordinary run.
 pub const DRILLS_PER_RUN: usize = 2;
 /// In a run of drills alone. A single node has all that fit: each takes a fraction of the time there.
@@ -12,317 +14,118 @@ const DRILLS_OF_CLUSTER: usize = 12;
 /// How long the clients work before these.
 const WARM_UP_MS: u64 = 1000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Drill {
-    StalledSync,
-    FailedSyncs,
-    TornTails,
-    Sequences,
-    CutAfterRetention,
-    DamagedLog,
-    RelaxedSyncs,
-    CrashLoop,
-    Options,
-    StalledSenders,
-    FullDisk,
-    Placement,
-    IdlePartition,
-    Throttle,
-    ControlledShutdown,
-    DirectoryFailure,
-    UncleanElection,
-    ControllerFailover,
-    PowerCutOfAll,
-    PowerCutOfLeader,
-    Unregistration,
-    WrongPeers,
-    StaleClient,
-    AppendTimes,
-    RetryAfterRetention,
-    FailingRolls,
-    ManyPartitions,
-    DerivedFilesLost,
-    WrongDirectory,
-    RareRequests,
-    CoordinatorMoves,
-    QuickElections,
-    DivergedReplica,
-    VoterRemoval,
-    CommitLatency,
-    LaggingFollower,
-    MetadataUpgrade,
-    Restarts,
-    LargeLog,
-    IndexesWithoutSpace,
-    FailureAfterMove,
-    InternalTopicsDeleted,
-    WrongAdmins,
-    GroupLimits,
-    CoordinatorMemory,
-    WrongTransactions,
-    ConnectionLimits,
-    MemoryLimits,
-    SessionLimits,
-    TopicPolicy,
-    FailingTruncation,
-    FailingDeletion,
-    FailingMove,
-    FailingRemovals,
-    CrashAfterRoll,
-    WithoutElr,
-    MetadataSegments,
-    BusyController,
-    SlowDeletion,
-    LostMarker,
-    TornTopicId,
-    DistantFollower,
-    MixedGroup,
-    CompactionLimits,
-    DamagedSegments,
-    StartWithinBatch,
-    UncleanCancellation,
-    ReturningReplica,
-    UnreadableLog,
-    FailureDuringRemoval,
-    DiskReplacedWithoutLeader,
-    LeaderChangeInTruncation,
-    InterruptedFullTruncation,
-    IndexAfterTruncation,
-    FailedTruncationSync,
-    FailingMetadataRoll,
-    AbsentFollower,
-    ClosedConnection,
-    FailingMarkers,
-    AbandonedMove,
-    MoveOntoOldLog,
-    FailingCreation,
-    RetriesAfterRestart,
-    CutOffCoordinator,
-    CutOffTransactionCoordinator,
-    LogLostAfterMove,
-    LateSyncGroup,
-    FailingDiscard,
-    FailedIndexSync,
-    InterruptedDeletion,
-    InterruptedCleaning,
-    /// After the others, which count on all voters.
-    KraftUpgrade,
-    /// It ends a run: the checkers do not watch its leader afterwards.
-    DamagedLeader,
-    /// It ends a run: the cluster does not recover.
-    RestoredBroker,
+/// Seeds that `Plan::draw_for_drill` tries. The rarest requirements are met by one plan in a few dozen.
+const SEEDS_TRIED_MAX: u64 = 2000;
+/// The sizes of cluster that it tries, the cheapest first.
+const SIZES_TRIED: [usize; 3] = [1, 3, 5];
+
+macro_rules! define_drills {
+    ($($name:ident [$($requirement:ident),*] $method:ident,)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        pub enum Drill {
+            $($name,)*
+        }
+
+        impl Drill {
+            /// In the order of a run.
+            pub const ALL: &[Drill] = &[$(Drill::$name,)*];
+
+            pub fn requirements(self) -> &'static [Requirement] {
+                match self {
+                    $(Drill::$name => &[$(Requirement::$requirement),*],)*
+                }
+            }
+        }
+    };
 }
 
+table::drill_table!(define_drills);
+
 impl Drill {
-    /// In the order of a run. Those come first that look for lost records.
-    const ALL: [Drill; 94] = [
-        Drill::StalledSync,
-        Drill::FailedSyncs,
-        Drill::TornTails,
-        Drill::Sequences,
-        Drill::CutAfterRetention,
-        Drill::DamagedLog,
-        Drill::RelaxedSyncs,
-        Drill::CrashLoop,
-        Drill::Options,
-        Drill::StalledSenders,
-        Drill::FullDisk,
-        Drill::Placement,
-        Drill::IdlePartition,
-        Drill::Throttle,
-        Drill::ControlledShutdown,
-        Drill::DirectoryFailure,
-        Drill::UncleanElection,
-        Drill::ControllerFailover,
-        Drill::PowerCutOfAll,
-        Drill::PowerCutOfLeader,
-        Drill::Unregistration,
-        Drill::WrongPeers,
-        Drill::StaleClient,
-        Drill::AppendTimes,
-        Drill::RetryAfterRetention,
-        Drill::FailingRolls,
-        Drill::ManyPartitions,
-        Drill::DerivedFilesLost,
-        Drill::WrongDirectory,
-        Drill::RareRequests,
-        Drill::CoordinatorMoves,
-        Drill::QuickElections,
-        Drill::DivergedReplica,
-        Drill::VoterRemoval,
-        Drill::CommitLatency,
-        Drill::LaggingFollower,
-        Drill::MetadataUpgrade,
-        Drill::Restarts,
-        Drill::LargeLog,
-        Drill::IndexesWithoutSpace,
-        Drill::FailureAfterMove,
-        Drill::InternalTopicsDeleted,
-        Drill::WrongAdmins,
-        Drill::GroupLimits,
-        Drill::CoordinatorMemory,
-        Drill::WrongTransactions,
-        Drill::ConnectionLimits,
-        Drill::MemoryLimits,
-        Drill::SessionLimits,
-        Drill::TopicPolicy,
-        Drill::FailingTruncation,
-        Drill::FailingDeletion,
-        Drill::FailingMove,
-        Drill::FailingRemovals,
-        Drill::CrashAfterRoll,
-        Drill::WithoutElr,
-        Drill::MetadataSegments,
-        Drill::BusyController,
-        Drill::SlowDeletion,
-        Drill::LostMarker,
-        Drill::TornTopicId,
-        Drill::DistantFollower,
-        Drill::MixedGroup,
-        Drill::CompactionLimits,
-        Drill::DamagedSegments,
-        Drill::StartWithinBatch,
-        Drill::UncleanCancellation,
-        Drill::ReturningReplica,
-        Drill::UnreadableLog,
-        Drill::FailureDuringRemoval,
-        Drill::DiskReplacedWithoutLeader,
-        Drill::LeaderChangeInTruncation,
-        Drill::InterruptedFullTruncation,
-        Drill::IndexAfterTruncation,
-        Drill::FailedTruncationSync,
-        Drill::FailingMetadataRoll,
-        Drill::AbsentFollower,
-        Drill::ClosedConnection,
-        Drill::FailingMarkers,
-        Drill::AbandonedMove,
-        Drill::MoveOntoOldLog,
-        Drill::FailingCreation,
-        Drill::RetriesAfterRestart,
-        Drill::CutOffCoordinator,
-        Drill::CutOffTransactionCoordinator,
-        Drill::LogLostAfterMove,
-        Drill::LateSyncGroup,
-        Drill::FailingDiscard,
-        Drill::FailedIndexSync,
-        Drill::InterruptedDeletion,
-        Drill::InterruptedCleaning,
-        Drill::KraftUpgrade,
-        Drill::DamagedLeader,
-        Drill::RestoredBroker,
-    ];
+    /// As plans and the command line spell it.
+    pub fn name(self) -> String {
+        let name = serde_json::to_value(self).expect("a drill is plain data");
+        name.as_str().expect("a drill has no fields").to_string()
+    }
 
-    /// These restart the only node with other options, or change its disk.
-    const OF_ONE_NODE: &[Drill] = &[
-        Drill::StalledSenders,
-        Drill::WrongDirectory,
-        Drill::FailingRolls,
-        Drill::Restarts,
-        Drill::LargeLog,
-        Drill::DamagedLog,
-        Drill::StalledSync,
-        Drill::CutAfterRetention,
-        Drill::CrashLoop,
-        Drill::GroupLimits,
-        Drill::CoordinatorMemory,
-        Drill::WrongTransactions,
-        Drill::ConnectionLimits,
-        Drill::MemoryLimits,
-        Drill::SessionLimits,
-        Drill::TopicPolicy,
-        Drill::FailedSyncs,
-        Drill::TornTails,
-        Drill::MetadataSegments,
-        Drill::BusyController,
-        Drill::SlowDeletion,
-        Drill::LostMarker,
-        Drill::MixedGroup,
-        Drill::CompactionLimits,
-        Drill::DamagedSegments,
-        Drill::FailingDeletion,
-        Drill::FailingRemovals,
-        Drill::CrashAfterRoll,
-        Drill::ManyPartitions,
-        Drill::FailingMarkers,
-        Drill::FailedIndexSync,
-        Drill::InterruptedCleaning,
-        Drill::FailingDiscard,
-        Drill::LateSyncGroup,
-    ];
+    /// The first of its requirements that the plan does not meet.
+    pub fn unmet_requirement(self, plan: &Plan) -> Option<Requirement> {
+        self.requirements().iter().copied().find(|requirement| !requirement.is_met(plan))
+    }
 
-    /// Whether the plan has the nodes for it.
     pub fn fits(self, plan: &Plan) -> bool {
-        let has_spares = plan.spare_brokers().len() >= 2;
-        let is_relaxed = plan.topics.iter().any(|it| it.configs.contains_key("flush.messages"));
+        self.unmet_requirement(plan).is_none()
+    }
+}
+
+/// What a drill requires of a plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Requirement {
+    /// For a drill that restarts the only node with other options, or changes its disk.
+    OneNode,
+    TwoBrokers,
+    ThreeBrokers,
+    TwoSpares,
+    TwoPureBrokers,
+    ThreeControllers,
+    StaticVoters,
+    DynamicVoters,
+    OneDir,
+    TwoDirs,
+    Groups,
+    Transactions,
+    /// For a drill that fails a sync or the power: the records of relaxed topics must be kept.
+    SyncedTopics,
+    LastingProducers,
+    /// A shorter session may end while the quorum elects its leader.
+    DefaultSession,
+}
+
+impl Requirement {
+    fn is_met(self, plan: &Plan) -> bool {
         match self {
-            Drill::Options | Drill::RelaxedSyncs | Drill::AppendTimes | Drill::RareRequests => true,
-            Drill::MetadataUpgrade | Drill::WrongAdmins | Drill::Sequences => true,
-            // The records of relaxed topics must be kept, also if a sync or the power fails.
-            Drill::CutAfterRetention
-            | Drill::CrashLoop
-            | Drill::FailedSyncs
-            | Drill::FailingTruncation
-            | Drill::FailingDeletion
-            | Drill::FailingMove
-            | Drill::FailureDuringRemoval
-            | Drill::DiskReplacedWithoutLeader
-            | Drill::InterruptedDeletion
-            | Drill::FailedIndexSync
-            | Drill::FailingDiscard
-            | Drill::InterruptedCleaning
-            | Drill::PowerCutOfLeader
-                if is_relaxed =>
-            {
-                false
+            Requirement::OneNode => plan.nodes.len() == 1,
+            Requirement::TwoBrokers => plan.brokers().count() >= 2,
+            Requirement::ThreeBrokers => plan.brokers().count() >= 3,
+            Requirement::TwoSpares => plan.spare_brokers().len() >= 2,
+            Requirement::TwoPureBrokers => plan.pure_brokers().len() >= 2,
+            Requirement::ThreeControllers => plan.controllers().count() >= 3,
+            Requirement::StaticVoters => plan.nodes.len() > 1 && !plan.has_dynamic_voters(),
+            Requirement::DynamicVoters => plan.has_dynamic_voters(),
+            Requirement::OneDir => !plan.has_second_dir(),
+            Requirement::TwoDirs => plan.has_second_dir(),
+            Requirement::Groups => !plan.members.is_empty(),
+            Requirement::Transactions => !plan.transactors.is_empty(),
+            Requirement::SyncedTopics => {
+                !plan.topics.iter().any(|topic| topic.configs.contains_key("flush.messages"))
             }
-            Drill::TornTopicId => plan.nodes.len() == 1 && plan.has_second_dir(),
-            Drill::FailingMove => plan.has_second_dir(),
-            Drill::CoordinatorMoves => plan.has_second_dir() && !plan.members.is_empty(),
-            Drill::FailureAfterMove
-            | Drill::UnreadableLog
-            | Drill::MoveOntoOldLog
-            | Drill::FailureDuringRemoval => plan.has_second_dir(),
-            Drill::CutOffCoordinator => has_spares && !plan.members.is_empty(),
-            Drill::CutOffTransactionCoordinator => has_spares && !plan.transactors.is_empty(),
-            Drill::RetriesAfterRestart => !plan.options.contains_key("producer.id.expiration.ms"),
-            Drill::ClosedConnection => plan.brokers().count() >= 2,
-            Drill::InternalTopicsDeleted => {
-                !plan.members.is_empty() && !plan.transactors.is_empty()
+            Requirement::LastingProducers => {
+                !plan.options.contains_key("producer.id.expiration.ms")
             }
-            Drill::KraftUpgrade => plan.nodes.len() > 1 && !plan.has_dynamic_voters(),
-            Drill::VoterRemoval => plan.has_dynamic_voters(),
-            _ if Drill::OF_ONE_NODE.contains(&self) => plan.nodes.len() == 1,
-            Drill::RetryAfterRetention | Drill::DerivedFilesLost => {
-                plan.nodes.len() == 1 && !plan.options.contains_key("producer.id.expiration.ms")
+            Requirement::DefaultSession => {
+                plan.options.get("broker.session.timeout.ms").is_none_or(|ms| ms == "9000")
             }
-            Drill::DamagedLeader | Drill::RestoredBroker | Drill::DiskReplacedWithoutLeader => {
-                plan.pure_brokers().len() >= 2
-            }
-            Drill::FullDisk | Drill::IndexesWithoutSpace => {
-                plan.nodes.len() == 1 && !plan.has_second_dir()
-            }
-            Drill::UncleanCancellation
-            | Drill::LeaderChangeInTruncation
-            | Drill::InterruptedFullTruncation
-            | Drill::FailedTruncationSync
-            | Drill::IndexAfterTruncation => has_spares && plan.brokers().count() >= 3,
-            Drill::DirectoryFailure
-            | Drill::ReturningReplica
-            | Drill::AbandonedMove
-            | Drill::LogLostAfterMove
-            | Drill::FailingCreation => has_spares && plan.has_second_dir(),
-            Drill::ControllerFailover | Drill::QuickElections | Drill::DivergedReplica => {
-                plan.controllers().count() >= 3
-            }
-            // A shorter session may end while the quorum elects its leader.
-            Drill::PowerCutOfAll => {
-                // And the records of relaxed topics must be kept.
-                has_spares
-                    && !is_relaxed
-                    && plan.options.get("broker.session.timeout.ms").is_none_or(|ms| ms == "9000")
-            }
-            _ => has_spares,
+        }
+    }
+
+    pub fn describe(self) -> &'static str {
+        match self {
+            Requirement::OneNode => "a single node",
+            Requirement::TwoBrokers => "two brokers",
+            Requirement::ThreeBrokers => "three brokers",
+            Requirement::TwoSpares => "two brokers that the quorum can do without",
+            Requirement::TwoPureBrokers => "two brokers that are not controllers",
+            Requirement::ThreeControllers => "three controllers",
+            Requirement::StaticVoters => "a cluster with static voters",
+            Requirement::DynamicVoters => "dynamic voters",
+            Requirement::OneDir => "one log directory",
+            Requirement::TwoDirs => "two log directories",
+            Requirement::Groups => "a consumer group",
+            Requirement::Transactions => "a transactional producer",
+            Requirement::SyncedTopics => "no topic with flush.messages",
+            Requirement::LastingProducers => "the default producer.id.expiration.ms",
+            Requirement::DefaultSession => "the default broker.session.timeout.ms",
         }
     }
 }
@@ -345,6 +148,21 @@ impl Plan {
 
     /// Many drills on nodes that have hardly a past. Their starts are cheap, and so is each drill.
     pub(super) fn draw_drills_alone(seed: u64, nodes: usize, prng: &mut Prng) -> Plan {
+        let mut plan = Plan::draw_without_faults(seed, nodes);
+        plan.draw_drills(prng, if nodes == 1 { Drill::ALL.len() } else { DRILLS_OF_CLUSTER });
+        plan
+    }
+
+    /// A plan with only this drill, of the first seed from `first_seed` on that meets its requirements.
+    pub fn draw_for_drill(drill: Drill, first_seed: u64, nodes: Option<usize>) -> Option<Plan> {
+        let sizes = nodes.map_or(SIZES_TRIED.to_vec(), |nodes| vec![nodes]);
+        let seeds = (0..SEEDS_TRIED_MAX).map(|step| first_seed.wrapping_add(step));
+        let plans = |seed| sizes.iter().map(move |nodes| Plan::draw_without_faults(seed, *nodes));
+        let plan = seeds.flat_map(plans).find(|plan| drill.fits(plan))?;
+        Some(Plan { drills: vec![drill], ..plan })
+    }
+
+    fn draw_without_faults(seed: u64, nodes: usize) -> Plan {
         let mut plan = Plan::draw_without_story(seed, WARM_UP_MS, nodes);
         (plan.faults, plan.models, plan.peers, plan.admins) = (vec![], vec![], vec![], vec![]);
         plan.idles = false;
@@ -352,12 +170,11 @@ impl Plan {
         for topic in ["offsets.topic", "transaction.state.log"] {
             plan.options.entry(format!("{topic}.num.partitions")).or_insert("1".to_string());
         }
-        plan.draw_drills(prng, if nodes == 1 { Drill::ALL.len() } else { DRILLS_OF_CLUSTER });
         plan
     }
 
     pub(super) fn draw_drills(&mut self, prng: &mut Prng, count: usize) {
-        self.drills = Drill::ALL.into_iter().filter(|drill| drill.fits(self)).collect();
+        self.drills = Drill::ALL.iter().copied().filter(|drill| drill.fits(self)).collect();
         while self.drills.len() > count {
             self.drills.remove(prng.index(self.drills.len()));
         }
@@ -365,5 +182,28 @@ impl Plan {
             let other = *prng.pick(&[Drill::DamagedLeader, Drill::RestoredBroker]);
             self.drills.retain(|drill| *drill != other);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_drill_can_be_run_by_its_name() {
+        for &drill in Drill::ALL {
+            let plan = Plan::draw_for_drill(drill, 1, None).unwrap_or_else(|| panic!("{drill:?}"));
+            assert!(plan.has_drills_alone() && plan.drills == [drill] && drill.fits(&plan));
+        }
+        assert_eq!(Drill::CutOffCoordinator.name(), "cut_off_coordinator");
+    }
+
+    #[test]
+    fn a_drill_names_the_requirement_that_a_plan_does_not_meet() {
+        let unmet =
+            |drill: Drill, nodes| drill.unmet_requirement(&Plan::draw_without_faults(1, nodes));
+        assert_eq!(unmet(Drill::Restarts, 1), None);
+        assert_eq!(unmet(Drill::Restarts, 3), Some(Requirement::OneNode));
+        assert_eq!(unmet(Drill::Placement, 1), Some(Requirement::TwoSpares));
     }
 }

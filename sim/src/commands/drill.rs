@@ -1,0 +1,90 @@
+//! `cargo sim drill`: runs one drill on a cluster without faults, or lists all drills.
+
+use std::path::PathBuf;
+
+use super::{artifacts, process, run, summary};
+use crate::plan::Plan;
+use crate::plan::drills::Drill;
+
+/// A drill that this many runs in a row have skipped does not fit the broker any more.
+const ATTEMPTS_MAX: u64 = 20;
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// The drill, as `full_disk` or `FullDisk`; without it, all drills are listed
+    #[arg(value_parser = parse_name)]
+    name: Option<Drill>,
+    /// How many seeds, and more while each of them skips the drill
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: u64,
+    /// The first seed; those whose plan does not meet the drill's requirements are left out
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Nodes of the cluster; by default as few as the drill requires
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=7))]
+    nodes: Option<u8>,
+    /// Write the plan of the last run to this file, for `cargo sim replay --plan`
+    #[arg(long)]
+    save_plan: Option<PathBuf>,
+}
+
+fn parse_name(name: &str) -> Result<Drill, String> {
+    let plain = |name: &str| name.replace(['_', '-'], "").to_lowercase();
+    let drill = Drill::ALL.iter().find(|drill| plain(&drill.name()) == plain(name));
+    drill.copied().ok_or_else(|| "no such drill; `cargo sim drill` lists them".to_string())
+}
+
+pub fn run(arguments: &Arguments) -> i32 {
+    let Some(drill) = arguments.name else {
+        Drill::ALL.iter().for_each(|it| println!("{:<32} {}", it.name(), requirements(*it)));
+        return 0;
+    };
+    let (name, nodes) = (drill.name(), arguments.nodes.map(usize::from));
+    let (mut seed, mut reports, mut has_passed) = (arguments.seed, vec![], false);
+    for attempt in 0..arguments.seeds.max(ATTEMPTS_MAX) {
+        if has_passed && attempt >= arguments.seeds {
+            break;
+        }
+        let Some(plan) = Plan::draw_for_drill(drill, seed, nodes) else {
+            return super::complain(&format!("no plan of this size has {}", requirements(drill)));
+        };
+        let json = serde_json::to_string_pretty(&plan).expect("a plan is plain data");
+        if let Some(path) = &arguments.save_plan
+            && let Err(error) = std::fs::write(path, json)
+        {
+            return super::complain(&format!("cannot write {}: {error}", path.display()));
+        }
+        let dir = artifacts::dir_of(&plan).with_file_name(&name);
+        let report = process::run(&plan, Some(&dir), process::limit_of(&plan));
+        if report.is_bad() {
+            let command = artifacts::replay_command(&plan, &dir.join(artifacts::PLAN_FILE));
+            println!("{}", artifacts::failure_text(&report, &command, &dir));
+            return run::exit_code(&[report], false);
+        }
+        println!("{name}: {}", artifacts::headline(&report));
+        has_passed |= report.drills.passed.contains(&drill);
+        reports.push(report);
+        seed = plan.seed.wrapping_add(1);
+    }
+    summary::print_drills(&reports);
+    run::exit_code(&reports, !has_passed)
+}
+
+fn requirements(drill: Drill) -> String {
+    let described: Vec<_> = drill.requirements().iter().map(|it| it.describe()).collect();
+    if described.is_empty() { "any plan".to_string() } else { described.join(", ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drill_is_found_by_its_name_in_a_plan_or_in_a_failure() {
+        for &drill in Drill::ALL {
+            assert_eq!(parse_name(&drill.name()), Ok(drill));
+            assert_eq!(parse_name(&format!("{drill:?}")), Ok(drill));
+        }
+        assert!(parse_name("fire").unwrap_err().contains("no such drill"));
+    }
+}
