@@ -94,10 +94,16 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Whether nobody listens at the address: the process has ended, or does not serve yet.
+    /// Whether the address refuses connections: the process has ended or does not serve yet, or a proxy is down.
     pub fn is_refused_connection(&self) -> bool {
         let refused = io::ErrorKind::ConnectionRefused;
         matches!(self, CallError::Unreachable { source, .. } if source.kind() == refused)
+    }
+
+    /// Whether another node answers at the address than the expected one.
+    pub(crate) fn is_other_node(&self) -> bool {
+        let CallError::Unreachable { source, .. } = self else { return false };
+        source.get_ref().is_some_and(|cause| cause.is::<connection::OtherNode>())
     }
 
     /// Whether the request was certainly not executed.

@@ -13,6 +13,7 @@ use crate::config::listener::{BindAddress, Endpoint, ListenerRole};
 use crate::env::clock::Clock;
 use crate::env::net::{Conn, Listener, Net};
 use crate::env::{ConnOf, Env};
+use crate::types::address::format_address;
 
 use self::connection::Connection;
 use self::connections::{ConnectionSlot, Connections};
@@ -37,7 +38,7 @@ mod tests;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {name}://{host}:{port}: {error}{}", advice(.error))]
+#[error("cannot listen on {name}://{}: {error}{}", format_address(.host, *.port), advice(.error))]
 pub struct ListenError {
     pub name: String,
     pub host: String,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub mod address;
 pub mod partition_map;
 pub(crate) mod retry_warning;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::debug;
 
-use crate::client::pool::{Address, ConnectionPool};
+use crate::client::pool::{ConnectionPool, Peer};
 use crate::env::Env;
 use crate::protocol::wire::Request;
 
@@ -38,7 +38,7 @@ pub struct BatchedCalls<E: Env, C: BatchedCall> {
     env: E,
     pool: ConnectionPool<E>,
     /// The items that wait, for each broker. A task sends each queue, and removes it when it is empty.
-    queues: Mutex<BTreeMap<Address, Vec<Waiting<C>>>>,
+    queues: Mutex<BTreeMap<Peer, Vec<Waiting<C>>>>,
 }
 
 impl<E: Env, C: BatchedCall> BatchedCalls<E, C> {
@@ -48,7 +48,7 @@ impl<E: Env, C: BatchedCall> BatchedCalls<E, C> {
     }
 
     /// If the call fails, the receiver gets no result, and the outcome of the item is unknown.
-    pub fn call(self: &Arc<Self>, to: &Address, item: C::Item) -> oneshot::Receiver<C::Result> {
+    pub fn call(self: &Arc<Self>, to: &Peer, item: C::Item) -> oneshot::Receiver<C::Result> {
         let (sender, receiver) = oneshot::channel();
         let mut queues = self.lock();
         if let Some(queue) = queues.get_mut(to) {
@@ -64,14 +64,14 @@ impl<E: Env, C: BatchedCall> BatchedCalls<E, C> {
         receiver
     }
 
-    async fn send_queue(&self, to: &Address) {
+    async fn send_queue(&self, to: &Peer) {
         while let Some(batch) = self.next_batch(to) {
             let (mut items, mut waiting) = (Vec::with_capacity(batch.len()), BTreeMap::new());
             for (key, (item, sender)) in batch {
                 items.push(item);
                 waiting.insert(key, sender);
             }
-            match self.pool.call(to, C::PURPOSE, &C::request(items), TIME_LIMIT).await {
+            match self.pool.call_node(to, C::PURPOSE, &C::request(items), TIME_LIMIT).await {
                 Ok((_, response)) => {
                     for (key, result) in C::results(response) {
                         // The caller may have given up.
@@ -84,7 +84,7 @@ impl<E: Env, C: BatchedCall> BatchedCalls<E, C> {
     }
 
     /// `None`: the queue is empty, and its task ends.
-    fn next_batch(&self, to: &Address) -> Option<Batch<C>> {
+    fn next_batch(&self, to: &Peer) -> Option<Batch<C>> {
         let mut queues = self.lock();
         let queue = queues.get_mut(to).expect("its task removes it");
         if queue.is_empty() {
@@ -94,7 +94,7 @@ impl<E: Env, C: BatchedCall> BatchedCalls<E, C> {
         Some(take_batch::<C>(queue))
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Address, Vec<Waiting<C>>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Peer, Vec<Waiting<C>>>> {
         self.queues.lock().expect("nobody panics while holding the queues")
     }
 }

@@ -117,7 +117,7 @@ impl<E: Env> Broker<E> {
             ..ListOffsetsRequest::default()
         };
         let pool = self.quorum.pool();
-        let answer = pool.call(&address, "damaged-replicas", &request, ANSWER_WAIT_MAX).await;
+        let answer = pool.call_node(&address, "damaged-replicas", &request, ANSWER_WAIT_MAX).await;
         let Ok((_, answer)) = answer else { return false };
         let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
         let open = [ErrorCode::None.code(), ErrorCode::NotLeaderOrFollower.code()];

@@ -190,7 +190,7 @@ impl<E: Env> Broker<E> {
             if next.broker(broker.id).is_none_or(|now| now.fenced || now.epoch != broker.epoch)
                 && let Some(address) = self.leader_address(broker.id)
             {
-                self.quorum.pool().abort_calls(&address);
+                self.quorum.pool().abort_calls_to_node(&address);
             }
         }
     }

@@ -18,7 +18,7 @@ use self::session::{FollowerSession, LeaderOffsets};
 use crate::broker::Broker;
 use crate::broker::maintenance::CheckpointOutcome;
 use crate::client::CallError;
-use crate::client::pool::Address;
+use crate::client::pool::Peer;
 use crate::directory::offset_checkpoint::OffsetCheckpoint;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -152,12 +152,12 @@ impl<E: Env> Broker<E> {
         }
     }
 
-    pub(super) fn leader_address(&self, leader: NodeId) -> Option<Address> {
+    pub(super) fn leader_address(&self, leader: NodeId) -> Option<Peer> {
         let settings = self.settings();
         let listener = settings.config.inter_broker_listener_name.as_deref().unwrap_or("PLAINTEXT");
         let image = self.image();
         let endpoint = image.broker(leader)?.endpoint(&listener.to_ascii_uppercase())?;
-        Some((endpoint.host.to_string(), endpoint.port))
+        Some(Peer { id: leader, address: (endpoint.host.to_string(), endpoint.port) })
     }
 
     fn begin_fetch(&self, partition: &Partition<E>) -> Option<(ReplicaFetch, FetchPartition)> {
@@ -262,7 +262,7 @@ impl<E: Env> Broker<E> {
     /// Runs one round. Returns the pause before the next one, if there should be one.
     async fn fetch_round(
         self: &Arc<Self>,
-        (leader_id, leader): (NodeId, &Address),
+        (leader_id, leader): (NodeId, &Peer),
         session: &mut FollowerSession,
         followed: &Followed<E>,
     ) -> Option<Duration> {
@@ -295,7 +295,7 @@ impl<E: Env> Broker<E> {
 
     async fn apply_response(
         self: &Arc<Self>,
-        leader: &Address,
+        leader: &Peer,
         session: &FollowerSession,
         response: FetchResponse,
         fetching: &Fetching<E>,
@@ -375,11 +375,11 @@ impl<E: Env> Broker<E> {
 
     async fn fetch_from_leader(
         &self,
-        leader: &Address,
+        leader: &Peer,
         request: &FetchRequest,
     ) -> Result<FetchResponse, CallError> {
         let limit = self.fetch_limit();
-        Ok(self.quorum.pool().call(leader, "replica-fetch", request, limit).await?.1)
+        Ok(self.quorum.pool().call_node(leader, "replica-fetch", request, limit).await?.1)
     }
 
     fn fetch_limit(&self) -> Duration {
@@ -393,7 +393,7 @@ impl<E: Env> Broker<E> {
     /// Asks the leader for the start and end of its log, when that does not contain the fetched offset.
     async fn leader_range(
         &self,
-        leader: &Address,
+        leader: &Peer,
         partition: &Partition<E>,
         fetch: &ReplicaFetch,
     ) -> ReplicaFetchResult {
@@ -410,7 +410,8 @@ impl<E: Env> Broker<E> {
                 ..ListOffsetsRequest::default()
             };
             let limit = self.fetch_limit();
-            let answer = self.quorum.pool().call(leader, "replica-fetch", &request, limit).await;
+            let answer =
+                self.quorum.pool().call_node(leader, "replica-fetch", &request, limit).await;
             let answered =
                 answer.ok()?.1.topics.into_iter().next()?.partitions.into_iter().next()?;
             (answered.error_code == 0 && answered.offset >= 0).then_some(Offset(answered.offset))

@@ -13,6 +13,7 @@ use ottla::protocol::messages::describe_quorum_response::{
 };
 use ottla::protocol::wire::Text;
 use ottla::types::NodeId;
+use ottla::types::address::format_address;
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -149,7 +150,7 @@ fn brokers(cluster: &DescribeClusterResponse) -> Vec<Broker> {
         .iter()
         .map(|broker| Broker {
             broker: broker.broker_id,
-            address: format!("{}:{}", broker.host, broker.port),
+            address: format_address(&broker.host, broker.port),
             rack: broker.rack.as_ref().map(|rack| rack.as_str().to_owned()),
             state: if broker.is_fenced { "fenced" } else { "active" },
         })

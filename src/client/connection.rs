@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::marker::PhantomData;
+use std::net::SocketAddr;
 use std::pin::pin;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -23,6 +24,8 @@ use crate::protocol::messages::api_versions_response::ApiVersionsResponse;
 use crate::protocol::messages::response_header::ResponseHeader;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{Request, Text};
+use crate::types::NodeId;
+use crate::types::address::format_address;
 
 /// The buffer of a response grows in steps of this size, so that a large length field alone allocates
 /// nothing.
@@ -30,6 +33,9 @@ const READ_BYTES: usize = 64 << 10;
 
 pub struct Connection<E: Env> {
     env: E,
+    peer: SocketAddr,
+    /// The peer was told which node is expected, and did not object.
+    has_accepted_identity: bool,
     reader: ReaderOf<E>,
     writer: WriterOf<E>,
     client_id: Text,
@@ -40,6 +46,20 @@ pub struct Connection<E: Env> {
     next_correlation_id: i32,
     /// The correlation id of the next response.
     next_response_id: i32,
+}
+
+/// The node that a connection is meant for.
+pub(super) struct Identity {
+    pub cluster_id: Text,
+    pub node: NodeId,
+}
+
+/// The source of `CallError::Unreachable` if an address leads to the wrong node.
+#[derive(Debug, thiserror::Error)]
+#[error("the address leads to another node than node {} of cluster {cluster_id}", node.0)]
+pub(super) struct OtherNode {
+    cluster_id: Text,
+    node: NodeId,
 }
 
 /// A request that was sent. Responses are received in the order of the requests.
@@ -58,29 +78,54 @@ impl<E: Env> Connection<E> {
         candidates: &[(String, u16)],
         options: &ClientOptions,
     ) -> Result<Connection<E>, CallError> {
-        let mut last = io::Error::from(io::ErrorKind::NotFound);
+        Connection::connect_to(env, candidates, None, options).await
+    }
+
+    /// With `expected`, passes over addresses at which another node answers, or a proxy without a node.
+    pub(super) async fn connect_to(
+        env: &E,
+        candidates: &[(String, u16)],
+        expected: Option<&Identity>,
+        options: &ClientOptions,
+    ) -> Result<Connection<E>, CallError> {
+        let mut failures = Vec::new();
         for (host, port) in candidates {
             let addresses = match env.net().resolve(host, *port).await {
                 Ok(addresses) => addresses,
                 Err(error) => {
-                    last = error;
+                    failures.push(error);
                     continue;
                 }
             };
             // An address that swallows packets must leave time for the others.
             let limit = options.request_timeout() / addresses.len().max(1) as u32;
             for address in addresses {
-                let connecting = env.net().connect(address);
-                match env.clock().timeout(limit, connecting).await {
-                    Ok(Ok(conn)) => return Connection::open(env, conn, options).await,
-                    Ok(Err(error)) => last = error,
-                    Err(_) => last = io::ErrorKind::TimedOut.into(),
+                let attempt = async {
+                    let mut connection =
+                        Connection::new(env, env.net().connect(address).await?, options);
+                    if expected.is_some() {
+                        let negotiated = connection.negotiate(expected, limit).await;
+                        negotiated.map_err(|error| handshake_failure(error, expected))?;
+                    }
+                    Ok(connection)
+                };
+                match env.clock().timeout(limit, attempt).await {
+                    Ok(Ok(mut connection)) => {
+                        if expected.is_none() {
+                            connection.negotiate(None, options.request_timeout()).await?;
+                        }
+                        return Ok(connection);
+                    }
+                    Ok(Err(error)) => failures.push(error),
+                    Err(_) => failures.push(io::ErrorKind::TimedOut.into()),
                 }
             }
         }
         let tried: Vec<String> =
-            candidates.iter().map(|(host, port)| format!("{host}:{port}")).collect();
-        Err(CallError::Unreachable { tried: tried.join(", "), source: last })
+            candidates.iter().map(|(host, port)| format_address(host, *port)).collect();
+        let source = failures.into_iter().max_by_key(significance);
+        let source = source.unwrap_or_else(|| io::ErrorKind::NotFound.into());
+        Err(CallError::Unreachable { tried: tried.join(", "), source })
     }
 
     pub async fn open(
@@ -88,9 +133,18 @@ impl<E: Env> Connection<E> {
         conn: ConnOf<E>,
         options: &ClientOptions,
     ) -> Result<Connection<E>, CallError> {
+        let mut connection = Connection::new(env, conn, options);
+        connection.negotiate(None, options.request_timeout()).await?;
+        Ok(connection)
+    }
+
+    fn new(env: &E, conn: ConnOf<E>, options: &ClientOptions) -> Connection<E> {
+        let peer = conn.peer();
         let (reader, writer) = conn.split();
-        let mut connection = Connection {
+        Connection {
             env: env.clone(),
+            peer,
+            has_accepted_identity: false,
             reader,
             writer,
             client_id: Text::new(&options.client_id),
@@ -99,16 +153,20 @@ impl<E: Env> Connection<E> {
             versions: BTreeMap::new(),
             next_correlation_id: 0,
             next_response_id: 0,
-        };
-        connection.negotiate(options.request_timeout()).await?;
-        Ok(connection)
+        }
     }
 
-    async fn negotiate(&mut self, limit: Duration) -> Result<(), CallError> {
+    async fn negotiate(
+        &mut self,
+        expected: Option<&Identity>,
+        limit: Duration,
+    ) -> Result<(), CallError> {
         let newest = *ApiKey::ApiVersions.stable_versions().end();
-        let mut response = self.request_api_versions(newest, limit).await?;
+        let mut response = self.request_api_versions(newest, expected, limit).await?;
+        self.has_accepted_identity =
+            expected.is_some() && response.error_code == ErrorCode::None.code();
         if response.error_code == ErrorCode::UnsupportedVersion.code() {
-            response = self.request_api_versions(0, limit).await?;
+            response = self.request_api_versions(0, None, limit).await?;
         }
         check_error_code(response.error_code)?;
         for api in response.api_keys {
@@ -124,12 +182,14 @@ impl<E: Env> Connection<E> {
     async fn request_api_versions(
         &mut self,
         version: i16,
+        expected: Option<&Identity>,
         limit: Duration,
     ) -> Result<ApiVersionsResponse, CallError> {
         let request = ApiVersionsRequest {
             client_software_name: Text::new("ottla"),
             client_software_version: Text::new(env!("CARGO_PKG_VERSION")),
-            ..ApiVersionsRequest::default()
+            cluster_id: expected.map(|it| it.cluster_id.clone()),
+            node_id: expected.map_or(-1, |it| it.node.0),
         };
         let clock = self.env.clock().clone();
         let exchange = async {
@@ -146,9 +206,34 @@ impl<E: Env> Connection<E> {
 
     /// Whether the peer has ended the connection since the last response. No response may be outstanding.
     pub(super) fn is_closed(&mut self) -> bool {
+        self.poll_closed(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    pub(super) fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         assert_eq!(self.next_response_id, self.next_correlation_id, "no response is outstanding");
         // Nothing but the end of the stream, or an error, comes without a request.
-        pin!(self.reader.read_u8()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        pin!(self.reader.read_u8()).poll(cx).map(drop)
+    }
+
+    /// Whether the peer is known to be the expected node. Kafka's controllers accept any identity.
+    pub(super) fn is_verified(&self) -> bool {
+        self.has_accepted_identity && !self.versions.contains_key(&ApiKey::BrokerHeartbeat)
+    }
+
+    /// Whether the peer has accepted the expected identity, and rejects a wrong one.
+    pub(super) async fn verify(&mut self, limit: Duration) -> Result<bool, CallError> {
+        if !self.has_accepted_identity {
+            return Ok(false);
+        }
+        let wrong = Identity { cluster_id: Text::new(""), node: NodeId(0) };
+        let version = self.version(ApiKey::ApiVersions)?;
+        let response = self.request_api_versions(version, Some(&wrong), limit).await?;
+        Ok(response.error_code == ErrorCode::RebootstrapRequired.code())
+    }
+
+    /// The address that the name has led to.
+    pub(crate) fn peer(&self) -> SocketAddr {
+        self.peer
     }
 
     /// The newest version of `api` that both sides support.
@@ -240,5 +325,27 @@ impl<E: Env> Connection<E> {
         }
         self.next_response_id = self.next_response_id.wrapping_add(1);
         Ok(frame)
+    }
+}
+
+fn handshake_failure(error: CallError, expected: Option<&Identity>) -> io::Error {
+    match (error, expected) {
+        (CallError::ErrorResponse { code: ErrorCode::RebootstrapRequired }, Some(expected)) => {
+            let (cluster_id, node) = (expected.cluster_id.clone(), expected.node);
+            io::Error::other(OtherNode { cluster_id, node })
+        }
+        (CallError::Io(error), _) => error,
+        (other, _) => io::Error::other(other),
+    }
+}
+
+/// Which of several failures is reported. Many names have an address of a family that this machine cannot
+/// reach, and that says nothing of the peer. A refusal counts only if the peer cannot be behind another address.
+fn significance(error: &io::Error) -> u8 {
+    use io::ErrorKind::{AddrNotAvailable, ConnectionRefused, NetworkUnreachable, NotFound};
+    match error.kind() {
+        NotFound | AddrNotAvailable | NetworkUnreachable => 0,
+        ConnectionRefused => 1,
+        _ => 2,
     }
 }

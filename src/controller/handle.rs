@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use crate::client::CallError;
+use crate::client::pool::Peer;
 use crate::controller::request::ControllerError;
 use crate::controller::request::{Committed, ControllerRequest, Operation, operation};
 use crate::env::clock::Clock;
@@ -118,12 +119,12 @@ impl<E: Env> ControllerHandle<E> {
         attempt_max: &mut Duration,
     ) -> Committed<R> {
         let (leader, address) = self.quorum.other_leader().ok_or(ControllerError::NotController)?;
-        let address = address.ok_or(ControllerError::NotController)?;
+        let peer = Peer { id: leader, address: address.ok_or(ControllerError::NotController)? };
         let remaining = deadline.since(self.env.clock().now());
         let limit = remaining.min(*attempt_max);
         let answer = tokio::select! {
             biased;
-            answer = self.quorum.pool().call(&address, R::NAME, request, limit) => answer,
+            answer = self.quorum.pool().call_node(&peer, R::NAME, request, limit) => answer,
             () = self.quorum.wait_for_other_leader(leader) => {
                 return Err(ControllerError::NotController);
             }

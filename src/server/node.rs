@@ -36,6 +36,7 @@ use crate::protocol::wire::Text;
 use crate::quorum::driver::Quorum;
 use crate::quorum::raft;
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint};
+use crate::types::address::format_address;
 use crate::types::{IncarnationId, NodeId};
 
 /// The port of the controller in Kafka's examples.
@@ -229,6 +230,7 @@ async fn start_on<E: Env>(
     server.accept(for_controllers);
     let caught_up = catch_up(env, &mut controller, &quorum).await;
     let image = restore_on_failure(&disks, caught_up).await?;
+    quorum.pool().confirm_cluster();
     env.spawn("controller", controller.run());
 
     check_directories(&disks, &image, id, (&quorum, &membership)).await?;
@@ -269,7 +271,7 @@ impl Ready {
         bound: &[BoundListener<E>],
         endpoints: &[Endpoint],
     ) -> Ready {
-        let address = |endpoint: &Endpoint| format!("{}:{}", endpoint.host, endpoint.port);
+        let address = |endpoint: &Endpoint| format_address(&endpoint.host, endpoint.port);
         Ready {
             cluster_id: disks.cluster_id().to_owned(),
             is_fresh: disks.is_fresh,

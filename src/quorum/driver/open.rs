@@ -87,7 +87,7 @@ impl<E: Env> Quorum<E> {
         let shared = Shared {
             env: env.clone(),
             dir,
-            pool: ConnectionPool::new(env, client_options(&options)),
+            pool: ConnectionPool::of_node(env, client_options(&options), &options.cluster_id),
             options,
             flusher,
             mark: FlushFlags::default(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tracing::{debug, warn};
 
 use crate::client::CallError;
-use crate::client::pool::Address;
+use crate::client::pool::{Address, Peer};
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -103,7 +103,8 @@ impl<E: Env> Shared<E> {
         request: &R,
     ) -> Result<R::Response, CallError> {
         let limit = self.options.request_timeout;
-        let answer = self.pool.call(to, purpose, request, limit).await;
+        let peer = Peer { id, address: to.clone() };
+        let answer = self.pool.call_node(&peer, purpose, request, limit).await;
         {
             let unreachable = &mut self.replica().unreachable;
             match &answer {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tracing::{info, warn};
 
-use crate::client::pool::Address;
+use crate::client::pool::Peer;
 use crate::env::Env;
 use crate::log::deleted_files;
 use crate::protocol::error::ErrorCode;
@@ -59,7 +59,7 @@ impl<E: Env> Shared<E> {
             let replica = self.replica();
             (self.address_of(&replica, from), replica.raft.epoch())
         };
-        let address: Address = address.ok_or("the leader has no address")?;
+        let leader = Peer { id: from, address: address.ok_or("the leader has no address")? };
         let to_text = |error: &dyn std::fmt::Display| error.to_string();
         loop {
             let partition = fetch_snapshot_request::PartitionSnapshot {
@@ -83,7 +83,7 @@ impl<E: Env> Shared<E> {
                 }],
             };
             let limit = self.options.request_timeout;
-            let answer = self.pool.call(&address, "snapshot", &request, limit).await;
+            let answer = self.pool.call_node(&leader, "snapshot", &request, limit).await;
             let (_, response) = answer.map_err(|error| to_text(&error))?;
             let part = response.topics.into_iter().next();
             let part = part.and_then(|topic| topic.partitions.into_iter().next());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::info;
 
+use crate::client::pool::Peer;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::protocol::error::ErrorCode;
@@ -70,8 +71,9 @@ impl<E: Env> Quorum<E> {
         purpose: &'static str,
         request: &R,
     ) -> Option<R::Response> {
-        let (_, address) = self.other_leader()?;
-        let answer = self.shared.pool.call(&address?, purpose, request, LEADER_TIMEOUT).await;
+        let (id, address) = self.other_leader()?;
+        let leader = Peer { id, address: address? };
+        let answer = self.shared.pool.call_node(&leader, purpose, request, LEADER_TIMEOUT).await;
         answer.ok().map(|(_, response)| response)
     }
 
