@@ -83,7 +83,11 @@ impl<E: Env> Shared<E> {
                 self.on_response(response, |_, (), _| {});
             }
             Request::Fetch(fetch) => {
-                let limits = (FETCH_WAIT_MAX_MS, self.options.fetch_bytes_max);
+                // A search for the leader must not wait for records. The next search would queue behind it, and
+                // with an idle leader all of them would time out.
+                let is_search = !self.replica().raft.awaits_fetch(fetch.id);
+                let wait_ms = if is_search { 0 } else { FETCH_WAIT_MAX_MS };
+                let limits = (wait_ms, self.options.fetch_bytes_max);
                 let message = wire::fetch_request(cluster, &fetch, limits);
                 let response = self.call((to.id, &address), "metadata", &message).await;
                 if response.as_ref().is_err_and(CallError::is_refused_connection) {
