@@ -129,7 +129,7 @@ impl<E: Env> ModelClient<'_, E> {
             }
         };
         if is_idempotent {
-            self.on_unknown_producer(&mut answer)?;
+            self.on_unknown_producer(&attempts, &mut answer)?;
         }
         let got = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
         check_codes(got.clone().map(|each| each.error_code), &[ErrorCode::UnknownServerError])?;
@@ -148,14 +148,24 @@ impl<E: Env> ModelClient<'_, E> {
         Ok(())
     }
 
-    /// A broker may forget a producer with its records, and at a restart that it has refused a batch.
-    fn on_unknown_producer(&mut self, answer: &mut ProduceResponse) -> Result<(), Failure> {
+    /// A broker may forget a producer with its records, and at a restart that it has refused a batch. The
+    /// refusal of a first batch that does not begin at 0 is the right response, and no trouble.
+    fn on_unknown_producer(
+        &mut self,
+        attempts: &[Attempt],
+        answer: &mut ProduceResponse,
+    ) -> Result<(), Failure> {
         let got = answer.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
         for refused in got.filter(|it| it.error_code == ErrorCode::NotEnoughReplicas.code()) {
             refused.error_message = None;
             let is_repeated = !self.sequences.refused.insert(refused.index);
             let has_deleted = self.topic().log(refused.index).is_some_and(|log| log.start > 0);
-            if !self.is_calm && (is_repeated || has_deleted) {
+            let is_expected = attempts.iter().any(|attempt| {
+                let code = ErrorCode::NotEnoughReplicas;
+                attempt.partition == refused.index
+                    && matches!(&attempt.outcome, Outcome::Refused(it) if it.code == code)
+            });
+            if !self.is_calm && !is_expected && (is_repeated || has_deleted) {
                 return Err(Failure::Lost("its producer is unknown".into()));
             }
         }
