@@ -26,8 +26,9 @@ use crate::directory::reserve::DiskReserve;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, File};
 use crate::env::{Env, FileOf, probe};
+use crate::log::append::AppendError;
 use crate::log::flush_batch::FlushBatch;
-use crate::log::write_error::is_too_many_open_files;
+use crate::log::write_error::{is_out_of_resources, is_too_many_open_files};
 use crate::types::{DirectoryId, Instant, Offset};
 
 /// A log, or its owner. The loop makes one call at a time for each log. The call may take a short lock, but
@@ -228,6 +229,24 @@ impl<E: Env> Flusher<E> {
                     "out of disk space: records are rejected, and checkpoints wait, until there is some");
             }
         }
+    }
+
+    /// Runs an append to a log of this directory, unless the disk reserve is in use: the free space is then for
+    /// operations that free more. Leaders, followers and moves all append through this.
+    pub(crate) fn append_if_space<T>(
+        &self,
+        append: impl FnOnce() -> Result<T, AppendError>,
+    ) -> Result<T, AppendError> {
+        let appended = match self.reserve().is_intact() {
+            true => append(),
+            false => Err(io::Error::from(io::ErrorKind::StorageFull).into()),
+        };
+        if let Err(AppendError::Io(error)) = &appended
+            && is_out_of_resources(error)
+        {
+            self.warn_disk_full(error);
+        }
+        appended
     }
 
     /// Disk space that is kept for a full disk.

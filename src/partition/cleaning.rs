@@ -117,7 +117,10 @@ impl<E: Env> Partition<E> {
     ) -> Option<PartitionCleaning<'_, E>> {
         let stays = self.hold_directory()?;
         let partition = self.clone();
-        let is_wanted = Arc::new(move || partition.unavailable().is_none());
+        // The new segments must not take the space that the reserve has released.
+        let is_wanted = Arc::new(move || {
+            partition.unavailable().is_none() && partition.flusher.reserve().is_intact()
+        });
         let throttle = Throttle::new(&self.env, bytes_per_second, is_wanted);
         let now_ms = self.env.clock().wall_ms();
         let state = self.lock();

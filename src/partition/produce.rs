@@ -1,6 +1,5 @@
 //! Appends the records of producers, and waits for their acknowledgement.
 
-use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -13,7 +12,6 @@ use crate::log::Log;
 use crate::log::append::{AppendError, AppendInfo};
 use crate::log::producer_state::AppendOrigin;
 use crate::log::txn_marker::TxnMarker;
-use crate::log::write_error::is_out_of_resources;
 use crate::partition::replica::LeadershipError;
 use crate::partition::validation::Validation;
 use crate::partition::waiters::WaiterId;
@@ -176,19 +174,8 @@ impl<E: Env> Partition<E> {
         state: &mut State<E>,
         append: impl FnOnce(&mut Log<E>) -> Result<AppendInfo, AppendError>,
     ) -> Result<AppendInfo, ProduceError> {
-        let appended = match self.flusher.reserve().is_intact() {
-            true => append(&mut state.log),
-            // The remaining disk space is reserved for operations that free space.
-            false => Err(io::Error::from(io::ErrorKind::StorageFull).into()),
-        };
-        let info = appended.inspect_err(|error| {
-            self.take_offline_if_failed(state, error);
-            if let AppendError::Io(error) = error
-                && is_out_of_resources(error)
-            {
-                self.flusher.warn_disk_full(error);
-            }
-        })?;
+        let appended = self.flusher.append_if_space(|| append(&mut state.log));
+        let info = appended.inspect_err(|error| self.take_offline_if_failed(state, error))?;
         if !info.duplicate {
             self.report_appended(&info, state.replica.leader_epoch());
             let wants_flush = state.log.wants_flush();

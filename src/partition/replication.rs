@@ -217,7 +217,8 @@ impl<E: Env> Partition<E> {
             return Ok(truncation);
         }
         let base = state.log.end();
-        let appended = state.log.append_as_follower(batches, fetch.leader_epoch, now_ms);
+        let append = || state.log.append_as_follower(batches, fetch.leader_epoch, now_ms);
+        let appended = self.flusher.append_if_space(append);
         let end = state.log.end();
         if end > base {
             let written = batches.iter().take_while(|batch| batch.next_offset() <= end);

@@ -168,3 +168,27 @@ async fn a_gap_at_offset_0_belongs_to_epoch_0() {
     assert_eq!(diverges_in_gap(Offset(0), true, (0, 10)).await, None);
     assert_eq!(diverges_in_gap(Offset(0), true, (2, 7)).await, Some((0, 10)));
 }
+
+#[tokio::test]
+async fn a_follower_does_not_append_while_the_disk_reserve_is_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let follower = follower(&dir).await;
+    follower.on_registration(&led_by(2), |_| None);
+    let append = || {
+        let options =
+            BatchOptions { base_offset: START, leader_epoch: LeaderEpoch(2), ..Default::default() };
+        let mut batch = BatchBuilder::new(options);
+        batch.push(NewRecord::default());
+        let (fetch, _) = follower.begin_replica_fetch().unwrap();
+        let (high_watermark, log_start) = (START, START);
+        let result = ReplicaFetchResult::Records { high_watermark, log_start, is_empty: false };
+        follower.on_replica_fetched(&fetch, &result, &[batch.build_batch()])
+    };
+    let reserve = follower.flusher.reserve();
+    reserve.release_if_full(&io::ErrorKind::StorageFull.into(), ReserveUse::Essential);
+    assert!(matches!(append(), Err(AppendError::Io(_))));
+    assert_eq!(follower.lock().log.end(), START);
+    reserve.refill().unwrap();
+    append().unwrap();
+    assert_eq!(follower.lock().log.end(), START.plus(1));
+}
