@@ -196,10 +196,10 @@ impl<E: Env> Broker<E> {
         self.leader_throttle.is_exceeded(rate, self.env.clock().now())
     }
 
-    /// Followers got this many bytes of throttled partitions.
-    pub fn on_replicated(&self, bytes: u64) {
+    /// A follower got this many bytes of a throttled partition.
+    pub fn on_replicated(&self, bytes: u64, is_in_sync: bool) {
         let rate = self.settings().quotas.leader_replication_throttled_rate;
-        self.leader_throttle.record(bytes, rate, self.env.clock().now());
+        self.leader_throttle.record(bytes, is_in_sync, rate, self.env.clock().now());
     }
 
     /// Finds the partition, if this broker serves it. `topic` is of the published image.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub mod address;
 pub mod partition_map;
+pub(crate) mod rate_limit;
 pub(crate) mod retry_warning;
 
 /// A position in a partition's log. Offsets start at 0.

@@ -55,8 +55,8 @@ async fn respond<E: Env>(request: ReceivedRequest<E>) -> Response<E> {
     };
     let served = read_partitions(&ctx, &mut session, &limits).await;
     let is_follower = limits.reader.follower.is_some();
-    if is_follower {
-        ctx.broker.on_replicated(served.iter().map(|(_, read)| read.throttled_bytes()).sum());
+    for (_, read) in served.iter().filter(|(_, read)| read.is_throttled && read.len > 0) {
+        ctx.broker.on_replicated(read.len.into(), read.is_in_sync);
     }
     let (draw, now) = (env.random_u64(), env.clock().now());
     let finished = ctx.broker.fetch_sessions().finish(session, draw, now);

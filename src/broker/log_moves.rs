@@ -253,7 +253,7 @@ impl<E: Env> Broker<E> {
         let Offset(end) = moving.to.flusher.append_if_space(append)?;
         moving.copied_end.store(end, Ordering::Relaxed);
         moving.copied_bytes.store(copy.log.size_bytes(), Ordering::Relaxed);
-        self.copy_throttle.record(len, self.copy_rate(), self.env.clock().now());
+        self.copy_throttle.record(len, false, self.copy_rate(), self.env.clock().now());
         Ok(len)
     }
 

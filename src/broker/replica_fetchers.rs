@@ -319,7 +319,8 @@ impl<E: Env> Broker<E> {
             if partition.is_throttled_on(self.node) {
                 let rate = self.settings().quotas.follower_replication_throttled_rate;
                 let bytes = batches.iter().map(|batch| u64::from(batch.size_bytes())).sum();
-                self.follower_throttle.record(bytes, rate, self.env.clock().now());
+                let is_exempt = !partition.is_behind();
+                self.follower_throttle.record(bytes, is_exempt, rate, self.env.clock().now());
             }
             // For all partitions first, so that one checkpoint has them.
             let has_gap = has_gap(fetch, &batches);

@@ -114,7 +114,8 @@ impl FetchLimits {
         if let Some(FollowerId { replica, .. }) = self.reader.follower {
             served.is_throttled = partition.is_throttled_at(self.leader);
             // A replica that is in sync must remain so.
-            if served.is_throttled && self.must_wait && !partition.is_in_sync(replica) {
+            served.is_in_sync = served.is_throttled && partition.is_in_sync(replica);
+            if served.is_throttled && self.must_wait && !served.is_in_sync {
                 served.drop_records();
                 served.is_held_back = true;
             }
@@ -178,7 +179,9 @@ pub struct PartitionRead<E: Env> {
     is_at_end: bool,
     pub aborted: Option<Vec<AbortedTxn>>,
     /// Whether the records count for the throttle of this leader.
-    is_throttled: bool,
+    pub is_throttled: bool,
+    /// The follower of a throttled partition is in sync.
+    pub is_in_sync: bool,
     /// The follower has to wait for records that are there.
     is_held_back: bool,
 }
@@ -201,13 +204,9 @@ impl<E: Env> PartitionRead<E> {
             is_at_end: false,
             aborted: None,
             is_throttled: false,
+            is_in_sync: false,
             is_held_back: false,
         }
-    }
-
-    /// The bytes that count for `leader.replication.throttled.rate`.
-    pub fn throttled_bytes(&self) -> u64 {
-        if self.is_throttled { self.len.into() } else { 0 }
     }
 
     fn drop_records(&mut self) {
@@ -478,6 +477,7 @@ async fn read<E: Env>(
                 file: slice.file,
                 aborted: requested.read_committed.then_some(slice.aborted_txns),
                 is_throttled: false,
+                is_in_sync: false,
                 is_held_back: false,
             }
         }

@@ -1,0 +1,120 @@
+//! Limits an amount per second, such as the bytes of a throttled replica.
+//!
+//! A response is sent whole, and may exceed the rate. Then the next one waits until the average is right again.
+//! Traffic that never waits counts, too, but it is forgotten after `WINDOW`, as in Kafka.
+
+use std::time::Duration;
+
+use crate::types::Instant;
+
+/// Kafka's `replication.quota.window.num` times `replication.quota.window.size.seconds`.
+const WINDOW: Duration = Duration::from_secs(11);
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
+
+/// A token bucket that holds the amount of one second.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RateLimit {
+    /// Per second. `None` means no limit.
+    rate: Option<i64>,
+    /// What may pass now. Negative after more has passed.
+    balance: i128,
+    /// The time up to which `balance` is computed.
+    at: Instant,
+}
+
+impl RateLimit {
+    /// Moves the time forward. To be called before the other methods. Another rate starts with a full bucket.
+    pub(crate) fn update(&mut self, rate: Option<i64>, now: Instant) -> &mut RateLimit {
+        let per_second = i128::from(rate.unwrap_or(0));
+        if rate != self.rate {
+            *self = RateLimit { rate, balance: per_second, at: now };
+        }
+        let earned = per_second * now.since(self.at).as_nanos() as i128 / NANOS_PER_SECOND;
+        if earned > 0 {
+            self.balance = (self.balance + earned).min(per_second);
+            // The rest of the time counts for the next unit.
+            let nanos = u64::try_from(earned * NANOS_PER_SECOND / per_second).unwrap_or(u64::MAX);
+            self.at = self.at.after(Duration::from_nanos(nanos));
+        }
+        self
+    }
+
+    /// Whether nothing may pass now.
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.rate.is_some() && self.balance < 0
+    }
+
+    /// Counts traffic that waits while the limit is exceeded.
+    pub(crate) fn record(&mut self, amount: u64) {
+        self.balance -= i128::from(amount);
+    }
+
+    /// Counts traffic that passes whatever the limit is.
+    pub(crate) fn record_exempt(&mut self, amount: u64) {
+        let floor = -i128::from(self.rate.unwrap_or(0)) * i128::from(WINDOW.as_secs());
+        self.balance = (self.balance - i128::from(amount)).max(floor.min(self.balance));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RATE: Option<i64> = Some(1000);
+
+    fn at(seconds: u64) -> Instant {
+        Instant(Duration::from_secs(100 + seconds))
+    }
+
+    #[test]
+    fn on_average_no_more_than_the_rate_passes() {
+        // The second size is more than a window allows.
+        for size in [3000, 20_000] {
+            let (mut limit, mut passed) = (RateLimit::default(), 0);
+            for tick in 0..10_000 {
+                if !limit.update(RATE, at(0).after(tick * Duration::from_millis(10))).is_exceeded()
+                {
+                    limit.record(size);
+                    passed += size;
+                }
+            }
+            assert!((98_000..=101_000 + size).contains(&passed), "{passed} in 100 seconds");
+        }
+    }
+
+    #[test]
+    fn exempt_traffic_is_forgotten_after_the_window() {
+        let mut limit = RateLimit::default();
+        (0..100).for_each(|_| limit.update(RATE, at(0)).record_exempt(1 << 30));
+        assert!(limit.update(RATE, at(10)).is_exceeded());
+        assert!(!limit.update(RATE, at(11)).is_exceeded());
+    }
+
+    #[test]
+    fn exempt_traffic_does_not_shorten_the_wait_after_a_large_response() {
+        let mut limit = RateLimit::default();
+        limit.update(RATE, at(0)).record(51_000);
+        limit.record_exempt(1);
+        assert!(limit.update(RATE, at(49)).is_exceeded());
+        assert!(!limit.update(RATE, at(50)).is_exceeded());
+    }
+
+    #[test]
+    fn a_changed_or_removed_rate_forgets_the_past() {
+        for other in [Some(999), Some(1001), None] {
+            let mut limit = RateLimit::default();
+            limit.update(RATE, at(0)).record(1 << 40);
+            assert!(!limit.update(other, at(0)).is_exceeded());
+            limit.record(1 << 40);
+            assert_eq!(limit.is_exceeded(), other.is_some());
+            assert!(!limit.update(RATE, at(0)).is_exceeded());
+        }
+    }
+
+    #[test]
+    fn a_rate_of_0_stops_everything_after_the_first_bytes() {
+        let mut limit = RateLimit::default();
+        limit.update(Some(0), at(0)).record(1);
+        assert!(limit.update(Some(0), at(1000)).is_exceeded());
+    }
+}
