@@ -275,7 +275,7 @@ impl<E: Env> Log<E> {
     }
 
     /// Whether offsets may be missing between batches. If not, a gap is damage.
-    fn has_gaps(&self) -> bool {
+    pub(crate) fn has_gaps(&self) -> bool {
         self.cleaned_end.is_some() || self.config.cleanup_compact
     }
 

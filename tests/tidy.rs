@@ -114,6 +114,7 @@ const PURE: &[&str] = &[
     "partition/replica.rs",
     "partition/waiters.rs",
     "broker/recently_fenced.rs",
+    "broker/replica_fetchers/failures.rs",
     "protocol",
     "protocol.rs",
     "quorum/control.rs",

@@ -6,6 +6,8 @@
 //!
 //! A partition that neither the request nor the response has named is idle. It stays in the fetch session,
 //! and costs nothing until it changes here or the leader has news of it.
+//!
+//! **Invariant.** The task never pauses for one partition. One that fails is left out of the next rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tracing::{debug, info, warn};
 
+use self::failures::FailedPartitions;
 use self::session::{FollowerSession, LeaderOffsets};
 use crate::broker::Broker;
 use crate::broker::maintenance::CheckpointOutcome;
@@ -22,6 +25,7 @@ use crate::client::pool::Peer;
 use crate::directory::offset_checkpoint::OffsetCheckpoint;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::log::append::AppendError;
 use crate::log::epochs::EpochEndOffset;
 use crate::log::truncate::TruncateError;
 use crate::log::write_error::is_out_of_resources;
@@ -34,11 +38,13 @@ use crate::protocol::messages::fetch_response::{FetchResponse, PartitionData};
 use crate::protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use crate::protocol::records::batch::Batch;
+use crate::protocol::records::batch::{Batch, BatchError};
 use crate::protocol::wire::{Records, Text};
 use crate::types::partition_map::PartitionMap;
+use crate::types::retry_warning::RetryWarning;
 use crate::types::{LeaderEpoch, NodeId, Offset, TopicIdPartition};
 
+mod failures;
 mod session;
 
 /// The pause after an error that ends as soon as all brokers have the newest metadata.
@@ -52,12 +58,28 @@ pub(super) struct ReplicaFetchers<E: Env>(Mutex<BTreeMap<NodeId, Arc<Followed<E>
 struct Followed<E: Env> {
     partitions: Mutex<FollowedPartitions<E>>,
     changed: Notify,
+    /// A truncation was added to `FollowedPartitions::postponed`.
+    truncation_postponed: Notify,
 }
 
 struct FollowedPartitions<E: Env> {
     all: PartitionMap<TopicIdPartition, Arc<Partition<E>>>,
     /// The next round looks at these: they are not idle, or not followed any more.
     active: BTreeSet<TopicIdPartition>,
+    failed: FailedPartitions,
+    /// Truncations that wait for disk space.
+    postponed: BTreeMap<TopicIdPartition, (Arc<Partition<E>>, ReplicaFetch, ReplicaTruncation)>,
+}
+
+/// Why the fetch of one partition has brought nothing.
+#[derive(Debug, thiserror::Error)]
+enum PartitionError {
+    #[error("the leader responds with {0}")]
+    Leader(ErrorCode),
+    #[error("the leader sends a corrupt batch: {0}")]
+    Corrupt(BatchError),
+    #[error(transparent)]
+    Append(AppendError),
 }
 
 /// The active partitions of one round, with their fetch parameters.
@@ -70,6 +92,16 @@ impl<E: Env> Default for ReplicaFetchers<E> {
 }
 
 impl<E: Env> Followed<E> {
+    fn new() -> Followed<E> {
+        let partitions = Mutex::new(FollowedPartitions {
+            all: PartitionMap::new(),
+            active: BTreeSet::new(),
+            failed: FailedPartitions::default(),
+            postponed: BTreeMap::new(),
+        });
+        Followed { partitions, changed: Notify::new(), truncation_postponed: Notify::new() }
+    }
+
     fn partitions(&self) -> MutexGuard<'_, FollowedPartitions<E>> {
         self.partitions.lock().expect("nothing panics while it holds the partitions")
     }
@@ -98,22 +130,28 @@ impl<E: Env> Broker<E> {
             let is_concerned = |it: &Arc<_>| leader.is_some() || Arc::ptr_eq(it, partition);
             if partitions.all.get(&id).is_some_and(is_concerned) {
                 partitions.all.remove(&id);
+                partitions.failed.remove(id);
                 partitions.active.insert(id);
                 debug!(%partition, leader = other.0, "no longer fetched");
             }
         }
         let Some(leader) = leader else { return };
         let followed = leaders.entry(leader).or_insert_with(|| {
-            let partitions =
-                FollowedPartitions { all: PartitionMap::new(), active: BTreeSet::new() };
-            let followed =
-                Arc::new(Followed { partitions: Mutex::new(partitions), changed: Notify::new() });
-            let fetching = self.clone().fetch_from(leader, followed.clone());
+            let followed = Arc::new(Followed::new());
+            let (broker, shared) = (self.clone(), followed.clone());
+            let fetching = async move {
+                tokio::select! {
+                    biased;
+                    () = broker.fetch_from(leader, &shared) => {}
+                    () = broker.retry_truncations(&shared) => {}
+                }
+            };
             self.track_task(self.env.spawn("replica-fetcher", fetching));
             followed
         });
         let mut partitions = followed.partitions();
         partitions.all.insert(&id, partition.clone());
+        partitions.failed.remove(id);
         partitions.active.insert(id);
         followed.changed.notify_one();
     }
@@ -126,21 +164,43 @@ impl<E: Env> Broker<E> {
         }
     }
 
-    async fn fetch_from(self: Arc<Self>, leader: NodeId, followed: Arc<Followed<E>>) {
+    async fn fetch_from(self: &Arc<Self>, leader: NodeId, followed: &Followed<E>) {
         let clock = self.env.clock().clone();
-        let mut session = FollowerSession::default();
+        let (mut session, mut warning) = (FollowerSession::default(), RetryWarning::default());
         loop {
             if followed.partitions().all.is_empty() {
                 session.reset();
+                warning.on_success();
                 followed.changed.notified().await;
                 continue;
             }
+            let begun = clock.now();
             // A round must not be cancelled: each partition that began a fetch needs its result.
-            let pause = match self.leader_address(leader) {
+            let round = match self.leader_address(leader) {
                 Some(address) => {
-                    self.fetch_round((leader, &address), &mut session, &followed).await
+                    let round = self.fetch_round((leader, &address), &mut session, followed).await;
+                    round.map_err(|error| format!("{address}: {error}"))
                 }
-                None => Some(METADATA_BACKOFF),
+                None => {
+                    Err("it advertises no listener named inter.broker.listener.name".to_owned())
+                }
+            };
+            let pause = match round {
+                Ok(pause) => {
+                    if pause.is_none() && warning.on_success() {
+                        info!(leader = leader.0, "fetching from the leader works again");
+                    }
+                    pause
+                }
+                Err(error) => {
+                    // A request that times out has failed since it was sent.
+                    match warning.on_failure(begun).or_else(|| warning.on_failure(clock.now())) {
+                        Some(time) => warn!(leader = leader.0, %error, seconds = time.as_secs(),
+                            "cannot fetch from a leader: the replicas on this broker fall behind"),
+                        None => debug!(leader = leader.0, %error, "cannot fetch from a leader"),
+                    }
+                    Some(METADATA_BACKOFF)
+                }
             };
             if let Some(pause) = pause {
                 tokio::select! {
@@ -194,7 +254,8 @@ impl<E: Env> Broker<E> {
             ..FetchRequest::default()
         };
         let rate = settings.quotas.follower_replication_throttled_rate;
-        let must_wait = self.follower_throttle.is_exceeded(rate, self.env.clock().now());
+        let now = self.env.clock().now();
+        let must_wait = self.follower_throttle.is_exceeded(rate, now);
         let (mut fetching, mut active) = (Fetching::new(), Vec::new());
         for id in followed.take_active(session.is_empty()) {
             let Some(partition) = followed.get(id) else {
@@ -204,6 +265,7 @@ impl<E: Env> Broker<E> {
             let is_deleting = partition.has_pending_log_start();
             // A replica that is in sync must remain so.
             let waits = must_wait && partition.is_throttled_on(self.node) && partition.is_behind();
+            let waits = waits || followed.partitions().failed.is_delayed(id, now);
             let begun = if waits { None } else { self.begin_fetch(&partition) };
             let begun = begun.filter(|(fetch, _)| {
                 // The partition is about to move to another fetcher, which must not wait for the old leader.
@@ -259,25 +321,25 @@ impl<E: Env> Broker<E> {
         }
     }
 
-    /// Runs one round. Returns the pause before the next one, if there should be one.
+    /// Runs one round. Returns the pause before the next one, if there was nothing to fetch.
     async fn fetch_round(
         self: &Arc<Self>,
         (leader_id, leader): (NodeId, &Peer),
         session: &mut FollowerSession,
         followed: &Followed<E>,
-    ) -> Option<Duration> {
+    ) -> Result<Option<Duration>, String> {
         let (request, mut fetching) = self.begin_round(leader_id, session, followed);
         if session.is_empty() {
             session.reset();
-            return Some(METADATA_BACKOFF);
+            return Ok(Some(METADATA_BACKOFF));
         }
         let error = match self.fetch_from_leader(leader, &request).await {
             Ok(response) if response.error_code == 0 => {
                 session.on_response(response.session_id);
                 self.activate_answered(&response, session, followed, &mut fetching);
-                let pause = self.apply_response(leader, session, response, &fetching).await;
+                self.apply_response((leader, followed), session, response, &fetching).await;
                 self.end_round(&fetching).await;
-                return pause;
+                return Ok(None);
             }
             Ok(response) => {
                 let code = ErrorCode::from_code(response.error_code);
@@ -285,23 +347,25 @@ impl<E: Env> Broker<E> {
             }
             Err(error) => error.to_string(),
         };
-        debug!(?leader, %error, "cannot fetch from a leader");
         session.reset();
         for (partition, fetch) in fetching.values() {
             partition.on_replica_fetch_failed(fetch, METADATA_BACKOFF);
         }
-        Some(METADATA_BACKOFF)
+        Err(error)
+    }
+
+    fn fetch_backoff(&self) -> Duration {
+        Duration::from_millis(self.settings().config.replica_fetch_backoff_ms.max(0) as u64)
     }
 
     async fn apply_response(
         self: &Arc<Self>,
-        leader: &Peer,
+        (leader, followed): (&Peer, &Followed<E>),
         session: &FollowerSession,
         response: FetchResponse,
         fetching: &Fetching<E>,
-    ) -> Option<Duration> {
-        let backoff_ms = self.settings().config.replica_fetch_backoff_ms.max(0) as u64;
-        let backoff = Duration::from_millis(backoff_ms);
+    ) {
+        let backoff = self.fetch_backoff();
         let answered = response.responses.into_iter().flat_map(|topic| {
             let id = topic.topic_id;
             topic.partitions.into_iter().map(move |data| ((id, data.partition_index), data))
@@ -309,18 +373,32 @@ impl<E: Env> Broker<E> {
         let mut answered: BTreeMap<TopicIdPartition, PartitionData> = answered.collect();
         let mut results = Vec::with_capacity(fetching.len());
         for (&id, (partition, fetch)) in fetching {
-            let (result, batches) = match answered.remove(&id) {
+            let read = match answered.remove(&id) {
                 Some(data) if data.error_code == ErrorCode::OffsetOutOfRange.code() => {
-                    (self.leader_range(leader, partition, fetch).await, Vec::new())
+                    Ok((self.leader_range(leader, partition, fetch).await, Vec::new()))
                 }
-                Some(data) => read_response(data, backoff),
-                None => (unchanged(session.last_answer(id), backoff), Vec::new()),
+                Some(data) => read_response(data),
+                None => Ok((unchanged(session.last_answer(id), backoff), Vec::new())),
+            };
+            let (result, mut batches) = match read {
+                Ok(read) => read,
+                Err(error) => {
+                    partition.on_replica_fetch_failed(fetch, error.backoff(backoff));
+                    self.on_partition_failed(followed, partition, fetch, &error);
+                    continue;
+                }
             };
             if partition.is_throttled_on(self.node) {
                 let rate = self.settings().quotas.follower_replication_throttled_rate;
                 let bytes = batches.iter().map(|batch| u64::from(batch.size_bytes())).sum();
                 let is_exempt = !partition.is_behind();
                 self.follower_throttle.record(bytes, is_exempt, rate, self.env.clock().now());
+            }
+            // The checksum does not cover the offset. The leader checks it in the first batch of a response.
+            if let Some(count) = count_before_gap(&batches)
+                && !partition.may_have_gaps()
+            {
+                batches.truncate(count);
             }
             // For all partitions first, so that one checkpoint has them.
             let has_gap = has_gap(fetch, &batches);
@@ -329,29 +407,83 @@ impl<E: Env> Broker<E> {
             }
             results.push((partition, fetch, result, batches, has_gap));
         }
-        let (mut pause, mut truncations) = (None, Vec::new());
+        let mut truncations = Vec::new();
         for (partition, fetch, result, batches, has_gap) in results {
             if has_gap && !self.checkpoint_gaps(partition).await {
                 partition.on_replica_fetch_failed(fetch, backoff);
                 continue;
             }
-            if let Some(batch_base) = unaligned_start(fetch, &batches) {
-                self.restart_replica(partition, fetch, batch_base, (&result, &batches)).await;
-                continue;
-            }
-            match partition.on_replica_fetched(fetch, &result, &batches) {
-                Ok(Some(truncation)) => truncations.push((partition, fetch, truncation)),
-                Ok(None) => {}
-                Err(error) => {
-                    warn!(%partition, %error, "cannot append the records of the leader");
-                    pause = Some(backoff);
+            let applied = match unaligned_start(fetch, &batches) {
+                Some(base) => {
+                    self.restart_replica(followed, partition, fetch, base, (&result, &batches))
+                        .await
                 }
+                None => partition.on_replica_fetched(fetch, &result, &batches),
+            };
+            match applied.map_err(PartitionError::Append) {
+                Ok(truncation) => {
+                    followed.partitions().failed.remove((partition.topic_id, partition.index));
+                    truncations.extend(truncation.map(|truncation| (partition, fetch, truncation)));
+                }
+                Err(error) => self.on_partition_failed(followed, partition, fetch, &error),
             }
         }
         for (partition, fetch, truncation) in truncations {
-            self.truncate_replica(partition, fetch, truncation).await;
+            self.truncate_or_postpone(followed, partition, fetch, truncation).await;
         }
-        pause
+    }
+
+    /// Leaves the partition out of the next rounds.
+    fn on_partition_failed(
+        &self,
+        followed: &Followed<E>,
+        partition: &Partition<E>,
+        fetch: &ReplicaFetch,
+        error: &PartitionError,
+    ) {
+        let (id, backoff) = ((partition.topic_id, partition.index), self.fetch_backoff());
+        let (leader, offset) = (fetch.leader.0, fetch.fetch_offset);
+        debug!(%partition, leader, %offset, %error, "cannot copy a partition");
+        let mut partitions = followed.partitions();
+        if partitions.all.get(&id).is_some()
+            && let Some(time) =
+                partitions.failed.on_failure(id, error.backoff(backoff), self.env.clock().now())
+        {
+            warn!(%partition, leader, %offset, %error, seconds = time.as_secs(),
+                failing_partitions = partitions.failed.count(),
+                "cannot copy a partition from its leader: this replica falls behind");
+        }
+    }
+
+    async fn truncate_or_postpone(
+        &self,
+        followed: &Followed<E>,
+        partition: &Arc<Partition<E>>,
+        fetch: &ReplicaFetch,
+        truncation: ReplicaTruncation,
+    ) {
+        let Some(truncation) = self.truncate_replica(partition, fetch, truncation).await else {
+            return;
+        };
+        let (id, postponed) =
+            ((partition.topic_id, partition.index), &mut followed.partitions().postponed);
+        // The truncation for a later leader epoch replaces that for an earlier one.
+        if postponed.get(&id).is_none_or(|(_, other, _)| other.leader_epoch <= fetch.leader_epoch) {
+            postponed.insert(id, (partition.clone(), *fetch, truncation));
+        }
+        followed.truncation_postponed.notify_one();
+    }
+
+    /// Runs beside the rounds, because a disk may stay full for ever.
+    async fn retry_truncations(&self, followed: &Followed<E>) {
+        loop {
+            followed.truncation_postponed.notified().await;
+            self.env.clock().sleep(METADATA_BACKOFF).await;
+            let postponed = std::mem::take(&mut followed.partitions().postponed);
+            for (partition, fetch, truncation) in postponed.into_values() {
+                self.truncate_or_postpone(followed, &partition, &fetch, truncation).await;
+            }
+        }
     }
 
     /// The topic may not be compacted any more. Then only the checkpoint keeps recovery from cutting the log at a gap.
@@ -429,35 +561,34 @@ impl<E: Env> Broker<E> {
     /// would refuse a fetch from there, because its own log starts later.
     async fn restart_replica(
         &self,
+        followed: &Followed<E>,
         partition: &Arc<Partition<E>>,
         fetch: &ReplicaFetch,
         batch_base: Offset,
         (result, batches): (&ReplicaFetchResult, &[Batch]),
-    ) {
+    ) -> Result<Option<ReplicaTruncation>, AppendError> {
         let unaligned = ReplicaFetchResult::UnalignedStart { batch_base };
         // There are no records yet, so the append cannot fail.
         if let Ok(Some(truncation)) = partition.on_replica_fetched(fetch, &unaligned, &[]) {
-            self.truncate_replica(partition, fetch, truncation).await;
+            self.truncate_or_postpone(followed, partition, fetch, truncation).await;
         }
-        let Some((next, _)) = partition.begin_replica_fetch() else { return };
+        let Some((next, _)) = partition.begin_replica_fetch() else { return Ok(None) };
         let is_answered =
             next.leader_epoch == fetch.leader_epoch && next.fetch_offset == batch_base;
         let failed = ReplicaFetchResult::Failed { retry_after: METADATA_BACKOFF };
         let (result, batches) = if is_answered { (result, batches) } else { (&failed, &[][..]) };
-        if let Err(error) = partition.on_replica_fetched(&next, result, batches) {
-            warn!(%partition, %error, "cannot append the records of the leader");
-        }
+        partition.on_replica_fetched(&next, result, batches)
     }
 
     /// Removes records that the leader does not have. First the checkpoints are prepared for a crash meanwhile.
+    /// Returns the truncation if it has to wait for disk space.
     async fn truncate_replica(
         &self,
         partition: &Arc<Partition<E>>,
         fetch: &ReplicaFetch,
         mut truncation: ReplicaTruncation,
-    ) {
-        let id = (partition.topic_id, partition.index);
-        let Some(directory) = self.partitions.directory_of(id) else { return };
+    ) -> Option<ReplicaTruncation> {
+        let directory = self.partitions.directory_of((partition.topic_id, partition.index))?;
         loop {
             let working = self.disk_work.read().await;
             partition.begin_truncation(fetch, truncation);
@@ -465,7 +596,7 @@ impl<E: Env> Broker<E> {
                 CheckpointOutcome::Written => match partition.truncate(fetch, truncation).await {
                     Ok(()) => {
                         info!(%partition, ?truncation, "log truncated where it diverged from the leader");
-                        return;
+                        return None;
                     }
                     Err(TruncateError::LogChanged) => {}
                     Err(TruncateError::EndsEarlier(end)) => truncation = ReplicaTruncation::To(end),
@@ -474,18 +605,40 @@ impl<E: Env> Broker<E> {
                         if !is_out_of_resources(&error) || partition.is_log_failed() {
                             warn!(%partition, %error, "cannot truncate a replica");
                             directory.flusher.take_offline(error);
-                            return;
+                            return None;
                         }
                         directory.flusher.warn_disk_full(&error);
+                        return Some(truncation);
                     }
                 },
-                CheckpointOutcome::Offline => return,
-                CheckpointOutcome::DiskFull => {}
+                CheckpointOutcome::Offline => return None,
+                CheckpointOutcome::DiskFull => return Some(truncation),
             }
             drop(working);
             self.env.clock().sleep(METADATA_BACKOFF).await;
         }
     }
+}
+
+impl PartitionError {
+    /// `configured` is `replica.fetch.backoff.ms`.
+    fn backoff(&self, configured: Duration) -> Duration {
+        match self {
+            PartitionError::Leader(
+                ErrorCode::NotLeaderOrFollower
+                | ErrorCode::UnknownLeaderEpoch
+                | ErrorCode::UnknownTopicId
+                | ErrorCode::UnknownTopicOrPartition,
+            ) => METADATA_BACKOFF,
+            _ => configured,
+        }
+    }
+}
+
+/// How many batches there are before the first one that does not begin where the previous one ends.
+fn count_before_gap(batches: &[Batch]) -> Option<usize> {
+    let has_gap = |pair: &[Batch]| pair[1].base_offset() > pair[0].next_offset();
+    batches.windows(2).position(has_gap).map(|at| at + 1)
 }
 
 /// Whether the leader's compaction has removed batches between these, or before them.
@@ -517,33 +670,29 @@ fn unchanged(last: Option<LeaderOffsets>, backoff: Duration) -> ReplicaFetchResu
     }
 }
 
-fn read_response(data: PartitionData, backoff: Duration) -> (ReplicaFetchResult, Vec<Batch>) {
-    let failed = |retry_after| (ReplicaFetchResult::Failed { retry_after }, Vec::new());
+fn read_response(data: PartitionData) -> Result<(ReplicaFetchResult, Vec<Batch>), PartitionError> {
     match ErrorCode::from_code(data.error_code).unwrap_or(ErrorCode::UnknownServerError) {
         ErrorCode::None => {}
-        ErrorCode::FencedLeaderEpoch => return (ReplicaFetchResult::FencedEpoch, Vec::new()),
-        ErrorCode::NotLeaderOrFollower
-        | ErrorCode::UnknownLeaderEpoch
-        | ErrorCode::UnknownTopicId
-        | ErrorCode::UnknownTopicOrPartition => return failed(METADATA_BACKOFF),
-        _ => return failed(backoff),
+        ErrorCode::FencedLeaderEpoch => return Ok((ReplicaFetchResult::FencedEpoch, Vec::new())),
+        code => return Err(PartitionError::Leader(code)),
     }
     let LeaderOffsets { high_watermark, log_start } = leader_offsets(&data);
     let diverging = &data.diverging_epoch;
     if diverging.epoch >= 0 || diverging.end_offset >= 0 {
         let (epoch, end) = (LeaderEpoch(diverging.epoch), Offset(diverging.end_offset.max(0)));
         let epoch_end = EpochEndOffset { epoch, end };
-        return (ReplicaFetchResult::Diverging { epoch_end, log_start }, Vec::new());
+        return Ok((ReplicaFetchResult::Diverging { epoch_end, log_start }, Vec::new()));
     }
     let Records::Bytes(mut bytes) = data.records.unwrap_or_default() else {
         unreachable!("what was decoded has its bytes")
     };
     let mut batches = Vec::new();
-    // The last batch may be incomplete. A damaged batch is fetched again.
+    // The last batch may be incomplete. A corrupt batch is the first one of the next fetch.
+    batches.extend(Batch::split_complete(&mut bytes).map_err(PartitionError::Corrupt)?);
     while let Ok(Some(batch)) = Batch::split(&mut bytes) {
         batches.push(batch);
     }
     let result =
         ReplicaFetchResult::Records { high_watermark, log_start, is_empty: batches.is_empty() };
-    (result, batches)
+    Ok((result, batches))
 }

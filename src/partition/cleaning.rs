@@ -100,6 +100,11 @@ impl<E: Env> Partition<E> {
         (log.truncations(), log.first_base()) != (dirty.truncations, dirty.first_base)
     }
 
+    /// Whether offsets may be missing between batches.
+    pub(crate) fn may_have_gaps(&self) -> bool {
+        self.lock().log.has_gaps()
+    }
+
     /// Allows gaps between batches. To be called before a log is cleaned, and followed by a checkpoint.
     pub fn allow_gaps(self: &Arc<Self>) {
         let mut state = self.lock();

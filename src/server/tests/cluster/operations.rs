@@ -31,7 +31,7 @@ impl Cluster {
         self.client().topic(name).await.unwrap()
     }
 
-    async fn begin_move(&self, topic: &Topic, replicas: &[i32]) {
+    pub(super) async fn begin_move(&self, topic: &Topic, replicas: &[i32]) {
         let partition =
             ReassignablePartition { partition_index: 0, replicas: Some(replicas.to_vec()) };
         let (name, partitions) = (Text::new(&topic.name), vec![partition]);

@@ -1,0 +1,51 @@
+//! Tests of a cluster in which a batch on the leader is corrupt.
+
+use super::*;
+use crate::env::disk::{Disk, File, Open};
+use crate::protocol::records::batch::Batch;
+
+const OLD: &str = "/disk/data/old-0/00000000000000000000.log";
+
+impl Cluster {
+    fn segment(&self, id: usize) -> Vec<u8> {
+        let disk = &self.nodes[id - 1].as_ref().expect("it runs").disk;
+        disk.contents(Path::new(OLD)).unwrap_or_default()
+    }
+
+    /// Flips the lowest bit of a byte of the fifth batch. Returns the position of the batch.
+    fn corrupt(&self, id: usize, byte: usize) -> usize {
+        let segment = self.segment(id);
+        let batches = Batch::split_all(Bytes::from(segment.clone())).unwrap();
+        let at: usize = batches[..4].iter().map(|batch| batch.size_bytes() as usize).sum();
+        let disk = &self.nodes[id - 1].as_ref().expect("it runs").disk;
+        let file = disk.open(Path::new(OLD), Open::Existing).unwrap();
+        let flipped = [segment[at + byte] ^ 1];
+        file.write_at((at + byte) as u64, &[std::io::IoSlice::new(&flipped)]).unwrap();
+        at
+    }
+}
+
+async fn wait_until(what: &str, is_done: impl Fn() -> bool) {
+    let done = async {
+        while !is_done() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, done).await.expect(what);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_partition_that_cannot_be_copied_delays_no_other() {
+    let options =
+        vec![("replica.fetch.backoff.ms", "3600000"), ("replica.lag.time.max.ms", "3600000")];
+    let cluster = Cluster::start_with(options).await;
+    let old = cluster.create_on("old", &[1]).await;
+    let other = cluster.create_on("other", &[1, 3]).await;
+    let mut writer = Appender::new(&cluster).await;
+    writer.write(&old, 10).await;
+    let corrupt_at = cluster.corrupt(1, 70);
+    cluster.begin_move(&old, &[1, 3]).await;
+    wait_until("the batches before it are copied", || cluster.segment(3).len() == corrupt_at).await;
+    writer.write(&other, 10).await;
+    assert_eq!(cluster.segment(3).len(), corrupt_at);
+}
