@@ -31,6 +31,7 @@ use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 
 use self::batched_calls::BatchedCalls;
 use self::coordinators::{GroupCoordinator, on_demand};
+use self::corrupt_batches::CorruptBatches;
 use self::fetch_sessions::FetchSessionCache;
 use self::log_moves::LogMoves;
 use self::partitions::Partitions;
@@ -45,6 +46,7 @@ mod batched_calls;
 mod cleaner;
 mod config_warnings;
 pub mod coordinators;
+mod corrupt_batches;
 mod damaged_replicas;
 mod directory_assignments;
 pub mod fetch_sessions;
@@ -98,6 +100,7 @@ pub struct Broker<E: Env> {
     /// What followers that are behind get from this broker, and what this one gets from others.
     leader_throttle: ReplicationThrottle,
     follower_throttle: ReplicationThrottle,
+    corrupt_batches: CorruptBatches,
     log_moves: LogMoves<E>,
     copy_throttle: ReplicationThrottle,
     /// Held while partitions are opened, closed or replaced.

@@ -64,6 +64,7 @@ pub mod truncate;
 pub mod txn_index;
 pub mod txn_marker;
 pub mod unwritten_indexes;
+pub(crate) mod verify;
 pub mod write_error;
 
 #[cfg(test)]

@@ -113,6 +113,7 @@ const PURE: &[&str] = &[
     "partition/replica",
     "partition/replica.rs",
     "partition/waiters.rs",
+    "broker/corrupt_batches/repeated_reads.rs",
     "broker/recently_fenced.rs",
     "broker/replica_fetchers/failures.rs",
     "protocol",

@@ -21,9 +21,11 @@ use crate::metadata::record::MetadataVersion;
 use crate::metadata::topic::{
     DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, PartitionRegistration,
 };
+use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::assign_replicas_to_dirs_request::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };
+use crate::types::retry_warning::RetryWarning;
 use crate::types::{DirectoryId, NodeId, TopicId, Uuid};
 
 /// Replicas of one request.
@@ -45,13 +47,19 @@ enum Step {
 }
 
 impl<E: Env> Broker<E> {
-    /// Ends when all is said: with one directory there is nothing to choose. `had_elr` says whether eligible leader
-    /// replicas were enabled at the registration, because that has decided whether a lost replica left the ISR.
+    /// `had_elr` says whether eligible leader replicas were enabled at the registration, because that has decided
+    /// whether a lost replica left the ISR.
     pub async fn assign_directories(self: Arc<Self>, had_elr: bool) {
-        if self.directories.len() == 1 && self.image().brokers.len() == 1 {
-            return;
+        if self.directories.len() > 1 || self.image().brokers.len() > 1 {
+            self.report_directories(had_elr, false).await;
         }
-        let mut has_reported_loss = false;
+        self.corrupt_batches.directory_lost.notified().await;
+        self.report_directories(had_elr, true).await;
+    }
+
+    /// Ends when all is said: with one directory there is nothing to choose.
+    async fn report_directories(&self, had_elr: bool, mut has_reported_loss: bool) {
+        let mut warning = RetryWarning::default();
         loop {
             while !MetadataVersion::of(&self.image()).has_directories() {
                 self.env.clock().sleep(INTERVAL).await;
@@ -70,10 +78,15 @@ impl<E: Env> Broker<E> {
             if is_complete && self.directories.len() == 1 && !has_reported_loss {
                 return;
             }
-            if !assignments.is_empty() {
-                self.assign(assignments).await;
+            match assignments.is_empty() {
+                true => _ = warning.on_success(),
+                false => self.assign(assignments, &mut warning).await,
             }
-            self.env.clock().sleep(if is_complete { INTERVAL } else { RETRY_INTERVAL }).await;
+            tokio::select! {
+                biased;
+                () = self.env.clock().sleep(if is_complete { INTERVAL } else { RETRY_INTERVAL }) => {}
+                () = self.corrupt_batches.directory_lost.notified() => has_reported_loss = true,
+            }
         }
     }
 
@@ -98,7 +111,7 @@ impl<E: Env> Broker<E> {
         (assignments, is_waiting)
     }
 
-    async fn assign(&self, assignments: Assignments) {
+    pub(super) async fn assign(&self, assignments: Assignments, warning: &mut RetryWarning) {
         let topic = |(topic_id, partitions): (TopicId, Vec<i32>)| TopicData {
             topic_id,
             partitions: partitions
@@ -116,12 +129,20 @@ impl<E: Env> Broker<E> {
             directories: directories.collect(),
         };
         // Whatever fails is still unknown at the next look.
-        match self.controller.commit(request).await {
-            Ok((response, _)) if response.error_code == 0 => {}
-            Ok((response, _)) => {
-                warn!(code = response.error_code, "the controller does not take log directories");
+        let error = match self.controller.commit(request).await {
+            Ok((response, _)) if response.error_code == 0 => {
+                warning.on_success();
+                return;
             }
-            Err(error) => warn!(%error, "the controller does not answer about log directories"),
+            Ok((response, _)) => {
+                let code = ErrorCode::from_code(response.error_code);
+                code.unwrap_or(ErrorCode::UnknownServerError).to_string()
+            }
+            Err(error) => error.to_string(),
+        };
+        if let Some(time) = warning.on_failure(self.env.clock().now()) {
+            warn!(%error, seconds = time.as_secs(),
+                "cannot report the log directories of replicas to the controller");
         }
     }
 }

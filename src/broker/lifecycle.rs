@@ -12,6 +12,7 @@ use tracing::{error, warn};
 use crate::broker::batched_calls::BatchedCalls;
 use crate::broker::config_warnings::UnsupportedConfigWarnings;
 use crate::broker::coordinators::group_coordinator;
+use crate::broker::corrupt_batches::CorruptBatches;
 use crate::broker::fetch_sessions::FetchSessionCache;
 use crate::broker::log_moves::LogMoves;
 use crate::broker::maintenance::{CheckpointOutcome, DISK_FULL_RETRY_INTERVAL};
@@ -82,6 +83,7 @@ impl<E: Env> Broker<E> {
             fetchers: ReplicaFetchers::default(),
             leader_throttle: ReplicationThrottle::default(),
             follower_throttle: ReplicationThrottle::default(),
+            corrupt_batches: CorruptBatches::default(),
             log_moves: LogMoves::default(),
             copy_throttle: ReplicationThrottle::default(),
             applying_metadata: tokio::sync::Mutex::default(),
@@ -128,6 +130,7 @@ impl<E: Env> Broker<E> {
         broker.track_task(env.spawn("alter-partitions", broker.clone().alter_partitions()));
         let checking = broker.clone().check_replicas_periodically();
         broker.track_task(env.spawn("check-replicas", checking));
+        broker.track_task(env.spawn("repair-batches", broker.clone().repair_corrupt_batches()));
         if broker.directories.len() > 1 {
             broker.track_task(env.spawn("move-logs", broker.clone().move_logs()));
         }
@@ -171,6 +174,7 @@ impl<E: Env> Broker<E> {
             if std::mem::take(&mut first) {
                 self.quarantine_stray_logs(std::mem::take(&mut places), &image).await;
             }
+            self.close_given_up(&image, &mut waiting).await;
             self.recently_fenced().on_image(&self.image(), &image, clock.now());
             self.abort_calls_to_fenced(&image);
             publisher.publish(image.clone());

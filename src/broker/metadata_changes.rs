@@ -47,6 +47,19 @@ pub(super) struct LogToOpen<E: Env> {
     pub is_damaged: bool,
 }
 
+impl<E: Env> LogToOpen<E> {
+    /// A log that was open, and must be replaced.
+    pub fn damaged(
+        topic: Arc<Topic>,
+        index: i32,
+        directory: Arc<LogDirectory<E>>,
+        config: Arc<TopicConfig>,
+    ) -> LogToOpen<E> {
+        let located = LocatedLog { directory, clean_shutdown: false, found: true };
+        LogToOpen { topic, index, located, config, is_damaged: true }
+    }
+}
+
 /// Partitions to open. Each is opened only once, because two logs on the same files would overwrite each
 /// other.
 pub(super) type LogsToOpen<E> = BTreeMap<TopicIdPartition, LogToOpen<E>>;

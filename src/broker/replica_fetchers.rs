@@ -122,7 +122,7 @@ impl<E: Env> Broker<E> {
     /// when it was removed.
     pub(super) fn update_fetcher(self: &Arc<Self>, partition: &Arc<Partition<E>>) {
         let id = (partition.topic_id, partition.index);
-        let leader = partition.followed_leader();
+        let leader = partition.followed_leader().filter(|_| !self.corrupt_batches.is_given_up(id));
         let mut leaders = self.fetchers.0.lock().expect("nothing panics while it holds them");
         for (other, followed) in leaders.iter().filter(|(other, _)| Some(**other) != leader) {
             let mut partitions = followed.partitions();

@@ -83,7 +83,11 @@ fn assign(
     let mut broker_presence = BrokerPresence::of(context, if is_online { &[] } else { &lost });
     broker_presence.relocated = is_online.then_some(broker.id);
     let others_have_all = partition.complete_replicas().any(|id| id != broker.id);
-    let is_damaged = directory == DIRECTORY_LOST && others_have_all;
+    let is_damaged = directory == DIRECTORY_LOST;
+    if is_damaged && !others_have_all {
+        // The others have left since the broker asked. It may still serve all but one batch.
+        return Ok(());
+    }
     if is_damaged {
         (broker_presence.restarted, broker_presence.has_lost_records) = (Some(broker.id), true);
     }
@@ -158,6 +162,7 @@ mod tests {
         assert_eq!(&mended.elr[..], &[]);
         let only = controller.partition("only", 0);
         assert_eq!(&only.isr[..], &[NodeId(1)][..], "nobody else has the records");
+        assert_eq!(only.leader, Some(NodeId(1)));
 
         use ErrorCode::*;
         for (id, error) in [

@@ -12,6 +12,8 @@ use crate::env::Env;
 use crate::env::disk::File;
 use crate::log::epochs::EpochEndOffset;
 use crate::log::read::{FileSlice, OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
+use crate::log::verify::Corruption;
+use crate::log::write_error::is_out_of_resources;
 use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State, Unavailable};
 use crate::types::{LeaderEpoch, NodeId, Offset};
@@ -100,6 +102,26 @@ impl<E: Env> Partition<E> {
         let state = self.lock();
         state.check_readable(current)?;
         Ok(state.log.end_offset_for(requested))
+    }
+
+    /// Reads the batches at `from` to see whether they are corrupt. `None` also if this replica does not lead.
+    pub(crate) async fn find_corruption(&self, from: Offset) -> Option<Corruption> {
+        let _stays = self.hold_directory()?;
+        let _alone = self.hold_segments().await;
+        let verification = {
+            let state = self.lock();
+            state.check_readable(LeaderEpoch(-1)).ok()?;
+            state.log.begin_verification(from)?
+        };
+        match verification.run().await {
+            Err(Corruption::Read(ReadError::Io(error))) if is_out_of_resources(&error) => None,
+            verified => verified.err(),
+        }
+    }
+
+    /// Whether this replica leads, and is served.
+    pub(crate) fn is_serving_leader(&self) -> bool {
+        self.lock().check_readable(LeaderEpoch(-1)).is_ok()
     }
 
     /// The error of a read that failed after it was planned: the log has changed since, or its files are

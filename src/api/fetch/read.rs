@@ -276,6 +276,17 @@ pub async fn read_partitions<E: Env>(
     if !reading.can_respond() && !limits.wait_max.is_zero() {
         reading.wait(ctx, session).await;
     }
+    let follower = limits.reader.follower.map(|follower| follower.replica);
+    for ActivePartition { partition, target, served, .. } in &reading.partitions {
+        // A reader that does not get past an offset may have met a corrupt batch.
+        let is_unreadable = served.error == ErrorCode::from(&FetchError::Damaged);
+        if let Some(partition) = partition
+            && (is_unreadable || (follower.is_some() && served.len > 0))
+        {
+            let id = (partition.topic_id, partition.index);
+            ctx.broker.on_read(id, follower, Offset(target.fetch_offset));
+        }
+    }
     reading.partitions.sort_unstable_by_key(|active| active.place);
     let answered = reading.partitions.into_iter().filter_map(|mut active| {
         let is_news = !session.goes_on() || active.store(session, &limits.reader);

@@ -49,3 +49,22 @@ async fn a_partition_that_cannot_be_copied_delays_no_other() {
     writer.write(&other, 10).await;
     assert_eq!(cluster.segment(3).len(), corrupt_at);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_corrupt_batch_on_the_leader_is_repaired_from_a_follower() {
+    // In the offset, the length, the leader epoch, the magic byte, and the records.
+    for byte in [5, 11, 14, 16, 70] {
+        let cluster = Cluster::start_with(vec![("replica.fetch.backoff.ms", "20")]).await;
+        let old = cluster.create_on("old", &[1, 2]).await;
+        let mut writer = Appender::new(&cluster).await;
+        writer.write(&old, 10).await;
+        let intact = cluster.segment(1);
+        cluster.corrupt(1, byte);
+        cluster.begin_move(&old, &[1, 2, 3]).await;
+        let what = format!("all replicas are intact after a flip in byte {byte}");
+        wait_until(&what, || (1..=3).all(|id| cluster.segment(id) == intact)).await;
+        cluster.wait_for_isr(&old, 3).await;
+        writer.write(&old, 2).await;
+        assert_eq!(cluster.read(&old, 12).await, writer.written);
+    }
+}
