@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::future::poll_fn;
 use std::io;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
@@ -64,6 +65,8 @@ pub struct Partition<E: Env> {
     pub index: i32,
     flusher: Flusher<E>,
     flush_flags: FlushFlags,
+    /// The log is being compacted, and retention must not delete its segments meanwhile.
+    is_retention_paused: AtomicBool,
     state: Mutex<StoredState<E>>,
 }
 
@@ -157,6 +160,7 @@ impl<E: Env> Partition<E> {
             index,
             flusher,
             flush_flags: FlushFlags::default(),
+            is_retention_paused: AtomicBool::new(false),
             state: Mutex::new(StoredState::Unpacked(Box::new(state), Usage::Unlisted)),
         };
         partition.check_first_segment();

@@ -1,11 +1,14 @@
-//! Cleans the logs of compacted topics in the background: one at a time, the dirtiest first.
+//! Cleans the logs of compacted topics in the background, one at a time.
+//!
+//! It works in rounds. A round cleans each dirty log once: the dirtiest first, and last those whose cleaning has
+//! failed. So no log can take all the time of the cleaner, however fast it is written.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tracing::{debug, error};
+use tracing::{debug, error, warn};
 
 use crate::broker::Broker;
 use crate::broker::maintenance::CheckpointOutcome;
@@ -16,104 +19,206 @@ use crate::env::clock::Clock;
 use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::read::ReadError;
 use crate::log::write_error::{WriteError, is_out_of_resources};
+use crate::partition::Partition;
 use crate::partition::cleaning::DirtyLog;
+use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, TopicIdPartition};
 
 /// The pause for a log after an error of the disk, which may pass.
 const READ_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// So many failures in a row are a warning, and then each time that their number has doubled.
+const FAILURES_PER_WARNING: u32 = 3;
 
-/// Logs that are left alone: until that time, or as long as the broker runs.
-type Uncleanable = BTreeMap<TopicIdPartition, Option<Instant>>;
+/// What the last cleanings of a log mean for the next one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct LastCleanings {
+    failures: u32,
+    retry_at: Instant,
+    /// Tombstones or markers were kept beyond their time, for a replica that was out of sync.
+    has_kept_expired: bool,
+}
+
+/// Only logs with something to remember are here. A replica that is moved or replaced starts without an entry.
+struct History<E: Env>(BTreeMap<TopicIdPartition, (Weak<Partition<E>>, LastCleanings)>);
+
+impl<E: Env> History<E> {
+    fn get(&self, partition: &Partition<E>) -> LastCleanings {
+        let entry = self.0.get(&(partition.topic_id, partition.index));
+        entry.map(|(_, last)| *last).unwrap_or_default()
+    }
+
+    fn set(&mut self, partition: &Arc<Partition<E>>, last: LastCleanings) {
+        let id = (partition.topic_id, partition.index);
+        match last == LastCleanings::default() {
+            true => self.0.remove(&id),
+            false => self.0.insert(id, (Arc::downgrade(partition), last)),
+        };
+    }
+}
+
+impl LastCleanings {
+    /// Returns whether a warning is due.
+    fn on_failure(&mut self, retry_at: Instant) -> bool {
+        (self.failures, self.retry_at) = (self.failures.saturating_add(1), retry_at);
+        self.failures.is_multiple_of(FAILURES_PER_WARNING)
+            && (self.failures / FAILURES_PER_WARNING).is_power_of_two()
+    }
+}
 
 impl<E: Env> Broker<E> {
     pub(super) async fn clean_logs_periodically(self: Arc<Self>) {
-        let mut uncleanable = Uncleanable::new();
+        let (mut history, mut warning) = (History(BTreeMap::new()), RetryWarning::default());
+        let mut has_cleaned = false;
         loop {
-            let backoff_ms = self.settings().config.log_cleaner_backoff_ms;
-            self.env.clock().sleep(Duration::from_millis(backoff_ms.max(1) as u64)).await;
-            let now = self.env.clock().now();
-            uncleanable.retain(|_, until| until.is_none_or(|until| now < until));
-            while let Some((hosted, dirty)) = self.dirtiest_log(&uncleanable).await {
-                if !self.clean_log(&hosted, &dirty, &mut uncleanable).await {
-                    break;
+            if !has_cleaned {
+                self.env.clock().sleep(self.cleaner_backoff()).await;
+            }
+            history.0.retain(|id, (partition, _)| {
+                self.partitions.get(*id).is_some_and(|it| Arc::as_ptr(&it) == partition.as_ptr())
+            });
+            self.warn_of_kept_tombstones(&history, &mut warning);
+            let mut round = Vec::new();
+            for hosted in self.partitions.all() {
+                if let Some(dirty) = self.find_dirty_log(&hosted, &mut history).await {
+                    round.push((
+                        history.get(&hosted.partition).failures,
+                        dirty.dirty_ratio,
+                        hosted,
+                    ));
+                }
+            }
+            round.sort_by(|one, other| one.0.cmp(&other.0).then(other.1.total_cmp(&one.1)));
+            has_cleaned = false;
+            for (_, _, hosted) in round {
+                has_cleaned |= self.clean_log(&hosted, &mut history).await;
+                // Retention may have passed this log over.
+                let _working = self.disk_work.read().await;
+                self.apply_retention(&hosted).await;
+            }
+        }
+    }
+
+    fn cleaner_backoff(&self) -> Duration {
+        Duration::from_millis(self.settings().config.log_cleaner_backoff_ms.max(1) as u64)
+    }
+
+    /// The ids of the brokers whose replicas are out of sync.
+    fn absent_replicas(&self, (topic, index): TopicIdPartition) -> Vec<String> {
+        let image = self.image();
+        let Some(partition) = image.partition(topic, index) else { return Vec::new() };
+        let absent = partition.replicas.iter().filter(|id| !partition.isr.contains(id));
+        absent.map(|id| id.0.to_string()).collect()
+    }
+
+    /// One line for all logs, because one absent broker may have thousands.
+    fn warn_of_kept_tombstones(&self, history: &History<E>, warning: &mut RetryWarning) {
+        let kept = history.0.iter().filter(|(_, (_, last))| last.has_kept_expired);
+        let kept =
+            kept.filter_map(|(id, (it, _))| Some((it.upgrade()?, self.absent_replicas(*id))));
+        let mut waiting = kept.filter(|(_, absent)| !absent.is_empty());
+        let Some((partition, absent)) = waiting.next() else {
+            warning.on_success();
+            return;
+        };
+        if warning.on_failure(self.env.clock().now()).is_some() {
+            warn!(%partition, out_of_sync = %absent.join(","), partitions = 1 + waiting.count(),
+                "compaction keeps tombstones and transaction markers beyond delete.retention.ms while a \
+                replica is out of sync: bring its broker back, or reassign the partition");
+        }
+    }
+
+    /// `None` if the log need not or cannot be cleaned now.
+    async fn find_dirty_log(
+        &self,
+        hosted: &HostedPartition<E>,
+        history: &mut History<E>,
+    ) -> Option<DirtyLog> {
+        let HostedPartition { partition, directory } = hosted;
+        let (id, last) = ((partition.topic_id, partition.index), history.get(partition));
+        let is_writable =
+            directory.flusher.offline().is_none() && directory.flusher.reserve().is_intact();
+        // The copy of a log that moves would have to begin again.
+        if !is_writable || self.log_moves.has(id) || self.env.clock().now() < last.retry_at {
+            return None;
+        }
+        let is_forced = last.has_kept_expired && self.absent_replicas(id).is_empty();
+        match partition.find_dirty_log(is_forced).await {
+            Ok(dirty) => dirty,
+            Err(error) => {
+                self.on_cleaning_failed(partition, &error, self.cleaner_backoff(), history);
+                None
+            }
+        }
+    }
+
+    /// Returns whether the log was cleaned.
+    async fn clean_log(&self, hosted: &HostedPartition<E>, history: &mut History<E>) -> bool {
+        let HostedPartition { partition, directory } = hosted;
+        let _paused = partition.pause_retention().await;
+        // The round may have begun long ago.
+        let Some(dirty) = self.find_dirty_log(hosted, history).await else { return false };
+        let begun = self.env.clock().now();
+        let error = match self.try_clean_log(hosted, &dirty).await {
+            Ok(has_kept_expired) => {
+                let took_ms = self.env.clock().now().since(begun).as_millis() as u64;
+                debug!(%partition, took_ms, "compacted");
+                history.set(partition, LastCleanings { has_kept_expired, ..Default::default() });
+                return true;
+            }
+            Err(error) => error,
+        };
+        let mut pause = self.cleaner_backoff();
+        match &error {
+            CleanError::Interrupted => {}
+            CleanError::Write(WriteError::DiskFull(error)) => {
+                directory.flusher.warn_disk_full(error)
+            }
+            CleanError::Write(WriteError::Failed(error)) => {
+                error!(%partition, %error, "cannot write a compacted segment");
+                directory.flusher.take_offline(io::Error::new(error.kind(), error.to_string()));
+            }
+            CleanError::Read(ReadError::Io(error)) if is_out_of_resources(error) => {}
+            _ if partition.is_truncated_since(&dirty) => {}
+            CleanError::Read(ReadError::Io(error)) => {
+                error!(%partition, %error, "cannot read a log for its compaction");
+                pause = READ_RETRY_INTERVAL;
+            }
+            error => {
+                error!(%partition, %error, "the log is not compacted any more");
+                pause = Duration::MAX;
+                if let CleanError::Unreadable(batch) = error {
+                    self.corrupt_batches.suspect((partition.topic_id, partition.index), batch.at);
                 }
             }
         }
-    }
-
-    async fn dirtiest_log(
-        &self,
-        uncleanable: &Uncleanable,
-    ) -> Option<(HostedPartition<E>, DirtyLog)> {
-        let mut dirtiest: Option<(HostedPartition<E>, DirtyLog)> = None;
-        for hosted in self.partitions.all() {
-            let HostedPartition { partition, directory } = &hosted;
-            let is_full = || !directory.flusher.reserve().is_intact();
-            let key = (partition.topic_id, partition.index);
-            // The copy of a log that moves would have to begin again.
-            if uncleanable.contains_key(&key) || self.log_moves.has(key) {
-                continue;
-            }
-            // A log that cannot be read now is tried again in the next round.
-            let Ok(Some(dirty)) = partition.find_dirty_log().await else { continue };
-            if directory.flusher.offline().is_some() || is_full() {
-                continue;
-            }
-            if dirtiest.as_ref().is_none_or(|(_, other)| other.dirty_ratio < dirty.dirty_ratio) {
-                dirtiest = Some((hosted, dirty));
-            }
-        }
-        dirtiest
-    }
-
-    /// Returns false if the cleaner should pause before the next log.
-    async fn clean_log(
-        &self,
-        hosted: &HostedPartition<E>,
-        dirty: &DirtyLog,
-        uncleanable: &mut Uncleanable,
-    ) -> bool {
-        let HostedPartition { partition, directory } = hosted;
-        let begun = self.env.clock().now();
-        match self.try_clean_log(hosted, dirty).await {
-            Ok(()) => {
-                let took_ms = self.env.clock().now().since(begun).as_millis() as u64;
-                debug!(%partition, took_ms, "compacted");
-                return true;
-            }
-            Err(CleanError::Interrupted) => {}
-            Err(CleanError::Write(WriteError::DiskFull(error))) => {
-                directory.flusher.warn_disk_full(&error);
-            }
-            Err(CleanError::Write(WriteError::Failed(error))) => {
-                error!(%partition, %error, "cannot write a compacted segment");
-                directory.flusher.take_offline(error);
-            }
-            Err(CleanError::Read(ReadError::Io(error))) if is_out_of_resources(&error) => {}
-            Err(_) if partition.has_shrunk_since(dirty) => {}
-            Err(CleanError::Read(ReadError::Io(error))) => {
-                error!(%partition, %error, "cannot read a log for its compaction");
-                let until = self.env.clock().now().after(READ_RETRY_INTERVAL);
-                uncleanable.insert((partition.topic_id, partition.index), Some(until));
-                return true;
-            }
-            Err(error) => {
-                error!(%partition, %error, "the log is not compacted any more");
-                uncleanable.insert((partition.topic_id, partition.index), None);
-                return true;
-            }
-        }
+        self.on_cleaning_failed(partition, &error, pause, history);
         false
     }
 
+    fn on_cleaning_failed(
+        &self,
+        partition: &Arc<Partition<E>>,
+        error: &CleanError,
+        pause: Duration,
+        history: &mut History<E>,
+    ) {
+        let mut last = history.get(partition);
+        if last.on_failure(self.env.clock().now().after(pause)) {
+            warn!(%partition, %error, failures = last.failures,
+                "the compaction of a log fails again and again, so the log grows");
+        }
+        history.set(partition, last);
+    }
+
+    /// Returns whether tombstones or markers were kept beyond their time.
     async fn try_clean_log(
         &self,
         hosted: &HostedPartition<E>,
         dirty: &DirtyLog,
-    ) -> Result<(), CleanError> {
+    ) -> Result<bool, CleanError> {
         let HostedPartition { partition, .. } = hosted;
         // The checkpoint must allow gaps before there are any: otherwise recovery would take them for
-        // damage. It also raises the recovery point, because only records below that are cleaned.
+        // damage. It also has the recovery point, below which the cleaning stays.
         partition.allow_gaps();
         self.write_cleaner_checkpoint(hosted).await?;
         let settings = self.settings();
@@ -129,8 +234,9 @@ impl<E: Env> Broker<E> {
             };
             cleaning.replace(segment).await?;
         }
-        cleaning.finish();
-        self.write_cleaner_checkpoint(hosted).await
+        let has_kept_expired = cleaning.finish();
+        self.write_cleaner_checkpoint(hosted).await?;
+        Ok(has_kept_expired)
     }
 
     async fn write_cleaner_checkpoint(
@@ -157,5 +263,17 @@ fn cleaner_options(config: &BrokerConfig) -> CleanerOptions {
         // The options of the topic decide this.
         delete_retention_ms: 0,
         keeps_tombstones: false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_third_failure_in_a_row_is_a_warning_and_later_ones_are_rarer() {
+        let mut last = LastCleanings::default();
+        let warned = (1..=50).filter(|_| last.on_failure(Instant::default()));
+        assert_eq!(warned.collect::<Vec<_>>(), [3, 6, 12, 24, 48]);
     }
 }

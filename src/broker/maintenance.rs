@@ -119,11 +119,28 @@ impl<E: Env> Broker<E> {
                 if due || awaited || bytes >= UNCHECKPOINTED_BYTES_MAX {
                     let logs = changes.take_logs_changed();
                     *waits = self.checkpoint(directory, &logs).await == CheckpointOutcome::DiskFull;
+                } else if self.settings().config.log_cleaner_enable {
+                    *waits = self.checkpoint_for_cleaner(directory, &logs).await
+                        == CheckpointOutcome::DiskFull;
                 }
                 if *waits && awaited {
                     self.write_missing_indexes(directory, &logs).await;
                 }
             }
+        }
+    }
+
+    /// Only segments below the recovery point are compacted, so those that were just closed get a checkpoint early.
+    async fn checkpoint_for_cleaner(
+        &self,
+        directory: &LogDirectory<E>,
+        logs: &[Arc<Partition<E>>],
+    ) -> CheckpointOutcome {
+        let logs: Vec<_> =
+            logs.iter().filter(|it| it.needs_checkpoint_to_clean()).cloned().collect();
+        match logs.is_empty() {
+            true => CheckpointOutcome::Written,
+            false => self.checkpoint(directory, &logs).await,
         }
     }
 
@@ -412,25 +429,31 @@ impl<E: Env> Broker<E> {
         clock.sleep(INITIAL_RETENTION_DELAY.min(every)).await;
         loop {
             let working = self.disk_work.read().await;
-            for HostedPartition { partition, directory } in self.partitions.all() {
-                if directory.flusher.offline().is_some() {
-                    continue;
-                }
-                match partition.delete_old_segments().await {
-                    Ok(0) => {}
-                    Ok(segments) => {
-                        debug!(%partition, segments, "deleted old segments");
-                        self.send_log_start_to_leader(&partition);
-                    }
-                    Err(error) => warn!(%partition, %error, "cannot delete old segments"),
-                }
-                partition.pack();
+            for hosted in self.partitions.all() {
+                self.apply_retention(&hosted).await;
+                hosted.partition.pack();
             }
             for directory in &self.directories {
                 self.checkpoint_log_starts(directory, &[]).await;
             }
             drop(working);
             clock.sleep(every).await;
+        }
+    }
+
+    /// The caller holds `disk_work`.
+    pub(super) async fn apply_retention(&self, hosted: &HostedPartition<E>) {
+        let HostedPartition { partition, directory } = hosted;
+        if directory.flusher.offline().is_some() {
+            return;
+        }
+        match partition.delete_old_segments().await {
+            Ok(0) => {}
+            Ok(segments) => {
+                debug!(%partition, segments, "deleted old segments");
+                self.send_log_start_to_leader(partition);
+            }
+            Err(error) => warn!(%partition, %error, "cannot delete old segments"),
         }
     }
 

@@ -105,6 +105,19 @@ impl<E: Env> Log<E> {
         CleanableRange::find(closed, self.first_base(), self.first_dirty(), limit, latest_ms)
     }
 
+    /// The part that is cleaned already, for a cleaning that only removes expired tombstones and markers.
+    pub(crate) fn cleaned_range(&self, stable_end: Offset) -> Option<CleanableRange> {
+        let segments = self.segments.summaries(self.end())?;
+        let (_, closed) = segments.split_last().filter(|_| !self.has_unwritten_indexes())?;
+        CleanableRange::cleaned(closed, self.first_dirty(), stable_end.min(self.recovery_point()))
+    }
+
+    /// Whether the next checkpoint would raise the recovery point past a closed segment.
+    pub(crate) fn has_newly_closed_segment(&self) -> bool {
+        let closed_end = self.segments.active().base();
+        self.recovery_point() < closed_end && closed_end <= self.durable_end()
+    }
+
     pub fn dirty_segments(&self, range: CleanableRange) -> DirtySegments<E> {
         DirtySegments { view: self.segments.view(self.end(), [range.first_dirty; 2]), range }
     }

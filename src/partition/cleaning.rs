@@ -1,10 +1,11 @@
 //! Compaction of one partition: decides whether it is worth it, and replaces segments under the lock.
 //!
 //! `log/cleaner` does the work without the partition's lock. A deletion of the topic or a truncation
-//! interrupts it.
+//! interrupts it. Retention waits for it.
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::OwnedRwLockReadGuard;
@@ -20,7 +21,6 @@ use crate::log::cleaner::throttle::Throttle;
 use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::write_error::WriteError;
 use crate::partition::{Partition, State};
-use crate::types::Offset;
 
 /// The shortest delay before old files are removed, even if `file.delete.delay.ms` is lower. Reads that
 /// have begun may still open them.
@@ -36,8 +36,15 @@ pub struct DirtyLog {
     min_compaction_lag_ms: i64,
     /// Of the log. After another one the range may not be in closed segments any more.
     truncations: u32,
-    /// Of the oldest segment. Retention may delete the range.
-    first_base: Offset,
+}
+
+/// While this exists, retention deletes nothing of a log.
+pub(crate) struct RetentionPause<'a>(&'a AtomicBool);
+
+impl Drop for RetentionPause<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
+    }
 }
 
 /// A partition that is being cleaned.
@@ -51,37 +58,57 @@ pub struct PartitionCleaning<'a, E: Env> {
 
 impl<E: Env> State<E> {
     pub(super) fn may_need_cleaning(&self) -> bool {
-        let is_compacted = self.config.cleanup_policy.compact && self.unavailable.is_none();
-        is_compacted && self.log.has_dirty_segments()
+        self.is_compacted() && self.log.has_dirty_segments()
+    }
+
+    fn is_compacted(&self) -> bool {
+        self.config.cleanup_policy.compact && self.unavailable.is_none()
     }
 }
 
 impl<E: Env> Partition<E> {
+    /// Waits for a deletion that has begun. A later one would take the segments of a cleaning away, and a long
+    /// cleaning would never end.
+    pub(crate) async fn pause_retention(&self) -> RetentionPause<'_> {
+        let _alone = self.hold_segments().await;
+        let was_paused = self.is_retention_paused.swap(true, Ordering::Relaxed);
+        assert!(!was_paused, "a log has one cleaning at a time");
+        RetentionPause(&self.is_retention_paused)
+    }
+
+    /// Whether a closed segment waits for a checkpoint before it can be cleaned.
+    pub(crate) fn needs_checkpoint_to_clean(&self) -> bool {
+        let state = self.lock_if_unpacked();
+        state.is_some_and(|state| state.may_need_cleaning() && state.log.has_newly_closed_segment())
+    }
+
     /// Checks whether the log should be cleaned. `None` if the topic is not compacted, or if too little of
-    /// the log is dirty by the topic's options.
-    pub async fn find_dirty_log(&self) -> Result<Option<DirtyLog>, CleanError> {
-        let config = match self.lock_if_unpacked() {
-            Some(state) if state.may_need_cleaning() => state.config.clone(),
+    /// the log is dirty by the topic's options. With `is_forced` it is cleaned even if nothing is dirty.
+    pub async fn find_dirty_log(&self, is_forced: bool) -> Result<Option<DirtyLog>, CleanError> {
+        let config = match if is_forced { Some(self.lock()) } else { self.lock_if_unpacked() } {
+            Some(state) if state.may_need_cleaning() || (is_forced && state.is_compacted()) => {
+                state.config.clone()
+            }
             _ => return Ok(None),
         };
         self.measure().await?;
         let now_ms = self.env.clock().wall_ms();
         let before = |lag_ms: i64| now_ms.saturating_sub(lag_ms);
         let min_lag_ms = Some(config.min_compaction_lag_ms).filter(|lag_ms| *lag_ms > 0);
-        let (range, segments, truncations, first_base) = {
+        let (range, segments, truncations) = {
             let state = self.lock();
             let stable_end = state.log.last_stable_offset(state.replica.high_watermark());
             let log = &state.log;
-            match log.cleanable(stable_end, min_lag_ms.map(before)) {
-                Some(range) => {
-                    (range, log.dirty_segments(range), log.truncations(), log.first_base())
-                }
+            let dirty = log.cleanable(stable_end, min_lag_ms.map(before));
+            match dirty.or_else(|| log.cleaned_range(stable_end).filter(|_| is_forced)) {
+                Some(range) => (range, log.dirty_segments(range), log.truncations()),
                 None => return Ok(None),
             }
         };
         let dirty_ratio = range.dirty_ratio();
         let max_lag_ms = config.max_compaction_lag_ms;
-        let is_wanted = dirty_ratio > config.min_cleanable_dirty_ratio
+        let is_wanted = is_forced
+            || dirty_ratio > config.min_cleanable_dirty_ratio
             || max_lag_ms < i64::MAX && segments.has_older(before(max_lag_ms)).await?;
         let (found_ms, min_compaction_lag_ms) = (now_ms, config.min_compaction_lag_ms);
         Ok(is_wanted.then_some(DirtyLog {
@@ -90,14 +117,12 @@ impl<E: Env> Partition<E> {
             found_ms,
             min_compaction_lag_ms,
             truncations,
-            first_base,
         }))
     }
 
-    /// Whether a truncation or retention has removed segments since `find_dirty_log`.
-    pub fn has_shrunk_since(&self, dirty: &DirtyLog) -> bool {
-        let log = &self.lock().log;
-        (log.truncations(), log.first_base()) != (dirty.truncations, dirty.first_base)
+    /// Whether a truncation has removed records since `find_dirty_log`.
+    pub fn is_truncated_since(&self, dirty: &DirtyLog) -> bool {
+        self.lock().log.truncations() != dirty.truncations
     }
 
     /// Whether offsets may be missing between batches.
@@ -199,10 +224,12 @@ impl<E: Env> PartitionCleaning<'_, E> {
         }
     }
 
-    /// To be called when every segment is replaced.
-    pub fn finish(self) {
+    /// To be called when every segment is replaced. Returns whether tombstones or markers were kept beyond their
+    /// time, because a replica is out of sync.
+    pub fn finish(self) -> bool {
         let mut state = self.partition.lock();
         state.log.on_cleaned(&self.cleaning);
         self.partition.mark_changed(&mut state);
+        self.cleaning.has_kept_expired()
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard};
@@ -213,7 +214,8 @@ impl<E: Env> Partition<E> {
     fn begin_delete_old_segments(&self) -> io::Result<Option<SegmentDeletion<E>>> {
         let now_ms = self.env.clock().wall_ms();
         let mut state = self.lock();
-        if state.unavailable.is_some() || state.truncation.is_some() {
+        let is_paused = self.is_retention_paused.load(Ordering::Relaxed);
+        if state.unavailable.is_some() || state.truncation.is_some() || is_paused {
             return Ok(None);
         }
         let high_watermark = state.replica.high_watermark();

@@ -42,6 +42,18 @@ impl CleanableRange {
         (range.end > first_dirty && range.dirty_bytes > 0).then_some(range)
     }
 
+    /// The segments before `first_dirty`, without a dirty part. `None` if that is inside a segment, or above the limit.
+    pub(crate) fn cleaned(
+        closed: &[SegmentSummary],
+        first_dirty: Offset,
+        limit: Offset,
+    ) -> Option<CleanableRange> {
+        let last = closed.iter().position(|segment| segment.end == first_dirty)?;
+        let clean_bytes = closed[..=last].iter().map(|segment| segment.bytes).sum();
+        let range = CleanableRange { first_dirty, end: first_dirty, clean_bytes, dirty_bytes: 0 };
+        (first_dirty <= limit && clean_bytes > 0).then_some(range)
+    }
+
     /// The ratio of dirty bytes to all bytes that would be read.
     pub fn dirty_ratio(&self) -> f64 {
         self.dirty_bytes as f64 / (self.clean_bytes + self.dirty_bytes) as f64

@@ -70,6 +70,11 @@ impl<E: Env> LogCleaning<E> {
         self.filter.as_ref().map_or(self.range.first_dirty, |filter| filter.mapped_end)
     }
 
+    /// Whether `keeps_tombstones` has kept any tombstone or marker.
+    pub(crate) fn has_kept_expired(&self) -> bool {
+        self.filter.as_ref().is_some_and(|filter| filter.has_kept_expired)
+    }
+
     pub(super) fn truncations(&self) -> u32 {
         self.truncations
     }
@@ -124,7 +129,7 @@ impl<E: Env> LogCleaning<E> {
             segment = self.view.segment_for(segment.end);
         }
         let mapped_end = keys.mapped_end();
-        if mapped_end <= first_dirty {
+        if mapped_end <= first_dirty && first_dirty < end {
             return Err(CleanError::TooManyKeys { at: first_dirty });
         }
         let first = self.view.segment(0).base;
@@ -138,6 +143,7 @@ impl<E: Env> LogCleaning<E> {
             now_ms: self.now_ms,
             delete_retention_ms: self.options.delete_retention_ms,
             keeps_tombstones: self.options.keeps_tombstones,
+            has_kept_expired: false,
             producers: std::mem::take(&mut self.producers),
             transactions: Transactions::new(aborted),
             last_epoch: LeaderEpoch(0),

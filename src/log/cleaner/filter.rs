@@ -59,6 +59,8 @@ pub struct Filter {
     pub delete_retention_ms: i64,
     /// No delete horizon has passed, whatever the time is.
     pub keeps_tombstones: bool,
+    /// Something would have been removed without that.
+    pub has_kept_expired: bool,
     pub producers: BTreeMap<ProducerId, LastOfProducer>,
     pub transactions: Transactions,
     /// Of the previous batch; 0 before the first.
@@ -134,6 +136,9 @@ impl Filter {
                 (false, _) => Filtered::Removed,
             });
         }
+        let has_expired = horizon.is_some_and(|horizon| horizon <= self.now_ms);
+        self.has_kept_expired |=
+            self.keeps_tombstones && has_expired && (has_tombstone || is_unneeded);
         let begins_to_go = horizon.is_none() && (has_tombstone || is_unneeded);
         if kept.len() == batch.record_count() as usize && !begins_to_go {
             return Ok(Filtered::Kept);
@@ -293,6 +298,7 @@ mod tests {
             now_ms,
             delete_retention_ms: RETENTION_MS,
             keeps_tombstones: false,
+            has_kept_expired: false,
             producers: producers.clone(),
             transactions: transactions(),
             last_epoch: LeaderEpoch(0),

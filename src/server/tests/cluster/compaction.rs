@@ -1,0 +1,65 @@
+//! Tests of compaction while a replica is away.
+
+use super::*;
+use crate::protocol::records::batch::Batch;
+
+impl Appender {
+    /// Each record is in a segment of its own, by its timestamp.
+    async fn put(&mut self, topic: &Topic, key: &'static str, value: Option<&'static str>) {
+        self.written.push(Bytes::new());
+        let timestamp_ms = 1_767_225_600_000 + 10 * self.written.len() as i64;
+        let (key, value) = (Some(Bytes::from(key)), value.map(Bytes::from));
+        let record = NewRecord { timestamp_ms, key, value, headers: vec![] };
+        let mut requests = [vec![self.producer.build_batch(topic, 0, vec![record])]];
+        self.producer.deliver(&mut requests).await;
+        assert!(matches!(requests[0][0].outcome(), Some(Outcome::Acknowledged { .. })));
+    }
+}
+
+/// Waits until the log has records of just these keys.
+async fn wait_for_keys(disk: &MemoryDisk, wanted: &[&str]) {
+    let keys = || {
+        let mut paths = disk.paths();
+        paths.retain(|path| path.starts_with("/disk/data/table-0"));
+        paths.retain(|path| path.extension().is_some_and(|it| it == "log"));
+        paths.sort();
+        let segments = paths.iter().filter_map(|path| disk.contents(path));
+        let batches = segments.flat_map(|it| Batch::split_all(it.into()).unwrap_or_default());
+        let records = batches.flat_map(|batch| batch.records(1 << 20).collect::<Vec<_>>());
+        records.map(|record| record.unwrap().key.unwrap()).collect::<Vec<_>>()
+    };
+    let reached = async {
+        while keys() != wanted {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let reached = tokio::time::timeout(PATIENCE, reached).await;
+    assert!(reached.is_ok(), "{:?} instead of {wanted:?}", keys());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn tombstones_that_were_kept_for_a_replica_go_without_further_writes_when_it_is_back() {
+    let mut cluster = Cluster::start_with(vec![
+        ("log.cleanup.policy", "compact"),
+        ("log.roll.ms", "1"),
+        ("log.cleaner.backoff.ms", "20"),
+        ("log.cleaner.min.cleanable.ratio", "0"),
+        ("log.cleaner.delete.retention.ms", "0"),
+    ])
+    .await;
+    let topic = cluster.create_on("table", &[1, 2, 3]).await;
+    let mut writer = Appender::new(&cluster).await;
+    let away = cluster.stop(3).await;
+    cluster.wait_for_isr(&topic, 2).await;
+    let disk = cluster.nodes[0].as_ref().expect("it runs").disk.clone();
+    writer.put(&topic, "deleted", Some("value")).await;
+    writer.put(&topic, "deleted", None).await;
+    writer.put(&topic, "a", Some("1")).await;
+    wait_for_keys(&disk, &["deleted", "a"]).await;
+    // The next cleaning finds the time of the tombstone over.
+    writer.put(&topic, "a", Some("2")).await;
+    writer.put(&topic, "b", Some("1")).await;
+    wait_for_keys(&disk, &["deleted", "a", "b"]).await;
+    cluster.start_node(3, away);
+    wait_for_keys(&disk, &["a", "b"]).await;
+}
