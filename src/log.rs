@@ -384,7 +384,10 @@ impl<E: Env> Log<E> {
         if !self.has_unwritten_indexes() {
             self.segments.write_index()?;
         }
-        self.checkpoint(self.pending_checkpoint.is_snapshot_due()).map(Some)
+        let snapshot_bytes = || producer_snapshot::encoded_len(&self.producers) as u64;
+        let with_snapshot = self.pending_checkpoint.is_snapshot_due()
+            && self.pending_checkpoint.justifies_snapshot(snapshot_bytes());
+        self.checkpoint(with_snapshot).map(Some)
     }
 
     /// Completes the files of a log at a shutdown, after its last flush. The recovery point will be the end

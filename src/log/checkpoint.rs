@@ -23,6 +23,8 @@ pub const LEADER_EPOCH_FILE: &str = "leader-epoch-checkpoint";
 /// A checkpoint writes a new producer snapshot only if there are this many bytes of records after the last
 /// one. Recovery may have to read as much in each busy log.
 const SNAPSHOT_BYTES: u64 = 4 << 20;
+/// They must also be this many times the size of the snapshot, which has all producers of the log.
+const RECORD_BYTES_PER_SNAPSHOT_BYTE: u64 = 8;
 
 /// What the next checkpoint of a log has to make durable.
 #[derive(Serialize, Deserialize)]
@@ -89,6 +91,11 @@ impl<F: Clone> PendingCheckpoint<F> {
 
     pub fn is_snapshot_due(&self) -> bool {
         self.bytes_since_snapshot >= SNAPSHOT_BYTES
+    }
+
+    /// Whether the records since the last snapshot justify writing one of this size.
+    pub(crate) fn justifies_snapshot(&self, snapshot_bytes: u64) -> bool {
+        self.bytes_since_snapshot / RECORD_BYTES_PER_SNAPSHOT_BYTE >= snapshot_bytes
     }
 
     pub fn snapshots(&self) -> &[Offset] {

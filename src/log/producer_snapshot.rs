@@ -32,8 +32,16 @@ pub enum ProducerSnapshotError {
     Producer,
 }
 
+pub(crate) fn encoded_len(producers: &ProducerStates) -> usize {
+    HEAD_BYTES + 4 + entry_count(producers) * ENTRY_BYTES
+}
+
+fn entry_count(producers: &ProducerStates) -> usize {
+    producers.iter().map(|(_, it)| it.batches().len().max(1)).sum()
+}
+
 pub fn encode(producers: &ProducerStates) -> Vec<u8> {
-    let count: usize = producers.iter().map(|(_, it)| it.batches().len().max(1)).sum();
+    let count = entry_count(producers);
     let mut out = Vec::with_capacity(HEAD_BYTES + 4 + count * ENTRY_BYTES);
     out.extend(VERSION.to_be_bytes());
     out.extend([0; 4]);

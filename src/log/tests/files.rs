@@ -509,3 +509,22 @@ fn a_verification_finds_any_flipped_byte_of_a_batch_and_nothing_else() {
         }
     });
 }
+
+#[test]
+fn checkpoints_write_a_large_producer_snapshot_only_after_many_more_bytes_of_records() {
+    run(async {
+        let env = memory();
+        let (mut log, _) = open(&env, &LogConfig::default(), unclean(Offset(0))).await.unwrap();
+        // Their snapshot has 920 kB, and their batches 1.4 MB.
+        for producer in 0..20_000 {
+            append(&mut log, &numbered(Some((producer, 0)), 1, 1, 5));
+        }
+        for (megabytes, snapshots) in [(5, 0), (2, 1), (5, 1)] {
+            (0..megabytes).for_each(|_| _ = append(&mut log, &batch(1, 1_000_000, 5)));
+            sync(&mut log).await;
+            checkpoint(&mut log).await;
+            assert_eq!(log.pending_checkpoint.snapshots().len(), snapshots);
+        }
+        assert_eq!(log.pending_checkpoint.snapshots(), [Offset(20_007)]);
+    });
+}
