@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::broker::Broker;
 use crate::broker::metadata_changes::{LogToOpen, LogsToOpen};
@@ -70,7 +70,8 @@ impl<E: Env> Broker<E> {
                 answers = false;
                 damaged.insert(key, opening);
             } else if let Err(error) = self.set_aside(&opening).await {
-                warn!(topic = %opening.topic.name, index = key.1, %error, "damaged replica not replaced yet");
+                debug!(topic = %opening.topic.name, index = key.1, %error, "damaged replica not replaced yet");
+                opening.last_error = Some(error.to_string());
                 damaged.insert(key, opening);
             } else {
                 opening.is_damaged = false;

@@ -19,6 +19,7 @@ use crate::protocol::messages::alter_partition_request::{
     self, AlterPartitionRequest, BrokerState, TopicData,
 };
 use crate::protocol::messages::alter_partition_response::{self, AlterPartitionResponse};
+use crate::types::retry_warning::RetryWarning;
 use crate::types::{LeaderEpoch, NodeId, TopicIdPartition};
 
 /// Partitions of one request.
@@ -29,6 +30,7 @@ type Proposals<E> = BTreeMap<TopicIdPartition, (Arc<Partition<E>>, IsrProposal)>
 
 impl<E: Env> Broker<E> {
     pub(super) async fn alter_partitions(self: Arc<Self>) {
+        let mut warning = RetryWarning::default();
         loop {
             let partitions = self.isr_changes.take(PARTITIONS_MAX).await;
             let proposals: Proposals<E> = partitions
@@ -38,15 +40,17 @@ impl<E: Env> Broker<E> {
                     Some(((partition.topic_id, partition.index), (partition, proposal)))
                 })
                 .collect();
-            if !proposals.is_empty() {
-                self.alter(proposals).await;
+            match proposals.is_empty() {
+                true => _ = warning.on_success(),
+                false => self.alter(proposals, &mut warning).await,
             }
         }
     }
 
-    async fn alter(&self, mut proposals: Proposals<E>) {
+    async fn alter(&self, mut proposals: Proposals<E>, warning: &mut RetryWarning) {
+        let begun = self.env.clock().now();
         let answer = self.controller.commit(self.alter_request(&proposals)).await;
-        match answer.map(|(response, _)| read_results(&response)) {
+        let error = match answer.map(|(response, _)| read_results(&response)) {
             Ok(Ok(results)) => {
                 for (id, result) in results {
                     if let Some((leader, proposal)) = proposals.remove(&id) {
@@ -54,14 +58,19 @@ impl<E: Env> Broker<E> {
                         leader.on_isr_proposal_result(&proposal, &result);
                     }
                 }
+                "its response has no result for the partition".to_owned()
             }
-            Ok(Err(error)) => warn!(%error, "the controller rejects changes of in-sync sets"),
-            Err(error) => {
-                warn!(%error, "the controller does not respond to changes of in-sync sets")
-            }
-        }
-        if proposals.is_empty() {
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        };
+        let Some((partition, _)) = proposals.values().next() else {
+            warning.on_success();
             return;
+        };
+        let now = self.env.clock().now();
+        if let Some(time) = warning.on_failure(begun).or_else(|| warning.on_failure(now)) {
+            warn!(%partition, partitions = proposals.len(), %error, seconds = time.as_secs(),
+                "the controller does not change in-sync sets: writes with acks=all may wait for that");
         }
         self.env.clock().sleep(RETRY_BACKOFF).await;
         for (partition, proposal) in proposals.into_values() {

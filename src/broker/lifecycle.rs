@@ -37,6 +37,7 @@ use crate::env::{Env, Task, probe};
 use crate::metadata::handle::{MetadataHandle, Publisher, Subscription};
 use crate::metadata::image::MetadataImage;
 use crate::quorum::driver::Quorum;
+use crate::types::retry_warning::RetryWarning;
 use crate::types::{BrokerEpoch, NodeId};
 
 /// The parts that a broker needs.
@@ -147,7 +148,7 @@ impl<E: Env> Broker<E> {
         let mut waiting = LogsToOpen::new();
         let mut notices = UnsupportedConfigWarnings::default();
         let clock = self.env.clock();
-        let mut retry_at = clock.now();
+        let (mut retry_at, mut warning) = (clock.now(), RetryWarning::default());
         loop {
             let next = tokio::select! {
                 biased;
@@ -156,6 +157,7 @@ impl<E: Env> Broker<E> {
                     let _applying = self.applying_metadata.lock().await;
                     let _working = self.disk_work.read().await;
                     waiting = self.retry_opening(waiting).await;
+                    self.warn_of_unopened(&waiting, &mut warning);
                     self.follow_coordinators(&self.image());
                     retry_at = clock.now().after(DISK_FULL_RETRY_INTERVAL);
                     continue;
@@ -175,6 +177,7 @@ impl<E: Env> Broker<E> {
                 self.quarantine_stray_logs(std::mem::take(&mut places), &image).await;
             }
             self.close_given_up(&image, &mut waiting).await;
+            self.warn_of_unopened(&waiting, &mut warning);
             self.recently_fenced().on_image(&self.image(), &image, clock.now());
             self.abort_calls_to_fenced(&image);
             publisher.publish(image.clone());
@@ -184,6 +187,21 @@ impl<E: Env> Broker<E> {
             self.forget_offsets(&delta);
             self.follow_coordinators(&image);
             self.env.probe(|| probe::Event::MetadataPublished { end });
+        }
+    }
+
+    fn warn_of_unopened(&self, waiting: &LogsToOpen<E>, warning: &mut RetryWarning) {
+        let Some(log) = waiting.values().next() else {
+            warning.on_success();
+            return;
+        };
+        if let Some(time) = warning.on_failure(self.env.clock().now()) {
+            let waits_for = match log.is_damaged {
+                true => "an intact replica on another broker to replace the damaged one",
+                false => "disk space, or file descriptors",
+            };
+            warn!(topic = %log.topic.name, index = log.index, partitions = waiting.len(), waits_for,
+                error = log.last_error.as_deref(), seconds = time.as_secs(), "partitions are not served");
         }
     }
 

@@ -30,6 +30,7 @@ use crate::partition::Partition;
 use crate::partition::maintenance::log_config;
 use crate::partition::relocation::CopySource;
 use crate::protocol::records::batch::{Batch, BatchError};
+use crate::types::retry_warning::RetryWarning;
 use crate::types::{LeaderEpoch, Offset, TopicIdPartition, Uuid};
 
 /// The pause while a partition is truncated, or its in-sync set changes.
@@ -146,6 +147,7 @@ impl<E: Env> Broker<E> {
     }
 
     pub(super) async fn move_logs(self: Arc<Self>) {
+        let mut warning = RetryWarning::default();
         loop {
             let next = self.log_moves.lock().iter().next().map(|(key, it)| (*key, it.clone()));
             let Some((key, moving)) = next else {
@@ -155,9 +157,16 @@ impl<E: Env> Broker<E> {
             let (partition, to) = (&moving.partition, moving.to.files.path().display());
             match self.move_one(key, &moving).await {
                 Ok(()) => info!(%partition, %to, "replica moved to another log directory"),
-                Err(MoveError::LogChanged) => continue,
+                Err(error @ MoveError::LogChanged) => {
+                    if let Some(time) = warning.on_failure(self.env.clock().now()) {
+                        warn!(%partition, %to, %error, seconds = time.as_secs(),
+                            "the move of a replica starts again and again");
+                    }
+                    continue;
+                }
                 Err(error) => warn!(%partition, %to, %error, "replica not moved"),
             }
+            warning.on_success();
             let mut pending = self.log_moves.lock();
             if pending.get(&key).is_some_and(|current| Arc::ptr_eq(current, &moving)) {
                 pending.remove(&key);
@@ -286,6 +295,7 @@ impl<E: Env> Broker<E> {
         mut copy: LogCopy<E>,
     ) -> Result<(), MoveError> {
         let LogMove { partition, to, .. } = &**moving;
+        let mut warning = RetryWarning::default();
         let (from, _locks) = loop {
             let locks = (self.applying_metadata.lock().await, self.disk_work.read().await);
             let hosted = self.partitions.get(key).filter(|hosted| Arc::ptr_eq(hosted, partition));
@@ -299,6 +309,10 @@ impl<E: Env> Broker<E> {
                 break (from, locks);
             }
             drop(locks);
+            if let Some(time) = warning.on_failure(self.env.clock().now()) {
+                warn!(%partition, seconds = time.as_secs(),
+                    "the move of a replica waits for a truncation, or for a change of its in-sync set");
+            }
             self.env.clock().sleep(BUSY_BACKOFF).await;
         };
         let name = TopicPartition::new(&*partition.topic, partition.index);

@@ -23,6 +23,7 @@ use crate::env::clock::Clock;
 use crate::log::checkpoint;
 use crate::log::write_error::{WriteError, is_disk_full};
 use crate::partition::Partition;
+use crate::types::retry_warning::RetryWarning;
 
 const CHECKPOINT_TICK: Duration = Duration::from_secs(1);
 /// After this many bytes in one directory a checkpoint is written early. Recovery reads them in a fraction
@@ -68,19 +69,28 @@ impl<E: Env> Broker<E> {
     /// Fills the disk reserve of each directory, and fills it again after it was used.
     async fn refill_reserves(self: Arc<Self>) {
         let mut first = true;
+        let mut warnings = vec![RetryWarning::default(); self.directories.len()];
         loop {
             let working = self.disk_work.read().await;
-            for directory in &self.directories {
+            for (directory, warning) in self.directories.iter().zip(&mut warnings) {
                 let reserve = directory.flusher.reserve().clone();
                 if !first && reserve.is_intact() {
                     continue;
                 }
                 match self.env.offload(move || reserve.refill()).await {
-                    Ok(()) => {}
+                    Ok(()) => _ = warning.on_success(),
                     Err(error) if is_disk_full(&error) => directory.flusher.warn_disk_full(&error),
                     Err(error) => {
                         let path = directory.files.path().display();
-                        debug!(directory = %path, %error, "cannot fill the disk reserve");
+                        match warning.on_failure(self.env.clock().now()) {
+                            Some(time) => {
+                                warn!(directory = %path, %error, seconds = time.as_secs(),
+                                "cannot fill the disk reserve: records are rejected until it is full")
+                            }
+                            None => {
+                                debug!(directory = %path, %error, "cannot fill the disk reserve")
+                            }
+                        }
                     }
                 }
             }

@@ -45,6 +45,8 @@ pub(super) struct LogToOpen<E: Env> {
     config: Arc<TopicConfig>,
     /// It lacks records. It waits until it may be replaced.
     pub is_damaged: bool,
+    /// Why the damaged log could not be set aside.
+    pub last_error: Option<String>,
 }
 
 impl<E: Env> LogToOpen<E> {
@@ -56,7 +58,7 @@ impl<E: Env> LogToOpen<E> {
         config: Arc<TopicConfig>,
     ) -> LogToOpen<E> {
         let located = LocatedLog { directory, clean_shutdown: false, found: true };
-        LogToOpen { topic, index, located, config, is_damaged: true }
+        LogToOpen { topic, index, located, config, is_damaged: true, last_error: None }
     }
 }
 
@@ -153,7 +155,10 @@ impl<E: Env> Broker<E> {
             let config = configs.get(&topic.name);
             let waits = is_mine && self.partitions.is_unopened(key);
             let is_damaged = false;
-            waits.then_some((key, LogToOpen { topic, index, located, config, is_damaged }))
+            waits.then_some((
+                key,
+                LogToOpen { topic, index, located, config, is_damaged, last_error: None },
+            ))
         });
         let wanted = wanted.collect();
         let mut waiting = self.open_all(wanted, &image).await;
@@ -182,7 +187,14 @@ impl<E: Env> Broker<E> {
             let directory = known.unwrap_or_else(|| self.directory_for(&name, partition, logs));
             LocatedLog { directory, clean_shutdown: false, found: false }
         });
-        Some(LogToOpen { topic: topic.clone(), index, located, config, is_damaged: false })
+        Some(LogToOpen {
+            topic: topic.clone(),
+            index,
+            located,
+            config,
+            is_damaged: false,
+            last_error: None,
+        })
     }
 
     /// The directory that had the log, or that the controller knows, or the one with the fewest logs. The last
@@ -332,7 +344,14 @@ impl<E: Env> Broker<E> {
             Err(OpenError::Io { error, .. }) if is_out_of_resources(&error) => {
                 located.directory.flusher.warn_disk_full(&error);
                 self.partitions.insert_unopened(key, located.directory.clone(), false);
-                OpenOutcome::Waiting(LogToOpen { topic, index, located, config, is_damaged: false })
+                OpenOutcome::Waiting(LogToOpen {
+                    topic,
+                    index,
+                    located,
+                    config,
+                    is_damaged: false,
+                    last_error: None,
+                })
             }
             Err(open_error) => {
                 error!(topic = %topic.name, index, error = %open_error, "partition not served");
@@ -356,6 +375,7 @@ impl<E: Env> Broker<E> {
                         located,
                         config,
                         is_damaged,
+                        last_error: None,
                     }),
                     false => OpenOutcome::Failed,
                 }

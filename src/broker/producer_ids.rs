@@ -6,31 +6,40 @@ use tokio::sync::Mutex;
 use tracing::warn;
 
 use crate::broker::Broker;
+use crate::env::clock::Clock;
 use crate::env::{Env, probe};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
 use crate::types::ProducerId;
+use crate::types::retry_warning::RetryWarning;
 
 /// The unused ids of the current block. The lock is held during the request for the next block, so that
 /// many waiting producers cause only one request.
 #[derive(Default)]
 pub struct ProducerIds {
-    block: Mutex<Range<i64>>,
+    block: Mutex<(Range<i64>, RetryWarning)>,
 }
 
 impl<E: Env> Broker<E> {
     /// Returns a new producer id. The errors are retriable, except internal ones.
     pub async fn next_producer_id(&self) -> Result<ProducerId, ErrorCode> {
-        let mut available = self.producer_ids.block.lock().await;
+        let (available, warning) = &mut *self.producer_ids.block.lock().await;
         if available.is_empty() {
             let (broker_id, broker_epoch) = (self.node.0, self.epoch().0);
             let request = AllocateProducerIdsRequest { broker_id, broker_epoch };
+            let begun = self.env.clock().now();
             let block = self.controller.handle(request).await;
             match ErrorCode::from_code(block.error_code) {
-                Some(ErrorCode::None) => {}
+                Some(ErrorCode::None) => _ = warning.on_success(),
                 error => {
                     let error = error.unwrap_or(ErrorCode::UnknownServerError);
-                    warn!(%error, "no producer id");
+                    let now = self.env.clock().now();
+                    if let Some(time) =
+                        warning.on_failure(begun).or_else(|| warning.on_failure(now))
+                    {
+                        warn!(%error, seconds = time.as_secs(),
+                            "the controller gives out no producer ids: new producers wait");
+                    }
                     return Err(match error {
                         ErrorCode::UnknownServerError => error,
                         _ => ErrorCode::CoordinatorLoadInProgress,
