@@ -47,7 +47,7 @@ mod describe_transactions;
 pub mod docs;
 mod end_txn;
 mod envelope;
-mod error;
+pub mod error;
 mod fetch;
 mod fetch_snapshot;
 mod find_coordinator;

@@ -4,19 +4,19 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::{RequestContext, error};
+use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::broker::transactions::Join;
 use crate::coordinator::group;
 use crate::coordinator::transaction::TopicPartitions;
 use crate::coordinator::transaction::partitions::AddPartitions;
 use crate::env::Env;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::add_offsets_to_txn_request::AddOffsetsToTxnRequest;
 use crate::protocol::messages::add_offsets_to_txn_response::AddOffsetsToTxnResponse;
 use crate::protocol::wire::Text;
 use crate::types::{ProducerId, ProducerIdAndEpoch};
-
-const FENCED_SINCE: i16 = 2;
 
 pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
@@ -24,7 +24,7 @@ pub async fn handle<E: Env>(
 ) -> AddOffsetsToTxnResponse {
     let code = match add(&ctx, request).await {
         Ok(()) => ErrorCode::None,
-        Err(code) => error::of_fenced_producer(code, ctx.version >= FENCED_SINCE),
+        Err(code) => versions::for_version(ApiKey::AddOffsetsToTxn, ctx.version, code),
     };
     AddOffsetsToTxnResponse { error_code: code.code(), ..AddOffsetsToTxnResponse::default() }
 }

@@ -6,12 +6,14 @@
 //!
 //! All partitions of a transaction join it, or none.
 
-use crate::api::{RequestContext, error};
+use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::broker::transactions::Join;
 use crate::coordinator::transaction::TopicPartitions;
 use crate::coordinator::transaction::partitions::AddPartitions;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
@@ -22,7 +24,6 @@ use crate::protocol::messages::add_partitions_to_txn_response::{
 };
 use crate::types::{ProducerId, ProducerIdAndEpoch};
 
-const FENCED_SINCE: i16 = 2;
 const BY_BROKERS_SINCE: i16 = 4;
 /// Brokers add partitions only for clients that do not do it themselves.
 const VERSION_OF_BROKERS: i16 = 2;
@@ -91,9 +92,9 @@ async fn add<E: Env>(
                 false => ErrorCode::None,
             }
         }),
-        Err(code) => {
-            results(&topics, |_, _| error::of_fenced_producer(code, ctx.version >= FENCED_SINCE))
-        }
+        Err(code) => results(&topics, |_, _| {
+            versions::for_version(ApiKey::AddPartitionsToTxn, ctx.version, code)
+        }),
     }
 }
 

@@ -3,16 +3,17 @@
 //!    2  a fenced producer has an error of its own
 //!    5  the response has the producer epoch for the next transaction (KIP-890)
 
-use crate::api::{RequestContext, error};
+use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::coordinator::transaction::end::EndTransaction;
 use crate::coordinator::transaction::state::EPOCHS_RAISED_SINCE;
 use crate::env::Env;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::end_txn_request::EndTxnRequest;
 use crate::protocol::messages::end_txn_response::EndTxnResponse;
 use crate::types::{ProducerId, ProducerIdAndEpoch};
 
-const FENCED_SINCE: i16 = 2;
 const EPOCH_SINCE: i16 = 5;
 
 pub async fn handle<E: Env>(ctx: RequestContext<E>, request: EndTxnRequest) -> EndTxnResponse {
@@ -42,7 +43,7 @@ pub async fn handle<E: Env>(ctx: RequestContext<E>, request: EndTxnRequest) -> E
         },
         Ok(_) => EndTxnResponse::default(),
         Err(code) => {
-            let code = error::of_fenced_producer(code, ctx.version >= FENCED_SINCE);
+            let code = versions::for_version(ApiKey::EndTxn, ctx.version, code);
             EndTxnResponse { error_code: code.code(), ..EndTxnResponse::default() }
         }
     }

@@ -1,7 +1,7 @@
 //! The table of errors. It maps each of our errors to Kafka's code, and no other file does.
 //!
 //! The controller and the coordinators decide requests of the protocol, and answer them with Kafka's
-//! codes by themselves.
+//! codes by themselves. `versions` replaces the codes that the version of a request does not know.
 
 use bytes::Bytes;
 
@@ -23,6 +23,8 @@ use crate::protocol::records::compression::CompressionError;
 use crate::protocol::records::validate::ValidationError;
 use crate::protocol::wire::Text;
 use crate::types::Offset;
+
+pub mod versions;
 
 /// A failed partition of a Produce request.
 #[derive(Clone, Debug)]
@@ -258,14 +260,6 @@ pub fn transactional_header(records: &Bytes) -> Option<BatchHeader> {
     BatchHeader::parse(records).ok().filter(|header| header.is_transactional())
 }
 
-/// Older request versions have one error for every outdated producer epoch.
-pub fn of_fenced_producer(code: ErrorCode, is_known: bool) -> ErrorCode {
-    match code {
-        ErrorCode::ProducerFenced if !is_known => ErrorCode::InvalidProducerEpoch,
-        code => code,
-    }
-}
-
 /// The error for a producer when the coordinator of its transaction rejected a partition. `retry` is an
 /// error after which every client sends the same request to this broker again.
 pub fn of_verification(code: ErrorCode, retry: ErrorCode) -> ErrorCode {
@@ -275,7 +269,9 @@ pub fn of_verification(code: ErrorCode, retry: ErrorCode) -> ErrorCode {
         | ErrorCode::CoordinatorLoadInProgress
         | ErrorCode::CoordinatorNotAvailable
         | ErrorCode::NetworkException
-        | ErrorCode::NotCoordinator => retry,
+        | ErrorCode::NotCoordinator
+        // The coordinator does not know a partition of the request yet.
+        | ErrorCode::OperationNotAttempted => retry,
         code => code,
     }
 }

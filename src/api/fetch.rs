@@ -19,6 +19,7 @@ use crate::config::listener::ListenerRole;
 use crate::env::clock::Clock;
 use crate::env::{Env, FileOf};
 use crate::metadata::image::MetadataImage;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_request::FetchRequest;
 use crate::protocol::messages::fetch_response::{
@@ -110,9 +111,10 @@ struct ResponseBuilder<'a, E: Env> {
 
 impl<E: Env> ResponseBuilder<'_, E> {
     fn partition(&mut self, key: &PartitionKey, served: PartitionRead<E>) -> PartitionData {
+        let code = error::versions::for_version(ApiKey::Fetch, self.ctx.version, served.error);
         let mut data = PartitionData {
             partition_index: key.partition,
-            error_code: served.error.code(),
+            error_code: code.code(),
             high_watermark: served.high_watermark.0,
             last_stable_offset: served.last_stable.0,
             log_start_offset: served.log_start.0,

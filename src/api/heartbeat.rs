@@ -4,8 +4,10 @@
 //!    3  static members
 
 use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::coordinator::driver::CoordinatorError;
 use crate::env::Env;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
 use crate::protocol::messages::heartbeat_response::HeartbeatResponse;
@@ -24,5 +26,6 @@ pub async fn handle<E: Env>(
         Err(CoordinatorError::Loading) => ErrorCode::None,
         Err(unavailable) => ErrorCode::from(&unavailable),
     };
+    let error = versions::for_version(ApiKey::Heartbeat, ctx.version, error);
     HeartbeatResponse { error_code: error.code(), ..HeartbeatResponse::default() }
 }

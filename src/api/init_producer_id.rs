@@ -4,15 +4,16 @@
 //!    3  a producer may send its id and epoch to get the next epoch (KIP-360)
 //!    4  a fenced producer has an error of its own
 
-use crate::api::{RequestContext, error};
+use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::coordinator::transaction::init::InitProducer;
 use crate::env::Env;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::init_producer_id_request::InitProducerIdRequest;
 use crate::protocol::messages::init_producer_id_response::InitProducerIdResponse;
 use crate::types::{ProducerId, ProducerIdAndEpoch};
 
-const FENCED_SINCE: i16 = 4;
 const NONE: i64 = -1;
 
 pub async fn handle<E: Env>(
@@ -26,7 +27,7 @@ pub async fn handle<E: Env>(
             ..InitProducerIdResponse::default()
         },
         Err(code) => InitProducerIdResponse {
-            error_code: error::of_fenced_producer(code, ctx.version >= FENCED_SINCE).code(),
+            error_code: versions::for_version(ApiKey::InitProducerId, ctx.version, code).code(),
             producer_id: NONE,
             producer_epoch: NONE as i16,
             ..InitProducerIdResponse::default()

@@ -9,9 +9,11 @@
 //! The response is sent when all members have joined.
 
 use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::coordinator::group::join::Joiner;
 use crate::coordinator::group::{GroupConfig, GroupResponse};
 use crate::env::Env;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::join_group_request::JoinGroupRequest;
 use crate::protocol::messages::join_group_response::JoinGroupResponse;
@@ -55,6 +57,7 @@ pub async fn handle<E: Env>(
             JoinGroupResponse { error_code, member_id, ..JoinGroupResponse::default() }
         }
     };
+    versions::translate(ApiKey::JoinGroup, version, &mut response.error_code);
     let protocol = response.protocol_name.take().filter(|name| !name.is_empty());
     response.protocol_name = match version {
         ..NULL_PROTOCOL_SINCE => Some(protocol.unwrap_or_default()),

@@ -12,9 +12,11 @@
 use std::collections::BTreeSet;
 
 use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
 use crate::partition::list_offsets::{ListOffsetsParams, ListedOffset};
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest};
 use crate::protocol::messages::list_offsets_response::{
@@ -30,7 +32,6 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 const EPOCHS_SINCE: i16 = 4;
-const OFFSET_NOT_AVAILABLE_SINCE: i16 = 5;
 const READ_COMMITTED: i8 = 1;
 const CONSUMER_REPLICA_ID: i32 = -1;
 /// Sent by tools that compare replicas. Followers answer them, too.
@@ -110,12 +111,7 @@ async fn find<E: Env>(
         MAX_TIMESTAMP => partition.max_timestamp_offset(params).await,
         timestamp_ms => partition.offset_for_timestamp(timestamp_ms, params).await,
     };
-    found.map_err(|error| match ErrorCode::from(&error) {
-        ErrorCode::OffsetNotAvailable if ctx.version < OFFSET_NOT_AVAILABLE_SINCE => {
-            ErrorCode::LeaderNotAvailable
-        }
-        code => code,
-    })
+    found.map_err(|it| versions::for_version(ApiKey::ListOffsets, ctx.version, (&it).into()))
 }
 
 /// The first version that knows this special timestamp.

@@ -11,11 +11,13 @@ use std::ops::Bound;
 
 use crate::api::RequestContext;
 use crate::api::authorization::ResourceType;
+use crate::api::error::versions;
 use crate::controller::topics::check_name;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::{PartitionRegistration, Topic};
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use crate::protocol::messages::metadata_response::{
@@ -182,8 +184,7 @@ fn describe_partition<E: Env>(
 ) -> MetadataResponsePartition {
     let (leader, error) = match ctx.leader(image, partition) {
         Ok(leader) => (leader.0, ErrorCode::None),
-        Err(ErrorCode::ListenerNotFound) if ctx.version < 6 => (-1, ErrorCode::LeaderNotAvailable),
-        Err(error) => (-1, error),
+        Err(error) => (-1, versions::for_version(ApiKey::Metadata, ctx.version, error)),
     };
     MetadataResponsePartition {
         error_code: error.code(),

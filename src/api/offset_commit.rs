@@ -8,8 +8,10 @@
 //!   10  topics named by id
 
 use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::coordinator::runtime::InTransaction;
 use crate::env::Env;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::offset_commit_request::OffsetCommitRequest;
 use crate::protocol::messages::offset_commit_response::{
@@ -33,7 +35,10 @@ pub async fn handle<E: Env>(
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
     let (by_id, by) = (ctx.version >= IDS_SINCE, Commit::AtOnce(ctx.version));
-    let topics = commit(&ctx, request, by_id, by).await;
+    let mut topics = commit(&ctx, request, by_id, by).await;
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        versions::translate(ApiKey::OffsetCommit, ctx.version, &mut partition.error_code);
+    }
     OffsetCommitResponse { topics, ..OffsetCommitResponse::default() }
 }
 

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::error::{self, ProduceFailure};
+use super::error::{self, ProduceFailure, versions};
 use super::{ReceivedRequest, RequestContext, RequestError, Response, ResponseEncoder, Stage};
 use crate::broker::transactions::Join;
 use crate::coordinator::transaction::TopicPartitions;
@@ -38,6 +38,7 @@ use crate::partition::produce::{Acks, AppendOutcome, AppendTerms, Appended, Prod
 use crate::partition::validation::Validation;
 use crate::partition::verification::Verification;
 use crate::partition::waiters::WaiterId;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
@@ -52,7 +53,6 @@ use crate::types::{Instant, ProducerId, ProducerIdAndEpoch};
 const ADMIN_CLIENT_ID: &str = "__admin_client";
 const ZSTD_SINCE: i16 = 7;
 const CURRENT_LEADER_SINCE: i16 = 10;
-const ABORTABLE_SINCE: i16 = 11;
 const JOINS_SINCE: i16 = 12;
 const IDS_SINCE: i16 = 13;
 
@@ -346,10 +346,10 @@ impl<E: Env> PendingProduce<E> {
             };
             let code = match &answers[producer] {
                 Ok(missing) if !is_missing(missing) => ErrorCode::None,
-                Ok(_) if ctx.version >= ABORTABLE_SINCE => ErrorCode::TransactionAbortable,
-                Ok(_) => ErrorCode::InvalidTxnState,
+                Ok(_) => ErrorCode::TransactionAbortable,
                 Err(code) => error::of_verification(*code, ErrorCode::NotEnoughReplicas),
             };
+            let code = versions::for_version(ApiKey::Produce, ctx.version, code);
             let mut failure = ProduceFailure::from(code);
             if code == ErrorCode::InvalidTxnState {
                 failure.message =
@@ -486,7 +486,7 @@ fn partition_response<E: Env>(
         }
         Outcome::Failed(failure, appended) => PartitionProduceResponse {
             index,
-            error_code: failure.code.code(),
+            error_code: versions::for_version(ApiKey::Produce, ctx.version, failure.code).code(),
             base_offset: appended.map_or(-1, |appended| appended.base.0),
             log_append_time_ms: appended.map_or(-1, |appended| appended.log_append_time_ms),
             log_start_offset: match (appended, failure.log_start) {

@@ -7,8 +7,10 @@
 //! The response is sent when the leader has sent the assignments.
 
 use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::coordinator::group::GroupResponse;
 use crate::env::Env;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::sync_group_request::SyncGroupRequest;
 use crate::protocol::messages::sync_group_response::SyncGroupResponse;
@@ -32,13 +34,15 @@ pub async fn handle<E: Env>(
         Ok(submitted) => broker.groups().response(submitted).await.map_err(|e| ErrorCode::from(&e)),
         Err(error) => Err(error),
     };
-    match response {
+    let mut response = match response {
         Ok(GroupResponse::Sync(response)) => response,
         Ok(GroupResponse::Join(_)) => unreachable!("a sync is answered as one"),
         Err(error) => {
             SyncGroupResponse { error_code: error.code(), ..SyncGroupResponse::default() }
         }
-    }
+    };
+    versions::translate(ApiKey::SyncGroup, version, &mut response.error_code);
+    response
 }
 
 fn check(request: &SyncGroupRequest, version: i16) -> Result<(), ErrorCode> {

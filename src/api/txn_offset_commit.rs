@@ -4,10 +4,11 @@
 //!    3  the membership in the group is checked, if the request has it
 //!    4  a producer must abort if it did not add the offsets to its transaction
 //!    5  the broker adds the offsets to the transaction (KIP-890)
-//!    6  topics named by id
+//!    6  topics named by id; an outdated member epoch has an error of its own
 
 use std::collections::BTreeSet;
 
+use crate::api::error::versions;
 use crate::api::offset_commit::{Commit, commit};
 use crate::api::{RequestContext, error};
 use crate::broker::transactions::Join;
@@ -18,6 +19,7 @@ use crate::coordinator::transaction::partitions::AddPartitions;
 use crate::coordinator::transaction::state::EPOCHS_RAISED_SINCE;
 use crate::env::Env;
 use crate::partition::verification::Verification;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -31,7 +33,6 @@ use crate::protocol::messages::txn_offset_commit_response::{
 use crate::protocol::wire::Text;
 use crate::types::{ProducerId, ProducerIdAndEpoch};
 
-const ABORTABLE_SINCE: i16 = 4;
 const JOINS_SINCE: i16 = 5;
 const IDS_SINCE: i16 = 6;
 
@@ -59,7 +60,10 @@ pub async fn handle<E: Env>(
         }
         Err(code) => Commit::Refused(*code),
     };
-    let topics = commit(&ctx, to_offset_commit(request), ctx.version >= IDS_SINCE, by).await;
+    let mut topics = commit(&ctx, to_offset_commit(request), ctx.version >= IDS_SINCE, by).await;
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        versions::translate(ApiKey::TxnOffsetCommit, ctx.version, &mut partition.error_code);
+    }
     // The guard is needed until the offsets are in the log.
     drop(verified);
     let topics = topics.into_iter().map(|topic| TxnOffsetCommitResponseTopic {
@@ -103,8 +107,7 @@ async fn verify<E: Env>(
     };
     match broker.join_transaction(requested, join).await {
         Ok(missing) if missing.is_empty() => Ok(Some(verification)),
-        Ok(_) if ctx.version >= ABORTABLE_SINCE => Err(ErrorCode::TransactionAbortable),
-        Ok(_) => Err(ErrorCode::InvalidTxnState),
+        Ok(_) => Err(ErrorCode::TransactionAbortable),
         // With the original error the client would look for another coordinator of its group.
         Err(code) => Err(error::of_verification(code, ErrorCode::CoordinatorLoadInProgress)),
     }
