@@ -45,6 +45,7 @@ pub mod deleted_files;
 pub mod deletion;
 pub mod epochs;
 pub mod flush_batch;
+mod forgotten_producers;
 pub mod index;
 mod offsets;
 pub mod packed;

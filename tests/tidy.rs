@@ -93,6 +93,7 @@ const PURE: &[&str] = &[
     "log/cleaner/offset_map.rs",
     "log/cleaner/transactions.rs",
     "log/epochs.rs",
+    "log/forgotten_producers.rs",
     "log/producer_state.rs",
     "log/retention.rs",
     "log/producer_snapshot.rs",

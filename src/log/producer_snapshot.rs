@@ -7,6 +7,9 @@
 //!
 //! A producer has an entry for each batch that it may still send again, the oldest first. Kafka writes only the last
 //! one, and keeps only the last one when it reads ours (decision 0033).
+//!
+//! The first entries may stand for producers that expired (decision 0035). They have no batch, and -1 as their
+//! epoch and timestamp. So Kafka, and releases that do not know them, drop them as expired.
 
 use bytes::Buf;
 
@@ -37,7 +40,8 @@ pub(crate) fn encoded_len(producers: &ProducerStates) -> usize {
 }
 
 fn entry_count(producers: &ProducerStates) -> usize {
-    producers.iter().map(|(_, it)| it.batches().len().max(1)).sum()
+    let known: usize = producers.iter().map(|(_, it)| it.batches().len().max(1)).sum();
+    known + producers.forgotten.highest().len()
 }
 
 pub fn encode(producers: &ProducerStates) -> Vec<u8> {
@@ -46,6 +50,9 @@ pub fn encode(producers: &ProducerStates) -> Vec<u8> {
     out.extend(VERSION.to_be_bytes());
     out.extend([0; 4]);
     out.extend((count as i32).to_be_bytes());
+    for id in producers.forgotten.highest() {
+        write_entry(&mut out, (*id, &forgotten()), None, -1);
+    }
     for (id, producer) in producers.iter() {
         for batch in producer.batches().split_last().map_or(&[][..], |(_, earlier)| earlier) {
             write_entry(&mut out, (id, producer), Some(batch), batch.timestamp_ms);
@@ -55,6 +62,10 @@ pub fn encode(producers: &ProducerStates) -> Vec<u8> {
     let crc = records::crc(0, &out[HEAD_BYTES..]);
     out[2..HEAD_BYTES].copy_from_slice(&crc.to_be_bytes());
     out
+}
+
+fn forgotten() -> ProducerState {
+    ProducerState::new(-1)
 }
 
 fn write_entry(
@@ -95,7 +106,10 @@ pub fn decode(mut bytes: &[u8]) -> Result<ProducerStates, ProducerSnapshotError>
     let mut producers = ProducerStates::default();
     for _ in 0..count {
         let (id, producer) = read_entry(&mut bytes, &producers)?;
-        producers.restore(id, producer);
+        match producer == forgotten() {
+            true => producers.forgotten.add(id),
+            false => producers.restore(id, producer),
+        }
     }
     Ok(producers)
 }
@@ -190,6 +204,18 @@ mod tests {
         read.remove_expired(5000, 4000, |_| true);
         let ids: Vec<_> = read.iter().map(|(id, _)| id.0).collect();
         assert_eq!(ids, [2], "0 and 1 expired; 2 has a transaction open");
+    }
+
+    #[test]
+    fn a_snapshot_tells_expired_producers_from_new_ones() {
+        let mut producers = some();
+        producers.remove_expired(5000, 4000, |_| true);
+        // The highest one has come back.
+        producers.restore(ProducerId(1), ProducerState::new(3));
+        let read = decode(&encode(&producers)).unwrap();
+        assert_eq!(read, producers);
+        assert!(read.get(ProducerId(0)).is_none());
+        assert_eq!([0, 1, 2, 3].map(|id| read.is_new(ProducerId(id))), [false, false, false, true]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::log::forgotten_producers::ForgottenProducers;
 use crate::protocol::records::batch::{BatchHeader, sequence_plus};
 use crate::types::{Offset, ProducerId, ProducerIdAndEpoch};
 
@@ -23,6 +24,7 @@ pub struct ProducerStates {
     ongoing_txns: BTreeMap<Offset, ProducerId>,
     /// First offset and marker offset of ended transactions whose marker may not be replicated yet.
     unreplicated_txns: BTreeMap<Offset, Offset>,
+    pub(super) forgotten: ForgottenProducers,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -102,6 +104,11 @@ impl ProducerStates {
 
     pub fn get(&self, id: ProducerId) -> Option<&ProducerState> {
         self.by_id.get(&id)
+    }
+
+    /// Whether the log has no state of the producer, and not because the state expired.
+    pub(crate) fn is_new(&self, id: ProducerId) -> bool {
+        !self.by_id.contains_key(&id) && !self.forgotten.may_contain(id)
     }
 
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (ProducerId, &ProducerState)> {
@@ -250,7 +257,10 @@ impl ProducerStates {
         expiration_ms: i64,
         may_expire: impl Fn(ProducerId) -> bool,
     ) {
-        self.by_id.retain(|id, it| !(it.is_expired(now_ms, expiration_ms) && may_expire(*id)));
+        let is_expired = |id: &ProducerId, it: &mut ProducerState| {
+            it.is_expired(now_ms, expiration_ms) && may_expire(*id)
+        };
+        self.by_id.extract_if(.., is_expired).for_each(|(id, _)| self.forgotten.add(id));
     }
 
     pub(super) fn restore(&mut self, id: ProducerId, producer: ProducerState) {

@@ -142,7 +142,7 @@ impl<E: Env> Partition<E> {
         state: &mut State<E>,
         batch: &Batch,
     ) -> Result<(), ProduceError> {
-        let unknown = batch.producer_id().filter(|id| state.log.producers().get(*id).is_none());
+        let unknown = batch.producer_id().filter(|id| state.log.producers().is_new(*id));
         let Some(id) = unknown else { return Ok(()) };
         let producer = ProducerIdAndEpoch { id, epoch: batch.producer_epoch() };
         let (epoch, sequence) = (state.replica.leader_epoch(), batch.base_sequence());

@@ -1,8 +1,8 @@
 //! A producer that the log does not know may begin at any sequence, but not at the first attempt (decision 0035).
 //!
-//! The log may have forgotten the producer. Or its earlier batches were refused, or went to another broker: then
-//! they could never be appended after this one (KAFKA-14359). Only the producer knows which is true. So the batch is
-//! refused once, and the producer retries from its oldest batch that is not acknowledged.
+//! Its earlier batches may have been refused, or sent to another broker: then they could never be appended after
+//! this one (KAFKA-14359). Only the producer knows that. So the batch is refused once, and the producer retries
+//! from its oldest batch that is not acknowledged. A producer whose state has expired does not come here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_producer_continues_with_its_retry_to_the_same_leader() {
+    fn a_producer_continues_with_its_retry_to_the_same_leader() {
         let mut unknown = UnknownProducers::default();
         let taken = [1, 2, 2].map(|epoch| send(&mut unknown, epoch, 7, 100, 0));
         assert_eq!(taken, [false, false, true]);

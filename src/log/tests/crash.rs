@@ -753,6 +753,7 @@ fn a_start_forgets_no_producer_that_wrote_after_the_snapshot() {
         let later = Log::open(env, Path::new(DIR), ID, Arc::new(config), unclean(log.end()), 100);
         let (mut log, _) = later.await.unwrap();
         assert!(log.producers().get(ProducerId(2)).is_none());
+        assert!(!log.producers().is_new(ProducerId(2)) && log.producers().is_new(ProducerId(3)));
         append(&mut log, &numbered(Some((1, 1)), 1, 10, 0));
     });
 }
