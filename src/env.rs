@@ -55,6 +55,12 @@ pub trait Env: Clone + Send + Sync + 'static {
         usize::MAX
     }
 
+    /// The producer epoch of a new transactional id, below `i16::MAX`. A simulation may begin near the last
+    /// one, which a real producer reaches only after 32,766 transactions.
+    fn first_producer_epoch(&self, _transactional_id: &str) -> i16 {
+        0
+    }
+
     /// Starts a task. Dropping the handle leaves it running.
     fn spawn(
         &self,

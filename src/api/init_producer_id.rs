@@ -58,7 +58,9 @@ async fn init<E: Env>(
     if !(1..=timeout_ms_max).contains(&request.transaction_timeout_ms) {
         return Err(ErrorCode::InvalidTransactionTimeout);
     }
-    let requested = InitProducer { id, timeout_ms: request.transaction_timeout_ms, expected };
+    let (timeout_ms, first_epoch) =
+        (request.transaction_timeout_ms, ctx.broker.env().first_producer_epoch(&id));
+    let requested = InitProducer { id, timeout_ms, expected, first_epoch };
     let begun = ctx.broker.decide_transaction(&requested.id, |transactions, spare, ctx| {
         transactions.on_init(&requested, spare, ctx)
     });

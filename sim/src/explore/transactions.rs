@@ -344,7 +344,8 @@ impl Cluster {
     }
 
     fn init(&mut self) -> Result<ProducerIdAndEpoch, ErrorCode> {
-        let requested = InitProducer { id: Text::from(ID), timeout_ms: 1, expected: None };
+        let requested =
+            InitProducer { id: Text::from(ID), timeout_ms: 1, expected: None, first_epoch: 0 };
         self.decide(0, |it, spare, ctx| it.on_init(&requested, spare, ctx))
     }
 

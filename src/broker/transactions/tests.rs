@@ -248,7 +248,8 @@ impl Step {
         let was_open = self.is_open();
         let answer = match what {
             What::Init => {
-                let requested = InitProducer { id: id(), timeout_ms: 5, expected: None };
+                let requested =
+                    InitProducer { id: id(), timeout_ms: 5, expected: None, first_epoch: 0 };
                 self.decide(0, |machine, ctx| machine.on_init(&requested, Some(ProducerId(1)), ctx))
             }
             What::Add => self.add(message).map(|()| producer).map_err(Refusal::Code),

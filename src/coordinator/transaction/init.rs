@@ -17,6 +17,8 @@ pub struct InitProducer {
     pub timeout_ms: i32,
     /// The current id and epoch of a producer that continues after an error (KIP-360).
     pub expected: Option<ProducerIdAndEpoch>,
+    /// If the transactional id is new: the epoch of its producer.
+    pub first_epoch: i16,
 }
 
 impl Transactions {
@@ -27,10 +29,12 @@ impl Transactions {
         spare: Option<ProducerId>,
         ctx: &mut TransactionContext<'_>,
     ) -> Result<ProducerIdAndEpoch, Refusal> {
-        let InitProducer { id, timeout_ms, expected } = requested;
+        let InitProducer { id, timeout_ms, expected, first_epoch } = requested;
         let Some(known) = self.by_id.get(id) else {
             let producer_id = spare.ok_or(Refusal::NeedsProducerId)?;
-            let next = Transaction::new(producer_id, *timeout_ms, ctx.wall_ms);
+            assert!((0..=EPOCH_MAX).contains(first_epoch), "a producer can have this epoch");
+            let mut next = Transaction::new(producer_id, *timeout_ms, ctx.wall_ms);
+            next.producer.epoch = *first_epoch;
             let producer = next.producer;
             self.store(id, next, ctx)?;
             return Ok(producer);

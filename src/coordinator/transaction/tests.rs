@@ -139,7 +139,7 @@ impl World {
         &mut self,
         expected: Option<ProducerIdAndEpoch>,
     ) -> Result<ProducerIdAndEpoch, ErrorCode> {
-        let requested = InitProducer { id: id(), timeout_ms: TIMEOUT_MS, expected };
+        let requested = InitProducer { id: id(), timeout_ms: TIMEOUT_MS, expected, first_epoch: 0 };
         self.decide(|machine, spare, ctx| machine.on_init(&requested, spare, ctx))
     }
 
