@@ -15,8 +15,12 @@ use crate::coordinator::memory::Growth;
 use crate::log::txn_marker::TxnMarker;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::EncodeError;
+use crate::protocol::wire::reader::Reader;
+use crate::protocol::wire::{EncodeError, Text};
 use crate::types::{Instant, Offset, ProducerId, ProducerIdAndEpoch, VerificationGuard};
+
+/// `Context::append_all` begins with batches of about this size, far below the default of `max.message.bytes`.
+const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// A record in a coordinator's partition. The last value of a key is valid. A record without a value
 /// deletes the key.
@@ -24,6 +28,27 @@ use crate::types::{Instant, Offset, ProducerId, ProducerIdAndEpoch, Verification
 pub struct Record {
     pub key: Bytes,
     pub value: Option<Bytes>,
+}
+
+impl Record {
+    /// The group or the transactional id. Each key has it after its version.
+    fn owner(&self) -> Option<Text> {
+        let mut key = Reader::new(self.key.clone());
+        key.get::<i16>("record version").ok()?;
+        key.get("name").ok()
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+/// Records that the log did not take. The driver reports them, also if the decision went on without them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedAppend {
+    pub error: WriteError,
+    /// The group or transactional id of the first record.
+    pub owner: Text,
 }
 
 /// The log of the partition, for decisions.
@@ -162,6 +187,7 @@ pub struct Shard<S: StateMachine> {
     timers: BTreeSet<(Instant, S::Timer)>,
     /// The end offset of the records that the state depends on.
     end: Offset,
+    failed_append: Option<FailedAppend>,
 }
 
 /// What a decision may use, in addition to the state.
@@ -171,6 +197,7 @@ pub struct Context<'a, S: StateMachine + ?Sized> {
     pub config: S::Config,
     journal: &'a mut dyn Journal,
     end: &'a mut Offset,
+    failed_append: &'a mut Option<FailedAppend>,
     timers: &'a mut BTreeSet<(Instant, S::Timer)>,
     responses: Vec<(RequestId, S::Response)>,
 }
@@ -186,7 +213,7 @@ pub struct Decided<S: StateMachine, T> {
 
 impl<S: StateMachine> Shard<S> {
     pub fn new(machine: S, config: S::Config) -> Shard<S> {
-        Shard { machine, config, timers: BTreeSet::new(), end: Offset(0) }
+        Shard { machine, config, timers: BTreeSet::new(), end: Offset(0), failed_append: None }
     }
 
     pub fn machine(&self) -> &S {
@@ -232,6 +259,7 @@ impl<S: StateMachine> Shard<S> {
             config: self.config,
             journal,
             end: &mut self.end,
+            failed_append: &mut self.failed_append,
             timers: &mut self.timers,
             responses: Vec::new(),
         };
@@ -239,6 +267,11 @@ impl<S: StateMachine> Shard<S> {
         let responses = ctx.responses;
         assert!(self.end >= before, "a log only grows while its leader stays");
         Decided { output, responses, end: self.end }
+    }
+
+    /// The last append that has failed since the last call.
+    pub fn take_failed_append(&mut self) -> Option<FailedAppend> {
+        self.failed_append.take()
     }
 
     /// The time at which `on_time` has something to do.
@@ -274,9 +307,40 @@ impl<S: StateMachine> Context<'_, S> {
         records: Vec<Record>,
     ) -> Result<Offset, WriteError> {
         assert!(!records.is_empty(), "a batch has a record");
-        let count = records.len() as i64;
-        *self.end = self.journal.append(records, transaction)?;
+        let (count, first) = (records.len() as i64, records[0].clone());
+        let appended = self.journal.append(records, transaction);
+        *self.end = appended.inspect_err(|error| self.on_failed(*error, &first))?;
         Ok(Offset(self.end.0 - count))
+    }
+
+    /// Appends records that need not be in one batch, in as many batches as `max.message.bytes` requires.
+    /// After an error it also returns how many records, from the first one on, are in the log.
+    pub fn append_all(&mut self, records: &[Record]) -> Result<(), (usize, WriteError)> {
+        let (mut appended, mut bytes_max) = (0, BATCH_BYTES_MAX);
+        while let [first, others @ ..] = &records[appended..] {
+            let mut bytes = first.size_bytes();
+            let fitting = others.iter().take_while(|record| {
+                bytes += record.size_bytes();
+                bytes <= bytes_max
+            });
+            let batch = &records[appended..][..1 + fitting.count()];
+            match self.journal.append(batch.to_vec(), None) {
+                Ok(end) => (*self.end, appended) = (end, appended + batch.len()),
+                Err(WriteError::TooLarge) if batch.len() > 1 => {
+                    bytes_max = batch.iter().map(Record::size_bytes).sum::<usize>() / 2;
+                }
+                Err(error) => {
+                    self.on_failed(error, first);
+                    return Err((appended, error));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn on_failed(&mut self, error: WriteError, first: &Record) {
+        let owner = first.owner().unwrap_or_default();
+        *self.failed_append = Some(FailedAppend { error, owner });
     }
 
     pub fn log_end(&self) -> Offset {

@@ -21,7 +21,7 @@ use crate::coordinator::runtime::{
     Alarm, Context, Record, ReplayError, RequestId, StateMachine, WriteError,
 };
 use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::{EncodeError, Text};
+use crate::protocol::wire::Text;
 use crate::types::{Instant, Offset};
 
 pub mod admin;
@@ -35,9 +35,6 @@ mod tests;
 
 /// The topic that keeps transactions.
 pub const TOPIC: &str = "__transaction_state";
-
-/// The most bytes of deletions in one batch, far below the maximum of a batch.
-const DELETION_BYTES_MAX: usize = 256 << 10;
 
 pub type TransactionContext<'a> = Context<'a, Transactions>;
 pub type TopicPartitions = BTreeMap<Text, BTreeSet<i32>>;
@@ -142,8 +139,7 @@ impl StateMachine for Transactions {
                 ctx.schedule(next, TransactionTimer::Timeouts);
             }
             TransactionTimer::Expiration => {
-                // If the log rejects the records now, the next check tries again.
-                let _ = self.expire(ctx);
+                self.expire(ctx);
                 let next = ctx.after_ms(ctx.config.expiration_interval_ms);
                 ctx.schedule(next, TransactionTimer::Expiration);
             }
@@ -217,22 +213,24 @@ impl Transactions {
         Ok(())
     }
 
-    fn expire(&mut self, ctx: &mut TransactionContext<'_>) -> Result<(), WriteError> {
+    /// Deletes the ids that were not used for long. The next check finds those that the log refuses now.
+    fn expire(&mut self, ctx: &mut TransactionContext<'_>) {
         let before_ms = ctx.wall_ms.saturating_sub(ctx.config.id_expiration_ms);
         let unused = self.by_id.iter().filter(|(_, it)| it.is_unused_since(before_ms));
-        let mut unused = unused.map(|(id, _)| id.clone()).collect::<Vec<Text>>().into_iter();
-        while !unused.as_slice().is_empty() {
-            let mut bytes = 0;
-            let mut fits = |id: &Text| {
-                bytes += id.len();
-                bytes < DELETION_BYTES_MAX
-            };
-            let count = unused.as_slice().iter().take_while(|id| fits(id)).count().max(1);
-            let some: Vec<Text> = unused.by_ref().take(count).collect();
-            let records = some.iter().map(record::deletion);
-            ctx.append(records.collect::<Result<Vec<Record>, EncodeError>>()?)?;
-            some.iter().for_each(|id| drop(self.by_id.remove(id)));
+        let deletions = unused.map(|(id, _)| {
+            (id.clone(), record::deletion(id).expect("the same key was written before"))
+        });
+        let (ids, records): (Vec<Text>, Vec<Record>) = deletions.unzip();
+        let mut next = 0;
+        while next < ids.len() {
+            let appended = ctx.append_all(&records[next..]);
+            let deleted = appended.map_or_else(|(count, _)| count, |()| ids.len() - next);
+            ids[next..][..deleted].iter().for_each(|id| drop(self.by_id.remove(id)));
+            if !matches!(appended, Err((_, WriteError::TooLarge))) {
+                return;
+            }
+            // An id that is longer than a batch may be does not keep the others.
+            next += deleted + 1;
         }
-        Ok(())
     }
 }

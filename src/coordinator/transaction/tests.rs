@@ -27,6 +27,7 @@ const TIMEOUT_MS: i32 = 60_000;
 struct Memory {
     records: Vec<Record>,
     refuses: bool,
+    batch_bytes_max: Option<usize>,
 }
 
 impl Memory {
@@ -44,6 +45,10 @@ impl Journal for Memory {
         assert_eq!(transaction, None, "a transaction is not kept in transactions");
         if self.refuses {
             return Err(WriteError::Unavailable);
+        }
+        let bytes: usize = records.iter().map(|record| record.key.len()).sum();
+        if self.batch_bytes_max.is_some_and(|bytes_max| bytes > bytes_max) {
+            return Err(WriteError::TooLarge);
         }
         self.records.extend(records);
         Ok(self.end())
@@ -472,8 +477,31 @@ fn an_id_that_nobody_uses_is_forgotten_but_not_within_a_transaction() {
     let producer = world.init(None).unwrap();
     world.add(producer, 0).unwrap();
     world.now_ms += CONFIG.id_expiration_ms as u64 * 2;
-    let _ = world.on_event(|machine, ctx| machine.expire(ctx));
+    world.on_event(|machine, ctx| machine.expire(ctx));
     assert_eq!(world.state(), TransactionState::Ongoing);
+}
+
+#[test]
+fn ids_expire_in_batches_that_the_log_takes_and_a_failure_is_reported() {
+    let mut world = World::new(2);
+    let long = Text::from(format!("100-{}", "x".repeat(200)));
+    for id in (0..500).map(|number| Text::from(number.to_string())).chain([long.clone()]) {
+        let requested = InitProducer { id, timeout_ms: TIMEOUT_MS, expected: None, first_epoch: 0 };
+        world.decide(|machine, spare, ctx| machine.on_init(&requested, spare, ctx)).unwrap();
+    }
+    world.now_ms += CONFIG.id_expiration_ms as u64;
+    world.log.refuses = true;
+    world.on_event(|machine, ctx| machine.expire(ctx));
+    assert_eq!(world.shard.machine().by_id.len(), 501);
+    assert_eq!(world.shard.take_failed_append().unwrap().error, WriteError::Unavailable);
+
+    (world.log.refuses, world.log.batch_bytes_max) = (false, Some(100));
+    world.on_event(|machine, ctx| machine.expire(ctx));
+    let failed = world.shard.take_failed_append().unwrap();
+    assert_eq!((failed.error, &failed.owner), (WriteError::TooLarge, &long));
+    for world in [world.clone(), world.fail_over()] {
+        assert_eq!(world.shard.machine().by_id.keys().collect::<Vec<_>>(), [&long]);
+    }
 }
 
 #[test]
