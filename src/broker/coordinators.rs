@@ -116,6 +116,7 @@ pub(super) fn group_coordinator<E: Env>(
         consumer: consumer_config(config),
     };
     let options = Options {
+        topic: group::TOPIC,
         machine,
         compression: Compression::from(codec),
         commit_timeout: Duration::from_millis(at_least_0(config.offsets_commit_timeout_ms.into())),
@@ -216,6 +217,7 @@ impl<E: Env> Broker<E> {
         topic: &str,
         image: &Arc<MetadataImage>,
     ) {
+        coordinator.set_memory_max(self.settings().config.coordinator_memory_max_bytes as usize);
         let mut led = coordinator.led();
         let topic = image.topic(topic);
         for (&index, partition) in topic.iter().flat_map(|topic| topic.partitions.iter()) {

@@ -51,6 +51,7 @@ pub(super) fn transaction_coordinator<E: Env>(
     Arc::new(Coordinator::new(
         env,
         Options {
+            topic: transaction::TOPIC,
             machine,
             compression: Compression::default(),
             commit_timeout: COMMIT_TIMEOUT,

@@ -322,9 +322,9 @@ options! {
     /// How long a commit may wait for the in-sync replicas.
     offsets_commit_timeout_ms: i32 = "5000" in at_least(1), "offsets.commit.timeout.ms", ReadOnly;
     /// The most memory for the groups that a node coordinates, and as much again for its transactional ids. New
-    /// ones are refused above three quarters of it. Kafka has no such option.
+    /// ones are refused above three quarters of it, and the log warns at half. Kafka has no such option.
     coordinator_memory_max_bytes: i64 = "1073741824" in at_least(1048576),
-        "coordinator.memory.max.bytes", ReadOnly;
+        "coordinator.memory.max.bytes", ClusterWide;
     /// Bytes that are read at a time when groups are loaded.
     offsets_load_buffer_size: i32 = "5242880" in at_least(1),
         "offsets.load.buffer.size", ReadOnly;

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use tracing::{debug, error, warn};
 
+use self::warnings::{AppendWarnings, MemoryWarnings};
 use crate::coordinator::memory::{Growth, MemoryLimit};
 use crate::coordinator::replay::{Replay, ReplayFailure};
 use crate::coordinator::runtime::{
@@ -25,7 +26,10 @@ use crate::env::clock::Clock;
 use crate::log::txn_marker::TxnMarker;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use crate::protocol::records::compression::Compression;
+use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, LeaderEpoch, Offset, VerificationGuard};
+
+mod warnings;
 
 const LOAD_RETRY: Duration = Duration::from_secs(1);
 /// The state is measured at most so often.
@@ -62,13 +66,15 @@ pub enum CoordinatorError {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options<C> {
+    /// The topic that stores the state.
+    pub topic: &'static str,
     pub machine: C,
     pub compression: Compression,
     /// How long a response may wait for its records.
     pub commit_timeout: Duration,
     /// The most bytes of the log that are read at a time.
     pub load_bytes: u32,
-    /// For the state of all shards.
+    /// For the state of all shards, until `set_memory_max`.
     pub memory_bytes_max: usize,
 }
 
@@ -90,6 +96,7 @@ type Shards<S, L> = BTreeMap<i32, Arc<Led<S, L>>>;
 
 /// A partition that this node leads.
 struct Led<S: StateMachine, L> {
+    partition: i32,
     log: L,
     state: Mutex<State<S>>,
 }
@@ -104,10 +111,10 @@ enum State<S: StateMachine> {
 struct Active<S: StateMachine> {
     shard: Shard<S>,
     waiting: BTreeMap<RequestId, oneshot::Sender<(S::Response, Offset)>>,
+    warnings: AppendWarnings,
 }
 
 pub struct Loading<S: StateMachine, L> {
-    partition: i32,
     led: Arc<Led<S, L>>,
 }
 
@@ -197,28 +204,39 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         &self.options
     }
 
+    pub fn set_memory_max(&self, bytes_max: usize) {
+        self.memory.set_bytes_max(bytes_max);
+        self.wake_for_memory();
+    }
+
     /// To be called when this node becomes the leader of `partition`. Its coordinator serves requests once
     /// it is loaded.
     pub fn lead(&self, partition: i32, log: L) -> Loading<S, L> {
-        let led = Arc::new(Led { log, state: Mutex::new(State::Loading) });
+        let led = Arc::new(Led { partition, log, state: Mutex::new(State::Loading) });
         if let Some(before) = self.write_shards().insert(partition, led.clone()) {
             assert!(before.log.epoch() < led.log.epoch(), "each epoch is led once");
             *before.lock() = State::Ended;
         }
-        Loading { partition, led }
+        Loading { led }
     }
 
     /// Loads a coordinator from the log of its partition.
     pub async fn load(&self, loading: Loading<S, L>) {
-        let Loading { partition, led } = loading;
-        let begun = self.env.clock().now();
-        let mut is_reported = false;
+        let Loading { led } = loading;
+        let (topic, partition) = (self.options.topic, led.partition);
+        let (begun, mut warning) = (self.env.clock().now(), RetryWarning::default());
         let loaded = loop {
-            match self.replay(&led.log).await {
+            let replayed = tokio::select! {
+                biased;
+                replayed = self.replay(&led.log) => replayed,
+                never = self.warn_while_loading(&led) => match never {},
+            };
+            match replayed {
                 // The cause may be temporary, for example too many open files.
                 Err(ReplayFailure::Io(error)) if led.is_loading() => {
-                    if !std::mem::replace(&mut is_reported, true) {
-                        warn!(partition, %error, "cannot load the coordinator yet");
+                    if let Some(failing_for) = warning.on_failure(self.env.clock().now()) {
+                        let seconds = failing_for.as_secs();
+                        warn!(topic, partition, seconds, %error, "cannot load the coordinator yet");
                     }
                     self.env.clock().sleep(LOAD_RETRY).await;
                 }
@@ -235,7 +253,8 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
                 shard.on_loaded(end, moment, &mut self.journal(&led.log, moment));
                 self.memory.on_loaded(shard.machine().size_bytes());
                 self.wake_for(&shard);
-                *state = State::Active(Active { shard, waiting: BTreeMap::new() });
+                let (waiting, warnings) = (BTreeMap::new(), AppendWarnings::default());
+                *state = State::Active(Active { shard, waiting, warnings });
                 let took_ms = self.env.clock().now().since(begun).as_millis() as u64;
                 debug!(
                     partition,
@@ -246,7 +265,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
                 );
             }
             Err(failure) => {
-                error!(partition, error = %failure, "cannot load the coordinator");
+                error!(topic, partition, error = %failure, "cannot load the coordinator");
                 *state = State::Ended;
             }
         }
@@ -256,6 +275,8 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
     pub fn resign(&self, partition: i32) {
         if let Some(led) = self.write_shards().remove(&partition) {
             *led.lock() = State::Ended;
+            self.memory.on_unloaded();
+            self.wake_for_memory();
         }
     }
 
@@ -335,6 +356,8 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
                 let _ = waiting.send((response, end));
             }
         }
+        let failed = active.shard.take_failed_append();
+        active.warnings.on_event((self.options.topic, led.partition), end, failed, moment.now);
         self.wake_for(&active.shard);
         Ok((output, end))
     }
@@ -440,6 +463,28 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         }
     }
 
+    /// Waits for decisions that were made together, and for all of them only as long as for one.
+    pub async fn all_committed<T, X: for<'a> From<&'a CoordinatorError>>(
+        &self,
+        decisions: Vec<Result<(T, Uncommitted<S, L>), X>>,
+    ) -> Vec<Result<T, X>> {
+        let clock = self.env.clock();
+        let deadline = clock.now().after(self.options.commit_timeout);
+        let mut results = Vec::with_capacity(decisions.len());
+        for decision in decisions {
+            results.push(match decision {
+                Ok((output, Uncommitted { led, end })) => {
+                    let committed = led.log.committed(end);
+                    let committed = clock.timeout(deadline.since(clock.now()), committed).await;
+                    let committed = committed.unwrap_or(Err(WriteError::TimedOut));
+                    committed.map(|()| output).map_err(|error| X::from(&error.into()))
+                }
+                Err(error) => Err(error),
+            });
+        }
+        results
+    }
+
     /// Returns when a shard has work for others, or had some since the last call.
     pub async fn wait_for_work(&self) {
         self.has_work.notified().await;
@@ -449,12 +494,16 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         if shard.machine().has_work() {
             self.has_work.notify_one();
         }
-        if self.memory.is_measurement_due() {
-            self.measurement_due.notify_one();
-        }
+        self.wake_for_memory();
         let Some(Instant(at)) = shard.next_deadline() else { return };
         if (at.as_nanos() as u64) < self.wakes_at.load(Ordering::Acquire) {
             self.earlier_timer.notify_one();
+        }
+    }
+
+    fn wake_for_memory(&self) {
+        if self.memory.is_measurement_due() {
+            self.measurement_due.notify_one();
         }
     }
 
@@ -468,23 +517,18 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
     }
 
     async fn measure_memory(&self) {
-        let mut was_full = false;
+        let mut warnings = MemoryWarnings::default();
         loop {
             self.measurement_due.notified().await;
-            let shards: Vec<Arc<Led<S, L>>> = self.read_shards().values().cloned().collect();
-            let sizes = shards.into_iter().map(|led| match &*led.lock() {
-                State::Active(active) => active.shard.machine().size_bytes(),
-                State::Loading | State::Ended => 0,
+            let usage = self.memory.measure(|| {
+                let shards: Vec<Arc<Led<S, L>>> = self.read_shards().values().cloned().collect();
+                let sizes = shards.into_iter().map(|led| match &*led.lock() {
+                    State::Active(active) => active.shard.machine().size_bytes(),
+                    State::Loading | State::Ended => 0,
+                });
+                sizes.sum()
             });
-            let is_full = self.memory.measure(|| sizes.sum());
-            if is_full && !was_full {
-                warn!(
-                    bytes_max = self.options.memory_bytes_max,
-                    "a coordinator is out of memory and refuses new groups or transactional ids: \
-                     delete unused ones, or raise coordinator.memory.max.bytes"
-                );
-            }
-            was_full = is_full;
+            warnings.on_measured(self.options.topic, usage, &self.memory, self.env.clock().now());
             self.env.clock().sleep(MEASUREMENT_INTERVAL).await;
         }
     }
