@@ -4,7 +4,8 @@
 //!    4  brokers may name several transactions, or only ask whether they contain the partitions
 //!    5  brokers understand the error that tells a producer to abort
 //!
-//! All partitions of a transaction join it, or none.
+//! All partitions of a transaction join it, or none. The transactions of one request are decided together, and
+//! none of them waits here for the end of its predecessor: the others would wait with it.
 
 use crate::api::RequestContext;
 use crate::api::error::versions;
@@ -33,14 +34,9 @@ pub async fn handle<E: Env>(
     request: AddPartitionsToTxnRequest,
 ) -> AddPartitionsToTxnResponse {
     if ctx.version >= BY_BROKERS_SINCE {
-        let mut results = Vec::with_capacity(request.transactions.len());
-        for transaction in request.transactions {
-            let transactional_id = transaction.transactional_id.clone();
-            let topic_results = add(&ctx, transaction, VERSION_OF_BROKERS).await;
-            results.push(AddPartitionsToTxnResult { transactional_id, topic_results });
-        }
+        let results_by_transaction = add_all(&ctx, request.transactions).await;
         return AddPartitionsToTxnResponse {
-            results_by_transaction: results,
+            results_by_transaction,
             ..AddPartitionsToTxnResponse::default()
         };
     }
@@ -51,28 +47,47 @@ pub async fn handle<E: Env>(
         verify_only: false,
         topics: request.v3_and_below_topics,
     };
-    let results_by_topic_v3_and_below = add(&ctx, transaction, 0).await;
+    let image = ctx.broker.image();
+    let joined = match check(&image, &transaction, 0) {
+        Ok(requested) => ctx.broker.join_transaction_here(requested, Join::Add).await,
+        Err(code) => Err(code),
+    };
+    let results_by_topic_v3_and_below = results(&ctx, &image, &transaction.topics, &joined);
     AddPartitionsToTxnResponse {
         results_by_topic_v3_and_below,
         ..AddPartitionsToTxnResponse::default()
     }
 }
 
-async fn add<E: Env>(
+async fn add_all<E: Env>(
     ctx: &RequestContext<E>,
-    requested: AddPartitionsToTxnTransaction,
-    version: i16,
-) -> Vec<AddPartitionsToTxnTopicResult> {
+    transactions: Vec<AddPartitionsToTxnTransaction>,
+) -> Vec<AddPartitionsToTxnResult> {
     let image = ctx.broker.image();
-    let topics = requested.topics;
-    if topics.iter().any(|topic| topic.partitions.iter().any(|&i| !exists(&image, topic, i))) {
-        return results(&topics, |topic, index| match exists(&image, topic, index) {
-            true => ErrorCode::OperationNotAttempted,
-            false => ErrorCode::UnknownTopicOrPartition,
-        });
+    let decisions = transactions.iter().map(|transaction| {
+        let join = if transaction.verify_only { Join::Verify } else { Join::Add };
+        ctx.broker.begin_join(&check(&image, transaction, VERSION_OF_BROKERS)?, join)
+    });
+    let joined = ctx.broker.transactions().all_committed(decisions.collect()).await;
+    let results = transactions.into_iter().zip(joined).map(|(transaction, joined)| {
+        let topic_results = results(ctx, &image, &transaction.topics, &joined.flatten());
+        AddPartitionsToTxnResult { transactional_id: transaction.transactional_id, topic_results }
+    });
+    results.collect()
+}
+
+/// OPERATION_NOT_ATTEMPTED: one of the partitions does not exist.
+fn check(
+    image: &MetadataImage,
+    requested: &AddPartitionsToTxnTransaction,
+    version: i16,
+) -> Result<AddPartitions, ErrorCode> {
+    let topics = &requested.topics;
+    if topics.iter().any(|topic| topic.partitions.iter().any(|&i| !exists(image, topic, i))) {
+        return Err(ErrorCode::OperationNotAttempted);
     }
     if requested.transactional_id.is_empty() {
-        return results(&topics, |_, _| ErrorCode::InvalidRequest);
+        return Err(ErrorCode::InvalidRequest);
     }
     let mut partitions = TopicPartitions::new();
     // A topic without partitions may have any name.
@@ -83,29 +98,28 @@ async fn add<E: Env>(
         id: ProducerId(requested.producer_id),
         epoch: requested.producer_epoch,
     };
-    let join = if requested.verify_only { Join::Verify } else { Join::Add };
-    let requested = AddPartitions { id: requested.transactional_id, producer, partitions, version };
-    match ctx.broker.join_transaction_here(requested, join).await {
-        Ok(missing) => results(&topics, |topic, index| {
-            match missing.get(&topic.name).is_some_and(|missing| missing.contains(&index)) {
-                true => ErrorCode::TransactionAbortable,
-                false => ErrorCode::None,
-            }
-        }),
-        Err(code) => results(&topics, |_, _| {
-            versions::for_version(ApiKey::AddPartitionsToTxn, ctx.version, code)
-        }),
-    }
+    Ok(AddPartitions { id: requested.transactional_id.clone(), producer, partitions, version })
 }
 
 fn exists(image: &MetadataImage, topic: &AddPartitionsToTxnTopic, index: i32) -> bool {
     image.topic(&topic.name).is_some_and(|topic| topic.partition(index).is_some())
 }
 
-fn results(
+/// `joined` has the partitions that are not in the transaction.
+fn results<E: Env>(
+    ctx: &RequestContext<E>,
+    image: &MetadataImage,
     topics: &[AddPartitionsToTxnTopic],
-    code: impl Fn(&AddPartitionsToTxnTopic, i32) -> ErrorCode,
+    joined: &Result<TopicPartitions, ErrorCode>,
 ) -> Vec<AddPartitionsToTxnTopicResult> {
+    let code = |topic: &AddPartitionsToTxnTopic, index: i32| match joined {
+        Ok(missing) if missing.get(&topic.name).is_some_and(|it| it.contains(&index)) => {
+            ErrorCode::TransactionAbortable
+        }
+        Ok(_) => ErrorCode::None,
+        Err(_) if !exists(image, topic, index) => ErrorCode::UnknownTopicOrPartition,
+        Err(code) => versions::for_version(ApiKey::AddPartitionsToTxn, ctx.version, *code),
+    };
     let results = topics.iter().map(|topic| {
         let partitions = topic.partitions.iter().map(|&index| AddPartitionsToTxnPartitionResult {
             partition_index: index,

@@ -14,17 +14,19 @@ pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
-    let mut results = Vec::new();
-    for id in request.groups_names.iter().collect::<BTreeSet<_>>() {
+    let ids: BTreeSet<_> = request.groups_names.iter().collect();
+    let coordinator = ctx.broker.groups();
+    // All groups are deleted before this waits for the first commit.
+    let decisions = ids.iter().map(|id| {
         let partition = ctx.broker.partition_of_group(id);
-        let coordinator = ctx.broker.groups();
-        let deleted = coordinator.decide(partition, |groups, ctx| groups.on_delete(id, ctx)).await;
-        let deleted = deleted.unwrap_or_else(|unavailable| Err(ErrorCode::from(&unavailable)));
-        results.push(DeletableGroupResult {
-            group_id: id.clone(),
-            error_code: deleted.err().unwrap_or(ErrorCode::None).code(),
-            error_message: None,
-        });
-    }
-    DeleteGroupsResponse { results, ..DeleteGroupsResponse::default() }
+        let begun = coordinator.begin(partition, |groups, ctx| groups.on_delete(id, ctx));
+        begun.map_err(|unavailable| ErrorCode::from(&unavailable))
+    });
+    let deleted = coordinator.all_committed(decisions.collect()).await;
+    let results = ids.into_iter().zip(deleted).map(|(id, deleted)| DeletableGroupResult {
+        group_id: id.clone(),
+        error_code: deleted.flatten().err().unwrap_or(ErrorCode::None).code(),
+        error_message: None,
+    });
+    DeleteGroupsResponse { results: results.collect(), ..DeleteGroupsResponse::default() }
 }

@@ -12,23 +12,23 @@ pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
     request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
-    let mut transaction_states = Vec::with_capacity(request.transactional_ids.len());
-    for id in &request.transactional_ids {
-        let failed = |code: ErrorCode| TransactionState {
-            error_code: code.code(),
-            transactional_id: id.clone(),
-            ..TransactionState::default()
-        };
+    let (ids, coordinator) = (request.transactional_ids, ctx.broker.transactions());
+    let decisions = ids.iter().map(|id| {
         if id.is_empty() {
-            transaction_states.push(failed(ErrorCode::InvalidRequest));
-            continue;
+            return Err(ErrorCode::InvalidRequest);
         }
         let partition = ctx.broker.partition_of_transaction(id);
-        let coordinator = ctx.broker.transactions();
-        let described = coordinator.decide(partition, |transactions, _| transactions.describe(id));
-        let described = described.await;
-        transaction_states
-            .push(described.unwrap_or_else(|unavailable| failed(ErrorCode::from(&unavailable))));
-    }
+        let begun = coordinator.begin(partition, |transactions, _| transactions.describe(id));
+        begun.map_err(|unavailable| ErrorCode::from(&unavailable))
+    });
+    let described = coordinator.all_committed(decisions.collect()).await;
+    let states = ids.into_iter().zip(described).map(|(transactional_id, described)| {
+        described.unwrap_or_else(|code| TransactionState {
+            error_code: code.code(),
+            transactional_id,
+            ..TransactionState::default()
+        })
+    });
+    let transaction_states = states.collect();
     DescribeTransactionsResponse { transaction_states, ..DescribeTransactionsResponse::default() }
 }

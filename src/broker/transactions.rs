@@ -8,13 +8,15 @@ use std::time::Duration;
 use crate::broker::Broker;
 use crate::broker::batched_calls::BatchedCall;
 use crate::config::broker::BrokerConfig;
-use crate::coordinator::driver::{Coordinator, Options};
+use crate::coordinator::driver::{Coordinator, Options, Uncommitted};
+use crate::coordinator::runtime::partition_of;
 use crate::coordinator::transaction::partitions::AddPartitions;
 use crate::coordinator::transaction::state::EPOCHS_RAISED_SINCE;
 use crate::coordinator::transaction::{
     self, Refusal, TopicPartitions, TransactionConfig, TransactionContext, Transactions,
 };
 use crate::env::Env;
+use crate::env::clock::Clock;
 use crate::partition::led_partition::LedPartition;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::add_partitions_to_txn_request::{
@@ -29,8 +31,16 @@ use crate::types::ProducerId;
 
 pub type TransactionCoordinator<E> = Coordinator<E, Transactions, LedPartition<E>>;
 
+/// The partitions that are not in the transaction, once the decision is committed.
+pub type BegunJoin<E> =
+    (Result<TopicPartitions, ErrorCode>, Uncommitted<Transactions, LedPartition<E>>);
+
 /// How long the records of a decision may wait for the in-sync replicas.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause before another coordinator is asked again whether the previous transaction has ended. It is half
+/// of the time so far, within these bounds.
+const JOIN_BACKOFF_MIN: Duration = Duration::from_millis(1);
+const JOIN_BACKOFF_MAX: Duration = Duration::from_millis(50);
 const TRANSACTION_VERSION: &str = "transaction.version";
 
 pub(super) fn transaction_coordinator<E: Env>(
@@ -66,6 +76,8 @@ pub struct JoinCall;
 
 impl BatchedCall for JoinCall {
     type Key = Text;
+    /// The partition of `__transaction_state`.
+    type Logs = i32;
     type Item = AddPartitionsToTxnTransaction;
     type Result = AddPartitionsToTxnResult;
     type Request = AddPartitionsToTxnRequest;
@@ -161,16 +173,47 @@ impl<E: Env> Broker<E> {
         }
         let image = self.image();
         let topic = image.topic(transaction::TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
-        let partition = self.partition_of_transaction(&requested.id);
-        let partition = partition.and_then(|index| topic.partition(index));
-        let leader = partition.and_then(|partition| partition.leader);
+        let index = partition_of(&requested.id, topic.partition_count());
+        let leader = topic.partition(index).and_then(|partition| partition.leader);
         let leader = leader.ok_or(ErrorCode::CoordinatorNotAvailable)?;
         if leader == self.node {
             return self.join_transaction_here(requested, join).await;
         }
         let address = self.leader_address(leader).ok_or(ErrorCode::CoordinatorNotAvailable)?;
-        let result = self.join_calls.call(&address, to_request(&requested, join)).await;
-        read_missing(&result.map_err(|_| ErrorCode::NetworkException)?)
+        let (clock, config) = (self.env.clock(), self.transactions.options().machine);
+        let (begun, wait_max) = (clock.now(), Duration::from_millis(config.wait_for_end_ms));
+        loop {
+            let result = self.join_calls.call(&address, index, to_request(&requested, join)).await;
+            let missing = read_missing(&result.map_err(|_| ErrorCode::NetworkException)?);
+            let waited = clock.now().since(begun);
+            if missing != Err(ErrorCode::ConcurrentTransactions) || waited >= wait_max {
+                return missing;
+            }
+            // The request to the coordinator is shared with other producers, so this one waits here.
+            clock.sleep((waited / 2).clamp(JOIN_BACKOFF_MIN, JOIN_BACKOFF_MAX)).await;
+        }
+    }
+
+    /// Decides at once, for a request that has other transactions, too. The coordinator is on this broker.
+    pub fn begin_join(
+        &self,
+        requested: &AddPartitions,
+        join: Join,
+    ) -> Result<BegunJoin<E>, ErrorCode> {
+        let partition = self.partition_of_transaction(&requested.id);
+        let version = self.transaction_version();
+        let begun = self.transactions.begin(partition, |transactions, ctx| {
+            transactions.set_version(version);
+            match join {
+                Join::Add => transactions.add_partitions(requested, ctx).map(|()| BTreeMap::new()),
+                Join::Verify => transactions.missing_partitions(requested),
+            }
+        });
+        match begun.map_err(|unavailable| ErrorCode::from(&unavailable))? {
+            // It only means "ask again", so it need not wait for a commit.
+            (Err(code @ ErrorCode::ConcurrentTransactions), _) => Err(code),
+            begun => Ok(begun),
+        }
     }
 
     /// As `join_transaction`, if the coordinator is on this broker.

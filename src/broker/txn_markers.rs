@@ -6,12 +6,12 @@
 //! the marker, because it must know which offsets are committed.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use crate::broker::Broker;
 use crate::broker::batched_calls::BatchedCall;
@@ -35,12 +35,15 @@ use crate::protocol::messages::write_txn_markers_response::{
     WritableTxnMarkerResult, WriteTxnMarkersResponse,
 };
 use crate::protocol::wire::Text;
-use crate::types::{NodeId, Offset};
+use crate::types::retry_warning::RetryWarning;
+use crate::types::{Instant, NodeId, Offset};
 
 /// The pause before a marker is sent again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// How long a marker may wait for the in-sync replicas of its partition.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Thousands of transactions may wait for one partition. At most one of them is logged in this time.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// The transaction version since which the end of a transaction raises the producer epoch.
 const RAISES_EPOCH: i8 = 2;
 
@@ -50,6 +53,7 @@ pub struct MarkerCall;
 impl BatchedCall for MarkerCall {
     /// The producer's id.
     type Key = i64;
+    type Logs = TopicPartitions;
     type Item = WritableTxnMarker;
     type Result = WritableTxnMarkerResult;
     type Request = WriteTxnMarkersRequest;
@@ -77,10 +81,51 @@ pub enum WrittenMarker<E: Env> {
 /// A later coordinator has taken over the transaction.
 struct Fenced;
 
+/// Why a transaction that is decided has not ended yet.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("the commit of its decision: {0}")]
+    Decision(CoordinatorError),
+    #[error("its marker in {topic}-{index}: {code}")]
+    Marker { topic: Text, index: i32, code: ErrorCode },
+    #[error("the record of its end: {0}")]
+    End(WriteError),
+}
+
+/// The partitions that could not take their marker yet.
+#[derive(Default)]
+struct Unmarked {
+    partitions: TopicPartitions,
+    first: Option<Obstacle>,
+}
+
+impl Unmarked {
+    fn add(&mut self, topic: &Text, index: i32, code: ErrorCode) {
+        add(&mut self.partitions, topic, index);
+        self.first.get_or_insert_with(|| Obstacle::Marker { topic: topic.clone(), index, code });
+    }
+}
+
+/// When a transaction of this broker was last logged.
+#[derive(Default)]
+struct LastWarning(Mutex<Option<Instant>>);
+
+impl LastWarning {
+    fn is_due(&self, now: Instant) -> bool {
+        let mut last = self.0.lock().expect("nobody panics while holding the time");
+        let is_due = last.is_none_or(|at| now.since(at) >= WARNING_INTERVAL);
+        if is_due {
+            *last = Some(now);
+        }
+        is_due
+    }
+}
+
 impl<E: Env> Broker<E> {
     /// Does the work that the transaction coordinator leaves to others: writes markers, and aborts
     /// transactions that take too long. Never returns.
     pub(super) async fn end_transactions(self: Arc<Self>) {
+        let warned = Arc::new(LastWarning::default());
         loop {
             self.transactions().wait_for_work().await;
             for partition in self.transactions().led().into_keys() {
@@ -88,11 +133,11 @@ impl<E: Env> Broker<E> {
                 let Ok((work, taken)) = taken else { continue };
                 let taken = Arc::new(taken);
                 for work in work {
-                    let (broker, taken) = (self.clone(), taken.clone());
+                    let (broker, taken, warned) = (self.clone(), taken.clone(), warned.clone());
                     self.env.spawn("end-transaction", async move {
                         match work {
-                            Work::End(id) => broker.end_transaction(&taken, &id).await,
-                            Work::Abort(id) => broker.abort_late_transaction(&id).await,
+                            Work::End(id) => broker.end_transaction(&taken, &id, &warned).await,
+                            Work::Abort(id) => broker.abort_late_transaction(&id, &warned).await,
                         }
                     });
                 }
@@ -100,56 +145,88 @@ impl<E: Env> Broker<E> {
         }
     }
 
-    async fn abort_late_transaction(&self, id: &Text) {
+    async fn abort_late_transaction(&self, id: &Text, warned: &LastWarning) {
         let aborted = self.decide_transaction(id, |transactions, spare, ctx| {
             transactions.on_timeout(id, spare, ctx)
         });
         match aborted.await {
             Ok(()) => debug!(transactional_id = %id, "transaction aborted: it took too long"),
             // The coordinator reports the transaction again after the next interval.
-            Err(error) => {
-                warn!(transactional_id = %id, %error, "cannot abort a transaction that takes too long")
+            Err(error) if warned.is_due(self.env.clock().now()) => {
+                warn!(transactional_id = &**id, %error, "cannot abort a transaction that takes too long");
             }
+            Err(_) => {}
         }
     }
 
     /// Returns when the transaction has ended, or when the shard from which this work was `taken` has.
-    async fn end_transaction(&self, taken: &Uncommitted<Transactions, LedPartition<E>>, id: &Text) {
-        let (transactions, version) = (self.transactions(), self.transaction_version());
-        let mut remaining: Option<TopicPartitions> = None;
+    async fn end_transaction(
+        &self,
+        taken: &Uncommitted<Transactions, LedPartition<E>>,
+        id: &Text,
+        warned: &LastWarning,
+    ) {
+        let (clock, mut warning) = (self.env.clock(), RetryWarning::default());
+        let (mut remaining, mut has_warned) = (None, false);
+        // The first attempt may take long, and counts from its start.
+        warning.on_failure(clock.now());
         while !self.stopping.load(Ordering::Relaxed) {
-            let found = transactions.begin_after(taken, |transactions, _| transactions.ending(id));
-            let Ok((Some(ending), decision)) = found else { return };
-            let coordinator_epoch = decision.epoch();
-            // No marker is written before the decision is committed.
-            match transactions.committed(&decision).await {
-                Ok(()) => {
-                    let marker = TxnMarker {
-                        producer: ending.producer,
-                        aborts: ending.aborts,
-                        coordinator_epoch: coordinator_epoch.0,
-                        raises_epoch: ending.raises_epoch,
-                    };
-                    let partitions = remaining.take().unwrap_or(ending.partitions);
-                    match self.write_markers(&marker, partitions).await {
-                        Ok(unmarked) => remaining = Some(unmarked),
-                        Err(Fenced) => return,
-                    }
-                }
-                Err(CoordinatorError::Write(WriteError::TimedOut | WriteError::Unavailable)) => {}
-                Err(_) => return,
+            let Some(obstacle) = self.try_to_end(taken, id, &mut remaining).await else { break };
+            if let Some(waiting_for) = warning.on_failure(clock.now())
+                && warned.is_due(clock.now())
+            {
+                has_warned = true;
+                let seconds = waiting_for.as_secs();
+                warn!(
+                    transactional_id = &**id,
+                    seconds, "a transaction cannot end: it waits for {obstacle}"
+                );
             }
-            if remaining.as_ref().is_some_and(BTreeMap::is_empty) {
-                let ended = transactions.begin_after(taken, |transactions, ctx| {
-                    transactions.set_version(version);
-                    transactions.on_ended(id, ending.producer, ctx)
-                });
-                if !matches!(ended, Ok((Err(_), _))) {
-                    return;
-                }
-            }
-            self.env.clock().sleep(RETRY_BACKOFF).await;
+            clock.sleep(RETRY_BACKOFF).await;
         }
+        if has_warned && !self.stopping.load(Ordering::Relaxed) {
+            info!(transactional_id = &**id, "a transaction waits here no longer");
+        }
+    }
+
+    /// `remaining` has the partitions without a marker, after the first attempt. `None`: nothing is left to do
+    /// for this shard.
+    async fn try_to_end(
+        &self,
+        taken: &Uncommitted<Transactions, LedPartition<E>>,
+        id: &Text,
+        remaining: &mut Option<TopicPartitions>,
+    ) -> Option<Obstacle> {
+        let (transactions, version) = (self.transactions(), self.transaction_version());
+        let found = transactions.begin_after(taken, |transactions, _| transactions.ending(id));
+        let Ok((Some(ending), decision)) = found else { return None };
+        // No marker is written before the decision is committed.
+        match transactions.committed(&decision).await {
+            Ok(()) => {}
+            Err(
+                error @ CoordinatorError::Write(WriteError::TimedOut | WriteError::Unavailable),
+            ) => {
+                return Some(Obstacle::Decision(error));
+            }
+            Err(_) => return None,
+        }
+        let marker = TxnMarker {
+            producer: ending.producer,
+            aborts: ending.aborts,
+            coordinator_epoch: decision.epoch().0,
+            raises_epoch: ending.raises_epoch,
+        };
+        let partitions = remaining.take().unwrap_or(ending.partitions);
+        let unmarked = self.write_markers(&marker, partitions).await.ok()?;
+        *remaining = Some(unmarked.partitions);
+        if unmarked.first.is_some() {
+            return unmarked.first;
+        }
+        let ended = transactions.begin_after(taken, |transactions, ctx| {
+            transactions.set_version(version);
+            transactions.on_ended(id, ending.producer, ctx)
+        });
+        ended.ok()?.0.err().map(Obstacle::End)
     }
 
     /// Writes markers to all partitions. Returns those that could not take their marker yet.
@@ -157,10 +234,10 @@ impl<E: Env> Broker<E> {
         &self,
         marker: &TxnMarker,
         partitions: TopicPartitions,
-    ) -> Result<TopicPartitions, Fenced> {
+    ) -> Result<Unmarked, Fenced> {
         let image = self.image();
         let (mut local, mut remote) = (Vec::new(), BTreeMap::<NodeId, TopicPartitions>::new());
-        let mut unmarked = TopicPartitions::new();
+        let mut unmarked = Unmarked::default();
         for (name, indexes) in partitions {
             // In a deleted topic there is nothing to end.
             let Some(topic) = image.topic(&name) else { continue };
@@ -175,7 +252,7 @@ impl<E: Env> Broker<E> {
                         ));
                     }
                     Some(leader) => add(remote.entry(leader).or_default(), &name, index),
-                    None => add(&mut unmarked, &name, index),
+                    None => unmarked.add(&name, index, ErrorCode::LeaderNotAvailable),
                 }
             }
         }
@@ -191,7 +268,7 @@ impl<E: Env> Broker<E> {
                 Err(code) => code,
             };
             if !is_marked(code)? {
-                add(&mut unmarked, &name, index);
+                unmarked.add(&name, index, code);
             }
         }
         for (partitions, called) in calls {
@@ -203,8 +280,9 @@ impl<E: Env> Broker<E> {
             for (name, indexes) in partitions {
                 for index in indexes {
                     let code = codes.get(&(name.clone(), index)).copied();
-                    if !is_marked(code.unwrap_or(ErrorCode::NetworkException))? {
-                        add(&mut unmarked, &name, index);
+                    let code = code.unwrap_or(ErrorCode::NetworkException);
+                    if !is_marked(code)? {
+                        unmarked.add(&name, index, code);
                     }
                 }
             }
@@ -230,7 +308,7 @@ impl<E: Env> Broker<E> {
             coordinator_epoch: marker.coordinator_epoch,
             transaction_version: if marker.raises_epoch { RAISES_EPOCH } else { 0 },
         };
-        Some(self.marker_calls.call(&self.leader_address(leader)?, item))
+        Some(self.marker_calls.call(&self.leader_address(leader)?, partitions.clone(), item))
     }
 
     /// Writes a marker into a partition that this broker leads.

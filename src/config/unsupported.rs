@@ -54,7 +54,7 @@ pub const UNSUPPORTED_KEYS: &[UnsupportedKey] = &[
     rejected("transaction.two.phase.commit.enable", RejectUnless("false"), NO_TWO_PHASE_COMMIT),
     key(
         "add.partitions.to.txn.retry.backoff.ms",
-        "a request waits for the end of the transaction before it: nobody asks again",
+        "the pause begins at 1 ms, and grows with the wait",
     ),
     key("allow.everyone.if.no.acl.found", NO_ACL),
     key("alter.log.dirs.replication.quota.*", "the rates of replication hold for each second"),

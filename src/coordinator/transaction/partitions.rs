@@ -59,7 +59,8 @@ impl Transactions {
         }
     }
 
-    fn add_partitions(
+    /// As `on_add_partitions`, but does not wait for the end of the previous transaction.
+    pub fn add_partitions(
         &mut self,
         requested: &AddPartitions,
         ctx: &mut TransactionContext<'_>,

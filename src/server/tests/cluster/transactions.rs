@@ -1,4 +1,4 @@
-//! Transactions over partitions of several leaders, which die as soon as the end is decided.
+//! Transactions over partitions of several leaders, some of which die.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,34 +6,43 @@ use super::*;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::end_txn_request::EndTxnRequest;
 use crate::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use crate::protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
 use crate::protocol::messages::init_producer_id_request::InitProducerIdRequest;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::build;
 use crate::types::ProducerId;
 
-const ID: &str = "one";
-
 struct Transactional {
+    id: Text,
     client: Client<MemoryEnv>,
     producer: (i64, i16),
     sequences: BTreeMap<String, i32>,
 }
 
 impl Transactional {
-    async fn begin(cluster: &Cluster) -> Transactional {
+    fn new(cluster: &Cluster, id: &str) -> Transactional {
         let (client, sequences) = (cluster.client(), BTreeMap::new());
-        let mut new = Transactional { client, producer: (-1, -1), sequences };
-        let request = InitProducerIdRequest {
-            transactional_id: Some(Text::from(ID)),
+        Transactional { id: Text::new(id), client, producer: (-1, -1), sequences }
+    }
+
+    async fn begin(cluster: &Cluster, id: &str) -> Transactional {
+        let mut new = Transactional::new(cluster, id);
+        let begun = new.ask(None, &new.init_request(), |response| response.error_code).await;
+        assert_eq!(begun.error_code, 0, "{begun:?}");
+        new.producer = (begun.producer_id, begun.producer_epoch);
+        new
+    }
+
+    fn init_request(&self) -> InitProducerIdRequest {
+        InitProducerIdRequest {
+            transactional_id: Some(self.id.clone()),
             transaction_timeout_ms: 60_000,
             producer_id: -1,
             producer_epoch: -1,
             ..InitProducerIdRequest::default()
-        };
-        let begun = new.ask(None, &request, |response| response.error_code).await;
-        assert_eq!(begun.error_code, 0, "{begun:?}");
-        new.producer = (begun.producer_id, begun.producer_epoch);
-        new
+        }
     }
 
     /// Sends to the leader of `topic`, or to the coordinator, until the answer is final.
@@ -72,7 +81,7 @@ impl Transactional {
         self.client.topics().await.ok()?;
         let request = FindCoordinatorRequest {
             key_type: 1,
-            coordinator_keys: vec![Text::from(ID)],
+            coordinator_keys: vec![self.id.clone()],
             ..FindCoordinatorRequest::default()
         };
         let found = self.client.call(None, &request).await.ok()?.coordinators.remove(0);
@@ -97,7 +106,7 @@ impl Transactional {
             ..TopicProduceData::default()
         };
         let request = ProduceRequest {
-            transactional_id: Some(Text::from(ID)),
+            transactional_id: Some(self.id.clone()),
             acks: -1,
             timeout_ms: 2000,
             topic_data: vec![data],
@@ -112,7 +121,7 @@ impl Transactional {
 
     async fn end(&mut self, committed: bool) {
         let (producer_id, producer_epoch) = self.producer;
-        let transactional_id = Text::from(ID);
+        let transactional_id = self.id.clone();
         let request = EndTxnRequest { transactional_id, producer_id, producer_epoch, committed };
         let ended = self.ask(None, &request, |response| response.error_code).await;
         assert_eq!(ended.error_code, 0, "{ended:?}");
@@ -189,7 +198,7 @@ impl Aborted {
 async fn a_decided_transaction_ends_everywhere_whoever_dies() {
     let mut cluster = Cluster::start().await;
     let topics = [cluster.create_topic("a").await, cluster.create_topic("b").await];
-    let mut producer = Transactional::begin(&cluster).await;
+    let mut producer = Transactional::begin(&cluster, "one").await;
     let mut committed = Vec::new();
     for round in 0..5 {
         let (value, commits) = (format!("round {round}"), round != 2);
@@ -212,4 +221,77 @@ async fn a_decided_transaction_ends_everywhere_whoever_dies() {
     for topic in &topics {
         assert_eq!(producer.read_committed(topic, 10).await, committed, "{}", topic.name);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn producers_that_wait_for_a_marker_keep_no_other_producer_waiting() {
+    // Whoever waited for a stuck producer would wait longer than this test does.
+    let options = vec![
+        ("transaction.state.log.num.partitions", "1"),
+        ("add.partitions.to.txn.retry.backoff.max.ms", "600000"),
+        ("min.insync.replicas", "1"),
+    ];
+    let mut cluster = Cluster::start_with(options).await;
+    let mut healthy = Transactional::begin(&cluster, "healthy").await;
+    let coordinator = healthy.coordinator().await.unwrap().0;
+    let (other, dies) = (coordinator % 3 + 1, (coordinator + 1) % 3 + 1);
+    let served = cluster.create_on("served", &[other]).await;
+    let offline = cluster.create_on("offline", &[dies]).await;
+    let mut stuck = Vec::new();
+    for number in 0..5 {
+        stuck.push(Transactional::begin(&cluster, &format!("stuck-{number}")).await);
+        stuck[number].produce(&offline, "never marked").await;
+    }
+    cluster.kill(dies as usize);
+    let mut waiting = Vec::new();
+    for mut producer in stuck {
+        producer.end(true).await;
+        let served = served.clone();
+        waiting.push(tokio::spawn(async move { producer.produce(&served, "too early").await }));
+    }
+    for _ in 0..5 {
+        healthy.produce(&served, "in time").await;
+        healthy.end(true).await;
+    }
+    waiting.iter().for_each(tokio::task::JoinHandle::abort);
+    assert_eq!(healthy.read_committed(&served, 10).await, ["in time"; 5]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn at_the_memory_limit_old_ids_survive_a_failover_and_a_higher_limit_takes_new_ones() {
+    let mut cluster = Cluster::start_with(vec![("coordinator.memory.max.bytes", "1048576")]).await;
+    let topic = cluster.create_topic("a").await;
+    let mut old = Vec::new();
+    // These names are in the three partitions of the coordinators.
+    for id in ["old-0", "old-1", "old-2"] {
+        old.push(Transactional::begin(&cluster, id).await);
+    }
+    let long = |number: u32| format!("{number:030000}");
+    let (mut number, mut refused_in_a_row) = (0, 0);
+    while refused_in_a_row < 9 {
+        number += 1;
+        let mut new = Transactional::new(&cluster, &long(number));
+        let Some(coordinator) = new.coordinator().await else { continue };
+        let Ok(begun) = new.client.call(Some(coordinator), &new.init_request()).await else {
+            continue;
+        };
+        let is_refused = begun.error_code == ErrorCode::CoordinatorNotAvailable.code();
+        refused_in_a_row = if is_refused { refused_in_a_row + 1 } else { 0 };
+        assert!(number < 1000, "the limit is reached");
+    }
+    let stops = old[0].coordinator().await.unwrap();
+    cluster.stop(stops.0 as usize).await;
+    for producer in &mut old {
+        producer.produce(&topic, "after the failover").await;
+        producer.end(true).await;
+    }
+
+    let (name, value) = (Text::from("coordinator.memory.max.bytes"), Text::from("8388608"));
+    let configs = vec![AlterableConfig { name, config_operation: 0, value: Some(value) }];
+    let all_brokers = AlterConfigsResource { resource_type: 4, configs, ..Default::default() };
+    let raise =
+        IncrementalAlterConfigsRequest { resources: vec![all_brokers], validate_only: false };
+    let raised = old[0].ask(None, &raise, |response| response.responses[0].error_code).await;
+    assert_eq!(raised.responses[0].error_code, 0, "{raised:?}");
+    Transactional::begin(&cluster, &long(number + 1)).await;
 }
