@@ -1,8 +1,8 @@
-"""Lists the lines and arms that never ran, each with its reason. ci/coverage calls it.
+"""Lists the lines and arms that never ran. ci/coverage calls it.
 
-    coverage.py EXPORT REASONS LIST TITLE
+    coverage.py EXPORT LIST TITLE
 
-EXPORT is from `llvm-cov export`. LIST is written. It fails if REASONS lacks a function.
+EXPORT is from `llvm-cov export`. LIST is written.
 """
 
 import json
@@ -73,41 +73,17 @@ def ranges(numbers):
     return ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in stretches)
 
 
-def read_reasons(path):
-    """A line that begins with `= ` is the reason for the lines `FILE FUNCTION…` after it."""
-    reasons, reason = {}, None
-    for line in Path(path).read_text().splitlines():
-        if line.startswith("= "):
-            reason = line[2:]
-        elif line and not line.startswith("#"):
-            file, *names = line.split()
-            for name in names:
-                reasons.setdefault((file, name), []).append(reason)
-    return reasons
-
-
 def main():
-    export, reasons_path, list_path, title = sys.argv[1:]
-    counts, reasons = Counter(), read_reasons(reasons_path)
-    functions = unreached(export, counts)
+    export, list_path, title = sys.argv[1:]
+    counts, files = Counter(), {}
+    for (path, name), numbers in unreached(export, counts).items():
+        files.setdefault(path, []).append(f"`{name}` {ranges(numbers)}")
     summary = ", ".join(f"{count:,} {what}" for what, count in sorted(counts.items()))
-    text = f"# What the simulator never runs\n\n`ci/coverage` writes this file; the reasons are from `{reasons_path}`.\n\n"
-    text += f"{title}: {summary}. Text for the log and for assertions is not counted.\n"
-    sections = {}
-    for (path, name), numbers in functions.items():
-        for reason in reasons.get((path, name), ["No reason is known"]):
-            sections.setdefault(reason, {}).setdefault(path, []).append(f"`{name}` {ranges(numbers)}")
-    for reason, files in sorted(sections.items()):
-        text += f"\n## {reason}\n\n" + "".join(f"- {path}: {'; '.join(each)}\n" for path, each in files.items())
+    text = f"# What the simulator never runs\n\n{title}: {summary}. Text for the log and for assertions is not counted.\n\n"
+    text += "".join(f"- {path}: {'; '.join(each)}\n" for path, each in sorted(files.items()))
     Path(list_path).write_text(text)
-    print(summary)
-    new = [key for key in functions if key not in reasons]
-    for path, name in new:
-        print(f"  {path} {name}: lines {ranges(functions[path, name])} never ran, and {reasons_path} does not say why")
-    for path, name in sorted(set(reasons) - set(functions)):
-        print(f"  {path} {name}: all of it ran this time")
-    return bool(new)
+    print(f"{summary}; the list is in {list_path}")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

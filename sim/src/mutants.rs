@@ -93,6 +93,18 @@ impl Outcome {
     }
 }
 
+/// A table in Markdown. `id` is the number in the list of defects that real systems had.
+pub fn list(mutants: &[Mutant]) -> String {
+    let mut table = "| mutant | id | caught by | what is wrong |\n|---|---|---|---|\n".to_string();
+    for mutant in mutants {
+        let id = mutant.issue_id.map(|id| id.to_string()).unwrap_or_default();
+        let search = mutant.explore.as_ref().map(|scope| format!("explore {scope}"));
+        let by = search.unwrap_or_else(|| mutant.expected());
+        table += &format!("| {} | {id} | {by} | {} |\n", mutant.name, mutant.bug);
+    }
+    table
+}
+
 impl Mutant {
     /// Reads a patch of `sim/mutants/NAME.patch`.
     pub fn parse(name: &str, patch: &str) -> Result<Mutant, String> {
@@ -260,6 +272,19 @@ mod tests {
 
     fn fired(invariant: Option<Invariant>, kind: Kind) -> Failure {
         Failure { kind, invariant, evidence: String::new(), events: vec![] }
+    }
+
+    #[test]
+    fn the_list_is_made_of_the_headers() {
+        let by_plan = "Mutant: a\nBug: no fsync\nIssue id: 6\nCatches: DurableBeforeAck\n";
+        let by_search = "Mutant: b\nBug: two leaders\nExplore: --quorum\n";
+        let table =
+            list(&[Mutant::parse("a", by_plan).unwrap(), Mutant::parse("b", by_search).unwrap()]);
+        let rows = [
+            "| a | 6 | DurableBeforeAck | no fsync |",
+            "| b |  | explore --quorum | two leaders |",
+        ];
+        assert_eq!(table.lines().skip(2).collect::<Vec<_>>(), rows);
     }
 
     #[test]

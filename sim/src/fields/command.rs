@@ -18,7 +18,7 @@ use crate::plan::Plan;
 use crate::run::{Kind, Report};
 
 const REASONS: &str = "sim/fields.txt";
-const LIST: &str = "docs/fields.md";
+const LIST: &str = "sim/fields.md";
 
 #[derive(Args)]
 pub struct Arguments {
@@ -40,7 +40,7 @@ pub struct Arguments {
     /// Only lies in fields that begin so, such as `Fetch.responses`
     #[arg(long)]
     only: Option<String>,
-    /// Write docs/fields.md
+    /// Write sim/fields.md
     #[arg(long)]
     write: bool,
 }

@@ -162,7 +162,7 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods)]
     fn every_field_that_is_served_has_somebody_or_a_reason() {
-        let list = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/fields.md");
+        let list = concat!(env!("CARGO_MANIFEST_DIR"), "/fields.md");
         let list = std::fs::read_to_string(list).unwrap();
         let served = ottla::api::table::APIS.iter();
         let served: Vec<_> = served.map(|api| (api.key.code(), api.versions.clone())).collect();

@@ -16,7 +16,7 @@ use super::planted::Planted;
 use super::table::{Row, Summary};
 use super::trial::{self, Alarm, Effort, Trial};
 use super::workshop::{PATCHES_DIR, Workshop, read_all, read_bare};
-use super::{Mutant, Outcome, Share, Verdict, kept, share_of};
+use super::{Mutant, Outcome, Share, Verdict, kept, list, share_of};
 use crate::commands::process::Program;
 use crate::plan::Plan;
 use crate::run::Kind;
@@ -33,6 +33,9 @@ const PLANS_TRIED_MAX: usize = 3;
 
 #[derive(Args, Clone)]
 pub struct Arguments {
+    /// Print a table of the planted bugs, and run nothing
+    #[arg(long, conflicts_with = "patch")]
+    list: bool,
     /// Only these, by their names
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
@@ -97,6 +100,10 @@ impl Arguments {
 }
 
 pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
+    if arguments.list {
+        let printed = chosen(arguments).map(|mutants| print!("{}", list(&mutants)));
+        return printed.inspect_err(|error| eprintln!("{error}")).map_or(MISUSED, |()| 0);
+    }
     let first_seed = arguments.seed.unwrap_or(first_seed);
     let (mutants, workshop) = match chosen(arguments).and_then(|all| Ok((all, Workshop::open()?))) {
         Ok(ready) => ready,
