@@ -231,7 +231,8 @@ fn run_broker(dir: &Path, work: impl FnOnce(SocketAddr) + Send + 'static) {
         });
     };
     let stop = async { drop(stop.await) };
-    runtime.block_on(node::run(env, start_of(dir), on_ready, stop)).expect("it stops cleanly");
+    let running = ottla::run_node(env, start_of(dir), Box::new(on_ready), Box::pin(stop));
+    runtime.block_on(running).expect("it stops cleanly");
 }
 
 /// A broker on a thread that is counted. Lives as long as the process.

@@ -20,6 +20,7 @@ const LAYERS: &[&[&str]] = &[
     &["broker"],
     &["api"],
     &["server"],
+    &["embed"],
 ];
 
 /// The same of the simulator.
@@ -143,7 +144,10 @@ const BANNED_IN_PURE: &[(&str, &str)] = &[
     ("tracing", "effects, which the driver may log"),
 ];
 
-/// Only `env/tokio` and the binary touch the real world.
+/// The crate root leaves `embed` out of some builds with this line. No other code may ask which build it is in.
+const WITHOUT_EMBED: &str = "#[cfg(not(any(test, madsim, fuzzing)))]";
+
+/// Only `env/tokio`, `embed` and the binary touch the real world.
 const BANNED: &[(&str, &str)] = &[
     ("std::fs", "env::disk"),
     ("std::thread", "Env::spawn or Env::offload"),
@@ -297,7 +301,8 @@ fn every_module_has_a_layer() {
 #[test]
 fn the_world_is_reached_through_env() {
     for source in sources("src").filter(|source| !source.may_touch_the_world()) {
-        for line in source.code().map(|line| foreign(&line)) {
+        let is_exempt = |line: &String| source.is_crate_root() && line == WITHOUT_EMBED;
+        for line in source.code().filter(|line| !is_exempt(line)).map(|line| foreign(&line)) {
             for (banned, instead) in BANNED {
                 assert!(
                     !has_word(&line, banned),
@@ -410,8 +415,21 @@ fn there_is_one_path_to_each_thing() {
             let is_use = line.starts_with("use ") || line.starts_with("pub use ");
             assert!(!(is_use && line.ends_with("::*;")), "{name}: import by name: {line}");
             let is_export = line.starts_with("pub use ") || line.starts_with("pub(crate) use ");
+            // `embed` is private, so the root has the only public path to its items.
+            let is_export = is_export && !(source.is_crate_root() && line.contains(" embed::"));
             assert!(!(is_export && line.contains("::")), "{name}: no re-exports: {line}");
         }
+    }
+}
+
+/// Each crate that calls the generic entry generates the code of the whole broker again.
+#[test]
+fn the_binary_and_the_tests_share_one_compiled_broker() {
+    // One runs a node on a disk that fails, the other is only type-checked.
+    let exempt = ["tests/single_broker/harness/node.rs", "tests/compat/node.rs", "tests/tidy.rs"];
+    for source in sources("src/cli").chain(sources("tests")).chain(sources("examples")) {
+        let (name, calls) = (source.name(), source.text.contains("node::run("));
+        assert!(!calls || exempt.contains(&name.as_str()), "{name}: call ottla::run_node");
     }
 }
 
@@ -515,8 +533,12 @@ impl Source {
 
     fn may_touch_the_world(&self) -> bool {
         let name = self.name();
-        let real = ["src/env/tokio", "src/cli", "src/main.rs"];
+        let real = ["src/env/tokio", "src/embed", "src/cli", "src/main.rs"];
         real.iter().any(|start| name.starts_with(start)) || self.is_test()
+    }
+
+    fn is_crate_root(&self) -> bool {
+        self.path == Path::new("src/lib.rs")
     }
 
     fn is_test(&self) -> bool {
@@ -606,7 +628,7 @@ fn foreign(line: &str) -> String {
 }
 
 fn all_sources() -> impl Iterator<Item = Source> {
-    ["src", "sim/src", "tests", "fuzz", "ci"].into_iter().flat_map(sources)
+    ["src", "sim/src", "tests", "examples", "fuzz", "ci"].into_iter().flat_map(sources)
 }
 
 fn sources(root: &str) -> impl Iterator<Item = Source> {

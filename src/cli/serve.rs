@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use ottla::config::unit::duration;
 use ottla::env::tokio::TokioEnv;
-use ottla::server::node::{self, Ready};
+use ottla::server::node::Ready;
 use tracing::{info, warn};
 
 use super::failure::Failure;
@@ -67,7 +67,7 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
         let node = start.config.node_id;
         let on_ready = |ready: Ready| announce(&ready, node, &data_dirs, arguments);
         let stop = stop.first_signal(start.shutdown_grace);
-        node::run(env, start, on_ready, stop).await.map_err(Failure::from)
+        ottla::run_node(env, start, Box::new(on_ready), Box::pin(stop)).await.map_err(Failure::from)
     })
 }
 

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 
 use ottla::env::Env;
 use ottla::env::tokio::TokioEnv;
-use ottla::server::node;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -42,8 +41,13 @@ impl Broker {
         });
         let env = TokioEnv::new(Handle::current());
         let (ready, is_ready) = oneshot::channel();
-        let on_ready = |told| drop(ready.send(told));
-        let node = node::run(env.clone(), start.unwrap(), on_ready, std::future::pending());
+        let on_ready = Box::new(|told| drop(ready.send(told)));
+        let node = ottla::run_node(
+            env.clone(),
+            start.unwrap(),
+            on_ready,
+            Box::pin(std::future::pending()),
+        );
         env.spawn("node", async move { node.await.unwrap() });
         let address = is_ready.await.unwrap().bound[0].1.to_string();
         Broker { env, address, _dir: dir }

@@ -7,11 +7,12 @@
 
 use std::future::Future;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::task::AbortHandle;
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinHandle};
 
 use self::clock::TokioClock;
 use self::disk::{TokioDisk, TokioFile};
@@ -20,6 +21,7 @@ use super::{Env, Task};
 
 pub mod clock;
 pub mod disk;
+pub(crate) mod embedded;
 mod files;
 pub mod lock;
 pub mod net;
@@ -47,16 +49,14 @@ struct Shared {
     clock: TokioClock,
     net: TokioNet,
     disk: TokioDisk,
+    /// Gets the name of the first task that panics, where a panic does not end the process.
+    panics: Option<watch::Sender<Option<&'static str>>>,
 }
 
 impl TokioEnv {
     /// The runtime that production runs on.
     pub fn runtime() -> io::Result<Runtime> {
-        Builder::new_multi_thread()
-            .max_blocking_threads(BLOCKING_THREADS_MAX)
-            .thread_name("ottla")
-            .enable_all()
-            .build()
+        runtime_builder().build()
     }
 
     /// Creates the environment, and raises the limit of open files as far as the system allows.
@@ -65,6 +65,14 @@ impl TokioEnv {
     }
 
     pub fn with_descriptors(runtime: Handle, descriptors: Descriptors) -> TokioEnv {
+        TokioEnv::build(runtime, descriptors, None)
+    }
+
+    fn build(
+        runtime: Handle,
+        descriptors: Descriptors,
+        panics: Option<watch::Sender<Option<&'static str>>>,
+    ) -> TokioEnv {
         let Descriptors { files_max, conns_max } = descriptors;
         TokioEnv(Arc::new(Shared {
             conns_max,
@@ -73,8 +81,24 @@ impl TokioEnv {
             net: TokioNet::default(),
             disk: TokioDisk::new(runtime.clone(), files_max),
             runtime,
+            panics,
         }))
     }
+
+    fn watch_for_panic(&self, name: &'static str, task: JoinHandle<()>) {
+        let Some(panics) = self.0.panics.clone() else { return };
+        self.0.runtime.spawn(async move {
+            if task.await.is_err_and(|error| error.is_panic()) {
+                panics.send_modify(|first| *first = first.or(Some(name)));
+            }
+        });
+    }
+}
+
+fn runtime_builder() -> Builder {
+    let mut builder = Builder::new_multi_thread();
+    builder.max_blocking_threads(BLOCKING_THREADS_MAX).thread_name("ottla").enable_all();
+    builder
 }
 
 /// How the descriptors of the process are divided between files and connections.
@@ -123,10 +147,13 @@ impl Env for TokioEnv {
 
     fn spawn(
         &self,
-        _name: &'static str,
+        name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> TokioTask {
-        TokioTask(self.0.runtime.spawn(task).abort_handle())
+        let task = self.0.runtime.spawn(task);
+        let handle = TokioTask(task.abort_handle());
+        self.watch_for_panic(name, task);
+        handle
     }
 
     fn offload<R: Send + 'static>(
@@ -167,7 +194,10 @@ impl Env for TokioEnv {
 
 /// A few threads for long work, with a lower priority than the threads that serve connections. If all are
 /// busy, more work is queued.
-struct WorkerThreads(Option<Runtime>);
+struct WorkerThreads {
+    handle: Handle,
+    runtime: Mutex<Option<Runtime>>,
+}
 
 /// With this priority they get a third of a core that another thread also needs.
 const NICENESS: i32 = 5;
@@ -184,18 +214,28 @@ impl WorkerThreads {
                 let _ = rustix::process::nice(NICENESS);
             })
             .build();
-        WorkerThreads(Some(threads.expect("a runtime without a driver asks nothing of the system")))
+        let runtime = threads.expect("a runtime without a driver asks nothing of the system");
+        WorkerThreads { handle: runtime.handle().clone(), runtime: Mutex::new(Some(runtime)) }
     }
 
     fn threads(&self) -> &Handle {
-        self.0.as_ref().expect("it is there until it is dropped").handle()
+        &self.handle
+    }
+
+    /// Waits for the work that has begun, and for the threads. Later work never runs.
+    fn join(&self) {
+        drop(self.take_runtime());
+    }
+
+    fn take_runtime(&self) -> Option<Runtime> {
+        self.runtime.lock().expect("nothing panics while it holds the runtime").take()
     }
 }
 
 impl Drop for WorkerThreads {
     /// The last reference may be dropped inside a task, which must not wait for the threads to end.
     fn drop(&mut self) {
-        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+        self.take_runtime().into_iter().for_each(Runtime::shutdown_background);
     }
 }
 

@@ -159,7 +159,7 @@ fn deleting_topics_frees_a_full_disk() {
     });
     assert_eq!(other.list_offset("t", -1).1, 1, "a new log, that no old line speaks of");
     node.kill();
-    let node = Node::start_in(ottla::env::tokio::TokioEnv::new, configured(dir.path(), &options));
+    let node = Node::try_start(dir.path(), &options);
     assert_eq!(node.unwrap().connect().read_all("t"), ["b"]);
 }
 

@@ -41,6 +41,10 @@ impl TokioDisk {
         let files = Files::new(runtime, files_open_max);
         TokioDisk { _close_recent: Arc::new(CloseRecent(files.clone())), files }
     }
+
+    pub(super) fn join_threads(&self) {
+        self.files.removals.join();
+    }
 }
 
 impl Disk for TokioDisk {

@@ -58,7 +58,7 @@ pub struct Files {
     /// Bounds slow reads, so that there are threads for syncs, and descriptors for others.
     pub cold_reads: Semaphore,
     /// One thread for removals, because the kernel needs long to free the space of large files.
-    removals: WorkerThreads,
+    pub(super) removals: WorkerThreads,
     open_max: usize,
     directories: Mutex<BTreeMap<Arc<Path>, Weak<Directory>>>,
     /// Directories whose whole file system is synced at once.

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
@@ -23,6 +24,9 @@ pub struct Node {
     pub ready: Ready,
     pub address: SocketAddr,
 }
+
+type OnReady = Box<dyn FnOnce(Ready) + Send>;
+type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 enum Happened {
     Ready(Ready),
@@ -46,22 +50,31 @@ impl Node {
     }
 
     pub fn try_start(dir: &Path, options: &[(&str, &str)]) -> Result<Node, RunError> {
-        Node::start_in(TokioEnv::new, configured(dir, options))
+        let start = configured(dir, options);
+        Node::launch(|runtime, ready, stop| {
+            ottla::run_node(TokioEnv::new(runtime), start, ready, stop)
+        })
     }
 
+    /// Each type of `Env` compiles the whole broker once more.
     pub fn start_in<E: Env>(
         env: impl FnOnce(Handle) -> E,
         start: StartupConfig,
+    ) -> Result<Node, RunError> {
+        Node::launch(|runtime, ready, stop| Box::pin(node::run(env(runtime), start, ready, stop)))
+    }
+
+    fn launch(
+        run: impl FnOnce(Handle, OnReady, Boxed<()>) -> Boxed<Result<(), RunError>>,
     ) -> Result<Node, RunError> {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
         let (tell, happened) = mpsc::channel();
         let tell_ready = tell.clone();
-        let running = node::run(
-            env(runtime.handle().clone()),
-            start,
-            move |ready| drop(tell_ready.send(Happened::Ready(ready))),
-            async move { drop(stopped.await) },
+        let running = run(
+            runtime.handle().clone(),
+            Box::new(move |ready| drop(tell_ready.send(Happened::Ready(ready)))),
+            Box::pin(async move { drop(stopped.await) }),
         );
         runtime.spawn(async move {
             let _ = tell.send(Happened::Ended(running.await));
