@@ -9,6 +9,7 @@ mod codec_differential;
 mod codec_golden;
 mod codec_hostile;
 mod codec_records;
+mod compat;
 mod dev_cluster;
 mod fuzz_corpus;
 mod log;
