@@ -130,7 +130,10 @@ impl StartError {
 
     /// Whether a retry is useless: the metadata log is damaged, too new, or belongs to other voters.
     pub fn is_unrecoverable(&self) -> bool {
-        let foreign = matches!(self, StartError::Quorum(QuorumError::NotSoleVoter { .. }));
+        let foreign = matches!(
+            self,
+            StartError::Quorum(QuorumError::NotSoleVoter { .. } | QuorumError::Mismatch(_))
+        );
         self.is_damage() || foreign || matches!(self, StartError::Unsupported(_))
     }
 }
@@ -391,6 +394,9 @@ impl<E: Env> Controller<E> {
 
     async fn on_status(&mut self) -> Result<(), StartError> {
         let status = self.status.borrow_and_update().clone();
+        if let Some(mismatch) = status.mismatch {
+            return Err(QuorumError::from(mismatch).into());
+        }
         if let Some(failed) = status.failed {
             return Err(StartError::Failed { why: failed.to_string() });
         }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use crate::protocol::messages::kraft_version_record::KRaftVersionRecord;
 use crate::protocol::messages::leader_change_message::{self, LeaderChangeMessage};
+use crate::protocol::messages::snapshot_header_record::SnapshotHeaderRecord;
 use crate::protocol::messages::voters_record::{self, Endpoint, KRaftVersionFeature, VotersRecord};
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::control::{ControlKeyError, ControlType};
@@ -31,12 +32,33 @@ pub enum ControlError {
     Value(#[from] DecodeError),
 }
 
+/// Tells two metadata logs of one cluster id apart: the timestamp of the first batch. So a log that Kafka or an
+/// earlier release began has an id too. Snapshots keep it when that batch is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogId(pub i64);
+
+impl LogId {
+    pub(crate) fn of_first_batch(batch: &Batch) -> LogId {
+        LogId(batch.max_timestamp_ms())
+    }
+
+    /// In messages -1 stands for an unknown id.
+    pub(crate) fn from_wire(id: i64) -> Option<LogId> {
+        (id >= 0).then_some(LogId(id))
+    }
+
+    pub(crate) fn to_wire(id: Option<LogId>) -> i64 {
+        id.map_or(-1, |id| id.0)
+    }
+}
+
 /// One of the quorum's own records.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ControlRecord {
     /// kraft.version. With 0 the voters are configured, with 1 they are in the log.
     KRaftVersion(i16),
     Voters(VoterSet),
+    LogId(LogId),
 }
 
 /// The state of the quorum, from the control records of the log and its snapshot.
@@ -46,6 +68,7 @@ pub struct ControlState {
     configured: VoterSet,
     kraft_versions: LogHistory<i16>,
     voters: LogHistory<VoterSet>,
+    log_id: Option<LogId>,
 }
 
 impl ControlState {
@@ -57,6 +80,7 @@ impl ControlState {
         match record {
             ControlRecord::KRaftVersion(level) => self.kraft_versions.add(at, level),
             ControlRecord::Voters(voters) => self.voters.add(at, voters),
+            ControlRecord::LogId(id) => self.log_id = Some(id),
         }
     }
 
@@ -72,6 +96,7 @@ impl ControlState {
     pub fn truncate(&mut self, end: Offset) {
         self.kraft_versions.truncate(end);
         self.voters.truncate(end);
+        self.log_id.take_if(|_| end == Offset(0));
     }
 
     pub fn forget_before(&mut self, start: Offset) {
@@ -93,6 +118,10 @@ impl ControlState {
     /// bootstrap snapshot names them.
     pub fn voters_offset(&self) -> Offset {
         self.voters.latest().map_or(Offset(-1), |(at, _)| at)
+    }
+
+    pub(crate) fn log_id(&self) -> Option<LogId> {
+        self.log_id
     }
 
     pub fn kraft_version(&self) -> i16 {
@@ -121,6 +150,11 @@ pub fn records(batch: &Batch) -> Result<Vec<(Offset, ControlRecord)>, ControlErr
             ControlType::KRaftVoters => {
                 let message: VotersRecord = decode(value())?;
                 ControlRecord::Voters(voters_from_record(&message))
+            }
+            ControlType::SnapshotHeader => {
+                let header: SnapshotHeaderRecord = decode(value())?;
+                let Some(id) = LogId::from_wire(header.log_id) else { continue };
+                ControlRecord::LogId(id)
             }
             _ => continue,
         };

@@ -32,8 +32,9 @@ use crate::log::{Log, LogConfig};
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::protocol::records::control::ControlType;
-use crate::quorum::control::{self, ControlRecord};
+use crate::quorum::control::{self, ControlRecord, LogId};
 use crate::quorum::driver::error::QuorumError;
+use crate::quorum::driver::mismatch::{Mismatch, Refusals};
 use crate::quorum::raft::messages::Response;
 use crate::quorum::raft::{self, Effect, Raft};
 use crate::quorum::snapshot::{self, FetchedSnapshot, SnapshotContents, SnapshotError, SnapshotId};
@@ -43,6 +44,7 @@ use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 mod disk_full;
 mod effects;
 pub mod error;
+pub mod mismatch;
 pub mod open;
 mod own_voter;
 mod peers;
@@ -144,6 +146,9 @@ struct Replica<E: Env> {
     slow_effect: SlowEffect,
     /// Voters that did not answer the last request to them, and why.
     unreachable: BTreeMap<NodeId, String>,
+    refusals: Refusals,
+    /// Whether this process has ever known what is committed.
+    has_been_current: bool,
     /// Requests of other replicas that wait for their response.
     requests: BTreeMap<u64, oneshot::Sender<Response>>,
     last_request: u64,
@@ -173,11 +178,20 @@ pub struct QuorumStatus {
     pub leader: Option<NodeId>,
     /// Set when nothing more will be committed.
     pub failed: Option<Arc<DirectoryOffline>>,
+    /// Set when this replica has stopped, because it does not belong to the others.
+    pub mismatch: Option<Mismatch>,
 }
 
 impl QuorumStatus {
     fn at_start(committed_end: Offset) -> QuorumStatus {
-        QuorumStatus { committed_end, is_current: false, led: None, leader: None, failed: None }
+        QuorumStatus {
+            committed_end,
+            is_current: false,
+            led: None,
+            leader: None,
+            failed: None,
+            mismatch: None,
+        }
     }
 
     fn on_leadership_lost(&mut self) {
@@ -297,8 +311,11 @@ impl<E: Env> Quorum<E> {
     /// Voters that do not answer, and why, for the operator.
     pub fn unreachable_voters(&self) -> Vec<String> {
         let replica = self.shared.replica();
-        let voters = replica.unreachable.iter().filter(|(id, _)| id.0 >= 0);
-        voters.map(|(id, why)| format!("{}: {why}", id.0)).collect()
+        let line = |(id, why): (&NodeId, &String)| match id.0 {
+            0.. => format!("{}: {why}", id.0),
+            _ => format!("bootstrap server: {why}"),
+        };
+        replica.unreachable.iter().map(line).collect()
     }
 
     /// The connections to other nodes.
@@ -373,7 +390,7 @@ impl<E: Env> Quorum<E> {
         let Shared { env, dir, .. } = &*self.shared;
         let closed = self.shared.closed.lock().await;
         let now_ms = env.clock().wall_ms();
-        let (voters, covered_bytes) = {
+        let (voters, log_id, covered_bytes) = {
             let replica = self.shared.replica();
             assert!(id.end <= replica.raft.high_watermark(), "only what is committed is kept");
             // The voters before a fetched snapshot are forgotten, also while it is not installed yet.
@@ -382,10 +399,16 @@ impl<E: Env> Quorum<E> {
                 return Ok(());
             }
             let voters = replica.raft.control().voters_before(id.end).cloned();
-            (voters, replica.bytes_since_snapshot)
+            (voters, replica.raft.log_id(), replica.bytes_since_snapshot)
         };
         let encode = move || {
-            snapshot::encode(id, last_contained_ms, voters.as_ref(), values.into_iter(), now_ms)
+            snapshot::encode(
+                id,
+                last_contained_ms,
+                (voters.as_ref(), log_id),
+                values.into_iter(),
+                now_ms,
+            )
         };
         let bytes = env.offload(encode).await;
         self.checkpoint_up_to(id.end).await?;
@@ -519,6 +542,9 @@ impl<E: Env> Replica<E> {
         let (base, end) = (appended.base, appended.end);
         probes::appended(self.log.env(), (base, end), epoch);
         self.raft.on_appended(end, epoch);
+        if base == Offset(0) {
+            self.raft.on_first_batch(LogId::of_first_batch(batch));
+        }
         self.bytes_since_snapshot += u64::from(batch.size_bytes());
         if batch.is_control() {
             let records = control::records(batch).expect("what was just built reads back");

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::quorum::control::{ControlRecord, ControlState};
+use crate::quorum::control::{ControlRecord, ControlState, LogId};
 use crate::quorum::progress::Progress;
 use crate::quorum::raft::fetch::FetchState;
 use crate::quorum::raft::messages::{
@@ -44,6 +44,8 @@ pub struct Raft {
     role: Role,
     log: LogEnd,
     high_watermark: Offset,
+    /// What an earlier process knew to be committed. The high watermark starts lower, at the latest snapshot.
+    committed_before: Offset,
     /// The id of the latest fetch.
     last_fetch_id: u64,
     /// How often this replica has asked for the leader as an observer.
@@ -179,10 +181,16 @@ impl Raft {
             role: Role::Unattached { elect_at: Instant::default() },
             log,
             high_watermark: committed,
+            committed_before: committed,
             last_fetch_id: 0,
             leader_searches: 0,
             rng_state: seed,
         }
+    }
+
+    /// To be called before the start: everything below `end` was committed, and is never truncated.
+    pub(crate) fn on_committed_before(&mut self, end: Offset) {
+        self.committed_before = self.committed_before.max(end);
     }
 
     /// Starts with `state`, but never as a leader, even if it was one before.
@@ -308,6 +316,11 @@ impl Raft {
         }
         self.on_voters_changed(now, effects);
         self.check();
+    }
+
+    /// To be called when the log has its first batch.
+    pub(crate) fn on_first_batch(&mut self, id: LogId) {
+        self.control.add(Offset(0), ControlRecord::LogId(id));
     }
 
     /// To be called when the start of the log has moved.
@@ -492,6 +505,16 @@ impl Raft {
     /// Everything below is committed, as far as this replica knows.
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark
+    }
+
+    /// No record below may be truncated.
+    fn truncation_floor(&self) -> Offset {
+        self.high_watermark.max(self.committed_before)
+    }
+
+    /// Known when the first batch is committed. Before that another leader may replace it.
+    pub(crate) fn log_id(&self) -> Option<LogId> {
+        self.control.log_id().filter(|_| self.truncation_floor() > Offset(0))
     }
 
     /// The high watermark for other replicas. `None` until a record of this leader's epoch is committed.

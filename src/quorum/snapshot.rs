@@ -19,7 +19,7 @@ use crate::protocol::records::batch::{Batch, BatchError};
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::protocol::records::control::ControlType;
 use crate::protocol::records::record::RecordError;
-use crate::quorum::control::{self, ControlError, ControlRecord, DECOMPRESSED_BYTES_MAX};
+use crate::quorum::control::{self, ControlError, ControlRecord, DECOMPRESSED_BYTES_MAX, LogId};
 use crate::quorum::voters::VoterSet;
 use crate::types::{LeaderEpoch, Offset};
 
@@ -127,7 +127,7 @@ pub async fn finish_restart<D: Disk>(disk: &D, dir: &Path, id: SnapshotId) -> io
 pub fn encode(
     id: SnapshotId,
     last_contained_ms: i64,
-    voters: Option<&VoterSet>,
+    (voters, log_id): (Option<&VoterSet>, Option<LogId>),
     values: impl Iterator<Item = Bytes>,
     now_ms: i64,
 ) -> Bytes {
@@ -147,8 +147,11 @@ pub fn encode(
         ..BatchOptions::default()
     };
     let mut header = BatchBuilder::new(options(Offset(0), true));
-    let message =
-        SnapshotHeaderRecord { version: 0, last_contained_log_timestamp: last_contained_ms };
+    let message = SnapshotHeaderRecord {
+        version: 0,
+        last_contained_log_timestamp: last_contained_ms,
+        log_id: LogId::to_wire(log_id),
+    };
     header.push_control(ControlType::SnapshotHeader, now_ms, control::encode(&message));
     if let Some(voters) = voters {
         header.push_control(ControlType::KRaftVersion, now_ms, control::kraft_version(1));
@@ -361,17 +364,21 @@ mod tests {
     #[test]
     fn reads_back_as_written() {
         let values: Vec<Bytes> = (0..5000u32).map(|n| vec![n as u8; 700].into()).collect();
-        let bytes = encode(ID, 5, Some(&voters()), values.iter().cloned(), 9);
+        let bytes = encode(ID, 5, (Some(&voters()), Some(LogId(3))), values.iter().cloned(), 9);
         let contents = decode(bytes).unwrap();
         assert_eq!(contents.values, values);
-        let control = [ControlRecord::KRaftVersion(1), ControlRecord::Voters(voters())];
+        let control = [
+            ControlRecord::LogId(LogId(3)),
+            ControlRecord::KRaftVersion(1),
+            ControlRecord::Voters(voters()),
+        ];
         assert_eq!(contents.control, control);
     }
 
     #[test]
     fn a_snapshot_cut_anywhere_or_changed_anywhere_is_refused() {
         let values = [Bytes::from_static(b"one"), Bytes::from_static(b"two")];
-        let bytes = encode(ID, 5, Some(&voters()), values.into_iter(), 9);
+        let bytes = encode(ID, 5, (Some(&voters()), None), values.into_iter(), 9);
         for len in 0..bytes.len() {
             assert!(decode(bytes.slice(..len)).is_err(), "cut at {len}");
         }

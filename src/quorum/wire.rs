@@ -120,6 +120,7 @@ pub fn vote_request(cluster_id: &str, to: ReplicaKey, vote: &messages::VoteReque
             topic_name: Text::new(TOPIC),
             partitions: vec![partition],
         }],
+        ..VoteRequest::default()
     }
 }
 
@@ -210,6 +211,7 @@ pub fn begin_request(
             partitions: vec![partition],
         }],
         leader_endpoints: endpoints.collect(),
+        ..BeginQuorumEpochRequest::default()
     }
 }
 

@@ -34,6 +34,7 @@ use crate::metadata::image::{Endpoint, MetadataImage};
 use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
 use crate::protocol::wire::Text;
 use crate::quorum::driver::Quorum;
+use crate::quorum::driver::error::QuorumError;
 use crate::quorum::raft;
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint};
 use crate::types::address::format_address;
@@ -116,11 +117,13 @@ pub async fn run<E: Env>(
         offline = failed(&started.metadata) => Some(offline),
     };
     info!("stopping");
+    let mismatch = started.quorum.mismatch();
     started.stop(failed.is_none()).await;
     info!("stopped");
-    match failed {
-        None => Ok(()),
-        Some(offline) => Err(RunError::Offline(offline)),
+    match (failed, mismatch) {
+        (None, _) => Ok(()),
+        (Some(_), Some(mismatch)) => Err(RunError::Controller(QuorumError::from(mismatch).into())),
+        (Some(offline), None) => Err(RunError::Offline(offline)),
     }
 }
 
@@ -292,7 +295,13 @@ async fn catch_up<E: Env>(
     loop {
         tokio::select! {
             biased;
-            image = &mut caught_up => return image,
+            image = &mut caught_up => {
+                if image.is_err() && quorum.mismatch().is_some() {
+                    // The directories are marked as shut down cleanly again.
+                    quorum.close().await?;
+                }
+                return image;
+            }
             () = env.clock().sleep(pause) => {}
         }
         let unreachable = quorum.unreachable_voters().join("; ");

@@ -167,7 +167,8 @@ impl Drills {
         let topic =
             vote::TopicData { topic_name: "__cluster_metadata".into(), partitions: vec![asked] };
         let (cluster_id, voter_id) = (Some(CLUSTER_ID.into()), id_of(self.controller()).0);
-        let mut valid = VoteRequest { cluster_id, voter_id, topics: vec![topic] };
+        let mut valid =
+            VoteRequest { cluster_id, voter_id, topics: vec![topic], ..Default::default() };
         let told = self.ask(&valid).await?.topics.pop().ok_or("no topic")?.partitions.remove(0);
         expect("leader and vote", (told.leader_id, told.vote_granted), (voter_id, false))?;
         ballot(&mut valid).replica_epoch = told.leader_epoch;

@@ -185,6 +185,7 @@ impl<E: Env> Shared<E> {
         let own_voter = self.options.is_reachable.then(|| self.options.own_voter());
         let batch = replica.first_batch(granting, own_voter, now_ms);
         self.append(&mut replica, &batch, now_ms)?;
+        replica.has_been_current = true;
         drop(replica);
         probes::led(&self.env, epoch, start);
         self.flusher.request_flush(self)?;

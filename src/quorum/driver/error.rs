@@ -11,6 +11,7 @@ use crate::log::recovery::OpenError;
 use crate::log::write_error::{is_out_of_resources, is_too_many_open_files};
 use crate::protocol::records::batch::BatchError;
 use crate::quorum::control::ControlError;
+use crate::quorum::driver::mismatch::Mismatch;
 use crate::quorum::snapshot::{SnapshotError, SnapshotId};
 use crate::quorum::state::StateError;
 use crate::quorum::voters::ReplicaKey;
@@ -52,6 +53,8 @@ pub enum QuorumError {
         "this replica is {me}; the metadata log names the voters {voters}: set controller.quorum.voters or controller.quorum.bootstrap.servers to reach them"
     )]
     NotSoleVoter { me: ReplicaKey, voters: String },
+    #[error(transparent)]
+    Mismatch(#[from] Mismatch),
     #[error("appending to the metadata log: {0}")]
     Append(#[from] AppendError),
     #[error(transparent)]
@@ -105,6 +108,7 @@ impl QuorumError {
             | QuorumError::NoSnapshot { .. } => true,
             QuorumError::Io { .. }
             | QuorumError::NotSoleVoter { .. }
+            | QuorumError::Mismatch(_)
             | QuorumError::Append(_)
             | QuorumError::Offline(_)
             | QuorumError::NotLeader { .. } => false,

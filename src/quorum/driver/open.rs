@@ -18,12 +18,14 @@ use crate::env::clock::Clock;
 use crate::env::disk::Disk;
 use crate::log::Log;
 use crate::log::atomic_write;
+use crate::log::read::ReadRequest;
 use crate::log::recovery::CheckpointState;
-use crate::quorum::control::{self, ControlRecord, ControlState};
+use crate::protocol::records::batch::Batch;
+use crate::quorum::control::{self, ControlRecord, ControlState, LogId};
 use crate::quorum::driver::error::QuorumError;
 use crate::quorum::driver::{
     Opened, Options, Quorum, QuorumStatus, Replica, Shared, SlowEffect, disk_full, format_voters,
-    path_of, probes,
+    path_of, probes, read_fully,
 };
 use crate::quorum::raft::{LogEnd, Raft};
 use crate::quorum::snapshot::{self, SnapshotContents, SnapshotId};
@@ -81,7 +83,8 @@ impl<E: Env> Quorum<E> {
         }
         let control = options.control_before_log(snapshot.as_ref(), state_known);
         let seed = env.random_u64();
-        let raft = Raft::new(options.me, options.raft, control, log_end, recovery_point, seed);
+        let mut raft = Raft::new(options.me, options.raft, control, log_end, recovery_point, seed);
+        raft.on_committed_before(options.committed_end);
         let (outdated, snapshots) = snapshots.into_iter().partition(|id| id.end < log.start());
         let replica = Replica::new(raft, log, snapshots);
         let shared = Shared {
@@ -104,6 +107,9 @@ impl<E: Env> Quorum<E> {
         quorum.shared.remove_snapshots(&outdated).await;
 
         quorum.replay_control(recovery_point, log_end.end).await?;
+        if let Some(id) = quorum.read_log_id().await {
+            quorum.shared.replica().raft.on_first_batch(id);
+        }
         quorum.check_voters()?;
         quorum.start(state).await?;
         Ok((quorum, Opened { snapshot, cut_bytes }))
@@ -127,6 +133,26 @@ impl<E: Env> Quorum<E> {
             }
         }
         Ok(())
+    }
+
+    /// Reads the id from the first batch, if no snapshot had it. Without an id the replica still works.
+    async fn read_log_id(&self) -> Option<LogId> {
+        let plan = {
+            let replica = self.shared.replica();
+            let (from, limit) = (Offset(0), replica.log.end());
+            if replica.raft.control().log_id().is_some() || limit == from {
+                return None;
+            }
+            let (at_least_one, include_aborted_txns) = (true, false);
+            let first =
+                ReadRequest { from, limit, bytes_max: 1, at_least_one, include_aborted_txns };
+            replica.log.read(&first).ok()?
+        };
+        let slice = plan.resolve().await.ok()?;
+        let bytes = read_fully(&slice.file?, slice.at, slice.len).await.ok()?;
+        let batch = Batch::split_all(bytes).ok()?.into_iter().next()?;
+        let is_intact = batch.base_offset() == Offset(0) && batch.verify_crc().is_ok();
+        is_intact.then(|| LogId::of_first_batch(&batch))
     }
 
     fn check_voters(&self) -> Result<(), QuorumError> {
@@ -179,6 +205,8 @@ impl<E: Env> Replica<E> {
             effects: Vec::new(),
             slow_effect: SlowEffect::None,
             unreachable: BTreeMap::new(),
+            refusals: Default::default(),
+            has_been_current: false,
             requests: BTreeMap::new(),
             last_request: 0,
             wakes_at: None,
@@ -337,7 +365,7 @@ pub async fn format<E: Env>(
     }
     let now_ms = env.clock().wall_ms();
     let id = SnapshotId::BOOTSTRAP;
-    let bytes = snapshot::encode(id, now_ms, Some(voters), values.into_iter(), now_ms);
+    let bytes = snapshot::encode(id, now_ms, (Some(voters), None), values.into_iter(), now_ms);
     snapshot::write(disk, &dir, id, bytes, env.random_u64() >> 1).await?;
     disk.sync_dir(metadata_dir).await.map_err(io_error("sync", metadata_dir))?;
     Ok(true)

@@ -12,9 +12,11 @@ use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::append::AppendError;
+use crate::protocol::error::ErrorCode;
 use crate::protocol::records::batch::{Batch, BatchError};
 use crate::protocol::wire::{self as protocol, Records};
-use crate::quorum::control;
+use crate::quorum::control::{self, LogId};
+use crate::quorum::driver::mismatch::Mismatch;
 use crate::quorum::driver::{Replica, Shared, probes};
 use crate::quorum::raft::messages::{FetchCheck, FetchRequest, Request};
 use crate::quorum::voters::ReplicaKey;
@@ -61,24 +63,31 @@ impl<E: Env> Shared<E> {
 
     async fn exchange(self: Arc<Self>, to: ReplicaKey, address: Address, request: Request) {
         let cluster = &*self.options.cluster_id;
+        let log_id = LogId::to_wire(self.replica().raft.log_id());
         match request {
             Request::Vote(vote) => {
-                let message = wire::vote_request(cluster, to, &vote);
-                let response = self.call((to.id, &address), "vote", &message).await;
+                let mut message = wire::vote_request(cluster, to, &vote);
+                message.log_id = log_id;
+                let response =
+                    self.call((to.id, &address), "vote", &message, |it| it.error_code).await;
                 let response = response.ok().as_ref().and_then(wire::read_vote_response);
                 self.on_response(response, |replica, granted, now| {
                     replica.raft.on_vote_response(to.id, &vote, granted, now, &mut replica.effects);
                 });
             }
             Request::BeginEpoch(begin) => {
-                let message = wire::begin_request(cluster, to, &begin);
-                let response = self.call((to.id, &address), "vote", &message).await;
+                let mut message = wire::begin_request(cluster, to, &begin);
+                message.log_id = log_id;
+                let response =
+                    self.call((to.id, &address), "vote", &message, |it| it.error_code).await;
                 let response = response.ok().as_ref().and_then(wire::read_begin_response);
                 self.on_response(response, |_, (), _| {});
             }
             Request::EndEpoch(end) => {
-                let message = wire::end_request(cluster, &end);
-                let response = self.call((to.id, &address), "vote", &message).await;
+                let mut message = wire::end_request(cluster, &end);
+                message.log_id = log_id;
+                let response =
+                    self.call((to.id, &address), "vote", &message, |it| it.error_code).await;
                 let response = response.ok().as_ref().and_then(wire::read_end_response);
                 self.on_response(response, |_, (), _| {});
             }
@@ -88,8 +97,10 @@ impl<E: Env> Shared<E> {
                 let is_search = !self.replica().raft.awaits_fetch(fetch.id);
                 let wait_ms = if is_search { 0 } else { FETCH_WAIT_MAX_MS };
                 let limits = (wait_ms, self.options.fetch_bytes_max);
-                let message = wire::fetch_request(cluster, &fetch, limits);
-                let response = self.call((to.id, &address), "metadata", &message).await;
+                let mut message = wire::fetch_request(cluster, &fetch, limits);
+                message.log_id = log_id;
+                let response =
+                    self.call((to.id, &address), "metadata", &message, |it| it.error_code).await;
                 if response.as_ref().is_err_and(CallError::is_refused_connection) {
                     self.with_replica(|replica, now| replica.raft.on_leader_lost(fetch.id, now));
                     return;
@@ -101,20 +112,29 @@ impl<E: Env> Shared<E> {
     }
 
     async fn call<R: protocol::Request>(
-        &self,
+        self: &Arc<Self>,
         (id, to): (NodeId, &Address),
         purpose: &'static str,
         request: &R,
+        error_code: fn(&R::Response) -> i16,
     ) -> Result<R::Response, CallError> {
         let limit = self.options.request_timeout;
         let peer = Peer { id, address: to.clone() };
         let answer = self.pool.call_node(&peer, purpose, request, limit).await;
-        {
-            let unreachable = &mut self.replica().unreachable;
-            match &answer {
-                Ok(_) => unreachable.remove(&id),
-                Err(error) => unreachable.insert(id, error.to_string()),
-            };
+        match &answer {
+            Ok((_, response))
+                if error_code(response) == ErrorCode::InconsistentClusterId.code() =>
+            {
+                self.on_refused(&peer).await;
+            }
+            answer => {
+                let replica = &mut *self.replica();
+                replica.refusals.forget(id);
+                match answer {
+                    Ok(_) => replica.unreachable.remove(&id),
+                    Err(error) => replica.unreachable.insert(id, error.to_string()),
+                };
+            }
         }
         let answer =
             answer.inspect_err(|error| debug!(to = ?to, api = %R::API, %error, "no answer"));
@@ -130,6 +150,9 @@ impl<E: Env> Shared<E> {
     ) {
         let Some(response) = response else { return };
         self.with_replica(|replica, now| {
+            if replica.is_closed {
+                return;
+            }
             replica.on_peer(&response, now);
             if let Ok(answer) = response.result {
                 granted(replica, answer, now);
@@ -184,6 +207,7 @@ impl<E: Env> Shared<E> {
                 // More records may come with later fetches.
                 let is_complete = high_watermark.is_some_and(|end| end <= replica.log.end());
                 if is_complete && !self.status.borrow().is_current {
+                    replica.has_been_current = true;
                     self.status.send_modify(|status| status.is_current = true);
                 }
                 Ok(())
@@ -193,12 +217,17 @@ impl<E: Env> Shared<E> {
                 let Replica { raft, effects, .. } = replica;
                 let cut = raft.on_diverging(id, end, last_epoch, now, effects);
                 probes::voters(&self.env, raft);
-                cut.map_err(|error| error.to_string())
+                if let Err(error) = cut {
+                    self.stop_for(replica, Mismatch::Committed(error));
+                }
+                Ok(())
             }
             FetchCheck::NeedsSnapshot(snapshot) => {
                 let Replica { raft, effects, .. } = replica;
-                let begun = raft.on_snapshot_needed(id, snapshot, now, effects);
-                begun.map_err(|error| error.to_string())
+                if let Err(error) = raft.on_snapshot_needed(id, snapshot, now, effects) {
+                    self.stop_for(replica, Mismatch::Committed(error));
+                }
+                Ok(())
             }
         }
     }
@@ -225,6 +254,9 @@ impl<E: Env> Shared<E> {
         if end > base {
             let last_epoch = replica.log.latest_epoch().expect("it has records");
             replica.raft.on_appended(end, last_epoch);
+            if base == Offset(0) {
+                replica.raft.on_first_batch(LogId::of_first_batch(&batches[0]));
+            }
             for batch in batches.iter().take_while(|batch| batch.next_offset() <= end) {
                 let span = (batch.base_offset(), batch.next_offset());
                 probes::appended(&self.env, span, batch.leader_epoch());

@@ -45,6 +45,8 @@ pub struct ResponseSlice<E: Env> {
 impl<E: Env> Quorum<E> {
     pub async fn vote(&self, request: VoteRequest) -> VoteResponse {
         let read = wire::read_vote_request(&self.shared.options.cluster_id, &request);
+        let read =
+            self.shared.check_sender(request.cluster_id.as_deref(), request.log_id).and(read);
         let failed =
             |error: ErrorCode| VoteResponse { error_code: error.code(), ..VoteResponse::default() };
         let (vote, voter) = match read {
@@ -67,7 +69,10 @@ impl<E: Env> Quorum<E> {
     }
 
     pub async fn begin_epoch(&self, request: BeginQuorumEpochRequest) -> BeginQuorumEpochResponse {
+        self.shared.on_leader_announced(request.cluster_id.as_deref(), request.log_id);
         let read = wire::read_begin_request(&self.shared.options.cluster_id, &request);
+        let read =
+            self.shared.check_sender(request.cluster_id.as_deref(), request.log_id).and(read);
         let failed = |error: ErrorCode| BeginQuorumEpochResponse {
             error_code: error.code(),
             ..BeginQuorumEpochResponse::default()
@@ -84,6 +89,8 @@ impl<E: Env> Quorum<E> {
 
     pub async fn end_epoch(&self, request: EndQuorumEpochRequest) -> EndQuorumEpochResponse {
         let read = wire::read_end_request(&self.shared.options.cluster_id, &request);
+        let read =
+            self.shared.check_sender(request.cluster_id.as_deref(), request.log_id).and(read);
         let failed = |error: ErrorCode| EndQuorumEpochResponse {
             error_code: error.code(),
             ..EndQuorumEpochResponse::default()
@@ -127,10 +134,13 @@ impl<E: Env> Quorum<E> {
             let error_code = error.code();
             (FetchResponse { error_code, ..FetchResponse::default() }, None)
         };
-        let fetch = match wire::read_fetch_request(&self.shared.options.cluster_id, &request) {
-            Ok(fetch) => fetch,
-            Err(error) => return failed(error),
-        };
+        let read = wire::read_fetch_request(&self.shared.options.cluster_id, &request);
+        let fetch =
+            match self.shared.check_sender(request.cluster_id.as_deref(), request.log_id).and(read)
+            {
+                Ok(fetch) => fetch,
+                Err(error) => return failed(error),
+            };
         let (clock, shared) = (self.shared.env.clock(), &self.shared);
         let wait = request.max_wait_ms.clamp(0, FETCH_WAIT_MAX_MS) as u64;
         let deadline = clock.now().after(Duration::from_millis(wait));

@@ -136,10 +136,12 @@ impl Raft {
         if !self.awaits_fetch(id) {
             return Ok(());
         }
-        if end < self.high_watermark {
-            return Err(CommittedDiverges { end, committed: self.high_watermark });
+        let committed = self.truncation_floor();
+        // Only a leader with another history names a point that is not behind this log's end.
+        let goes_back = end < self.log.end && last_epoch <= self.log.last_epoch;
+        if end < committed || !goes_back {
+            return Err(CommittedDiverges { end, committed });
         }
-        assert!(end < self.log.end && last_epoch <= self.log.last_epoch, "a truncation goes back");
         self.on_leader_heard(now);
         self.log = LogEnd { end, durable_end: self.log.durable_end.min(end), last_epoch };
         self.control.truncate(end);
@@ -160,8 +162,8 @@ impl Raft {
         if !self.awaits_fetch(id) {
             return Ok(());
         }
-        if snapshot.end < self.high_watermark {
-            let (end, committed) = (snapshot.end, self.high_watermark);
+        let (end, committed) = (snapshot.end, self.truncation_floor());
+        if end < committed {
             return Err(CommittedDiverges { end, committed });
         }
         self.on_leader_heard(now);

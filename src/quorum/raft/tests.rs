@@ -631,3 +631,34 @@ fn a_removed_leader_soon_asks_one_voter_after_another_for_its_successor() {
         assert!(now.since(START) < OPTIONS.fetch_timeout);
     }
 }
+
+#[test]
+fn what_an_earlier_process_committed_is_not_truncated() {
+    let follower = || {
+        let mut raft = Raft::new(key(1), OPTIONS, ControlState::new(voters(3)), LOG, Offset(0), 42);
+        raft.on_committed_before(Offset(8));
+        raft.on_start(state(6, Some(2), None), START, &mut vec![]);
+        raft
+    };
+    let refused = |end| Err(CommittedDiverges { end: Offset(end), committed: Offset(8) });
+    for (end, expected) in [(7, refused(7)), (8, Ok(())), (10, refused(10))] {
+        let (mut raft, mut effects) = (follower(), vec![]);
+        let cut = raft.on_diverging(1, Offset(end), LeaderEpoch(3), START, &mut effects);
+        assert_eq!(cut, expected);
+        assert_eq!(effects.contains(&Effect::Truncate { end: Offset(end) }), cut.is_ok());
+    }
+    let snapshot = SnapshotId { end: Offset(7), epoch: LeaderEpoch(6) };
+    assert_eq!(follower().on_snapshot_needed(1, snapshot, START, &mut vec![]), refused(7));
+}
+
+#[test]
+fn a_log_has_an_id_once_its_first_batch_is_committed() {
+    let (mut raft, _) = start(3, state(6, Some(2), None));
+    raft.on_first_batch(LogId(77));
+    assert_eq!(raft.log_id(), None);
+    let mut replaced = raft.clone();
+    raft.on_fetched(1, Some(Offset(1)), START, &mut vec![]);
+    assert_eq!(raft.log_id(), Some(LogId(77)));
+    replaced.on_diverging(1, Offset(0), LeaderEpoch(0), START, &mut vec![]).unwrap();
+    assert_eq!(replaced.control().log_id(), None);
+}

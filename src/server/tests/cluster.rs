@@ -9,7 +9,7 @@ use crate::client::fetch::{FetchOptions, FetchTarget};
 use crate::client::producer::batch::Outcome;
 use crate::client::producer::{Producer, ProducerOptions};
 use crate::client::{Client, ClientOptions, Topic};
-use crate::config::builder::ExpectedCluster;
+use crate::config::builder::{ExpectedCluster, StartupConfig};
 use crate::env::memory::MemoryDisk;
 use crate::server::format::{self, FirstVoters};
 use crate::server::node::Ready;
@@ -17,6 +17,7 @@ use crate::types::{NodeId, Offset};
 
 mod compaction;
 mod corruption;
+mod disasters;
 mod operations;
 mod replicas;
 mod transactions;
@@ -63,7 +64,7 @@ struct RunningNode {
     runtime: Runtime,
     ready: Option<oneshot::Receiver<Ready>>,
     stop: oneshot::Sender<()>,
-    stopped: oneshot::Receiver<()>,
+    stopped: oneshot::Receiver<Result<(), node::RunError>>,
 }
 
 impl Cluster {
@@ -92,15 +93,7 @@ impl Cluster {
         self.format_and_start(id, disk, None);
     }
 
-    /// With `first`, formats the disk before the start.
-    fn format_and_start(&mut self, id: usize, disk: MemoryDisk, first: Option<FirstVoters>) {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
-        let real = TokioEnv::new(runtime.handle().clone());
-        let env = self.env.with_disk(disk.clone()).with_tasks(real);
+    fn config(&self, id: usize) -> StartupConfig {
         let mut settings = ConfigBuilder::default();
         let (client, controller) = (9090 + id, 9190 + id);
         let listeners =
@@ -111,11 +104,28 @@ impl Cluster {
             ("log.dirs", "/disk/data"),
             ("broker.rack", &format!("rack-{id}")),
         ];
+        let mut cluster = CLUSTER;
         for (name, value) in own.iter().chain(&OPTIONS).chain(&self.options) {
-            settings.set(name, value, Origin::CommandLine);
+            match *name {
+                "--cluster-id" => cluster = value,
+                _ => settings.set(name, value, Origin::CommandLine),
+            }
         }
         let mut start = settings.build("localhost", true).unwrap();
-        start.cluster = ExpectedCluster::Exactly(CLUSTER.to_owned());
+        start.cluster = ExpectedCluster::Exactly(cluster.to_owned());
+        start
+    }
+
+    /// With `first`, formats the disk before the start.
+    fn format_and_start(&mut self, id: usize, disk: MemoryDisk, first: Option<FirstVoters>) {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
+        let real = TokioEnv::new(runtime.handle().clone());
+        let env = self.env.with_disk(disk.clone()).with_tasks(real);
+        let start = self.config(id);
         let (ready, is_ready) = oneshot::channel();
         let (stop, told_to_stop) = oneshot::channel();
         let (ended, stopped) = oneshot::channel();
@@ -129,8 +139,7 @@ impl Cluster {
                 format::format(&env, &start, &first).await.expect("the disk is good");
             }
             let node = node::run(env, start, |told| drop(ready.send(told)), stop);
-            node.await.expect("it ends when it is told to");
-            let _ = ended.send(());
+            let _ = ended.send(node.await.inspect_err(|error| eprintln!("node {id}: {error}")));
         });
         let ready = Some(is_ready);
         self.nodes[id - 1] = Some(RunningNode { disk, runtime, ready, stop, stopped });
@@ -141,9 +150,17 @@ impl Cluster {
         let node = self.nodes[id - 1].take().expect("it runs");
         node.stop.send(()).expect("it listens");
         let stopped = tokio::time::timeout(PATIENCE, node.stopped).await;
-        stopped.expect("it stops").expect("it stops cleanly");
+        stopped.expect("it stops").expect("it does not panic").expect("it stops cleanly");
         node.runtime.shutdown_background();
         node.disk
+    }
+
+    /// Waits until a node ends by itself. Returns its error and its disk.
+    async fn wait_for_refusal(&mut self, id: usize) -> (String, MemoryDisk) {
+        let stopped = &mut self.nodes[id - 1].as_mut().expect("it runs").stopped;
+        let stopped = tokio::time::timeout(PATIENCE, stopped).await.expect("it ends");
+        let error = stopped.expect("it does not panic").expect_err("it has a reason");
+        (error.to_string(), self.kill(id))
     }
 
     /// Kills a node like kill -9. Returns its disk.

@@ -135,7 +135,7 @@ const DIR: &str = "/data/__cluster_metadata-0";
 /// A disk with a snapshot of `records` that claims to contain everything below offset 2.
 fn snapshot_of(records: &[MetadataRecord], cut: usize) -> Volume {
     let id = SnapshotId { end: Offset(2), epoch: LeaderEpoch(0) };
-    let bytes = snapshot::encode(id, 0, None, values(records), 0);
+    let bytes = snapshot::encode(id, 0, (None, None), values(records), 0);
     let mut volume = Volume::new(1 << 20);
     volume.create_dir_all(Path::new(DIR)).unwrap();
     let path = PathBuf::from(DIR).join(id.to_string());

@@ -1,0 +1,56 @@
+//! Lost disks and wrong ids: one cluster id stays one cluster, and committed metadata is kept.
+
+use super::*;
+
+const SEGMENT: &str = "/disk/data/__cluster_metadata-0/00000000000000000000.log";
+
+impl Cluster {
+    /// A cluster with the topic "kept", of which only the disk of node 1 is left.
+    async fn with_survivor() -> (Cluster, Topic, MemoryDisk) {
+        let mut cluster = Cluster::start().await;
+        let topic = cluster.create_on("kept", &[1]).await;
+        cluster.wait_until_known(1, "kept").await;
+        let survivor = cluster.kill(1);
+        cluster.kill(2);
+        cluster.kill(3);
+        (cluster, topic, survivor)
+    }
+
+    async fn wait_until_known(&self, id: u16, name: &str) -> Topic {
+        let bootstrap = vec![("127.0.0.1".to_owned(), 9090 + id)];
+        let options = ClientOptions { bootstrap, ..self.client_options() };
+        let known = async {
+            loop {
+                match Client::new(self.env.clone(), options.clone()).topic(name).await {
+                    Ok(topic) => return topic,
+                    Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+                }
+            }
+        };
+        tokio::time::timeout(PATIENCE, known).await.expect("the node has the topic")
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_node_with_another_cluster_id_ends_with_both_ids_and_the_others_go_on() {
+    let mut cluster = Cluster::start().await;
+    cluster.kill(3);
+    cluster.options.push(("--cluster-id", "a-typo"));
+    cluster.start_node(3, empty_disk());
+    let (error, _) = cluster.wait_for_refusal(3).await;
+    assert!(error.contains("a-typo") && error.contains(CLUSTER), "{error}");
+    cluster.create_on("later", &[1, 2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_survivor_stops_beside_a_new_log_with_its_cluster_id() {
+    let (mut cluster, _, survivor) = Cluster::with_survivor().await;
+    let before = survivor.contents(Path::new(SEGMENT)).unwrap();
+    (2..=3).for_each(|id| cluster.start_node(id, empty_disk()));
+    cluster.wait_until_ready().await;
+    cluster.start_node(1, survivor);
+    let (error, survivor) = cluster.wait_for_refusal(1).await;
+    assert!(error.contains("a different metadata log with the same cluster id"), "{error}");
+    assert_eq!(survivor.contents(Path::new(SEGMENT)).unwrap(), before);
+    cluster.create_on("later", &[2, 3]).await;
+}
