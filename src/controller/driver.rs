@@ -161,7 +161,7 @@ pub async fn open<E: Env>(
     let first = bootstrap::format_records();
     if options.voters.is_empty() && options.bootstrap_servers.is_empty() {
         let voter = Voter { key: me, endpoints: options.endpoints.clone(), kraft_versions: 0..=1 };
-        if format(env, &options.metadata_dir, &[voter].into_iter().collect()).await? {
+        if format(env, &options.metadata_dir, Some(&[voter].into_iter().collect())).await? {
             info!(directory = %options.metadata_dir.display(), "formatted a new cluster");
         }
     }
@@ -212,11 +212,12 @@ pub async fn open<E: Env>(
     Ok((started, controller))
 }
 
-/// Makes the bootstrap snapshot of a new cluster with these voters, if there is no metadata log yet.
+/// Makes the bootstrap snapshot of a new cluster with these voters, if there is no metadata log yet. `None`
+/// stands for static voters.
 pub async fn format<E: Env>(
     env: &E,
     metadata_dir: &Path,
-    voters: &VoterSet,
+    voters: Option<&VoterSet>,
 ) -> Result<bool, StartError> {
     let (first, level) = (bootstrap::format_records(), bootstrap::default_metadata_version());
     let values = first.iter().map(|record| encode(record, level)).collect::<Result<_, _>>()?;

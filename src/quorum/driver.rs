@@ -39,6 +39,7 @@ use crate::quorum::raft::messages::Response;
 use crate::quorum::raft::{self, Effect, Raft};
 use crate::quorum::snapshot::{self, FetchedSnapshot, SnapshotContents, SnapshotError, SnapshotId};
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
+use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 mod disk_full;
@@ -53,6 +54,7 @@ mod retention;
 pub mod service;
 mod snapshot_fetch;
 mod voter_changes;
+mod withheld_vote;
 
 const PARTITION: i32 = 0;
 
@@ -149,6 +151,7 @@ struct Replica<E: Env> {
     refusals: Refusals,
     /// Whether this process has ever known what is committed.
     has_been_current: bool,
+    vote_warning: RetryWarning,
     /// Requests of other replicas that wait for their response.
     requests: BTreeMap<u64, oneshot::Sender<Response>>,
     last_request: u64,

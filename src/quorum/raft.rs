@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use crate::quorum::control::{ControlRecord, ControlState, LogId};
 use crate::quorum::progress::Progress;
+use crate::quorum::raft::catch_up::CatchUp;
 use crate::quorum::raft::fetch::FetchState;
 use crate::quorum::raft::messages::{
     BeginEpochRequest, EndEpochRequest, Request, RequestError, Response, ResponseBody,
@@ -25,6 +26,7 @@ use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 mod ballot;
+mod catch_up;
 pub mod fetch;
 pub mod messages;
 #[cfg(test)]
@@ -46,6 +48,8 @@ pub struct Raft {
     high_watermark: Offset,
     /// What an earlier process knew to be committed. The high watermark starts lower, at the latest snapshot.
     committed_before: Offset,
+    /// Set from a start with an empty log until this replica has all committed records.
+    catch_up: Option<CatchUp>,
     /// The id of the latest fetch.
     last_fetch_id: u64,
     /// How often this replica has asked for the leader as an observer.
@@ -182,6 +186,7 @@ impl Raft {
             log,
             high_watermark: committed,
             committed_before: committed,
+            catch_up: None,
             last_fetch_id: 0,
             leader_searches: 0,
             rng_state: seed,
@@ -195,6 +200,7 @@ impl Raft {
 
     /// Starts with `state`, but never as a leader, even if it was one before.
     pub fn on_start(&mut self, state: QuorumState, now: Instant, effects: &mut Vec<Effect>) {
+        self.catch_up = state.is_catching_up.then(CatchUp::default);
         if self.log.last_epoch > state.epoch {
             self.epoch = self.log.last_epoch;
         } else {
@@ -237,6 +243,7 @@ impl Raft {
             return;
         }
         let may_stand = self.may_stand();
+        let may_found = self.may_found_with_majority();
         match &mut self.role {
             Role::Leader { .. } => self.on_leader_tick(now, effects),
             Role::Resigned { .. } => {
@@ -251,6 +258,10 @@ impl Raft {
             Role::Unattached { .. } if !may_stand => self.look_for_leader(now, effects),
             Role::Unattached { .. } | Role::Follower { .. } => {
                 self.start_pre_vote(now, 0, effects);
+            }
+            Role::Prospective { retries, .. } if may_found => {
+                let retries = *retries;
+                self.start_election(now, retries, effects);
             }
             Role::Prospective { .. } => self.on_pre_vote_lost(now, effects),
             Role::Candidate { retries, .. } => {
@@ -291,6 +302,7 @@ impl Raft {
     /// log was truncated after the sync had begun.
     pub fn on_durable(&mut self, end: Offset, now: Instant, effects: &mut Vec<Effect>) {
         self.log.durable_end = self.log.durable_end.max(end.min(self.log.end));
+        self.finish_catch_up(effects);
         match self.role {
             Role::Leader { .. } => self.advance(now, effects),
             Role::Follower { fetch: FetchState::Syncing, .. } => self.fetch(now, effects),
@@ -627,7 +639,12 @@ impl Raft {
 
     /// What is durable of this replica, apart from its log.
     pub fn state(&self) -> QuorumState {
-        QuorumState { epoch: self.epoch, leader: self.leader, voted: self.voted }
+        QuorumState {
+            epoch: self.epoch,
+            leader: self.leader,
+            voted: self.voted,
+            is_catching_up: self.catch_up.is_some(),
+        }
     }
 
     /// Announces this leader to voters.

@@ -14,6 +14,8 @@ pub struct QuorumState {
     pub epoch: LeaderEpoch,
     pub leader: Option<NodeId>,
     pub voted: Option<ReplicaKey>,
+    /// The replica started with an empty log, and does not have all committed records yet. Kafka ignores this.
+    pub is_catching_up: bool,
 }
 
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -46,6 +48,9 @@ impl QuorumState {
                 self.voted.and_then(|voted| voted.directory).unwrap_or(DirectoryId::ZERO);
             fields.insert("votedDirectoryId".into(), directory.to_string().into());
         }
+        if self.is_catching_up {
+            fields.insert("catchingUp".into(), true.into());
+        }
         fields.insert("data_version".into(), kraft_version.min(1).into());
         Value::Object(fields).to_string().into_bytes()
     }
@@ -73,7 +78,8 @@ impl QuorumState {
         };
         let voted = node(number("votedId")?).map(|id| ReplicaKey { id, directory });
         let epoch = LeaderEpoch(number("leaderEpoch")?);
-        let state = QuorumState { epoch, leader: node(number("leaderId")?), voted };
+        let is_catching_up = fields.get("catchingUp") == Some(&Value::Bool(true));
+        let state = QuorumState { epoch, leader: node(number("leaderId")?), voted, is_catching_up };
         Ok((state, voters(&fields).ok_or(StateError::Field { field: "currentVoters" })?))
     }
 }
@@ -96,7 +102,7 @@ mod tests {
     fn reads_what_kafka_wrote_and_says_the_same() {
         let (state, _) = QuorumState::decode(KAFKA_WROTE.as_bytes()).unwrap();
         let leader = Some(NodeId(1));
-        assert_eq!(state, QuorumState { epoch: LeaderEpoch(2), leader, voted: None });
+        assert_eq!(state, QuorumState { epoch: LeaderEpoch(2), leader, ..QuorumState::default() });
         let ours: Value = serde_json::from_slice(&state.encode(1, std::iter::empty())).unwrap();
         assert_eq!(ours, serde_json::from_str::<Value>(KAFKA_WROTE).unwrap());
     }
@@ -106,7 +112,12 @@ mod tests {
         let directory = Some(DirectoryId([7; 16]));
         for (kraft_version, directory) in [(0, None), (1, directory), (1, None)] {
             let voted = Some(ReplicaKey { id: NodeId(3), directory });
-            let state = QuorumState { epoch: LeaderEpoch(8), leader: None, voted };
+            let state = QuorumState {
+                epoch: LeaderEpoch(8),
+                leader: None,
+                voted,
+                is_catching_up: directory.is_some(),
+            };
             let bytes = state.encode(kraft_version, [NodeId(3), NodeId(4)].into_iter());
             let listed = if kraft_version == 0 { vec![NodeId(3), NodeId(4)] } else { vec![] };
             assert_eq!(QuorumState::decode(&bytes), Ok((state, listed)));

@@ -45,7 +45,15 @@ pub async fn format<E: Env>(
         port: at.port,
     });
     let voters: VoterSet = match first {
-        FirstVoters::Configured => return Ok(formatted.new),
+        FirstVoters::Configured => {
+            // The snapshot tells a new directory from one that has lost all but its meta.properties.
+            let metadata = Path::new(config.metadata_dir());
+            let is_new = formatted.new.iter().any(|path| path == metadata);
+            if is_new && membership.is_controller && !membership.voters.is_empty() {
+                driver::format(env, metadata, None).await?;
+            }
+            return Ok(formatted.new);
+        }
         FirstVoters::Standalone => {
             let key = ReplicaKey { id: node, directory: Some(formatted.metadata_id) };
             let endpoints: Vec<VoterEndpoint> = own_endpoints.collect();
@@ -62,7 +70,7 @@ pub async fn format<E: Env>(
         FirstVoters::Unknown => VoterSet::default(),
     };
     if membership.is_controller {
-        driver::format(env, Path::new(config.metadata_dir()), &voters).await?;
+        driver::format(env, Path::new(config.metadata_dir()), Some(&voters)).await?;
     }
     Ok(formatted.new)
 }

@@ -290,7 +290,7 @@ async fn a_log_of_other_voters_is_not_led() {
     env.disk().create_dir_all(Path::new(DIR)).unwrap();
     let key = ReplicaKey { id: NodeId(2), directory: Some(DirectoryId([50; 16])) };
     let other = Voter { key, endpoints: vec![], kraft_versions: 0..=1 };
-    driver::open::format(&env, Path::new(DIR), &[other].into_iter().collect(), vec![])
+    driver::open::format(&env, Path::new(DIR), Some(&[other].into_iter().collect()), vec![])
         .await
         .unwrap();
     let refused = try_start(&env).await.map(|_| ()).unwrap_err();

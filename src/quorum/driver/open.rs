@@ -54,7 +54,7 @@ impl<E: Env> Quorum<E> {
             Some(&id) => Some((id, snapshot::read(disk, &dir, id).await?)),
             None => None,
         };
-        let (state, state_known) = read_state(disk, &dir, &options).await?;
+        let (mut state, state_known) = read_state(disk, &dir, &options).await?;
         if !state_known && !options.is_alone() {
             // The directory must be durable, because a vote in it must survive a power loss.
             let metadata_dir = &options.metadata_dir;
@@ -81,6 +81,7 @@ impl<E: Env> Quorum<E> {
             let (state, log) = (state.epoch, log_end.last_epoch);
             return Err(QuorumError::StateBehind { dir, state, log });
         }
+        state.is_catching_up |= !state_known && log_end.end == Offset(0);
         let control = options.control_before_log(snapshot.as_ref(), state_known);
         let seed = env.random_u64();
         let mut raft = Raft::new(options.me, options.raft, control, log_end, recovery_point, seed);
@@ -207,6 +208,7 @@ impl<E: Env> Replica<E> {
             unreachable: BTreeMap::new(),
             refusals: Default::default(),
             has_been_current: false,
+            vote_warning: Default::default(),
             requests: BTreeMap::new(),
             last_request: 0,
             wakes_at: None,
@@ -348,11 +350,11 @@ pub(super) fn io_error(
 }
 
 /// Makes the bootstrap snapshot of a new cluster, as Kafka's format tool does: kraft.version 1, the first
-/// voters, and the first records. Does nothing if there is a metadata log already.
+/// voters, and the first records. With static voters it has only the records. Does nothing if there is a metadata log already.
 pub async fn format<E: Env>(
     env: &E,
     metadata_dir: &Path,
-    voters: &VoterSet,
+    voters: Option<&VoterSet>,
     values: Vec<Bytes>,
 ) -> Result<bool, QuorumError> {
     let dir = path_of(metadata_dir);
@@ -365,7 +367,7 @@ pub async fn format<E: Env>(
     }
     let now_ms = env.clock().wall_ms();
     let id = SnapshotId::BOOTSTRAP;
-    let bytes = snapshot::encode(id, now_ms, (Some(voters), None), values.into_iter(), now_ms);
+    let bytes = snapshot::encode(id, now_ms, (voters, None), values.into_iter(), now_ms);
     snapshot::write(disk, &dir, id, bytes, env.random_u64() >> 1).await?;
     disk.sync_dir(metadata_dir).await.map_err(io_error("sync", metadata_dir))?;
     Ok(true)

@@ -67,6 +67,7 @@ impl<E: Env> Shared<E> {
         match request {
             Request::Vote(vote) => {
                 let mut message = wire::vote_request(cluster, to, &vote);
+                message.has_left_quorum = self.has_left_quorum();
                 message.log_id = log_id;
                 let response =
                     self.call((to.id, &address), "vote", &message, |it| it.error_code).await;

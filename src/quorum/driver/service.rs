@@ -57,6 +57,7 @@ impl<E: Env> Quorum<E> {
             raft.on_vote_request(id, vote, voter, now, effects);
         });
         let answered = answered.await;
+        self.shared.on_vote_requested(request.has_left_quorum);
         if let Ok(Response { result: Ok(ResponseBody::Vote { granted: true }), .. }) = &answered
             && !vote.pre_vote
         {

@@ -39,6 +39,7 @@ impl Raft {
         if candidate.id.0 < 0 || log_end.0 < 0 || last_epoch.0 < 0 || too_new {
             return Err(RequestError::InvalidVote { candidate, last_epoch, log_end });
         }
+        self.on_candidate_seen(&vote, now);
         if epoch < self.epoch {
             return Err(RequestError::FencedEpoch { theirs: epoch, ours: self.epoch });
         }
@@ -47,9 +48,11 @@ impl Raft {
         }
         self.check_addressee(epoch, voter)?;
         if pre_vote {
-            return Ok(self.would_grant(&vote));
+            return Ok(self.would_grant(&vote) && self.may_support(&vote));
         }
-        let granted = self.grants(&vote);
+        let granted = self.grants(&vote) && self.may_support(&vote);
+        // A founder of the log has not forgotten anything of it.
+        self.catch_up.take_if(|_| granted && log_end.0 == 0);
         if granted {
             if self.voted.is_none() {
                 self.voted = Some(candidate);
@@ -159,9 +162,11 @@ impl Raft {
     pub(super) fn count_votes(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let majority = self.voters().majority();
         let rejections_max = self.voters().len() - majority;
+        // The own vote of a replica that catches up proves nothing.
+        let pre_votes_min = if self.catch_up.is_some() { self.voters().len() } else { majority };
         match &mut self.role {
             Role::Prospective { tally, retries, .. } => {
-                let (won, retries) = (tally.granted.len() >= majority, *retries);
+                let (won, retries) = (tally.granted.len() >= pre_votes_min, *retries);
                 if won {
                     self.start_election(now, retries, effects);
                     self.count_votes(now, effects);
@@ -197,6 +202,7 @@ impl Raft {
     fn become_leader(&mut self, granting: Vec<NodeId>, now: Instant, effects: &mut Vec<Effect>) {
         assert!(self.log.last_epoch < self.epoch, "an epoch is led once");
         self.leader = Some(self.me.id);
+        self.catch_up = None;
         self.voted = None;
         self.role = Role::Leader {
             progress: Progress::new(self.log.end, now),

@@ -113,6 +113,7 @@ impl Raft {
             return;
         }
         self.on_leader_heard(now);
+        self.on_catch_up_target(high_watermark, effects);
         let committed = high_watermark.unwrap_or_default().min(self.log.end);
         if committed > self.high_watermark {
             self.high_watermark = committed;

@@ -4,6 +4,7 @@ use crate::quorum::raft::messages::{FetchCheck, FetchRequest, VoteRequest};
 use crate::quorum::voters::Voter;
 use crate::types::DirectoryId;
 
+mod catch_up;
 mod cluster;
 mod voter_changes;
 
@@ -27,7 +28,12 @@ fn voters(count: i32) -> VoterSet {
 }
 
 fn state(epoch: i32, leader: Option<i32>, voted: Option<i32>) -> QuorumState {
-    QuorumState { epoch: LeaderEpoch(epoch), leader: leader.map(NodeId), voted: voted.map(key) }
+    QuorumState {
+        epoch: LeaderEpoch(epoch),
+        leader: leader.map(NodeId),
+        voted: voted.map(key),
+        is_catching_up: false,
+    }
 }
 
 fn start(count: i32, state: QuorumState) -> (Raft, Vec<Effect>) {

@@ -62,7 +62,9 @@ pub fn check<'a>(
 
 /// Kafka can take a directory over, and refuses a `quorum-state` that lacks a field.
 fn has_fields_of_its_version(quorum_state: &str) -> bool {
-    let Ok(Value::Object(fields)) = serde_json::from_str(quorum_state) else { return false };
+    let Ok(Value::Object(mut fields)) = serde_json::from_str(quorum_state) else { return false };
+    // Ours. Kafka reads only the fields that it knows.
+    fields.remove("catchingUp");
     let of_version: &[&str] = match fields.get("data_version").and_then(Value::as_i64) {
         Some(0) => &["appliedOffset", "clusterId", "currentVoters"],
         _ => &["votedDirectoryId"],

@@ -54,3 +54,28 @@ async fn a_survivor_stops_beside_a_new_log_with_its_cluster_id() {
     assert_eq!(survivor.contents(Path::new(SEGMENT)).unwrap(), before);
     cluster.create_on("later", &[2, 3]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn an_empty_voter_does_not_elect_one_that_lacks_committed_metadata() {
+    let mut cluster = Cluster::start().await;
+    let behind = cluster.kill(3);
+    let topic = cluster.create_on("kept", &[1]).await;
+    let complete = cluster.kill(1);
+    cluster.kill(2);
+    cluster.start_node(2, empty_disk());
+    cluster.start_node(3, behind);
+    // Many elections, and longer than a formatted replacement waits.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    cluster.start_node(1, complete);
+    cluster.wait_until_ready().await;
+    assert_eq!(cluster.wait_until_known(3, "kept").await.id, topic.id);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_formatted_replacement_of_a_static_voter_elects_the_survivor_after_a_wait() {
+    let (mut cluster, topic, survivor) = Cluster::with_survivor().await;
+    cluster.start_node(1, survivor);
+    cluster.format_and_start(2, empty_disk(), Some(FirstVoters::Configured));
+    cluster.wait_until_ready().await;
+    assert_eq!(cluster.wait_until_known(2, "kept").await.id, topic.id);
+}
