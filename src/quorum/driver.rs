@@ -152,6 +152,8 @@ struct Replica<E: Env> {
     /// Whether this process has ever known what is committed.
     has_been_current: bool,
     vote_warning: RetryWarning,
+    /// For records and snapshots of the leader that this replica cannot store.
+    fetch_warning: RetryWarning,
     /// Requests of other replicas that wait for their response.
     requests: BTreeMap<u64, oneshot::Sender<Response>>,
     last_request: u64,

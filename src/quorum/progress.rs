@@ -47,6 +47,10 @@ impl Progress {
         self.epoch_start
     }
 
+    pub(crate) fn elected_at(&self) -> Instant {
+        self.since
+    }
+
     /// Replicas that follow without a vote.
     pub fn observers(&self, voters: &VoterSet, now: Instant) -> impl Iterator<Item = ReplicaKey> {
         let observers = self.replicas.iter().filter(move |(key, replica)| {

@@ -17,6 +17,7 @@ use crate::quorum::control::{ControlRecord, ControlState, LogId};
 use crate::quorum::progress::Progress;
 use crate::quorum::raft::catch_up::CatchUp;
 use crate::quorum::raft::fetch::FetchState;
+use crate::quorum::raft::full_disk::DiskState;
 use crate::quorum::raft::messages::{
     BeginEpochRequest, EndEpochRequest, Request, RequestError, Response, ResponseBody,
 };
@@ -28,6 +29,7 @@ use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 mod ballot;
 mod catch_up;
 pub mod fetch;
+mod full_disk;
 pub mod messages;
 #[cfg(test)]
 mod tests;
@@ -50,6 +52,7 @@ pub struct Raft {
     committed_before: Offset,
     /// Set from a start with an empty log until this replica has all committed records.
     catch_up: Option<CatchUp>,
+    disk: DiskState,
     /// The id of the latest fetch.
     last_fetch_id: u64,
     /// How often this replica has asked for the leader as an observer.
@@ -187,6 +190,7 @@ impl Raft {
             high_watermark: committed,
             committed_before: committed,
             catch_up: None,
+            disk: DiskState::default(),
             last_fetch_id: 0,
             leader_searches: 0,
             rng_state: seed,
@@ -242,6 +246,9 @@ impl Raft {
         if self.wake_at().is_none_or(|at| now < at) {
             return;
         }
+        if self.defer_election(now) {
+            return;
+        }
         let may_stand = self.may_stand();
         let may_found = self.may_found_with_majority();
         match &mut self.role {
@@ -277,6 +284,10 @@ impl Raft {
             self.resign(now, effects);
             return;
         }
+        if self.is_full_for_too_long(now) {
+            self.resign(now, effects);
+            return;
+        }
         let silence = self.options.fetch_timeout / 2;
         let voters: Vec<ReplicaKey> = self.others().collect();
         let Role::Leader { progress, announce_at, .. } = &mut self.role else { return };
@@ -295,6 +306,7 @@ impl Raft {
         assert!(last_epoch >= self.log.last_epoch && last_epoch <= self.epoch);
         self.log.end = end;
         self.log.last_epoch = last_epoch;
+        self.disk.on_appended();
         self.check();
     }
 
@@ -454,8 +466,8 @@ impl Raft {
         }
     }
 
-    /// Gives up the leadership: at a clean stop, when no majority responds, or when this replica is not a
-    /// voter any more.
+    /// Gives up the leadership: at a clean stop, when no majority responds, when the disk is full, or when
+    /// this replica is not a voter any more.
     pub fn resign(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let elect_at = match self.is_voter() {
             true => self.election_time(now),
@@ -551,7 +563,7 @@ impl Raft {
             Role::Leader { announce_at, .. } => {
                 let lost_at = self.quorum_lost_at();
                 let announce_at = self.others().next().map(|_| *announce_at);
-                lost_at.into_iter().chain(announce_at).min()
+                lost_at.into_iter().chain(announce_at).chain(self.full_disk_deadline()).min()
             }
             Role::Follower { elect_at, fetch, .. } => {
                 Some(fetch.retry_at().map_or(*elect_at, |retry_at| retry_at.min(*elect_at)))

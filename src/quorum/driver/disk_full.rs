@@ -3,6 +3,8 @@
 use std::io;
 use std::time::Duration;
 
+use tracing::warn;
+
 use crate::directory::flusher::Flusher;
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
@@ -13,7 +15,7 @@ use crate::log::{Log, checkpoint};
 use crate::protocol::records::batch::Batch;
 use crate::quorum::driver::open::io_error;
 use crate::quorum::driver::{Quorum, QuorumError, Replica, Shared};
-use crate::types::Offset;
+use crate::types::{Instant, Offset};
 
 /// Without any reserve left, the write is tried again after this pause.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,6 +84,38 @@ impl<E: Env> Quorum<E> {
 }
 
 impl<E: Env> Shared<E> {
+    /// To be called before each tick, which may start an election or end a leadership.
+    pub(super) fn check_free_space(&self, replica: &mut Replica<E>, now: Instant) {
+        replica.raft.on_free_space(self.flusher.reserve().has_free_space(), now);
+        if replica.raft.is_full_for_too_long(now) {
+            warn!(directory = %self.options.metadata_dir.display(),
+                "out of disk space: the active controller resigns, so that another one can lead");
+        }
+    }
+
+    /// Handles records of the leader that could not be appended. The next fetch brings them again.
+    pub(super) fn on_fetched_not_appended(
+        &self,
+        replica: &mut Replica<E>,
+        id: u64,
+        error: &AppendError,
+        now: Instant,
+    ) {
+        match error {
+            AppendError::Io(error) if is_out_of_resources(error) => {
+                if !self.flusher.reserve().release_if_full(error, ReserveUse::Essential) {
+                    self.flusher.warn_disk_full(error);
+                    return replica.raft.on_no_room_for_fetched(now);
+                }
+            }
+            _ if replica.fetch_warning.on_failure(now).is_some() => {
+                warn!(%error, "cannot append fetched records of the metadata log");
+            }
+            _ => {}
+        }
+        replica.raft.on_fetch_failed(id, now);
+    }
+
     /// Appends a batch. Uses the whole disk reserve if necessary.
     pub(super) fn append(
         &self,
@@ -94,6 +128,7 @@ impl<E: Env> Shared<E> {
                 Err(AppendError::Io(error)) if is_out_of_resources(&error) => {
                     if !self.flusher.reserve().release_if_full(&error, ReserveUse::Essential) {
                         self.flusher.warn_disk_full(&error);
+                        replica.raft.on_append_failed(self.env.clock().now());
                         return Err(error.into());
                     }
                 }

@@ -105,6 +105,7 @@ impl<E: Env> Shared<E> {
                 biased;
                 () = self.work.notified() => {}
                 () = timer => self.with_replica(|replica, now| {
+                    self.check_free_space(replica, now);
                     replica.raft.on_tick(now, &mut replica.effects);
                 }),
             }

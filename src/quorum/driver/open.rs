@@ -209,6 +209,7 @@ impl<E: Env> Replica<E> {
             refusals: Default::default(),
             has_been_current: false,
             vote_warning: Default::default(),
+            fetch_warning: Default::default(),
             requests: BTreeMap::new(),
             last_request: 0,
             wakes_at: None,

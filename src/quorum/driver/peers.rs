@@ -4,11 +4,10 @@
 
 use std::sync::Arc;
 
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::client::CallError;
 use crate::client::pool::{Address, Peer};
-use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::append::AppendError;
@@ -199,10 +198,10 @@ impl<E: Env> Shared<E> {
                     if replica.log.is_failed() {
                         return Err(error.to_string());
                     }
-                    warn!(%error, "cannot append fetched records of the metadata log");
-                    replica.raft.on_fetch_failed(id, now);
+                    self.on_fetched_not_appended(replica, id, &error, now);
                     return Ok(());
                 }
+                replica.fetch_warning.on_success();
                 let high_watermark = fetched.high_watermark;
                 replica.raft.on_fetched(id, high_watermark, now, &mut replica.effects);
                 // More records may come with later fetches.
@@ -247,10 +246,6 @@ impl<E: Env> Shared<E> {
         let base = replica.log.end();
         check_contiguous(&batches, base)?;
         let appended = replica.log.append_as_follower(&batches, epoch, now_ms);
-        if let Err(AppendError::Io(error)) = &appended {
-            // The next fetch brings the same records.
-            self.flusher.reserve().release_if_full(error, ReserveUse::Essential);
-        }
         let end = replica.log.end();
         if end > base {
             let last_epoch = replica.log.latest_epoch().expect("it has records");

@@ -35,8 +35,12 @@ impl<E: Env> Shared<E> {
                 }
             }
             Err(why) => {
-                warn!(snapshot = %id, %why, "cannot fetch a metadata snapshot");
-                self.with_replica(|replica, now| replica.raft.on_snapshot_failed(id, now));
+                self.with_replica(|replica, now| {
+                    if replica.fetch_warning.on_failure(now).is_some() {
+                        warn!(snapshot = %id, %why, "cannot fetch a metadata snapshot");
+                    }
+                    replica.raft.on_snapshot_failed(id, now);
+                });
             }
         }
         self.remove_part(id, unique).await;

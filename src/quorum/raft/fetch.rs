@@ -238,6 +238,17 @@ impl Raft {
         }
     }
 
+    /// To be called when the leader has answered, and there is no room for what it sent. The leader is well, so
+    /// this causes no election, and the same records are not fetched again at once.
+    pub(crate) fn on_no_room_for_fetched(&mut self, now: Instant) {
+        self.on_append_failed(now);
+        self.on_leader_heard(now);
+        let retry_at = now.after(self.options.fetch_timeout / 4);
+        if let Role::Follower { fetch, .. } = &mut self.role {
+            *fetch = FetchState::Failed { retry_at };
+        }
+    }
+
     /// To be called when the leader's address refuses connections, because its process has ended. The
     /// election then starts without waiting for the fetch timeout. If only this replica cannot reach the
     /// leader, the others reject its pre-vote.
@@ -247,6 +258,7 @@ impl Raft {
         }
         let spread = self.options.election_timeout.mul_f64(0.2 * self.random_fraction());
         let soon = now.after(self.options.retry_backoff + spread);
+        let soon = soon.max(self.disk.deferred_until.unwrap_or(soon));
         if let Role::Follower { elect_at, has_fetched, .. } = &mut self.role {
             *has_fetched = false;
             *elect_at = soon.min(*elect_at);

@@ -6,6 +6,7 @@ use crate::types::DirectoryId;
 
 mod catch_up;
 mod cluster;
+mod full_disk;
 mod voter_changes;
 
 const OPTIONS: Options = Options {
