@@ -86,6 +86,7 @@ async fn open(data: &Path, directory_id: DirectoryId) -> (Started<TokioEnv>, Flu
         metadata_dir: data.to_owned(),
         directory_id,
         endpoints: vec![VoterEndpoint { name, host, port: 49193 }],
+        is_address_guessed: false,
         is_reachable: false,
         auto_join: false,
         raft: raft::Options {

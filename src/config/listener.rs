@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::broker::BrokerConfig;
+use super::quorum::voter_address;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
@@ -30,6 +31,8 @@ pub struct Listeners {
     pub controllers: Vec<Endpoint>,
     /// The endpoints that other nodes are told, one for each of `controllers`.
     pub advertised_controllers: Vec<Endpoint>,
+    /// The first of `advertised_controllers` has this machine's name, because no option gives its address.
+    is_controller_guessed: bool,
     /// The listener by which brokers reach each other.
     inter_broker: String,
 }
@@ -164,7 +167,10 @@ impl Listeners {
                 return Err(ListenerError::Wildcard { host: endpoint.host.clone() });
             }
         }
-        let advertised_controllers = advertised(&controllers, &given, machine);
+        let mut advertised_controllers = advertised_controllers(config, &controllers, &given);
+        let is_controller_guessed =
+            advertised_controllers.first().is_some_and(Endpoint::is_wildcard);
+        advertised_controllers = advertised(&advertised_controllers, &[], machine);
         let advertised = advertised(&clients, &given, machine);
         let inter_broker = config.inter_broker_listener_name.as_deref().unwrap_or("PLAINTEXT");
         let inter_broker = inter_broker.to_ascii_uppercase();
@@ -176,7 +182,19 @@ impl Listeners {
             let (name, advertised) = (inter_broker, names.join(","));
             return Err(ListenerError::NoInterBrokerListener { name, advertised });
         }
-        Ok(Listeners { clients, advertised, controllers, advertised_controllers, inter_broker })
+        Ok(Listeners {
+            clients,
+            advertised,
+            controllers,
+            advertised_controllers,
+            is_controller_guessed,
+            inter_broker,
+        })
+    }
+
+    /// Whether other controllers are told this machine's name only for want of a given address.
+    pub(crate) fn is_controller_guessed(&self) -> bool {
+        self.is_controller_guessed
     }
 
     /// Whether this address belongs to the controller of this node.
@@ -206,6 +224,32 @@ fn advertised(open: &[Endpoint], given: &[Endpoint], machine: &str) -> Vec<Endpo
     }
     for endpoint in endpoints.iter_mut().filter(|endpoint| endpoint.is_wildcard()) {
         endpoint.host = machine.to_owned();
+    }
+    endpoints
+}
+
+/// One endpoint for each controller listener, in the order of `controller.listener.names`: the advertised one, or
+/// the listener itself. The others reach the first one by this node's entry in `controller.quorum.voters`, so
+/// that entry is used unless a host is advertised.
+fn advertised_controllers(
+    config: &BrokerConfig,
+    open: &[Endpoint],
+    given: &[Endpoint],
+) -> Vec<Endpoint> {
+    let mut voters = config.controller_quorum_voters.iter().filter_map(|it| voter_address(it));
+    let mut own_entry = voters.find(|(id, _)| *id == config.node_id).map(|(_, address)| address);
+    let mut endpoints = Vec::new();
+    for name in &config.controller_listener_names {
+        let is_it = |endpoint: &&Endpoint| endpoint.listener.eq_ignore_ascii_case(name);
+        let (Some(open), given) = (open.iter().find(is_it), given.iter().find(is_it)) else {
+            continue;
+        };
+        endpoints.push(
+            match own_entry.take().filter(|_| given.is_none_or(Endpoint::is_wildcard)) {
+                Some((host, port)) => Endpoint { listener: open.listener.clone(), host, port },
+                None => given.unwrap_or(open).clone(),
+            },
+        );
     }
     endpoints
 }
@@ -323,6 +367,25 @@ mod tests {
         assert_eq!(listeners.controllers, [endpoint("CONTROLLER", "", 9093)]);
         assert_eq!(listeners.advertised, [endpoint("PLAINTEXT", "localhost", 9092)]);
         assert_eq!(listeners.advertised_controllers, [endpoint("CONTROLLER", "localhost", 9093)]);
+    }
+
+    #[test]
+    fn a_controller_is_advertised_by_its_entry_in_the_voters_before_any_guess() {
+        let voters = ["2@two:9093", "1@one:19093"].map(str::to_owned);
+        for (advertised, voters, host, port, is_guessed) in [
+            ("PLAINTEXT://a:9092", &voters[..], "one", 19093, false),
+            ("PLAINTEXT://a:9092,CONTROLLER://:9093", &voters, "one", 19093, false),
+            ("PLAINTEXT://a:9092,CONTROLLER://a:9094", &voters, "a", 9094, false),
+            ("PLAINTEXT://a:9092", &[], "here", 9093, true),
+        ] {
+            let config = BrokerConfig {
+                controller_quorum_voters: voters.to_vec(),
+                ..config("PLAINTEXT://:9092,CONTROLLER://0.0.0.0:9093", Some(advertised))
+            };
+            let listeners = Listeners::of(&config, "here").unwrap();
+            assert_eq!(listeners.advertised_controllers, [endpoint("CONTROLLER", host, port)]);
+            assert_eq!(listeners.is_controller_guessed(), is_guessed);
+        }
     }
 
     #[test]

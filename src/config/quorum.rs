@@ -188,7 +188,7 @@ fn voters(texts: &[String]) -> Result<BTreeMap<i32, (String, u16)>, QuorumError>
 }
 
 /// `ID@HOST:PORT`.
-fn voter_address(text: &str) -> Option<(i32, (String, u16))> {
+pub(super) fn voter_address(text: &str) -> Option<(i32, (String, u16))> {
     let (id, address) = text.split_once('@')?;
     let (host, port) = parse_address(address)?;
     let id = id.trim().parse::<i32>().ok().filter(|&id| id >= 0)?;

@@ -60,6 +60,7 @@ pub struct Options {
     pub directory_id: DirectoryId,
     /// The addresses of this controller for other controllers.
     pub endpoints: Vec<VoterEndpoint>,
+    pub is_address_guessed: bool,
     pub is_reachable: bool,
     pub auto_join: bool,
     /// Who the controllers are, and where; see [`driver::Options`].
@@ -231,6 +232,7 @@ fn quorum_options(options: &Options, me: ReplicaKey) -> driver::Options {
         cluster_id: options.settings.cluster_id.clone(),
         endpoints: options.endpoints.clone(),
         is_reachable: options.is_reachable,
+        is_address_guessed: options.is_address_guessed,
         auto_join: options.auto_join,
         voters: options.voters.clone(),
         bootstrap_servers: options.bootstrap_servers.clone(),

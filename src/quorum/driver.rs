@@ -34,6 +34,7 @@ use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::protocol::records::control::ControlType;
 use crate::quorum::control::{self, ControlRecord, LogId};
 use crate::quorum::driver::error::QuorumError;
+use crate::quorum::driver::fallback::Fallbacks;
 use crate::quorum::driver::mismatch::{Mismatch, Refusals};
 use crate::quorum::raft::messages::Response;
 use crate::quorum::raft::{self, Effect, Raft};
@@ -45,6 +46,7 @@ use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 mod disk_full;
 mod effects;
 pub mod error;
+mod fallback;
 pub mod mismatch;
 pub mod open;
 mod own_voter;
@@ -65,6 +67,8 @@ pub struct Options {
     pub cluster_id: String,
     /// The addresses of this replica for other voters.
     pub endpoints: Vec<VoterEndpoint>,
+    /// The first of them is only this machine's name. An address in the voters is used instead.
+    pub is_address_guessed: bool,
     /// Whether other controllers can reach this replica. Then it keeps the addresses in the voters up to date.
     pub is_reachable: bool,
     /// `controller.quorum.auto.join.enable`, on a controller.
@@ -149,6 +153,7 @@ struct Replica<E: Env> {
     /// Voters that did not answer the last request to them, and why.
     unreachable: BTreeMap<NodeId, String>,
     refusals: Refusals,
+    fallbacks: Fallbacks,
     /// Whether this process has ever known what is committed.
     has_been_current: bool,
     vote_warning: RetryWarning,

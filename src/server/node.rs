@@ -203,13 +203,9 @@ async fn start_on<E: Env>(
     let incarnation_id = IncarnationId::random(|| env.random_u64());
     let registration = registration_request(&config, &disks, incarnation_id, &endpoints);
     let ready = Ready::new(&disks, &bound, &endpoints);
-    let mut controllers = advertised(&listeners.advertised_controllers, &bound);
-    let is_reachable = !controllers.is_empty();
-    if !is_reachable && membership.is_controller {
-        controllers.push(unserved_controller());
-    }
-    let controllers_here = (&controllers[..], is_reachable);
-    let options = controller_options(&layers, &config, &disks, &membership, controllers_here);
+    let controllers = advertised(&listeners.advertised_controllers, &bound);
+    let own = (&controllers[..], listeners.is_controller_guessed());
+    let options = controller_options(&layers, &config, &disks, &membership, own);
     let (started, mut controller) =
         restore_on_failure(&disks, driver::open(env, metadata.flusher.clone(), options).await)
             .await?;
@@ -238,6 +234,7 @@ async fn start_on<E: Env>(
 
     check_directories(&disks, &image, id, (&quorum, &membership)).await?;
     if membership.is_controller {
+        let controllers: Vec<_> = quorum.own_endpoints().iter().map(registered).collect();
         registration::register_controller(env, &handle, id, incarnation_id, &controllers).await?;
     }
     if membership.is_broker {
@@ -383,13 +380,20 @@ fn unserved_controller() -> Endpoint {
     Endpoint { name, host, port: CONTROLLER_PORT, security_protocol: 0 }
 }
 
-fn controller_options<E: Env>(
+fn registered(at: &VoterEndpoint) -> Endpoint {
+    let (name, host) = (at.name.as_str().into(), at.host.as_str().into());
+    Endpoint { name, host, port: at.port, security_protocol: 0 }
+}
+
+pub(super) fn controller_options<E: Env>(
     layers: &Layers,
     config: &BrokerConfig,
     disks: &LogDirectories<E>,
     membership: &Membership,
-    (controllers, is_reachable): (&[Endpoint], bool),
+    (controllers, is_address_guessed): (&[Endpoint], bool),
 ) -> driver::Options {
+    let is_reachable = !controllers.is_empty();
+    let unserved = (!is_reachable && membership.is_controller).then(unserved_controller);
     let metadata = disks.get(Path::new(config.metadata_dir()));
     let voter = |endpoint: &Endpoint| VoterEndpoint {
         name: endpoint.name.to_string(),
@@ -407,7 +411,8 @@ fn controller_options<E: Env>(
     driver::Options {
         metadata_dir: metadata.files.path().to_owned(),
         directory_id: metadata.files.id(),
-        endpoints: controllers.iter().map(voter).collect(),
+        endpoints: controllers.iter().chain(&unserved).map(voter).collect(),
+        is_address_guessed,
         is_reachable,
         auto_join: membership.is_controller && config.controller_quorum_auto_join_enable,
         voters: configured.collect(),

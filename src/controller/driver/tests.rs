@@ -56,6 +56,7 @@ fn directory_and_options(env: &MemoryEnv) -> (Flusher<MemoryEnv>, Options) {
         metadata_dir: DIR.into(),
         directory_id,
         endpoints: vec![endpoint],
+        is_address_guessed: false,
         is_reachable: false,
         auto_join: false,
         raft: raft::Options {

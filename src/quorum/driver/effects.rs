@@ -183,7 +183,8 @@ impl<E: Env> Shared<E> {
             return Ok(());
         }
         let start = replica.log.end();
-        let own_voter = self.options.is_reachable.then(|| self.options.own_voter());
+        let own_voter =
+            self.options.is_reachable.then(|| self.options.own_voter(replica.raft.control()));
         let batch = replica.first_batch(granting, own_voter, now_ms);
         self.append(&mut replica, &batch, now_ms)?;
         replica.has_been_current = true;

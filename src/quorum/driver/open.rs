@@ -30,7 +30,7 @@ use crate::quorum::driver::{
 use crate::quorum::raft::{LogEnd, Raft};
 use crate::quorum::snapshot::{self, SnapshotContents, SnapshotId};
 use crate::quorum::state::{self, QuorumState};
-use crate::quorum::voters::{Voter, VoterSet};
+use crate::quorum::voters::VoterSet;
 use crate::types::{LeaderEpoch, Offset, TopicId};
 
 impl<E: Env> Quorum<E> {
@@ -207,6 +207,7 @@ impl<E: Env> Replica<E> {
             slow_effect: SlowEffect::None,
             unreachable: BTreeMap::new(),
             refusals: Default::default(),
+            fallbacks: Default::default(),
             has_been_current: false,
             vote_warning: Default::default(),
             fetch_warning: Default::default(),
@@ -314,13 +315,7 @@ impl Options {
         if !self.is_alone() {
             return self.voters.clone();
         }
-        [self.own_voter()].into_iter().collect()
-    }
-
-    /// This replica as a voter.
-    pub(super) fn own_voter(&self) -> Voter {
-        let (key, endpoints) = (self.me, self.endpoints.clone());
-        Voter { key, endpoints, kraft_versions: 0..=1 }
+        [self.own_voter(&ControlState::default())].into_iter().collect()
     }
 }
 

@@ -35,7 +35,7 @@ impl<E: Env> Shared<E> {
             return self.options.bootstrap_servers.get(nth).cloned();
         }
         let endpoint = replica.raft.endpoints_of(to).first()?;
-        Some((endpoint.host.clone(), endpoint.port))
+        Some(replica.fallbacks.instead_of(to, (endpoint.host.clone(), endpoint.port)))
     }
 
     pub(super) fn send(self: &Arc<Self>, replica: &Replica<E>, to: NodeId, request: Request) {
@@ -132,7 +132,10 @@ impl<E: Env> Shared<E> {
                 replica.refusals.forget(id);
                 match answer {
                     Ok(_) => replica.unreachable.remove(&id),
-                    Err(error) => replica.unreachable.insert(id, error.to_string()),
+                    Err(error) => {
+                        self.look_for_fallback(replica, &peer);
+                        replica.unreachable.insert(id, error.to_string())
+                    }
                 };
             }
         }

@@ -134,11 +134,31 @@ impl<E: Env> Quorum<E> {
         let theirs = LeaderEpoch(request.current_leader_epoch);
         let known = self.shared.replica().raft.fetch_response(theirs, FetchCheck::Agrees);
         wire::check(&known).map_err(|code| Refusal::new(code, "not the leader of this epoch"))?;
-        let voter = messages::read_update_request(request, self.shared.listener())?;
+        let mut voter = messages::read_update_request(request, self.shared.listener())?;
+        self.check_new_address(&mut voter).await?;
         if self.kraft_version().level == 0 {
             return Ok(self.shared.replica().raft.on_voter_described(voter)?);
         }
         self.change_voters(&VoterChange::Update(voter)).await.map(|_| ())
+    }
+
+    /// Tries a voter's changed address. Only a leader can correct it later, and its election may need this voter.
+    async fn check_new_address(&self, voter: &mut Voter) -> Result<(), Refusal> {
+        let known = self.shared.replica().raft.voters().get(voter.key.id).cloned();
+        let known = known.and_then(|known| known.endpoints.into_iter().next());
+        let (Some(known), Some(new)) = (known, voter.endpoints.first_mut()) else { return Ok(()) };
+        if (&known.host, known.port) == (&new.host, new.port) {
+            return Ok(());
+        }
+        let peer = Peer { id: voter.key.id, address: (new.host.clone(), new.port) };
+        let Err(error) = self.shared.try_address(&peer).await else { return Ok(()) };
+        if self.kraft_version().level == 0 {
+            // Its directory is needed all the same, to raise the level.
+            (new.host, new.port) = (known.host, known.port);
+            return Ok(());
+        }
+        let message = format!("the voter does not answer at its new address {peer}: {error}");
+        Err(Refusal::new(ErrorCode::RequestTimedOut, message))
     }
 
     fn check_request(&self, cluster_id: Option<&Text>) -> Result<(), Refusal> {
@@ -179,13 +199,14 @@ impl<E: Env> Quorum<E> {
 
     /// The level of kraft.version, and whether it can be raised.
     pub fn kraft_version(&self) -> KRaftVersion {
-        self.shared.replica().raft.kraft_version(&self.shared.options.own_voter())
+        let raft = &self.shared.replica().raft;
+        raft.kraft_version(&self.shared.options.own_voter(raft.control()))
     }
 
     /// Raises kraft.version: from now on the voters are in the log. The caller holds the appends.
     pub fn raise_kraft_version(&self, level: i16) -> Result<(), QuorumError> {
-        let me = self.shared.options.own_voter();
         let raised = self.append_control(|replica| {
+            let me = self.shared.options.own_voter(replica.raft.control());
             let voters: VoterSet = replica.raft.upgraded_voters(&me, level).map_err(|error| {
                 Refusal::new(ErrorCode::InvalidUpdateVersion, error.to_string())
             })?;

@@ -3,10 +3,12 @@
 //! One voter changes at a time, and only when the previous change is committed. So a majority before the
 //! change and one after it always have a voter in common. A change is valid from its append on.
 
+use std::fmt;
 use std::time::Duration;
 
 use crate::quorum::raft::{Raft, Role};
 use crate::quorum::voters::{ReplicaKey, Voter, VoterSet};
+use crate::types::address::format_address;
 use crate::types::{Instant, NodeId, Offset};
 
 /// A replica that has not fetched for this time is not added.
@@ -18,6 +20,18 @@ pub enum VoterChange {
     Remove(ReplicaKey),
     /// The voter has other addresses, or supports other versions.
     Update(Voter),
+}
+
+impl fmt::Display for VoterChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (verb, voter) = match self {
+            VoterChange::Remove(key) => return write!(f, "remove {key}"),
+            VoterChange::Add(voter) => ("add", voter),
+            VoterChange::Update(voter) => ("update", voter),
+        };
+        let address = voter.endpoints.first().map(|at| format_address(&at.host, at.port));
+        write!(f, "{verb} {} at {}", voter.key, address.unwrap_or_default())
+    }
 }
 
 /// Why the voters cannot be changed, or not now.

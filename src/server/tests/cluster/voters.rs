@@ -1,6 +1,7 @@
 //! Controllers that get a vote and lose it, while the cluster is in use.
 
 use super::*;
+use crate::config::quorum::InitialController;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::add_raft_voter_request::{self, AddRaftVoterRequest};
 use crate::protocol::messages::describe_quorum_request::{self, DescribeQuorumRequest};
@@ -190,4 +191,54 @@ async fn controllers_join_the_first_one_and_replace_their_lost_disks() {
     let voters = tokio::time::timeout(PATIENCE, replaced).await.expect("it gets a new vote");
     assert_eq!(voters[1..], all[1..]);
     assert_eq!(cluster.read(&topic, 5).await, writer.written);
+}
+
+/// Controllers that begin together, advertise no host, and are named with the ports after this one.
+async fn start_with_voters_at(first_port: u16) -> Cluster {
+    let env = MemoryEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
+    let options = vec![
+        ("controller.quorum.voters", ""),
+        ("controller.quorum.bootstrap.servers", "127.0.0.1:9191,127.0.0.1:9192,127.0.0.1:9193"),
+    ];
+    let mut cluster = Cluster { env, options, nodes: Vec::from([None, None, None]) };
+    let initial = (1..=3).map(|id: u8| InitialController {
+        id: id.into(),
+        host: "127.0.0.1".to_owned(),
+        port: first_port + u16::from(id),
+        directory: DirectoryId([id + 200; 16]),
+    });
+    let first = FirstVoters::Initial(initial.collect());
+    for (id, advertised) in (1..).zip(WILDCARDS) {
+        cluster.options.push(("advertised.listeners", advertised));
+        cluster.format_and_start(id, empty_disk(), Some(first.clone()));
+    }
+    cluster.wait_until_ready().await;
+    cluster
+}
+
+const WILDCARDS: [&str; 3] = [
+    "PLAINTEXT://127.0.0.1:9091,CONTROLLER://:9191",
+    "PLAINTEXT://127.0.0.1:9092,CONTROLLER://:9192",
+    "PLAINTEXT://127.0.0.1:9093,CONTROLLER://:9193",
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_name_of_the_machine_does_not_replace_the_given_address_of_a_voter() {
+    let cluster = start_with_voters_at(9190).await;
+    // Each voter has compared its entry twice by then.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    let partitions = vec![describe_quorum_request::PartitionData { partition_index: 0 }];
+    let topic =
+        describe_quorum_request::TopicData { topic_name: "__cluster_metadata".into(), partitions };
+    let described =
+        cluster.client().call(None, &DescribeQuorumRequest { topics: vec![topic] }).await;
+    let nodes = described.unwrap().nodes;
+    let hosts: Vec<&str> = nodes.iter().map(|node| &*node.listeners[0].host).collect();
+    assert_eq!(hosts, ["127.0.0.1"; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn voters_find_each_other_at_the_bootstrap_servers_when_their_stored_addresses_are_dead() {
+    let cluster = start_with_voters_at(7190).await;
+    cluster.create_topic("t").await;
 }

@@ -1,0 +1,96 @@
+//! Reaches a voter at a configured address when the one in the metadata log does not answer.
+//!
+//! Only a leader can correct the log, and without addresses that work no leader is elected.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tracing::warn;
+
+use crate::client::CallError;
+use crate::client::pool::{Address, Peer};
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::protocol::api::ApiKey;
+use crate::quorum::driver::{Replica, Shared};
+use crate::quorum::voters::VoterEndpoint;
+use crate::types::NodeId;
+
+#[derive(Debug, Default)]
+pub(super) struct Fallbacks {
+    /// For a voter: the address that failed, and the one that is used instead.
+    found: BTreeMap<NodeId, (Address, Address)>,
+    searching: BTreeSet<NodeId>,
+}
+
+impl Fallbacks {
+    pub(super) fn instead_of(&self, id: NodeId, stored: Address) -> Address {
+        let found = self.found.get(&id).filter(|(failed, _)| *failed == stored);
+        found.map_or(stored, |(_, fallback)| fallback.clone())
+    }
+}
+
+impl<E: Env> Shared<E> {
+    /// Connects to a node. Returns whether it has confirmed its id; older software cannot.
+    pub(super) async fn try_address(&self, peer: &Peer) -> Result<bool, CallError> {
+        let limit = self.options.request_timeout;
+        let timed_out = CallError::TimedOut { api: ApiKey::ApiVersions, limit };
+        let connected = self.env.clock().timeout(limit, self.pool.connect(peer)).await;
+        Ok(connected.unwrap_or(Err(timed_out))?.is_verified())
+    }
+
+    /// To be called when a request to `failed` got no response. Requests do not wait for the search.
+    pub(super) fn look_for_fallback(self: &Arc<Self>, replica: &mut Replica<E>, failed: &Peer) {
+        let address = |at: &VoterEndpoint| (at.host.clone(), at.port);
+        let stored = replica.raft.endpoints_of(failed.id).first().map(address);
+        let Some(stored) = stored else { return };
+        let named = self.options.voters.get(failed.id).and_then(|it| it.endpoints.first());
+        let named = named.map(address).filter(|named| *named != stored);
+        // A bootstrap server may be any voter, unless the log says whose address it is.
+        let taken = replica.raft.voters().iter().flat_map(|voter| &voter.endpoints);
+        let taken: Vec<Address> = taken.map(address).chain([stored.clone()]).collect();
+        let servers = self.options.bootstrap_servers.iter().filter(|at| !taken.contains(at));
+        let candidates: Vec<Address> = named.iter().chain(servers).cloned().collect();
+        if candidates.is_empty() || !replica.fallbacks.searching.insert(failed.id) {
+            return;
+        }
+        let (shared, id) = (self.clone(), failed.id);
+        self.env.spawn("find-voter", async move {
+            let found = shared.find_voter(id, candidates, named).await;
+            shared.use_fallback(id, stored, found);
+            shared.env.clock().sleep(shared.options.raft.election_timeout).await;
+            shared.replica().fallbacks.searching.remove(&id);
+        });
+    }
+
+    async fn find_voter(
+        &self,
+        id: NodeId,
+        candidates: Vec<Address>,
+        named: Option<Address>,
+    ) -> Option<Peer> {
+        for address in candidates {
+            let peer = Peer { id, address };
+            let is_named = named.as_ref() == Some(&peer.address);
+            if self.try_address(&peer).await.is_ok_and(|is_confirmed| is_confirmed || is_named) {
+                return Some(peer);
+            }
+        }
+        None
+    }
+
+    fn use_fallback(&self, id: NodeId, stored: Address, found: Option<Peer>) {
+        let fallbacks = &mut self.replica().fallbacks.found;
+        let Some(found) = found else {
+            fallbacks.remove(&id);
+            return;
+        };
+        let pair = (stored.clone(), found.address.clone());
+        if fallbacks.insert(id, pair.clone()) != Some(pair) {
+            let stored = Peer { id, address: stored };
+            warn!(voter = id.0, %stored, configured = %found,
+                "a voter does not answer at its address in the metadata log, so the configured one \
+                 is used; put its controller listener into its advertised.listeners");
+        }
+    }
+}
