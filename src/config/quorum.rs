@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::broker::BrokerConfig;
+use super::layers::Layers;
 use super::listener::{Endpoint, Listeners, parse_address};
 use crate::types::DirectoryId;
 
@@ -141,6 +142,24 @@ pub fn membership(config: &BrokerConfig, listeners: &Listeners) -> Result<Member
         return Ok(Membership { is_broker, is_controller, ..Membership::default() });
     }
     Ok(Membership { is_broker, is_controller, voters, bootstrap_servers })
+}
+
+/// A setting that makes sense only with other nodes, as KEY=VALUE. Defaults say nothing.
+pub(crate) fn sign_of_other_nodes(config: &BrokerConfig, layers: &Layers) -> Option<String> {
+    if config.controller_quorum_auto_join_enable {
+        return Some("controller.quorum.auto.join.enable=true".to_owned());
+    }
+    let counts = [
+        "default.replication.factor",
+        "offsets.topic.replication.factor",
+        "transaction.state.log.replication.factor",
+        "min.insync.replicas",
+        "transaction.state.log.min.isr",
+    ];
+    counts.into_iter().find_map(|name| {
+        let count: i32 = layers.startup(name)?.value.trim().parse().ok()?;
+        (count > 1).then(|| format!("{name}={count}"))
+    })
 }
 
 fn check_listeners(

@@ -133,7 +133,11 @@ impl StartError {
     pub fn is_unrecoverable(&self) -> bool {
         let foreign = matches!(
             self,
-            StartError::Quorum(QuorumError::NotSoleVoter { .. } | QuorumError::Mismatch(_))
+            StartError::Quorum(
+                QuorumError::NotSoleVoter { .. }
+                    | QuorumError::Mismatch(_)
+                    | QuorumError::NoQuorumToJoin
+            )
         );
         self.is_damage() || foreign || matches!(self, StartError::Unsupported(_))
     }

@@ -58,6 +58,14 @@ pub enum DirectoryError {
     )]
     ClusterUnknown { path: PathBuf },
     #[error(
+        "there is no metadata log in {}, and {setting} says that this node is one of several, so it \
+         does not begin a cluster by itself. For a new cluster run `ottla storage format \
+         --standalone` once. To join one, list its controllers in \
+         controller.quorum.bootstrap.servers. If the disk should have data, check that it is mounted",
+        path.display()
+    )]
+    NotFounded { path: PathBuf, setting: String },
+    #[error(
         "{} is no name of a log (topic-partition, or one marked -delete, -future or -stray). \
          Log directories hold nothing else: move it away",
         path.display()

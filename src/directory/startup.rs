@@ -75,6 +75,24 @@ pub fn paths(config: &BrokerConfig) -> Vec<PathBuf> {
     paths
 }
 
+/// Whether any directory of the node has a metadata log. Changes nothing.
+pub(crate) fn has_metadata_log<E: Env>(
+    env: &E,
+    config: &BrokerConfig,
+) -> Result<bool, DirectoryError> {
+    for path in paths(config).into_iter().map(|path| path.join(METADATA_LOG)) {
+        if has_entries(env, &path)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn has_entries<E: Env>(env: &E, path: &Path) -> Result<bool, DirectoryError> {
+    let exists = env.disk().exists(path).map_err(io_error("look at", path))?;
+    Ok(exists && !env.disk().list(path).map_err(io_error("list", path))?.is_empty())
+}
+
 /// What `format` did.
 pub struct Formatted {
     /// The directories that were new.
@@ -278,8 +296,7 @@ impl<E: Env> LogDirectories<E> {
         let mut found: Vec<PathBuf> = Vec::new();
         for directory in &self.directories {
             let path = directory.files.path().join(METADATA_LOG);
-            let exists = env.disk().exists(&path).map_err(io_error("look at", &path))?;
-            if exists && !env.disk().list(&path).map_err(io_error("list", &path))?.is_empty() {
+            if has_entries(env, &path)? {
                 found.push(path);
             }
         }

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use super::node::RunError;
 use crate::config::builder::StartupConfig;
-use crate::config::quorum::InitialController;
+use crate::config::quorum::{self, InitialController};
 use crate::controller::driver;
+use crate::directory::error::DirectoryError;
 use crate::directory::startup;
 use crate::env::Env;
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
@@ -73,6 +74,25 @@ pub async fn format<E: Env>(
         driver::format(env, Path::new(config.metadata_dir()), Some(&voters)).await?;
     }
     Ok(formatted.new)
+}
+
+/// A node that names no other controller begins a cluster on an empty disk, without a format. That is refused if
+/// it expects other nodes: they may be running with this cluster id, and its disk was lost.
+pub(super) fn check_may_found<E: Env>(
+    env: &E,
+    start: &StartupConfig,
+) -> Result<(), DirectoryError> {
+    let StartupConfig { config, layers, listeners, membership, .. } = start;
+    // Without a controller listener no node can have joined. A static sole voter has no peer with a vote.
+    let may_have_peers = membership.is_alone()
+        && !listeners.controllers.is_empty()
+        && config.controller_quorum_voters.is_empty();
+    match quorum::sign_of_other_nodes(config, layers).filter(|_| may_have_peers) {
+        Some(setting) if !startup::has_metadata_log(env, config)? => {
+            Err(DirectoryError::NotFounded { path: config.metadata_dir().into(), setting })
+        }
+        _ => Ok(()),
+    }
 }
 
 fn voter(controller: &InitialController, listener: &str) -> Voter {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use super::{BoundListener, Limits, ListenError, Server, bind};
+use super::{BoundListener, Limits, ListenError, Server, bind, format};
 use crate::broker::Broker;
 use crate::broker::lifecycle::{self, BrokerDeps};
 use crate::broker::registration::{self, RegisterError};
@@ -178,6 +178,7 @@ pub(super) async fn start_up<E: Env>(
     if !start.membership.is_alone() && start.cluster == ExpectedCluster::Existing {
         start.cluster = ExpectedCluster::Formatted;
     }
+    format::check_may_found(env, &start)?;
     let disks = LogDirectories::open(env, &start.config, &start.cluster).await?;
     let metadata = disks.get(Path::new(start.config.metadata_dir())).clone();
     tokio::select! {

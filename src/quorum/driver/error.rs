@@ -53,6 +53,12 @@ pub enum QuorumError {
         "this replica is {me}; the metadata log names the voters {voters}: set controller.quorum.voters or controller.quorum.bootstrap.servers to reach them"
     )]
     NotSoleVoter { me: ReplicaKey, voters: String },
+    #[error(
+        "this controller was formatted with --no-initial-controllers, and its options name no other \
+         controller: list them in controller.quorum.bootstrap.servers. A new cluster is formatted \
+         with --standalone"
+    )]
+    NoQuorumToJoin,
     #[error(transparent)]
     Mismatch(#[from] Mismatch),
     #[error("appending to the metadata log: {0}")]
@@ -109,6 +115,7 @@ impl QuorumError {
             QuorumError::Io { .. }
             | QuorumError::NotSoleVoter { .. }
             | QuorumError::Mismatch(_)
+            | QuorumError::NoQuorumToJoin
             | QuorumError::Append(_)
             | QuorumError::Offline(_)
             | QuorumError::NotLeader { .. } => false,

@@ -161,6 +161,16 @@ impl<E: Env> Quorum<E> {
         let voters = replica.raft.voters();
         // A node that others can reach may have started alone, and got company later.
         let options = &self.shared.options;
+        let is_unnamed = replica.snapshots == [SnapshotId::BOOTSTRAP]
+            && replica.raft.control().kraft_version() > 0
+            && replica.raft.control().voters_before(Offset(0)).is_none();
+        if is_unnamed
+            && replica.log.end() == Offset(0)
+            && options.is_alone()
+            && options.is_reachable
+        {
+            return Err(QuorumError::NoQuorumToJoin);
+        }
         if voters.is_only(me) || !options.is_alone() || options.is_reachable {
             return Ok(());
         }

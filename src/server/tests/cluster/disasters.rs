@@ -79,3 +79,30 @@ async fn a_formatted_replacement_of_a_static_voter_elects_the_survivor_after_a_w
     cluster.wait_until_ready().await;
     assert_eq!(cluster.wait_until_known(2, "kept").await.id, topic.id);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_node_that_expects_others_founds_a_quorum_only_when_it_is_formatted_to() {
+    let env = MemoryEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
+    let options = vec![
+        ("controller.quorum.voters", ""),
+        ("controller.quorum.bootstrap.servers", "127.0.0.1:9191"),
+    ];
+    let mut cluster = Cluster { env, options, nodes: Vec::from([None, None, None]) };
+    cluster.start_node(1, empty_disk());
+    let (error, disk) = cluster.wait_for_refusal(1).await;
+    assert!(error.contains("default.replication.factor=3"), "{error}");
+    assert_eq!(disk.paths(), empty_disk().paths(), "it can still be formatted");
+
+    cluster.format_and_start(1, empty_disk(), Some(FirstVoters::Unknown));
+    let (error, _) = cluster.wait_for_refusal(1).await;
+    assert!(error.contains("formatted with --no-initial-controllers"), "{error}");
+
+    cluster.format_and_start(1, disk, Some(FirstVoters::Standalone));
+    cluster.wait_until_ready().await;
+    cluster.kill(1);
+
+    // As Kafka's file for a single node.
+    cluster.options.extend([("default.replication.factor", "1"), ("min.insync.replicas", "1")]);
+    cluster.start_node(1, empty_disk());
+    cluster.wait_until_ready().await;
+}
