@@ -30,6 +30,7 @@ mod log_limiter;
 mod memory;
 pub mod node;
 mod offloaded;
+pub mod recover_quorum;
 pub mod shutdown;
 #[cfg(test)]
 mod tests;

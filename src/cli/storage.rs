@@ -13,10 +13,21 @@ use ottla::directory::meta_properties::{self, MetaProperties};
 use ottla::directory::startup;
 use ottla::env::tokio::TokioEnv;
 use ottla::server::format::{self, FirstVoters};
+use ottla::server::recover_quorum::{RecoverError, recover_quorum};
 use ottla::types::Uuid;
 
 use super::failure::Failure;
 use super::{load, output, serve};
+
+const RECOVER_HELP: &str = "\
+Examples:
+  ottla storage recover-quorum --config server.properties --dry-run
+  ottla storage recover-quorum --config server.properties
+
+Use this only if the other controllers will never return with their disks: metadata that only
+they had is lost. If several controllers have survived, choose the one whose log has the highest
+epoch, and then the highest end offset. Afterwards start this node first, then the others, and
+add them as voters again (controller.quorum.auto.join.enable=true does that).";
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
@@ -26,6 +37,9 @@ pub enum Command {
     Info(Configuration),
     /// Make the log directories those of a cluster, without starting the broker
     Format(Format),
+    /// Make this stopped controller the only voter, after a majority of the controllers was lost
+    #[command(after_help = RECOVER_HELP)]
+    RecoverQuorum(RecoverQuorum),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -59,11 +73,21 @@ pub struct Format {
     no_initial_controllers: bool,
 }
 
+#[derive(Args, Clone, Debug)]
+pub struct RecoverQuorum {
+    #[command(flatten)]
+    configuration: Configuration,
+    /// Print where the metadata log ends, and leave the voters as they are
+    #[arg(long)]
+    dry_run: bool,
+}
+
 pub fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::RandomUuid => output::print_data(&Uuid::random(rand::random).to_string()),
         Command::Info(configuration) => info(&load_with(configuration, None)?),
         Command::Format(arguments) => format(arguments),
+        Command::RecoverQuorum(arguments) => recover(arguments),
     }
 }
 
@@ -88,8 +112,7 @@ fn format(arguments: &Format) -> Result<(), Failure> {
             "{path} is formatted already; --ignore-formatted skips it"
         )));
     }
-    let runtime = TokioEnv::runtime()
-        .map_err(|error| Failure::Other(format!("the runtime does not start: {error}")))?;
+    let runtime = runtime()?;
     let env = TokioEnv::new(runtime.handle().clone());
     let formatted =
         runtime.block_on(format::format(&env, &start, &first)).map_err(Failure::from)?;
@@ -99,6 +122,37 @@ fn format(arguments: &Format) -> Result<(), Failure> {
     formatted.iter().try_for_each(|path| {
         output::print_data(&format!("Formatted {} for cluster {cluster_id}.", path.display()))
     })
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+    TokioEnv::runtime()
+        .map_err(|error| Failure::Other(format!("the runtime does not start: {error}")))
+}
+
+fn recover(arguments: &RecoverQuorum) -> Result<(), Failure> {
+    let start = load_with(&arguments.configuration, None)?;
+    let runtime = runtime()?;
+    let env = TokioEnv::new(runtime.handle().clone());
+    let stored = runtime.block_on(recover_quorum(&env, &start, arguments.dry_run));
+    let stored = stored.map_err(|error| match error {
+        RecoverError::Node(error) => Failure::from(error),
+        RecoverError::NotController => Failure::Config(vec![error.to_string()]),
+        RecoverError::NoMetadata { .. } => Failure::Data(error.to_string()),
+        RecoverError::QuorumIsRunning { .. } => Failure::Other(error.to_string()),
+    })?;
+    let (node, epoch, end) = (start.config.node_id, stored.last_epoch.0, stored.end);
+    let others: Vec<String> = stored.other_voters.iter().map(|id| id.0.to_string()).collect();
+    let outcome = match (others.join(", "), arguments.dry_run) {
+        (others, _) if others.is_empty() => "It is the only voter already.".to_owned(),
+        (others, true) => format!("These voters would be removed: {others}."),
+        (others, false) => format!(
+            "It is the only voter now; removed: {others}. Start it before any other node, and never \
+             start a majority of the removed voters with their old disks."
+        ),
+    };
+    output::print_data(&format!(
+        "The metadata log of node {node} has epoch {epoch} and end offset {end}.\n{outcome}"
+    ))
 }
 
 /// Checks the flags against the configuration, by the rules of Kafka's tool.
@@ -223,5 +277,20 @@ mod tests {
         assert_eq!(info_of(&both), [format!("{} is not formatted.", path("b"))]);
         format_at(&both, "one", true).unwrap();
         assert_eq!(info_of(&both), [""; 0]);
+    }
+
+    #[test]
+    fn a_quorum_is_not_recovered_from_a_directory_without_metadata() {
+        let dir = tempfile::tempdir().unwrap();
+        let missing = dir.path().join("missing");
+        for path in [&missing, dir.path()] {
+            let define = vec![format!("log.dirs={}", path.display())];
+            let configuration = Configuration { config: None, define };
+            let command = Command::RecoverQuorum(RecoverQuorum { configuration, dry_run: false });
+            let failure = run(&command).unwrap_err();
+            assert_eq!(failure.code(), 65);
+            assert!(failure.lines()[0].contains("no metadata records"), "{failure}");
+        }
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "nothing was created");
     }
 }

@@ -170,7 +170,7 @@ pub async fn open<E: Env>(
             info!(directory = %options.metadata_dir.display(), "formatted a new cluster");
         }
     }
-    let (quorum, opened) = Quorum::open(env, flusher, quorum_options(&options, me)).await?;
+    let (quorum, opened) = Quorum::open(env, flusher, quorum_options(&options)).await?;
     if opened.cut_bytes > 0 {
         warn!(bytes = opened.cut_bytes, "cut an unfinished write off the metadata log");
     }
@@ -229,7 +229,8 @@ pub async fn format<E: Env>(
     Ok(driver::open::format(env, metadata_dir, voters, values).await?)
 }
 
-fn quorum_options(options: &Options, me: ReplicaKey) -> driver::Options {
+pub(crate) fn quorum_options(options: &Options) -> driver::Options {
+    let me = ReplicaKey { id: options.settings.node, directory: Some(options.directory_id) };
     driver::Options {
         metadata_dir: options.metadata_dir.clone(),
         me,

@@ -52,6 +52,7 @@ pub mod open;
 mod own_voter;
 mod peers;
 mod probes;
+pub mod recover;
 mod retention;
 pub mod service;
 mod snapshot_fetch;

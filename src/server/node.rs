@@ -486,7 +486,7 @@ fn limits(config: &BrokerConfig, shutdown_grace: Duration) -> Limits {
 }
 
 /// The advertised endpoints, with the real ports of the listeners.
-fn advertised<E: Env>(
+pub(super) fn advertised<E: Env>(
     endpoints: &[listener::Endpoint],
     bound: &[BoundListener<E>],
 ) -> Vec<Endpoint> {

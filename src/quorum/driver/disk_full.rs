@@ -34,6 +34,17 @@ pub(super) async fn make_room<E: Env>(
     Ok(())
 }
 
+/// As `make_room`, but does not wait: the error is returned when the reserve is used up.
+pub(super) fn use_reserve<E: Env>(
+    flusher: &Flusher<E>,
+    error: QuorumError,
+) -> Result<(), QuorumError> {
+    match error.disk_full() {
+        Some(full) if flusher.reserve().release_if_full(full, ReserveUse::Essential) => Ok(()),
+        _ => Err(error),
+    }
+}
+
 impl<E: Env> Quorum<E> {
     /// Writes a checkpoint of the log.
     pub(super) async fn checkpoint(

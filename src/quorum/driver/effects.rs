@@ -159,7 +159,7 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    async fn persist(&self, state: &QuorumState) -> Result<(), QuorumError> {
+    pub(super) async fn persist(&self, state: &QuorumState) -> Result<(), QuorumError> {
         let bytes = {
             let replica = self.replica();
             let voters = replica.raft.voters().keys().map(|key| key.id);

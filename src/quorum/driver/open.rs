@@ -40,6 +40,18 @@ impl<E: Env> Quorum<E> {
         flusher: Flusher<E>,
         options: Options,
     ) -> Result<(Quorum<E>, Opened), QuorumError> {
+        let (quorum, opened, state) = Quorum::load(env, flusher, options).await?;
+        quorum.check_voters()?;
+        quorum.start(state).await?;
+        Ok((quorum, opened))
+    }
+
+    /// Reads the files of the replica. It takes part in nothing yet.
+    pub(super) async fn load(
+        env: &E,
+        flusher: Flusher<E>,
+        options: Options,
+    ) -> Result<(Quorum<E>, Opened, QuorumState), QuorumError> {
         let dir = path_of(&options.metadata_dir);
         let disk = env.disk();
         let now_ms = env.clock().wall_ms();
@@ -111,9 +123,7 @@ impl<E: Env> Quorum<E> {
         if let Some(id) = quorum.read_log_id().await {
             quorum.shared.replica().raft.on_first_batch(id);
         }
-        quorum.check_voters()?;
-        quorum.start(state).await?;
-        Ok((quorum, Opened { snapshot, cut_bytes }))
+        Ok((quorum, Opened { snapshot, cut_bytes }, state))
     }
 
     /// Applies the control records of the log.

@@ -1,6 +1,7 @@
 //! Lost disks and wrong ids: one cluster id stays one cluster, and committed metadata is kept.
 
 use super::*;
+use crate::server::recover_quorum::{RecoverError, recover_quorum};
 
 const SEGMENT: &str = "/disk/data/__cluster_metadata-0/00000000000000000000.log";
 
@@ -105,4 +106,43 @@ async fn a_node_that_expects_others_founds_a_quorum_only_when_it_is_formatted_to
     cluster.options.extend([("default.replication.factor", "1"), ("min.insync.replicas", "1")]);
     cluster.start_node(1, empty_disk());
     cluster.wait_until_ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_last_controller_becomes_a_quorum_that_others_join() {
+    for has_dynamic_voters in [false, true] {
+        let join = ("controller.quorum.auto.join.enable", "true");
+        let mut cluster = Cluster::start_with(vec![join]).await;
+        if has_dynamic_voters {
+            cluster.raise_kraft_version().await;
+        }
+        let topic = cluster.create_on("kept", &[1]).await;
+        cluster.wait_until_known(1, "kept").await;
+        let (env, start) = (cluster.env.clone(), cluster.config(1));
+        let recover = async |disk: &MemoryDisk, dry_run| {
+            recover_quorum(&env.with_disk(disk.clone()), &start, dry_run).await
+        };
+        let running = recover(&cluster.nodes[0].as_ref().unwrap().disk, false).await.unwrap_err();
+        assert!(running.to_string().contains("is in use"), "{running}");
+
+        let survivor = cluster.stop(1).await;
+        cluster.wait_for_voters(&[1, 2, 3]).await;
+        let refused = recover(&survivor, false).await;
+        assert!(matches!(refused, Err(RecoverError::QuorumIsRunning { .. })), "{refused:?}");
+
+        cluster.kill(2);
+        cluster.kill(3);
+        let before = recover(&survivor, true).await.unwrap();
+        assert_eq!(before.other_voters, [NodeId(2), NodeId(3)]);
+        assert_eq!(recover(&survivor, false).await.unwrap(), before);
+        assert_eq!(recover(&survivor, false).await.unwrap().other_voters, []);
+
+        cluster.start_node(1, survivor.after_power_loss(|_| 0));
+        cluster.wait_until_ready().await;
+        assert_eq!(cluster.wait_until_known(1, "kept").await.id, topic.id);
+        (2..=3).for_each(|id| cluster.start_node(id, empty_disk()));
+        cluster.wait_until_ready().await;
+        cluster.wait_for_voters(&[1, 2, 3]).await;
+        cluster.create_topic("later").await;
+    }
 }

@@ -74,7 +74,7 @@ impl Cluster {
     }
 
     /// Waits until these nodes are the voters. Returns their directories.
-    async fn wait_for_voters(&self, ids: &[i32]) -> Vec<(i32, DirectoryId)> {
+    pub(super) async fn wait_for_voters(&self, ids: &[i32]) -> Vec<(i32, DirectoryId)> {
         let changed = async {
             loop {
                 let voters = voters(&self.quorum().await);
@@ -87,7 +87,7 @@ impl Cluster {
         tokio::time::timeout(PATIENCE, changed).await.expect("the voters change")
     }
 
-    async fn raise_kraft_version(&self) {
+    pub(super) async fn raise_kraft_version(&self) {
         let update = FeatureUpdateKey {
             feature: Text::new("kraft.version"),
             max_version_level: 1,
