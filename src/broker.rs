@@ -4,13 +4,11 @@
 //! `metadata_changes` applies the metadata to the partitions, `maintenance` writes checkpoints and deletes
 //! what is too old, `lifecycle` starts and stops it all.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
-use tracing::{debug, warn};
 
 use crate::config::broker::BrokerConfig;
 use crate::config::layers::Layers;
@@ -24,16 +22,15 @@ use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::Topic;
 use crate::partition::Partition;
 use crate::partition::isr_changes::IsrChanges;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use crate::quorum::driver::Quorum;
 use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 
 use self::batched_calls::BatchedCalls;
-use self::coordinators::{GroupCoordinator, on_demand};
+use self::coordinators::GroupCoordinator;
 use self::corrupt_batches::CorruptBatches;
 use self::fetch_sessions::FetchSessionCache;
 use self::log_moves::LogMoves;
+use self::on_demand::OnDemand;
 use self::partitions::Partitions;
 use self::producer_ids::ProducerIds;
 use self::recently_fenced::RecentlyFenced;
@@ -55,6 +52,7 @@ pub mod lifecycle;
 pub mod log_moves;
 mod maintenance;
 mod metadata_changes;
+mod on_demand;
 mod partitions;
 mod producer_ids;
 mod recently_fenced;
@@ -77,11 +75,6 @@ pub enum NotHosted {
     #[error("other brokers hold it")]
     Elsewhere,
 }
-
-/// Bounds the topics that are being created on demand. One request may name any number of them.
-const TOPICS_BEING_CREATED_MAX: usize = 1000;
-/// Partitions of all topics in one request to the controller, which creates all of them or none.
-const CREATED_PARTITIONS_MAX: usize = 5000;
 
 pub struct Broker<E: Env> {
     env: E,
@@ -115,8 +108,7 @@ pub struct Broker<E: Env> {
     transactions: Arc<TransactionCoordinator<E>>,
     join_calls: Arc<BatchedCalls<E, JoinCall>>,
     marker_calls: Arc<BatchedCalls<E, MarkerCall>>,
-    /// Topics that clients' requests are creating right now.
-    topics_being_created: Mutex<BTreeSet<String>>,
+    on_demand: Mutex<OnDemand>,
     tasks: Mutex<Vec<E::Task>>,
     /// A task holds this for reading while it writes to the disk. A stop takes it for writing before it
     /// aborts the tasks, so that no task is aborted in the middle of a checkpoint.
@@ -222,59 +214,8 @@ impl<E: Env> Broker<E> {
         self.partitions.in_directory(directory)
     }
 
-    /// Has the controller create topics that a client requested and that do not exist. Does not wait for
-    /// that: the client retries. Topics above the limit are created at a later attempt.
-    pub fn create_missing_topics<'a>(self: &Arc<Self>, missing: impl Iterator<Item = &'a str>) {
-        let mut names = Vec::new();
-        let mut creating =
-            self.topics_being_created.lock().expect("nobody panics while holding it");
-        for name in missing {
-            if creating.len() >= TOPICS_BEING_CREATED_MAX {
-                break;
-            }
-            if creating.insert(name.to_owned()) {
-                names.push(name.to_owned());
-            }
-        }
-        drop(creating);
-        if names.is_empty() {
-            return;
-        }
-        let broker = self.clone();
-        self.env.spawn("create-topics", async move {
-            let partitions_each = broker.settings().config.num_partitions.max(1) as usize;
-            for some in names.chunks((CREATED_PARTITIONS_MAX / partitions_each).max(1)) {
-                broker.create_on_demand(some).await;
-                let mut creating =
-                    broker.topics_being_created.lock().expect("nobody panics while holding it");
-                creating.retain(|name| !some.contains(name));
-            }
-        });
-    }
-
     /// Whether this node is the only one of its cluster.
     pub fn is_alone(&self) -> bool {
         self.image().brokers.len() == 1 && self.quorum.describe().voters.len() == 1
-    }
-
-    async fn create_on_demand(&self, names: &[String]) {
-        let settings = self.settings();
-        let topics = names.iter().map(|name| on_demand(name, &settings.config));
-        let mut topics: Vec<CreatableTopic> = topics.collect();
-        if self.is_alone() {
-            topics.iter_mut().for_each(|topic| topic.replication_factor = 1);
-        }
-        let request = CreateTopicsRequest { topics, ..CreateTopicsRequest::default() };
-        for topic in self.controller.handle(request).await.topics {
-            let code = ErrorCode::from_code(topic.error_code);
-            match code.unwrap_or(ErrorCode::UnknownServerError) {
-                ErrorCode::None => debug!(topic = %topic.name, "topic created on demand"),
-                ErrorCode::TopicAlreadyExists => {}
-                code => {
-                    let message = topic.error_message.as_deref();
-                    warn!(topic = %topic.name, %code, message, "cannot create a topic on demand");
-                }
-            }
-        }
     }
 }

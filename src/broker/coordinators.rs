@@ -25,7 +25,6 @@ use crate::metadata::image::MetadataImage;
 use crate::partition::led_partition::LedPartition;
 use crate::partition::produce::ProduceError;
 use crate::partition::replica::LeadershipError;
-use crate::protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use crate::protocol::records::compression::{Codec, Compression};
 use crate::protocol::records::validate::ValidationError;
 use crate::protocol::wire::Text;
@@ -146,47 +145,6 @@ fn consumer_config(config: &BrokerConfig) -> ConsumerConfig {
                 GroupMigration::Downgrade | GroupMigration::Bidirectional
             ),
         },
-    }
-}
-
-/// How a topic is created that a client needs and nobody has.
-pub(super) fn on_demand(name: &str, config: &BrokerConfig) -> CreatableTopic {
-    let topic = CreatableTopic {
-        name: Text::new(name),
-        num_partitions: -1,
-        replication_factor: -1,
-        ..CreatableTopic::default()
-    };
-    let with = |num_partitions, replication_factor, configs: &[(&'static str, &str)]| {
-        let configs = configs.iter().map(|(name, value)| CreatableTopicConfig {
-            name: Text::from(*name),
-            value: Some(Text::new(value)),
-        });
-        let configs = configs.collect();
-        CreatableTopic { num_partitions, replication_factor, configs, ..topic.clone() }
-    };
-    match name {
-        group::TOPIC => with(
-            config.offsets_topic_num_partitions,
-            config.offsets_topic_replication_factor,
-            &[
-                ("cleanup.policy", "compact"),
-                ("compression.type", "producer"),
-                ("segment.bytes", &config.offsets_topic_segment_bytes.to_string()),
-            ],
-        ),
-        transaction::TOPIC => with(
-            config.transaction_state_log_num_partitions,
-            config.transaction_state_log_replication_factor,
-            &[
-                ("cleanup.policy", "compact"),
-                ("compression.type", "uncompressed"),
-                ("min.insync.replicas", &config.transaction_state_log_min_isr.to_string()),
-                ("segment.bytes", &config.transaction_state_log_segment_bytes.to_string()),
-                ("unclean.leader.election.enable", "false"),
-            ],
-        ),
-        _ => topic,
     }
 }
 

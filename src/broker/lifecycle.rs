@@ -97,7 +97,7 @@ impl<E: Env> Broker<E> {
             transactions,
             join_calls,
             marker_calls,
-            topics_being_created: Mutex::default(),
+            on_demand: Mutex::default(),
             tasks: Mutex::default(),
             disk_work: tokio::sync::RwLock::default(),
             stopping: AtomicBool::new(false),
@@ -185,6 +185,7 @@ impl<E: Env> Broker<E> {
                 self.leadership_gained.send_replace(Some(clock.now()));
             }
             self.forget_offsets(&delta);
+            self.warn_of_missing_copies(&image);
             self.follow_coordinators(&image);
             self.env.probe(|| probe::Event::MetadataPublished { end });
         }

@@ -339,8 +339,8 @@ options! {
     /// The number of partitions of the topic for groups. Used when the topic is created.
     offsets_topic_num_partitions: i32 = "50" in at_least(1),
         "offsets.topic.num.partitions", ReadOnly;
-    /// The number of replicas of the topic for groups. Used when the topic is created. A single node always
-    /// has one.
+    /// The number of replicas of the topic for groups. Used when the topic is created. If it is not set, a
+    /// single node has one.
     offsets_topic_replication_factor: i16 = "3" in between(1, 32767),
         "offsets.topic.replication.factor", ReadOnly;
     /// The largest file of the topic for groups. Used when the topic is created.
@@ -372,8 +372,8 @@ options! {
     /// The number of partitions of the topic for transactions. Used when the topic is created.
     transaction_state_log_num_partitions: i32 = "50" in at_least(1),
         "transaction.state.log.num.partitions", ReadOnly;
-    /// The number of replicas of the topic for transactions. Used when the topic is created. A single node
-    /// always has one.
+    /// The number of replicas of the topic for transactions. Used when the topic is created. If it is not
+    /// set, a single node has one.
     transaction_state_log_replication_factor: i16 = "3" in between(1, 32767),
         "transaction.state.log.replication.factor", ReadOnly;
     /// The largest file of the topic for transactions. Used when the topic is created.

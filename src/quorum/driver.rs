@@ -305,6 +305,11 @@ impl<E: Env> Quorum<E> {
         self.shared.replica().raft.is_leader()
     }
 
+    /// Whether the cluster can have other nodes than this one.
+    pub(crate) fn can_be_joined(&self) -> bool {
+        self.shared.options.is_reachable || !self.shared.options.is_alone()
+    }
+
     /// The leader and its address, if another replica leads.
     pub fn other_leader(&self) -> Option<(NodeId, Option<Address>)> {
         let replica = self.shared.replica();

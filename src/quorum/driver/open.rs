@@ -309,7 +309,7 @@ fn is_inconsistent_with<E: Env>(log: &Log<E>, snapshot: SnapshotId) -> bool {
 
 impl Options {
     /// No other controllers are configured.
-    fn is_alone(&self) -> bool {
+    pub(super) fn is_alone(&self) -> bool {
         self.voters.is_empty() && self.bootstrap_servers.is_empty()
     }
 

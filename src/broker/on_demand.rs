@@ -1,0 +1,203 @@
+//! Creates the topics that clients need: those that they name, and the internal ones.
+//!
+//! A replication factor that somebody has set is never lowered: the topic waits for enough brokers (KIP-115).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use tracing::{debug, warn};
+
+use crate::broker::{Broker, Settings};
+use crate::config::broker::BrokerConfig;
+use crate::config::quorum::sign_of_other_nodes;
+use crate::coordinator::{group, transaction};
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::metadata::image::MetadataImage;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::create_topics_request::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use crate::protocol::wire::Text;
+use crate::types::Instant;
+
+/// Bounds the topics that are being created on demand. One request may name any number of them.
+const TOPICS_BEING_CREATED_MAX: usize = 1000;
+/// Partitions of all topics in one request to the controller, which creates all of them or none.
+const CREATED_PARTITIONS_MAX: usize = 5000;
+
+/// Clients ask for a missing topic several times a second.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const INTERNAL_TOPICS: [&str; 2] = [group::TOPIC, transaction::TOPIC];
+
+#[derive(Default)]
+pub(super) struct OnDemand {
+    being_created: BTreeSet<String>,
+    /// By `factor_option`.
+    warned_at: BTreeMap<&'static str, Instant>,
+    /// The internal topics with too few copies that the log has told of.
+    reported: BTreeSet<&'static str>,
+}
+
+impl<E: Env> Broker<E> {
+    /// Has the controller create topics that a client requested and that do not exist. Does not wait for
+    /// that: the client retries. Topics above the limit are created at a later attempt.
+    pub fn create_missing_topics<'a>(self: &Arc<Self>, missing: impl Iterator<Item = &'a str>) {
+        let mut names = Vec::new();
+        let mut state = self.on_demand();
+        for name in missing {
+            if state.being_created.len() >= TOPICS_BEING_CREATED_MAX {
+                break;
+            }
+            if state.being_created.insert(name.to_owned()) {
+                names.push(name.to_owned());
+            }
+        }
+        drop(state);
+        if names.is_empty() {
+            return;
+        }
+        let broker = self.clone();
+        self.env.spawn("create-topics", async move {
+            let partitions_each = broker.settings().config.num_partitions.max(1) as usize;
+            for some in names.chunks((CREATED_PARTITIONS_MAX / partitions_each).max(1)) {
+                broker.create_on_demand(some).await;
+                broker.on_demand().being_created.retain(|name| !some.contains(name));
+            }
+        });
+    }
+
+    async fn create_on_demand(&self, names: &[String]) {
+        let settings = self.settings();
+        let topics = names.iter().map(|name| self.creatable(name, &settings)).collect();
+        let request = CreateTopicsRequest { topics, ..CreateTopicsRequest::default() };
+        for topic in self.controller.handle(request).await.topics {
+            let code = ErrorCode::from_code(topic.error_code);
+            match code.unwrap_or(ErrorCode::UnknownServerError) {
+                ErrorCode::None => debug!(topic = %topic.name, "topic created on demand"),
+                ErrorCode::TopicAlreadyExists => {}
+                ErrorCode::InvalidReplicationFactor => self.warn_of_few_brokers(&topic.name),
+                code => {
+                    let message = topic.error_message.as_deref();
+                    warn!(topic = %topic.name, %code, message, "cannot create a topic on demand");
+                }
+            }
+        }
+    }
+
+    fn creatable(&self, name: &str, Settings { layers, config, .. }: &Settings) -> CreatableTopic {
+        let mut topic = configured(name, config);
+        if layers.startup(factor_option(name)).is_some() {
+            return topic;
+        }
+        let expects_others =
+            self.quorum.can_be_joined() && sign_of_other_nodes(config, layers).is_some();
+        if !INTERNAL_TOPICS.contains(&name) {
+            // The controller's default, which somebody may have set there.
+            topic.replication_factor = -1;
+        } else if self.is_alone() && !expects_others {
+            // Kafka's default of 3 would leave a single node without groups and transactions.
+            topic.replication_factor = 1;
+        }
+        topic
+    }
+
+    fn warn_of_few_brokers(&self, topic: &str) {
+        let (now, option) = (self.env.clock().now(), factor_option(topic));
+        let warned_at = &mut self.on_demand().warned_at;
+        if warned_at.get(option).is_none_or(|at| now.since(*at) >= WARNING_INTERVAL) {
+            warned_at.insert(option, now);
+            let brokers = self.image().brokers_alive().count();
+            warn!(
+                topic,
+                brokers,
+                option,
+                "a topic is not created yet: its replication factor is \
+                higher than the number of brokers. Start more brokers, or lower the option"
+            );
+        }
+    }
+
+    /// Warns once of an internal topic that has fewer replicas than configured, as after a single node has grown.
+    pub(super) fn warn_of_missing_copies(&self, image: &MetadataImage) {
+        let settings = self.settings();
+        for name in INTERNAL_TOPICS {
+            let Some(topic) = image.topic(name) else { continue };
+            let replicas = topic.partitions.iter().map(|(_, it)| it.replicas.len()).min();
+            let (replicas, option) = (replicas.unwrap_or(0), factor_option(name));
+            let wanted = match name {
+                group::TOPIC => settings.config.offsets_topic_replication_factor,
+                _ => settings.config.transaction_state_log_replication_factor,
+            };
+            let is_wanted =
+                settings.layers.startup(option).is_some() || image.brokers.len() > replicas;
+            if replicas >= wanted as usize || !is_wanted {
+                self.on_demand().reported.remove(name);
+            } else if self.on_demand().reported.insert(name) {
+                warn!(
+                    topic = name,
+                    replicas,
+                    wanted,
+                    option,
+                    "an internal topic has fewer replicas \
+                    than configured; add some with kafka-reassign-partitions"
+                );
+            }
+        }
+    }
+
+    fn on_demand(&self) -> MutexGuard<'_, OnDemand> {
+        self.on_demand.lock().expect("nothing panics while it holds the topics")
+    }
+}
+
+/// The option with the replication factor of a topic.
+fn factor_option(topic: &str) -> &'static str {
+    match topic {
+        group::TOPIC => "offsets.topic.replication.factor",
+        transaction::TOPIC => "transaction.state.log.replication.factor",
+        _ => "default.replication.factor",
+    }
+}
+
+/// How a topic is created that a client needs and that does not exist.
+fn configured(name: &str, config: &BrokerConfig) -> CreatableTopic {
+    let topic = CreatableTopic {
+        name: Text::new(name),
+        num_partitions: -1,
+        replication_factor: config.default_replication_factor as i16,
+        ..CreatableTopic::default()
+    };
+    let with = |num_partitions, replication_factor, configs: &[(&'static str, &str)]| {
+        let configs = configs.iter().map(|(name, value)| CreatableTopicConfig {
+            name: Text::from(*name),
+            value: Some(Text::new(value)),
+        });
+        let configs = configs.collect();
+        CreatableTopic { num_partitions, replication_factor, configs, ..topic.clone() }
+    };
+    match name {
+        group::TOPIC => with(
+            config.offsets_topic_num_partitions,
+            config.offsets_topic_replication_factor,
+            &[
+                ("cleanup.policy", "compact"),
+                ("compression.type", "producer"),
+                ("segment.bytes", &config.offsets_topic_segment_bytes.to_string()),
+            ],
+        ),
+        transaction::TOPIC => with(
+            config.transaction_state_log_num_partitions,
+            config.transaction_state_log_replication_factor,
+            &[
+                ("cleanup.policy", "compact"),
+                ("compression.type", "uncompressed"),
+                ("min.insync.replicas", &config.transaction_state_log_min_isr.to_string()),
+                ("segment.bytes", &config.transaction_state_log_segment_bytes.to_string()),
+                ("unclean.leader.election.enable", "false"),
+            ],
+        ),
+        _ => topic,
+    }
+}
