@@ -11,6 +11,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 
 use crate::broker::Broker;
+use crate::client::envelope::Caller;
 use crate::config::listener::ListenerRole;
 use crate::controller::request::ControllerRequest;
 use crate::env::{Env, FileOf};
@@ -127,6 +128,9 @@ pub enum RequestError {
     InvalidRequest { api: ApiKey, version: i16, error: DecodeError },
     #[error("the response to {api} version {version} cannot be encoded: {error}")]
     InvalidResponse { api: ApiKey, version: i16, error: EncodeError },
+    /// The envelope around the request gets this error, and its connection stays open.
+    #[error("a forwarded request has reached a controller that is not active")]
+    NotController,
     #[error("a produce request with acks=0 failed: {0:?}")]
     ProduceWithoutAcks(ErrorCode),
 }
@@ -139,6 +143,7 @@ impl RequestError {
             RequestError::UnsupportedVersion { api, .. } => ("not served", Some(*api)),
             RequestError::InvalidRequest { api, .. } => ("undecodable", Some(*api)),
             RequestError::InvalidResponse { api, .. } => ("unencodable", Some(*api)),
+            RequestError::NotController => ("not controller", None),
             RequestError::ProduceWithoutAcks(_) => ("silent", None),
         }
     }
@@ -150,6 +155,8 @@ pub struct RequestContext<E: Env> {
     pub client: Arc<ClientInfo>,
     pub version: i16,
     pub client_id: Option<Text>,
+    /// Set if the request came in an envelope. Then `client` is the broker that forwarded it.
+    forwarded_for: Option<Arc<Caller>>,
 }
 
 /// A request whose header was read.
@@ -177,7 +184,7 @@ pub fn handle<E: Env>(broker: Arc<Broker<E>>, client: Arc<ClientInfo>, frame: By
         Err(error) => return Stage::Answered(Response::Close(RequestError::InvalidHeader(error))),
     };
     let (version, client_id) = (frame.version, frame.client_id.clone());
-    let ctx = RequestContext { broker, client, version, client_id };
+    let ctx = RequestContext { broker, client, version, client_id, forwarded_for: None };
     table::dispatch(ReceivedRequest { ctx, frame })
 }
 
@@ -226,13 +233,18 @@ impl<E: Env> ReceivedRequest<E> {
         };
         let controller = ctx.broker.controller();
         if ctx.client.listener.role != ListenerRole::Controller {
-            return encoder.encode(&controller.handle(request).await, Vec::new());
+            return encoder.encode(&controller.handle_for(ctx.caller(), request).await, Vec::new());
         }
         let request = Arc::new(request.upgraded());
-        let mut response = match controller.commit_here(request.clone()).await {
+        let mut response = match controller.commit_here(request.clone(), ctx.caller()).await {
             Ok((response, end)) => {
                 encoder.metadata_end = end.0;
                 response
+            }
+            Err(error)
+                if ctx.forwarded_for.is_some() && error.code() == ErrorCode::NotController =>
+            {
+                return Response::Close(RequestError::NotController);
             }
             Err(error) => request.error_response(&error),
         };
@@ -282,6 +294,12 @@ impl ResponseEncoder {
 }
 
 impl<E: Env> RequestContext<E> {
+    /// Who sent the request.
+    fn caller(&self) -> Arc<Caller> {
+        let direct = || Arc::new(Caller::anonymous(self.client.peer.ip(), self.client_id.clone()));
+        self.forwarded_for.clone().unwrap_or_else(direct)
+    }
+
     /// Live brokers that have an endpoint on the listener of this client.
     fn alive_brokers<'a>(
         &self,

@@ -24,6 +24,7 @@ pub mod aborted;
 pub mod admin;
 pub mod connection;
 pub mod consumer;
+pub mod envelope;
 pub mod fetch;
 pub mod fetch_session;
 pub mod group;

@@ -33,8 +33,7 @@ pub async fn handle<E: Env>(
     }
     let is_controller = ctx.client.listener.role == ListenerRole::Controller;
     if !is_controller
-        && let Some(found) =
-            ctx.broker.quorum().forward("describe-quorum", &request, error_code).await
+        && let Some(found) = ctx.broker.quorum().forward(&ctx.caller(), &request, error_code).await
     {
         return in_version(found, ctx.version);
     }

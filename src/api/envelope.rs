@@ -1,10 +1,13 @@
 //! Envelope (key 58), version 0: a broker forwards the request of a client to the active controller (KIP-590).
 //!
-//! The envelope contains a whole request with its header; the response contains a whole response. Kafka's
-//! brokers forward requests this way. Ottla's brokers forward them without an envelope.
+//! The envelope contains a whole request with its header; the response contains a whole response. It names the
+//! client's principal and address, so the controller decides as if the client had asked it.
+
+use std::sync::Arc;
 
 use crate::api::table::{self, Api};
-use crate::api::{ReceivedRequest, RequestContext, Response, Stage};
+use crate::api::{ReceivedRequest, RequestContext, RequestError, Response, Stage};
+use crate::client::envelope::{Caller, LENGTH_BYTES};
 use crate::config::listener::ListenerRole;
 use crate::env::Env;
 use crate::protocol::api::ApiKey;
@@ -12,9 +15,6 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::frame::RequestFrame;
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
 use crate::protocol::messages::envelope_response::EnvelopeResponse;
-
-/// The length before a frame.
-const LENGTH_BYTES: usize = 4;
 
 pub async fn handle<E: Env>(ctx: RequestContext<E>, request: EnvelopeRequest) -> EnvelopeResponse {
     let failed = |error: ErrorCode| EnvelopeResponse {
@@ -24,7 +24,7 @@ pub async fn handle<E: Env>(ctx: RequestContext<E>, request: EnvelopeRequest) ->
     if !ctx.broker.quorum().is_leader() {
         return failed(ErrorCode::NotController);
     }
-    let Ok(frame) = RequestFrame::decode(request.request_data) else {
+    let Ok(frame) = RequestFrame::decode(request.request_data.clone()) else {
         return failed(ErrorCode::InvalidRequest);
     };
     let is_forwardable = frame.api != ApiKey::Envelope
@@ -34,7 +34,11 @@ pub async fn handle<E: Env>(ctx: RequestContext<E>, request: EnvelopeRequest) ->
         return failed(ErrorCode::InvalidRequest);
     }
     let (version, client_id) = (frame.version, frame.client_id.clone());
-    let ctx = RequestContext { version, client_id, ..ctx };
+    let forwarded_for = match Caller::of_envelope(&request, client_id.clone()) {
+        Ok(caller) => Some(Arc::new(caller)),
+        Err(error) => return failed(error),
+    };
+    let ctx = RequestContext { version, client_id, forwarded_for, ..ctx };
     let mut stage = table::dispatch(ReceivedRequest { ctx, frame });
     std::future::poll_fn(|cx| stage.poll_answered(cx)).await;
     match stage {
@@ -42,6 +46,9 @@ pub async fn handle<E: Env>(ctx: RequestContext<E>, request: EnvelopeRequest) ->
             let frame = response.encoded.to_bytes();
             let response_data = Some(frame.slice(LENGTH_BYTES..));
             EnvelopeResponse { response_data, error_code: ErrorCode::None.code() }
+        }
+        Stage::Answered(Response::Close(RequestError::NotController)) => {
+            failed(ErrorCode::NotController)
         }
         Stage::Answered(Response::Close(_)) => failed(ErrorCode::UnsupportedVersion),
         _ => failed(ErrorCode::InvalidRequest),

@@ -26,7 +26,7 @@ pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
     request: JoinGroupRequest,
 ) -> JoinGroupResponse {
-    let RequestContext { broker, client, version, client_id } = ctx;
+    let RequestContext { broker, client, version, client_id, .. } = ctx;
     let member_id = request.member_id.detach();
     let submitted = check(broker.groups().options().machine, &request).and_then(|()| {
         let joiner = |request| Joiner {

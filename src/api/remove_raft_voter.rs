@@ -15,7 +15,7 @@ pub async fn handle<E: Env>(
     let quorum = ctx.broker.quorum();
     let is_controller = ctx.client.listener.role == ListenerRole::Controller;
     if !is_controller
-        && let Some(response) = quorum.forward("voters", &request, |it| it.error_code).await
+        && let Some(response) = quorum.forward(&ctx.caller(), &request, |it| it.error_code).await
     {
         return response;
     }

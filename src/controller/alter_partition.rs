@@ -36,6 +36,8 @@ mod tests;
 const ANY_EPOCH: i64 = -1;
 
 impl ControllerRequest for AlterPartitionRequest {
+    const ERROR_CODE: Option<fn(&Self::Response) -> i16> = Some(|it| it.error_code);
+
     const FIRST_ATTEMPT_MAX: Duration = URGENT_ATTEMPT_MAX;
 
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<AlterPartitionResponse> {

@@ -20,6 +20,8 @@ use crate::protocol::messages::assign_replicas_to_dirs_response::{
 use crate::types::{DirectoryId, NodeId, TopicIdPartition};
 
 impl ControllerRequest for AssignReplicasToDirsRequest {
+    const ERROR_CODE: Option<fn(&Self::Response) -> i16> = Some(|it| it.error_code);
+
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<AssignReplicasToDirsResponse> {
         if !MetadataVersion::of(context.image).has_directories() {
             let why = "metadata.version is too low for log directories";

@@ -48,6 +48,8 @@ enum Step {
 }
 
 impl ControllerRequest for BrokerHeartbeatRequest {
+    const ERROR_CODE: Option<fn(&Self::Response) -> i16> = Some(|it| it.error_code);
+
     const FIRST_ATTEMPT_MAX: Duration = URGENT_ATTEMPT_MAX;
 
     fn heartbeat(&self) -> Option<Heartbeat> {

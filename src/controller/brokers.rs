@@ -81,6 +81,8 @@ fn is_assigned(image: &MetadataImage, directory: DirectoryId) -> bool {
 
 /// A repeated registration of the same incarnation keeps its epoch.
 impl ControllerRequest for BrokerRegistrationRequest {
+    const ERROR_CODE: Option<fn(&Self::Response) -> i16> = Some(|it| it.error_code);
+
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<BrokerRegistrationResponse> {
         if let Err(error) = check(context, self) {
             return ControllerResult::refused(registration_error(error.code()), &error);
@@ -201,6 +203,8 @@ fn check(
 
 /// Old metadata versions have no record for this. Then nothing is written.
 impl ControllerRequest for ControllerRegistrationRequest {
+    const ERROR_CODE: Option<fn(&Self::Response) -> i16> = Some(|it| it.error_code);
+
     fn decide(
         &self,
         context: &mut Context<'_>,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::client::envelope::Caller;
 use crate::config::layers::Layers;
 use crate::controller::sessions::Sessions;
 use crate::metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
@@ -13,6 +14,8 @@ use crate::types::{Instant, NodeId, Offset};
 /// The input of `ControllerRequest::decide`.
 pub struct Context<'a> {
     pub image: &'a MetadataImage,
+    /// Who sent the request, also if a broker forwarded it. `None` for the controller's own work.
+    pub caller: Option<&'a Caller>,
     /// The offset that the first record of the decision gets.
     pub next_offset: Offset,
     pub settings: &'a Settings,

@@ -7,12 +7,14 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use crate::client::CallError;
+use crate::client::envelope::{self, Caller};
 use crate::client::pool::Peer;
 use crate::controller::request::ControllerError;
 use crate::controller::request::{Committed, ControllerRequest, Operation, operation};
 use crate::env::clock::Clock;
 use crate::env::{Env, probe};
 use crate::metadata::handle::MetadataHandle;
+use crate::protocol::error::ErrorCode;
 use crate::quorum::driver::Quorum;
 use crate::types::{Instant, Offset};
 
@@ -44,13 +46,22 @@ impl<E: Env> ControllerHandle<E> {
         ControllerHandle { env: env.clone(), operations, metadata, quorum }
     }
 
+    /// As `handle_for`, on this node's own behalf.
+    pub async fn handle<R: ControllerRequest>(&self, request: R) -> R::Response {
+        self.handle_for(Arc::new(Caller::this_node()), request).await
+    }
+
     /// Responds when the decision is committed and this node's broker has published it. So a client can
     /// write to a new topic as soon as it has the response.
-    pub async fn handle<R: ControllerRequest>(&self, request: R) -> R::Response {
+    pub(crate) async fn handle_for<R: ControllerRequest>(
+        &self,
+        caller: Arc<Caller>,
+        request: R,
+    ) -> R::Response {
         let limit = request.timeout();
         let request = Arc::new(request.upgraded());
         let done = async {
-            let (response, end) = self.submit(request.clone()).await?;
+            let (response, end) = self.submit(request.clone(), caller).await?;
             if !self.metadata.wait_until_published(end).await {
                 return Err(ControllerError::Stopped { why: "the broker stopped".into() });
             }
@@ -65,18 +76,22 @@ impl<E: Env> ControllerHandle<E> {
 
     /// Responds when the decision is committed, without waiting for this node's broker.
     pub async fn commit<R: ControllerRequest>(&self, request: R) -> Committed<R> {
-        self.submit(Arc::new(request)).await
+        self.submit(Arc::new(request), Arc::new(Caller::this_node())).await
     }
 
     /// Sends the request to the active controller, and retries until the time of the request is over.
-    async fn submit<R: ControllerRequest>(&self, request: Arc<R>) -> Committed<R> {
+    async fn submit<R: ControllerRequest>(
+        &self,
+        request: Arc<R>,
+        caller: Arc<Caller>,
+    ) -> Committed<R> {
         let clock = self.env.clock();
         let deadline = clock.now().after(request.timeout());
         let mut attempt_max = R::FIRST_ATTEMPT_MAX;
         loop {
             let attempt = match self.quorum.is_leader() {
-                true => self.decide(request.clone(), deadline).await,
-                false => self.forward(&*request, deadline, &mut attempt_max).await,
+                true => self.decide(request.clone(), caller.clone(), deadline).await,
+                false => self.forward(&*request, &caller, deadline, &mut attempt_max).await,
             };
             match attempt {
                 Err(ControllerError::NotController) if clock.now() < deadline => {
@@ -94,18 +109,23 @@ impl<E: Env> ControllerHandle<E> {
 
     /// Has the controller of this node decide. The request is not forwarded, because its sender chose this
     /// controller.
-    pub async fn commit_here<R: ControllerRequest>(&self, request: Arc<R>) -> Committed<R> {
+    pub async fn commit_here<R: ControllerRequest>(
+        &self,
+        request: Arc<R>,
+        caller: Arc<Caller>,
+    ) -> Committed<R> {
         let deadline = self.env.clock().now().after(request.timeout());
-        self.decide(request, deadline).await
+        self.decide(request, caller, deadline).await
     }
 
     async fn decide<R: ControllerRequest>(
         &self,
         request: Arc<R>,
+        caller: Arc<Caller>,
         deadline: Instant,
     ) -> Committed<R> {
         let stopped = || ControllerError::Stopped { why: "its task ended".into() };
-        let (operation, committed) = operation(request, deadline);
+        let (operation, committed) = operation(request, caller, deadline);
         self.operations.send(operation).await.map_err(|_| stopped())?;
         committed.await.unwrap_or_else(|_| Err(stopped()))
     }
@@ -115,6 +135,7 @@ impl<E: Env> ControllerHandle<E> {
     async fn forward<R: ControllerRequest>(
         &self,
         request: &R,
+        caller: &Caller,
         deadline: Instant,
         attempt_max: &mut Duration,
     ) -> Committed<R> {
@@ -122,22 +143,34 @@ impl<E: Env> ControllerHandle<E> {
         let peer = Peer { id: leader, address: address.ok_or(ControllerError::NotController)? };
         let remaining = deadline.since(self.env.clock().now());
         let limit = remaining.min(*attempt_max);
+        let pool = self.quorum.pool();
+        let call = async {
+            match R::ERROR_CODE {
+                Some(_) => pool.call_node(&peer, R::NAME, request, limit).await,
+                None => envelope::forward((&self.env, pool), &peer, (caller, request), limit).await,
+            }
+        };
         let answer = tokio::select! {
             biased;
-            answer = self.quorum.pool().call_node(&peer, R::NAME, request, limit) => answer,
+            answer = call => answer,
             () = self.quorum.wait_for_other_leader(leader) => {
                 return Err(ControllerError::NotController);
             }
         };
         match answer {
-            Ok((header, response)) => {
-                let timed_out = ControllerError::TimedOut { api: R::API };
-                let undecided =
-                    [ControllerError::NotController, ControllerError::DiskFull, timed_out];
-                match undecided.into_iter().find(|it| response == request.error_response(it)) {
-                    Some(error) => Err(error),
-                    None => Ok((response, Offset(header.metadata_end.max(0)))),
-                }
+            Ok((header, response)) => match undecided(request, &response, header.metadata_end) {
+                Some(error) => Err(error),
+                None => Ok((response, Offset(header.metadata_end.max(0)))),
+            },
+            Err(CallError::ErrorResponse { code })
+                if R::ERROR_CODE.is_none() && is_refusal(code) =>
+            {
+                Err(ControllerError::Refused { code })
+            }
+            Err(CallError::Unsupported { .. } | CallError::Encode(_))
+                if R::ERROR_CODE.is_none() =>
+            {
+                Err(ControllerError::Refused { code: ErrorCode::UnsupportedVersion })
             }
             Err(CallError::TimedOut { .. }) if limit < remaining => {
                 *attempt_max *= 2;
@@ -147,4 +180,37 @@ impl<E: Env> ControllerHandle<E> {
             Err(_) => Err(ControllerError::NotController),
         }
     }
+}
+
+/// Whether a controller would answer the same to the envelope again.
+fn is_refusal(code: ErrorCode) -> bool {
+    use ErrorCode::{
+        ClusterAuthorizationFailed, InvalidRequest, PrincipalDeserializationFailure,
+        UnsupportedVersion,
+    };
+    matches!(
+        code,
+        ClusterAuthorizationFailed
+            | InvalidRequest
+            | PrincipalDeserializationFailure
+            | UnsupportedVersion
+    )
+}
+
+/// Why a controller that has responded has not decided.
+fn undecided<R: ControllerRequest>(
+    request: &R,
+    response: &R::Response,
+    metadata_end: i64,
+) -> Option<ControllerError> {
+    use ControllerError::{DiskFull, NotController, TimedOut};
+    let Some(error_code) = R::ERROR_CODE else {
+        // An earlier release that loses its leadership meanwhile says so inside of the envelope. Its decisions have
+        // an end. A request without items has no place for an error, and needs no decision.
+        let refusal = (metadata_end < 0).then(|| request.error_response(&NotController))?;
+        let is_refusal = *response == refusal && refusal != request.error_response(&DiskFull);
+        return is_refusal.then_some(NotController);
+    };
+    let errors = [NotController, DiskFull, TimedOut { api: R::API }];
+    errors.into_iter().find(|error| error.code().code() == error_code(response))
 }

@@ -11,6 +11,8 @@ use crate::types::NodeId;
 const BLOCK_LEN: i32 = 1000;
 
 impl ControllerRequest for AllocateProducerIdsRequest {
+    const ERROR_CODE: Option<fn(&Self::Response) -> i16> = Some(|it| it.error_code);
+
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<AllocateProducerIdsResponse> {
         let &AllocateProducerIdsRequest { broker_id, broker_epoch } = self;
         let registered = context.image.broker(NodeId(broker_id)).map(|broker| broker.epoch.0);

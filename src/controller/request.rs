@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::client::envelope::Caller;
 use crate::controller::context::Context;
 use crate::controller::sessions::Heartbeat;
 use crate::protocol::api::ApiKey;
@@ -27,6 +28,10 @@ pub trait ControllerRequest: Request + Sized + Send + Sync + 'static {
     /// After so long without a response the connection may be dead, and the request is sent on a new one. Each
     /// further attempt waits twice as long.
     const FIRST_ATTEMPT_MAX: Duration = Duration::MAX;
+
+    /// Reads the top-level error code, for the requests that nodes make on their own behalf. They go to the active
+    /// controller as they are. All others are requests of clients, and go in an envelope.
+    const ERROR_CODE: Option<fn(&Self::Response) -> i16> = None;
 
     /// How long the sender waits. In Kafka zero means that the request times out at once.
     fn timeout(&self) -> Duration {
@@ -87,6 +92,8 @@ pub enum ControllerError {
     /// Nothing was changed.
     #[error("out of disk space for the metadata log")]
     DiskFull,
+    #[error("the active controller refused the forwarded request: {code}")]
+    Refused { code: ErrorCode },
     #[error("the controller stopped: {why}")]
     Stopped { why: Arc<str> },
 }
@@ -99,6 +106,7 @@ impl ControllerError {
             }
             ControllerError::TimedOut { .. } => ErrorCode::RequestTimedOut,
             ControllerError::DiskFull => ErrorCode::KafkaStorageError,
+            ControllerError::Refused { code } => *code,
         }
     }
 }
@@ -117,6 +125,7 @@ pub trait Operation: Send + 'static {
     /// The request is not decided after this time.
     fn deadline(&self) -> Instant;
     fn heartbeat(&self) -> Option<Heartbeat>;
+    fn caller(&self) -> Arc<Caller>;
     /// Called once. The response is kept until the records are committed.
     fn decide(&mut self, context: &mut Context<'_>) -> ControllerResult<()>;
     /// The records of the decision are committed: they end at `end`.
@@ -126,6 +135,7 @@ pub trait Operation: Send + 'static {
 
 struct PendingRequest<R: ControllerRequest> {
     request: Arc<R>,
+    caller: Arc<Caller>,
     deadline: Instant,
     response: Option<R::Response>,
     reply: oneshot::Sender<Committed<R>>,
@@ -133,10 +143,11 @@ struct PendingRequest<R: ControllerRequest> {
 
 pub fn operation<R: ControllerRequest>(
     request: Arc<R>,
+    caller: Arc<Caller>,
     deadline: Instant,
 ) -> (Box<dyn Operation>, oneshot::Receiver<Committed<R>>) {
     let (reply, committed) = oneshot::channel();
-    (Box::new(PendingRequest { request, deadline, response: None, reply }), committed)
+    (Box::new(PendingRequest { request, caller, deadline, response: None, reply }), committed)
 }
 
 impl<R: ControllerRequest> Operation for PendingRequest<R> {
@@ -150,6 +161,10 @@ impl<R: ControllerRequest> Operation for PendingRequest<R> {
 
     fn heartbeat(&self) -> Option<Heartbeat> {
         self.request.heartbeat()
+    }
+
+    fn caller(&self) -> Arc<Caller> {
+        self.caller.clone()
     }
 
     fn decide(&mut self, context: &mut Context<'_>) -> ControllerResult<()> {

@@ -177,6 +177,7 @@ impl TestController {
     pub fn with_context<T>(&mut self, decide: impl FnOnce(&mut Context<'_>) -> T) -> T {
         let layers = self.settings.layers_at(&self.image);
         decide(&mut Context {
+            caller: None,
             image: &self.image,
             next_offset: self.image.provenance.end,
             settings: &self.settings,

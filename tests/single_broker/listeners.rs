@@ -94,8 +94,11 @@ fn an_envelope_holds_only_what_a_controller_serves() {
         (client.frame(&MetadataRequest::default(), METADATA), ErrorCode::InvalidRequest),
         (client.frame(&EnvelopeRequest::default(), 0), ErrorCode::InvalidRequest),
     ] {
-        let request =
-            EnvelopeRequest { request_data: frame[4..].to_vec().into(), ..Default::default() };
+        let request = EnvelopeRequest {
+            request_data: frame[4..].to_vec().into(),
+            request_principal: Some(b"\0\0\x05User\x06alice\0\0"[..].into()),
+            client_host_address: vec![127, 0, 0, 1].into(),
+        };
         assert_eq!(code(controller.call(&request, 0).error_code), expected);
     }
 }

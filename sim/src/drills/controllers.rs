@@ -1,12 +1,13 @@
 //! Drills at the listener of the controllers: requests of nodes that are behind, or wrongly configured.
 
+use ottla::client::envelope::Caller;
 use ottla::protocol::error::ErrorCode::{
     DuplicateBrokerRegistration, DuplicateVoter, FencedLeaderEpoch, InconsistentClusterId,
     InvalidRegistration, InvalidRequest, InvalidUpdateVersion, InvalidVoterKey, NotController,
     RequestTimedOut, SnapshotNotFound, StaleBrokerEpoch, UnknownLeaderEpoch, UnknownTopicId,
     UnknownTopicOrPartition, UnsupportedVersion, VoterNotFound,
 };
-use ottla::protocol::frame::{decode_response, encode_request};
+use ottla::protocol::frame::decode_response;
 use ottla::protocol::messages::add_raft_voter_request::{self as add_voter, AddRaftVoterRequest};
 use ottla::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
 use ottla::protocol::messages::alter_partition_request::{
@@ -36,7 +37,6 @@ use ottla::protocol::messages::update_raft_voter_request::{
     self as update_voter, UpdateRaftVoterRequest,
 };
 use ottla::protocol::messages::vote_request::{self as vote, VoteRequest};
-use ottla::protocol::wire::writer::Writer;
 use ottla::protocol::wire::{Request, Text};
 use ottla::types::{DirectoryId, Uuid};
 
@@ -374,7 +374,6 @@ impl Drills {
 }
 
 fn envelope<R: Request>(request: &R, version: i16) -> EnvelopeRequest {
-    let frame = encode_request(&mut Writer::new(), version, 1, None, request);
-    let request_data = frame.expect("it has the fields of its version").to_bytes().slice(4..);
-    EnvelopeRequest { request_data, ..EnvelopeRequest::default() }
+    let caller = Caller::anonymous([10, 0, 0, 99].into(), None);
+    caller.envelope(request, version).expect("it has the fields of its version")
 }

@@ -198,6 +198,7 @@ impl Term {
         kraft_version: KRaftVersion,
     ) -> (Context<'a>, &'a mut PeriodicTasks) {
         let context = Context {
+            caller: None,
             image: self.replay.image(),
             next_offset: self.replay.end(),
             settings,
@@ -227,13 +228,16 @@ impl Term {
             operation.fail(ControllerError::TimedOut { api });
             return Ok(());
         }
+        let caller = operation.caller();
+        let mut context = self.context(settings, now, quorum.kraft_version());
+        context.caller = Some(&caller);
         let ControllerResult { records, warning, kraft_version, .. } =
-            operation.decide(&mut self.context(settings, now, quorum.kraft_version()));
+            operation.decide(&mut context);
         heartbeat.inspect(|heartbeat| self.sessions.on_heartbeat(heartbeat, now));
         if let Some(why) = warning {
             warn!(%api, why, "refused");
         }
-        debug!(%api, records = records.len(), "decided");
+        debug!(%api, %caller, records = records.len(), "decided");
         if creates_partitions(&records) && !quorum.has_free_space() {
             operation.fail(ControllerError::DiskFull);
             return Ok(());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::info;
 
+use crate::client::envelope::{self, Caller};
 use crate::client::pool::Peer;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -50,15 +51,25 @@ impl<E: Env> Quorum<E> {
     /// this node leads, or if no leader is found in time: then the caller responds with what this node knows.
     pub async fn forward<R: Request>(
         &self,
-        purpose: &'static str,
+        caller: &Caller,
         request: &R,
         error_code: fn(&R::Response) -> i16,
     ) -> Option<R::Response> {
         let clock = self.shared.env.clock();
         let deadline = clock.now().after(ELECTION_WAIT);
         while !self.is_leader() && clock.now() < deadline {
-            match self.ask_leader(purpose, request).await {
-                Some(response) if error_code(&response) != NOT_LEADER => return Some(response),
+            let answer = async {
+                let (id, address) = self.other_leader()?;
+                let (leader, Shared { env, pool, .. }) =
+                    (Peer { id, address: address? }, &*self.shared);
+                envelope::forward((env, pool), &leader, (caller, request), LEADER_TIMEOUT)
+                    .await
+                    .ok()
+            };
+            match answer.await {
+                Some((_, response)) if error_code(&response) != NOT_LEADER => {
+                    return Some(response);
+                }
                 _ => clock.sleep(RETRY_BACKOFF).await,
             }
         }
