@@ -31,7 +31,10 @@ pub const BALANCED_AT_ONCE_MAX: usize = 1000;
 
 impl ControllerRequest for ElectLeadersRequest {
     fn timeout(&self) -> Duration {
-        request::timeout(self.timeout_ms)
+        request::timeout_for_items(
+            self.timeout_ms,
+            self.topic_partitions.as_ref().is_some_and(Vec::is_empty),
+        )
     }
 
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<ElectLeadersResponse> {

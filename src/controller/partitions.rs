@@ -31,7 +31,7 @@ pub struct PartitionAssignment {
 
 impl ControllerRequest for CreatePartitionsRequest {
     fn timeout(&self) -> Duration {
-        request::timeout(self.timeout_ms)
+        request::timeout_for_items(self.timeout_ms, self.topics.is_empty())
     }
 
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<CreatePartitionsResponse> {

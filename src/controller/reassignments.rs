@@ -40,7 +40,7 @@ mod tests;
 
 impl ControllerRequest for AlterPartitionReassignmentsRequest {
     fn timeout(&self) -> Duration {
-        request::timeout(self.timeout_ms)
+        request::timeout_for_items(self.timeout_ms, self.topics.is_empty())
     }
 
     fn decide(
@@ -96,7 +96,15 @@ impl ControllerRequest for AlterPartitionReassignmentsRequest {
     }
 
     fn error_response(&self, error: &ControllerError) -> AlterPartitionReassignmentsResponse {
-        failed(self, &ApiError::from_controller(error))
+        let error = ApiError::from_controller(error);
+        let responses = self.topics.iter().map(|topic| ReassignableTopicResponse {
+            name: topic.name.clone(),
+            partitions: topic.partitions.iter().map(|it| result(it, Some(error.clone()))).collect(),
+        });
+        AlterPartitionReassignmentsResponse {
+            responses: responses.collect(),
+            ..failed(self, &error)
+        }
     }
 }
 
@@ -229,7 +237,7 @@ fn reverted(
 
 impl ControllerRequest for ListPartitionReassignmentsRequest {
     fn timeout(&self) -> Duration {
-        request::timeout(self.timeout_ms)
+        request::timeout_or_default(self.timeout_ms)
     }
 
     fn decide(

@@ -116,6 +116,17 @@ pub fn timeout(timeout_ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0))
 }
 
+/// For a request that Kafka answers whatever its `timeout_ms` is: one without items, or one that has no deadline
+/// in the controller.
+pub(crate) fn timeout_or_default(timeout_ms: i32) -> Duration {
+    if timeout_ms > 0 { timeout(timeout_ms) } else { TIMEOUT }
+}
+
+/// `timeout_ms` of a request with a list of items.
+pub(crate) fn timeout_for_items(timeout_ms: i32, is_empty: bool) -> Duration {
+    if is_empty { timeout_or_default(timeout_ms) } else { timeout(timeout_ms) }
+}
+
 /// The response, and the end offset of the records. An image with this offset contains the decision.
 pub type Committed<R> = Result<(<R as Request>::Response, Offset), ControllerError>;
 

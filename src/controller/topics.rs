@@ -51,7 +51,7 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 
 impl ControllerRequest for CreateTopicsRequest {
     fn timeout(&self) -> Duration {
-        request::timeout(self.timeout_ms)
+        request::timeout_for_items(self.timeout_ms, self.topics.is_empty())
     }
 
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<CreateTopicsResponse> {
@@ -337,7 +337,10 @@ fn inherited(option: &'static Opt, layers: &Layers) -> (Source, Option<String>) 
 
 impl ControllerRequest for DeleteTopicsRequest {
     fn timeout(&self) -> Duration {
-        request::timeout(self.timeout_ms)
+        request::timeout_for_items(
+            self.timeout_ms,
+            self.topics.is_empty() && self.topic_names.is_empty(),
+        )
     }
 
     /// Before version 6 the topics have names only.

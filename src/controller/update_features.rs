@@ -37,7 +37,7 @@ const ELR_NEEDS: i16 = 23;
 
 impl ControllerRequest for UpdateFeaturesRequest {
     fn timeout(&self) -> Duration {
-        request::timeout(self.timeout_ms)
+        request::timeout_or_default(self.timeout_ms)
     }
 
     /// Version 0 has a flag instead of a type.

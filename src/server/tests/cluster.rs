@@ -18,6 +18,7 @@ use crate::types::{NodeId, Offset};
 mod compaction;
 mod corruption;
 mod disasters;
+mod forwarding;
 mod on_demand;
 mod operations;
 mod replicas;
