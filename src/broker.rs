@@ -22,6 +22,7 @@ use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::Topic;
 use crate::partition::Partition;
 use crate::partition::isr_changes::IsrChanges;
+use crate::partition::replica::confirmation::LastStop;
 use crate::quorum::driver::Quorum;
 use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 
@@ -61,6 +62,7 @@ mod replica_fetchers;
 mod replication_throttle;
 pub mod transactions;
 mod txn_markers;
+mod unconfirmed_leaders;
 
 /// Why this broker does not serve a partition of an existing topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,6 +83,7 @@ pub struct Broker<E: Env> {
     node: NodeId,
     /// The broker epoch of the last registration; -1 before the first one.
     epoch: AtomicI64,
+    last_stop: LastStop,
     cluster_id: String,
     directories: Vec<Arc<LogDirectory<E>>>,
     metadata: MetadataHandle,

@@ -101,11 +101,13 @@ const SCOPES_OF_QUORUM: [&str; 4] = [
     "epochs=2,timeouts=2",
     "epochs=2,timeouts=2,voter_changes=1,overtaking=1",
 ];
-const SCOPES_OF_REPLICAS: [&str; 6] = [
+const SCOPES_OF_REPLICAS: [&str; 8] = [
     "writes=1,lags=1,overtaking=1,isr_min=1",
     "brokers=2,writes=2,crashes=1,fencings=1,isr_min=1",
     "writes=1,fencings=1,terms=1,isr_min=2",
     "writes=1,crashes=2,isr_min=2",
+    "brokers=2,writes=2,rollbacks=1,crashes=1,isr_min=2",
+    "writes=1,rollbacks=1,crashes=1,isr_min=2",
     "brokers=2,writes=1,crashes=1,restarts=1,fencings=1,relaxed=1,isr_min=2",
     "writes=1,crashes=1,restarts=1,fencings=1,isr_min=2",
 ];

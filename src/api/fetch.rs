@@ -116,6 +116,7 @@ impl<E: Env> ResponseBuilder<'_, E> {
             partition_index: key.partition,
             error_code: code.code(),
             high_watermark: served.high_watermark.0,
+            epoch_start_offset: served.epoch_start.map_or(-1, |start| start.0),
             last_stable_offset: served.last_stable.0,
             log_start_offset: served.log_start.0,
             records: Some(self.records(served.file, served.at, served.len)),

@@ -95,6 +95,7 @@ impl<E: Env> Broker<E> {
                 leader_epoch: proposal.leader_epoch.0,
                 new_isr_with_epochs: proposal.isr.iter().map(member).collect(),
                 partition_epoch: proposal.partition_epoch,
+                successor_id: proposal.successor.map_or(-1, |successor| successor.0),
                 ..alter_partition_request::PartitionData::default()
             });
         }
@@ -107,8 +108,13 @@ impl<E: Env> Broker<E> {
         let lag_max = Duration::from_millis(lag_max_ms);
         loop {
             self.env.clock().sleep(lag_max / 2).await;
-            for hosted in self.partitions.all() {
-                hosted.partition.on_tick(lag_max);
+            let all = self.partitions.all().into_iter();
+            let partitions = all.filter(|hosted| hosted.partition.on_tick(lag_max)).count();
+            if partitions > 0 {
+                warn!(
+                    partitions,
+                    "no other complete replica has answered since the restart; leading without one"
+                );
             }
         }
     }

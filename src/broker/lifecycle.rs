@@ -36,6 +36,7 @@ use crate::env::clock::Clock;
 use crate::env::{Env, Task, probe};
 use crate::metadata::handle::{MetadataHandle, Publisher, Subscription};
 use crate::metadata::image::MetadataImage;
+use crate::partition::replica::confirmation::LastStop;
 use crate::quorum::driver::Quorum;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{BrokerEpoch, NodeId};
@@ -74,6 +75,7 @@ impl<E: Env> Broker<E> {
             env: env.clone(),
             node: NodeId(config.node_id),
             epoch: AtomicI64::new(-1),
+            last_stop: disks.previous_epoch().map_or(LastStop::Crash, |_| LastStop::Clean),
             cluster_id: disks.cluster_id().to_owned(),
             partitions: Partitions::new(&disks.directories),
             directories: disks.directories.clone(),
@@ -132,6 +134,8 @@ impl<E: Env> Broker<E> {
         let checking = broker.clone().check_replicas_periodically();
         broker.track_task(env.spawn("check-replicas", checking));
         broker.track_task(env.spawn("repair-batches", broker.clone().repair_corrupt_batches()));
+        let reporting = broker.clone().report_unconfirmed_leaders();
+        broker.track_task(env.spawn("unconfirmed-leaders", reporting));
         if broker.directories.len() > 1 {
             broker.track_task(env.spawn("move-logs", broker.clone().move_logs()));
         }
@@ -248,6 +252,8 @@ impl<E: Env> Broker<E> {
         let metadata_end = metadata_end.min(self.quorum.durable_end());
         // The next start takes a metadata log without the registration of this epoch for damaged.
         let epoch = Some(self.epoch()).filter(|epoch| epoch.0 < self.quorum.durable_end().0);
+        // Without an epoch the next start counts as one after a crash, but recovers no log.
+        let epoch = epoch.filter(|_| !self.has_replicas_unconfirmed_since_crash());
         for directory in &self.directories {
             directory.record_metadata_offset(metadata_end);
             directory.sync_metadata_offset().await;

@@ -423,6 +423,9 @@ impl<E: Env> Broker<E> {
             Partition::new(&self.env, id, self.node, log, high_watermark, config.clone(), flusher);
         let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
         partition.on_configured(config, expiration_ms);
+        if let Some(last_stop) = old.unconfirmed() {
+            partition.on_restarted(last_stop);
+        }
         let topic = image.topic_by_id(key.0);
         if let Some(registration) = topic.and_then(|topic| topic.partition(key.1)) {
             partition.on_registration(registration, |id| image.active_epoch(id));

@@ -34,6 +34,7 @@ use crate::metadata::delta::MetadataDelta;
 use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::metadata::topic::{self, Topic};
 use crate::partition::maintenance::log_config;
+use crate::partition::replica::confirmation::LastStop;
 use crate::partition::{Partition, Unavailable};
 use crate::types::{Offset, TopicId, TopicIdPartition};
 
@@ -45,6 +46,8 @@ pub(super) struct LogToOpen<E: Env> {
     config: Arc<TopicConfig>,
     /// It lacks records. It waits until it may be replaced.
     pub is_damaged: bool,
+    /// `None` if the replica is new, and so has acknowledged nothing.
+    last_stop: Option<LastStop>,
     /// Why the damaged log could not be set aside.
     pub last_error: Option<String>,
 }
@@ -58,7 +61,8 @@ impl<E: Env> LogToOpen<E> {
         config: Arc<TopicConfig>,
     ) -> LogToOpen<E> {
         let located = LocatedLog { directory, clean_shutdown: false, found: true };
-        LogToOpen { topic, index, located, config, is_damaged: true, last_error: None }
+        let last_stop = Some(LastStop::Crash);
+        LogToOpen { topic, index, located, config, is_damaged: true, last_stop, last_error: None }
     }
 }
 
@@ -149,15 +153,14 @@ impl<E: Env> Broker<E> {
         let image = self.image();
         let (waiting, damaged) = self.replace_damaged(waiting, &image).await;
         let mut configs = TopicConfigs::new(self.settings(), &image);
-        let wanted = waiting.into_iter().filter_map(|(key, LogToOpen { index, located, .. })| {
+        let wanted = waiting.into_iter().filter_map(|(key, opening)| {
             let topic = image.topic_by_id(key.0)?.clone();
-            let is_mine = topic.partition(index)?.replicas.contains(&self.node);
+            let is_mine = topic.partition(key.1)?.replicas.contains(&self.node);
             let config = configs.get(&topic.name);
             let waits = is_mine && self.partitions.is_unopened(key);
-            let is_damaged = false;
             waits.then_some((
                 key,
-                LogToOpen { topic, index, located, config, is_damaged, last_error: None },
+                LogToOpen { topic, config, is_damaged: false, last_error: None, ..opening },
             ))
         });
         let wanted = wanted.collect();
@@ -179,6 +182,10 @@ impl<E: Env> Broker<E> {
             return None;
         }
         let name = TopicPartition::new(&*topic.name, index);
+        // Nothing is published before the first image is applied.
+        let is_old =
+            self.metadata_end() == Offset(0) || self.partitions.is_unopened((topic.id, index));
+        let last_stop = is_old.then_some(self.last_stop);
         let located = take_log(located_logs, &name, topic.id).unwrap_or_else(|| {
             // The log is new, or could not be opened before. In the second case its records are still where they
             // were, and it is recovered as after a crash.
@@ -194,6 +201,7 @@ impl<E: Env> Broker<E> {
             config,
             is_damaged: false,
             last_error: None,
+            last_stop,
         })
     }
 
@@ -320,10 +328,10 @@ impl<E: Env> Broker<E> {
         image: &MetadataImage,
         synced_by_owner: bool,
     ) -> OpenOutcome<E> {
-        let LogToOpen { topic, index, located, config, .. } = opening;
+        let LogToOpen { ref topic, index, ref located, ref config, last_stop, .. } = opening;
         let key = (topic.id, index);
         let name = TopicPartition::new(&*topic.name, index);
-        match self.open_log(&topic, &name, &located, &config, synced_by_owner).await {
+        match self.open_log(topic, &name, located, config, synced_by_owner).await {
             Ok((log, high_watermark)) => {
                 let partition = Partition::new(
                     &self.env,
@@ -336,22 +344,18 @@ impl<E: Env> Broker<E> {
                 );
                 let registration = topic.partition(index).expect("it is being opened");
                 let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
-                partition.on_configured(config, expiration_ms);
+                partition.on_configured(config.clone(), expiration_ms);
+                if let Some(last_stop) = last_stop {
+                    partition.on_restarted(last_stop);
+                }
                 partition.on_registration(registration, |id| image.active_epoch(id));
-                let directory = located.directory;
+                let directory = located.directory.clone();
                 OpenOutcome::Open(HostedPartition { partition, directory }, name)
             }
             Err(OpenError::Io { error, .. }) if is_out_of_resources(&error) => {
                 located.directory.flusher.warn_disk_full(&error);
                 self.partitions.insert_unopened(key, located.directory.clone(), false);
-                OpenOutcome::Waiting(LogToOpen {
-                    topic,
-                    index,
-                    located,
-                    config,
-                    is_damaged: false,
-                    last_error: None,
-                })
+                OpenOutcome::Waiting(LogToOpen { is_damaged: false, ..opening })
             }
             Err(open_error) => {
                 error!(topic = %topic.name, index, error = %open_error, "partition not served");
@@ -369,14 +373,7 @@ impl<E: Env> Broker<E> {
                 let is_damaged = matches!(open_error, OpenError::Damaged { .. });
                 self.partitions.insert_unopened(key, located.directory.clone(), is_damaged);
                 match is_damaged {
-                    true => OpenOutcome::Waiting(LogToOpen {
-                        topic,
-                        index,
-                        located,
-                        config,
-                        is_damaged,
-                        last_error: None,
-                    }),
+                    true => OpenOutcome::Waiting(LogToOpen { is_damaged, ..opening }),
                     false => OpenOutcome::Failed,
                 }
             }

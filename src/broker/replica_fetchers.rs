@@ -656,6 +656,7 @@ fn unaligned_start(fetch: &ReplicaFetch, batches: &[Batch]) -> Option<Offset> {
 fn leader_offsets(data: &PartitionData) -> LeaderOffsets {
     LeaderOffsets {
         high_watermark: Offset(data.high_watermark.max(0)),
+        epoch_start: Offset(data.epoch_start_offset.max(0)),
         log_start: Offset(data.log_start_offset.max(0)),
     }
 }
@@ -664,8 +665,8 @@ fn leader_offsets(data: &PartitionData) -> LeaderOffsets {
 fn unchanged(last: Option<LeaderOffsets>, backoff: Duration) -> ReplicaFetchResult {
     match last {
         None => ReplicaFetchResult::Failed { retry_after: backoff },
-        Some(LeaderOffsets { high_watermark, log_start }) => {
-            ReplicaFetchResult::Records { high_watermark, log_start, is_empty: true }
+        Some(LeaderOffsets { high_watermark, epoch_start, log_start }) => {
+            ReplicaFetchResult::Records { high_watermark, epoch_start, log_start, is_empty: true }
         }
     }
 }
@@ -676,7 +677,7 @@ fn read_response(data: PartitionData) -> Result<(ReplicaFetchResult, Vec<Batch>)
         ErrorCode::FencedLeaderEpoch => return Ok((ReplicaFetchResult::FencedEpoch, Vec::new())),
         code => return Err(PartitionError::Leader(code)),
     }
-    let LeaderOffsets { high_watermark, log_start } = leader_offsets(&data);
+    let LeaderOffsets { high_watermark, epoch_start, log_start } = leader_offsets(&data);
     let diverging = &data.diverging_epoch;
     if diverging.epoch >= 0 || diverging.end_offset >= 0 {
         let (epoch, end) = (LeaderEpoch(diverging.epoch), Offset(diverging.end_offset.max(0)));
@@ -692,7 +693,11 @@ fn read_response(data: PartitionData) -> Result<(ReplicaFetchResult, Vec<Batch>)
     while let Ok(Some(batch)) = Batch::split(&mut bytes) {
         batches.push(batch);
     }
-    let result =
-        ReplicaFetchResult::Records { high_watermark, log_start, is_empty: batches.is_empty() };
+    let result = ReplicaFetchResult::Records {
+        high_watermark,
+        epoch_start,
+        log_start,
+        is_empty: batches.is_empty(),
+    };
     Ok((result, batches))
 }

@@ -5,6 +5,8 @@
 //! With the epochs the controller detects that a broker has restarted since the leader heard of it. Such a
 //! broker cannot join the ISR. Members may stay while their broker is fenced; otherwise a leader could not
 //! remove one replica while another one is offline.
+//!
+//! A leader that has restarted may name a successor instead, whose log reaches further. That field is ours.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -103,6 +105,15 @@ fn alter_one(
             records.push(next_partition_epoch(topic, index));
         }
     })?;
+    if proposal.successor_id >= 0 {
+        let successor = NodeId(proposal.successor_id);
+        if successor == sender || partition.complete_replicas().all(|id| id != successor) {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        let elected = elections.hand_over(index, partition, successor);
+        records.push(elected.ok_or(ErrorCode::OperationNotAttempted)?.into());
+        return Err(ErrorCode::NewLeaderElected);
+    }
     let mut next = PartitionRegistration::clone(partition);
     let election = elections.election(partition);
     if let Some(record) = elections.change(index, partition, target, election) {

@@ -10,8 +10,8 @@
 //! Every start of a broker is a new incarnation with a new epoch, the offset of its registration. The
 //! broker is fenced at first, and leads no partition until its logs are open. Each partition that it led
 //! before gets a new leader epoch, so that a leader epoch and an offset always name the same record. Its
-//! replicas stay in sync, because they have all records that they acknowledged. Only relaxed topics may
-//! have lost some, and a replica has lost all records if its log directory is missing.
+//! replicas stay in sync if it has synced what it acknowledged, and confirms them with a peer before they lead.
+//! A replica has lost all records if its log directory is missing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -135,6 +135,7 @@ fn restart_changes(
     broker_presence.lost_directories = &lost;
     broker_presence.restarted = Some(id);
     broker_presence.has_crashed = before.is_none_or(|it| it.epoch.0 != *previous_broker_epoch);
+    broker_presence.syncs_by_default = syncs_by_default(context, request);
     // Its disk tells of a clean stop before its last start, so it is a backup.
     let is_backup = before.is_some_and(|it| (0..it.epoch.0).contains(previous_broker_epoch));
     // A broker tells late where it has put a replica, or moved it. So any one may have been on the old disk.
@@ -146,6 +147,15 @@ fn restart_changes(
     let mut records = Vec::new();
     broker_presence.update_partitions(&mut records);
     records
+}
+
+/// By the broker's own options: those of this controller say nothing about it.
+fn syncs_by_default(context: &Context<'_>, request: &BrokerRegistrationRequest) -> Option<bool> {
+    const OPTION: &str = "log.flush.interval.messages";
+    let layers = context.settings.layers_of(NodeId(request.broker_id), context.image);
+    let dynamic = layers.broker().get(OPTION).or(layers.cluster().get(OPTION));
+    let dynamic = dynamic.and_then(|value| value.trim().parse().ok());
+    (request.flush_messages > 0).then(|| dynamic.unwrap_or(request.flush_messages) == 1)
 }
 
 fn registration_error(error: ErrorCode) -> BrokerRegistrationResponse {
@@ -250,7 +260,9 @@ impl ControllerRequest for UnregisterBrokerRequest {
         };
         let mut records: Vec<MetadataRecord> = Vec::new();
         let gone = [(id, Presence::Absent)];
-        BrokerPresence::of(context, &gone).update_partitions(&mut records);
+        let mut broker_presence = BrokerPresence::of(context, &gone);
+        broker_presence.unregistered = Some(id);
+        broker_presence.update_partitions(&mut records);
         let (broker_id, broker_epoch) = (id.0, broker.epoch.0);
         records.push(UnregisterBrokerRecord { broker_id, broker_epoch }.into());
         ControllerResult::new(records, UnregisterBrokerResponse::default())

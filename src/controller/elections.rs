@@ -7,7 +7,7 @@
 //! - A replica leaves the ISR only if another member leads. Without a leader nothing is written, so no
 //!   replica can fall behind.
 //! - A broker that may come back soon stays in the ISR until its session ends. The high watermark waits for
-//!   it, and it has all records that it acknowledged.
+//!   it. If it has lost records all the same, it finds that out before it leads (`partition/replica/confirmation`).
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::config::topic::TopicConfig;
 use crate::controller::context::{Context, owned_overrides};
 use crate::controller::partition_change::{Election, PartitionChangeBuilder, Target};
 use crate::controller::sessions::{Presence, Sessions};
-use crate::metadata::image::{ConfigResource, MetadataImage};
+use crate::metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
 use crate::metadata::record::MetadataVersion;
 use crate::metadata::topic::{
     DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, PartitionRegistration, Topic,
@@ -30,16 +30,17 @@ use crate::types::{DirectoryId, Instant, NodeId};
 pub struct ElectionOptions {
     pub isr_min: usize,
     pub unclean: bool,
-    /// Each record is synced before it is acknowledged (`flush.messages` is 1).
-    pub is_durable: bool,
+    /// Whether each record is synced before it is acknowledged (`flush.messages` is 1). `None` if the topic
+    /// leaves that to each broker.
+    pub is_durable: Option<bool>,
 }
 
 impl ElectionOptions {
-    fn of(config: &TopicConfig) -> ElectionOptions {
+    fn of(config: &TopicConfig, overrides: &ConfigOverrides) -> ElectionOptions {
         ElectionOptions {
             isr_min: usize::try_from(config.min_insync_replicas).unwrap_or(1),
             unclean: config.unclean_leader_election_enable,
-            is_durable: config.flush_messages == 1,
+            is_durable: overrides.get("flush.messages").map(|_| config.flush_messages == 1),
         }
     }
 }
@@ -60,8 +61,13 @@ pub struct BrokerPresence<'a> {
     pub restarted: Option<NodeId>,
     /// It did so after a crash. In relaxed topics it may lack records that it acknowledged.
     pub has_crashed: bool,
+    /// Whether it syncs each record of a topic that does not say. `None` for a broker that does not confirm its
+    /// replicas after a restart, such as Kafka's.
+    pub syncs_by_default: Option<bool>,
     /// It has found its replica damaged, or runs on a backup or on other disks.
     pub has_lost_records: bool,
+    /// This broker will not come back. It stays eligible only where it is the last, so no leader waits for it.
+    pub unregistered: Option<NodeId>,
     /// This broker will stop soon. It keeps partitions for which a successor is expected.
     pub leaving: Option<NodeId>,
 }
@@ -81,7 +87,9 @@ impl<'a> BrokerPresence<'a> {
             relocated: None,
             restarted: None,
             has_crashed: false,
+            syncs_by_default: None,
             has_lost_records: false,
+            unregistered: None,
             leaving: None,
         }
     }
@@ -92,7 +100,11 @@ impl<'a> BrokerPresence<'a> {
         let config = TopicConfig::resolve(&owned_overrides(overrides), self.layers)
             .or_else(|_| TopicConfig::resolve(&BTreeMap::new(), self.layers))
             .unwrap_or_default();
-        TopicElections { broker_presence: self, topic, options: ElectionOptions::of(&config) }
+        TopicElections {
+            broker_presence: self,
+            topic,
+            options: ElectionOptions::of(&config, overrides),
+        }
     }
 
     /// Elects leaders and changes in-sync sets wherever the changes matter.
@@ -227,12 +239,40 @@ impl TopicElections<'_> {
         target: Target,
         election: Election,
     ) -> Option<PartitionChangeRecord> {
+        let can_lead = |id| self.broker_presence.can_lead(partition, id);
+        self.build(index, partition, (target, election), &can_lead)
+    }
+
+    /// Elects `successor`, which is in sync or eligible. `None` if it cannot lead now.
+    pub(super) fn hand_over(
+        &self,
+        index: i32,
+        partition: &PartitionRegistration,
+        successor: NodeId,
+    ) -> Option<PartitionChangeRecord> {
+        assert!(partition.complete_replicas().any(|id| id == successor), "the election is clean");
+        if !self.broker_presence.can_lead(partition, successor) {
+            return None;
+        }
+        // An eligible replica is elected only into an empty ISR. The former members become eligible.
+        let isr = if partition.isr.contains(&successor) { partition.isr.clone() } else { vec![] };
+        let change = (Target::with_isr(partition, isr), Election::Online);
+        self.build(index, partition, change, &|id| id == successor)
+    }
+
+    fn build(
+        &self,
+        index: i32,
+        partition: &PartitionRegistration,
+        (target, election): (Target, Election),
+        is_acceptable_leader: &dyn Fn(NodeId) -> bool,
+    ) -> Option<PartitionChangeRecord> {
         let image = self.broker_presence.image;
         let change = PartitionChangeBuilder {
             partition,
             target,
             election,
-            is_acceptable_leader: &|id| self.broker_presence.can_lead(partition, id),
+            is_acceptable_leader,
             isr_min: self.options.isr_min,
             elr_enabled: image.elr_enabled(),
             shrink_bumps_epoch: MetadataVersion::of(image).bumps_epoch_when_isr_shrinks(),
@@ -242,15 +282,26 @@ impl TopicElections<'_> {
     }
 
     /// The broker, if its replica may have lost records: it crashed without syncs, or its disk was replaced.
-    /// Without eligible leader replicas Kafka ignores crashes.
     fn lost(&self, partition: &PartitionRegistration) -> Option<NodeId> {
         let presence = self.broker_presence;
+        if let Some(removed) = presence.unregistered {
+            return partition.complete_replicas().any(|id| id != removed).then_some(removed);
+        }
         let restarted = presence.restarted?;
-        let may_lack = !self.options.is_durable && presence.image.elr_enabled();
-        let is_lost = (may_lack && presence.has_crashed)
+        let is_lost = (presence.has_crashed && self.distrusts_crashed(partition))
             || presence.has_lost_records
             || !presence.has_directory(partition, restarted);
         is_lost.then_some(restarted)
+    }
+
+    fn distrusts_crashed(&self, partition: &PartitionRegistration) -> bool {
+        let presence = self.broker_presence;
+        let Some(syncs_by_default) = presence.syncs_by_default else { return true };
+        // The last two replicas compare their logs. That is safer than to rely on the other one alone.
+        let is_one_of_last = self.options.isr_min > 1 && partition.complete_replicas().count() == 2;
+        let is_durable = self.options.is_durable.unwrap_or(syncs_by_default);
+        // Without eligible leader replicas Kafka ignores crashes.
+        !is_durable && !is_one_of_last && presence.image.elr_enabled()
     }
 }
 

@@ -106,6 +106,7 @@ impl TestController {
             listeners: vec![Listener { name, host, port, security_protocol: 0 }],
             features: features::of_broker(),
             log_dirs: vec![DirectoryId([100 + id as u8; 16])],
+            flush_messages: 1,
             ..BrokerRegistrationRequest::default()
         }
     }

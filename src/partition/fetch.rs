@@ -39,6 +39,8 @@ pub struct FetchParams {
 
 pub struct LogReadInfo<E: Env> {
     pub high_watermark: Offset,
+    /// For a follower, while the high watermark is behind the start of this leader's epoch.
+    pub epoch_start: Option<Offset>,
     pub last_stable_offset: Offset,
     pub log_start: Offset,
     pub leader_epoch: LeaderEpoch,
@@ -156,7 +158,7 @@ impl<E: Env> State<E> {
             return self.check_readable(current);
         }
         self.check_available()?;
-        Ok(self.replica.check_epoch(current)?)
+        Ok(self.replica.check_confirmed(current)?)
     }
 
     fn read(&self, params: &FetchParams) -> Result<LogReadInfo<E>, FetchError> {
@@ -165,6 +167,7 @@ impl<E: Env> State<E> {
         let last_stable_offset = self.log.last_stable_offset(high_watermark);
         let mut read = LogReadInfo {
             high_watermark,
+            epoch_start: self.replica.uncommitted_epoch_start().filter(|_| params.from_follower),
             last_stable_offset,
             log_start: self.log.start(),
             leader_epoch: self.replica.leader_epoch(),

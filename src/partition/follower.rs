@@ -72,6 +72,8 @@ impl Hash for FetchNumber {
 pub enum ReplicaFetchResult {
     Records {
         high_watermark: Offset,
+        /// An earlier leader may have committed records up to here. 0 if the high watermark covers those.
+        epoch_start: Offset,
         log_start: Offset,
         is_empty: bool,
     },
@@ -95,6 +97,19 @@ pub enum ReplicaFetchResult {
     Failed {
         retry_after: Duration,
     },
+}
+
+impl ReplicaFetchResult {
+    /// Whether the follower had every record that may be committed when it sent `fetch`.
+    pub fn shows_complete_log(&self, fetch: &ReplicaFetch) -> bool {
+        let ReplicaFetchResult::Records { high_watermark, epoch_start, is_empty, .. } = *self
+        else {
+            return false;
+        };
+        // Kafka's leaders do not say where their epoch starts.
+        let has_reached_epoch = is_empty || fetch.last_fetched_epoch == Some(fetch.leader_epoch);
+        has_reached_epoch && fetch.fetch_offset >= high_watermark.max(epoch_start)
+    }
 }
 
 impl Follower {
@@ -166,7 +181,7 @@ impl Follower {
         }
         let log_end = fetch.fetch_offset;
         let (state, effect) = match *result {
-            ReplicaFetchResult::Records { high_watermark, log_start, is_empty } => {
+            ReplicaFetchResult::Records { high_watermark, log_start, is_empty, .. } => {
                 (self.is_compared, self.leader_high_watermark) = (true, high_watermark);
                 (self.leader_log_start, self.log_start) = (log_start, fetch.log_start);
                 (FetchState::Ready, (!is_empty).then_some(Effect::Append))

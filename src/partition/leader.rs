@@ -134,6 +134,35 @@ impl Leader {
         self.followers.iter().any(|follower| follower.id == id)
     }
 
+    /// Whether the broker of this follower is neither fenced nor shutting down.
+    pub fn is_active(&self, id: NodeId) -> bool {
+        self.followers.iter().any(|follower| follower.id == id && follower.active_epoch.is_some())
+    }
+
+    /// No follower could fetch before `now`, so no member lags yet.
+    pub fn begin_serving(&mut self, now: Instant) {
+        for follower in self.followers.iter_mut().filter(|it| it.caught_up_at.is_some()) {
+            follower.caught_up_at = Some(now);
+        }
+    }
+
+    /// Returns whether the follower is a member that has lost committed records. Only the first fetch of a
+    /// process shows that: a later one may have been overtaken on its way.
+    pub fn on_fetch_below_high_watermark(
+        &mut self,
+        id: NodeId,
+        broker_epoch: Option<BrokerEpoch>,
+    ) -> bool {
+        let known = self.followers.iter_mut().find(|follower| follower.id == id);
+        let Some(follower) = known.filter(|_| self.isr.committed().contains(&id)) else {
+            return false;
+        };
+        if follower.fetched.is_none() || follower.fetched_epoch != broker_epoch {
+            (follower.fetched, follower.caught_up_at, follower.is_caught_up) = (None, None, false);
+        }
+        follower.caught_up_at.is_none()
+    }
+
     /// Whether the fetch is from an earlier incarnation of the broker.
     pub fn is_stale(&self, replica: NodeId, broker_epoch: BrokerEpoch) -> bool {
         let follower = self.followers.iter().find(|follower| follower.id == replica);

@@ -27,7 +27,7 @@ impl<E: Env> LedPartition<E> {
     pub fn new(partition: Arc<Partition<E>>) -> Option<LedPartition<E>> {
         let (is_leader, epoch) = {
             let state = partition.lock();
-            (state.replica.is_leader(), state.replica.leader_epoch())
+            (state.replica.is_elected(), state.replica.leader_epoch())
         };
         is_leader.then_some(LedPartition { partition, epoch })
     }
@@ -69,17 +69,21 @@ impl<E: Env> LedPartition<E> {
         self.partition.append_marker(marker, self.epoch)
     }
 
-    /// Returns when every in-sync replica has everything below `end`, or when the epoch is over.
+    /// Returns when this leader is confirmed and every in-sync replica has everything below `end`, or when the
+    /// epoch is over.
     pub async fn committed(&self, end: Offset) -> Result<(), ProduceError> {
         let mut waiter = WaiterId::default();
         let poll = |cx: &mut Context<'_>| -> Poll<Result<(), ProduceError>> {
             let mut state = self.partition.lock();
             let is_current = state.replica.leader_epoch() == self.epoch;
-            if is_current && state.replica.high_watermark() >= end {
+            let is_unconfirmed = !state.replica.awaited_peers().is_empty();
+            if is_current && !is_unconfirmed && state.replica.high_watermark() >= end {
                 return Poll::Ready(Ok(()));
             }
             state.check_available()?;
-            state.replica.check_leader(self.epoch)?;
+            if !(is_current && is_unconfirmed) {
+                state.replica.check_leader(self.epoch)?;
+            }
             state.waiters.register(&mut waiter, cx.waker());
             Poll::Pending
         };

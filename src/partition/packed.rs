@@ -110,6 +110,7 @@ impl<E: Env> Partition<E> {
         let has_periodic_work = state.may_need_cleaning()
             || state.log.bytes_since_checkpoint() > 0
             || state.replica.pending_log_start().is_some()
+            || state.replica.unconfirmed().is_some()
             || !state.replica.ignores_ticks();
         // Every field is named, so that a new one cannot be forgotten.
         let State {

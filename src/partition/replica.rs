@@ -2,7 +2,8 @@
 //!
 //! Pure: events come in through `on_*`, what must happen goes out as [`Effect`]s, which the partition
 //! executes in order. `leader` knows how far the other replicas are, `isr` which of them are in sync,
-//! `follower` what this one fetches. A partition on a single broker uses the same code, with one replica.
+//! `follower` what this one fetches, `confirmation` whether it can be trusted after a restart. A partition on a
+//! single broker uses the same code, with one replica.
 //!
 //! Invariants, checked after every event:
 //!   high_watermark <= log_end, durable_end <= log_end
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::confirmation::{LastStop, LogTip, UnconfirmedLeader};
 use crate::config::topic::TopicConfig;
 use crate::log::epochs::LeaderEpochs;
 use crate::metadata::topic::PartitionRegistration;
@@ -20,6 +22,8 @@ use crate::partition::follower::{Follower, ReplicaFetch, ReplicaFetchResult};
 use crate::partition::isr::IsrChange;
 use crate::partition::leader::{FollowerState, Leader};
 use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
+
+pub mod confirmation;
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub struct Replica {
@@ -38,11 +42,14 @@ pub struct Replica {
     /// The new start of the log, until it is in a checkpoint. Deleted records must not come back after a
     /// power loss.
     pending_log_start: Option<Offset>,
+    /// Set from a restart until it is known that this replica lacks no committed record.
+    unconfirmed: Option<LastStop>,
 }
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 enum Role {
     Leader(Leader),
+    Unconfirmed(Box<UnconfirmedLeader>),
     Follower(Follower),
     /// The partition has no leader, or it is not known yet.
     Leaderless,
@@ -54,6 +61,7 @@ struct ReplicaConfig {
     min_insync_replicas: usize,
     flush_messages: i64,
     flush_ms: i64,
+    allows_unclean: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,6 +116,8 @@ pub struct IsrProposal {
     /// The members with the broker epochs of their fetches, so that a broker that has restarted since is
     /// detected. `None` for this broker, and for brokers with old versions.
     pub isr: Vec<(NodeId, Option<BrokerEpoch>)>,
+    /// Set if this replica should lead instead, because it has records that the leader may have lost.
+    pub successor: Option<NodeId>,
 }
 
 /// The result of an [`IsrProposal`].
@@ -132,6 +142,7 @@ impl IsrProposal {
         self.leader_epoch == other.leader_epoch
             && self.partition_epoch == other.partition_epoch
             && ids(self) == ids(other)
+            && self.successor == other.successor
     }
 }
 
@@ -153,6 +164,7 @@ impl Replica {
             durable_end: log_end,
             high_watermark: high_watermark.min(log_end),
             pending_log_start: None,
+            unconfirmed: None,
         }
     }
 
@@ -170,6 +182,11 @@ impl Replica {
 
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
+    }
+
+    /// Whether this replica leads, or will as soon as it is confirmed.
+    pub fn is_elected(&self) -> bool {
+        matches!(self.role, Role::Leader(_) | Role::Unconfirmed(_))
     }
 
     /// Whether this replica leads, and there is no other that could take over.
@@ -192,7 +209,13 @@ impl Replica {
 
     /// Whether the high watermark may be lower than that of an earlier leader (KIP-207).
     pub fn is_behind_epoch_start(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if self.high_watermark < leader.epoch_start_offset())
+        self.uncommitted_epoch_start().is_some()
+    }
+
+    /// While the high watermark is behind the start of this leader's epoch: that start.
+    pub fn uncommitted_epoch_start(&self) -> Option<Offset> {
+        let Role::Leader(leader) = &self.role else { return None };
+        Some(leader.epoch_start_offset()).filter(|start| self.high_watermark < *start)
     }
 
     /// The end of the records that this replica may acknowledge. Producers with acks=1 wait for it.
@@ -211,6 +234,13 @@ impl Replica {
         self.check_epoch(requested)?;
         let current = self.leader_epoch;
         if self.is_leader() { Ok(()) } else { Err(LeadershipError::NotLeader(current)) }
+    }
+
+    /// Checks that a consumer may read this replica, whether it leads or not. A log that has lost its end would
+    /// make the consumer reset its offset.
+    pub fn check_confirmed(&self, requested: LeaderEpoch) -> Result<(), LeadershipError> {
+        self.check_epoch(requested)?;
+        self.unconfirmed.map_or(Ok(()), |_| Err(LeadershipError::NotLeader(self.leader_epoch)))
     }
 
     /// Checks that the request is for the current leader epoch (-1 for any).
@@ -275,6 +305,8 @@ impl Replica {
         let is_new_isr = registration.partition_epoch > self.partition_epoch;
         self.partition_epoch = registration.partition_epoch;
         self.leader_epoch = registration.leader_epoch;
+        self.confirm_by_metadata(registration);
+        let mut shows_records = is_new_epoch;
         match (&mut self.role, registration.leader) {
             (Role::Leader(leader), Some(id)) if id == self.local_id && !is_new_epoch => {
                 if is_new_isr {
@@ -285,8 +317,14 @@ impl Replica {
             (Role::Follower(follower), Some(id)) if id == follower.leader && !is_new_epoch => {}
             (_, Some(id)) if id == self.local_id => {
                 let leader = Leader::new(self.local_id, registration, active, self.log_end, now);
-                self.role = Role::Leader(leader);
-                effects.push(Effect::BeginEpoch(self.leader_epoch));
+                shows_records = self.unconfirmed.is_none();
+                if shows_records {
+                    self.role = Role::Leader(leader);
+                    effects.push(Effect::BeginEpoch(self.leader_epoch));
+                } else {
+                    let news = (is_new_epoch, is_new_isr);
+                    self.role = self.unconfirmed_leader(leader, registration, news, now);
+                }
             }
             (_, Some(id)) => {
                 self.role = Role::Follower(Follower::new(id));
@@ -294,7 +332,7 @@ impl Replica {
             }
             (_, None) => self.role = Role::Leaderless,
         }
-        if !self.advance(effects) && is_new_epoch {
+        if !self.advance(effects) && shows_records {
             // Consumers may read up to this offset for now.
             effects.push(Effect::HighWatermark(self.high_watermark));
         }
@@ -307,9 +345,13 @@ impl Replica {
         active: impl Fn(NodeId) -> Option<BrokerEpoch>,
         effects: &mut Vec<Effect>,
     ) {
-        if let Role::Leader(leader) = &mut self.role {
-            leader.on_brokers(active);
-            self.advance_and_wake(effects);
+        match &mut self.role {
+            Role::Leader(leader) => {
+                leader.on_brokers(active);
+                self.advance_and_wake(effects);
+            }
+            Role::Unconfirmed(waiting) => waiting.leader.on_brokers(active),
+            Role::Follower(_) | Role::Leaderless => {}
         }
     }
 
@@ -384,7 +426,7 @@ impl Replica {
                 leader.replicated_end(self.acked_end(), self.counts_unflushed())
             }
             Role::Follower(follower) => follower.leader_high_watermark.min(self.log_end),
-            Role::Leader(_) | Role::Leaderless => self.high_watermark,
+            Role::Leader(_) | Role::Unconfirmed(_) | Role::Leaderless => self.high_watermark,
         };
         let advances = end > self.high_watermark;
         if advances {
@@ -449,6 +491,7 @@ impl Replica {
     /// To be called every half `replica.lag.time.max.ms`. Proposes to remove members that have fallen
     /// behind.
     pub fn on_tick(&mut self, lag_max: Duration, now: Instant, effects: &mut Vec<Effect>) {
+        self.on_unconfirmed_tick(lag_max / 2, now, effects);
         let Role::Leader(leader) = &mut self.role else { return };
         let late = leader.on_tick(self.log_end, lag_max, now);
         if !late.is_empty() && !leader.isr().is_pending() {
@@ -465,7 +508,11 @@ impl Replica {
 
     /// Whether `on_tick` changes nothing, at whatever time, until another event comes.
     pub fn ignores_ticks(&self) -> bool {
-        !matches!(&self.role, Role::Leader(leader) if !leader.ignores_ticks(self.log_end))
+        match &self.role {
+            Role::Leader(leader) => leader.ignores_ticks(self.log_end),
+            Role::Unconfirmed(_) => false,
+            Role::Follower(_) | Role::Leaderless => true,
+        }
     }
 
     /// Whether a leader knows no more about the in-sync set than the metadata of `partition_epoch` says.
@@ -476,11 +523,15 @@ impl Replica {
 
     /// The in-sync set that the controller has not confirmed yet.
     pub fn isr_proposal(&self) -> Option<IsrProposal> {
-        let Role::Leader(leader) = &self.role else { return None };
+        let leader = match &self.role {
+            Role::Leader(leader) => leader,
+            Role::Unconfirmed(waiting) => return waiting.proposal(self),
+            Role::Follower(_) | Role::Leaderless => return None,
+        };
         let isr = leader.isr().proposed()?;
         let isr = isr.into_iter().map(|id| (id, leader.proposed_epoch(id))).collect();
         let (leader_epoch, partition_epoch) = (self.leader_epoch, self.partition_epoch);
-        Some(IsrProposal { leader_epoch, partition_epoch, isr })
+        Some(IsrProposal { leader_epoch, partition_epoch, isr, successor: None })
     }
 
     pub fn on_isr_proposal_result(
@@ -492,7 +543,9 @@ impl Replica {
         if !self.isr_proposal().is_some_and(|current| current.is_same_change(proposal)) {
             return;
         }
-        let Role::Leader(leader) = &mut self.role else { return };
+        let Role::Leader(leader) = &mut self.role else {
+            return self.on_successor_result(result, effects);
+        };
         match result {
             IsrProposalResult::Committed { leader_epoch, partition_epoch, isr }
                 if *leader_epoch == self.leader_epoch
@@ -549,14 +602,12 @@ impl Replica {
         if !is_acked {
             return None;
         }
-        let has_records = self.log_end > log_start;
-        let last = has_records.then(|| Offset(self.log_end.0 - 1));
         follower.begin_fetch(now, |leader, number| ReplicaFetch {
             leader,
             number,
             leader_epoch: self.leader_epoch,
             fetch_offset: self.log_end,
-            last_fetched_epoch: last.and_then(|last| epochs.epoch_for_offset(last)),
+            last_fetched_epoch: LogTip::of(log_start, self.log_end, epochs).last_epoch,
             durable_end: self.durable_end,
             log_start,
         })
@@ -582,6 +633,9 @@ impl Replica {
         let Role::Follower(follower) = &mut self.role else { return };
         let result = &follower.unless_incomparable(fetch, *result, self.high_watermark);
         let is_current = follower.on_response(fetch, result, epochs, now, effects);
+        if is_current && result.shows_complete_log(fetch) {
+            self.unconfirmed = None;
+        }
         if is_current && matches!(result, ReplicaFetchResult::Records { .. }) {
             self.advance_and_wake(effects);
             self.follow_log_start();
@@ -645,6 +699,7 @@ impl ReplicaConfig {
             min_insync_replicas: usize::try_from(config.min_insync_replicas).unwrap_or(1),
             flush_messages: config.flush_messages,
             flush_ms: config.flush_ms,
+            allows_unclean: config.unclean_leader_election_enable,
         }
     }
 }

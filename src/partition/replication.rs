@@ -16,11 +16,12 @@ use crate::log::truncate::{TruncateError, Truncation};
 use crate::partition::fetch::{FetchError, FetchParams};
 use crate::partition::follower::{ReplicaFetch, ReplicaFetchResult};
 use crate::partition::leader::FollowerState;
+use crate::partition::replica::confirmation::{FollowerLog, LastStop, LogTip};
 use crate::partition::replica::{Effect, IsrProposal, IsrProposalResult};
 use crate::partition::waiters::WaiterId;
 use crate::partition::{Partition, State};
 use crate::protocol::records::batch::Batch;
-use crate::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
+use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 /// The follower that sends a fetch.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -61,7 +62,12 @@ impl<E: Env> Partition<E> {
         let now = self.env.clock().now();
         let mut state = self.lock();
         state.check_available()?;
-        state.replica.check_follower(id.replica, id.broker_epoch, params.current_epoch)?;
+        let FollowerId { replica, broker_epoch } = id;
+        let tip = LogTip { last_epoch: params.last_fetched_epoch, end: params.fetch_offset };
+        let follower =
+            FollowerLog { replica, broker_epoch, leader_epoch: params.current_epoch, tip };
+        self.on_follower_log(&mut state, &follower, now);
+        state.replica.check_follower(replica, broker_epoch, params.current_epoch)?;
         if state.diverging_epoch(params)?.is_some() {
             return Ok(());
         }
@@ -69,7 +75,6 @@ impl<E: Env> Partition<E> {
         if !(start..=end).contains(&requested) {
             return Err(OffsetOutOfRange { requested, start, end }.into());
         }
-        let FollowerId { replica, broker_epoch } = id;
         // All its records are deleted here, so they may have diverged unseen. It joins when it has deleted them, too.
         let is_incomparable = requested == start && (Offset(0)..start).contains(&log_start);
         if is_incomparable && !state.replica.is_in_sync(replica) {
@@ -87,6 +92,37 @@ impl<E: Env> Partition<E> {
             replica.on_follower_fetch(&fetched, lag_max, now, effects);
         });
         Ok(())
+    }
+
+    fn on_follower_log(
+        self: &Arc<Self>,
+        state: &mut State<E>,
+        follower: &FollowerLog,
+        now: Instant,
+    ) {
+        let State { replica, log, effects, .. } = state;
+        let own = || LogTip::of(log.start(), log.end(), log.epochs());
+        replica.on_follower_log(follower, own, now, effects);
+        if !state.effects.is_empty() {
+            self.execute_effects(state);
+        }
+    }
+
+    /// To be called before the first registration, if an earlier process had this replica.
+    pub(crate) fn on_restarted(&self, last_stop: LastStop) {
+        self.lock().replica.on_restarted(last_stop);
+    }
+
+    /// `None` if this replica is known to lack no committed record.
+    pub(crate) fn unconfirmed(&self) -> Option<LastStop> {
+        // Only confirmed replicas are packed.
+        self.lock_if_unpacked()?.replica.unconfirmed()
+    }
+
+    /// The replicas of which one must fetch before this leader serves.
+    pub(crate) fn awaited_peers(&self) -> Vec<NodeId> {
+        let state = self.lock_if_unpacked().filter(|state| state.unavailable.is_none());
+        state.map_or_else(Vec::new, |state| state.replica.awaited_peers().to_vec())
     }
 
     /// Whether the records that followers get from `leader` count for its throttle.
@@ -122,16 +158,19 @@ impl<E: Env> Partition<E> {
         self.apply(&mut self.lock(), |replica, effects| replica.on_brokers(active, effects));
     }
 
-    /// To be called every half `replica.lag.time.max.ms`.
-    pub fn on_tick(self: &Arc<Self>, lag_max: Duration) {
+    /// To be called every half `replica.lag.time.max.ms`. Returns whether an unconfirmed leader has stopped
+    /// waiting for its peers.
+    pub fn on_tick(self: &Arc<Self>, lag_max: Duration) -> bool {
         let now = self.env.clock().now();
-        let Some(mut state) = self.lock_if_unpacked() else { return };
+        let Some(mut state) = self.lock_if_unpacked() else { return false };
         let state = &mut *state;
+        let was_leader = state.replica.is_leader();
         state.replica.on_tick(lag_max, now, &mut state.effects);
         // An idle partition is no work for the next checkpoint.
         if !state.effects.is_empty() {
             self.execute_effects(state);
         }
+        !was_leader && state.replica.is_leader()
     }
 
     /// Queues the pending proposal for the controller, if there is one.

@@ -370,6 +370,7 @@ fn registration_request<E: Env>(
         rack: config.broker_rack.as_deref().map(Text::new),
         log_dirs: disks.directories.iter().map(|each| each.files.id()).collect(),
         previous_broker_epoch: disks.previous_epoch().map_or(-1, |epoch| epoch.0),
+        flush_messages: config.log_flush_interval_messages,
         ..BrokerRegistrationRequest::default()
     }
 }

@@ -29,6 +29,8 @@ scope! {
         pub writes: u8,
         /// Power losses of a broker, which registers again.
         pub crashes: u8,
+        /// Power losses after which any suffix of one broker's log is missing, synced or not.
+        pub rollbacks: u8,
         /// Controlled shutdowns of a broker, which registers again.
         pub restarts: u8,
         /// Sessions of living brokers that end.
@@ -70,6 +72,10 @@ pub enum Action {
     /// It starts again, with so many records that were not synced.
     PowerLoss {
         kept: u8,
+    },
+    /// It starts again, with only so many of all its records.
+    RollBack {
+        len: u8,
     },
     /// It asks for a controlled shutdown, and again as long as it leads.
     Stop,
@@ -153,6 +159,8 @@ pub struct Partition {
     network: Network<Message>,
     /// The records that consumers could read.
     committed: Rc<[Record]>,
+    /// The one broker whose disk goes back.
+    unreliable: Option<NodeId>,
 }
 
 impl Partition {
@@ -170,7 +178,16 @@ impl Partition {
         let brokers = ids.clone().map(broker).collect();
         let unread = controller.metadata().into_iter().map(Rc::new).collect();
         let (left, network, committed) = (scope, Network::new(), Rc::default());
-        let mut world = Partition { shared, left, controller, brokers, unread, network, committed };
+        let mut world = Partition {
+            shared,
+            left,
+            controller,
+            brokers,
+            unread,
+            network,
+            committed,
+            unreliable: None,
+        };
         ids.for_each(|id| world.read(id).expect("nothing has happened yet"));
         world
     }
@@ -301,13 +318,19 @@ impl Partition {
             }
             Action::PowerLoss { kept } => {
                 self.left.crashes -= 1;
-                self.restart(id, input, Some(kept))
+                let len = self.brokers[place(id)].durable_len + usize::from(kept);
+                self.restart(id, input, Some(len))
+            }
+            Action::RollBack { len } => {
+                self.left.rollbacks -= 1;
+                self.unreliable = Some(id);
+                self.restart(id, input, Some(len.into()))
             }
             Action::Restart => self.restart(id, input, None),
         }
     }
 
-    fn restart(&mut self, id: NodeId, input: u64, kept: Option<u8>) -> Result<(), String> {
+    fn restart(&mut self, id: NodeId, input: u64, kept: Option<usize>) -> Result<(), String> {
         let shared = self.shared.clone();
         self.run(id, input, |broker| broker.restart(kept, &shared.config))?;
         self.unread.retain(|metadata| metadata.reader != id);
@@ -316,7 +339,8 @@ impl Partition {
         self.read(id)
     }
 
-    /// The clean election of a replica that lacks committed records would lose them.
+    /// The clean election of a replica that lacks committed records would lose them. One may lack them while it is
+    /// unconfirmed, if its disk has gone back or it does not sync, and another one has them.
     fn check_electable(&self) -> Result<(), String> {
         let PartitionRegistration { isr, elr, .. } = &self.controller.partition;
         let lacks = |id: &&NodeId| {
@@ -324,7 +348,15 @@ impl Partition {
             let len = if self.left.relaxed > 0 { broker.log.len() } else { broker.durable_len };
             !broker.log[..len].starts_with(&self.committed)
         };
-        let Some(id) = isr.iter().chain(elr).find(lacks) else { return Ok(()) };
+        let is_excused = |id: &&NodeId| {
+            (self.unreliable == Some(**id) || self.left.relaxed > 0)
+                && self.left.isr_min > 1
+                && self.brokers[place(**id)].replica.unconfirmed().is_some()
+                && isr.iter().chain(elr).any(|other| !lacks(&other))
+        };
+        let Some(id) = isr.iter().chain(elr).find(|id| lacks(id) && !is_excused(id)) else {
+            return Ok(());
+        };
         Err(format!("broker {} may lead, and lacks committed records or may lose them", id.0))
     }
 }
@@ -354,6 +386,10 @@ impl World for Partition {
             add(if is_stopping { is_leader } else { left.restarts > 0 }, Action::Stop);
             add(is_stopping, Action::Restart);
             (0..=unsynced).for_each(|kept| add(left.crashes > 0, Action::PowerLoss { kept }));
+            let may_go_back =
+                left.rollbacks > 0 && self.unreliable.is_none_or(|id| id == broker.id);
+            (0..broker.durable_len as u8)
+                .for_each(|len| add(may_go_back, Action::RollBack { len }));
         }
         events.extend((left.terms > 0).then_some(Event::NewTerm));
         events
@@ -382,8 +418,8 @@ impl World for Partition {
 
     fn fingerprint(&self, choices: &mut Vec<u32>) -> u64 {
         choices.extend(self.network.messages().map(|message| message.fingerprint as u32));
-        let Scope { writes, crashes, restarts, fencings, lags, terms, .. } = self.left;
-        add_faults_left(choices, &[crashes, restarts, fencings, lags, terms]);
+        let Scope { writes, crashes, rollbacks, restarts, fencings, lags, terms, .. } = self.left;
+        add_faults_left(choices, &[crashes, restarts, fencings, lags, terms, rollbacks]);
         let mut hash = Fingerprint::default();
         hash.add(self.controller.fingerprint);
         for broker in &self.brokers {
@@ -396,7 +432,7 @@ impl World for Partition {
                 known = next;
             }
         }
-        hash.add(Fingerprint::of(&(&self.committed, writes)));
+        hash.add(Fingerprint::of(&(&self.committed, writes, self.unreliable)));
         hash.finish()
     }
 

@@ -162,6 +162,7 @@ fn brokers_in_rack<E: Env>(ctx: &RequestContext<E>, rack: &str) -> Vec<NodeId> {
 pub struct PartitionRead<E: Env> {
     pub error: ErrorCode,
     pub high_watermark: Offset,
+    pub epoch_start: Option<Offset>,
     pub last_stable: Offset,
     pub log_start: Offset,
     /// The version of the partition when it was read.
@@ -191,6 +192,7 @@ impl<E: Env> PartitionRead<E> {
         PartitionRead {
             error,
             high_watermark: UNKNOWN,
+            epoch_start: None,
             last_stable: UNKNOWN,
             log_start: UNKNOWN,
             version: 0,
@@ -458,6 +460,7 @@ async fn read<E: Env>(
     let partition_bytes_max = target.partition_bytes_max.max(0) as u32;
     let LogReadInfo {
         high_watermark,
+        epoch_start,
         last_stable_offset: last_stable,
         log_start,
         version,
@@ -475,6 +478,7 @@ async fn read<E: Env>(
             PartitionRead {
                 error: ErrorCode::None,
                 high_watermark,
+                epoch_start,
                 last_stable,
                 log_start,
                 version,

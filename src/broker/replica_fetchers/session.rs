@@ -30,6 +30,7 @@ struct SessionPartition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderOffsets {
     pub high_watermark: Offset,
+    pub epoch_start: Offset,
     pub log_start: Offset,
 }
 

@@ -185,3 +185,30 @@ fn a_leader_that_recovers_is_alone_in_sync() {
     assert_eq!(refused.error_code, ErrorCode::InvalidRequest.code());
     assert_eq!(alter(&mut controller, recovering(&[(1, 1)])).error_code, 0);
 }
+
+#[test]
+fn a_leader_hands_over_to_a_complete_replica_and_to_no_other() {
+    let mut controller = controller();
+    let to = |successor_id| Proposal { successor_id, ..proposal(&[(1, 1), (2, 2)]) };
+    for wrong in [1, 3, 4] {
+        assert_eq!(alter(&mut controller, to(wrong)).error_code, ErrorCode::InvalidRequest.code());
+    }
+    controller.begin_term();
+    let unheard = alter(&mut controller, to(2)).error_code;
+    assert_eq!(unheard, ErrorCode::OperationNotAttempted.code());
+    controller.hear_all();
+    assert_eq!(alter(&mut controller, to(2)).error_code, ErrorCode::NewLeaderElected.code());
+    let partition = controller.partition("t", 0);
+    assert_eq!((partition.leader, partition.isr.len()), (Some(NodeId(2)), 2));
+}
+
+#[test]
+fn a_leader_that_hands_over_to_an_eligible_replica_becomes_eligible() {
+    let mut controller = controller();
+    controller.configure("t", "min.insync.replicas", "2");
+    assert_eq!(alter(&mut controller, proposal(&[(1, 1)])).error_code, 0);
+    let to_eligible = Proposal { successor_id: 2, partition_epoch: 10, ..proposal(&[(1, 1)]) };
+    assert_eq!(alter(&mut controller, to_eligible).error_code, ErrorCode::NewLeaderElected.code());
+    let PartitionRegistration { leader, isr, elr, .. } = controller.partition("t", 0);
+    assert_eq!((leader, isr, elr), (Some(NodeId(2)), vec![NodeId(2)], vec![NodeId(1)]));
+}

@@ -279,3 +279,34 @@ fn a_broker_that_was_unregistered_comes_back_without_records_and_is_registered_l
     assert_eq!(controller.partition("lone", 0).complete_replicas().count(), 0);
     assert_eq!(epoch + 1, controller.image.provenance.end.0);
 }
+
+/// Whether broker 2 may still be elected after a crash.
+fn is_trusted_after_crash(replicas: &[i32], option: Option<&str>, flush_messages: i64) -> bool {
+    let mut controller = TestController::with_brokers(3);
+    controller.create("t", &[replicas]);
+    controller.configure("t", "min.insync.replicas", "2");
+    if let Some(value) = option {
+        controller.configure("t", "flush.messages", value);
+    }
+    let restart = TestController::registration_of(2, 2);
+    let records = controller.with_context(|context| {
+        restart_changes(context, &BrokerRegistrationRequest { flush_messages, ..restart })
+    });
+    controller.apply(&records);
+    controller.partition("t", 0).complete_replicas().any(|id| id == NodeId(2))
+}
+
+#[test]
+fn a_crashed_broker_is_judged_by_its_own_syncs() {
+    assert!(is_trusted_after_crash(&[1, 2, 3], None, 1));
+    assert!(!is_trusted_after_crash(&[1, 2, 3], None, 1000), "its own file relaxes them");
+    assert!(is_trusted_after_crash(&[1, 2, 3], Some("1"), 1000));
+    assert!(!is_trusted_after_crash(&[1, 2, 3], Some("1000"), 1));
+    assert!(is_trusted_after_crash(&[1, 2], None, 1000), "the last two compare their logs");
+}
+
+#[test]
+fn a_crashed_broker_of_kafka_is_never_trusted() {
+    assert!(!is_trusted_after_crash(&[1, 2, 3], Some("1"), -1));
+    assert!(!is_trusted_after_crash(&[1, 2], None, -1));
+}

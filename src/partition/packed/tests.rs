@@ -56,7 +56,12 @@ async fn replicate(follower: &Hosted, producers: i64) {
     };
     let (fetch, _) = follower.begin_replica_fetch().unwrap();
     let (high_watermark, log_start) = (Offset(producers), Offset(0));
-    let result = ReplicaFetchResult::Records { high_watermark, log_start, is_empty: false };
+    let result = ReplicaFetchResult::Records {
+        high_watermark,
+        epoch_start: Offset(0),
+        log_start,
+        is_empty: false,
+    };
     let batches: Vec<_> = (0..producers).map(batch).collect();
     follower.on_replica_fetched(&fetch, &result, &batches).unwrap();
     follower.wait_until_acked().await;

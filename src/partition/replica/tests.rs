@@ -4,6 +4,7 @@ use crate::partition::follower::ReplicaFetchResult;
 use crate::partition::leader::FollowerState;
 
 mod cluster;
+mod restarts;
 
 const LOCAL: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
@@ -283,7 +284,8 @@ fn a_follower_takes_only_the_answer_to_its_fetch() {
     follow(&mut replica, THIRD, 2);
     let again = follow(&mut replica, OTHER, 3);
     let (high_watermark, log_start, is_empty) = (Offset(9), Offset(0), false);
-    let records = ReplicaFetchResult::Records { high_watermark, log_start, is_empty };
+    let records =
+        ReplicaFetchResult::Records { high_watermark, epoch_start: Offset(0), log_start, is_empty };
     let mut answer =
         |fetch| effects(|it| replica.on_fetch_response(fetch, &records, &epochs, at(0), it));
     assert_eq!(answer(&first), [], "of an earlier epoch of the same leader");
@@ -300,7 +302,8 @@ fn a_follower_fetches_on_when_its_records_are_durable() {
     effects(|it| replica.on_registration(&news, all_active, at(0), it));
     let fetch = replica.begin_fetch(Offset(0), &epochs, at(0)).unwrap();
     let (high_watermark, log_start, is_empty) = (Offset(1), Offset(0), false);
-    let records = ReplicaFetchResult::Records { high_watermark, log_start, is_empty };
+    let records =
+        ReplicaFetchResult::Records { high_watermark, epoch_start: Offset(0), log_start, is_empty };
     effects(|it| replica.on_fetch_response(&fetch, &records, &epochs, at(0), it));
     assert_eq!(append(&mut replica, 2), [Effect::Flush]);
     assert_eq!(replica.begin_fetch(Offset(0), &epochs, at(0)), None);
@@ -363,7 +366,12 @@ fn a_follower_fetches_at_once_after_a_truncation_and_learns_that_it_is_behind() 
     for (high_watermark, is_behind) in [(Offset(3), false), (Offset(4), true)] {
         answer(
             &mut replica,
-            ReplicaFetchResult::Records { high_watermark, log_start, is_empty: true },
+            ReplicaFetchResult::Records {
+                high_watermark,
+                epoch_start: Offset(0),
+                log_start,
+                is_empty: true,
+            },
         );
         assert_eq!(replica.is_behind(), is_behind);
     }
@@ -448,7 +456,12 @@ fn uncommitted_records_that_end_where_the_leader_starts_count_as_diverging() {
         effects(|it| replica.on_registration(&news, all_active, at(0), it));
         let fetch = replica.begin_fetch(Offset(0), &epochs, at(0)).unwrap();
         let (high_watermark, log_start) = (Offset(10), Offset(log_start));
-        let agrees = ReplicaFetchResult::Records { high_watermark, log_start, is_empty: true };
+        let agrees = ReplicaFetchResult::Records {
+            high_watermark,
+            epoch_start: Offset(0),
+            log_start,
+            is_empty: true,
+        };
         effects(|it| replica.on_fetch_response(&fetch, &agrees, &epochs, at(0), it))
             == [Effect::TruncateFullyAndStartAt(Offset(10))]
     };

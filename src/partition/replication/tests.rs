@@ -100,7 +100,12 @@ async fn retention_leaves_a_log_alone_that_is_truncated_or_stops() {
         expired.push(NewRecord { timestamp_ms: 1, ..NewRecord::default() });
         let (fetch, _) = follower.begin_replica_fetch().unwrap();
         let (high_watermark, log_start) = (START.plus(1), START);
-        let result = ReplicaFetchResult::Records { high_watermark, log_start, is_empty: false };
+        let result = ReplicaFetchResult::Records {
+            high_watermark,
+            epoch_start: Offset(0),
+            log_start,
+            is_empty: false,
+        };
         follower.on_replica_fetched(&fetch, &result, &[expired.build_batch()]).unwrap();
         while follower.lock().log.durable_end() < high_watermark {
             tokio::task::yield_now().await;
@@ -181,7 +186,12 @@ async fn a_follower_does_not_append_while_the_disk_reserve_is_in_use() {
         batch.push(NewRecord::default());
         let (fetch, _) = follower.begin_replica_fetch().unwrap();
         let (high_watermark, log_start) = (START, START);
-        let result = ReplicaFetchResult::Records { high_watermark, log_start, is_empty: false };
+        let result = ReplicaFetchResult::Records {
+            high_watermark,
+            epoch_start: Offset(0),
+            log_start,
+            is_empty: false,
+        };
         follower.on_replica_fetched(&fetch, &result, &[batch.build_batch()])
     };
     let reserve = follower.flusher.reserve();

@@ -22,6 +22,7 @@ mod forwarding;
 mod on_demand;
 mod operations;
 mod replicas;
+mod restarts;
 mod transactions;
 mod voters;
 

@@ -7,10 +7,11 @@ use ottla::log::epochs::LeaderEpochs;
 use ottla::metadata::topic::PartitionRegistration;
 use ottla::partition::follower::{ReplicaFetch, ReplicaFetchResult};
 use ottla::partition::leader::FollowerState;
+use ottla::partition::replica::confirmation::{FollowerLog, LastStop, LogTip};
 use ottla::partition::replica::{Effect, IsrProposalResult, LeadershipError, Replica};
 use ottla::types::{BrokerEpoch, Instant, NodeId, Offset};
 
-use super::messages::{Alter, Body, Fetch, Metadata, Record};
+use super::messages::{Alter, Body, Fetch, Metadata, NOBODY, Record};
 use crate::explore::search::Fingerprint;
 use crate::explore::steps::Identity;
 
@@ -91,17 +92,19 @@ impl Broker {
         self.fingerprint = Fingerprint::of(&(replica, log, self.epoch, self.now));
     }
 
-    /// `kept`: the unsynced records that a power loss has left. `None` after a clean stop.
-    pub fn restart(&mut self, kept: Option<u8>, config: &TopicConfig) -> Handled {
+    /// `kept`: the number of records that a power loss has left. `None` after a clean stop.
+    pub fn restart(&mut self, kept: Option<usize>, config: &TopicConfig) -> Handled {
         let before = std::mem::replace(self, Broker::new(self.id, config));
         let (len, high_watermark) = match kept {
             None => (before.log.len(), before.replica.high_watermark()),
             // The checkpoint may be as old as the log.
-            Some(kept) => (before.durable_len + usize::from(kept), Offset(0)),
+            Some(kept) => (kept, Offset(0)),
         };
         self.append(&before.log[..len]);
         (self.durable_len, self.epoch) = (len, BrokerEpoch(before.epoch.0 + 1));
         self.replica = Replica::new(self.id, config, high_watermark, self.end());
+        let is_clean = kept.is_none() && before.replica.unconfirmed() != Some(LastStop::Crash);
+        self.replica.on_restarted(if is_clean { LastStop::Clean } else { LastStop::Crash });
         self.run(&[], |_, _| {})
     }
 
@@ -119,9 +122,10 @@ impl Broker {
             leader: self.replica.followed_leader(),
             leader_epoch: self.replica.leader_epoch(),
             partition_epoch: self.partition_epoch,
+            isr: vec![self.id, NOBODY],
             ..PartitionRegistration::default()
         };
-        self.read(&Metadata::new(self.id, &partition, &[]))
+        self.read(&Metadata::new(self.id, &partition, &[], true))
     }
 
     pub fn write(&mut self, number: u8) -> Handled {
@@ -165,31 +169,55 @@ impl Broker {
     }
 
     fn on_fetch(&mut self, request: &Fetch) -> Handled {
-        if self.refusal(request).is_some() {
-            return Ok(self.answer(request));
-        }
-        let ReplicaFetch { fetch_offset, durable_end, log_start, .. } = request.fetch;
+        let ReplicaFetch { fetch_offset, durable_end, log_start, leader_epoch, .. } = request.fetch;
         let (replica, broker_epoch) = (request.from, Some(request.epoch));
-        let state = FollowerState { replica, broker_epoch, fetch_offset, durable_end, log_start };
-        let mut output = self.run(&[], |it, effects| {
-            it.replica.on_follower_fetch(&state, Duration::ZERO, it.now, effects);
+        let tip = LogTip { last_epoch: request.fetch.last_fetched_epoch, end: fetch_offset };
+        let follower = FollowerLog { replica, broker_epoch, leader_epoch, tip };
+        let own = LogTip::of(Offset(0), self.end(), &self.epochs);
+        let compared = self.run(&[], |it, effects| {
+            it.replica.on_follower_log(&follower, || own, it.now, effects);
         })?;
-        output.sent.push(Body::Parked(*request));
+        let mut output = if self.refusal(request).is_some() {
+            self.answer(request)
+        } else {
+            let state =
+                FollowerState { replica, broker_epoch, fetch_offset, durable_end, log_start };
+            let mut output = self.run(&[], |it, effects| {
+                it.replica.on_follower_fetch(&state, Duration::ZERO, it.now, effects);
+            })?;
+            output.sent.push(Body::Parked(*request));
+            output
+        };
+        output.sent.extend(compared.sent);
+        if output.shown.is_empty() {
+            output.shown = compared.shown;
+        }
         Ok(output)
     }
 
     /// Sends nothing while there are no records and no high watermark to tell.
     fn answer(&self, request: &Fetch) -> Output<Body> {
-        let answer = self.refusal(request).map(|result| (result, vec![])).or_else(|| {
-            let records = self.log[request.fetch.fetch_offset.0 as usize..].to_vec();
-            let (high_watermark, is_empty) = (self.replica.high_watermark(), records.is_empty());
-            let log_start = Offset(0);
-            let result = ReplicaFetchResult::Records { high_watermark, log_start, is_empty };
-            (!is_empty || high_watermark > log_start).then_some((result, records))
-        });
-        let sent =
-            answer.map(|(result, records)| Body::Fetched { request: *request, result, records });
-        Output { sent: sent.into_iter().collect(), shown: vec![] }
+        let fetched = |result, records| Body::Fetched { request: *request, result, records };
+        if let Some(result) = self.refusal(request) {
+            return Output { sent: vec![fetched(result, vec![])], shown: vec![] };
+        }
+        let (high_watermark, log_start) = (self.replica.high_watermark(), Offset(0));
+        let epoch_start = self.replica.uncommitted_epoch_start().unwrap_or_default();
+        let with = |records: &[Record]| {
+            let is_empty = records.is_empty();
+            let result =
+                ReplicaFetchResult::Records { high_watermark, epoch_start, log_start, is_empty };
+            fetched(result, records.to_vec())
+        };
+        let (offset, mut sent) = (request.fetch.fetch_offset, vec![]);
+        if offset < self.end() || high_watermark > log_start {
+            sent.push(with(&self.log[offset.0 as usize..]));
+        }
+        // Other partitions may fill the response. That matters only to a follower that has restarted.
+        if offset < self.end() && request.epoch > BrokerEpoch(1) {
+            sent.push(with(&[]));
+        }
+        Output { sent, shown: vec![] }
     }
 
     /// The response to a follower that may not fetch, or whose log does not agree with this one.

@@ -74,7 +74,7 @@ impl Controller {
         let ids = self.core.image.brokers.keys().copied();
         let active = ids.clone().filter(|id| self.core.image.active_epoch(*id).is_some());
         let active: Vec<_> = active.map(|id| (id, self.epoch(id))).collect();
-        ids.map(|id| Metadata::new(id, &self.partition, &active)).collect()
+        ids.map(|id| Metadata::new(id, &self.partition, &active, self.epoch(id).0 > 1)).collect()
     }
 
     pub fn epoch(&self, id: NodeId) -> BrokerEpoch {
@@ -115,6 +115,7 @@ impl Controller {
             leader_epoch: proposal.leader_epoch.0,
             new_isr_with_epochs: proposal.isr.iter().map(member).collect(),
             partition_epoch: proposal.partition_epoch,
+            successor_id: proposal.successor.map_or(-1, |successor| successor.0),
             ..PartitionData::default()
         };
         // The order of an in-sync set decides nothing.
@@ -133,7 +134,10 @@ impl Controller {
                 partition_epoch: partition.partition_epoch,
                 isr: partition.isr.iter().copied().map(NodeId).collect(),
             },
-            Some(ErrorCode::IneligibleReplica) => IsrProposalResult::NotApplied,
+            Some(ErrorCode::IneligibleReplica | ErrorCode::OperationNotAttempted) => {
+                IsrProposalResult::NotApplied
+            }
+            Some(ErrorCode::NewLeaderElected) => IsrProposalResult::Outdated,
             _ if proposal.partition_epoch < self.partition.partition_epoch => {
                 IsrProposalResult::Outdated
             }

@@ -2,6 +2,8 @@
 //!
 //! Partition epochs are only compared. So fingerprints leave them out, and that of the world has their differences.
 
+use std::collections::BTreeSet;
+
 use ottla::metadata::topic::PartitionRegistration;
 use ottla::partition::follower::{ReplicaFetch, ReplicaFetchResult};
 use ottla::partition::replica::{IsrProposal, IsrProposalResult};
@@ -9,6 +11,9 @@ use ottla::types::{BrokerEpoch, LeaderEpoch, NodeId};
 
 use crate::explore::search::Fingerprint;
 use crate::explore::steps::Identity;
+
+/// Stands for the other complete replicas in what a follower reads.
+pub const NOBODY: NodeId = NodeId(0);
 
 /// A record, by the epoch of its leader and a number that nobody else uses.
 pub type Record = (LeaderEpoch, u8);
@@ -65,7 +70,7 @@ impl Message {
         // counts only for the last member, which is the one that may join.
         let change = |Alter { from, proposal, .. }: &Alter| {
             let members: Vec<NodeId> = proposal.isr.iter().map(|member| member.0).collect();
-            (*from, members, proposal.isr.last().copied())
+            (*from, members, proposal.isr.last().copied(), proposal.successor)
         };
         let (to, fingerprint) = match &body {
             Body::Fetch(request) | Body::Parked(request) => (Some(request.fetch.leader), identity),
@@ -89,8 +94,8 @@ impl Message {
     }
 }
 
-/// A state of the metadata, as far as it concerns one replica. One that does not lead uses only the leader and
-/// its epoch.
+/// A state of the metadata, as far as it concerns one replica. One that does not lead uses only the leader, its
+/// epoch, and after a restart whether it or any other replica may be elected.
 #[derive(Debug)]
 pub struct Metadata {
     pub reader: NodeId,
@@ -111,20 +116,27 @@ impl Metadata {
         reader: NodeId,
         all: &PartitionRegistration,
         active: &[(NodeId, BrokerEpoch)],
+        has_restarted: bool,
     ) -> Metadata {
         let &PartitionRegistration { leader, leader_epoch, partition_epoch, .. } = all;
-        let (replicas, isr, active) = match leader == Some(reader) {
-            true => (all.replicas.clone(), all.isr.clone(), active.to_vec()),
+        let (replicas, isr, elr, active) = match leader == Some(reader) {
+            true => (all.replicas.clone(), all.isr.clone(), all.elr.clone(), active.to_vec()),
+            false if has_restarted => {
+                let seen = all.complete_replicas().map(|id| if id == reader { id } else { NOBODY });
+                let seen: BTreeSet<NodeId> = seen.collect();
+                (vec![], seen.into_iter().collect(), vec![], vec![])
+            }
             false => Default::default(),
         };
         let fingerprint =
-            Fingerprint::of(&(reader, leader, leader_epoch, &replicas, &isr, &active));
+            Fingerprint::of(&(reader, leader, leader_epoch, &replicas, &isr, &elr, &active));
         let partition = PartitionRegistration {
             leader,
             leader_epoch,
             partition_epoch,
             replicas,
             isr,
+            elr,
             ..Default::default()
         };
         Metadata { reader, partition, active, fingerprint }

@@ -137,7 +137,15 @@ impl Node {
         let from = fetch.fetch_offset.0 as usize;
         let records: Vec<Record> = self.records[from..].iter().take(3).copied().collect();
         let (high_watermark, is_empty) = (self.replica.high_watermark(), records.is_empty());
-        (ReplicaFetchResult::Records { high_watermark, log_start, is_empty }, records)
+        (
+            ReplicaFetchResult::Records {
+                high_watermark,
+                epoch_start: Offset(0),
+                log_start,
+                is_empty,
+            },
+            records,
+        )
     }
 }
 

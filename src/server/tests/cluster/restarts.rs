@@ -1,0 +1,56 @@
+//! Tests of a replica that restarts without records that it had acknowledged, and without any sign of that.
+
+use super::*;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::list_offsets_request::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+
+const SEGMENT: &str = "/disk/data/kept-0/00000000000000000000.log";
+
+struct Scene {
+    cluster: Cluster,
+    topic: Topic,
+    written: Vec<Bytes>,
+    /// It leads, and has lost all records.
+    short: usize,
+    /// The only node that has them is down.
+    complete: (usize, MemoryDisk),
+}
+
+async fn short_leader_without_peer() -> Scene {
+    let mut cluster = Cluster::start().await;
+    let topic = cluster.create_topic("kept").await;
+    let complete = cluster.leader(&topic).await;
+    let (short, outsider) = (complete % 3 + 1, (complete + 1) % 3 + 1);
+    let outsider_disk = cluster.kill(outsider);
+    cluster.wait_for_isr(&topic, 2).await;
+    let mut writer = Appender::new(&cluster).await;
+    writer.write(&topic, 20).await;
+    let (complete_disk, short_disk) = (cluster.kill(complete), cluster.kill(short));
+    short_disk.put(Path::new(SEGMENT), Vec::new());
+    cluster.start_node(short, short_disk);
+    cluster.start_node(outsider, outsider_disk);
+    cluster.wait_until_ready().await;
+    assert_eq!(cluster.leader(&topic).await, short);
+    Scene { cluster, topic, written: writer.written, short, complete: (complete, complete_disk) }
+}
+
+async fn end_offset_error(cluster: &Cluster, node: usize) -> i16 {
+    let end = ListOffsetsPartition { partition_index: 0, current_leader_epoch: -1, timestamp: -1 };
+    let topics = vec![ListOffsetsTopic { name: Text::new("kept"), partitions: vec![end] }];
+    let request = ListOffsetsRequest { replica_id: -1, topics, ..ListOffsetsRequest::default() };
+    let mut client = cluster.client();
+    client.topic("kept").await.unwrap();
+    let response = client.call(Some(NodeId(node as i32)), &request).await.unwrap();
+    response.topics[0].partitions[0].error_code
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_restarted_leader_waits_for_the_replica_that_has_its_lost_records() {
+    let Scene { mut cluster, topic, written, short, complete } = short_leader_without_peer().await;
+    assert_eq!(end_offset_error(&cluster, short).await, ErrorCode::NotLeaderOrFollower.code());
+    cluster.start_node(complete.0, complete.1);
+    cluster.wait_for_isr(&topic, 3).await;
+    assert_eq!(cluster.read(&topic, 20).await, written);
+}
