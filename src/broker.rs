@@ -61,6 +61,7 @@ pub mod registration;
 mod replica_fetchers;
 mod replication_throttle;
 pub mod transactions;
+mod truncated_records;
 mod txn_markers;
 mod unconfirmed_leaders;
 

@@ -429,6 +429,7 @@ impl<E: Env> Broker<E> {
             }
         }
         for (partition, fetch, truncation) in truncations {
+            self.keep_committed_records(partition, truncation).await;
             self.truncate_or_postpone(followed, partition, fetch, truncation).await;
         }
     }

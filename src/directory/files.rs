@@ -133,11 +133,16 @@ impl<E: Env> DirectoryFiles<E> {
 
     /// Renames the directory of a log for its new `state`. `sync_names` makes this durable.
     pub fn rename_log(&self, name: &TopicPartition, state: LogState) -> io::Result<PathBuf> {
-        assert!(state != LogState::Live, "a log in use keeps its name");
-        let unique = u128::from_be_bytes(Uuid::random(|| self.env.random_u64()).0);
-        let renamed = self.path.join(name.directory_name(state, unique));
+        let renamed = self.new_path(name, state);
         self.env.disk().rename(&self.log_path(name), &renamed)?;
         Ok(renamed)
+    }
+
+    /// A path that was never used, for a directory of this log in `state`.
+    pub(crate) fn new_path(&self, name: &TopicPartition, state: LogState) -> PathBuf {
+        assert!(state != LogState::Live, "a log in use keeps its name");
+        let unique = u128::from_be_bytes(Uuid::random(|| self.env.random_u64()).0);
+        self.path.join(name.directory_name(state, unique))
     }
 
     /// Notes, durably, that this log is copied to another directory, and is given up as soon as the copy has
