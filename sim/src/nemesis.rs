@@ -26,6 +26,8 @@ use crate::plan::{DATA_DIR, Plan};
 use crate::prng::{Prng, Subsystem};
 use crate::world::{Kill, World};
 
+mod rollback;
+
 const METADATA_LOG: &str = "__cluster_metadata-0";
 const METADATA_OFFSET: &str = "metadata-offset-checkpoint";
 
@@ -179,6 +181,9 @@ impl Nemesis {
                 world.kill_with(node, Kill::Process, planned.id, planned.prng(self.plan.seed));
                 self.damage_replica(node);
                 self.run_after(down_ms, move |world| world.start(node));
+            }
+            Fault::RollBack { node, how, after_ms, down_ms } => {
+                self.roll_back(planned, (node, how), (after_ms, down_ms));
             }
             Fault::ReplaceDisk { node } => replace_unneeded_disk(world, &self.checker, node),
             Fault::Damage { node, damage, repair } => {

@@ -406,7 +406,7 @@ fn conditions(plan: &Plan) -> Conditions {
     let is_power = |fault: &Fault| match fault {
         Fault::Kill { how, .. } => power(how),
         Fault::Stop { power, .. } => power.is_some(),
-        Fault::DiskError { .. } => true,
+        Fault::DiskError { .. } | Fault::RollBack { .. } => true,
         Fault::DiskFull { repair, .. } | Fault::FewFiles { repair, .. } => repair.power.is_some(),
         _ => false,
     };

@@ -52,6 +52,8 @@ pub enum Milestone {
     ReassignmentBegun,
     PartitionMoved,
     DamagedReplicaReplaced,
+    /// It has lost committed records, and nothing on its disk shows that.
+    ShortReplicaElected,
     /// Not the first one.
     ControllerElected,
     MetadataTruncated,
@@ -61,7 +63,7 @@ pub enum Milestone {
 }
 
 impl Milestone {
-    pub const ALL: [Milestone; 19] = [
+    pub const ALL: [Milestone; 20] = [
         Milestone::RecordsAppended,
         Milestone::RecordsCopied,
         Milestone::ReplicaTruncated,
@@ -76,6 +78,7 @@ impl Milestone {
         Milestone::ReassignmentBegun,
         Milestone::PartitionMoved,
         Milestone::DamagedReplicaReplaced,
+        Milestone::ShortReplicaElected,
         Milestone::ControllerElected,
         Milestone::MetadataTruncated,
         Milestone::SnapshotInstalled,

@@ -54,6 +54,7 @@ mod quorum;
 mod replica;
 pub mod replication;
 mod retention;
+mod rollbacks;
 mod segments;
 
 #[cfg(test)]
@@ -90,6 +91,10 @@ struct State {
     logs: BTreeMap<Log, LogState>,
     /// What nodes had acknowledged when their logs were lost or deleted. Their leaders may count it later.
     lost_ends: BTreeMap<Log, Offset>,
+    /// The same of logs that went back, and may be in the ISR all the same.
+    rolled_back: BTreeMap<Log, Offset>,
+    /// The only node that does not sync, if there is such a one.
+    relaxed_node: Option<usize>,
     /// One for each partition, whichever nodes hold it.
     committed_logs: BTreeMap<TopicIdPartition, CommittedLog>,
     metadata: Metadata,
@@ -111,6 +116,7 @@ struct State {
     now: Timing,
 }
 
+#[derive(Clone)]
 struct LogState {
     replica: Replica,
     sequences: ExpectedProducers,
@@ -119,7 +125,10 @@ struct LogState {
 
 impl StateChecker {
     pub fn of(plan: &Plan) -> StateChecker {
+        let isr_min = plan.options.get("min.insync.replicas").and_then(|it| it.parse().ok());
         let state = State {
+            metadata: Metadata::with_isr_min(isr_min),
+            relaxed_node: plan.relaxed_node(),
             voters: plan.controllers().collect(),
             nodes: plan.nodes.len(),
             ..State::default()
@@ -428,6 +437,7 @@ impl State {
                 }
                 let (batches, durable_end) = (&replica.batches, replica.durable_end);
                 segments.on_appended(log, &appended, batches, durable_end, now)?;
+                self.check_leader_is_complete(log, *base)?;
                 self.on_batch_written(disk, log, &appended)?;
             }
             Event::Replicated { base, end, epoch, .. } => {
@@ -520,6 +530,7 @@ impl State {
         self.forget_previous_logs(log, dir);
         let LogState { replica, sequences, segments } = self.log_state(log);
         segments.on_recovered();
+        let acked_end = replica.acked_end();
         let change = disk.with_volume(|volume| replica.on_recovered(volume, dir, span, losses))?;
         disk.with_volume(|volume| files::check_epochs(volume, dir))?;
         epochs::recovered(log, epochs, &replica.batches, span)?;
@@ -528,10 +539,13 @@ impl State {
         sequences.on_recovered(log, producers, &replica.batches, *start)?;
         // With the power on every replica keeps what it has.
         let relaxed = replica.without_flush && losses > 0;
-        let committed_log = self.committed_log(log);
-        if relaxed {
-            committed_log.forget_from(*end);
+        match self.relaxed_node {
+            // The other replicas have synced.
+            Some(node) if relaxed && node == log.node => self.on_rolled_back(log, acked_end),
+            _ if relaxed => self.committed_log(log).forget_from(*end),
+            _ => {}
         }
+        let committed_log = self.committed_log(log);
         change.found.iter().try_for_each(|batch| committed_log.on_written(log, batch))?;
         Ok(())
     }

@@ -22,6 +22,7 @@ mod partitions;
 mod script;
 pub mod stories;
 mod transactors;
+mod unreliable;
 
 /// Runs that end with a stop in order, and then with the power.
 const STOPS_AT_END: f64 = 0.3;
@@ -88,7 +89,11 @@ impl Plan {
         let share = if nodes > 1 { CLUSTERS_WITH_STORY } else { SINGLE_NODES_WITH_STORY };
         match lasts_ms >= STORY_MS && !fitting.is_empty() && prng.happens(share) {
             true => prng.pick(&fitting).plan(seed, lasts_ms),
-            false => Plan::draw_without_story(seed, lasts_ms, nodes),
+            false => {
+                let mut plan = Plan::draw_without_story(seed, lasts_ms, nodes);
+                plan.draw_unreliable_node(&mut Prng::stream(seed, Subsystem::Plan, 90, 0));
+                plan
+            }
         }
     }
 

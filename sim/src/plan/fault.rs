@@ -122,6 +122,14 @@ pub enum Fault {
         node: usize,
         down_ms: u64,
     },
+    /// After `after_ms` the power fails, and the disk has lost what was written since now, or everything. Only if
+    /// all its partitions have another complete replica, and `min.insync.replicas` above 1.
+    RollBack {
+        node: usize,
+        how: Rollback,
+        after_ms: u64,
+        down_ms: u64,
+    },
     /// A broker that is down gets an empty disk, if no partition needs it.
     ReplaceDisk {
         node: usize,
@@ -186,6 +194,22 @@ pub struct Repair {
     pub power: Option<SurvivingWrites>,
 }
 
+/// How a disk loses synced writes without any sign of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Rollback {
+    /// It is reverted to a snapshot of the running machine.
+    Snapshot,
+    /// It has confirmed syncs and not carried them out.
+    LyingSyncs,
+    /// It is empty, and formatted with the same directory ids.
+    Empty,
+}
+
+impl Rollback {
+    pub const ALL: [Rollback; 3] = [Rollback::Snapshot, Rollback::LyingSyncs, Rollback::Empty];
+}
+
 /// Acts after which no copy of something acknowledged may be left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -219,6 +243,7 @@ impl Fault {
             Fault::Damage { .. } | Fault::DamageReplica { .. } | Fault::ReplaceDisk { .. } => {
                 Class::Damage
             }
+            Fault::RollBack { .. } => Class::Damage,
             Fault::Reset { .. }
             | Fault::Hold { .. }
             | Fault::Sever { .. }
@@ -240,6 +265,7 @@ impl Fault {
             Fault::Kill { down_ms: ms, .. }
             | Fault::Stop { down_ms: ms, .. }
             | Fault::DamageReplica { down_ms: ms, .. }
+            | Fault::RollBack { down_ms: ms, .. }
             | Fault::Pause { ms, .. }
             | Fault::DiskStall { ms, .. }
             | Fault::DiskSlow { ms, .. }
@@ -282,6 +308,7 @@ impl Fault {
             | Fault::FewFiles { node, .. }
             | Fault::Damage { node, .. }
             | Fault::DamageReplica { node, .. }
+            | Fault::RollBack { node, .. }
             | Fault::ReplaceDisk { node }
             | Fault::WallJump { node, .. }
             | Fault::Drift { node, .. } => Some(node),
@@ -351,7 +378,7 @@ impl Class {
             Class::Partition => "links are cut one way, both ways or in turn; connects hang",
             Class::SlowLinks => "a link has seconds of latency and a trickle of bandwidth",
             Class::Clock => "the wall clock jumps up to a day, both clocks drift up to 5 %",
-            Class::Damage => "rot, lost writes and empty disks; on a single node, of the only copy",
+            Class::Damage => "rot, lost writes, old and empty disks; on one node, of the only copy",
         }
     }
 }

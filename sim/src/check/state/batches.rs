@@ -19,7 +19,7 @@ use crate::disk::volume::Volume;
 /// Reads that began before a cleaning may go on in the old segments. So many of these are remembered.
 const REPLACED_MAX: usize = 16;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Batches {
     /// Oldest first, without gaps but for those that compaction has left.
     list: VecDeque<Batch>,

@@ -19,7 +19,7 @@ use crate::check::Invariant::{NoDuplicates, ProducerStateMatchesLog, SequencesCo
 /// A retry is recognized among so many of a producer's latest batches.
 const REMEMBERED: usize = 5;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ExpectedProducers {
     by_id: BTreeMap<ProducerId, ExpectedProducer>,
     /// The log was cut, and the broker read anew what it remembers. The log started here then.

@@ -35,6 +35,7 @@ pub type ChangedPartition =
 
 #[derive(Default)]
 pub struct Metadata {
+    default_isr_min: Option<usize>,
     replay: Replay,
     image: Arc<MetadataImage>,
     /// Where the next snapshot may stand.
@@ -117,7 +118,12 @@ impl Metadata {
             let own = self.image.topic_config(&name, "min.insync.replicas");
             own?.parse().ok()
         });
-        value.unwrap_or(1)
+        value.or(self.default_isr_min).unwrap_or(1)
+    }
+
+    /// With the `min.insync.replicas` of all brokers.
+    pub fn with_isr_min(default_isr_min: Option<usize>) -> Metadata {
+        Metadata { default_isr_min, ..Metadata::default() }
     }
 
     /// The partitions that changed since the last call.

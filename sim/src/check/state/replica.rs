@@ -21,6 +21,7 @@ use crate::check::Invariant::{
 use crate::check::Violation;
 use crate::disk::volume::Volume;
 
+#[derive(Clone)]
 pub struct Replica {
     log: Log,
     pub dir: PathBuf,

@@ -14,6 +14,7 @@ use crate::check::Invariant::{
 use crate::disk::NodeDisk;
 use crate::plan::Plan;
 use crate::plan::fault::ReplicatedLog;
+use crate::triggers::Milestone;
 use ottla::env::probe::Event;
 use ottla::metadata::topic::PartitionRegistration;
 use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId};
@@ -213,7 +214,11 @@ impl State {
                 let log = Log { node: node_of(*member), topic, partition };
                 // Without one its last copy was destroyed, or the partition is new there.
                 let Some(kept) = self.acked_end(log.node, log) else { continue };
-                if kept < end {
+                if kept < end && self.had_before_rollback(log, end) {
+                    if new.leader == Some(*member) {
+                        self.on_reached(Milestone::ShortReplicaElected);
+                    }
+                } else if kept < end {
                     let evidence = format!(
                         "{log} is committed below {end}, and broker {}, which has it below {kept}, \
                          may lead: {new:?}",
@@ -309,7 +314,7 @@ impl State {
     fn complete_core(&self, core: &mut BTreeSet<usize>) {
         for topic in self.metadata.image().topics.values() {
             let isr_min = self.metadata.isr_min(topic.id);
-            for (_, partition) in topic.partitions.iter() {
+            for (&index, partition) in topic.partitions.iter() {
                 // When nobody is known to be complete, the last leader is elected once it is back.
                 let is_known = !partition.isr.is_empty() || !partition.elr.is_empty();
                 let last = if is_known { &[][..] } else { &partition.last_known_elr };
@@ -320,6 +325,21 @@ impl State {
                     core.extend(first);
                 }
                 let replicas = || partition.replicas.iter().map(|id| node_of(*id));
+                // A leader that has restarted serves only after another complete replica has fetched.
+                let has_not_begun = |node| {
+                    let log = Log { node, topic: topic.id, partition: index };
+                    self.logs
+                        .get(&log)
+                        .is_some_and(|it| it.replica.leader_epoch < partition.leader_epoch)
+                };
+                if let Some(leader) = partition.leader.map(node_of).filter(|it| has_not_begun(*it))
+                {
+                    let peers =
+                        || partition.complete_replicas().map(node_of).filter(|it| *it != leader);
+                    if !peers().any(|node| core.contains(&node)) {
+                        core.extend(peers().next());
+                    }
+                }
                 for node in replicas() {
                     if replicas().filter(|node| core.contains(node)).count() < isr_min {
                         core.insert(node);

@@ -15,7 +15,7 @@ use crate::check::Invariant::SegmentsSyncedInTime;
 /// usual: others may be synced before it, and one that stood still when the disk healed goes on doing so.
 const SYNC_MAX: Duration = Duration::from_secs(60);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Segments {
     /// How long a segment takes records; unknown of the metadata log.
     segment_ms: Option<i64>,

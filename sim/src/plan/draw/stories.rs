@@ -5,8 +5,9 @@
 
 use self::Expectation::{Never, Reaches};
 use super::script::Script;
+use crate::disk::power_loss::SurvivingWrites;
 use crate::plan::clients::AdminAction;
-use crate::plan::fault::{Fault, ReplicatedLog};
+use crate::plan::fault::{Fault, ReplicatedLog, Rollback};
 use crate::plan::tables::{TableAction, TablePlan, TableStep};
 use crate::plan::{DATA_DIR, LOG_DIRS, Move, Plan, SECOND_DIR};
 use crate::prng::{Prng, Subsystem};
@@ -14,9 +15,10 @@ use crate::triggers::Milestone::{
     self, ConfigWritten, ControllerElected, DamagedReplicaReplaced, EligibleReplicaElected,
     IsrGrown, IsrShrunk, LeaderChanged, LeaderLost, LogCompacted, MetadataTruncated,
     PartitionChangeWritten, PartitionMoved, ReassignmentBegun, RecordsAppended, RecordsCopied,
-    ReplicaTruncated, SnapshotInstalled, VotersChanged,
+    ReplicaTruncated, ShortReplicaElected, SnapshotInstalled, VotersChanged,
 };
 use crate::triggers::Window;
+use crate::world::Kill;
 
 /// Every story is over by then.
 pub const STORY_MS: u64 = 20_000;
@@ -24,6 +26,8 @@ pub const STORY_MS: u64 = 20_000;
 /// Of the first partition, unless the story says otherwise. The nodes 1 and 2 follow it.
 const LEADER: usize = 0;
 const METADATA: Option<ReplicatedLog> = Some(ReplicatedLog::Metadata);
+/// Of the listener that clients and followers use.
+const CLIENT_PORT: u16 = 9092;
 
 pub struct Story {
     pub name: &'static str,
@@ -87,6 +91,10 @@ pub const STORIES: &[Story] = &[
     story!(reassignment_target_wiped, 5, Reaches(PartitionMoved)),
     story!(follower_damaged, 3, Reaches(DamagedReplicaReplaced)),
     story!(leader_damaged, 3, Reaches(DamagedReplicaReplaced)),
+    story!(old_disk_inherits, 3, Reaches(ShortReplicaElected)),
+    story!(old_disk_returns_first, 3, Reaches(ShortReplicaElected)),
+    story!(old_disk_restarts_again, 3, Reaches(ShortReplicaElected)),
+    story!(one_broker_does_not_sync, 3, Reaches(LeaderChanged)),
     story!(second_failure_during_fencing, 5, Reaches(ControllerElected)),
     story!(controller_paused, 3, Reaches(ControllerElected)),
     story!(tombstone_missed, 3, Reaches(LogCompacted)),
@@ -280,6 +288,44 @@ fn follower_damaged(s: &mut Script) {
 /// The leader has lost synced records, and all restart: it stays in the in-sync set until it says so.
 fn leader_damaged(s: &mut Script) {
     s.fault(Fault::DamageReplica { node: LEADER, down_ms: 100 }).crash(1, 100).crash(2, 100);
+}
+
+/// The disk of a follower goes back to the time of this step, after `after_ms`.
+fn roll_back(s: &mut Script, after_ms: u64) {
+    s.plan.make_room_for_unreliable_node();
+    let how = *s.prng.pick(&Rollback::ALL);
+    s.fault(Fault::RollBack { node: 1, how, after_ms, down_ms: 0 });
+}
+
+/// A follower is back with an old disk within its session. Before it can fetch, the leader hands over to it.
+fn old_disk_inherits(s: &mut Script) {
+    roll_back(s, 1500);
+    s.at(1500).fault(Fault::Cut { from: 1, to: LEADER, port: Some(CLIENT_PORT), ms: 3000 });
+    s.at(3200).fault(Fault::Stop { node: LEADER, patience_ms: 5000, down_ms: 3000, power: None });
+}
+
+/// All lose their power. The replica with the old disk is back before the leader.
+fn old_disk_returns_first(s: &mut Script) {
+    roll_back(s, 2000);
+    s.at(2000).power_loss([2], 0).power_loss([LEADER], 7000);
+}
+
+/// The only other complete replica is away for long. A clean restart must not make the old disk credible.
+fn old_disk_restarts_again(s: &mut Script) {
+    s.crash(2, 4600).at(3600);
+    roll_back(s, 1000);
+    s.at(4600).power_loss([LEADER], 10_000);
+    s.at(9500).fault(Fault::Stop { node: 1, patience_ms: 3000, down_ms: 0, power: None });
+}
+
+/// One broker does not sync, by its own options. All lose their power, and another one is late.
+fn one_broker_does_not_sync(s: &mut Script) {
+    let node = s.prng.index(3);
+    s.plan.make_room_for_unreliable_node();
+    s.plan.relax_node(node);
+    s.option("log.flush.offset.checkpoint.interval.ms", 60_000).roles_in(None);
+    s.fault(Fault::Kill { node, how: Kill::Power(SurvivingWrites::Nothing), down_ms: 0 });
+    s.power_loss([(node + 1) % 3], 0).power_loss([(node + 2) % 3], 6000);
 }
 
 /// The controller dies while it elects leaders for a hundred partitions.
