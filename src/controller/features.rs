@@ -61,6 +61,36 @@ pub fn of_controller() -> Vec<controller_registration_request::Feature> {
     FEATURES.iter().map(feature).collect()
 }
 
+/// The features that clients miss while they are below the level of a new cluster, and what they bring.
+const FOR_CLIENTS: [(&str, &str); 2] = [
+    ("group.version", "consumers with group.protocol=consumer"),
+    ("transaction.version", "the transaction protocol of KIP-890"),
+];
+
+/// A line for the log with the command that raises the features for clients, if every node supports a higher
+/// level. A level is never raised automatically: older nodes could not join any more.
+pub(crate) fn upgrade_advice(image: &MetadataImage, bootstrap: &str) -> Option<String> {
+    let (mut levels, mut flags) = (Vec::new(), String::new());
+    for (name, purpose) in FOR_CLIENTS {
+        let brokers = image.brokers.values().map(|broker| &broker.features);
+        let nodes = brokers.chain(image.controllers.values().map(|it| &it.features));
+        let supported = nodes.map(|ranges| ranges.get(name).map_or(0, |range| range.max));
+        let own = FEATURES.iter().find(|feature| feature.name == name)?.default_level;
+        let (level, possible) = (image.feature(name), supported.fold(own, i16::min));
+        if level < possible {
+            levels.push(format!("{name} is {level} ({possible} is for {purpose})"));
+            flags.push_str(&format!(" --feature {name}={possible}"));
+        }
+    }
+    (!levels.is_empty()).then(|| {
+        format!(
+            "{}. Every node supports more; to upgrade: kafka-features.sh --bootstrap-server \
+             {bootstrap} upgrade{flags}",
+            levels.join(", ")
+        )
+    })
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the cluster has {name} at {level}, this node supports {min} to {max}")]
 pub struct UnsupportedFeature {

@@ -111,6 +111,11 @@ pub async fn run<E: Env>(
         started = start_up(&env, start) => started?,
     };
     on_ready(started.ready.clone());
+    if let Some(address) = started.ready.advertised.first()
+        && let Some(advice) = features::upgrade_advice(&started.broker.image(), address)
+    {
+        info!("{advice}");
+    }
     let failed = tokio::select! {
         biased;
         () = stop => None,

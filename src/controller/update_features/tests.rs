@@ -140,3 +140,20 @@ fn eligible_leader_replicas_need_one_min_insync_replicas() {
     let (_, message) = update(&mut controller, &[(ELR_VERSION, 1, 1)]);
     assert!(message.ends_with("because it depends on metadata.version level 23"), "{message}");
 }
+
+#[test]
+fn an_upgrade_is_advised_while_every_node_supports_it() {
+    let advice = |controller: &TestController| {
+        crate::controller::features::upgrade_advice(&controller.image, "a:1").unwrap_or_default()
+    };
+    let mut controller = TestController::with_brokers(2);
+    assert_eq!(advice(&controller), "");
+    let lowered = [("group.version", 0, 2), ("transaction.version", 1, 2)];
+    assert_eq!(update(&mut controller, &lowered).0, 0);
+    let command = "kafka-features.sh --bootstrap-server a:1 upgrade --feature group.version=1";
+    assert!(advice(&controller).ends_with(&format!("{command} --feature transaction.version=2")));
+
+    let older = std::sync::Arc::make_mut(controller.image.brokers.values_mut().next().unwrap());
+    older.features.insert("transaction.version".into(), FeatureRange { min: 0, max: 1 });
+    assert!(advice(&controller).ends_with(command), "{}", advice(&controller));
+}
