@@ -121,9 +121,9 @@ impl From<InvalidValue> for ConfigError {
     fn from(invalid: InvalidValue) -> ConfigError {
         ConfigError {
             invalid: Box::new(invalid),
-            place: "an unknown place".to_owned(),
-            allowed: "see docs/configuration.md".to_owned(),
-            default: "see docs/configuration.md",
+            place: "the configuration".to_owned(),
+            allowed: "a value of the option's type".to_owned(),
+            default: "not known",
         }
     }
 }

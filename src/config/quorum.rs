@@ -31,30 +31,41 @@ pub enum QuorumError {
     #[error("the list of controllers names {0} twice")]
     DuplicateController(i32),
     #[error(
-        "process.roles={roles}, and nobody to decide: name the controllers in \
+        "process.roles={roles}, but no controllers are configured: name them in \
          controller.quorum.bootstrap.servers, or in controller.quorum.voters"
     )]
     NoControllers { roles: String },
     #[error(
-        "process.roles has controller, and controller.quorum.voters does not have node.id={node}"
+        "process.roles has controller, but controller.quorum.voters does not have node.id={node}: add \
+         this node to the voters, or set process.roles=broker"
     )]
     MissingVoter { node: i32 },
-    #[error("process.roles={roles}, and controller.quorum.voters has node.id={node}")]
+    #[error(
+        "process.roles={roles}, but controller.quorum.voters has node.id={node}: give this node \
+         another id, or the role controller"
+    )]
     BrokerAsVoter { roles: String, node: i32 },
-    #[error("process.roles=broker, and listeners has {name}, one of controller.listener.names")]
+    #[error(
+        "process.roles=broker, but listeners has {name}, one of controller.listener.names: remove \
+         that listener"
+    )]
     ControllerListener { name: String },
     #[error(
-        "process.roles=controller, and listeners has {name}, which controller.listener.names lacks"
+        "process.roles=controller, but listeners has {name}, which is not in \
+         controller.listener.names: remove that listener"
     )]
     BrokerListener { name: String },
     #[error(
-        "process.roles has controller, and listeners lacks {name} of controller.listener.names"
+        "process.roles has controller, but listeners lacks {name} of controller.listener.names: add \
+         {name}://:9093"
     )]
     MissingListener { name: String },
-    #[error("process.roles has broker, and listeners nothing for clients: add PLAINTEXT://:9092")]
+    #[error(
+        "process.roles has broker, but listeners has nothing for clients: add PLAINTEXT://:9092"
+    )]
     NoClientListener,
     #[error(
-        "controller.listener.names is empty: it says by which listener the controllers are reached"
+        "controller.listener.names is empty: name the listener of the controllers, such as CONTROLLER"
     )]
     NoListenerNames,
 }
@@ -261,7 +272,7 @@ mod tests {
         let refused = [
             (checked("", BROKER, "", ""), "write broker,controller"),
             (checked("worker", BROKER, "", ""), "write broker,controller"),
-            (checked("broker", BROKER, "", ""), "nobody to decide"),
+            (checked("broker", BROKER, "", ""), "no controllers are configured"),
             (checked(BOTH, COMBINED, "1@localhost", ""), "is not ID@HOST:PORT"),
             (checked(BOTH, COMBINED, "localhost:9093", ""), "is not ID@HOST:PORT"),
             (checked(BOTH, COMBINED, "1@a:9093,1@b:9093", ""), "names 1 twice"),

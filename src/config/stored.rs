@@ -5,7 +5,7 @@
 
 use super::option::{Kind, Opt, Range, any, at_least, between, repeats, split_list};
 use super::unsupported::{
-    BETWEEN_NODES, NO_JVM, NO_QUOTAS, NO_SHARE_GROUPS, NO_STREAMS_GROUPS, NO_TIERS, ONE_CLEANER,
+    NO_JVM, NO_QUOTAS, NO_SHARE_GROUPS, NO_STREAMS_GROUPS, NO_TIERS, ONE_CLEANER, ONE_FETCHER,
 };
 
 pub struct StoredOption {
@@ -45,7 +45,7 @@ impl StoredOption {
 
 use Kind::{Boolean, Int, List, Long, String as Word};
 
-const NO_TELEMETRY: &str = "client metrics are not taken yet";
+const NO_TELEMETRY: &str = "client metrics are not collected yet";
 
 pub const STORED_BY_TOPICS: &[StoredOption] = &[
     stored("compression.lz4.level", Int, "9", between(1, 17), "lz4 has one level here"),
@@ -80,7 +80,7 @@ pub const STORED_BY_BROKERS: &[StoredOption] = &[
     stored("max.connection.creation.rate", Int, "2147483647", at_least(1), NO_QUOTAS),
     stored("num.io.threads", Int, "8", at_least(1), NO_JVM),
     stored("num.network.threads", Int, "3", at_least(1), NO_JVM),
-    stored("num.replica.fetchers", Int, "1", at_least(1), BETWEEN_NODES),
+    stored("num.replica.fetchers", Int, "1", at_least(1), ONE_FETCHER),
     stored("share.coordinator.cached.buffer.max.bytes", Int, "1048588", BUFFER, NO_SHARE_GROUPS),
 ];
 

@@ -36,11 +36,11 @@ options! {
     /// How long the files of deleted records remain on disk.
     file_delete_delay_ms: i64 = "60000" in at_least(0),
         "file.delete.delay.ms" from "log.segment.delete.delay.ms", Topic;
-    /// The number of records between two syncs. With 1, acknowledged records are on disk. A higher number
-    /// is Kafka's relaxed mode.
+    /// The number of records between two fsyncs. With 1, records are acknowledged after their fsync. With a
+    /// higher number they are acknowledged before it, as in Kafka by default.
     flush_messages: i64 = "1" instead of "9223372036854775807" in at_least(1),
         "flush.messages" from "log.flush.interval.messages", Topic;
-    /// The longest time until a record is synced in relaxed mode.
+    /// The longest time until the fsync of a record, if flush.messages is above 1.
     flush_ms: i64 = "9223372036854775807" in at_least(0),
         "flush.ms" from "log.flush.interval.ms", Topic;
     /// Replicas that are copied no faster than follower.replication.throttled.rate while they are behind:
@@ -86,18 +86,18 @@ options! {
     /// How long records are kept; -1 means for ever.
     retention_ms: i64 = "604800000" in at_least(-1),
         "retention.ms" from "log.retention.ms", Topic;
-    /// The largest file of a log, in bytes.
+    /// The largest segment of a log, in bytes.
     segment_bytes: i32 = "1073741824" in at_least(1 << 20),
         "segment.bytes" from "log.segment.bytes", Topic;
-    /// The largest index, in bytes. A full one begins a new file.
+    /// The largest index, in bytes. A full one begins a new segment.
     segment_index_bytes: i32 = "10485760" in at_least(4),
         "segment.index.bytes" from "log.index.size.max.bytes", Topic;
     /// A random time up to this is subtracted from segment.ms, so that logs do not roll at the same time.
     segment_jitter_ms: i64 = "0" in at_least(0),
         "segment.jitter.ms" from "log.roll.jitter.ms", Topic;
-    /// After this time a new file begins, even if the old one is not full.
+    /// After this time a new segment begins, even if the old one is not full.
     segment_ms: i64 = "604800000" in at_least(1), "segment.ms" from "log.roll.ms", Topic;
-    /// Whether an incomplete replica may become the leader when there is no complete one. Acknowledged
+    /// Whether a replica outside the ISR may become the leader when no other one can. Acknowledged
     /// records are lost then.
     unclean_leader_election_enable: bool = "false" in any(),
         "unclean.leader.election.enable" from "unclean.leader.election.enable", Topic;

@@ -1,7 +1,7 @@
 //! Keys of Kafka that have no effect here, and what happens when one is set.
 //!
 //! Most only write a line to the log. A key that would be dangerous to ignore, such as access control that is
-//! not enforced, stops the start.
+//! not enforced, stops the start; `security.rs` knows more of these.
 
 #[derive(Debug)]
 pub struct UnsupportedKey {
@@ -29,19 +29,20 @@ const fn rejected(pattern: &'static str, verdict: WhenSet, why: &'static str) ->
     UnsupportedKey { pattern, reason: why, when_set: verdict }
 }
 
-const NO_ACL: &str = "there is no access control yet, everybody may do everything";
-pub(super) const NO_JVM: &str = "there is no JVM here: threads and buffers look after themselves";
-const NO_PLUGINS: &str = "there are no Java plug-ins here";
+pub(super) const NO_ACL: &str = "there are no ACLs yet, so every client may do everything";
+pub(super) const NO_JVM: &str = "thread pools and buffers are sized automatically";
+const NO_PLUGINS: &str = "Java plug-ins cannot be loaded";
 pub(super) const NO_QUOTAS: &str = "there are no quotas yet";
-const NO_SASL: &str = "there is no SASL yet";
+pub(super) const NO_SASL: &str = "there is no SASL yet";
 pub(super) const NO_SHARE_GROUPS: &str = "there are no share groups yet";
 pub(super) const NO_STREAMS_GROUPS: &str = "there are no streams groups yet";
 pub(super) const NO_TIERS: &str = "there is no tiered storage";
-const NO_TLS: &str = "there is no TLS yet";
+pub(super) const NO_TLS: &str = "there is no TLS yet";
 const NO_TOKENS: &str = "there are no delegation tokens yet";
-const NO_TWO_PHASE_COMMIT: &str = "transactions of other databases cannot be joined yet";
+const NO_TWO_PHASE_COMMIT: &str = "there is no two-phase commit yet";
 pub(super) const ONE_CLEANER: &str = "logs are compacted one after the other";
-pub(super) const BETWEEN_NODES: &str = "it does not change yet how nodes work together";
+pub(super) const ONE_FETCHER: &str = "a follower has one fetcher for each leader";
+const FIXED_TIMEOUTS: &str = "the timeouts of requests between nodes are fixed";
 const REMOVED: &str = "newer Kafka versions have removed it, too";
 
 /// Names stand before the prefixes that cover them.
@@ -57,41 +58,56 @@ pub const UNSUPPORTED_KEYS: &[UnsupportedKey] = &[
         "the pause begins at 1 ms, and grows with the wait",
     ),
     key("allow.everyone.if.no.acl.found", NO_ACL),
-    key("alter.log.dirs.replication.quota.*", "the rates of replication hold for each second"),
+    key(
+        "alter.log.dirs.replication.quota.*",
+        "replication is throttled over windows of one second",
+    ),
     key("auto.include.jmx.reporter", NO_JVM),
     key("background.threads", NO_JVM),
     key("broker.id.generation.enable", REMOVED),
     key("compression.lz4.level", "lz4 has one level here"),
-    key("config.providers*", "${env:NAME} and ${file:path:key} work without being named"),
+    key("config.providers*", "config providers are read only at the start"),
     key("connection.failed.authentication.delay.ms", NO_SASL),
     key("connections.max.reauth.ms", NO_SASL),
-    key("controlled.shutdown.*", BETWEEN_NODES),
-    key("controller.performance.*", NO_JVM),
-    key("controller.quorum.append.*", BETWEEN_NODES),
+    key("controlled.shutdown.*", "a clean stop always moves leadership to other brokers first"),
+    key("controller.performance.*", "the controller does not log the duration of its events"),
+    key("controller.quorum.append.*", "metadata records are appended without a delay"),
     key("controller.quota.*", NO_QUOTAS),
-    key("controller.socket.timeout.ms", BETWEEN_NODES),
+    key("controller.socket.timeout.ms", FIXED_TIMEOUTS),
     key("cordoned.log.dirs", "new partitions go to every data directory"),
     key("delegation.token.*", NO_TOKENS),
     key("delete.records.purgatory.purge.interval.requests", NO_JVM),
-    key("early.start.listeners", BETWEEN_NODES),
+    key(
+        "early.start.listeners",
+        "controller listeners start first, the others when the broker is ready",
+    ),
     key("errors.deadletterqueue.*", NO_SHARE_GROUPS),
     key("fetch.purgatory.purge.interval.requests", NO_JVM),
     key("follower.fetch.last.tiered.offset.enable", NO_TIERS),
     key("group.share.*", NO_SHARE_GROUPS),
-    key("group.coordinator.append.linger.ms", "one sync serves all records that came meanwhile"),
+    key(
+        "group.coordinator.append.linger.ms",
+        "records are appended without a delay, and share an fsync",
+    ),
     key(
         "group.coordinator.rebalance.protocols",
         "groups of the classic and of the consumer protocol are both served",
     ),
     key("group.coordinator.*", NO_JVM),
     key("group.streams.*", NO_STREAMS_GROUPS),
-    key("initial.broker.registration.timeout.ms", BETWEEN_NODES),
+    key(
+        "initial.broker.registration.timeout.ms",
+        "a broker waits for its controllers without a time limit",
+    ),
     key("inter.broker.protocol.version", REMOVED),
     key("kafka.metrics.*", NO_PLUGINS),
     key("leader.imbalance.per.broker.percentage", REMOVED),
-    key("listener.name.*", "options of one listener alone are not honoured yet"),
+    key("listener.name.*", "there are no per-listener options yet"),
     key("log.cleaner.threads", ONE_CLEANER),
-    key("log.dir.failure.timeout.ms", BETWEEN_NODES),
+    key(
+        "log.dir.failure.timeout.ms",
+        "a broker with a failed log directory keeps serving its other ones",
+    ),
     key(
         "log.flush.start.offset.checkpoint.interval.ms",
         "start offsets are written with the recovery points",
@@ -108,7 +124,8 @@ pub const UNSUPPORTED_KEYS: &[UnsupportedKey] = &[
     key("metrics.*", NO_PLUGINS),
     key("num.io.threads", NO_JVM),
     key("num.network.threads", NO_JVM),
-    key("num.replica.*", BETWEEN_NODES),
+    key("num.replica.fetchers", ONE_FETCHER),
+    key("num.replica.*", NO_JVM),
     key("principal.builder.class", NO_PLUGINS),
     key(
         "producer.id.expiration.check.interval.ms",
@@ -119,25 +136,25 @@ pub const UNSUPPORTED_KEYS: &[UnsupportedKey] = &[
     key("quota.*", NO_QUOTAS),
     key("remote.*", NO_TIERS),
     key("replica.socket.receive.*", NO_JVM),
-    key("replication.quota.*", "the rates of replication hold for each second"),
-    key("request.timeout.ms", BETWEEN_NODES),
+    key("replication.quota.*", "replication is throttled over windows of one second"),
+    key("request.timeout.ms", FIXED_TIMEOUTS),
     key("reserved.broker.max.id", REMOVED),
     key("rlmm.config.*", NO_TIERS),
     key("rsm.config.*", NO_TIERS),
     key("sasl.*", NO_SASL),
-    key("security.inter.broker.protocol", BETWEEN_NODES),
+    key("security.inter.broker.protocol", "brokers always use PLAINTEXT between them"),
     key("security.providers", NO_PLUGINS),
     key("server.max.startup.time.ms", "a start takes as long as its recovery"),
     key("share.*", NO_SHARE_GROUPS),
-    key("socket.connection.setup.timeout.*", BETWEEN_NODES),
+    key("socket.connection.setup.timeout.*", FIXED_TIMEOUTS),
     key("socket.listen.backlog.size", "it is always at least 1024"),
     key("socket.receive.buffer.bytes", "the system sizes the buffers of connections"),
     key("socket.send.buffer.bytes", "the system sizes the buffers of connections"),
     key("ssl.*", NO_TLS),
     key("super.users", NO_ACL),
-    key("telemetry.max.bytes", "client metrics are not taken yet"),
+    key("telemetry.max.bytes", "client metrics are not collected yet"),
     key("unclean.leader.election.interval.ms", "it is always 5 minutes"),
-    key("unstable.*", "only what works is offered"),
+    key("unstable.*", "unstable APIs and feature levels are never offered"),
     key("zookeeper.*", "there is no ZooKeeper"),
 ];
 
