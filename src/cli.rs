@@ -128,6 +128,7 @@ Examples:
 
 /// Does what the command line says. Wrong usage ends the process here, with code 2.
 pub fn run() -> ExitCode {
+    load::unset_empty_variables();
     let cli = Cli::parse();
     let done = match cli.command {
         Some(Command::Storage(command)) => storage::run(&command),

@@ -1,29 +1,57 @@
 //! Reads what the configuration is made of: a file, the environment, the flags.
 
+use std::io::{self, Read};
+use std::net::{IpAddr, ToSocketAddrs};
 use std::path::Path;
 use std::{env, fs};
 
 use ottla::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
+use ottla::config::environment::CLUSTER_ID_VARIABLES;
 use ottla::config::layers::Origin;
-use ottla::config::properties;
 use ottla::config::variable::Variable;
+use ottla::config::{encoding, properties};
+use ottla::directory::{meta_properties, startup};
 
 use super::failure::Failure;
 use super::serve::Arguments;
 
 const CLUSTER_ID_BYTES_MAX: usize = 200;
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// A variable that only users of an image set, and where that image keeps its data by default.
+const IMAGE_DIRS: [(&str, &str); 2] = [
+    ("KAFKA_CFG_PROCESS_ROLES", "/bitnami/kafka/data"),
+    ("KAFKA_PROCESS_ROLES", "/var/lib/kafka/data"),
+];
+
+/// Makes empty variables for flags count as not set, as they do for options. No other thread may run yet.
+pub fn unset_empty_variables() {
+    for (name, value) in variables() {
+        if name.starts_with("OTTLA_")
+            && name != "OTTLA_LOG_CLEANUP_POLICY"
+            && value.trim().is_empty()
+        {
+            // SAFETY: the caller has the only thread.
+            unsafe { env::remove_var(name) };
+        }
+    }
+}
 
 /// The configuration that the command line asks for, checked.
 pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
     let mut settings = ConfigBuilder::default();
     if let Some(path) = &arguments.config {
-        add_file(&mut settings, path)?;
+        let name = path.display().to_string();
+        let bytes = read(path).map_err(|error| {
+            Failure::Config(vec![format!("cannot read the configuration {name}: {error}")])
+        })?;
+        settings.add_file(&name, &bytes)?;
     }
     settings.add_environment(variables());
     add_shorthands(
         &mut settings,
-        env::var("OTTLA_LISTEN").ok().as_deref(),
-        env::var("OTTLA_DATA_DIR").ok().as_deref(),
+        variable("OTTLA_LISTEN").as_deref(),
+        variable("OTTLA_DATA_DIR").as_deref(),
         |name| Origin::Environment { variable: name.to_owned() },
     );
     for text in &arguments.define {
@@ -35,13 +63,49 @@ pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
     if let Some(id) = arguments.node_id {
         settings.set("node.id", &id.to_string(), Origin::CommandLine);
     }
+    settings.expand_references(&mut lookup)?;
+    settings.resolve_hosts(resolve)?;
+    let mut doubts = settings.doubts();
     let mut start = settings.build(&hostname(), arguments.strict_config)?;
+    let image_dirs = IMAGE_DIRS.iter().filter(|(name, _)| variable(name).is_some());
+    doubts.extend(data_elsewhere(&start, image_dirs.map(|(_, dir)| Path::new(dir))));
+    check_doubts(&mut start, doubts)?;
     start.shutdown_grace = arguments.shutdown_grace.unwrap_or(start.shutdown_grace);
-    start.cluster = cluster_id(arguments.cluster_id.clone(), env::var("CLUSTER_ID").ok())?;
+    // `docker run --env-file` keeps the quotes that a shell removes.
+    let of_image = CLUSTER_ID_VARIABLES.into_iter().find_map(variable);
+    let of_image = of_image.map(|id| id.trim_matches(['"', '\'']).to_owned());
+    start.cluster = cluster_id(arguments.cluster_id.clone(), of_image)?;
     Ok(start)
 }
 
-/// Kafka's container image names a new cluster by the variable CLUSTER_ID, and lets an old one be.
+fn is_formatted(dir: &Path) -> bool {
+    // A directory that cannot be read gets its own error later.
+    dir.join(meta_properties::FILE_NAME).try_exists().unwrap_or(true)
+}
+
+/// A doubt, if the default directory would be used while one of `others` holds a cluster.
+fn data_elsewhere<'a>(
+    start: &StartupConfig,
+    mut others: impl Iterator<Item = &'a Path>,
+) -> Option<String> {
+    let is_set = ["log.dirs", "log.dir"].iter().any(|name| start.layers.startup(name).is_some());
+    let has_data = |dir: &&Path| !is_set && dir.join(meta_properties::FILE_NAME).exists();
+    let dir = others.find(has_data)?.display();
+    Some(format!("log.dirs is not set, and {dir} holds a cluster: set log.dirs={dir} to open it"))
+}
+
+/// Doubts are errors for a new node, and warnings for one that has run before.
+fn check_doubts(start: &mut StartupConfig, mut doubts: Vec<String>) -> Result<(), Failure> {
+    if doubts.is_empty() || startup::paths(&start.config).iter().any(|dir| is_formatted(dir)) {
+        start.warnings.append(&mut doubts);
+        return Ok(());
+    }
+    let dirs = start.config.data_dirs().join(",");
+    let refused = |doubt| format!("{doubt} (refusing to format {dirs:?} with this configuration)");
+    Err(Failure::Config(doubts.into_iter().map(refused).collect()))
+}
+
+/// The container images name a new cluster by a variable, and leave an existing one as it is.
 fn cluster_id(
     wanted: Option<String>,
     of_image: Option<String>,
@@ -50,13 +114,15 @@ fn cluster_id(
         (Some(id), _) => {
             (ExpectedCluster::Exactly(id.clone()), id, "--cluster-id, or OTTLA_CLUSTER_ID")
         }
-        (None, Some(id)) => (ExpectedCluster::ExistingOrNew(id.clone()), id, "CLUSTER_ID"),
+        (None, Some(id)) => {
+            (ExpectedCluster::ExistingOrNew(id.clone()), id, "CLUSTER_ID, or KAFKA_CLUSTER_ID")
+        }
         (None, None) => return Ok(ExpectedCluster::Existing),
     };
     if id.is_empty() || id.len() > CLUSTER_ID_BYTES_MAX || !id.bytes().all(|c| c.is_ascii_graphic())
     {
         let line = format!(
-            "{id:?} (set by {place}) is no id of a cluster: up to {CLUSTER_ID_BYTES_MAX} visible \
+            "{id:?} (set by {place}) is not a cluster id: up to {CLUSTER_ID_BYTES_MAX} visible \
              characters, such as MkU3OEVBNTcwNTJENDM2Qg"
         );
         return Err(Failure::Config(vec![line]));
@@ -80,31 +146,24 @@ fn add_shorthands(
     }
 }
 
-fn add_file(settings: &mut ConfigBuilder, path: &Path) -> Result<(), Failure> {
-    let name = path.display().to_string();
-    let text = read(path).map_err(|error| {
-        Failure::Config(vec![format!("cannot read the configuration {name}: {error}")])
-    })?;
-    if path.extension().is_some_and(|extension| extension == "properties") {
-        settings.add_properties(&name, &text, &mut lookup)?;
-    } else {
-        settings.add_toml(&name, &text, &mut lookup)?;
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
     }
-    Ok(())
-}
-
-/// UTF-8 where it is that, else ISO-8859-1, as Java reads properties.
-fn read(path: &Path) -> std::io::Result<String> {
-    let bytes = fs::read(path)?;
-    Ok(String::from_utf8(bytes)
-        .unwrap_or_else(|error| error.into_bytes().into_iter().map(char::from).collect()))
+    Ok(bytes)
 }
 
 fn lookup(reference: Variable<'_>) -> Result<String, String> {
     match reference {
         Variable::Env(name) => env::var(name).map_err(|error| error.to_string()),
         Variable::File { path, key } => {
-            let text = read(Path::new(path)).map_err(|error| error.to_string())?;
+            let bytes = read(Path::new(path)).map_err(|error| error.to_string())?;
+            let text = encoding::decode(&bytes).map_err(|error| error.to_string())?;
+            if key.is_empty() {
+                return Ok(text);
+            }
             let found = properties::parse(&text).map_err(|error| error.to_string())?;
             let property = found.into_iter().rfind(|property| property.key == key);
             property.map(|property| property.value).ok_or_else(|| "no such key there".to_owned())
@@ -112,10 +171,22 @@ fn lookup(reference: Variable<'_>) -> Result<String, String> {
     }
 }
 
-/// Variables that are not text cannot be options.
+fn resolve(host: &str) -> Result<Vec<IpAddr>, String> {
+    let addresses = (host, 0).to_socket_addrs().map_err(|error| error.to_string())?;
+    Ok(addresses.map(|address| address.ip()).collect())
+}
+
+/// A value that is not UTF-8 gets replacement characters, so that it is refused and not overlooked.
 fn variables() -> impl Iterator<Item = (String, String)> {
-    env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+    env::vars_os().filter_map(|(name, value)| {
+        Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
+    })
+}
+
+/// The value of a variable, unless it is empty.
+fn variable(name: &str) -> Option<String> {
+    let value = env::var_os(name)?.to_string_lossy().trim().to_owned();
+    (!value.is_empty()).then_some(value)
 }
 
 /// The name of this machine, which is advertised for listeners on all addresses.
@@ -133,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_suffix_of_a_file_says_how_to_read_it() {
+    fn a_file_is_read_by_its_content() {
         let dir = tempfile::tempdir().unwrap();
         let partitions = |name: &str, text: &[u8]| {
             let path = dir.path().join(name);
@@ -143,7 +214,32 @@ mod tests {
         assert_eq!(partitions("a.properties", b"num.partitions: 3").unwrap(), 3);
         assert_eq!(partitions("a.toml", b"[num]\npartitions = 4").unwrap(), 4);
         assert_eq!(partitions("latin.properties", b"# \xe9\nnum.partitions=5").unwrap(), 5);
-        assert!(partitions("b.toml", b"num.partitions: 3").is_err());
+        assert_eq!(partitions("server.config", b"num.partitions: 6").unwrap(), 6);
+        assert!(partitions("b.toml", b"num.partitions = \"3").is_err());
+    }
+
+    #[test]
+    fn a_doubt_stops_a_new_node_and_warns_one_that_has_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let define = vec!["node.di=2".to_owned()];
+        let arguments = Arguments { define, data_dir: Some(dir.path().into()), ..arguments(None) };
+        let failure = load(&arguments).unwrap_err();
+        assert_eq!(failure.code(), 78);
+        assert!(failure.lines()[0].contains("did you mean node.id?"), "{failure}");
+        fs::write(dir.path().join(meta_properties::FILE_NAME), "").unwrap();
+        let warnings = load(&arguments).unwrap().warnings;
+        assert!(warnings.iter().any(|line| line.contains("node.id is not set")), "{warnings:?}");
+    }
+
+    #[test]
+    fn the_data_of_an_image_is_not_left_behind() {
+        let dir = tempfile::tempdir().unwrap();
+        let doubt =
+            |arguments| data_elsewhere(&load(&arguments).unwrap(), [dir.path()].into_iter());
+        assert_eq!(doubt(arguments(None)), None);
+        fs::write(dir.path().join(meta_properties::FILE_NAME), "").unwrap();
+        assert!(doubt(arguments(None)).unwrap().contains("holds a cluster"));
+        assert_eq!(doubt(Arguments { data_dir: Some("/b".into()), ..arguments(None) }), None);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use ottla::config::unit::duration;
 use ottla::env::tokio::TokioEnv;
 use ottla::server::node::Ready;
@@ -23,7 +24,7 @@ pub struct Arguments {
     /// Where the data is kept; formatted when it is new [default: ./data] [env: OTTLA_DATA_DIR]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Options in TOML, or in Java's format when it is named *.properties
+    /// A file of options: Kafka's server.properties, or TOML
     #[arg(long, value_name = "FILE", env = "OTTLA_CONFIG")]
     pub config: Option<PathBuf>,
     /// One option, by Kafka's name; stronger than file and environment
@@ -43,7 +44,7 @@ pub struct Arguments {
     #[arg(long, value_name = "FILE", env = "OTTLA_PORTS_FILE")]
     pub ports_file: Option<PathBuf>,
     /// Refuse to start when an option is unknown
-    #[arg(long, env = "OTTLA_STRICT_CONFIG")]
+    #[arg(long, env = "OTTLA_STRICT_CONFIG", value_parser = BoolishValueParser::new())]
     pub strict_config: bool,
     /// How the log is written
     #[arg(long, value_name = "FORMAT", env = "OTTLA_LOG_FORMAT", default_value = "auto")]

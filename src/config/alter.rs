@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::broker::BROKER_OPTIONS;
 use super::group::{GROUP_OPTIONS, check_bounds};
 use super::layers::Layers;
-use super::option::{InvalidValue, Kind, Opt, find};
+use super::option::{InvalidValue, Kind, Opt, Problem, find};
 use super::quota::QUOTA_OPTIONS;
 use super::stored::{
     self, STORED_BY_BROKERS, STORED_BY_CLIENT_METRICS, STORED_BY_GROUPS, STORED_BY_TOPICS,
@@ -197,6 +197,12 @@ fn check_broker(name: &str, value: &str, layers: &Layers) -> Result<(), AlterErr
     }
     let invalid = |invalid: InvalidValue| InvalidRequest(invalid.to_string());
     option.check(value).map_err(invalid)?;
+    if name == "max.connections" && number(Some(value)) == Some(0) {
+        // No client could connect to change it back.
+        let (name, value, problem) =
+            (name.to_owned(), value.to_owned(), Problem::Below("1".into()));
+        return Err(invalid(InvalidValue { name, value, problem }));
+    }
     if let Some(of_groups) = name.strip_prefix("group.") {
         check_bounds(of_groups, value, layers).map_err(InvalidRequest)?;
     }

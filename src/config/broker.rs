@@ -19,7 +19,7 @@ options! {
     /// The options of one node.
     pub struct BrokerConfig in BROKER_OPTIONS;
 
-    /// The number of this node in its cluster. It is stored in the data directory.
+    /// The id of this node in its cluster. It is stored in the data directory.
     node_id: i32 = "1" instead of "none" in at_least(0), "node.id", ReadOnly;
     /// The roles of this node: broker, controller or both. A single node is both.
     process_roles: Vec<String> = "broker,controller" instead of "none" in any(),
@@ -38,7 +38,7 @@ options! {
     /// The addresses that clients are told to connect to. Default: the listeners.
     advertised_listeners: Option<Vec<String>> = "null" in any(),
         "advertised.listeners", ReadOnly;
-    /// The security protocol of each listener name. PLAINTEXT is served.
+    /// The security protocol of each listener name. Only PLAINTEXT is supported.
     listener_security_protocol_map: String =
         "SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT" in any(),
         "listener.security.protocol.map", ReadOnly;
@@ -53,7 +53,7 @@ options! {
     /// Where controllers of the cluster are found, HOST:PORT. A single node needs none.
     controller_quorum_bootstrap_servers: Vec<String> = "" in any(),
         "controller.quorum.bootstrap.servers", ReadOnly;
-    /// A controller without a vote asks for one, and replaces that of its lost disk. Needs kraft.version 1.
+    /// Whether a controller adds itself to the voters, also after its disk was replaced. Needs kraft.version 1.
     controller_quorum_auto_join_enable: bool = "false" in any(),
         "controller.quorum.auto.join.enable", ReadOnly;
     /// How long a controller waits for a leader before it starts an election. The real time is random, and
@@ -67,10 +67,10 @@ options! {
     /// time without a majority.
     controller_quorum_fetch_timeout_ms: i32 = "2000" in at_least(1),
         "controller.quorum.fetch.timeout.ms", ReadOnly;
-    /// Bytes of the metadata log that a node takes at a time; a larger batch comes whole.
+    /// Bytes of the metadata log that a node fetches at a time; a larger batch comes whole.
     controller_quorum_fetch_max_bytes: i32 = "1048576" in at_least(1),
         "controller.quorum.fetch.max.bytes", ReadOnly;
-    /// Bytes of a snapshot of the metadata that a node takes at a time.
+    /// Bytes of a snapshot of the metadata that a node fetches at a time.
     controller_quorum_fetch_snapshot_max_bytes: i32 = "1048576" in at_least(1),
         "controller.quorum.fetch.snapshot.max.bytes", ReadOnly;
     /// How long a controller waits for a response of another controller.
@@ -95,7 +95,7 @@ options! {
     /// that it still works. 0 means never.
     metadata_max_idle_interval_ms: i32 = "500" in at_least(0),
         "metadata.max.idle.interval.ms", ReadOnly;
-    /// Whether an incomplete replica may become the leader when there is no complete one. Acknowledged
+    /// Whether a replica outside the ISR may become the leader when no other one can. Acknowledged
     /// records are lost then.
     unclean_leader_election_enable: bool = "false" in any(),
         "unclean.leader.election.enable", ClusterWide;
@@ -139,20 +139,21 @@ options! {
     queued_max_request_bytes: i64 = "268435456" instead of "-1" in at_least(-1),
         "queued.max.request.bytes", ReadOnly;
     /// The most connections at the same time. The controller's listeners accept more.
-    max_connections: i32 = "2147483647" in at_least(1), "max.connections", ClusterWide;
+    max_connections: i32 = "2147483647" in at_least(0), "max.connections", ClusterWide;
     /// The most connections at the same time from one address.
     max_connections_per_ip: i32 = "2147483647" in at_least(0),
         "max.connections.per.ip", ClusterWide;
-    /// Exceptions to max.connections.per.ip: ADDRESS:COUNT, comma separated.
+    /// Exceptions to max.connections.per.ip: ADDRESS:COUNT, comma separated. Host names are resolved at the
+    /// start only.
     max_connections_per_ip_overrides: ConnectionLimits = "" in any(),
         "max.connections.per.ip.overrides", ClusterWide;
     /// An idle connection is closed after this time.
     connections_max_idle_ms: i64 = "600000" in any(), "connections.max.idle.ms", ReadOnly;
 
-    /// The largest file of a log, in bytes.
+    /// The largest segment of a log, in bytes.
     log_segment_bytes: i32 = "1073741824" in at_least(1 << 20),
         "log.segment.bytes", ClusterWide;
-    /// After this time a new file begins, even if the old one is not full.
+    /// After this time a new segment begins, even if the old one is not full.
     log_roll_ms: Option<i64> = "null" in at_least(1), "log.roll.ms", ClusterWide;
     /// log.roll.ms in hours, when that is not set.
     log_roll_hours: i32 = "168" in at_least(1), "log.roll.hours", ReadOnly;
@@ -210,14 +211,14 @@ options! {
     /// Bytes between two entries of an index.
     log_index_interval_bytes: i32 = "4096" in at_least(0),
         "log.index.interval.bytes", ClusterWide;
-    /// The largest index, in bytes. A full one begins a new file.
+    /// The largest index, in bytes. A full one begins a new segment.
     log_index_size_max_bytes: i32 = "10485760" in at_least(4),
         "log.index.size.max.bytes", ClusterWide;
-    /// The number of records between two syncs. With 1, acknowledged records are on disk. A higher number
-    /// is Kafka's relaxed mode.
+    /// The number of records between two fsyncs. With 1, records are acknowledged after their fsync. With a
+    /// higher number they are acknowledged before it, as in Kafka by default.
     log_flush_interval_messages: i64 = "1" instead of "9223372036854775807" in at_least(1),
         "log.flush.interval.messages", ClusterWide;
-    /// The longest time until a record is synced in relaxed mode.
+    /// The longest time until the fsync of a record, if log.flush.interval.messages is above 1.
     log_flush_interval_ms: Option<i64> = "null" in at_least(0),
         "log.flush.interval.ms", ClusterWide;
     /// log.flush.interval.ms, when that is not set.
@@ -247,7 +248,7 @@ options! {
     /// How long the state of an idle producer is kept, to recognize duplicates.
     producer_id_expiration_ms: i32 = "86400000" in at_least(1),
         "producer.id.expiration.ms", ClusterWide;
-    /// A follower that is behind for this time leaves the in-sync set.
+    /// A follower that is behind for this time leaves the ISR.
     replica_lag_time_max_ms: i64 = "30000" in at_least(1), "replica.lag.time.max.ms", ReadOnly;
     /// How long a leader may wait for new records before it responds to a follower.
     replica_fetch_wait_max_ms: i32 = "500" in at_least(0), "replica.fetch.wait.max.ms", ReadOnly;
@@ -343,7 +344,7 @@ options! {
     /// single node has one.
     offsets_topic_replication_factor: i16 = "3" in between(1, 32767),
         "offsets.topic.replication.factor", ReadOnly;
-    /// The largest file of the topic for groups. Used when the topic is created.
+    /// The largest segment of the topic for groups. Used when the topic is created.
     offsets_topic_segment_bytes: i32 = "104857600" in at_least(1),
         "offsets.topic.segment.bytes", ReadOnly;
 
@@ -376,17 +377,17 @@ options! {
     /// set, a single node has one.
     transaction_state_log_replication_factor: i16 = "3" in between(1, 32767),
         "transaction.state.log.replication.factor", ReadOnly;
-    /// The largest file of the topic for transactions. Used when the topic is created.
+    /// The largest segment of the topic for transactions. Used when the topic is created.
     transaction_state_log_segment_bytes: i32 = "104857600" in at_least(1),
         "transaction.state.log.segment.bytes", ReadOnly;
     /// How long an unused transactional id is kept.
     transactional_id_expiration_ms: i32 = "604800000" in at_least(1),
         "transactional.id.expiration.ms", ReadOnly;
 
-    /// The largest file of the metadata log, in bytes.
+    /// The largest segment of the metadata log, in bytes.
     metadata_log_segment_bytes: i32 = "1073741824" in at_least(8 << 20),
         "metadata.log.segment.bytes", ReadOnly;
-    /// After this time a new file of the metadata log begins.
+    /// After this time a new segment of the metadata log begins.
     metadata_log_segment_ms: i64 = "604800000" in at_least(1),
         "metadata.log.segment.ms", ReadOnly;
     /// Bytes of metadata records between two snapshots.
@@ -476,7 +477,7 @@ mod tests {
     #[test]
     fn retention_of_nothing_is_refused() {
         let error = BrokerConfig::resolve(&layers(&[("log.retention.ms", "0")])).unwrap_err();
-        assert!(error.to_string().contains("allowed: 1 to 9223372036854775807, or -1"), "{error}");
+        assert!(error.to_string().contains("allowed: 1 or more, or -1"), "{error}");
         assert!(BrokerConfig::resolve(&layers(&[("log.retention.ms", "-1")])).is_ok());
     }
 

@@ -2,25 +2,27 @@
 //! earlier one. Everything is checked at the end, and every problem is reported, not only the first.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use super::broker::{BROKER_OPTIONS, BrokerConfig};
-use super::environment::{Prefix, option_name};
+use super::doubt::{self, FileKeys};
+use super::encoding::{self, NotText};
+use super::format::Format;
 use super::layers::{ConfigError, Layers, Origin, Setting};
 use super::listener::{ListenerError, Listeners};
-use super::option::find;
+use super::option::{find, split_list};
 use super::properties::{self, BadEscape};
 use super::quorum::{self, Membership, QuorumError};
-use super::quota::QUOTA_OPTIONS;
-use super::suggest;
 use super::toml_text::{self, TomlError};
 use super::unit::Unit;
-use super::unsupported;
-use super::variable::{Lookup, VariableError, expand};
+use super::variable::{Lookup, VariableError, expand_with, is_provider_key};
+use super::{environment, security, single_node, spelling, suggest, unsupported};
 
 #[derive(Clone, Debug, Default)]
 pub struct ConfigBuilder {
     settings: BTreeMap<String, Setting>,
+    files: Vec<FileKeys>,
 }
 
 /// Everything that a broker needs before it starts.
@@ -59,6 +61,15 @@ pub enum StartupConfigError {
     Properties { path: String, error: BadEscape },
     #[error("{path}: {error}")]
     Toml { path: String, error: TomlError },
+    #[error("{path}: {error}")]
+    Encoding { path: String, error: NotText },
+    #[error(
+        "{path}: none of its keys is an option of a broker. Write one option a line, such as \
+         log.dirs=/var/lib/ottla, as Java properties or as TOML"
+    )]
+    NotUnderstood { path: String },
+    #[error("{name} (set by {origin}): {problem}")]
+    Unusable { name: String, origin: Origin, problem: String },
     #[error("{name} (set by {origin}): {error}")]
     Reference { name: String, origin: Origin, error: VariableError },
     #[error("{name}={value} (set by {origin}): {problem}")]
@@ -68,7 +79,7 @@ pub enum StartupConfigError {
     #[error("unknown option {name} (set by {origin}){hint}")]
     Unknown { name: String, origin: Origin, hint: String },
     #[error(
-        "{name}={value} (set by {origin}) cannot be honoured: {why}; remove it to start without it"
+        "{name}={value} (set by {origin}) is not supported: {why}; remove it to start without it"
     )]
     Refused { name: String, value: String, origin: Origin, why: &'static str },
     #[error(transparent)]
@@ -82,7 +93,14 @@ pub enum StartupConfigError {
 impl ConfigBuilder {
     /// A later call wins over an earlier one.
     pub fn set(&mut self, name: &str, value: &str, origin: Origin) {
-        self.settings.insert(name.to_owned(), Setting { value: value.to_owned(), origin });
+        self.settings.insert(spelling::name(name), Setting { value: value.to_owned(), origin });
+    }
+
+    /// The bytes of a file in either format. Its references stay until `expand_references`.
+    pub fn add_file(&mut self, path: &str, bytes: &[u8]) -> Result<(), StartupConfigError> {
+        let text = encoding::decode(bytes)
+            .map_err(|error| StartupConfigError::Encoding { path: path.to_owned(), error })?;
+        self.add_text(path, &text, Format::of(path, &text)).map(drop)
     }
 
     /// The text of a `server.properties`.
@@ -92,13 +110,8 @@ impl ConfigBuilder {
         text: &str,
         lookup: &mut Lookup<'_>,
     ) -> Result<(), StartupConfigError> {
-        let found = properties::parse(text)
-            .map_err(|error| StartupConfigError::Properties { path: path.to_owned(), error })?;
-        for property in found {
-            let origin = Origin::File { path: path.to_owned(), line: Some(property.line) };
-            self.set_expanded(&property.key, &property.value, origin, lookup)?;
-        }
-        Ok(())
+        let names = self.add_text(path, text, Format::Properties)?;
+        names.iter().try_for_each(|name| self.expand(name, lookup))
     }
 
     /// The text of an `ottla.toml`.
@@ -108,38 +121,84 @@ impl ConfigBuilder {
         text: &str,
         lookup: &mut Lookup<'_>,
     ) -> Result<(), StartupConfigError> {
-        let found = toml_text::parse(text)
-            .map_err(|error| StartupConfigError::Toml { path: path.to_owned(), error })?;
-        for (name, value) in found {
-            let origin = Origin::File { path: path.to_owned(), line: None };
-            self.set_expanded(&name, &value, origin, lookup)?;
+        let names = self.add_text(path, text, Format::Toml)?;
+        names.iter().try_for_each(|name| self.expand(name, lookup))
+    }
+
+    /// Returns the names that the file sets.
+    fn add_text(
+        &mut self,
+        path: &str,
+        text: &str,
+        format: Format,
+    ) -> Result<Vec<String>, StartupConfigError> {
+        let mut entries = entries(path, &encoding::without_invisible(text), format)?;
+        // If a key is there in two spellings, Kafka's counts.
+        entries.sort_by_key(|(key, _)| spelling::name(key) == *key);
+        let named = entries.into_iter().map(|(key, setting)| (spelling::name(&key), setting));
+        let settings: BTreeMap<String, Setting> = named.collect();
+        let names: Vec<String> = settings.keys().cloned().collect();
+        let known = names.iter().filter(|name| is_known(name)).count();
+        let of_confluent = names.iter().filter(|name| name.starts_with("confluent.")).count();
+        let unknown = names.len() - known - of_confluent;
+        self.files.push(FileKeys { path: path.to_owned(), known, unknown });
+        self.settings.extend(settings);
+        Ok(names)
+    }
+
+    /// Replaces the references in all values. It comes after all sources, because each may declare providers.
+    pub fn expand_references(&mut self, lookup: &mut Lookup<'_>) -> Result<(), StartupConfigError> {
+        let names: Vec<String> = self.settings.keys().cloned().collect();
+        names.iter().try_for_each(|name| self.expand(name, lookup))
+    }
+
+    fn expand(&mut self, name: &str, lookup: &mut Lookup<'_>) -> Result<(), StartupConfigError> {
+        let Setting { value, origin } = self.settings[name].clone();
+        match expand_with(&value, &self.settings, lookup) {
+            Ok(value) => drop(self.settings.insert(name.to_owned(), Setting { value, origin })),
+            // The value of a key without effect is not needed.
+            Err(_) if !is_option(name) => {}
+            Err(error) => {
+                return Err(StartupConfigError::Reference { name: name.to_owned(), origin, error });
+            }
         }
         Ok(())
     }
 
-    fn set_expanded(
+    /// Replaces the host names in `max.connections.per.ip.overrides` by their addresses.
+    pub fn resolve_hosts(
         &mut self,
-        name: &str,
-        value: &str,
-        origin: Origin,
-        lookup: &mut Lookup<'_>,
+        resolve: impl Fn(&str) -> Result<Vec<IpAddr>, String>,
     ) -> Result<(), StartupConfigError> {
-        let value = expand(value, lookup).map_err(|error| StartupConfigError::Reference {
-            name: name.to_owned(),
-            origin: origin.clone(),
-            error,
-        })?;
-        self.set(name, &value, origin);
+        let name = spelling::CONNECTION_LIMITS;
+        let Some(Setting { value, origin }) = self.settings.get_mut(name) else { return Ok(()) };
+        let mut items = Vec::new();
+        for item in split_list(value) {
+            match item.split_once(':').map(|(host, count)| (host.trim(), count)) {
+                Some((host, count)) if !count.contains(':') && host.parse::<IpAddr>().is_err() => {
+                    let addresses =
+                        resolve(host).map_err(|error| StartupConfigError::Unusable {
+                            name: name.to_owned(),
+                            origin: origin.clone(),
+                            problem: format!("cannot resolve {host}: {error}"),
+                        })?;
+                    items.extend(addresses.iter().map(|address| format!("{address}:{count}")));
+                }
+                _ => items.push(item.to_owned()),
+            }
+        }
+        *value = items.join(",");
         Ok(())
     }
 
-    /// If there are two variables for one option, `OTTLA_...` wins over `KAFKA_...`.
+    /// If several variables set one option, `OTTLA_...` wins over `KAFKA_CFG_...`, and that over `KAFKA_...`. An
+    /// empty variable sets nothing.
     pub fn add_environment(&mut self, variables: impl IntoIterator<Item = (String, String)>) {
         let mut named: Vec<_> = variables
             .into_iter()
             .filter_map(|(variable, value)| {
-                let (prefix, name) = option_name(&variable)?;
-                Some((prefix == Prefix::Ottla, name, variable, value))
+                let (name, value) = environment::setting(&variable, &value)?;
+                Some((environment::rank(&variable), name, variable, value))
             })
             .collect();
         named.sort();
@@ -158,27 +217,43 @@ impl ConfigBuilder {
         Ok(())
     }
 
+    /// Signs that the configuration was not understood, one line for each. With any of them the caller must not
+    /// format new directories.
+    pub fn doubts(&self) -> Vec<String> {
+        doubt::all(&self.settings, &self.files, is_known)
+    }
+
     /// Checks everything. `machine` is the name of this host; `strict` refuses unknown keys.
     pub fn build(
         mut self,
         machine: &str,
         strict: bool,
     ) -> Result<StartupConfig, Vec<StartupConfigError>> {
+        let is_unread = |file: &&FileKeys| file.known == 0 && file.unknown > 0;
+        if let Some(file) = self.files.iter().find(is_unread)
+            && !doubt::has_log_dirs(&self.settings)
+        {
+            return Err(vec![StartupConfigError::NotUnderstood { path: file.path.clone() }]);
+        }
         self.rename_broker_id();
-        let (mut warnings, mut errors) = (Vec::new(), self.convert_units());
+        self.respell_values();
+        let mut warnings = Vec::from_iter(self.derive_listeners());
+        let mut errors = self.convert_units();
         for (name, setting) in &self.settings {
             match check_setting(name, setting) {
                 Ok(None) => {}
                 Ok(Some(warning)) => warnings.push(warning),
                 Err(error) if error.is_fatal(strict) => errors.push(error),
-                Err(error) => warnings.push(format!("{error}; it changes nothing")),
+                Err(error) => warnings.push(format!("{error}; it is ignored")),
             }
         }
-        let layers = Layers::new(self.settings);
+        let layers = Layers::new(self.settings.clone());
         errors.extend(
             BROKER_OPTIONS.iter().filter_map(|o| layers.effective(o).err()).map(Into::into),
         );
-        match start(layers, machine, warnings) {
+        let started = start(layers, machine, warnings.clone())
+            .or_else(|error| self.start_as_single_node(error, machine, warnings));
+        match started {
             Ok(start) if errors.is_empty() => Ok(start),
             Err(error) if !matches!(error, StartupConfigError::Value(_)) => {
                 errors.push(error);
@@ -186,6 +261,52 @@ impl ConfigBuilder {
             }
             _ => Err(errors),
         }
+    }
+
+    /// A second try after `error`, without the options that only matter between nodes.
+    fn start_as_single_node(
+        mut self,
+        error: StartupConfigError,
+        machine: &str,
+        mut warnings: Vec<String>,
+    ) -> Result<StartupConfig, StartupConfigError> {
+        if matches!(error, StartupConfigError::Listener(ListenerError::Protocol { .. })) {
+            return Err(error);
+        }
+        let config = BrokerConfig::resolve(&Layers::new(self.settings.clone()))?;
+        let has_roles = self.settings.contains_key("process.roles");
+        let Some(changes) = single_node::changes(&config, has_roles, machine) else {
+            return Err(error);
+        };
+        for (name, value) in changes {
+            let origin = self.settings.remove(name).map_or(Origin::CommandLine, |old| old.origin);
+            if let Some(value) = value {
+                self.set(name, &value, origin);
+            }
+        }
+        warnings.push(format!("starting as a single node; fix this before adding others: {error}"));
+        start(Layers::new(self.settings), machine, warnings)
+    }
+
+    fn respell_values(&mut self) {
+        self.settings.retain(|name, setting| {
+            let Some(option) = spelling::option(name) else { return true };
+            spelling::value(option, &setting.value).map(|value| setting.value = value).is_some()
+        });
+    }
+
+    /// Opens the listeners that the images would open. Returns a line for the log, because these are on all
+    /// addresses, and the default is not.
+    fn derive_listeners(&mut self) -> Option<String> {
+        let Setting { value, origin } = self.settings.get("advertised.listeners")?.clone();
+        let Origin::Environment { variable } = &origin else { return None };
+        if self.settings.contains_key("listeners") {
+            return None;
+        }
+        let listeners = environment::default_listeners(variable, &value)?;
+        let line = format!("listeners is not set, and {variable} is: listening on {listeners}");
+        self.set("listeners", &listeners, origin);
+        Some(line)
     }
 
     /// `broker.id` is the old name of `node.id`; -1 asked Kafka to draw one.
@@ -232,7 +353,7 @@ impl StartupConfigError {
     fn is_fatal(&self, strict: bool) -> bool {
         match self {
             StartupConfigError::Unknown { origin: Origin::Environment { variable }, .. } => {
-                strict && !variable.starts_with("KAFKA_")
+                strict && variable.starts_with("OTTLA_")
             }
             StartupConfigError::Unknown { .. } => strict,
             _ => true,
@@ -246,37 +367,101 @@ fn start(
     mut warnings: Vec<String>,
 ) -> Result<StartupConfig, StartupConfigError> {
     let config = BrokerConfig::resolve(&layers)?;
+    check_log_dirs(&config, &layers)?;
     let listeners = Listeners::of(&config, machine)?;
     let membership = quorum::membership(&config, &listeners)?;
     let named = (&config.controller_quorum_voters, &config.controller_quorum_bootstrap_servers);
     if !named.0.is_empty() && !named.1.is_empty() {
         warnings.push(
-            "controller.quorum.bootstrap.servers changes nothing beside controller.quorum.voters"
+            "controller.quorum.bootstrap.servers is ignored, because controller.quorum.voters is set"
                 .to_owned(),
         );
+    }
+    if config.max_connections == 0 {
+        warnings.push("max.connections is 0: no client can connect".to_owned());
+    }
+    if layers.startup("log.cleanup.policy").is_some_and(|policy| policy.value.is_empty()) {
+        warnings.push("log.cleanup.policy is empty: records are kept for ever".to_owned());
     }
     let (cluster, shutdown_grace) = (ExpectedCluster::default(), SHUTDOWN_GRACE);
     Ok(StartupConfig { layers, config, listeners, membership, warnings, cluster, shutdown_grace })
 }
 
+fn check_log_dirs(config: &BrokerConfig, layers: &Layers) -> Result<(), StartupConfigError> {
+    let name = if config.log_dirs.is_some() { "log.dirs" } else { "log.dir" };
+    match layers.startup(name).filter(|_| config.data_dirs().is_empty()) {
+        None => Ok(()),
+        Some(Setting { origin, .. }) => Err(StartupConfigError::Unusable {
+            name: name.to_owned(),
+            origin: origin.clone(),
+            problem: "it is empty; name the directory of the data".to_owned(),
+        }),
+    }
+}
+
+/// The keys of a file with their settings, in the order of its lines.
+fn entries(
+    path: &str,
+    text: &str,
+    format: Format,
+) -> Result<Vec<(String, Setting)>, StartupConfigError> {
+    let setting =
+        |value, line| Setting { value, origin: Origin::File { path: path.to_owned(), line } };
+    let path = path.to_owned();
+    if format == Format::Toml {
+        let found =
+            toml_text::parse(text).map_err(|error| StartupConfigError::Toml { path, error })?;
+        return Ok(found.into_iter().map(|(key, value)| (key, setting(value, None))).collect());
+    }
+    let found =
+        properties::parse(text).map_err(|error| StartupConfigError::Properties { path, error })?;
+    let entry = |properties::Property { key, value, line }| {
+        // Java ends the key of `export KEY=VALUE` or `- KEY=VALUE` at the space. The real key must be seen.
+        let is_cut = !is_known(&spelling::name(&key)) && !security::is_security_key(&key);
+        let is_key = |text: &str| {
+            text.trim_end().chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+        };
+        let separators: &[char] = if key == "-" { &['=', ':'] } else { &['='] };
+        match value.split_once(separators) {
+            Some((inner, rest)) if is_cut && is_key(inner) => {
+                (format!("{key} {}", inner.trim_end()), setting(rest.to_owned(), Some(line)))
+            }
+            _ => (key, setting(value, Some(line))),
+        }
+    };
+    Ok(found.into_iter().map(entry).collect())
+}
+
+fn is_option(name: &str) -> bool {
+    name == "broker.id" || spelling::option(name).is_some()
+}
+
+/// Whether Ottla or Kafka has this key.
+fn is_known(name: &str) -> bool {
+    is_option(name) || unsupported::find(name).is_some()
+}
+
 /// Checks one setting: it may be fine, cause a warning, or be an error.
 fn check_setting(name: &str, setting: &Setting) -> Result<Option<String>, StartupConfigError> {
-    if find(BROKER_OPTIONS, name).or_else(|| find(QUOTA_OPTIONS, name)).is_some() {
+    if is_option(name) || is_provider_key(name) {
         return Ok(None);
     }
     let Setting { value, origin } = setting;
-    let (name, origin) = (name.to_owned(), origin.clone());
-    match unsupported::find(&name) {
-        Some(key) if key.is_rejected(value) => {
-            Err(StartupConfigError::Refused { name, value: value.clone(), origin, why: key.reason })
+    let (key, origin) = (unsupported::find(name), origin.clone());
+    let shown = name.escape_debug().to_string();
+    if let Some(why) = security::refusal(name, value) {
+        let value = if security::is_public(name) { value } else { "[hidden]" }.to_owned();
+        return Err(StartupConfigError::Refused { name: shown, value, origin, why });
+    }
+    match key {
+        Some(key) if key.is_rejected(value) && value.trim() != "null" => {
+            let (value, why) = (value.clone(), key.reason);
+            Err(StartupConfigError::Refused { name: shown, value, origin, why })
         }
-        Some(key) => Ok(Some(format!("{name} (set by {origin}) changes nothing: {}", key.reason))),
+        Some(key) => Ok(Some(format!("{shown} (set by {origin}) is ignored: {}", key.reason))),
         None => {
-            let hint = match suggest::nearest(&name) {
-                Some(known) => format!(": did you mean {known}?"),
-                None => ": docs/configuration.md lists all".to_owned(),
-            };
-            Err(StartupConfigError::Unknown { name, origin, hint })
+            let hint = suggest::nearest(name).map(|known| format!(": did you mean {known}?"));
+            Err(StartupConfigError::Unknown { name: shown, origin, hint: hint.unwrap_or_default() })
         }
     }
 }

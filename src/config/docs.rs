@@ -5,11 +5,13 @@ use std::fmt::Write;
 use super::broker::BROKER_OPTIONS;
 use super::option::{Dynamic, Opt};
 use super::quota::QUOTA_OPTIONS;
+use super::security::is_security_key;
 use super::stored::{
     STORED_BY_BROKERS, STORED_BY_CLIENT_METRICS, STORED_BY_GROUPS, STORED_BY_TOPICS, StoredOption,
 };
 use super::topic::TOPIC_OPTIONS;
 use super::unsupported::{UNSUPPORTED_KEYS, UnsupportedKey, WhenSet};
+use super::variable::is_provider_key;
 
 const HEAD: &str = "\
 # Configuration
@@ -20,23 +22,74 @@ The keys are Kafka's. A key can be set in several places. Later ones in this lis
 
 1. the default
 2. a file (`--config FILE`)
-3. the environment (`KAFKA_NUM_PARTITIONS=3` or `OTTLA_NUM_PARTITIONS=3`)
+3. the environment (`KAFKA_NUM_PARTITIONS=3`, then `KAFKA_CFG_NUM_PARTITIONS=3`, then `OTTLA_NUM_PARTITIONS=3`)
 4. the command line (`-D num.partitions=3`)
 5. dynamically, for all brokers
 6. dynamically, for this broker
 
 The options of a topic override those of the broker.
 
-A file named `*.properties` is read like Java properties, any other as TOML. In TOML
-`log.retention.ms = 5`, `\"log.retention.ms\" = 5` and `[log.retention]` with `ms = 5` are the same.
-In both formats `${env:NAME}` stands for an environment variable, and `${file:PATH:KEY}` for a key of another
-properties file.
+## Files
+
+A file is Java properties or TOML. Its content says which, whatever its name. In TOML `log.retention.ms = 5`,
+`\"log.retention.ms\" = 5` and `[log.retention]` with `ms = 5` are the same. The encoding is UTF-8, UTF-16, UTF-32 or
+ISO-8859-1, with or without a byte order mark. Keys may be in any letter case, with `_` or `-` for the dots.
 
 The name of many keys ends in a unit. Their values may have another unit of the same type: `\"7d\"`,
 `\"10s\"`, `\"500ms\"` (ms, s, min, h, d, w) for times, `\"1GiB\"` (B, KiB, MiB, GiB, TiB) for bytes.
 Ambiguous units (`5m`, `1GB`) are errors. Kafka and its tools accept only plain numbers.
 
+## Config providers
+
+| In a value, from any source | Stands for | Kafka's class |
+|---|---|---|
+| `${env:NAME}` | an environment variable | `EnvVarConfigProvider` |
+| `${file:PATH:KEY}` | a key of a properties file | `FileConfigProvider` |
+| `${directory:PATH:FILE}` | the text of a file in a directory | `DirectoryConfigProvider` |
+
+These names need no declaration. `config.providers.NAME.class` gives a provider another name, such as Strimzi's
+`strimzienv`. Its `param.allowlist.pattern` and `param.allowed.paths` are enforced.
+
+## Container images and Kubernetes
+
+The variables of the apache/kafka, Confluent and Bitnami images work. After the prefix, `_` is a dot, `__` an
+underscore and `___` a dash.
+
+| Variable | Effect |
+|---|---|
+| `CLUSTER_ID`, `KAFKA_CLUSTER_ID`, `KAFKA_KRAFT_CLUSTER_ID` | the id of a new cluster; an existing one keeps its id |
+| `KAFKA_ADVERTISED_LISTENERS`, while `listeners` is not set | listens on the same ports, on `0.0.0.0` |
+| `KAFKA_CFG_ADVERTISED_LISTENERS`, while `listeners` is not set | listens on port 9092 of every address |
+| an empty one | none; but an empty `log.cleanup.policy` keeps all records, as in Kafka |
+| `KAFKA_HEAP_OPTS`, `KAFKA_JMX_*`, `KAFKA_LOG4J_*` and the like | none |
+| those that Kubernetes sets for a service (`KAFKA_PORT`, `OTTLA_SERVICE_HOST`) | none |
+| Bitnami's `KAFKA_INITIAL_CONTROLLERS`, `KAFKA_NODE_ID_COMMAND` | not supported: a new node does not start |
+
+The default of `log.dirs` is `./data`, not that of an image. Set it to the volume.
+
+## Mistakes
+
 An unknown key causes a warning, which names the most similar known key. With `--strict-config` it is an error.
+
+A configuration that was not understood never starts a new cluster. If no log directory is formatted yet, each of
+these ends the start with exit code 78. Otherwise it is a warning.
+
+- An unknown key resembles `log.dirs`, `node.id`, `listeners`, `process.roles` or a key that names the controllers,
+  and that option is not set.
+- A path has quotes, a comment, `~` or `$NAME` in it. Kafka would make them part of the directory's name.
+- No key of the file is known, or most are unknown and `log.dirs` is not set. With both, it is always an error.
+- `log.dirs` is not set, and the data directory of the image whose variables are set holds a cluster.
+
+A single node starts, with a warning, even if the options about other nodes contradict the rest: for example
+Kafka's `server.properties` together with `--listen` or `--node-id`.
+
+## Security
+
+There is no TLS, SASL or ACL yet. A setting that asks for one ends the start with exit code 78, whatever its source
+or spelling: `ssl.*`, `sasl.*`, `authorizer.class.name`, `super.users`, `security.inter.broker.protocol`, the same
+under `listener.name.NAME.`, Bitnami's `KAFKA_TLS_*` and passwords, a JAAS file in `KAFKA_OPTS`, and a listener
+whose protocol is not PLAINTEXT. Kafka's defaults, empty values, `none`, `false` and `PLAINTEXT` ask for nothing and
+are accepted. `allow.everyone.if.no.acl.found` must be `true`.
 ";
 
 const BROKER_HEAD: &str = "
@@ -100,6 +153,9 @@ pub fn page() -> String {
     }
     page.push_str(UNSUPPORTED_HEAD);
     for key in UNSUPPORTED_KEYS {
+        if is_provider_key(key.pattern.trim_end_matches('*')) {
+            continue;
+        }
         row(&mut page, &[&format!("`{}`", key.pattern), &what_happens(key), key.reason]);
     }
     page
@@ -139,6 +195,7 @@ fn default(option: &Opt) -> String {
 
 fn what_happens(key: &UnsupportedKey) -> String {
     match key.when_set {
+        WhenSet::Warn if is_security_key(key.pattern) => "see [Security](#security)".to_owned(),
         WhenSet::Warn => "a line in the log".to_owned(),
         WhenSet::RejectUnless("") => "an error unless empty".to_owned(),
         WhenSet::RejectUnless(value) => format!("an error unless {value}"),

@@ -63,7 +63,7 @@ pub enum ListenerError {
     #[error("{key}: the name {name} is there twice; each listener needs a name of its own")]
     Duplicate { key: &'static str, name: String },
     #[error(
-        "listener {name} has security protocol {protocol}, and only PLAINTEXT is served so far"
+        "listener {name} has security protocol {protocol}, and only PLAINTEXT is supported so far"
     )]
     Protocol { name: String, protocol: String },
     #[error("listener {0} is not in listener.security.protocol.map: add {0}:PLAINTEXT there")]
@@ -73,8 +73,8 @@ pub enum ListenerError {
     #[error("advertised.listeners names {0}, which listeners does not have")]
     NotListening(String),
     #[error(
-        "inter.broker.listener.name={name}, and clients and brokers are told of {advertised}: set it \
-         to one of these (PLAINTEXT is its default)"
+        "inter.broker.listener.name={name} is not one of the advertised listeners: set it to one of \
+         {advertised} (its default is PLAINTEXT)"
     )]
     NoInterBrokerListener { name: String, advertised: String },
     #[error("listeners: {first} and {second} have the same port")]
@@ -145,6 +145,7 @@ impl Listeners {
         let protocols = protocols(&config.listener_security_protocol_map)?;
         let controller_names: BTreeSet<String> =
             config.controller_listener_names.iter().map(|name| name.to_ascii_uppercase()).collect();
+        check_outgoing(config, &protocols)?;
         let all = endpoints("listeners", &config.listeners)?;
         check_ports(&all)?;
         for endpoint in &all {
@@ -294,6 +295,21 @@ fn protocols(map: &str) -> Result<BTreeMap<String, String>, ListenerError> {
     Ok(protocols)
 }
 
+/// The listeners by which this node connects to others must be PLAINTEXT, too, even if it has none of that name.
+fn check_outgoing(
+    config: &BrokerConfig,
+    protocols: &BTreeMap<String, String>,
+) -> Result<(), ListenerError> {
+    for name in config.controller_listener_names.iter().chain(&config.inter_broker_listener_name) {
+        let name = name.to_ascii_uppercase();
+        let protocol = protocols.get(&name).unwrap_or(&name).clone();
+        if matches!(protocol.as_str(), "SSL" | "SASL_SSL" | "SASL_PLAINTEXT") {
+            return Err(ListenerError::Protocol { name, protocol });
+        }
+    }
+    Ok(())
+}
+
 /// As in Kafka, a controller's listener that is not in the map is PLAINTEXT.
 fn check_protocol(
     name: &str,
@@ -416,7 +432,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_served_is_refused() {
-        assert!(refusal("SSL://:9093", None).contains("only PLAINTEXT is served"));
+        assert!(refusal("SSL://:9093", None).contains("only PLAINTEXT is supported"));
         assert!(refusal("INSIDE://:9093", None).contains("add INSIDE:PLAINTEXT"));
         assert!(refusal("PLAINTEXT://:1,PLAINTEXT://:2", None).contains("there twice"));
         assert!(refusal("A://:1,B://:1", None).contains("A and B have the same port"));

@@ -244,7 +244,12 @@ impl Opt {
     }
 
     fn double(&self, text: &str) -> Result<String, Problem> {
-        let Ok(number) = text.parse::<f64>() else { return Err(Problem::NotANumber(self.kind)) };
+        // Java allows the suffix of a literal.
+        let bare =
+            text.strip_suffix(['d', 'D', 'f', 'F']).filter(|bare| !bare.ends_with(['n', 'N']));
+        let Ok(number) = bare.unwrap_or(text).parse::<f64>() else {
+            return Err(Problem::NotANumber(self.kind));
+        };
         match self.range {
             Range::Double { min, .. } if number < min => Err(Problem::Below(min.to_string())),
             Range::Double { max, .. } if number > max => Err(Problem::Above(max.to_string())),
@@ -280,13 +285,10 @@ impl Opt {
 
     /// The allowed values, for people.
     pub fn allowed(&self) -> String {
-        let number = |n: i64| match n {
-            i64::MAX => "9223372036854775807".to_owned(),
-            n => n.to_string(),
-        };
         match self.range {
             Range::Int { min, max: i64::MAX } => format!("{min} or more"),
-            Range::Int { min, max } => format!("{} to {}", number(min), number(max)),
+            Range::Int { min, max } => format!("{min} to {max}"),
+            Range::IntOr { min, max: i64::MAX, or } => format!("{min} or more, or {or}"),
             Range::IntOr { min, max, or } => format!("{min} to {max}, or {or}"),
             Range::Double { min, max } => format!("{min} to {max}"),
             _ if !self.words.is_empty() => self.words.join(", "),
@@ -463,6 +465,7 @@ mod tests {
         assert_eq!(POLICY.check("compact , delete").unwrap(), "compact,delete");
         assert_eq!(POLICY.check("").unwrap(), "");
         assert_eq!(RATIO.check("1").unwrap(), "1.0");
+        assert_eq!(RATIO.check(".5d").unwrap(), "0.5");
         let printed = [0.25, 1e6, 1e7, 1.5e-4, f64::MAX].map(java_double);
         assert_eq!(printed, ["0.25", "1000000.0", "1.0E7", "1.5E-4", "1.7976931348623157E308"]);
     }

@@ -24,7 +24,7 @@ pub fn nearest(name: &str) -> Option<&'static str> {
 
 /// The number of edits from `a` to `b`: a letter is inserted, removed or replaced, or two neighbours are
 /// swapped.
-fn distance(a: &str, b: &str) -> usize {
+pub(super) fn distance(a: &str, b: &str) -> usize {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let mut before = vec![0; b.len() + 1];
     let mut above: Vec<usize> = (0..=b.len()).collect();

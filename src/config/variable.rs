@@ -1,16 +1,28 @@
-//! `${env:NAME}` and `${file:path:key}` in a value: Kafka's config providers, for secrets.
+//! `${env:NAME}`, `${file:PATH:KEY}` and `${directory:PATH:FILE}` in a value: Kafka's config providers.
+//!
+//! These three names work without being declared. `config.providers.NAME.class` gives a provider another name,
+//! as Strimzi does, and its `param` keys limit what it may read.
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path};
+
+use super::layers::Setting;
+use super::option::split_list;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Variable<'a> {
     /// An environment variable.
     Env(&'a str),
-    /// A key of a properties file.
+    /// A key of a properties file. The empty key stands for all of the file's text.
     File { path: &'a str, key: &'a str },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VariableError {
-    #[error("${{{0}}}: there are only ${{env:NAME}} and ${{file:PATH:KEY}}")]
+    #[error(
+        "${{{0}}}: there are only ${{env:NAME}}, ${{file:PATH:KEY}} and ${{directory:PATH:FILE}}, or \
+         the names that config.providers gives to these providers"
+    )]
     Provider(String),
     #[error("${{{reference}}}: {why}")]
     Missing { reference: String, why: String },
@@ -19,8 +31,22 @@ pub enum VariableError {
 /// Finds the value of a variable, or says why there is none.
 pub type Lookup<'a> = dyn FnMut(Variable<'_>) -> Result<String, String> + 'a;
 
+/// Whether `name` declares or configures a provider.
+pub(super) fn is_provider_key(name: &str) -> bool {
+    name == "config.providers" || name.starts_with("config.providers.")
+}
+
 /// `text` with every variable replaced. Variables inside of a value are not replaced.
 pub fn expand(text: &str, lookup: &mut Lookup<'_>) -> Result<String, VariableError> {
+    expand_with(text, &BTreeMap::new(), lookup)
+}
+
+/// As `expand`, with the providers that `settings` declares.
+pub(super) fn expand_with(
+    text: &str,
+    settings: &BTreeMap<String, Setting>,
+    lookup: &mut Lookup<'_>,
+) -> Result<String, VariableError> {
     let mut expanded = String::new();
     let mut rest = text;
     while let Some(start) = rest.find("${") {
@@ -29,26 +55,70 @@ pub fn expand(text: &str, lookup: &mut Lookup<'_>) -> Result<String, VariableErr
         let inside = &after[..end];
         expanded.push_str(&rest[..start]);
         rest = &after[end + 1..];
-        match parse(inside)? {
-            None => expanded.push_str(&format!("${{{inside}}}")),
-            Some(reference) => expanded.push_str(
-                &lookup(reference)
-                    .map_err(|why| VariableError::Missing { reference: inside.to_owned(), why })?,
-            ),
+        match inside.contains(':') {
+            true => expanded.push_str(&provide(inside, settings, lookup)?),
+            false => expanded.push_str(&format!("${{{inside}}}")),
         }
     }
     expanded.push_str(rest);
     Ok(expanded)
 }
 
-/// `None` without a colon: then it is ordinary text.
-fn parse(inside: &str) -> Result<Option<Variable<'_>>, VariableError> {
-    let Some((provider, rest)) = inside.split_once(':') else { return Ok(None) };
-    match (provider, rest.rsplit_once(':')) {
-        ("env", None) => Ok(Some(Variable::Env(rest))),
-        ("file", Some((path, key))) => Ok(Some(Variable::File { path, key })),
-        _ => Err(VariableError::Provider(inside.to_owned())),
+/// The value of `PROVIDER:KEY` or `PROVIDER:PATH:KEY`.
+fn provide(
+    reference: &str,
+    settings: &BTreeMap<String, Setting>,
+    lookup: &mut Lookup<'_>,
+) -> Result<String, VariableError> {
+    let unknown = || VariableError::Provider(reference.to_owned());
+    let missing = |why: String| VariableError::Missing { reference: reference.to_owned(), why };
+    let (name, rest) = reference.split_once(':').ok_or_else(unknown)?;
+    let (path, key) = rest.rsplit_once(':').unwrap_or(("", rest));
+    // Environment variables can only set keys in lower case.
+    let setting = |last: &str| {
+        let key = format!("config.providers.{name}.{last}");
+        let found = settings.get(&key).or_else(|| settings.get(&key.to_ascii_lowercase()));
+        found.map(|setting| setting.value.trim()).filter(|value| !value.is_empty())
+    };
+    let class = setting("class").map(|class| class.rsplit('.').next().unwrap_or(class));
+    let mut read = |path: &str, key: &str| {
+        check_path(path, setting("param.allowed.paths"))?;
+        lookup(Variable::File { path, key })
+    };
+    let found = match (class, name, path.is_empty()) {
+        _ if key.is_empty() => return Err(unknown()),
+        (Some("EnvVarConfigProvider"), _, true) | (None, "env", true) => {
+            check_name(key, setting("param.allowlist.pattern"))
+                .and_then(|()| lookup(Variable::Env(key)))
+        }
+        (Some("FileConfigProvider"), _, false) | (None, "file", false) => read(path, key),
+        (Some("DirectoryConfigProvider"), _, false) | (None, "directory" | "dir", false) => {
+            let text = read(&format!("{path}/{key}"), "");
+            text.map(|text| text.trim_end_matches(['\r', '\n']).to_owned())
+        }
+        _ => return Err(unknown()),
+    };
+    found.map_err(missing)
+}
+
+fn check_name(name: &str, pattern: Option<&str>) -> Result<(), String> {
+    let Some(pattern) = pattern else { return Ok(()) };
+    match regex::Regex::new(&format!("^(?:{pattern})$")) {
+        Ok(allowed) if allowed.is_match(name) => Ok(()),
+        Ok(_) => Err(format!("the provider's allowlist.pattern {pattern} does not allow it")),
+        Err(_) => Err(format!("the provider's allowlist.pattern {pattern} is invalid")),
     }
+}
+
+fn check_path(path: &str, allowed: Option<&str>) -> Result<(), String> {
+    let Some(allowed) = allowed else { return Ok(()) };
+    let path = Path::new(path);
+    let is_below = |root: &&str| !root.is_empty() && path.starts_with(root);
+    let goes_up = path.components().any(|part| part == Component::ParentDir);
+    if !goes_up && split_list(allowed).iter().any(is_below) {
+        return Ok(());
+    }
+    Err(format!("it is outside of the provider's allowed.paths {allowed}"))
 }
 
 #[cfg(test)]

@@ -1,0 +1,116 @@
+//! Other spellings of a key or a value at the start: all that Kafka accepts in a file, and a few that can
+//! mean one thing only. The tables then check the usual spelling.
+
+use std::net::Ipv6Addr;
+
+use super::broker::BROKER_OPTIONS;
+use super::encoding::without_invisible;
+use super::option::{Kind, Opt, find, split_list};
+use super::quota::QUOTA_OPTIONS;
+
+/// Kafka takes every negative number of these for "no limit".
+const UNLIMITED_BELOW_0: [&str; 6] = [
+    "log.retention.hours",
+    "log.retention.minutes",
+    "log.retention.ms",
+    "metadata.max.retention.bytes",
+    "metadata.max.retention.ms",
+    "queued.max.request.bytes",
+];
+
+const UNSET_IF_EMPTY: [&str; 3] =
+    ["inter.broker.listener.name", "metadata.log.dir", "replica.selector.class"];
+
+const ASSIGNORS: [(&str, &str); 2] = [
+    ("org.apache.kafka.coordinator.group.assignor.RangeAssignor", "range"),
+    ("org.apache.kafka.coordinator.group.assignor.UniformAssignor", "uniform"),
+];
+
+/// The option of a broker with exactly this name.
+pub(super) fn option(name: &str) -> Option<&'static Opt> {
+    find(BROKER_OPTIONS, name).or_else(|| find(QUOTA_OPTIONS, name))
+}
+
+/// The name of the option that `key` is in any letter case, with `_` or `-` for dots. Else `key` itself.
+pub(super) fn name(key: &str) -> String {
+    let key = without_invisible(key).trim().to_owned();
+    let plain = key.to_ascii_lowercase().replace(['_', '-'], ".");
+    if plain == "broker.id" || option(&plain).is_some() { plain } else { key }
+}
+
+/// The words of any key, in lower case: `sslKeyStore` and `SSL_KEY_STORE` have the same.
+pub(super) fn words(key: &str) -> Vec<String> {
+    let mut spaced = String::new();
+    let mut is_after_lower = false;
+    for c in key.chars() {
+        if is_after_lower && c.is_ascii_uppercase() {
+            spaced.push(' ');
+        }
+        is_after_lower = c.is_ascii_lowercase();
+        spaced.push(if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { ' ' });
+    }
+    spaced.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Without what Java or Rust takes for white space at both ends.
+pub(super) fn trimmed(text: &str) -> &str {
+    text.trim_matches(|c: char| c <= ' ' || c.is_whitespace())
+}
+
+/// The usual spelling of a value. `None` if it means that the option is not set.
+pub(super) fn value(option: &Opt, text: &str) -> Option<String> {
+    let (name, text) = (option.name, trimmed(text));
+    let is_map = matches!(name, "listener.security.protocol.map" | CONNECTION_LIMITS);
+    if text.is_empty() && UNSET_IF_EMPTY.contains(&name) {
+        return None;
+    }
+    if UNLIMITED_BELOW_0.contains(&name) && text.parse::<i64>().is_ok_and(|number| number < 0) {
+        return Some("-1".to_owned());
+    }
+    if option.kind != Kind::List && !is_map {
+        return Some(item(option, text));
+    }
+    let mut items: Vec<String> = Vec::new();
+    for text in split_list(text).into_iter().filter(|text| !text.is_empty()) {
+        let item = item(option, text);
+        if is_map || !items.contains(&item) {
+            items.push(item);
+        }
+    }
+    Some(items.join(","))
+}
+
+pub(super) const CONNECTION_LIMITS: &str = "max.connections.per.ip.overrides";
+
+fn item(option: &Opt, text: &str) -> String {
+    if let Some(word) = option.words.iter().find(|word| word.eq_ignore_ascii_case(text)) {
+        return (*word).to_owned();
+    }
+    let without_name = |text: &str| address(text.split_once("://").map_or(text, |(_, at)| at));
+    let changed = match option.name {
+        "process.roles" => Some(text.to_ascii_lowercase()),
+        "group.consumer.assignors" => {
+            ASSIGNORS.iter().find(|(class, _)| *class == text).map(|(_, name)| (*name).to_owned())
+        }
+        "listeners" | "advertised.listeners" => {
+            text.split_once("://").map(|(name, at)| format!("{name}://{}", address(at)))
+        }
+        "controller.quorum.voters" => {
+            text.split_once('@').map(|(id, at)| format!("{id}@{}", without_name(at)))
+        }
+        "controller.quorum.bootstrap.servers" => Some(without_name(text)),
+        _ => None,
+    };
+    changed.unwrap_or_else(|| text.to_owned())
+}
+
+/// `HOST:PORT`, with brackets around an IPv6 address and no other host. Kafka does not mind either way.
+fn address(text: &str) -> String {
+    let Some((host, port)) = text.rsplit_once(':') else { return text.to_owned() };
+    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    match bare.parse::<Ipv6Addr>() {
+        Ok(_) => format!("[{bare}]:{port}"),
+        Err(_) if bare.contains(':') => text.to_owned(),
+        Err(_) => format!("{bare}:{port}"),
+    }
+}
