@@ -48,6 +48,7 @@ mod corrupt_batches;
 mod damaged_replicas;
 mod directory_assignments;
 pub mod fetch_sessions;
+mod group_jobs;
 mod isr;
 pub mod lifecycle;
 pub mod log_moves;

@@ -11,6 +11,7 @@ pub mod address;
 pub mod partition_map;
 pub(crate) mod rate_limit;
 pub(crate) mod retry_warning;
+pub(crate) mod steps;
 
 /// A position in a partition's log. Offsets start at 0.
 #[derive(

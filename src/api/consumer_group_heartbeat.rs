@@ -3,14 +3,10 @@
 //!
 //!    1  topics by a regular expression; a client makes its member id itself
 
-use std::sync::Arc;
-
 use crate::api::RequestContext;
-use crate::broker::Broker;
 use crate::coordinator::driver::CoordinatorError;
 use crate::coordinator::group::GroupError;
 use crate::coordinator::group::consumer::heartbeat::{HeartbeatClient, check};
-use crate::coordinator::group::consumer::regex;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
@@ -55,11 +51,7 @@ async fn heartbeat<E: Env>(
     });
     let unavailable =
         |error: CoordinatorError| GroupError::new(ErrorCode::from(&error), &error.to_string());
-    let heartbeat = decided.await.map_err(unavailable)??;
-    if !heartbeat.regexes.is_empty() {
-        look_up_topics(broker, partition, request.group_id.detach(), heartbeat.regexes);
-    }
-    Ok(heartbeat.response)
+    decided.await.map_err(unavailable)?
 }
 
 pub fn check_feature(image: &MetadataImage) -> Result<(), GroupError> {
@@ -70,27 +62,4 @@ pub fn check_feature(image: &MetadataImage) -> Result<(), GroupError> {
         }
         _ => Ok(()),
     }
-}
-
-/// Finds the topics of regular expressions beside the requests, and tells the group.
-fn look_up_topics<E: Env>(
-    broker: &Arc<Broker<E>>,
-    partition: Option<i32>,
-    group_id: Text,
-    regexes: Vec<Text>,
-) {
-    let broker = broker.clone();
-    broker.env().clone().spawn("look-up-topics", async move {
-        let image = broker.image();
-        let topics = image.clone();
-        let matching = move || -> Vec<(Text, Vec<Text>)> {
-            let names = || topics.topic_ids.keys().map(|name| &**name);
-            regexes.into_iter().map(|it| (it.clone(), regex::matching(&it, names()))).collect()
-        };
-        let found = broker.env().offload(matching).await;
-        // Another node may coordinate the group now, and looks by itself.
-        let _ = broker.groups().notify(partition, |groups, ctx| {
-            groups.on_regexes(&group_id, found, &image, ctx);
-        });
-    });
 }

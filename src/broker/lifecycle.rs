@@ -127,6 +127,7 @@ impl<E: Env> Broker<E> {
         }
         let timed = broker.clone();
         broker.track_task(env.spawn("group-timers", async move { timed.groups().run().await }));
+        broker.track_task(env.spawn("group-jobs", broker.clone().run_group_jobs()));
         let timed = broker.clone();
         broker.track_task(env.spawn("txn-timers", async move { timed.transactions().run().await }));
         broker.track_task(env.spawn("end-transactions", broker.clone().end_transactions()));

@@ -2,7 +2,8 @@
 //!
 //! `classic` and its parts are groups whose leader assigns (JoinGroup, SyncGroup); `consumer` are those
 //! for which the coordinator does (ConsumerGroupHeartbeat); `offsets` is what they committed, and `pending`
-//! what transactions did that have not ended yet; `admin` what operators see and delete; `record` how all
+//! what transactions did that have not ended yet; `uncommitted` hides from readers what the log has not committed;
+//! `admin` what operators see and delete; `record` how all
 //! of it is stored.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,6 +72,9 @@ pub struct Groups {
     image: Option<Arc<MetadataImage>>,
     /// Where open transactions have offsets.
     in_transactions: BTreeMap<ProducerId, BTreeSet<Text>>,
+    /// Consumer groups that have a job to start.
+    jobs_due: BTreeSet<Text>,
+    jobs_started: u64,
 }
 
 #[derive(Clone)]
@@ -92,6 +96,7 @@ pub enum GroupResponse {
 pub enum GroupTimer {
     /// A member of a group was silent for long.
     Session(Text, Text),
+    /// Ends a rebalance, or stores an empty group that the log has refused.
     Join(Text),
     Sync(Text),
     /// A member of a consumer group takes long to give up partitions, or to join again.
@@ -223,11 +228,20 @@ impl StateMachine for Groups {
                 None => group.members.on_loaded(ctx),
             }
         }
+        // The policy may have changed, or the last coordinator has stopped just before a downgrade.
+        let consumers = self.groups.iter().filter(|(_, group)| group.consumer.is_some());
+        for id in consumers.map(|(id, _)| id.clone()).collect::<Vec<Text>>() {
+            self.after_member_event(&id, ctx);
+        }
         ctx.schedule(ctx.after_ms(ctx.config.expiration_interval_ms), GroupTimer::Expiration);
     }
 
     fn size_bytes(&self) -> usize {
         self.groups.values().map(size::of_group).sum()
+    }
+
+    fn has_work(&self) -> bool {
+        !self.jobs_due.is_empty()
     }
 
     fn on_metadata(&mut self, image: &Arc<MetadataImage>) {
@@ -318,8 +332,17 @@ impl Groups {
             return ctx.respond(joiner.request, response(error.code()));
         }
         if let Some((consumer, image)) = self.consumer(&request.group_id) {
-            let response = consumer.on_classic_join(request, joiner, &image, ctx);
-            return ctx.respond(joiner.request, GroupResponse::Join(response));
+            if !consumer.is_empty() {
+                let response = consumer.on_classic_join(request, joiner, &image, ctx);
+                self.after_member_event(&request.group_id, ctx);
+                return ctx.respond(joiner.request, GroupResponse::Join(response));
+            }
+            if !request.member_id.is_empty() {
+                return ctx.respond(joiner.request, response(ErrorCode::UnknownMemberId));
+            }
+            if let Err(error) = self.make_classic(&request.group_id, &image, ctx) {
+                return ctx.respond(joiner.request, response(error.code()));
+            }
         }
         if !self.groups.contains_key(&request.group_id) {
             if !request.member_id.is_empty() {
@@ -362,7 +385,9 @@ impl Groups {
         ctx: &mut GroupContext<'_>,
     ) -> Result<(), ErrorCode> {
         if let Some((consumer, image)) = self.consumer(&request.group_id) {
-            return consumer.on_classic_heartbeat(request, &image, ctx);
+            let result = consumer.on_classic_heartbeat(request, &image, ctx);
+            self.after_member_event(&request.group_id, ctx);
+            return result;
         }
         let group = self.groups.get_mut(&request.group_id).ok_or(ErrorCode::UnknownMemberId)?;
         group.members.on_heartbeat(request, ctx)
@@ -376,7 +401,7 @@ impl Groups {
     ) -> Vec<MemberResponse> {
         if let Some((consumer, image)) = self.consumer(group_id) {
             let left = consumer.on_classic_leave(leaving, &image, ctx);
-            self.downgrade(&Text::new(group_id), ctx);
+            self.after_member_event(group_id, ctx);
             return left;
         }
         match self.groups.get_mut(group_id) {

@@ -37,7 +37,8 @@ use ottla::types::{NodeId, TopicId, Uuid};
 use super::coordinator::Coordinator;
 use super::search::{Fingerprint, World};
 use crate::check::Invariant::{
-    CommittedOffsetKept, CoordinatorMatchesLog, ServesOnceHealed, SingleOwner,
+    CommittedOffsetKept, CoordinatorMatchesLog, ServesOnceHealed,
+    SingleOwner,
 };
 
 scope! {
@@ -258,8 +259,15 @@ impl Group {
         }
     }
 
+    /// The jobs that follow from an event end before the next one.
     fn decide<T>(&mut self, decide: impl FnOnce(&mut Groups, &mut GroupContext<'_>) -> T) -> T {
-        let decided = self.coordinator.decide(decide);
+        let decided = self.coordinator.decide(|groups, ctx| {
+            let output = decide(groups, ctx);
+            for job in groups.take_jobs(ctx) {
+                groups.on_job_finished(job.run(), ctx);
+            }
+            output
+        });
         self.on_responses(decided.responses);
         decided.output
     }
@@ -387,14 +395,10 @@ impl Group {
             .decide(|groups, ctx| groups.on_consumer_heartbeat(&request, &client, &IMAGE, ctx))
         {
             _ if response_lost => {}
-            Ok(heartbeat) => {
+            Ok(response) => {
                 let member = &mut self.members[at];
-                (member.epoch, member.phase) = (heartbeat.response.member_epoch, Phase::Heartbeat);
-                let topics = heartbeat
-                    .response
-                    .assignment
-                    .expect("a full request gets one")
-                    .topic_partitions;
+                (member.epoch, member.phase) = (response.member_epoch, Phase::Heartbeat);
+                let topics = response.assignment.expect("a full request gets one").topic_partitions;
                 self.assign(at, topics.into_iter().flat_map(|it| it.partitions).collect());
             }
             Err(_) => self.restart(at),

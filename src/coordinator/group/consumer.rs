@@ -7,42 +7,42 @@
 //! Here is what a group is. Its state changes only by [`ConsumerGroup::apply`], with the records that the
 //! log gets, too. `draft` takes changes back when the log refuses them. `heartbeat` has the events of
 //! members, `classic_member` those of members that speak the older protocol, `migration` turns a group of
-//! one protocol into one of the other.
+//! one protocol into one of the other. `job` has the work that runs on other threads.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::Hasher;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use siphasher::sip::SipHasher13;
 
-use self::assignor::{Assignor, Subscriber, TopicSizes};
+use self::assignor::Assignor;
+use self::job::JobState;
 use self::reconcile::{CurrentAssignment, PartitionSet};
 use self::record::ConsumerRecord;
+use self::subscriptions::{Subscription, Subscriptions};
 use crate::coordinator::group::{GroupTimer, size};
 use crate::coordinator::runtime::Alarm;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::map::CowMap;
-use crate::metadata::topic::Topic;
 use crate::protocol::messages::consumer_group_member_metadata_value::{
     ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,
 };
 use crate::protocol::messages::consumer_group_metadata_value::ConsumerGroupMetadataValue;
-use crate::protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue;
 use crate::protocol::messages::consumer_group_target_assignment_metadata_value::ConsumerGroupTargetAssignmentMetadataValue;
 use crate::protocol::wire::Text;
-use crate::types::{Instant, TopicId, TopicIdPartition};
+use crate::types::TopicIdPartition;
 
+mod assignment;
 pub mod assignor;
 mod classic_member;
 pub mod describe;
 mod draft;
 pub mod heartbeat;
+pub mod job;
 pub mod migration;
 pub mod reconcile;
 pub mod record;
-pub mod regex;
+mod regex;
 pub mod settings;
+mod subscriptions;
 #[cfg(test)]
 pub mod tests;
 
@@ -53,62 +53,49 @@ const FIRST_EPOCH: i32 = 1;
 pub struct ConsumerGroup {
     pub id: Text,
     epoch: i32,
-    /// Of the topics that its members subscribed to: tells when they change.
+    /// Of the subscribed topics and the assignor: tells when they change.
     metadata_hash: i64,
     assignment_epoch: i32,
-    /// When the targets were computed. 0: they may be computed again at once.
+    /// When the targets were computed; in an empty group, when its last member left. 0: not known.
     assigned_at_ms: i64,
     /// Boxed, because a node of the map has room for eleven, and most groups are smaller.
     members: BTreeMap<Text, Box<ConsumerMember>>,
     /// What each member is to have.
     targets: BTreeMap<Text, PartitionSet>,
-    /// The topics that match the regular expressions of members.
-    regexes: BTreeMap<Text, ConsumerGroupRegularExpressionValue>,
+    subscriptions: Subscriptions,
     /// Static members' ids by their instance ids.
     instances: BTreeMap<Text, Text>,
     /// Who has each partition, or may still have it.
     owners: BTreeMap<TopicIdPartition, Text>,
     alarms: BTreeMap<Text, MemberAlarms>,
-    /// How many members subscribe by each regular expression.
-    regex_users: BTreeMap<Text, usize>,
-    /// Those of them whose topics are not known yet.
-    new_regexes: BTreeSet<Text>,
-    regex_lookup: Option<RegexLookup>,
-    /// Spares each heartbeat a look at all members.
-    known_hash: Option<KnownHash>,
-}
-
-/// When topics were last looked up for regular expressions.
-#[derive(Clone, Debug)]
-struct RegexLookup {
-    at: Instant,
-    /// Of all topics that there were.
-    names: CowMap<Arc<str>, TopicId>,
-}
-
-/// The hash of the topics that the members want. It is forgotten when one of them wants others.
-#[derive(Clone, Debug)]
-struct KnownHash {
-    topics: CowMap<TopicId, Arc<Topic>>,
-    hash: i64,
+    /// How many members speak the classic protocol.
+    classic_count: usize,
+    /// How many members prefer each assignor.
+    votes: [usize; Assignor::ALL.len()],
+    job: JobState,
 }
 
 #[derive(Clone, Debug)]
 struct ConsumerMember {
-    /// What it said of itself, as the log has it.
+    /// What it said of itself, as the log has it, but without the names of its topics.
     about: ConsumerGroupMemberMetadataValue,
+    subscription: Arc<Subscription>,
     current: CurrentAssignment,
 }
 
-impl Default for ConsumerMember {
-    fn default() -> ConsumerMember {
-        let about = ConsumerGroupMemberMetadataValue {
-            instance_id: None,
-            rack_id: None,
-            server_assignor: None,
-            ..ConsumerGroupMemberMetadataValue::default()
-        };
-        ConsumerMember { about, current: CurrentAssignment::default() }
+impl ConsumerMember {
+    /// The value of its record.
+    fn metadata(&self) -> ConsumerGroupMemberMetadataValue {
+        let subscribed_topic_names = self.subscription.names.clone();
+        ConsumerGroupMemberMetadataValue { subscribed_topic_names, ..self.about.clone() }
+    }
+
+    fn is_classic(&self) -> bool {
+        self.about.classic_member_metadata.is_some()
+    }
+
+    fn vote(&self) -> Option<Assignor> {
+        self.about.server_assignor.as_deref().and_then(Assignor::find)
     }
 }
 
@@ -152,14 +139,13 @@ impl ConsumerGroup {
             assigned_at_ms: 0,
             members: BTreeMap::new(),
             targets: BTreeMap::new(),
-            regexes: BTreeMap::new(),
+            subscriptions: Subscriptions::default(),
             instances: BTreeMap::new(),
             owners: BTreeMap::new(),
             alarms: BTreeMap::new(),
-            regex_users: BTreeMap::new(),
-            new_regexes: BTreeSet::new(),
-            regex_lookup: None,
-            known_hash: None,
+            classic_count: 0,
+            votes: Default::default(),
+            job: JobState::default(),
         }
     }
 
@@ -171,7 +157,7 @@ impl ConsumerGroup {
     pub(super) fn size_bytes(&self) -> usize {
         let of_member = |id: &Text, ConsumerMember { about, .. }: &ConsumerMember| {
             let optional = [&about.instance_id, &about.rack_id, &about.subscribed_topic_regex];
-            let names = about.subscribed_topic_names.iter().chain([id, &about.client_id]);
+            let names = [id, &about.client_id].into_iter();
             let protocols =
                 about.classic_member_metadata.iter().flat_map(|it| &it.supported_protocols);
             size::MEMBER_BYTES
@@ -179,7 +165,7 @@ impl ConsumerGroup {
                 + protocols.map(|it| size::of_names([&it.name]) + it.metadata.len()).sum::<usize>()
         };
         self.members.iter().map(|(id, member)| of_member(id, member)).sum::<usize>()
-            + size::of_names(self.regexes.values().flat_map(|regex| &regex.topics))
+            + self.subscriptions.size_bytes()
             + size::ENTRY_BYTES * self.owners.len()
     }
 
@@ -195,78 +181,32 @@ impl ConsumerGroup {
         }
     }
 
+    /// While the topics of a regular expression are not known, all topics count as subscribed.
     pub fn is_subscribed(&self, topic: &str) -> bool {
-        let names = |topics: &[Text]| topics.iter().any(|name| *name == *topic);
-        self.members.values().any(|member| names(&member.about.subscribed_topic_names))
-            || self.regexes.values().any(|regex| names(&regex.topics))
+        self.subscriptions.contains(topic) || !self.subscriptions.unresolved().is_empty()
     }
 
     /// The assignor that most members prefer; the first of the broker's where none does.
     fn assignor(&self, default: Assignor) -> Assignor {
-        let mut votes: BTreeMap<Assignor, usize> = BTreeMap::new();
-        let named = self.members.values().filter_map(|it| it.about.server_assignor.as_deref());
-        for assignor in named.filter_map(Assignor::find) {
-            *votes.entry(assignor).or_default() += 1;
+        let votes = |assignor: &Assignor| self.votes[*assignor as usize];
+        Assignor::ALL.into_iter().filter(|it| votes(it) > 0).max_by_key(votes).unwrap_or(default)
+    }
+
+    /// Changes with the assignor, and when a subscribed topic comes, goes or gets partitions. 0: there is
+    /// nothing to assign.
+    fn current_hash(&mut self, image: &MetadataImage, default: Assignor) -> i64 {
+        let summary = self.subscriptions.summary(image);
+        match summary.partitions {
+            0 => 0,
+            _ => summary.hash.wrapping_add(self.assignor(default) as u64) as i64,
         }
-        votes.into_iter().max_by_key(|(_, votes)| *votes).map_or(default, |(assignor, _)| assignor)
     }
 
-    /// The names of the topics that a member wants, whether they exist or not.
-    fn subscription(&self, member_id: &str) -> BTreeSet<&Text> {
-        let Some(about) = self.members.get(member_id).map(|member| &member.about) else {
-            return BTreeSet::new();
-        };
-        let regex = about.subscribed_topic_regex.as_ref().and_then(|it| self.regexes.get(it));
-        let matched = regex.into_iter().flat_map(|regex| &regex.topics);
-        about.subscribed_topic_names.iter().chain(matched).collect()
-    }
-
-    /// The topics that a member wants and that exist.
-    fn topics_of(&self, member_id: &str, image: &MetadataImage) -> BTreeSet<TopicId> {
-        let names = self.subscription(member_id).into_iter();
-        names.filter_map(|name| image.topic_ids.get(&**name).copied()).collect()
-    }
-
-    /// Changes when a topic that a member wants comes or goes, or gets partitions. 0: there is none.
-    fn topics_hash(&mut self, image: &MetadataImage) -> i64 {
-        if let Some(known) = &self.known_hash
-            && known.topics.is_same(&image.topics)
-        {
-            return known.hash;
-        }
-        let hash = self.hash_topics(image);
-        self.known_hash = Some(KnownHash { topics: image.topics.clone(), hash });
-        hash
-    }
-
-    fn hash_topics(&self, image: &MetadataImage) -> i64 {
-        let names: BTreeSet<&Text> =
-            self.members.keys().flat_map(|id| self.subscription(id)).collect();
-        let topics = names.into_iter().filter_map(|name| image.topic(name));
-        let mut hasher = SipHasher13::new();
-        let mut is_empty = true;
-        for topic in topics {
-            hasher.write(&topic.id.0);
-            hasher.write_u64(topic.partitions.len() as u64);
-            is_empty = false;
-        }
-        if is_empty { 0 } else { hasher.finish() as i64 }
-    }
-
-    /// What each member is to have from now on.
-    fn assign(&self, image: &MetadataImage, default: Assignor) -> BTreeMap<Text, PartitionSet> {
-        let mut sizes = TopicSizes::new();
-        let subscriber = |id: &Text| Subscriber {
-            topics: self.topics_of(id, image),
-            previous: self.targets.get(id).cloned().unwrap_or_default(),
-        };
-        let members: BTreeMap<Text, Subscriber> =
-            self.members.keys().map(|id| (id.clone(), subscriber(id))).collect();
-        for topic in members.values().flat_map(|member| &member.topics) {
-            let partitions = image.topic_by_id(*topic).map_or(0, |topic| topic.partitions.len());
-            sizes.insert(*topic, partitions as i32);
-        }
-        self.assignor(default).assign(&members, &sizes)
+    /// Whether there is no room for a member. A static one that comes back takes its own place.
+    fn is_full_for(&self, id: &Text, instance: Option<&Text>, size_max: usize) -> bool {
+        self.members.len() >= size_max
+            && !self.members.contains_key(id)
+            && !instance.is_some_and(|instance| self.instances.contains_key(instance))
     }
 
     /// Takes over what a record says. The group has memory of its own for it.
@@ -287,7 +227,7 @@ impl ConsumerGroup {
                 self.assignment_epoch = value.assignment_epoch;
                 self.assigned_at_ms = value.assignment_timestamp;
             }
-            ConsumerRecord::Member(id, Some(about)) => self.set_member(&id, &about),
+            ConsumerRecord::Member(id, Some(about)) => self.set_member(&id, about),
             ConsumerRecord::Member(id, None) => self.remove_member(&id),
             ConsumerRecord::Target(id, Some(target)) => {
                 self.targets.insert(self.shared_id(&id), target);
@@ -301,20 +241,7 @@ impl ConsumerGroup {
                     self.set_current(&id, current.unwrap_or_default());
                 }
             }
-            ConsumerRecord::Regex(regex, Some(found)) => {
-                let topics = found.topics.iter().map(Text::detach).collect();
-                let found = ConsumerGroupRegularExpressionValue { topics, ..found };
-                self.new_regexes.remove(&regex);
-                self.regexes.insert(regex.detach(), found);
-                self.known_hash = None;
-            }
-            ConsumerRecord::Regex(regex, None) => {
-                self.regexes.remove(&regex);
-                if self.regex_users.contains_key(&regex) {
-                    self.new_regexes.insert(regex.detach());
-                }
-                self.known_hash = None;
-            }
+            ConsumerRecord::Regex(regex, resolved) => self.subscriptions.resolve(&regex, resolved),
         }
     }
 
@@ -323,57 +250,53 @@ impl ConsumerGroup {
         self.members.get_key_value(id).map_or_else(|| id.detach(), |(known, _)| known.clone())
     }
 
-    fn set_member(&mut self, id: &Text, about: &ConsumerGroupMemberMetadataValue) {
-        let (id, about) = (self.shared_id(id), detached(about));
-        self.forget_instance(&id);
-        self.instances.extend(about.instance_id.clone().map(|instance| (instance, id.clone())));
-        self.known_hash = None;
-        self.add_regex_user(&about);
-        let before = std::mem::replace(&mut self.members.entry(id).or_default().about, about);
-        self.remove_regex_user(&before);
+    fn set_member(&mut self, id: &Text, mut about: ConsumerGroupMemberMetadataValue) {
+        let names = std::mem::take(&mut about.subscribed_topic_names);
+        let (id, about) = (self.shared_id(id), detached(&about));
+        // It is added before the old one is removed, so that what both have stays in place.
+        let subscription = self
+            .subscriptions
+            .add(&Subscription::new(names, about.subscribed_topic_regex.as_ref()));
+        let current = self.take_member(&id).map(|before| before.current).unwrap_or_default();
+        let member = ConsumerMember { about, subscription, current };
+        self.instances.extend(member.about.instance_id.clone().map(|it| (it, id.clone())));
+        self.classic_count += usize::from(member.is_classic());
+        if let Some(assignor) = member.vote() {
+            self.votes[assignor as usize] += 1;
+        }
+        self.members.insert(id, Box::new(member));
     }
 
-    fn add_regex_user(&mut self, about: &ConsumerGroupMemberMetadataValue) {
-        let Some(regex) = regex_of(about) else { return };
-        *self.regex_users.entry(regex.clone()).or_default() += 1;
-        if !self.regexes.contains_key(regex) {
-            self.new_regexes.insert(regex.clone());
+    /// Takes a member out of all counts. It still owns its partitions.
+    fn take_member(&mut self, id: &Text) -> Option<Box<ConsumerMember>> {
+        let member = self.members.remove(id)?;
+        self.subscriptions.remove(&member.subscription);
+        // Another member may have taken the instance id over.
+        if let Some(instance) = &member.about.instance_id
+            && self.instances.get(instance) == Some(id)
+        {
+            self.instances.remove(instance);
         }
-    }
-
-    fn remove_regex_user(&mut self, about: &ConsumerGroupMemberMetadataValue) {
-        let Some(regex) = regex_of(about) else { return };
-        let users = self.regex_users.get_mut(regex).expect("it was counted with its member");
-        *users -= 1;
-        if *users == 0 {
-            self.regex_users.remove(regex);
-            self.new_regexes.remove(regex);
+        self.classic_count -= usize::from(member.is_classic());
+        if let Some(assignor) = member.vote() {
+            self.votes[assignor as usize] -= 1;
         }
+        Some(member)
     }
 
     fn remove_member(&mut self, id: &Text) {
         if self.members.contains_key(id) {
             self.set_current(id, CurrentAssignment::default());
-            self.forget_instance(id);
-            self.known_hash = None;
-            let before = self.members.remove(id).unwrap_or_default();
-            self.remove_regex_user(&before.about);
-        }
-    }
-
-    /// Unless another member has taken it over.
-    fn forget_instance(&mut self, id: &Text) {
-        let instance = self.members.get(id).and_then(|member| member.about.instance_id.as_ref());
-        if let Some(instance) = instance
-            && self.instances.get(instance) == Some(id)
-        {
-            self.instances.remove(instance);
+            self.take_member(id);
         }
     }
 
     fn set_current(&mut self, id: &Text, current: CurrentAssignment) {
+        if !self.members.contains_key(id) {
+            self.set_member(id, empty_metadata());
+        }
         let id = self.shared_id(id);
-        let member = self.members.entry(id.clone()).or_default();
+        let member = self.members.get_mut(&id).expect("it is a member now");
         let before = std::mem::replace(&mut member.current, current);
         for partition in before.held() {
             if self.owners.get(partition) == Some(&id) {
@@ -392,13 +315,10 @@ impl ConsumerGroup {
                 metadata_hash: self.metadata_hash,
             })),
             ConsumerRecord::TargetEpoch(_) => {
-                ConsumerRecord::TargetEpoch(Some(ConsumerGroupTargetAssignmentMetadataValue {
-                    assignment_epoch: self.assignment_epoch,
-                    assignment_timestamp: self.assigned_at_ms,
-                }))
+                ConsumerRecord::target_epoch(self.assignment_epoch, self.assigned_at_ms)
             }
             ConsumerRecord::Member(id, _) => {
-                let about = self.members.get(id).map(|member| member.about.clone());
+                let about = self.members.get(id).map(|member| member.metadata());
                 ConsumerRecord::Member(id.clone(), about)
             }
             ConsumerRecord::Target(id, _) => {
@@ -409,7 +329,8 @@ impl ConsumerGroup {
                 ConsumerRecord::Current(id.clone(), current)
             }
             ConsumerRecord::Regex(regex, _) => {
-                ConsumerRecord::Regex(regex.clone(), self.regexes.get(regex).cloned())
+                let resolved = self.subscriptions.resolved().get(regex);
+                ConsumerRecord::Regex(regex.clone(), resolved.map(|it| (**it).clone()))
             }
         }
     }
@@ -421,7 +342,8 @@ impl ConsumerGroup {
         records.extend(self.targets.keys().map(|id| ConsumerRecord::Target(id.clone(), None)));
         records.push(ConsumerRecord::TargetEpoch(None));
         records.extend(self.members.keys().map(|id| ConsumerRecord::Member(id.clone(), None)));
-        records.extend(self.regexes.keys().map(|regex| ConsumerRecord::Regex(regex.clone(), None)));
+        let regexes = self.subscriptions.resolved().keys();
+        records.extend(regexes.map(|regex| ConsumerRecord::Regex(regex.clone(), None)));
         records.push(ConsumerRecord::Epoch(None));
         records
     }
@@ -441,9 +363,14 @@ impl ConsumerGroup {
     }
 }
 
-/// The regular expression that a member subscribes by.
-fn regex_of(about: &ConsumerGroupMemberMetadataValue) -> Option<&Text> {
-    about.subscribed_topic_regex.as_ref().filter(|regex| !regex.is_empty())
+/// Of a member that has said nothing yet.
+fn empty_metadata() -> ConsumerGroupMemberMetadataValue {
+    ConsumerGroupMemberMetadataValue {
+        instance_id: None,
+        rack_id: None,
+        server_assignor: None,
+        ..ConsumerGroupMemberMetadataValue::default()
+    }
 }
 
 /// With memory of its own: a request is part of a whole frame.

@@ -9,7 +9,9 @@ use bytes::Bytes;
 
 use crate::coordinator::group::classic::CONSUMER;
 use crate::coordinator::group::consumer::draft::Draft;
-use crate::coordinator::group::consumer::reconcile::{MemberState, PartitionSet, by_topic};
+use crate::coordinator::group::consumer::reconcile::{
+    CurrentAssignment, MemberState, PartitionSet, by_topic,
+};
 use crate::coordinator::group::consumer::{ConsumerGroup, ConsumerMember};
 use crate::coordinator::group::join::{Joiner, MEMBER_ID_REQUIRED_SINCE};
 use crate::coordinator::group::member::have_common_protocol;
@@ -63,11 +65,10 @@ impl ConsumerGroup {
     ) -> Result<JoinGroupResponse, (ErrorCode, Text)> {
         let refused = |code| (code, request.member_id.clone());
         let (instance, is_new) = (request.group_instance_id.as_ref(), request.member_id.is_empty());
-        let is_known = self.members.contains_key(&request.member_id);
-        if !is_known && self.members.len() >= ctx.config.consumer.size_max {
+        if self.is_full_for(&request.member_id, instance, ctx.config.consumer.size_max) {
             return Err(refused(ErrorCode::GroupMaxSizeReached));
         }
-        let first = request.protocols.first().filter(|_| self.supports(request));
+        let first = request.protocols.first().filter(|_| self.supports(request, ctx));
         let subscription = first.and_then(|first| read_subscription(&first.metadata));
         let (Some(first), Some(subscription)) = (first, subscription) else {
             return Err(refused(ErrorCode::InconsistentGroupProtocol));
@@ -83,8 +84,9 @@ impl ConsumerGroup {
             self.find(&member_id, instance).map_err(|error| refused(error.code))?;
         }
         let settings = ctx.config.consumer.of_group(&self.id, image);
+        let predecessor = self.predecessor(&member_id, instance);
         let before = self.members.get(&member_id).map(|member| member.current.clone());
-        let mut draft = Draft::new(self, image);
+        let mut draft = Draft::new(self, image, ctx);
         if is_new {
             draft.join(&member_id, instance, true).map_err(|error| refused(error.code))?;
         }
@@ -94,6 +96,7 @@ impl ConsumerGroup {
         draft.update_targets(&settings, ctx.wall_ms);
         draft.reconcile(&member_id, Some(&owned));
         draft.commit(Vec::new(), ctx).map_err(|error| refused(error.code()))?;
+        self.end_sessions(predecessor.as_slice(), ctx);
         self.refresh(&member_id, session_ms(request.session_timeout_ms), before.as_ref(), ctx);
         self.expect_progress(&member_id, ctx);
         Ok(JoinGroupResponse {
@@ -106,9 +109,16 @@ impl ConsumerGroup {
     }
 
     /// Whether somebody with these protocols can be a member beside the other classic ones.
-    fn supports(&self, request: &JoinGroupRequest) -> bool {
-        let classic =
-            self.members.values().filter_map(|it| it.about.classic_member_metadata.as_ref());
+    fn supports(&self, request: &JoinGroupRequest, ctx: &GroupContext<'_>) -> bool {
+        let predecessor = self.predecessor(&request.member_id, request.group_instance_id.as_ref());
+        let place = predecessor.as_ref().unwrap_or(&request.member_id);
+        // The policy may have changed while the group had classic members. They can stay.
+        let is_known = self.members.get(place).is_some_and(|member| member.is_classic());
+        if !is_known && !ctx.config.consumer.migration.allows_mixed_groups() {
+            return false;
+        }
+        let others = self.members.iter().filter(|(id, _)| *id != place);
+        let classic = others.filter_map(|(_, it)| it.about.classic_member_metadata.as_ref());
         let supported = classic.map(|it| it.supported_protocols.iter().map(|it| &it.name));
         request.protocol_type == CONSUMER && have_common_protocol(&request.protocols, supported)
     }
@@ -168,7 +178,7 @@ impl ConsumerGroup {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
         let is_revoking = member.current.state == MemberState::UnrevokedPartitions;
-        if member.current.epoch < self.assignment_epoch && !is_revoking {
+        if member.current.epoch != self.assignment_epoch && !is_revoking {
             return Err(ErrorCode::RebalanceInProgress);
         }
         let assignment = member.assignment(image);
@@ -195,17 +205,17 @@ impl ConsumerGroup {
         let id = self.check_classic(&request.member_id, instance, request.generation_id)?;
         // If all members are classic ones, nobody else notices that a topic has grown.
         let settings = ctx.config.consumer.of_group(&self.id, image);
-        let mut draft = Draft::new(self, image);
+        let mut draft = Draft::new(self, image, ctx);
         draft.update_epoch(false);
         draft.update_targets(&settings, ctx.wall_ms);
-        // What the log refuses now, the next heartbeat tries again.
-        let _ = draft.commit(Vec::new(), ctx);
+        // If the log refuses that, the member keeps its session and its partitions.
+        let is_stored = draft.commit(Vec::new(), ctx).is_ok();
         let member = &self.members[&id];
         let (timeout, current) = (member.session_timeout_ms(), &member.current);
         let target = self.targets.get(&id).into_iter().flatten();
         let is_free = |partition: &_| !self.owners.contains_key(partition);
         // Another assignment is there, or can be had.
-        let must_join = current.epoch < self.assignment_epoch
+        let must_join = current.epoch != self.assignment_epoch
             || match current.state {
                 MemberState::Stable => false,
                 MemberState::UnrevokedPartitions => true,
@@ -214,7 +224,7 @@ impl ConsumerGroup {
         let timer = self.session_timer(&id);
         let alarms = self.alarms.entry(id.clone()).or_default();
         alarms.session.set(ctx.after_ms(timeout), timer, ctx);
-        if !must_join {
+        if !must_join || !is_stored {
             return Ok(());
         }
         if !alarms.rebalance.is_set() {
@@ -287,7 +297,8 @@ impl ConsumerGroup {
             let indexes = topic.partitions.iter().map(|it| it.partition_index);
             indexes.map(|index| (topic.topic_id, index))
         });
-        let had = |it| member.current.assigned.get(&it).is_some_and(|since| *since <= epoch);
+        let CurrentAssignment { assigned, .. } = &member.current;
+        let had = |it| assigned.get(&it).is_some_and(|since| *since <= epoch);
         let known = member.current.epoch;
         if epoch == known || epoch < known && named.flatten().all(had) {
             return Ok(());
@@ -345,7 +356,7 @@ fn session_ms(timeout_ms: i32) -> u64 {
     timeout_ms.max(0) as u64
 }
 
-fn format_of(metadata: &Bytes) -> Option<i16> {
+pub(super) fn format_of(metadata: &Bytes) -> Option<i16> {
     let version = Reader::new(metadata.clone()).get::<i16>("version").ok()?;
     (version >= 0).then_some(version.min(FORMAT_MAX))
 }

@@ -16,8 +16,7 @@ const CONSUMER_MEMBER: i8 = 1;
 impl ConsumerGroup {
     pub fn describe(&self, image: &MetadataImage, default: Assignor) -> DescribedGroup {
         let members = self.members.iter().map(|(id, member)| {
-            let about = member.about.clone();
-            let is_classic = about.classic_member_metadata.is_some();
+            let (about, is_classic) = (member.metadata(), member.is_classic());
             let target = self.targets.get(id).into_iter().flatten();
             Member {
                 member_id: id.clone(),

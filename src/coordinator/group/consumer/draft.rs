@@ -4,19 +4,21 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::coordinator::group::GroupContext;
-use crate::coordinator::group::consumer::ConsumerGroup;
+use crate::coordinator::group::consumer::assignor::Assignor;
 use crate::coordinator::group::consumer::reconcile::PartitionSet;
 use crate::coordinator::group::consumer::record::ConsumerRecord;
 use crate::coordinator::group::consumer::settings::GroupSettings;
+use crate::coordinator::group::consumer::{ConsumerGroup, FIRST_EPOCH};
 use crate::coordinator::runtime::{Record, WriteError};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::consumer_group_metadata_value::ConsumerGroupMetadataValue;
-use crate::protocol::messages::consumer_group_target_assignment_metadata_value::ConsumerGroupTargetAssignmentMetadataValue;
 use crate::protocol::wire::{EncodeError, Text};
+use crate::types::TopicIdPartition;
 
 pub struct Draft<'a> {
     group: &'a mut ConsumerGroup,
-    pub image: Arc<MetadataImage>,
+    image: Arc<MetadataImage>,
+    default_assignor: Assignor,
     /// For the log, in order.
     records: Vec<ConsumerRecord>,
     /// Each takes back the record at the same place.
@@ -32,8 +34,13 @@ impl Deref for Draft<'_> {
 }
 
 impl Draft<'_> {
-    pub fn new<'a>(group: &'a mut ConsumerGroup, image: &Arc<MetadataImage>) -> Draft<'a> {
-        Draft { group, image: image.clone(), records: Vec::new(), before: Vec::new() }
+    pub fn new<'a>(
+        group: &'a mut ConsumerGroup,
+        image: &Arc<MetadataImage>,
+        ctx: &GroupContext<'_>,
+    ) -> Draft<'a> {
+        let (image, default_assignor) = (image.clone(), ctx.config.consumer.default_assignor());
+        Draft { group, image, default_assignor, records: Vec::new(), before: Vec::new() }
     }
 
     pub fn apply(&mut self, record: ConsumerRecord) {
@@ -66,47 +73,48 @@ impl Draft<'_> {
         self.before.into_iter().rev().for_each(|record| self.group.apply(record));
     }
 
-    /// A new epoch, if members, subscriptions or the topics behind them changed.
-    pub fn update_epoch(&mut self, is_changed: bool) {
-        let metadata_hash = self.group.topics_hash(&self.image);
-        if is_changed || metadata_hash != self.metadata_hash {
-            let epoch = self.epoch + 1;
-            self.apply(ConsumerRecord::Epoch(Some(ConsumerGroupMetadataValue {
-                epoch,
-                metadata_hash,
-            })));
-        }
+    pub fn current_hash(&mut self) -> i64 {
+        self.group.current_hash(&self.image, self.default_assignor)
     }
 
-    /// Computes the targets for the newest epoch. Many members that come together are waited for.
-    pub fn update_targets(&mut self, settings: &GroupSettings, now_ms: i64) {
-        let waits_until = self.assigned_at_ms.saturating_add(settings.assignment_interval_ms);
-        let is_early = (self.assigned_at_ms..waits_until).contains(&now_ms);
-        if self.epoch <= self.assignment_epoch || is_early {
+    /// A new epoch, if members, subscriptions, the topics behind them or the assignor changed.
+    pub fn update_epoch(&mut self, is_changed: bool) {
+        let metadata_hash = self.current_hash();
+        if !is_changed && metadata_hash == self.metadata_hash {
             return;
         }
-        for (id, target) in self.assign(&self.image, settings.assignor) {
-            if self.targets.get(&id) != Some(&target) {
-                self.apply(ConsumerRecord::Target(id, Some(target)));
-            }
-        }
-        self.set_assignment_epoch(now_ms);
+        let epoch = self.epoch.checked_add(1).unwrap_or_else(|| {
+            // After the last epoch the count begins again. Members follow, as they do to any other epoch.
+            self.apply(ConsumerRecord::target_epoch(FIRST_EPOCH, 0));
+            FIRST_EPOCH + 1
+        });
+        self.apply(ConsumerRecord::Epoch(Some(ConsumerGroupMetadataValue {
+            epoch,
+            metadata_hash,
+        })));
     }
 
-    pub fn set_assignment_epoch(&mut self, assignment_timestamp: i64) {
-        let assignment_epoch = self.epoch;
-        self.apply(ConsumerRecord::TargetEpoch(Some(ConsumerGroupTargetAssignmentMetadataValue {
-            assignment_epoch,
-            assignment_timestamp,
-        })));
+    /// Computes the targets of a small group, if they are due. A job computes those of any other.
+    pub fn update_targets(&mut self, settings: &GroupSettings, now_ms: i64) {
+        if !self.is_assignment_due(settings, now_ms) || !self.group.is_small(&self.image) {
+            return;
+        }
+        for target in self.assignment_input(self.default_assignor).assign(&self.image) {
+            self.apply(ConsumerRecord::Target(target.member_id, Some(target.partitions)));
+        }
+        self.apply(ConsumerRecord::target_epoch(self.epoch, now_ms));
     }
 
     /// Brings a member a step closer to its target. `owned`: what its client says it has.
     pub fn reconcile(&mut self, id: &Text, owned: Option<&PartitionSet>) {
-        let topics = self.topics_of(id, &self.image);
+        let is_subscribed = |partition: &&TopicIdPartition| {
+            let (topic, wanted) =
+                (self.image.topic_by_id(partition.0), &self.members[id].subscription);
+            topic.is_some_and(|topic| self.subscriptions.covers(wanted, &topic.name))
+        };
         let target = self.targets.get(id).into_iter().flatten();
         // Of topics that it no longer wants it keeps nothing, also before there is a new target.
-        let target = target.filter(|it| topics.contains(&it.0)).copied().collect();
+        let target = target.filter(is_subscribed).copied().collect();
         let is_free = |partition: &_| self.owners.get(partition).is_none_or(|owner| owner == id);
         let current = &self.members[id].current;
         let next = current.next(self.assignment_epoch, &target, owned, is_free);
@@ -117,27 +125,45 @@ impl Draft<'_> {
         }
     }
 
-    /// A member is gone: others may have its partitions. The last one leaves nothing to assign.
+    /// A member is gone: others may have its partitions.
     pub fn remove(&mut self, id: &Text) {
+        let regex = self.members.get(id).and_then(|member| member.subscription.regex.clone());
         self.apply(ConsumerRecord::Current(id.clone(), None));
         self.apply(ConsumerRecord::Target(id.clone(), None));
         self.apply(ConsumerRecord::Member(id.clone(), None));
-        self.forget_regexes();
+        self.forget_regex(regex);
     }
 
-    /// Those that no member has any more.
-    pub fn forget_regexes(&mut self) {
-        let is_used = |regex: &&Text| self.regex_users.contains_key(*regex);
-        let unused: Vec<Text> =
-            self.regexes.keys().filter(|regex| !is_used(regex)).cloned().collect();
-        unused.into_iter().for_each(|regex| self.apply(ConsumerRecord::Regex(regex, None)));
+    /// Deletes its topics if no member has it any more.
+    pub fn forget_regex(&mut self, regex: Option<Text>) {
+        if let Some(regex) = regex
+            && !self.subscriptions.is_used(&regex)
+            && self.subscriptions.resolved().contains_key(&regex)
+        {
+            self.apply(ConsumerRecord::Regex(regex, None));
+        }
     }
 
-    /// Members were removed.
-    pub fn after_removal(&mut self) {
+    /// Members were removed. The last one leaves nothing to assign, and the retention of the offsets begins.
+    pub fn after_removal(&mut self, now_ms: i64) {
         self.update_epoch(true);
         if self.members.is_empty() {
-            self.set_assignment_epoch(0);
+            self.apply(ConsumerRecord::target_epoch(self.epoch, now_ms));
         }
+    }
+}
+
+impl ConsumerGroup {
+    /// When the last member left, if the group is empty. Where the log does not say, the time counts from now on.
+    pub fn empty_since_ms(
+        &mut self,
+        ctx: &mut GroupContext<'_>,
+    ) -> Result<Option<i64>, WriteError> {
+        if self.is_empty() && (self.assigned_at_ms == 0 || self.assignment_epoch != self.epoch) {
+            let record = ConsumerRecord::target_epoch(self.epoch, ctx.wall_ms);
+            ctx.append(vec![record.encode(&self.id)?])?;
+            self.apply(record);
+        }
+        Ok(self.is_empty().then_some(self.assigned_at_ms))
     }
 }

@@ -2,7 +2,6 @@
 //! to have, and leave.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::coordinator::group::consumer::draft::Draft;
 use crate::coordinator::group::consumer::reconcile::{
@@ -10,8 +9,8 @@ use crate::coordinator::group::consumer::reconcile::{
 };
 use crate::coordinator::group::consumer::record::{ConsumerRecord, partition_set};
 use crate::coordinator::group::consumer::settings::{ConsumerConfig, GroupSettings};
-use crate::coordinator::group::consumer::{ConsumerGroup, ConsumerMember, RegexLookup, regex};
-use crate::coordinator::group::{GroupContext, GroupError};
+use crate::coordinator::group::consumer::{ConsumerGroup, ConsumerMember, empty_metadata, regex};
+use crate::coordinator::group::{GroupContext, GroupError, GroupTimer};
 use crate::coordinator::runtime::Record;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
@@ -20,15 +19,12 @@ use crate::protocol::messages::consumer_group_heartbeat_response::{
     Assignment, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 use crate::protocol::messages::consumer_group_member_metadata_value::ConsumerGroupMemberMetadataValue;
-use crate::protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue;
 use crate::protocol::wire::Text;
 
 /// From here on a client makes its member id itself.
 const OWN_MEMBER_ID_SINCE: i16 = 1;
-/// Regular expressions are looked up again at most so often.
-const REGEX_INTERVAL: Duration = Duration::from_secs(10);
-/// New ones are looked up at most so often.
-const NEW_REGEX_INTERVAL: Duration = Duration::from_secs(1);
+/// A member whose removal the log refused is removed after this time, unless it is heard again.
+const REMOVAL_RETRY_MS: u64 = 1000;
 /// The heartbeat interval just after a group has changed.
 const HEARTBEAT_INTERVAL_MS_MIN: u64 = 250;
 
@@ -43,14 +39,6 @@ pub struct HeartbeatClient {
     pub client_host: Text,
     /// For a member that has no id yet.
     pub new_member_id: Text,
-}
-
-/// The answer to a heartbeat, and what is to be looked up for the next ones.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Heartbeat {
-    pub response: ConsumerGroupHeartbeatResponse,
-    /// Regular expressions whose topics are not known, or may have changed.
-    pub regexes: Vec<Text>,
 }
 
 /// Whether a request makes sense by itself.
@@ -125,28 +113,34 @@ impl ConsumerGroup {
         image: &Arc<MetadataImage>,
         first: Vec<Record>,
         ctx: &mut GroupContext<'_>,
-    ) -> Result<Heartbeat, GroupError> {
+    ) -> Result<ConsumerGroupHeartbeatResponse, GroupError> {
         let settings = ctx.config.consumer.of_group(&self.id, image);
         let member_id = match request.member_id.is_empty() {
             true => client.new_member_id.clone(),
             false => self.shared_id(&request.member_id),
         };
-        let is_known = self.members.contains_key(&member_id);
-        if !is_known && self.members.len() >= ctx.config.consumer.size_max {
+        let instance = request.instance_id.as_ref();
+        if self.is_full_for(&member_id, instance, ctx.config.consumer.size_max) {
             return Err(GroupError::full(ctx.config.consumer.size_max));
         }
+        let predecessor = self.predecessor(&member_id, instance);
         let before = self.members.get(&member_id).map(|member| member.current.clone());
-        let mut draft = Draft::new(self, image);
+        let mut draft = Draft::new(self, image, ctx);
         if let Err(error) = draft.heartbeat(&member_id, request, client, &settings, ctx.wall_ms) {
             draft.undo();
             return Err(error);
         }
         draft.commit(first, ctx)?;
+        self.end_sessions(predecessor.as_slice(), ctx);
         self.refresh(&member_id, settings.session_timeout_ms, before.as_ref(), ctx);
 
         let interval_ms = self.heartbeat_interval_ms(&settings, ctx.wall_ms);
-        let response = self.response(&member_id, request, before.as_ref(), interval_ms);
-        Ok(Heartbeat { response, regexes: self.regexes_to_look_up(image, ctx) })
+        Ok(self.response(&member_id, request, before.as_ref(), interval_ms))
+    }
+
+    /// The other member that has this instance id.
+    pub(super) fn predecessor(&self, id: &Text, instance: Option<&Text>) -> Option<Text> {
+        self.instances.get(instance?).filter(|owner| *owner != id).cloned()
     }
 
     /// A partition moves with a heartbeat of each of its two owners, and changes often follow each other. So the
@@ -221,7 +215,7 @@ impl ConsumerGroup {
     ) -> Result<ConsumerGroupHeartbeatResponse, GroupError> {
         let id = self.find(&request.member_id, request.instance_id.as_ref())?;
         if request.member_epoch == LEFT_FOR_A_WHILE {
-            let mut draft = Draft::new(self, image);
+            let mut draft = Draft::new(self, image, ctx);
             let current = draft.members[&id].current.at_epoch(LEFT_FOR_A_WHILE);
             draft.apply(ConsumerRecord::Current(id.clone(), Some(current)));
             draft.commit(Vec::new(), ctx)?;
@@ -244,10 +238,15 @@ impl ConsumerGroup {
         image: &Arc<MetadataImage>,
         ctx: &mut GroupContext<'_>,
     ) -> Result<(), GroupError> {
-        let mut draft = Draft::new(self, image);
+        let mut draft = Draft::new(self, image, ctx);
         ids.iter().for_each(|id| draft.remove(id));
-        draft.after_removal();
+        draft.after_removal(ctx.wall_ms);
         draft.commit(Vec::new(), ctx)?;
+        self.end_sessions(ids, ctx);
+        Ok(())
+    }
+
+    pub(super) fn end_sessions(&mut self, ids: &[Text], ctx: &mut GroupContext<'_>) {
         for id in ids {
             let (session, rebalance) = (self.session_timer(id), self.rebalance_timer(id));
             if let Some(mut alarms) = self.alarms.remove(id) {
@@ -255,7 +254,6 @@ impl ConsumerGroup {
                 alarms.rebalance.clear(&rebalance, ctx);
             }
         }
-        Ok(())
     }
 
     /// The member that a client speaks for.
@@ -281,58 +279,6 @@ impl ConsumerGroup {
         }
     }
 
-    /// The regular expressions to look up: new ones soon, all of them when there are other topics. Each time
-    /// the names of all topics are read, so members cannot ask for it as often as they like.
-    fn regexes_to_look_up(&mut self, image: &MetadataImage, ctx: &GroupContext<'_>) -> Vec<Text> {
-        if self.regex_users.is_empty() {
-            return Vec::new();
-        }
-        let waited = self.regex_lookup.as_ref().map(|last| ctx.now.since(last.at));
-        let has_waited = |interval: Duration| waited.is_none_or(|waited| waited >= interval);
-        let is_stale =
-            self.regex_lookup.as_ref().is_none_or(|last| !last.names.is_same(&image.topic_ids));
-        let regexes: Vec<Text> = if is_stale && has_waited(REGEX_INTERVAL) {
-            self.regex_users.keys().cloned().collect()
-        } else if !self.new_regexes.is_empty() && has_waited(NEW_REGEX_INTERVAL) {
-            self.new_regexes.iter().cloned().collect()
-        } else {
-            return Vec::new();
-        };
-        // Those that were known before are of the topics that there were then.
-        let names = match &self.regex_lookup {
-            Some(last) if regexes.len() < self.regex_users.len() => last.names.clone(),
-            _ => image.topic_ids.clone(),
-        };
-        self.regex_lookup = Some(RegexLookup { at: ctx.now, names });
-        regexes
-    }
-
-    /// The topics of regular expressions were looked up.
-    pub fn on_regexes(
-        &mut self,
-        found: Vec<(Text, Vec<Text>)>,
-        image: &Arc<MetadataImage>,
-        ctx: &mut GroupContext<'_>,
-    ) -> Result<(), GroupError> {
-        let mut draft = Draft::new(self, image);
-        let mut is_changed = false;
-        for (regex, topics) in found {
-            let is_used = draft.regex_users.contains_key(&regex);
-            let known = draft.regexes.get(&regex).map(|known| &known.topics);
-            if !is_used || known == Some(&topics) {
-                continue;
-            }
-            is_changed |= known.map_or(!topics.is_empty(), |known| *known != topics);
-            let (version, timestamp) = (draft.image.provenance.end.0, ctx.wall_ms);
-            let value = ConsumerGroupRegularExpressionValue { topics, version, timestamp };
-            draft.apply(ConsumerRecord::Regex(regex, Some(value)));
-        }
-        if is_changed {
-            draft.update_epoch(true);
-        }
-        Ok(draft.commit(Vec::new(), ctx)?)
-    }
-
     /// Begins the sessions of a group that was read from the log.
     pub fn on_loaded(&mut self, image: &MetadataImage, ctx: &mut GroupContext<'_>) {
         let settings = ctx.config.consumer.of_group(&self.id, image);
@@ -341,6 +287,21 @@ impl ConsumerGroup {
             let own_ms = classic.map(|classic| classic.session_timeout_ms.max(0) as u64);
             self.refresh(&id, own_ms.unwrap_or(settings.session_timeout_ms), None, ctx);
         }
+    }
+
+    /// The log has refused the removal of a member whose `timer` was due.
+    pub(super) fn retry_removal(
+        &mut self,
+        id: &Text,
+        timer: &GroupTimer,
+        ctx: &mut GroupContext<'_>,
+    ) {
+        let alarms = self.alarms.get_mut(id).expect("its timer was due");
+        let alarm = match timer {
+            GroupTimer::Session(..) => &mut alarms.session,
+            _ => &mut alarms.rebalance,
+        };
+        alarm.set(ctx.after_ms(REMOVAL_RETRY_MS), timer.clone(), ctx);
     }
 
     /// True when the member is to be removed.
@@ -374,10 +335,12 @@ impl Draft<'_> {
             self.find(member_id, request.instance_id.as_ref())?;
             self.members[member_id].check_epoch(request.member_epoch, owned.as_ref())?;
         }
-        let known = self.members.get(member_id);
+        // A static member that joins is a new process, and inherits no option of the last one.
+        let is_restart = request.member_epoch == JOIN && request.instance_id.is_some();
+        let known = self.members.get(member_id).filter(|_| !is_restart);
         let is_changed = known.is_none_or(|known| may_change(&known.about, request, client)) && {
-            let about = updated(known.cloned().unwrap_or_default().about, request, client);
-            self.update_member(member_id, about)
+            let about = known.map_or_else(empty_metadata, |known| known.metadata());
+            self.update_member(member_id, updated(about, request, client))
         };
         self.update_epoch(is_changed);
         self.update_targets(settings, now_ms);
@@ -398,8 +361,7 @@ impl Draft<'_> {
         let Some(instance) = instance else { return Ok(()) };
         let Some(before) = self.instances.get(instance).cloned() else { return Ok(()) };
         let member = self.members[&before].clone();
-        let was_classic = member.about.classic_member_metadata.is_some();
-        if !is_classic && !was_classic && member.current.epoch != LEFT_FOR_A_WHILE {
+        if !is_classic && !member.is_classic() && member.current.epoch != LEFT_FOR_A_WHILE {
             let what = format!(
                 "Static member {id} with instance id {instance} cannot join the group because the \
                  instance id is owned by {before} member."
@@ -410,7 +372,7 @@ impl Draft<'_> {
         self.apply(ConsumerRecord::Current(before.clone(), None));
         self.apply(ConsumerRecord::Target(before.clone(), None));
         self.apply(ConsumerRecord::Member(before, None));
-        self.apply(ConsumerRecord::Member(id.clone(), Some(member.about)));
+        self.apply(ConsumerRecord::Member(id.clone(), Some(member.metadata())));
         if target.is_some() {
             self.apply(ConsumerRecord::Target(id.clone(), target));
         }
@@ -419,27 +381,21 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// True when the member wants other topics than before.
+    /// True when the member wants other topics than before, or has another rank among the members.
     pub(super) fn update_member(
         &mut self,
         id: &Text,
         about: ConsumerGroupMemberMetadataValue,
     ) -> bool {
-        let wanted = |group: &ConsumerGroup| -> Vec<Text> {
-            group.subscription(id).into_iter().cloned().collect()
-        };
-        let regex = |group: &ConsumerGroup| -> Option<Text> {
-            group.members.get(id)?.about.subscribed_topic_regex.clone()
-        };
-        let (before, regex_before) = (wanted(self), regex(self));
-        if self.members.get(id).is_none_or(|member| member.about != about) {
+        let known = self.members.get(id);
+        let before = known.map(|member| member.subscription.clone()).unwrap_or_default();
+        let has_other_rank = known.is_some_and(|it| it.about.instance_id != about.instance_id);
+        if known.is_none_or(|member| member.metadata() != about) {
             self.apply(ConsumerRecord::Member(id.clone(), Some(about)));
         }
-        let is_changed = wanted(self) != before;
-        if regex(self) != regex_before {
-            self.forget_regexes();
-        }
-        is_changed
+        let is_same = self.subscriptions.are_equivalent(&before, &self.members[id].subscription);
+        self.forget_regex(before.regex.clone());
+        has_other_rank || !is_same
     }
 }
 

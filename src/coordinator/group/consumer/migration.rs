@@ -1,7 +1,8 @@
 //! Which protocol a group speaks.
 //!
 //! The first member of the newer protocol turns a classic group of consumers into a consumer group, and
-//! the last one that leaves turns it back. Members of the older protocol stay members meanwhile.
+//! the last one that leaves turns it back. Members of the older protocol stay members meanwhile. An empty
+//! group takes the protocol of its first member, whatever the policy says.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,9 +11,9 @@ use bytes::Bytes;
 
 use crate::coordinator::group::classic::{CONSUMER, ClassicGroup, State};
 use crate::coordinator::group::consumer::ConsumerGroup;
-use crate::coordinator::group::consumer::classic_member::read_subscription;
+use crate::coordinator::group::consumer::classic_member::{format_of, read_subscription};
 use crate::coordinator::group::consumer::draft::Draft;
-use crate::coordinator::group::consumer::heartbeat::{Heartbeat, HeartbeatClient, leaves};
+use crate::coordinator::group::consumer::heartbeat::{HeartbeatClient, leaves};
 use crate::coordinator::group::consumer::reconcile::{CurrentAssignment, PartitionSet};
 use crate::coordinator::group::consumer::record::ConsumerRecord;
 use crate::coordinator::group::member::Member;
@@ -23,6 +24,7 @@ use crate::coordinator::runtime::{Record, WriteError};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+use crate::protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
 use crate::protocol::messages::consumer_group_member_metadata_value::{
     ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,
 };
@@ -40,17 +42,29 @@ impl Groups {
         client: &HeartbeatClient,
         image: &Arc<MetadataImage>,
         ctx: &mut GroupContext<'_>,
-    ) -> Result<Heartbeat, GroupError> {
-        self.image = Some(image.clone());
+    ) -> Result<ConsumerGroupHeartbeatResponse, GroupError> {
+        // A request may have waited while a newer image came.
+        let known = self.image.take().filter(|known| known.provenance.end > image.provenance.end);
+        let image = self.image.insert(known.unwrap_or_else(|| image.clone())).clone();
+        let response = self.consumer_heartbeat(request, client, &image, ctx);
+        self.after_member_event(&request.group_id, ctx);
+        response
+    }
+
+    fn consumer_heartbeat(
+        &mut self,
+        request: &ConsumerGroupHeartbeatRequest,
+        client: &HeartbeatClient,
+        image: &Arc<MetadataImage>,
+        ctx: &mut GroupContext<'_>,
+    ) -> Result<ConsumerGroupHeartbeatResponse, GroupError> {
         let group_id = &request.group_id;
         if leaves(request) {
             let missing = || GroupError::not_found(&format!("Group {group_id} not found."));
             let group = self.groups.get_mut(group_id).ok_or_else(missing)?;
             let consumer =
                 group.consumer.as_mut().ok_or_else(|| GroupError::not_consumer(group_id))?;
-            let response = consumer.on_leave(request, image, ctx)?;
-            self.downgrade(group_id, ctx);
-            return Ok(Heartbeat { response, regexes: Vec::new() });
+            return consumer.on_leave(request, image, ctx);
         }
         self.reserve(group_id, size::of_heartbeat(request, &client.client_id), ctx)?;
         if let Some(consumer) = self.groups.get_mut(group_id).and_then(|it| it.consumer.as_mut()) {
@@ -60,6 +74,11 @@ impl Groups {
         if request.member_epoch != 0 {
             return Err(match classic {
                 None => GroupError::not_found(&format!("Consumer group {group_id} not found.")),
+                // The group may have become classic after this member's session ended. This error makes a
+                // client join again, and GROUP_ID_NOT_FOUND would end it.
+                Some(it) if it.has_consumers() && ctx.config.consumer.migration.upgrades => {
+                    GroupError::unknown(&request.member_id, group_id)
+                }
                 Some(_) => GroupError::not_consumer(group_id),
             });
         }
@@ -67,28 +86,13 @@ impl Groups {
             None => (ConsumerGroup::new(group_id.detach()), Vec::new()),
             Some(classic) => upgraded(classic, image, ctx)?,
         };
-        let heartbeat = consumer.on_heartbeat(request, client, image, first, ctx)?;
+        let response = consumer.on_heartbeat(request, client, image, first, ctx)?;
         let group = self.group_or_new(group_id, ctx.wall_ms);
         group.members.end(ctx);
         group.members = ClassicGroup::new(consumer.id.clone(), ctx.wall_ms);
         consumer.on_loaded(image, ctx);
         group.consumer = Some(Box::new(consumer));
-        Ok(heartbeat)
-    }
-
-    /// The topics of regular expressions were looked up.
-    pub fn on_regexes(
-        &mut self,
-        group_id: &Text,
-        found: Vec<(Text, Vec<Text>)>,
-        image: &Arc<MetadataImage>,
-        ctx: &mut GroupContext<'_>,
-    ) {
-        let consumer = self.groups.get_mut(group_id).and_then(|group| group.consumer.as_mut());
-        if let Some(consumer) = consumer {
-            // What the log refuses is looked up again.
-            let _ = consumer.on_regexes(found, image, ctx);
-        }
+        Ok(response)
     }
 
     /// A member of a consumer group was silent for long, or keeps partitions from others.
@@ -107,35 +111,49 @@ impl Groups {
         if !is_expired {
             return;
         }
-        match consumer.fence(std::slice::from_ref(id), &image, ctx) {
-            Ok(()) => self.downgrade(group_id, ctx),
-            // The log takes nothing now: the member has another session.
-            Err(_) => consumer.on_loaded(&image, ctx),
+        if consumer.fence(std::slice::from_ref(id), &image, ctx).is_err() {
+            consumer.retry_removal(id, timer, ctx);
+        }
+        self.after_member_event(group_id, ctx);
+    }
+
+    /// Follows each event of a member of a consumer group. This is the one place that makes a group with members
+    /// classic again, so a downgrade that the log has refused is repeated with the next event.
+    pub(in crate::coordinator::group) fn after_member_event(
+        &mut self,
+        group_id: &str,
+        ctx: &mut GroupContext<'_>,
+    ) {
+        let Some((consumer, image)) = self.consumer(group_id) else { return };
+        let count = consumer.members.len();
+        let downgrades = ctx.config.consumer.migration.downgrades
+            && consumer.classic_count == count
+            && (1..=ctx.config.size_max).contains(&count);
+        if !downgrades || self.make_classic(group_id, &image, ctx).is_err() {
+            self.check_for_job(group_id, ctx);
         }
     }
 
-    /// Makes a group classic whose members are.
-    pub fn downgrade(&mut self, group_id: &Text, ctx: &mut GroupContext<'_>) {
-        let image = self.image.clone().unwrap_or_default();
-        let Some(group) = self.groups.get_mut(group_id) else { return };
-        let Some(consumer) = &mut group.consumer else { return };
-        if !ctx.config.consumer.migration.downgrades || !consumer.has_only_classic_members() {
-            return;
-        }
-        let value = consumer.to_classic(&image, ctx.wall_ms);
+    /// Replaces a consumer group by a classic one with the same members and offsets.
+    pub(in crate::coordinator::group) fn make_classic(
+        &mut self,
+        group_id: &str,
+        image: &MetadataImage,
+        ctx: &mut GroupContext<'_>,
+    ) -> Result<(), WriteError> {
+        let group = self.groups.get_mut(group_id).expect("the caller has found it");
+        let consumer = group.consumer.as_mut().expect("it is a consumer group");
+        let value = consumer.to_classic(image, ctx.wall_ms);
         let deletion = consumer.deletion();
         let records = deletion.iter().map(|record| record.encode(&consumer.id));
         let records: Result<Vec<Record>, _> =
             records.chain([record::group(&consumer.id, &value)]).collect();
-        let appended = records.map_err(WriteError::from).and_then(|records| ctx.append(records));
-        if appended.is_err() {
-            // It works on as it is.
-            return;
-        }
+        ctx.append(records?)?;
         consumer.end(ctx);
         group.members = ClassicGroup::from_record(consumer.id.clone(), value);
         group.consumer = None;
         group.members.on_loaded(ctx);
+        Ok(())
     }
 }
 
@@ -165,7 +183,7 @@ fn upgraded(
     if classic.members.len() > config.size_max {
         return Err(refused("the group exceeds the consumer group maximum size"));
     }
-    let mut draft = Draft::new(&mut group, image);
+    let mut draft = Draft::new(&mut group, image, ctx);
     for (id, member) in &classic.members {
         let about = about(member).ok_or_else(|| refused("a subscription cannot be read"))?;
         draft.apply(ConsumerRecord::Member(id.clone(), Some(about)));
@@ -174,20 +192,20 @@ fn upgraded(
     // While a rebalance goes on, members may have nothing. Another hash than that of the topics makes
     // the next heartbeat assign anew, also when it only takes a static member's place.
     let metadata_hash = match classic.state() {
-        State::Stable => draft.hash_topics(image),
+        State::Stable => draft.current_hash(),
         _ => 0,
     };
     draft.apply(ConsumerRecord::Epoch(Some(ConsumerGroupMetadataValue { epoch, metadata_hash })));
     let mut assigned = BTreeSet::new();
     for (id, member) in &classic.members {
-        let target = read_assignment(&member.assignment, image);
+        let target = read_assignment(&member.assignment, image).map_err(refused)?;
         // The leader of a classic group may assign as it likes.
         if !target.iter().all(|partition| assigned.insert(*partition)) {
             return Err(refused("a partition is assigned to several members"));
         }
         draft.apply(ConsumerRecord::Target(id.clone(), Some(target)));
     }
-    draft.set_assignment_epoch(0);
+    draft.apply(ConsumerRecord::target_epoch(epoch, 0));
     for id in classic.members.keys() {
         let target = draft.targets[id].iter();
         let current = CurrentAssignment {
@@ -227,25 +245,31 @@ fn about(member: &Member) -> Option<ConsumerGroupMemberMetadataValue> {
     })
 }
 
-/// What the leader of a classic group gave a member. Nothing where that cannot be read.
-fn read_assignment(assignment: &Bytes, image: &MetadataImage) -> PartitionSet {
-    let mut reader = Reader::new(assignment.clone());
-    let version = reader.get::<i16>("version").unwrap_or(0).clamp(0, 3);
-    let read = ConsumerProtocolAssignment::decode(&mut reader, version).unwrap_or_default();
+/// What the leader of a classic group gave a member, or why the coordinator cannot take over from that leader.
+fn read_assignment(
+    assignment: &Bytes,
+    image: &MetadataImage,
+) -> Result<PartitionSet, &'static str> {
+    if assignment.is_empty() {
+        return Ok(PartitionSet::new());
+    }
+    let read = format_of(assignment).and_then(|version| {
+        let mut reader = Reader::new(assignment.slice(size_of::<i16>()..));
+        ConsumerProtocolAssignment::decode(&mut reader, version).ok()
+    });
+    let read = read.ok_or("an assignment cannot be read")?;
+    // The members of Kafka Streams, for example, cannot work without this data.
+    if read.user_data.is_some_and(|data| !data.is_empty()) {
+        return Err("an unsupported custom assignor is in use: switch to a default assignor first");
+    }
     let topics = read.assigned_partitions.into_iter().filter_map(|assigned| {
         let topic = image.topic_ids.get(&*assigned.topic).copied()?;
         Some(assigned.partitions.into_iter().map(move |index| (topic, index)))
     });
-    topics.flatten().collect()
+    Ok(topics.flatten().collect())
 }
 
 impl ConsumerGroup {
-    fn has_only_classic_members(&self) -> bool {
-        let is_classic =
-            |about: &ConsumerGroupMemberMetadataValue| about.classic_member_metadata.is_some();
-        !self.members.is_empty() && self.members.values().all(|member| is_classic(&member.about))
-    }
-
     fn to_classic(&self, image: &MetadataImage, now_ms: i64) -> GroupMetadataValue {
         let members = self.members.iter().map(|(id, member)| {
             let about = member.about.clone();
@@ -268,7 +292,7 @@ impl ConsumerGroup {
             // Members that are up to date hear of a rebalance, not that they are gone.
             generation: generations.max().unwrap_or(0),
             protocol: first.map(|(_, member)| member.protocol().name),
-            // Nobody has the partitions of the member that left. So whoever loads this must rebalance.
+            // No member knows that it has to assign and to watch the topics. So whoever loads this must rebalance.
             leader: None,
             current_state_timestamp: now_ms,
             members: members.collect(),

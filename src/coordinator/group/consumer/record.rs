@@ -83,6 +83,13 @@ pub fn decode(
 }
 
 impl ConsumerRecord {
+    pub(super) fn target_epoch(assignment_epoch: i32, assignment_timestamp: i64) -> ConsumerRecord {
+        ConsumerRecord::TargetEpoch(Some(TargetEpochValue {
+            assignment_epoch,
+            assignment_timestamp,
+        }))
+    }
+
     pub fn is_deletion(&self) -> bool {
         match self {
             ConsumerRecord::Epoch(value) => value.is_none(),

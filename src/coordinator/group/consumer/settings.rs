@@ -34,7 +34,13 @@ pub struct GroupSettings {
     pub session_timeout_ms: u64,
     pub heartbeat_interval_ms: i32,
     pub assignment_interval_ms: i64,
-    pub assignor: Assignor,
+}
+
+impl MigrationPolicy {
+    /// Whether a classic member may join a consumer group that has members.
+    pub(super) fn allows_mixed_groups(self) -> bool {
+        self.upgrades || self.downgrades
+    }
 }
 
 impl ConsumerConfig {
@@ -61,7 +67,6 @@ impl ConsumerConfig {
                 self.heartbeat_interval_ms,
             ),
             assignment_interval_ms: i64::from(assignment_ms),
-            assignor: self.default_assignor(),
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::heartbeat::{Heartbeat, HeartbeatClient};
+use super::heartbeat::HeartbeatClient;
+use super::job::Job;
 use super::reconcile::LEFT_FOR_A_WHILE;
 use super::settings::{ConsumerConfig, MigrationPolicy};
 use super::*;
@@ -11,17 +12,21 @@ use crate::coordinator::runtime::{
     InTransaction, Journal, Moment, Record, RequestId, Shard, StateMachine, WriteError,
 };
 use crate::log::txn_marker::TxnMarker;
+use crate::metadata::map::CowMap;
 use crate::metadata::topic::{PartitionRegistration, Topic};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequest, TopicPartitions,
 };
+use crate::protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
 use crate::protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use crate::types::{NodeId, Offset};
+use crate::types::{Instant, NodeId, Offset, TopicId};
 
+mod jobs;
 mod migration;
+mod static_members;
 mod walk;
 
 pub const CONSUMERS: ConsumerConfig = ConsumerConfig {
@@ -71,6 +76,7 @@ struct Memory {
     records: Vec<Record>,
     appended: i64,
     refuses: bool,
+    batch_records_max: Option<usize>,
 }
 
 impl Journal for Memory {
@@ -81,6 +87,9 @@ impl Journal for Memory {
     ) -> Result<Offset, WriteError> {
         if self.refuses {
             return Err(WriteError::Unavailable);
+        }
+        if self.batch_records_max.is_some_and(|max| records.len() > max) {
+            return Err(WriteError::TooLarge);
         }
         self.appended += records.len() as i64;
         self.records.extend(records);
@@ -117,11 +126,58 @@ impl World {
         for (at, record) in (0..).map(Offset).zip(&log.records) {
             shard.replay(at, record.clone(), None).unwrap();
         }
-        shard.on_loaded(Offset(log.appended), moment(now_ms), &mut log);
         let image = image(&[("a", A, 4), ("b", B, 2)]);
-        let mut world = World { shard, log, image: image.clone(), now_ms, answers: Vec::new() };
-        world.on_event(|groups, _| groups.on_metadata(&image));
-        world
+        shard.on_event(moment(now_ms), &mut log, |groups, _| groups.on_metadata(&image));
+        shard.on_loaded(Offset(log.appended), moment(now_ms), &mut log);
+        World { shard, log, image, now_ms, answers: Vec::new() }
+    }
+
+    fn take_jobs(&mut self) -> Vec<Job> {
+        self.on_event(Groups::take_jobs)
+    }
+
+    fn finish(&mut self, jobs: Vec<Job>) -> usize {
+        let count = jobs.len();
+        for job in jobs {
+            self.on_event(|groups, ctx| groups.on_job_finished(job.run(), ctx));
+        }
+        count
+    }
+
+    /// Returns how many there were.
+    fn run_jobs(&mut self) -> usize {
+        let jobs = self.take_jobs();
+        self.finish(jobs)
+    }
+
+    /// Lets the members send heartbeats until the group is stable.
+    fn settle(&mut self, members: &mut [Consumer]) {
+        for _ in 0..6 {
+            self.pass(1000);
+            for member in &mut *members {
+                member.beat(self).unwrap();
+                member.apply();
+            }
+            self.run_jobs();
+        }
+        assert_eq!(self.state(), "Stable");
+    }
+
+    fn commit(&mut self, member: &Consumer, partition_index: i32) -> Result<(), ErrorCode> {
+        let partitions =
+            vec![OffsetCommitRequestPartition { partition_index, ..Default::default() }];
+        let request = OffsetCommitRequest {
+            group_id: Text::from(GROUP),
+            member_id: member.id.clone(),
+            generation_id_or_member_epoch: member.epoch,
+            topics: vec![OffsetCommitRequestTopic { name: "a".into(), topic_id: A, partitions }],
+            ..OffsetCommitRequest::default()
+        };
+        self.on_event(|groups, ctx| groups.on_commit(&request, 9, ctx)).map(drop)
+    }
+
+    fn has_offsets(&self) -> bool {
+        self.shard.machine().get(GROUP).is_some_and(|group| !group.offsets.is_empty())
     }
 
     fn fail_over(self) -> World {
@@ -148,7 +204,10 @@ impl World {
         self.now_ms = until;
     }
 
-    fn beat(&mut self, request: &ConsumerGroupHeartbeatRequest) -> Result<Heartbeat, GroupError> {
+    fn beat(
+        &mut self,
+        request: &ConsumerGroupHeartbeatRequest,
+    ) -> Result<ConsumerGroupHeartbeatResponse, GroupError> {
         let client = HeartbeatClient {
             version: 1,
             client_id: Text::from("app"),
@@ -178,6 +237,8 @@ struct Consumer {
     id: Text,
     instance: Option<Text>,
     topics: Vec<Text>,
+    regex: Option<Text>,
+    assignor: Option<Text>,
     /// 0: it is no member.
     epoch: i32,
     told: PartitionSet,
@@ -202,6 +263,8 @@ impl Consumer {
             instance_id: self.instance.clone(),
             rebalance_timeout_ms: REBALANCE_MS,
             subscribed_topic_names: Some(self.topics.clone()),
+            subscribed_topic_regex: self.regex.clone(),
+            server_assignor: self.assignor.clone(),
             topic_partitions: says.then(|| owned.collect()),
             ..ConsumerGroupHeartbeatRequest::default()
         }
@@ -209,7 +272,7 @@ impl Consumer {
 
     fn beat(&mut self, world: &mut World) -> Result<(), ErrorCode> {
         match world.beat(&self.request()) {
-            Ok(Heartbeat { response, .. }) => {
+            Ok(response) => {
                 self.epoch = response.member_epoch;
                 if let Some(assignment) = response.assignment {
                     let topics = assignment.topic_partitions.into_iter();
@@ -257,11 +320,11 @@ fn heartbeats_are_frequent_after_a_change_and_slow_down_to_the_configured_interv
     member.beat(&mut world).unwrap();
     let intervals_ms = [0, 999, 1, 1000, 6000, 8000].map(|passed_ms| {
         world.pass(passed_ms);
-        world.beat(&member.request()).unwrap().response.heartbeat_interval_ms
+        world.beat(&member.request()).unwrap().heartbeat_interval_ms
     });
     assert_eq!(intervals_ms, [250, 250, 500, 1000, 4000, 5000]);
     let joined = world.beat(&Consumer::new("m2", &["a"]).request()).unwrap();
-    assert_eq!(joined.response.heartbeat_interval_ms, 250);
+    assert_eq!(joined.heartbeat_interval_ms, 250);
 }
 
 #[test]
@@ -373,43 +436,15 @@ fn commits_count_for_partitions_that_were_held_since() {
 }
 
 #[test]
-fn topics_are_found_by_regular_expressions_beside_the_heartbeats() {
+fn a_removal_that_the_log_refuses_is_repeated_soon() {
     let mut world = World::new(CONFIG);
-    let mut request = Consumer::new("m1", &[]).request();
-    request.subscribed_topic_regex = Some(Text::from("a.*"));
-    let joined = world.beat(&request).unwrap();
-    assert_eq!((joined.response.member_epoch, &joined.regexes[..]), (1, &[Text::from("a.*")][..]));
-    request.member_epoch = 1;
-    assert!(world.beat(&request).unwrap().regexes.is_empty(), "they are asked for once");
-    let found = vec![(Text::from("a.*"), vec![Text::from("a")])];
-    let image = world.image.clone();
-    world.on_event(|groups, ctx| groups.on_regexes(&Text::from(GROUP), found, &image, ctx));
-    let answer = world.beat(&request).unwrap();
-    assert_eq!(answer.response.member_epoch, 2);
-    assert_eq!(answer.response.assignment.unwrap().topic_partitions[0].partitions.len(), 4);
-    world.image = super::tests::image(&[("a", A, 4), ("ab", B, 1)]);
-    request.member_epoch = 2;
-    assert!(world.beat(&request).unwrap().regexes.is_empty());
-    world.pass(10_000);
-    assert_eq!(world.beat(&request).unwrap().regexes.len(), 1, "there is another topic");
-}
-
-#[test]
-fn a_member_that_changes_its_regular_expression_all_the_time_costs_few_lookups() {
-    let mut world = World::new(CONFIG);
-    let mut request = Consumer::new("m1", &[]).request();
-    let mut lookups = 0;
-    for n in 0..100 {
-        request.subscribed_topic_regex = Some(Text::from(format!("a{n}.*")));
-        let answer = world.beat(&request).unwrap();
-        request.member_epoch = answer.response.member_epoch;
-        assert!(answer.regexes.len() <= 1, "those that nobody uses are forgotten");
-        lookups += answer.regexes.len();
-        world.pass(100);
-    }
-    assert_eq!(lookups, 10, "one a second");
+    world.settle(&mut [Consumer::new("m1", &["a"])]);
+    world.log.refuses = true;
+    world.pass(50_000);
+    assert_eq!(world.state(), "Stable");
+    world.log.refuses = false;
     world.pass(1000);
-    assert_eq!(world.beat(&request).unwrap().regexes, [Text::from("a99.*")], "the last one is not");
+    assert_eq!(world.state(), "Empty");
 }
 
 #[test]

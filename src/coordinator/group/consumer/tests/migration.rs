@@ -26,13 +26,22 @@ impl Classic {
     }
 
     fn join_as(&mut self, world: &mut World, group_instance_id: Option<Text>) {
+        assert_eq!(self.try_join(world, group_instance_id, "consumer"), ErrorCode::None);
+    }
+
+    fn try_join(
+        &mut self,
+        world: &mut World,
+        group_instance_id: Option<Text>,
+        kind: &str,
+    ) -> ErrorCode {
         let request = JoinGroupRequest {
             group_instance_id,
             group_id: Text::from(GROUP),
             session_timeout_ms: 45_000,
             rebalance_timeout_ms: REBALANCE_MS,
             member_id: self.0.member_id.clone(),
-            protocol_type: Text::from("consumer"),
+            protocol_type: Text::new(kind),
             protocols: vec![JoinGroupRequestProtocol {
                 name: Text::from("range"),
                 metadata: Bytes::from_static(&[0, 0, 0, 0, 0, 1, 0, 1, b'a', 255, 255, 255, 255]),
@@ -44,15 +53,15 @@ impl Classic {
             version: 3,
             client_id: Text::from("app"),
             client_host: Text::from("/127.0.0.1"),
-            unique: Uuid([7; 16]),
+            unique: Uuid((u128::from_be_bytes([7; 16]) + world.log.appended as u128).to_be_bytes()),
         };
         world.on_event(|groups, ctx| groups.on_join(&request, &joiner, ctx));
         world.pass(0);
         let Some((_, GroupResponse::Join(joined))) = world.answers.pop() else {
             panic!("no answer")
         };
-        assert_eq!(joined.error_code, 0);
         self.0 = joined;
+        ErrorCode::from_code(self.0.error_code).unwrap()
     }
 
     fn sync(&self, world: &mut World, assigned: Option<Bytes>) -> Vec<i32> {
@@ -89,8 +98,12 @@ impl Classic {
 }
 
 fn all_of_a() -> Bytes {
+    all_of_a_with(None)
+}
+
+fn all_of_a_with(user_data: Option<Bytes>) -> Bytes {
     let topic = TopicPartition { topic: Text::from("a"), partitions: vec![0, 1, 2, 3] };
-    let all = ConsumerProtocolAssignment { assigned_partitions: vec![topic], user_data: None };
+    let all = ConsumerProtocolAssignment { assigned_partitions: vec![topic], user_data };
     let mut writer = Writer::new();
     writer.put("version", &0i16).unwrap();
     all.encode(&mut writer, 0).unwrap();
@@ -190,4 +203,121 @@ fn a_classic_group_with_two_owners_of_a_partition_is_not_upgraded() {
         members.insert(Text::from("twin"), members[&old.0.member_id].clone());
     });
     assert_eq!(Consumer::new("new", &["a"]).beat(&mut world), Err(ErrorCode::GroupIdNotFound));
+}
+
+fn with_policy(upgrades: bool, downgrades: bool) -> GroupConfig {
+    let migration = MigrationPolicy { upgrades, downgrades };
+    GroupConfig { consumer: ConsumerConfig { migration, ..CONSUMERS }, ..CONFIG }
+}
+
+const POLICIES: [(bool, bool); 4] = [(true, true), (true, false), (false, true), (false, false)];
+
+#[test]
+fn an_empty_group_takes_the_protocol_of_its_first_member_and_keeps_its_offsets() {
+    for (upgrades, downgrades) in POLICIES {
+        for (kind, instance) in [("consumer", None), ("consumer", Some("i")), ("connect", None)] {
+            let mut world = World::new(with_policy(upgrades, downgrades));
+            let mut new = [Consumer::new("new", &["a"])];
+            world.settle(&mut new);
+            world.commit(&new[0], 0).unwrap();
+            new[0].leave(&mut world, -1).unwrap();
+            let mut unknown = Classic::default();
+            unknown.0.member_id = Text::from("unknown");
+            assert_eq!(unknown.try_join(&mut world, None, kind), ErrorCode::UnknownMemberId);
+            assert_eq!(world.state(), "Empty");
+
+            let mut old = Classic::default();
+            assert_eq!(old.try_join(&mut world, instance.map(Text::new), kind), ErrorCode::None);
+            assert_eq!((&old.0.leader, old.0.members.len()), (&old.0.member_id, 1));
+            let replayed = world.clone().fail_over();
+            assert!(replayed.group().is_none() && replayed.has_offsets());
+            world.pass(60_000);
+            world.settle(&mut new);
+            assert!(new[0].held.len() == 4 && world.has_offsets());
+        }
+    }
+}
+
+#[test]
+fn the_policy_decides_what_a_classic_member_does_to_a_group_with_members() {
+    for (upgrades, downgrades) in POLICIES {
+        for replaces in [false, true] {
+            let mut world = World::new(with_policy(upgrades, downgrades));
+            let instance = Some(Text::from("i"));
+            let mut new = [Consumer { instance: instance.clone(), ..Consumer::new("new", &["a"]) }];
+            world.settle(&mut new);
+            new[0].leave(&mut world, LEFT_FOR_A_WHILE).unwrap();
+            let mut old = Classic::default();
+            let code = old.try_join(&mut world, instance.filter(|_| replaces), "consumer");
+            let expected = match upgrades || downgrades {
+                true => ErrorCode::None,
+                false => ErrorCode::InconsistentGroupProtocol,
+            };
+            assert_eq!((code, world.group().is_none()), (expected, replaces && downgrades));
+            if world.group().is_none() {
+                assert_eq!(old.beat(&mut world), Err(ErrorCode::RebalanceInProgress));
+                old.join(&mut world);
+                assert_eq!(old.0.leader, old.0.member_id, "its own assignor is used");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_downgrade_that_was_forbidden_or_refused_happens_later() {
+    let mut world = World::new(with_policy(true, false));
+    let (mut old, mut new) = (Classic::default(), Consumer::new("new", &["a"]));
+    new.beat(&mut world).unwrap();
+    old.join(&mut world);
+    new.leave(&mut world, -1).unwrap();
+    assert!(world.group().is_some() && world.clone().fail_over().group().is_none());
+    world.log.refuses = true;
+    world = world.fail_over();
+    assert!(world.group().is_some());
+    world.log.refuses = false;
+    assert_eq!(old.beat(&mut world), Err(ErrorCode::RebalanceInProgress));
+    assert!(world.group().is_none());
+}
+
+#[test]
+fn a_static_classic_member_comes_back_to_a_full_consumer_group() {
+    let consumer = ConsumerConfig { size_max: 2, ..CONSUMERS };
+    let mut world = World::new(GroupConfig { consumer, ..CONFIG });
+    Consumer::new("new", &["a"]).beat(&mut world).unwrap();
+    let codes = ["i", "i", "j"]
+        .map(|instance| Classic::default().try_join(&mut world, Some(instance.into()), "consumer"));
+    assert_eq!(codes, [ErrorCode::None, ErrorCode::None, ErrorCode::GroupMaxSizeReached]);
+}
+
+#[test]
+fn a_group_whose_assignments_the_coordinator_cannot_make_is_not_upgraded() {
+    for (assignment, is_upgraded) in [
+        (all_of_a_with(Some(Bytes::from("tasks"))), false),
+        (Bytes::from("\0\0 no assignment"), false),
+        (all_of_a_with(Some(Bytes::new())), true),
+        (Bytes::new(), true),
+    ] {
+        let mut world = World::new(CONFIG);
+        let mut old = Classic::default();
+        old.join(&mut world);
+        old.sync(&mut world, Some(all_of_a()));
+        world.on_event(|groups, _| {
+            let members = &mut groups.groups.get_mut(GROUP).unwrap().members.members;
+            members.get_mut(&old.0.member_id).unwrap().assignment = assignment;
+        });
+        let refusal = Consumer::new("new", &["a"]).beat(&mut world).err();
+        assert_eq!(refusal, (!is_upgraded).then_some(ErrorCode::GroupIdNotFound));
+        assert_eq!(world.group().is_some(), is_upgraded);
+    }
+}
+
+#[test]
+fn a_member_that_was_silent_while_its_group_became_classic_can_join_again() {
+    let mut world = World::new(CONFIG);
+    let mut new = Consumer::new("new", &["a"]);
+    new.beat(&mut world).unwrap();
+    world.pass(60_000);
+    Classic::default().join(&mut world);
+    assert_eq!(new.beat(&mut world), Err(ErrorCode::UnknownMemberId));
+    assert_eq!(new.beat(&mut world), Ok(()));
 }
