@@ -286,7 +286,7 @@ impl ConsumerGroup {
         if is_silent { Ok(()) } else { self.check_commit(request) }
     }
 
-    /// A member may be late with offsets of partitions that it had then already.
+    /// A member may be late with offsets of partitions that it had then already, and has not given up (KIP-1251).
     fn check_commit(&self, request: &OffsetCommitRequest) -> Result<(), ErrorCode> {
         let epoch = request.generation_id_or_member_epoch;
         if epoch < 0 && self.members.is_empty() {
@@ -297,8 +297,8 @@ impl ConsumerGroup {
             let indexes = topic.partitions.iter().map(|it| it.partition_index);
             indexes.map(|index| (topic.topic_id, index))
         });
-        let CurrentAssignment { assigned, .. } = &member.current;
-        let had = |it| assigned.get(&it).is_some_and(|since| *since <= epoch);
+        let CurrentAssignment { assigned, revoking, .. } = &member.current;
+        let had = |it| assigned.get(&it).or(revoking.get(&it)).is_some_and(|since| *since <= epoch);
         let known = member.current.epoch;
         if epoch == known || epoch < known && named.flatten().all(had) {
             return Ok(());

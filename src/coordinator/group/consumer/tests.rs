@@ -436,6 +436,24 @@ fn commits_count_for_partitions_that_were_held_since() {
 }
 
 #[test]
+fn a_late_commit_counts_until_the_member_has_given_the_partition_up() {
+    let mut world = World::new(CONFIG);
+    let mut members = vec![Consumer::new("m1", &["a"])];
+    world.settle(&mut members);
+    let polled = members[0].clone();
+    members.push(Consumer::new("m2", &["b"]));
+    world.settle(&mut members);
+    Consumer::new("m3", &["a"]).beat(&mut world).unwrap();
+    let first = &mut members[0];
+    first.beat(&mut world).unwrap();
+    assert!(first.epoch > polled.epoch && !first.told.contains(&(A, 3)));
+    assert_eq!(world.commit(&polled, 3), Ok(()));
+    first.apply();
+    first.beat(&mut world).unwrap();
+    assert_eq!(world.commit(&polled, 3), Err(ErrorCode::StaleMemberEpoch));
+}
+
+#[test]
 fn a_removal_that_the_log_refuses_is_repeated_soon() {
     let mut world = World::new(CONFIG);
     world.settle(&mut [Consumer::new("m1", &["a"])]);
