@@ -32,10 +32,10 @@ pub async fn handle<E: Env>(
             let error_message = Some(Text::from(error.message));
             DescribedGroup { error_message, ..failed(error.code) }
         } else {
-            let described = broker.groups().decide(broker.partition_of_group(id), |groups, _| {
+            let described = broker.groups().read(broker.partition_of_group(id), |groups, _| {
                 groups.describe_consumer(id, &image, assignor)
             });
-            described.await.unwrap_or_else(|unavailable| failed(ErrorCode::from(&unavailable)))
+            described.unwrap_or_else(|unavailable| failed(ErrorCode::from(&unavailable)))
         };
         if request.include_authorized_operations && group.error_code == 0 {
             group.authorized_operations = ResourceType::Group.authorized_operations();

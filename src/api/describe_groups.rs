@@ -19,8 +19,8 @@ pub async fn handle<E: Env>(
     for id in &request.groups {
         let partition = ctx.broker.partition_of_group(id);
         let coordinator = ctx.broker.groups();
-        let described = coordinator.decide(partition, |groups, _| groups.describe(id, ctx.version));
-        let mut group = described.await.unwrap_or_else(|unavailable| DescribedGroup {
+        let described = coordinator.read(partition, |groups, _| groups.describe(id, ctx.version));
+        let mut group = described.unwrap_or_else(|unavailable| DescribedGroup {
             group_id: id.clone(),
             error_code: ErrorCode::from(&unavailable).code(),
             ..DescribedGroup::default()

@@ -17,10 +17,10 @@ pub async fn handle<E: Env>(
     let coordinator = ctx.broker.groups();
     let mut response = ListGroupsResponse::default();
     for partition in coordinator.led().into_keys() {
-        let listed = coordinator.decide(Some(partition), |groups, _| {
+        let listed = coordinator.read(Some(partition), |groups, _| {
             groups.list(&request.states_filter, &request.types_filter)
         });
-        match listed.await {
+        match listed {
             Ok(listed) => response.groups.extend(listed),
             // Another broker coordinates these groups now.
             Err(CoordinatorError::NotCoordinator) => {}

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use crate::api::{RequestContext, error};
 use crate::coordinator::driver::CoordinatorError;
 use crate::coordinator::group::offsets::CommittedOffset;
-use crate::coordinator::group::{Group, record};
+use crate::coordinator::group::uncommitted::VisibleOffsets;
+use crate::coordinator::group::{Groups, record};
 use crate::coordinator::runtime::WriteError;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
@@ -27,6 +28,7 @@ use crate::protocol::messages::offset_fetch_response::{
     OffsetFetchResponsePartitions, OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use crate::protocol::wire::Text;
+use crate::types::Offset;
 
 const ERROR_SINCE: i16 = 2;
 const GROUPS_SINCE: i16 = 8;
@@ -92,27 +94,28 @@ async fn fetch<E: Env>(
     let image = ctx.broker.image();
     let by_id = ctx.version >= IDS_SINCE;
     let partition = ctx.broker.partition_of_group(&requested.group_id);
-    let fetched = ctx.broker.groups().decide(partition, |groups, _| {
+    let read = |groups: &Groups, high_watermark: Offset| {
         let group = groups.get(&requested.group_id);
         if let Some(consumer) = group.and_then(|group| group.consumer.as_ref()) {
             consumer.check_fetch(requested.member_id.as_ref(), requested.member_epoch)?;
         }
+        let offsets = groups.visible_offsets(&requested.group_id, high_watermark);
         let mut topics: Vec<_> = match &requested.topics {
             Some(topics) => {
-                topics.iter().map(|topic| some_offsets(&image, group, topic, by_id)).collect()
+                topics.iter().map(|topic| some_offsets(&image, &offsets, topic, by_id)).collect()
             }
-            None => group.map_or_else(Vec::new, |group| all_offsets(&image, group, by_id)),
+            None => all_offsets(&image, &offsets, by_id),
         };
-        if let Some(group) = group.filter(|_| require_stable) {
-            hide_unstable(&image, group, &mut topics, by_id);
+        if require_stable {
+            hide_unstable(&image, &offsets, &mut topics, by_id);
         }
         Ok(topics)
-    });
+    };
     let fetched = async {
         if require_stable {
             confirm(ctx, partition, confirmations).await?;
         }
-        fetched.await
+        ctx.broker.groups().read(partition, read)
     };
     let fetched =
         fetched.await.unwrap_or_else(|unavailable| Err(error::of_offset_fetch(&unavailable)));
@@ -145,7 +148,7 @@ async fn confirm<E: Env>(
 
 fn some_offsets(
     image: &MetadataImage,
-    group: Option<&Group>,
+    offsets: &VisibleOffsets<'_>,
     requested: &OffsetFetchRequestTopics,
     by_id: bool,
 ) -> OffsetFetchResponseTopics {
@@ -154,8 +157,8 @@ fn some_offsets(
     let is_unknown = by_id && topic.is_none();
     let code = if is_unknown { ErrorCode::UnknownTopicId } else { ErrorCode::None };
     let partitions = requested.partition_indexes.iter().map(|&i| {
-        let committed = group.zip(topic).and_then(|(group, topic)| {
-            let committed = group.offsets.get(&topic.name, i)?;
+        let committed = topic.and_then(|topic| {
+            let committed = offsets.get(&topic.name, i)?;
             is_of(committed, topic.id).then_some(committed)
         });
         partition(i, committed, code.code())
@@ -169,21 +172,21 @@ fn some_offsets(
 
 fn all_offsets(
     image: &MetadataImage,
-    group: &Group,
+    offsets: &VisibleOffsets<'_>,
     by_id: bool,
 ) -> Vec<OffsetFetchResponseTopics> {
-    let topics = group.offsets.topics().filter_map(|(name, committed)| {
+    let topics = offsets.by_topic().into_iter().filter_map(|(name, committed)| {
         let topic = image.topic(name);
         let topic_id = topic.map(|topic| topic.id);
         if by_id && topic_id.is_none() {
             return None;
         }
-        let committed = committed.iter();
+        let committed = committed.into_iter();
         let committed = committed.filter(|(_, it)| topic_id.is_none_or(|id| is_of(it, id)));
         Some(OffsetFetchResponseTopics {
             name: name.clone(),
             topic_id: topic_id.unwrap_or_default(),
-            partitions: committed.map(|(&i, it)| partition(i, Some(it), 0)).collect(),
+            partitions: committed.map(|(i, it)| partition(i, Some(it), 0)).collect(),
         })
     });
     topics.filter(|topic| !topic.partitions.is_empty()).collect()
@@ -192,7 +195,7 @@ fn all_offsets(
 /// Replaces offsets that an open transaction may change by a retriable error.
 fn hide_unstable(
     image: &MetadataImage,
-    group: &Group,
+    offsets: &VisibleOffsets<'_>,
     topics: &mut [OffsetFetchResponseTopics],
     by_id: bool,
 ) {
@@ -200,7 +203,7 @@ fn hide_unstable(
         let named = image.topic_by_id(topic.topic_id).filter(|_| by_id);
         let name = named.map_or(&*topic.name, |named| &*named.name);
         let partitions = topic.partitions.iter_mut();
-        for unstable in partitions.filter(|it| group.pending.contains(name, it.partition_index)) {
+        for unstable in partitions.filter(|it| offsets.is_unstable(name, it.partition_index)) {
             let code = ErrorCode::UnstableOffsetCommit.code();
             *unstable = partition(unstable.partition_index, None, code);
         }

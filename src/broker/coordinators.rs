@@ -45,6 +45,10 @@ impl<E: Env> Log for LedPartition<E> {
         LedPartition::range(self)
     }
 
+    fn high_watermark(&self) -> Option<Offset> {
+        LedPartition::high_watermark(self)
+    }
+
     fn append(
         &self,
         batch: &Bytes,
@@ -195,10 +199,7 @@ impl<E: Env> Broker<E> {
                 let (coordinator, loading) = (coordinator.clone(), coordinator.lead(index, log));
                 let broker = self.clone();
                 self.env.spawn("load-coordinator", async move {
-                    coordinator.load(loading).await;
-                    let image = broker.image();
-                    // It may have another leader already.
-                    let _ = coordinator.notify(Some(index), |it, _| it.on_metadata(&image));
+                    coordinator.load(loading, || broker.image()).await;
                 });
             }
         }

@@ -24,6 +24,7 @@ use crate::coordinator::runtime::{
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::txn_marker::TxnMarker;
+use crate::metadata::image::MetadataImage;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use crate::protocol::records::compression::Compression;
 use crate::types::retry_warning::RetryWarning;
@@ -32,6 +33,8 @@ use crate::types::{Instant, LeaderEpoch, Offset, VerificationGuard};
 mod warnings;
 
 const LOAD_RETRY: Duration = Duration::from_secs(1);
+/// How long a shard that can serve reads without it waits for the commit of its log before it is loaded.
+const LOAD_COMMIT_WAIT: Duration = Duration::from_secs(1);
 /// The state is measured at most so often.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -42,13 +45,15 @@ pub trait Log: Send + Sync + 'static {
     fn leads_alone(&self) -> bool;
     /// The start and the end of the log.
     fn range(&self) -> (Offset, Offset);
+    /// `None` if the epoch is over.
+    fn high_watermark(&self) -> Option<Offset>;
     /// Appends a batch, unless the epoch is over. Returns the new end of the log.
     fn append(&self, batch: &Bytes, guard: Option<VerificationGuard>)
     -> Result<Offset, WriteError>;
     fn append_marker(&self, marker: &TxnMarker) -> Result<Offset, WriteError>;
     /// Returns when everything below `end` is committed, or when the epoch is over.
     fn committed(&self, end: Offset) -> impl Future<Output = Result<(), WriteError>> + Send;
-    /// Reads committed batches, from the one that contains `from` on. The result is empty only if there are
+    /// Reads batches, committed or not, from the one that contains `from` on. The result is empty only if there are
     /// none.
     fn read(&self, from: Offset, bytes_max: u32) -> impl Future<Output = io::Result<Bytes>> + Send;
 }
@@ -183,6 +188,10 @@ impl<L: Log> Journal for Batches<'_, L> {
     fn reserve(&mut self, growth: Growth) -> bool {
         self.memory.reserve(growth)
     }
+
+    fn high_watermark(&self) -> Offset {
+        self.log.high_watermark().unwrap_or(Offset(0))
+    }
 }
 
 impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
@@ -220,8 +229,8 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         Loading { led }
     }
 
-    /// Loads a coordinator from the log of its partition.
-    pub async fn load(&self, loading: Loading<S, L>) {
+    /// Loads a coordinator from the log of its partition. `image` returns the newest metadata.
+    pub async fn load(&self, loading: Loading<S, L>, image: impl FnOnce() -> Arc<MetadataImage>) {
         let Loading { led } = loading;
         let (topic, partition) = (self.options.topic, led.partition);
         let (begun, mut warning) = (self.env.clock().now(), RetryWarning::default());
@@ -250,7 +259,9 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         match loaded {
             Ok((mut shard, end)) => {
                 let moment = self.moment();
-                shard.on_loaded(end, moment, &mut self.journal(&led.log, moment));
+                let journal = &mut self.journal(&led.log, moment);
+                shard.on_event(moment, journal, |machine, _| machine.on_metadata(&image()));
+                shard.on_loaded(end, moment, journal);
                 self.memory.on_loaded(shard.machine().size_bytes());
                 self.wake_for(&shard);
                 let (waiting, warnings) = (BTreeMap::new(), AppendWarnings::default());
@@ -289,7 +300,16 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
     async fn replay(&self, log: &L) -> Result<(Shard<S>, Offset), ReplayFailure> {
         let (start, end) = log.range();
         // Records of an earlier leader are valid only once they are committed.
-        log.committed(end).await?;
+        let committed = log.committed(end);
+        if !S::HAS_READS_WITHOUT_COMMIT {
+            committed.await?;
+        } else if let Ok(committed) = self.env.clock().timeout(LOAD_COMMIT_WAIT, committed).await {
+            committed?;
+        } else {
+            // The earlier leader may have acknowledged any of them, so readers get them all (decision 0047).
+            // This returns as soon as the partition serves reads.
+            log.committed(start).await?;
+        }
         let mut replay = Replay::new(Shard::new(S::default(), self.options.machine), start);
         while replay.next() < end {
             let batches = log.read(replay.next(), self.options.load_bytes).await?;
@@ -410,6 +430,21 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         let (output, uncommitted) = self.begin(partition, decide)?;
         self.committed(&uncommitted).await?;
         Ok(output)
+    }
+
+    /// Looks at the state without waiting for a commit. `read` gets the high watermark, too.
+    pub(crate) fn read<T>(
+        &self,
+        partition: Option<i32>,
+        read: impl FnOnce(&S, Offset) -> T,
+    ) -> Result<T, CoordinatorError> {
+        let led = self.find(partition)?;
+        let state = led.lock();
+        match (&*state, led.log.high_watermark()) {
+            (State::Active(active), Some(committed)) => Ok(read(active.shard.machine(), committed)),
+            (State::Loading, _) => Err(CoordinatorError::Loading),
+            _ => Err(CoordinatorError::NotCoordinator),
+        }
     }
 
     /// Returns when it is certain that no other node had taken over `partition` at the time of the call. A former
@@ -565,3 +600,6 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

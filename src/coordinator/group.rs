@@ -17,6 +17,7 @@ use self::join::Joiner;
 use self::offsets::Offsets;
 use self::pending::PendingOffsets;
 use self::record::GroupRecord;
+use self::uncommitted::UncommittedChanges;
 use crate::coordinator::runtime::{
     Context, Record, ReplayError, RequestId, StateMachine, WriteError,
 };
@@ -46,9 +47,13 @@ mod session;
 mod size;
 #[cfg(test)]
 pub mod tests;
+pub(crate) mod uncommitted;
 
 /// The topic that keeps groups.
 pub const TOPIC: &str = "__consumer_offsets";
+
+/// The next check for old offsets comes after this time if the log has refused a deletion.
+const EXPIRATION_RETRY_MS: u64 = 60_000;
 
 pub type GroupContext<'a> = Context<'a, Groups>;
 
@@ -72,6 +77,9 @@ pub struct Groups {
     image: Option<Arc<MetadataImage>>,
     /// Where open transactions have offsets.
     in_transactions: BTreeMap<ProducerId, BTreeSet<Text>>,
+    uncommitted: UncommittedChanges,
+    /// Topics that were deleted, each with the end of the log at that time, until their offsets are deleted.
+    deleted_topics: BTreeMap<Text, Offset>,
     /// Consumer groups that have a job to start.
     jobs_due: BTreeSet<Text>,
     jobs_started: u64,
@@ -103,6 +111,8 @@ pub enum GroupTimer {
     Rebalance(Text, Text),
     /// Old offsets are looked for.
     Expiration,
+    /// The log has refused to delete the offsets of deleted topics.
+    DeletedTopics,
 }
 
 impl Group {
@@ -155,6 +165,8 @@ impl StateMachine for Groups {
     type Response = GroupResponse;
     type Timer = GroupTimer;
     type Config = GroupConfig;
+
+    const HAS_READS_WITHOUT_COMMIT: bool = true;
 
     fn replay(&mut self, at: Offset, record: Record) -> Result<(), ReplayError> {
         match record::decode(record)? {
@@ -267,10 +279,14 @@ impl StateMachine for Groups {
             GroupTimer::Sync(id) => with(&id, &ClassicGroup::on_sync_deadline),
             // Its group was one of consumers until just now.
             GroupTimer::Rebalance(..) => {}
+            GroupTimer::DeletedTopics => self.delete_offsets_of_deleted_topics(ctx),
             GroupTimer::Expiration => {
-                self.expire_offsets(ctx);
-                let next = ctx.after_ms(ctx.config.expiration_interval_ms);
-                ctx.schedule(next, GroupTimer::Expiration);
+                let interval_ms = ctx.config.expiration_interval_ms;
+                let wait_ms = match self.expire_offsets(ctx) {
+                    true => interval_ms,
+                    false => interval_ms.min(EXPIRATION_RETRY_MS),
+                };
+                ctx.schedule(ctx.after_ms(wait_ms), GroupTimer::Expiration);
             }
         }
     }

@@ -65,6 +65,10 @@ pub trait Journal {
     fn reserve(&mut self, _growth: Growth) -> bool {
         true
     }
+    /// Everything below it is committed.
+    fn high_watermark(&self) -> Offset {
+        Offset(i64::MAX)
+    }
 }
 
 /// The transaction of some records. They become valid when its marker commits them.
@@ -138,6 +142,10 @@ pub trait StateMachine: Send + 'static {
     type Timer: Clone + Ord + Send + 'static;
     /// The options.
     type Config: Copy + Send + Sync + 'static;
+
+    /// Whether some requests are answered without waiting for a commit. Then a shard is loaded even if the end
+    /// of its log cannot be committed.
+    const HAS_READS_WITHOUT_COMMIT: bool = false;
 
     /// Applies the next record of the log. After an error the state is unchanged.
     fn replay(&mut self, at: Offset, record: Record) -> Result<(), ReplayError>;
@@ -341,6 +349,10 @@ impl<S: StateMachine> Context<'_, S> {
     fn on_failed(&mut self, error: WriteError, first: &Record) {
         let owner = first.owner().unwrap_or_default();
         *self.failed_append = Some(FailedAppend { error, owner });
+    }
+
+    pub(crate) fn high_watermark(&self) -> Offset {
+        self.journal.high_watermark()
     }
 
     pub fn log_end(&self) -> Offset {

@@ -46,6 +46,12 @@ impl<E: Env> LedPartition<E> {
         (state.log.start(), state.log.end())
     }
 
+    /// `None` if the epoch is over.
+    pub(crate) fn high_watermark(&self) -> Option<Offset> {
+        let state = self.partition.lock();
+        (state.replica.leader_epoch() == self.epoch).then(|| state.replica.high_watermark())
+    }
+
     /// Appends one batch, and returns the new end of the log. With a `guard` it may begin a transaction.
     pub fn append(
         &self,
@@ -90,14 +96,14 @@ impl<E: Env> LedPartition<E> {
         poll_fn(poll).await
     }
 
-    /// Reads committed batches, from the one that contains `from` on.
+    /// Reads batches, from the one that contains `from` on, also those that are not committed.
     pub async fn read(&self, from: Offset, bytes_max: u32) -> io::Result<Bytes> {
         let params = FetchParams {
             fetch_offset: from,
             bytes_max,
             at_least_one: true,
             read_committed: false,
-            from_follower: false,
+            from_follower: true,
             leader_only: true,
             current_epoch: self.epoch,
             last_fetched_epoch: None,

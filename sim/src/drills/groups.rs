@@ -70,11 +70,12 @@ impl Drills {
         }
         self.expect_ok(Target::broker(0), &classic).await?;
         self.expect_ok(Target::broker(0), &consumer).await?;
-        // A classic group counts from when it became empty, a consumer group from the commit.
         self.sleep(RETENTION_MS / 2).await;
         let left = (self.has_offsets(CLASSIC).await?, self.has_offsets(CONSUMER).await?);
-        expect("offsets of the two empty groups", left, (true, false))?;
-        within!(self, RETENTION_MS / 2 + 3 * CHECK_MS, !self.has_offsets(CLASSIC).await?);
+        expect("offsets of the two empty groups", left, (true, true))?;
+        within!(self, RETENTION_MS / 2 + 3 * CHECK_MS, {
+            !self.has_offsets(CLASSIC).await? && !self.has_offsets(CONSUMER).await?
+        });
         // With the usual retention the groups would be back if the log had them.
         self.restart_with(&SMALL_OFFSETS_TOPIC).await?;
         for group in [CLASSIC, CONSUMER] {
@@ -206,6 +207,9 @@ impl Drills {
         let member_id = joined.member_id.filter(|id| !id.is_empty()).ok_or("no member id")?;
         let second = R { instance_id: None, ..join.clone() };
         self.expect_error(to, &second, GroupMaxSizeReached).await?;
+        // The static member takes its own place in the full group.
+        self.expect_ok(to, &R { member_id, member_epoch: -2, ..join.clone() }).await?;
+        let (joined, member_id) = (self.expect_ok(to, &join).await?, join.member_id.clone());
         let commit = self.commit(CONSUMER, &member_id, joined.member_epoch)?;
         self.commits(&commit, StaleMemberEpoch).await?;
         let mut old = commit;

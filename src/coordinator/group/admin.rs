@@ -111,10 +111,10 @@ impl Groups {
         id: &Text,
         ctx: &mut GroupContext<'_>,
     ) -> Result<(), WriteError> {
-        let Some(group) = self.groups.get_mut(id) else { return Ok(()) };
+        let Some(group) = self.groups.get(id) else { return Ok(()) };
         let offsets: Vec<(Text, i32)> = group.partitions().into_iter().collect();
-        group.delete_offsets(&offsets, ctx)?;
-        let records = match &group.consumer {
+        self.delete_offsets(id, &offsets, ctx)?;
+        let records = match &self.groups[id].consumer {
             Some(consumer) => {
                 let deletion = consumer.deletion();
                 deletion.iter().map(|it| it.encode(id)).collect::<Result<Vec<Record>, _>>()?

@@ -1,68 +1,118 @@
-//! Deletes old offsets, and a group with its last offset.
+//! Deletes old offsets, those of deleted topics, and a group with its last offset.
 //!
-//! The retention time of all offsets begins when the group loses its last member. In a group that never had
-//! members, it begins with each commit. Offsets do not expire while a member is subscribed to their topic,
-//! or while a transaction may change them.
+//! The retention time of an offset begins with its commit, and again when the group loses its last member.
+//! Offsets do not expire while a member is subscribed to their topic, or while a transaction may change them.
+//!
+//! A group whose records the log refuses does not stop the others. The refusal is logged, and the work is repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::coordinator::group::classic::State;
-use crate::coordinator::group::offsets::CommittedOffset;
-use crate::coordinator::group::{Group, GroupContext, Groups};
+use crate::coordinator::group::offsets::{CommittedOffset, Offsets};
+use crate::coordinator::group::{Group, GroupContext, GroupTimer, Groups};
+use crate::coordinator::runtime::WriteError;
 use crate::protocol::wire::Text;
+use crate::types::Offset;
+
+const DELETION_RETRY_MS: u64 = 5000;
 
 impl Groups {
-    pub(super) fn expire_offsets(&mut self, ctx: &mut GroupContext<'_>) {
-        let mut expired = Vec::new();
-        for (id, group) in &mut self.groups {
-            let offsets = group.offsets.iter();
-            let offsets = offsets.filter(|(topic, partition, offset)| {
-                group.is_expired(topic, offset, ctx) && !group.pending.contains(topic, *partition)
-            });
-            let deleted: Vec<(Text, i32)> =
-                offsets.map(|(topic, partition, _)| (topic.clone(), partition)).collect();
-            if group.delete_offsets(&deleted, ctx).is_err() {
-                // The log rejects records now. The next check tries again.
-                return;
-            }
-            if group.offsets.is_empty()
-                && group.pending.is_empty()
-                && group.is_empty()
-                && group.members.pending_joins.is_empty()
-            {
-                expired.push(id.clone());
-            }
+    /// Returns whether the log has taken all deletions.
+    pub(super) fn expire_offsets(&mut self, ctx: &mut GroupContext<'_>) -> bool {
+        self.uncommitted.forget_committed(ctx.high_watermark());
+        let mut is_complete = true;
+        for id in self.groups.keys().cloned().collect::<Vec<Text>>() {
+            is_complete &= self.expire_offsets_of(&id, ctx).is_ok();
         }
-        for id in expired {
-            if self.delete_group(&id, ctx).is_err() {
-                return;
-            }
-        }
+        is_complete
+    }
+
+    fn expire_offsets_of(
+        &mut self,
+        id: &Text,
+        ctx: &mut GroupContext<'_>,
+    ) -> Result<(), WriteError> {
+        let group = self.groups.get_mut(id).expect("it is one of them");
+        let Some(start_ms) = group.retention_start_ms(ctx)? else { return Ok(()) };
+        let is_old = |offset: &CommittedOffset| {
+            let since = offset.committed_ms.max(start_ms);
+            let expires = since.saturating_add(ctx.config.offsets_retention_ms);
+            ctx.wall_ms >= offset.expires_ms.unwrap_or(expires)
+        };
+        let expired = group.offsets.iter().filter(|(topic, partition, offset)| {
+            is_old(offset)
+                && !group.is_subscribed(topic)
+                && !group.pending.contains(topic, *partition)
+        });
+        let expired: Vec<(Text, i32)> = expired.map(|(topic, i, _)| (topic.clone(), i)).collect();
+        self.delete_offsets(id, &expired, ctx)?;
+        let group = &self.groups[id];
+        let is_unused = group.offsets.is_empty()
+            && group.pending.is_empty()
+            && group.is_empty()
+            && group.members.pending_joins.is_empty();
+        if is_unused { self.delete_group(id, ctx) } else { Ok(()) }
     }
 
     /// Deletes the offsets of topics that were deleted.
     pub fn on_topics_deleted(&mut self, topics: &[Text], ctx: &mut GroupContext<'_>) {
-        for group in self.groups.values_mut() {
-            let of_them = group.partitions().into_iter().filter(|it| topics.contains(&it.0));
-            let deleted: Vec<(Text, i32)> = of_them.collect();
-            if group.delete_offsets(&deleted, ctx).is_err() {
-                return;
-            }
+        let is_waiting = !self.deleted_topics.is_empty();
+        self.deleted_topics.extend(topics.iter().map(|topic| (topic.clone(), ctx.log_end())));
+        if !is_waiting {
+            self.delete_offsets_of_deleted_topics(ctx);
+        }
+    }
+
+    pub(super) fn delete_offsets_of_deleted_topics(&mut self, ctx: &mut GroupContext<'_>) {
+        let found = self.groups.iter().filter_map(|(id, group)| {
+            let all = group.pending.all().chain([&group.offsets]);
+            let deleted: BTreeSet<(Text, i32)> =
+                all.flat_map(|offsets| of_topics(offsets, &self.deleted_topics)).collect();
+            (!deleted.is_empty()).then(|| (id.clone(), Vec::from_iter(deleted)))
+        });
+        let mut is_complete = true;
+        for (id, deleted) in found.collect::<Vec<_>>() {
+            is_complete &= self.delete_offsets(&id, &deleted, ctx).is_ok();
+        }
+        if is_complete {
+            self.deleted_topics.clear();
+        } else {
+            ctx.schedule(ctx.after_ms(DELETION_RETRY_MS), GroupTimer::DeletedTopics);
         }
     }
 }
 
+/// The partitions of deleted topics that have offsets. A later offset belongs to a new topic of the same name.
+fn of_topics(offsets: &Offsets, deleted: &BTreeMap<Text, Offset>) -> Vec<(Text, i32)> {
+    // Either side may have thousands of topics.
+    let names: Vec<&Text> = match offsets.topics().len() < deleted.len() {
+        true => offsets.topics().map(|(topic, _)| topic).collect(),
+        false => deleted.keys().collect(),
+    };
+    let of_topic = |topic: &Text| {
+        let (partitions, end) = (offsets.of_topic(topic)?, deleted.get(topic)?);
+        let earlier = partitions.iter().filter(|(_, offset)| offset.at < *end);
+        Some(earlier.map(|(&partition, _)| (topic.clone(), partition)).collect::<Vec<_>>())
+    };
+    names.into_iter().filter_map(of_topic).flatten().collect()
+}
+
 impl Group {
-    fn is_expired(&self, topic: &str, offset: &CommittedOffset, ctx: &GroupContext<'_>) -> bool {
-        if self.is_subscribed(topic) {
-            return false;
+    /// The retention of no offset begins earlier. `None`: the members may use any offset.
+    fn retention_start_ms(
+        &mut self,
+        ctx: &mut GroupContext<'_>,
+    ) -> Result<Option<i64>, WriteError> {
+        const WITH_THE_COMMIT: i64 = i64::MIN;
+        if let Some(consumer) = &mut self.consumer {
+            return Ok(Some(consumer.empty_since_ms(ctx)?.unwrap_or(WITH_THE_COMMIT)));
         }
-        let since = match (self.members.state(), &self.members.protocol_type) {
-            // Only offsets, or a consumer group.
-            (_, None) => offset.committed_ms,
-            (State::Empty, Some(_)) => self.members.state_since_ms.unwrap_or(offset.committed_ms),
-            (State::Stable, Some(_)) if self.members.subscribed.is_some() => offset.committed_ms,
-            _ => return false,
-        };
-        let expires = since.saturating_add(ctx.config.offsets_retention_ms);
-        ctx.wall_ms >= offset.expires_ms.unwrap_or(expires)
+        Ok(match (self.members.state(), &self.members.protocol_type) {
+            // The group never had members.
+            (_, None) => Some(WITH_THE_COMMIT),
+            (State::Empty, Some(_)) => self.members.state_since_ms.or(Some(WITH_THE_COMMIT)),
+            (State::Stable, Some(_)) if self.members.subscribed.is_some() => Some(WITH_THE_COMMIT),
+            _ => None,
+        })
     }
 }

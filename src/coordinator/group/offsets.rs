@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::coordinator::group::classic::{ClassicGroup, State};
+use crate::coordinator::group::uncommitted::Change;
 use crate::coordinator::group::{Group, GroupContext, Groups, record, size};
 use crate::coordinator::runtime::{InTransaction, Record, StateMachine, WriteError};
 use crate::log::txn_marker::TxnMarker;
@@ -19,7 +20,7 @@ const GROUP_ID_BYTES_MAX: usize = 16 << 20;
 const GROUP_NOT_FOUND_SINCE: i16 = 9;
 /// Stands for the broker's retention time.
 const NO_RETENTION: i64 = -1;
-/// The most bytes of deletions in one batch, far below the maximum of a batch.
+/// The most bytes of deletions that are encoded at a time.
 const DELETION_BYTES_MAX: usize = 256 << 10;
 /// The most bytes of one deletion: the longest topic name, and the other fields.
 const TOPIC_BYTES_MAX: usize = 300;
@@ -51,7 +52,13 @@ impl Offsets {
         self.0.get(topic)?.get(&partition)
     }
 
-    pub fn topics(&self) -> impl Iterator<Item = (&Text, &BTreeMap<i32, CommittedOffset>)> {
+    pub(super) fn of_topic(&self, topic: &str) -> Option<&BTreeMap<i32, CommittedOffset>> {
+        self.0.get(topic)
+    }
+
+    pub fn topics(
+        &self,
+    ) -> impl ExactSizeIterator<Item = (&Text, &BTreeMap<i32, CommittedOffset>)> {
         self.0.iter()
     }
 
@@ -60,13 +67,14 @@ impl Offsets {
         topics.flat_map(|(topic, partitions)| partitions.iter().map(move |(&i, it)| (topic, i, it)))
     }
 
+    /// Returns the offset that it replaces.
     pub(super) fn replay(
         &mut self,
         topic: &Text,
         partition: i32,
         value: OffsetCommitValue,
         at: Offset,
-    ) {
+    ) -> Option<CommittedOffset> {
         let committed = CommittedOffset {
             offset: value.offset,
             leader_epoch: value.leader_epoch,
@@ -77,9 +85,10 @@ impl Offsets {
             at,
         };
         if let Some(partitions) = self.0.get_mut(topic) {
-            partitions.insert(partition, committed);
+            partitions.insert(partition, committed)
         } else {
             self.0.insert(topic.detach(), BTreeMap::from([(partition, committed)]));
+            None
         }
     }
 
@@ -95,12 +104,13 @@ impl Offsets {
         }
     }
 
-    pub(super) fn remove(&mut self, topic: &str, partition: i32) {
-        let Some(partitions) = self.0.get_mut(topic) else { return };
-        partitions.remove(&partition);
+    pub(super) fn remove(&mut self, topic: &str, partition: i32) -> Option<CommittedOffset> {
+        let partitions = self.0.get_mut(topic)?;
+        let removed = partitions.remove(&partition);
         if partitions.is_empty() {
             self.0.remove(topic);
         }
+        removed
     }
 }
 
@@ -147,6 +157,16 @@ impl Groups {
         ctx: &mut GroupContext<'_>,
     ) -> Result<(), WriteError> {
         ctx.append_marker(marker)?;
+        self.uncommitted.forget_committed(ctx.high_watermark());
+        let ids = self.in_transactions.get(&marker.producer.id).into_iter().flatten();
+        for (id, group) in ids.filter_map(|id| self.groups.get_key_value(id)) {
+            let decided = group.pending.of(marker.producer.id).into_iter().flat_map(Offsets::iter);
+            for (topic, partition, _) in decided {
+                let before = group.offsets.get(topic, partition).cloned();
+                let change = Change::new(id, topic, partition, before, ctx);
+                self.uncommitted.push(Change { is_transactional: true, ..change });
+            }
+        }
         self.on_transaction_end(marker.producer.id, marker.aborts);
         Ok(())
     }
@@ -199,15 +219,19 @@ impl Groups {
         let appended = records.map_err(WriteError::from);
         let appended = appended.and_then(|records| ctx.append_in(transaction, records));
         let first = appended.map_err(WriteError::code)?;
-        let group = self.group_or_new(&request.group_id, ctx.wall_ms);
+        self.uncommitted.forget_committed(ctx.high_watermark());
+        let id = self.group_or_new(&request.group_id, ctx.wall_ms).members.id.clone();
+        let group = self.groups.get_mut(&id).expect("it is there now");
         for (at, (topic, partition, value)) in (first.0..).map(Offset).zip(committed) {
             match transaction {
-                None => group.offsets.replay(topic, partition, value, at),
+                None => {
+                    let before = group.offsets.replay(topic, partition, value, at);
+                    self.uncommitted.push(Change::new(&id, topic, partition, before, ctx));
+                }
                 Some(it) => group.pending.add(it.producer.id, topic, partition, value, at),
             }
         }
         if let Some(InTransaction { producer, .. }) = transaction {
-            let id = group.members.id.clone();
             self.in_transactions.entry(producer.id).or_default().insert(id);
         }
         Ok(codes)
@@ -221,7 +245,7 @@ impl Groups {
         partitions: &[(Text, i32)],
         ctx: &mut GroupContext<'_>,
     ) -> Result<Vec<ErrorCode>, ErrorCode> {
-        let group = self.groups.get_mut(group_id).ok_or(ErrorCode::GroupIdNotFound)?;
+        let group = self.groups.get(group_id).ok_or(ErrorCode::GroupIdNotFound)?;
         if group.consumer.is_none() && !group.is_empty() && !group.members.has_consumers() {
             return Err(ErrorCode::NonEmptyGroup);
         }
@@ -234,8 +258,34 @@ impl Groups {
         let known = group.partitions();
         let deleted = partitions.iter().filter(|it| !is_subscribed(&it.0) && known.contains(*it));
         let deleted: Vec<(Text, i32)> = deleted.cloned().collect();
-        group.delete_offsets(&deleted, ctx).map_err(WriteError::code)?;
+        self.delete_offsets(group_id, &deleted, ctx).map_err(WriteError::code)?;
         Ok(codes)
+    }
+
+    /// Deletes offsets of a group, in as many batches as the log needs. After an error some may remain.
+    pub(super) fn delete_offsets(
+        &mut self,
+        group_id: &str,
+        deleted: &[(Text, i32)],
+        ctx: &mut GroupContext<'_>,
+    ) -> Result<(), WriteError> {
+        let group = self.groups.get_mut(group_id).expect("the caller has found it");
+        let id = &group.members.id;
+        let deletions_max = (DELETION_BYTES_MAX / (id.len() + TOPIC_BYTES_MAX)).max(1);
+        for some in deleted.chunks(deletions_max) {
+            let records = some.iter().map(|(topic, i)| record::offset_deletion(id, topic, *i));
+            let refused = ctx.append_all(&records.collect::<Result<Vec<Record>, _>>()?).err();
+            self.uncommitted.forget_committed(ctx.high_watermark());
+            for (topic, partition) in &some[..refused.map_or(some.len(), |(count, _)| count)] {
+                let before = group.offsets.remove(topic, *partition);
+                self.uncommitted.push(Change::new(id, &topic.detach(), *partition, before, ctx));
+                group.pending.remove(topic, *partition);
+            }
+            if let Some((_, error)) = refused {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -244,25 +294,6 @@ impl Group {
     pub(super) fn partitions(&self) -> BTreeSet<(Text, i32)> {
         let offsets = self.offsets.iter().map(|(topic, partition, _)| (topic.clone(), partition));
         offsets.chain(self.pending.partitions()).collect()
-    }
-
-    /// Deletes offsets, in several batches if necessary. After an error some may remain.
-    pub(super) fn delete_offsets(
-        &mut self,
-        deleted: &[(Text, i32)],
-        ctx: &mut GroupContext<'_>,
-    ) -> Result<(), WriteError> {
-        let id = &self.members.id;
-        let deletions_max = DELETION_BYTES_MAX / (id.len() + TOPIC_BYTES_MAX);
-        for some in deleted.chunks(deletions_max) {
-            let records = some.iter().map(|(topic, i)| record::offset_deletion(id, topic, *i));
-            ctx.append(records.collect::<Result<Vec<Record>, _>>()?)?;
-            for (topic, partition) in some {
-                self.offsets.remove(topic, *partition);
-                self.pending.remove(topic, *partition);
-            }
-        }
-        Ok(())
     }
 }
 

@@ -26,6 +26,10 @@ impl PendingOffsets {
         self.0.values()
     }
 
+    pub(super) fn of(&self, producer: ProducerId) -> Option<&Offsets> {
+        self.0.get(&producer)
+    }
+
     pub(super) fn partitions(&self) -> impl Iterator<Item = (Text, i32)> {
         let offsets = self.0.values().flat_map(Offsets::iter);
         offsets.map(|(topic, partition, _)| (topic.clone(), partition))
@@ -43,7 +47,9 @@ impl PendingOffsets {
     }
 
     pub(super) fn remove(&mut self, topic: &str, partition: i32) {
-        self.0.values_mut().for_each(|offsets| offsets.remove(topic, partition));
+        for offsets in self.0.values_mut() {
+            offsets.remove(topic, partition);
+        }
         self.0.retain(|_, offsets| !offsets.is_empty());
     }
 

@@ -38,6 +38,9 @@ const REBALANCE_MS: i32 = 60_000;
 struct Memory {
     entries: Vec<Entry>,
     refuses: Option<WriteError>,
+    batch_bytes_max: Option<usize>,
+    /// `None`: everything is committed at once.
+    high_watermark: Option<Offset>,
 }
 
 #[derive(Clone)]
@@ -62,12 +65,20 @@ impl Journal for Memory {
         records: Vec<Record>,
         transaction: Option<InTransaction>,
     ) -> Result<Offset, WriteError> {
+        let bytes = records.iter().map(|it| it.key.len() + it.value.as_ref().map_or(0, Bytes::len));
+        if self.batch_bytes_max.is_some_and(|max| bytes.sum::<usize>() > max) {
+            return Err(WriteError::TooLarge);
+        }
         let producer = transaction.map(|it| it.producer.id);
         self.push(records.into_iter().map(|record| Entry::Record(record, producer)))
     }
 
     fn append_marker(&mut self, marker: &TxnMarker) -> Result<Offset, WriteError> {
         self.push([Entry::Marker(*marker)].into_iter())
+    }
+
+    fn high_watermark(&self) -> Offset {
+        self.high_watermark.unwrap_or(Offset(self.entries.len() as i64))
     }
 }
 

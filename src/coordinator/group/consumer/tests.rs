@@ -24,6 +24,7 @@ use crate::protocol::messages::offset_commit_request::{
 };
 use crate::types::{Instant, NodeId, Offset, TopicId};
 
+mod expiration;
 mod jobs;
 mod migration;
 mod static_members;

@@ -1,5 +1,6 @@
 use super::*;
 use crate::coordinator::runtime::partition_of;
+use crate::types::steps;
 
 fn nobody() -> Text {
     Text::default()
@@ -212,4 +213,98 @@ fn a_commit_whose_keys_would_be_huge_is_refused_before_they_are_made() {
     request.topics[0].partitions = vec![request.topics[0].partitions[0].clone(); 1000];
     let refused = world.on_event(|groups, ctx| groups.on_commit(&request, 9, ctx));
     assert_eq!(refused, Err(WriteError::TooLarge.code()));
+}
+
+impl World {
+    /// What a reader sees of the offset, and whether it is unstable.
+    fn visible(&self) -> (Option<i64>, bool) {
+        let offsets = self.shard.machine().visible_offsets("g", self.log.high_watermark());
+        let offset = offsets.get("topic", 0).map(|it| it.offset);
+        let all = offsets.by_topic().into_values().flat_map(BTreeMap::into_values);
+        assert_eq!(all.map(|it| it.offset).collect::<Vec<_>>(), Vec::from_iter(offset));
+        (offset, offsets.is_unstable("topic", 0))
+    }
+
+    fn commit_partitions(&mut self, group: &str, count: i32) {
+        for partition in 0..count {
+            let mut request = commit((&nobody(), -1), 5, "");
+            request.group_id = Text::new(group);
+            request.topics[0].partitions[0].partition_index = partition;
+            self.on_event(|groups, ctx| groups.on_commit(&request, 9, ctx)).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_reader_sees_each_change_of_an_offset_when_it_is_committed() {
+    let mut world = World::new();
+    world.log.high_watermark = Some(Offset(0));
+    world.commit((&nobody(), -1), 5).unwrap();
+    world.commit((&nobody(), -1), 6).unwrap();
+    world.txn_commit(7, (&nobody(), -1), 7);
+    world.end(7, false);
+    world.on_event(|groups, ctx| groups.on_delete(&Text::from("g"), ctx)).unwrap();
+    let seen = [0, 1, 2, 3, 4, 5].map(|committed| {
+        world.log.high_watermark = Some(Offset(committed));
+        // A write makes the coordinator forget what is committed.
+        world.commit_partitions("other", 1);
+        world.visible()
+    });
+    let (offsets, unstable): (Vec<_>, Vec<_>) = seen.into_iter().unzip();
+    assert_eq!(offsets, [None, Some(5), Some(6), Some(6), Some(7), None]);
+    assert_eq!(unstable, [true, true, true, true, false, false]);
+}
+
+#[test]
+fn deletions_fit_the_batches_of_the_log_and_one_group_does_not_stop_the_others() {
+    let long = "a".repeat(500);
+    let deletions: [fn(&mut World); 3] = [
+        |world| world.pass(8 * DAY_MS),
+        |world| world.on_event(|groups, ctx| groups.on_topics_deleted(&["topic".into()], ctx)),
+        |world| {
+            for listed in world.shard.machine().list(&[], &[]) {
+                let deleted = world.on_event(|it, ctx| it.on_delete(&listed.group_id, ctx));
+                assert_eq!(deleted.is_ok(), listed.group_id.len() < 500);
+            }
+        },
+    ];
+    for delete in deletions {
+        let mut world = World::new();
+        for (id, count) in [(&*long, 1), ("large", 480), ("small", 1)] {
+            world.commit_partitions(id, count);
+        }
+        world.log.batch_bytes_max = Some(400);
+        delete(&mut world);
+        assert_eq!(*world.shard.take_failed_append().unwrap().owner, *long);
+        let world = world.fail_over();
+        let has_offsets =
+            |id| world.shard.machine().get(id).is_some_and(|it| !it.offsets.is_empty());
+        assert_eq!([&*long, "large", "small"].map(has_offsets), [true, false, false]);
+    }
+}
+
+#[test]
+fn offsets_of_a_deleted_topic_go_when_the_log_takes_records_again_and_its_successor_keeps_its_own()
+{
+    let mut world = World::new();
+    world.commit_partitions("g", 2);
+    world.log.refuses = Some(WriteError::Unavailable);
+    world.on_event(|groups, ctx| groups.on_topics_deleted(&[Text::from("topic")], ctx));
+    world.pass(20_000);
+    world.log.refuses = None;
+    world.commit((&nobody(), -1), 9).unwrap();
+    world.pass(5000);
+    let offsets = world.shard.machine().get("g").unwrap().offsets.iter();
+    assert_eq!(offsets.map(|(_, i, it)| (i, it.offset)).collect::<Vec<_>>(), [(0, 9)]);
+}
+
+#[test]
+fn the_deletion_of_a_topic_does_not_look_at_the_offsets_of_others() {
+    let mut world = World::new();
+    world.commit_partitions("g", 1000);
+    let of_all = steps::measure(|| drop(world.shard.machine().get("g").unwrap().partitions()));
+    let of_deletion = steps::measure(|| {
+        world.on_event(|groups, ctx| groups.on_topics_deleted(&["other".into()], ctx));
+    });
+    assert!(of_all > 900 && of_deletion < 10, "{of_all} and {of_deletion} steps");
 }

@@ -64,7 +64,7 @@ fn walk(seed: u64) {
         if i % STEPS_PER_REPLAY != 0 {
             continue;
         }
-        let log = Memory { entries: world.log.entries.clone(), refuses: None };
+        let log = Memory { entries: world.log.entries.clone(), ..Memory::default() };
         let replayed = stored(&World::load(log, world.now_ms, CONFIG));
         let live = stored(&world);
         assert_eq!(live.0, replayed.0, "seed {seed}: offsets");
