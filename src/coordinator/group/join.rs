@@ -38,7 +38,7 @@ impl ClassicGroup {
         joiner: &Joiner,
         ctx: &mut GroupContext<'_>,
     ) {
-        let refused = if !self.has_room_for(&request.member_id, ctx.config.size_max) {
+        let refused = if !self.has_room_for(request, ctx.config.size_max) {
             self.remove(&request.member_id, ctx);
             self.complete_join_if_ready(ctx);
             Err((ErrorCode::GroupMaxSizeReached, Text::default()))
@@ -59,14 +59,19 @@ impl ClassicGroup {
         }
     }
 
-    fn has_room_for(&self, member_id: &str, size_max: usize) -> bool {
-        let known = self.members.get(member_id);
+    /// A static member keeps its place while it restarts, and takes that place when it comes back.
+    fn has_room_for(&self, request: &JoinGroupRequest, size_max: usize) -> bool {
+        let instance = request.group_instance_id.as_ref().and_then(|it| self.instances.get(it));
+        let known = self.members.get(instance.unwrap_or(&request.member_id));
         match self.state {
             State::Empty => true,
             // If the group has more members than allowed, the last ones to join again are refused.
             State::PreparingRebalance(_) => {
-                let joined = self.members.values().filter(|member| member.joining.is_some());
-                known.is_some_and(|known| known.joining.is_some()) || joined.count() < size_max
+                let has_place = |member: &Member| {
+                    member.joining.is_some() || instance.is_none() && member.instance_id.is_some()
+                };
+                known.is_some_and(|known| known.joining.is_some())
+                    || self.members.values().filter(|it| has_place(it)).count() < size_max
             }
             State::CompletingRebalance | State::Stable => {
                 known.is_some() || self.members.len() < size_max

@@ -246,3 +246,32 @@ fn the_wait_for_a_static_member_without_a_rebalance_timeout_takes_time() {
     world.pass(1000);
     assert_eq!(world.state(), State::PreparingRebalance(None));
 }
+
+#[test]
+fn a_static_member_keeps_its_place_in_a_full_group() {
+    let mut world = World::load(Memory::default(), 0, GroupConfig { size_max: 2, ..CONFIG });
+    let named = |instance: &str| JoinGroupRequest {
+        group_instance_id: Some(Text::new(instance)),
+        ..join("", "topic")
+    };
+    let round = |world: &mut World, instances: &[&str]| {
+        let joins: Vec<_> = instances.iter().map(|it| world.begin_join(named(it), 9)).collect();
+        world.pass(6000);
+        joins.into_iter().map(|it| world.joined(it).error_code).collect::<Vec<_>>()
+    };
+    let full = ErrorCode::GroupMaxSizeReached.code();
+    assert_eq!(round(&mut world, &["a", "b", "c"]), [0, 0, full]);
+    assert_eq!(round(&mut world, &["a", "c", "b"]), [0, full, 0], "all restart in a rebalance");
+}
+
+#[test]
+fn a_group_that_is_too_large_for_the_log_is_reported_by_its_name() {
+    let mut world = World::new();
+    let joining = world.begin_join(join("", "topic"), 3);
+    world.pass(3000);
+    let member = world.joined(joining);
+    world.log.batch_bytes_max = Some(1000);
+    let sync = world.begin_sync(&member, &[(&member.member_id, &"x".repeat(1000))]);
+    assert!(world.synced(sync).is_err());
+    assert_eq!(world.shard.take_failed_append().unwrap().owner, "g");
+}
