@@ -7,6 +7,7 @@ use crate::protocol::wire::Text;
 
 /// Members choose their rebalance timeout. With 0 the timer would never rest.
 const STATIC_WAIT_MIN_MS: u64 = 100;
+const STORE_RETRY_MS: u64 = 1000;
 
 impl ClassicGroup {
     /// The members or their metadata changed: all members have to join again.
@@ -62,7 +63,15 @@ impl ClassicGroup {
                 self.wait_for_joins(next, ctx);
             }
             State::PreparingRebalance(_) => self.complete_join(ctx),
-            State::Empty | State::CompletingRebalance | State::Stable => {}
+            State::Empty => self.store_empty(ctx),
+            State::CompletingRebalance | State::Stable => {}
+        }
+    }
+
+    /// Until this is written, the log has the previous generation, and a new coordinator would wait for its members.
+    fn store_empty(&mut self, ctx: &mut GroupContext<'_>) {
+        if self.store(ctx).is_err() {
+            self.wait_for_joins(STORE_RETRY_MS, ctx);
         }
     }
 
@@ -88,10 +97,7 @@ impl ClassicGroup {
         self.pending_syncs.clear();
         if self.members.is_empty() {
             self.enter(State::Empty, ctx);
-            // If the record is not written, the log keeps the previous generation. A new
-            // coordinator would load its members, and remove them when their sessions expire.
-            let _ = self.store(ctx);
-            return;
+            return self.store_empty(ctx);
         }
         self.enter(State::CompletingRebalance, ctx);
         for id in self.members.keys().cloned().collect::<Vec<Text>>() {

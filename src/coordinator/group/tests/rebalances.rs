@@ -275,3 +275,14 @@ fn a_group_that_is_too_large_for_the_log_is_reported_by_its_name() {
     assert!(world.synced(sync).is_err());
     assert_eq!(world.shard.take_failed_append().unwrap().owner, "g");
 }
+
+#[test]
+fn a_group_that_became_empty_while_the_log_refused_records_is_stored_later() {
+    let mut world = World::new();
+    world.settle_one();
+    world.log.refuses = Some(WriteError::Unavailable);
+    world.pass(30_000);
+    world.log.refuses = None;
+    world.pass(1000);
+    assert_eq!(world.fail_over().state(), State::Empty);
+}
