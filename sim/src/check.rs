@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 pub mod assignments;
 pub mod damage;
 pub mod failed_syncs;
+pub mod fatal_errors;
 pub mod fetch_sessions;
 pub mod groups;
 pub mod history;
@@ -89,6 +90,10 @@ invariants! {
         "a committed offset stays until a later one replaces it",
     CoordinatorMatchesLog "I33"
         "the next coordinator finds the same state in the log",
+    MembersSurvive "I90"
+        "a member that follows the protocol gets no error that ends a real client",
+    GroupTypeFollowsMembers "I91"
+        "a consumer group with members has one of the consumer protocol, unless the policy forbids the downgrade",
     OnlyCommittedIsRead "I22"
         "who reads committed records sees nothing of a transaction that is open or aborted",
     EndDecidesOwnTransaction "I25"

@@ -13,10 +13,13 @@ use std::time::Duration;
 use ottla::client::{CallError, Client, ClientOptions, Topic};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
+use ottla::protocol::api::ApiKey;
+use ottla::protocol::error::ErrorCode;
 use ottla::types::{TopicId, TopicIdPartition};
 
 use self::transact::read::Visibility;
 use crate::check::assignments::AssignmentChecker;
+use crate::check::fatal_errors::{self, MemberKind};
 use crate::check::fetch_sessions::LogStarts;
 use crate::check::groups::GroupChecker;
 use crate::check::{Invariant, Violation};
@@ -321,6 +324,30 @@ impl Workload {
     /// something old looks for the coordinator again, as a client does after an error.
     fn former_coordinator_max(&self) -> Duration {
         if self.plan.nodes.len() > 1 { FORMER_COORDINATOR_MAX } else { Duration::ZERO }
+    }
+
+    /// Checks the error that a member of a group got. A group that never had an offset expires when it is empty, and a
+    /// former coordinator may not know the group.
+    fn check_member_error(
+        &self,
+        api: ApiKey,
+        code: i16,
+        member: MemberKind,
+        may_expire: bool,
+    ) -> Result<(), Violation> {
+        let verdict = fatal_errors::check(api, code, member);
+        match code == ErrorCode::GroupIdNotFound.code() {
+            true if may_expire => Ok(()),
+            true => verdict.or_else(|fatal| self.excuse_former_coordinator(fatal)),
+            false => verdict,
+        }
+    }
+
+    /// Whether a coordinator can have looked for expired offsets. A node's clock may be a little fast.
+    fn may_have_checked_expiry(&self) -> bool {
+        let interval_ms = self.plan.options.get("offsets.retention.check.interval.ms");
+        let interval_ms = interval_ms.and_then(|it| it.parse().ok()).unwrap_or(600_000);
+        Duration::from_nanos(self.now()) >= Duration::from_millis(interval_ms) * 9 / 10
     }
 
     /// It answers for longer if it cannot hear from the controller that it was fenced.

@@ -49,6 +49,11 @@ impl GroupChecker {
         Ok(())
     }
 
+    /// An empty group without offsets expires, and its successor begins with generation 1 again.
+    pub fn has_offsets(&self) -> bool {
+        self.offsets.values().any(|offset| offset.acked > 0)
+    }
+
     pub fn known(&self, partition: u32) -> Known {
         let acked = self.offsets.get(&partition).map_or(0, |offset| offset.acked);
         Known { generation: self.generation, acked }

@@ -37,7 +37,7 @@ use ottla::types::{NodeId, TopicId, Uuid};
 use super::coordinator::Coordinator;
 use super::search::{Fingerprint, World};
 use crate::check::Invariant::{
-    CommittedOffsetKept, CoordinatorMatchesLog, ServesOnceHealed,
+    CommittedOffsetKept, CoordinatorMatchesLog, GroupTypeFollowsMembers, ServesOnceHealed,
     SingleOwner,
 };
 
@@ -63,6 +63,8 @@ const TOPIC: &str = "topic";
 const TOPIC_ID: TopicId = TopicId([1; 16]);
 const PARTITIONS: i32 = 2;
 const TIMEOUT_MS: i32 = 10_000;
+/// The type of a member in ConsumerGroupDescribe.
+const CLASSIC_MEMBER: i8 = 0;
 
 /// Each member gets so many turns to come to rest.
 const ROUNDS_MAX: u32 = 30;
@@ -221,6 +223,12 @@ impl World for Group {
                 return self.settle().map(|()| false);
             }
             Event::Settle => return self.settle().map(|()| false),
+        }
+        let groups = self.coordinator.machine();
+        let members = groups.describe_consumer(&GROUP.into(), &IMAGE, Assignor::Uniform).members;
+        if !members.is_empty() && members.iter().all(|member| member.member_type == CLASSIC_MEMBER)
+        {
+            return Err(format!("{GroupTypeFollowsMembers:?}: a consumer group has {members:?}"));
         }
         let offsets =
             self.coordinator.machine().get(GROUP).into_iter().flat_map(|it| it.offsets.iter());

@@ -224,6 +224,18 @@ pub struct CommitterStep {
     pub after_ms: u64,
     pub partition: u32,
     pub action: CommitterAction,
+    /// The action happens while this is open.
+    #[serde(default)]
+    pub transaction: Option<CommitterTransaction>,
+}
+
+/// It commits an offset of the same partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitterTransaction {
+    pub offset: i64,
+    /// Its offset reaches the log before the action, and not after it.
+    pub is_first: bool,
+    pub commits: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -35,6 +35,8 @@ pub enum ConsumerMemberTurn {
     LeaveForAWhile,
     /// It leaves, and comes back with the other protocol.
     ChangeProtocol,
+    /// A static member keeps its place, and comes back with the other protocol.
+    RestartWithOtherProtocol,
     /// The first topic by its name, or all topics by a regular expression.
     Subscribe {
         by_regex: bool,
@@ -70,6 +72,13 @@ impl Plan {
         let classic = *prng.pick(&[0.0, 0.0, 0.3, 0.6]);
         let member = |number| member(&mut streams(number), self.lasts_ms, classic);
         self.consumer_members = (1..=count).map(member).collect();
+        let prng = &mut streams(100);
+        let statics = self.consumer_members.iter_mut().filter(|member| member.is_static);
+        for (_, turn) in statics.flat_map(|member| &mut member.turns) {
+            if *turn == ConsumerMemberTurn::ChangeProtocol && prng.happens(0.7) {
+                *turn = ConsumerMemberTurn::RestartWithOtherProtocol;
+            }
+        }
     }
 }
 

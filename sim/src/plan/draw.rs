@@ -188,7 +188,7 @@ impl Plan {
         self.members = clients::members(&|number| stream(9, number), self);
         if !self.members.is_empty() {
             self.options.append(&mut clients::group_options(&mut stream(10, 0)));
-            // An empty group without offsets expires, and would count its generations anew.
+            // An empty group without offsets expires, also one that an inspector is about to describe.
             let interval_ms = (self.lasts_ms + 300_000).max(600_000).to_string();
             self.options.insert("offsets.retention.check.interval.ms".to_string(), interval_ms);
             self.committer = clients::committer(&mut stream(10, 1), self);
@@ -196,6 +196,7 @@ impl Plan {
         self.transactors = transactors::draw(&|number| stream(20, number), self);
         if !self.transactors.is_empty() {
             self.draw_transaction_options(&mut stream(21, 0));
+            clients::committer_transactions(&mut stream(10, 2), &mut self.committer);
         }
         self.draw_tables(&|number| stream(31, number));
         self.draw_compacted_transactions(&mut stream(22, 0));

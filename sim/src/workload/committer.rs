@@ -1,5 +1,8 @@
 //! A consumer without group membership, and its administrator: it commits offsets, also earlier ones, deletes
 //! them, and deletes the group. Nobody else uses its group, so it knows what each OffsetFetch may return.
+//!
+//! Some changes meet a transaction that commits the same offset. The later record wins, whenever the transaction
+//! ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,10 +19,13 @@ use ottla::protocol::messages::offset_delete_request::{
 use ottla::protocol::wire::Text;
 use ottla::types::Offset;
 
+use self::transaction::Transaction;
 use super::{RETRY, Workload};
 use crate::check::Invariant;
 use crate::history::HistoryEvent;
 use crate::plan::clients::{CommitterAction, CommitterStep};
+
+mod transaction;
 
 const GROUP: &str = "committer";
 
@@ -46,27 +52,62 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
         env.clock().sleep(Duration::from_millis(step.after_ms)).await;
         // It waits for a coordinator, so that few changes are in doubt.
         compare(workload, name, &mut client, &topic, &registers).await;
-        let result = change(&mut client, &topic, step).await;
-        workload.note(name, format!("{step:?}: {result:?}"));
-        let value = match step.action {
-            CommitterAction::Commit { offset } => Some(Offset(offset)),
-            CommitterAction::DeleteOffset | CommitterAction::DeleteGroup => None,
-        };
         registers.entry(step.partition).or_default();
-        for (partition, register) in &mut registers {
-            match result {
-                _ if *partition != step.partition
-                    && step.action != CommitterAction::DeleteGroup => {}
-                Err(CallError::ErrorResponse { code: ErrorCode::GroupIdNotFound }) => {}
-                // A former coordinator that knows no such offset deletes it without writing.
-                Ok(()) if value.is_some() || workload.plan.nodes.len() == 1 => {
-                    register.acknowledged = value
-                }
-                _ => drop(register.in_doubt.insert(value)),
-            }
+        let transaction = match step.transaction {
+            Some(planned) => Transaction::begin(env, workload, name).await.ok().zip(Some(planned)),
+            None => None,
+        };
+        let Some((mut transaction, planned)) = transaction else {
+            act(workload, name, &mut client, &topic, step, &mut registers).await;
+            continue;
+        };
+        let mut is_written = planned.is_first
+            && transaction.commit_offset(&topic, step.partition, planned.offset).await;
+        let is_acknowledged = act(workload, name, &mut client, &topic, step, &mut registers).await;
+        if !planned.is_first {
+            is_written = transaction.commit_offset(&topic, step.partition, planned.offset).await;
+        }
+        // The offset of an open transaction is not visible.
+        compare(workload, name, &mut client, &topic, &registers).await;
+        let commits = planned.commits && is_written;
+        let ended = transaction.end(&topic, step.partition, commits).await;
+        workload.note(name, format!("ends its transaction, commits {commits}: {ended:?}"));
+        let register = registers.entry(step.partition).or_default();
+        match ended {
+            _ if !commits || planned.is_first && is_acknowledged => {}
+            Ok(()) => register.acknowledged = Some(Offset(planned.offset)),
+            Err(_) => drop(register.in_doubt.insert(Some(Offset(planned.offset)))),
         }
     }
     compare(workload, name, &mut client, &topic, &registers).await;
+}
+
+/// Makes the change of a step, and notes its effect. Returns whether that is certain.
+async fn act<E: Env>(
+    workload: &Workload,
+    name: &str,
+    client: &mut Client<E>,
+    topic: &Topic,
+    step: &CommitterStep,
+    registers: &mut BTreeMap<u32, Register>,
+) -> bool {
+    let result = change(client, topic, step).await;
+    workload.note(name, format!("{step:?}: {result:?}"));
+    let value = match step.action {
+        CommitterAction::Commit { offset } => Some(Offset(offset)),
+        CommitterAction::DeleteOffset | CommitterAction::DeleteGroup => None,
+    };
+    // A former coordinator that knows no such offset deletes it without writing.
+    let is_certain = result.is_ok() && (value.is_some() || workload.plan.nodes.len() == 1);
+    for (partition, register) in registers {
+        match result {
+            _ if *partition != step.partition && step.action != CommitterAction::DeleteGroup => {}
+            Err(CallError::ErrorResponse { code: ErrorCode::GroupIdNotFound }) => {}
+            _ if is_certain => register.acknowledged = value,
+            _ => drop(register.in_doubt.insert(value)),
+        }
+    }
+    is_certain
 }
 
 async fn change<E: Env>(

@@ -8,6 +8,7 @@ use std::time::Duration;
 use ottla::client::{CallError, Client, Topic, check_error_code};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
+use ottla::protocol::api::ApiKey;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequest, TopicPartitions,
@@ -21,16 +22,20 @@ use ottla::types::{NodeId, TopicIdPartition};
 use super::{RETRY, Workload};
 use crate::check::Invariant;
 use crate::check::Violation;
+use crate::check::fatal_errors::MemberKind;
 use crate::history::HistoryEvent;
 use crate::plan::consumer_members::{ConsumerMemberPlan, ConsumerMemberTurn, SESSION_MS};
 
 mod classic;
+mod described;
 
 const GROUP: &str = "consumers";
 /// Longer than any run: a member is fenced for its silence alone.
 const REBALANCE_MS: i32 = 3_600_000;
 /// All topics of the plan, and of other clients.
 const REGEX: &str = "orders-.*|table-.*";
+/// The names that it matches begin with these.
+const PREFIXES: [&str; 2] = ["orders-", "table-"];
 
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
@@ -82,6 +87,8 @@ struct Member<'a, E: Env> {
     is_in_doubt: bool,
     /// What it has is news for the coordinator.
     has_news: bool,
+    /// How often in a row its group was a consumer group of classic members.
+    wrong_type_sightings: u32,
 }
 
 impl<'a, E: Env> Member<'a, E> {
@@ -107,6 +114,7 @@ impl<'a, E: Env> Member<'a, E> {
             shared_out: None,
             is_in_doubt: false,
             has_news: false,
+            wrong_type_sightings: 0,
         };
         member.forget();
         member
@@ -156,11 +164,14 @@ impl<'a, E: Env> Member<'a, E> {
         self.client.topic(&self.workload.plan.topics[0].name).await
     }
 
-    /// Whether each partition of the first topic has an owner, or had one since the faults are over.
+    /// Whether each partition of the first topic has an owner, or had one since the faults are over. With a
+    /// regular expression, all topics that match must have owners.
     async fn is_complete(&mut self) -> bool {
         let Ok(topic) = self.topic().await else { return false };
         let partitions = (0..topic.leaders.len() as i32).map(|index| (topic.id, index));
-        self.workload.assignments().is_complete(partitions)
+        let is_complete = self.workload.assignments().is_complete(partitions);
+        let needs_all = self.by_regex && !self.is_classic;
+        is_complete && (!needs_all || self.are_matching_topics_assigned().await.unwrap_or(false))
     }
 
     async fn call<R: Request>(&mut self, request: &R) -> Result<R::Response, CallError> {
@@ -178,7 +189,11 @@ impl<'a, E: Env> Member<'a, E> {
     }
 
     /// What an error says of the membership.
-    fn on_error(&mut self, code: i16) -> Result<(), CallError> {
+    fn on_error(&mut self, api: ApiKey, code: i16) -> Result<(), CallError> {
+        let kind = MemberKind { is_classic: self.is_classic, is_static: self.plan.is_static };
+        let may_expire = self.workload.may_have_checked_expiry()
+            && !self.workload.consumer_group().has_offsets();
+        self.check(self.workload.check_member_error(api, code, kind, may_expire));
         let answered = check_error_code(code);
         if let Err(CallError::ErrorResponse { code }) = &answered {
             match code {
@@ -188,7 +203,7 @@ impl<'a, E: Env> Member<'a, E> {
                 ErrorCode::UnknownMemberId
                 | ErrorCode::FencedMemberEpoch
                 | ErrorCode::FencedInstanceId => self.lose_membership(),
-                // Its session has ended, and without it the group has become a classic one.
+                // Where that is excused, it goes on as a new process would.
                 ErrorCode::GroupIdNotFound => self.lose_membership(),
                 ErrorCode::IllegalGeneration | ErrorCode::RebalanceInProgress => self.epoch = None,
                 ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable => {
@@ -215,6 +230,9 @@ impl<'a, E: Env> Member<'a, E> {
         let partitions = self.owned.iter().filter(|(id, _)| *id == topic.id);
         for (_, partition) in partitions.copied().collect::<Vec<_>>() {
             self.commit(&topic, partition as u32).await?;
+        }
+        if self.is_classic && self.epoch.is_some() && self.owned.iter().any(|it| it.0 == topic.id) {
+            self.check_group_type().await?;
         }
         self.check_offsets().await
     }
@@ -265,7 +283,7 @@ impl<'a, E: Env> Member<'a, E> {
         let sent = self.now();
         self.is_in_doubt = true;
         let response = self.call(&request).await?;
-        self.on_error(response.error_code)?;
+        self.on_error(ApiKey::ConsumerGroupHeartbeat, response.error_code)?;
         (self.is_in_doubt, self.has_news) = (false, false);
         self.epoch = Some(response.member_epoch);
         let assigned = response.assignment.map(|assignment| {
@@ -313,6 +331,13 @@ impl<'a, E: Env> Member<'a, E> {
             ConsumerMemberTurn::LeaveForAWhile => self.leave(LEAVE_FOR_A_WHILE).await,
             ConsumerMemberTurn::ChangeProtocol => {
                 self.leave(LEAVE).await;
+                self.is_classic = !self.is_classic;
+                self.forget();
+            }
+            ConsumerMemberTurn::RestartWithOtherProtocol => {
+                if !self.is_classic && self.plan.is_static {
+                    self.leave(LEAVE_FOR_A_WHILE).await;
+                }
                 self.is_classic = !self.is_classic;
                 self.forget();
             }
@@ -403,7 +428,7 @@ impl<'a, E: Env> Member<'a, E> {
             self.workload.consumer_group().on_commit_in_doubt(partition, offset);
         }
         answered?;
-        self.on_error(code.ok_or(CallError::IncompleteResponse)?)
+        self.on_error(ApiKey::OffsetCommit, code.ok_or(CallError::IncompleteResponse)?)
     }
 
     async fn check_offsets(&mut self) -> Result<(), CallError> {

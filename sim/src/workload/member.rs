@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ottla::client::{CallError, Client};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
+use ottla::protocol::api::ApiKey;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
 use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
@@ -25,6 +26,7 @@ use ottla::types::{NodeId, TopicId};
 
 use super::{RETRY, Workload};
 use crate::check::Violation;
+use crate::check::fatal_errors::MemberKind;
 use crate::plan::clients::{Interruption, MemberPlan};
 
 const GROUP: &str = "members";
@@ -133,8 +135,15 @@ impl<E: Env> Member<'_, E> {
         self.plan.is_static.then(|| Text::new(self.name))
     }
 
+    /// Whether the group may have been deleted, and created again.
+    fn may_have_expired(&self) -> bool {
+        self.workload.may_have_checked_expiry() && !self.workload.group().has_offsets()
+    }
+
     /// An error of the group: mostly it has to join again.
-    fn on_error(&mut self, code: i16) -> Result<(), CallError> {
+    fn on_error(&mut self, api: ApiKey, code: i16) -> Result<(), CallError> {
+        let kind = MemberKind { is_classic: true, is_static: self.plan.is_static };
+        self.check(self.workload.check_member_error(api, code, kind, self.may_have_expired()));
         let code = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
         match code {
             ErrorCode::None => return Ok(()),
@@ -172,7 +181,7 @@ impl<E: Env> Member<'_, E> {
         let found = self.client.call(None, &request).await?;
         let found = found.coordinators.first().ok_or(CallError::IncompleteResponse)?;
         let (error, node) = (found.error_code, NodeId(found.node_id));
-        self.on_error(error)?;
+        self.on_error(ApiKey::FindCoordinator, error)?;
         self.coordinator = Some(node);
         Ok(node)
     }
@@ -186,7 +195,7 @@ impl<E: Env> Member<'_, E> {
             group_instance_id: self.instance(),
         };
         let response = self.call(&request).await?;
-        self.on_error(response.error_code)?;
+        self.on_error(ApiKey::Heartbeat, response.error_code)?;
         for partition in self.partitions.clone() {
             self.commit(generation, partition).await?;
         }
@@ -216,7 +225,7 @@ impl<E: Env> Member<'_, E> {
             self.id = joined.member_id.detach();
             return Ok(());
         }
-        self.on_error(joined.error_code)?;
+        self.on_error(ApiKey::JoinGroup, joined.error_code)?;
         self.id = joined.member_id.detach();
 
         let (members, partitions) = (joined.members.len() as u32, topic.leaders.len() as u32);
@@ -240,10 +249,14 @@ impl<E: Env> Member<'_, E> {
             assignments: if joined.skip_assignment { vec![] } else { shares.collect() },
         };
         let synced = self.call(&request).await?;
-        self.on_error(synced.error_code)?;
+        self.on_error(ApiKey::SyncGroup, synced.error_code)?;
         let keeps_all = self.partitions.iter().all(|&it| synced.assignment.contains(&(it as u8)));
         self.partitions = synced.assignment.iter().map(|&partition| partition.into()).collect();
         self.generation = keeps_all.then_some(joined.generation_id);
+        if self.may_have_expired() {
+            // Its generations may have begun again.
+            return Ok(());
+        }
         // A static member that came back has another id, and is the same one.
         let who = if self.plan.is_static { self.name } else { &self.id };
         let assigned =
@@ -287,7 +300,7 @@ impl<E: Env> Member<'_, E> {
             self.workload.group().on_commit_in_doubt(partition, offset);
         }
         answered?;
-        self.on_error(code.ok_or(CallError::IncompleteResponse)?)
+        self.on_error(ApiKey::OffsetCommit, code.ok_or(CallError::IncompleteResponse)?)
     }
 
     async fn check_offsets(&mut self) -> Result<(), CallError> {
@@ -322,7 +335,7 @@ impl<E: Env> Member<'_, E> {
         };
         let answered = self.call(&request).await?;
         let group = answered.groups.into_iter().next().ok_or(CallError::IncompleteResponse)?;
-        self.on_error(group.error_code)?;
+        self.on_error(ApiKey::OffsetFetch, group.error_code)?;
         for (partition, known) in group.topics.iter().flat_map(|topic| &topic.partitions).zip(known)
         {
             let (index, offset) = (partition.partition_index as u32, partition.committed_offset);

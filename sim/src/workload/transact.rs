@@ -20,7 +20,7 @@ use crate::plan::clients::{
 
 mod copy;
 mod membership;
-mod producer;
+pub(super) mod producer;
 pub mod read;
 
 /// A producer that was fenced leaves its id to the others for so long.

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use super::Plan;
 use crate::plan::clients::{
-    AdminAction, AdminPlan, AdminStep, Burst, CommitterAction, CommitterStep, ConsumerPlan,
-    Interruption, MemberPlan, ModelAction, ModelPlan, ModelStep, PeerBehavior, PeerConnection,
-    PeerPlan, ProducerPlan, RecordShape, ScheduledSeek, Seek, TopicPlan,
+    AdminAction, AdminPlan, AdminStep, Burst, CommitterAction, CommitterStep, CommitterTransaction,
+    ConsumerPlan, Interruption, MemberPlan, ModelAction, ModelPlan, ModelStep, PeerBehavior,
+    PeerConnection, PeerPlan, ProducerPlan, RecordShape, ScheduledSeek, Seek, TopicPlan,
 };
 use crate::prng::Prng;
 
@@ -322,9 +322,23 @@ pub fn committer(prng: &mut Prng, plan: &Plan) -> Vec<CommitterStep> {
             _ => CommitterAction::Commit { offset: prng.between(0..1 << 40) as i64 },
         };
         let partition = prng.index(plan.topics[0].partitions as usize) as u32;
-        CommitterStep { after_ms: prng.between(1..2 * pause_ms), partition, action }
+        CommitterStep {
+            after_ms: prng.between(1..2 * pause_ms),
+            partition,
+            action,
+            transaction: None,
+        }
     };
     (0..plan.lasts_ms / pause_ms).map(step).collect()
+}
+
+pub fn committer_transactions(prng: &mut Prng, steps: &mut [CommitterStep]) {
+    for step in steps {
+        let offset = prng.between(0..1 << 40) as i64;
+        let (is_first, commits) = (prng.happens(0.5), prng.happens(0.7));
+        step.transaction =
+            prng.happens(0.5).then_some(CommitterTransaction { offset, is_first, commits });
+    }
 }
 
 /// Offsets never expire: clocks jump by days.

@@ -10,6 +10,7 @@ use ottla::client::group::assignor::{
     encode_subscription,
 };
 use ottla::env::Env;
+use ottla::protocol::api::ApiKey;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
 use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
@@ -47,7 +48,7 @@ impl<E: Env> Member<'_, E> {
             self.id = joined.member_id.detach();
             return Ok(());
         }
-        self.on_error(joined.error_code)?;
+        self.on_error(ApiKey::JoinGroup, joined.error_code)?;
         self.id = joined.member_id.detach();
         let leads = joined.leader == joined.member_id && !joined.skip_assignment;
         let partitions = BTreeMap::from([(topic.name.clone(), topic.leaders.len() as u32)]);
@@ -67,7 +68,7 @@ impl<E: Env> Member<'_, E> {
             assignments: if leads { share_out(&joined, &partitions)? } else { vec![] },
         };
         let synced = self.call(&request).await?;
-        self.on_error(synced.error_code)?;
+        self.on_error(ApiKey::SyncGroup, synced.error_code)?;
         let assigned: Assignment = decode_assignment(&synced.assignment)?;
         let partitions = assigned.get(&topic.name).into_iter().flatten();
         let assigned = partitions.map(|&partition| (topic.id, partition as i32)).collect();
@@ -86,7 +87,7 @@ impl<E: Env> Member<'_, E> {
         };
         let response = self.call(&request).await?;
         // Success does not show that it is still a member: a coordinator that is loading says so to anybody.
-        self.on_error(response.error_code)
+        self.on_error(ApiKey::Heartbeat, response.error_code)
     }
 
     pub(super) async fn leave_classic(&mut self) -> Result<(), CallError> {
