@@ -52,6 +52,13 @@ def clusters(request):
     yield from side_by_side(request, lambda kind, at, settings: Cluster(at, [kind] * 3, options=settings))
 
 
+@pytest.fixture(params=["disabled", "upgrade", "downgrade"])
+def pair_with_policy(request):
+    """As `pair`, with a migration policy that is not the default."""
+    more = {"node.id": 1, "group.consumer.migration.policy": request.param}
+    yield from side_by_side(request, lambda kind, at, settings: brokers.make(kind, at, settings | more))
+
+
 @pytest.fixture(scope="session")
 def accepted():
     return Accepted()

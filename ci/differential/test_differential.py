@@ -11,6 +11,7 @@ import cases_consumer_groups
 import cases_fetch
 import cases_fetch_waits
 import cases_fields
+import cases_group_migration
 import cases_groups
 import cases_metadata
 import cases_options
@@ -22,6 +23,7 @@ from peer import Peer, TooSlow
 
 MODULES = [cases_connection, cases_metadata, cases_produce, cases_fetch, cases_fetch_waits, cases_fields, cases_groups]
 MODULES += [cases_consumer_groups, cases_admin, cases_options, cases_waits, cases_transactions, cases_cluster]
+MODULES += [cases_group_migration]
 CASES = {
     name: case
     for module in MODULES
@@ -50,6 +52,11 @@ def test_agrees(name, request, accepted):
         for path, kafka, ours in found[:40]
     )
     assert not found, f"{len(found)} fields differ\n{report}"
+
+
+def test_migration_agrees_under_each_policy(pair_with_policy):
+    case = cases_group_migration.a_member_of_the_other_protocol_comes
+    assert differences(*run_on_both(case, pair_with_policy, "migration")) == []
 
 
 def run_on_both(case, pair, name):
