@@ -1,8 +1,11 @@
 //! Chooses the brokers for the replicas of new partitions.
 //!
-//! Partitions are distributed over the racks in turn, and within a rack over its brokers, from a random
-//! start. So consecutive partitions have different leaders, and the replicas of a partition are in
-//! different racks if there are enough. Fenced brokers come last in their rack, and never lead.
+//! Partitions are distributed over the racks in turn, and within a rack over its brokers. So consecutive
+//! partitions have different leaders, and the replicas of a partition are in different racks if there are
+//! enough. Fenced brokers come last in their rack, and never lead.
+//!
+//! Racks and brokers are shuffled before each turn. In a fixed order a broker would always have the same
+//! second replica, which would inherit all its partitions when it stops.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,18 +29,21 @@ pub enum PlacementError {
 }
 
 pub struct ReplicaPlacer {
-    racks: Vec<Rack>,
-    /// Where the next partition starts.
-    start: usize,
+    racks: Rotation<Rack>,
     registered: usize,
+    rng: Rng,
 }
 
 #[derive(Default)]
 struct Rack {
-    active: Vec<NodeId>,
-    fenced: Vec<NodeId>,
-    active_start: usize,
-    fenced_start: usize,
+    active: Rotation<NodeId>,
+    fenced: Rotation<NodeId>,
+}
+
+/// A list in which each item comes first once in each turn.
+struct Rotation<T> {
+    items: Vec<T>,
+    start: usize,
 }
 
 impl ReplicaPlacer {
@@ -45,19 +51,17 @@ impl ReplicaPlacer {
         let mut racks: BTreeMap<Option<Arc<str>>, Rack> = BTreeMap::new();
         for broker in image.brokers.values() {
             let rack = racks.entry(broker.rack.clone()).or_default();
-            if broker.fenced { rack.fenced.push(broker.id) } else { rack.active.push(broker.id) }
+            let brokers = if broker.fenced { &mut rack.fenced } else { &mut rack.active };
+            brokers.items.push(broker.id);
         }
-        let start = if racks.is_empty() { 0 } else { chance.below(racks.len()) };
-        let mut begin = |brokers: &[NodeId]| match brokers.len() {
-            0 => 0,
-            len => chance.below(len),
-        };
-        let racks = racks.into_values().map(|rack| Rack {
-            active_start: begin(&rack.active),
-            fenced_start: begin(&rack.fenced),
-            ..rack
-        });
-        ReplicaPlacer { racks: racks.collect(), start, registered: image.brokers.len() }
+        let mut rng = Rng::new(chance.next_u64());
+        let mut racks = Rotation { items: racks.into_values().collect(), start: 0 };
+        racks.shuffle(&mut rng);
+        for rack in &mut racks.items {
+            rack.active.shuffle(&mut rng);
+            rack.fenced.shuffle(&mut rng);
+        }
+        ReplicaPlacer { racks, registered: image.brokers.len(), rng }
     }
 
     /// The replicas of the next partition, the leader first.
@@ -65,26 +69,22 @@ impl ReplicaPlacer {
         if wanted > self.registered {
             return Err(PlacementError::NotEnoughBrokers { wanted, registered: self.registered });
         }
-        let rack_count = self.racks.len();
-        let order: Vec<usize> = (0..rack_count).map(|n| (self.start + n) % rack_count).collect();
-        self.start += 1;
-        let can_lead = |rack: &&usize| !self.racks[**rack].active.is_empty();
-        let first = order.iter().find(can_lead).and_then(|&rack| self.racks[rack].nth(0));
-        let leader = first.ok_or(PlacementError::AllFenced { wanted })?;
+        let first = self.racks.iter().find_map(|rack| rack.active.iter().next());
+        let leader = *first.ok_or(PlacementError::AllFenced { wanted })?;
         let mut replicas = vec![leader];
         // Each round takes one broker from each rack.
         for depth in 0.. {
             if replicas.len() >= wanted {
                 break;
             }
-            let turn = order.iter().filter_map(|&rack| self.racks[rack].nth(depth));
-            replicas.extend(turn.filter(|id| *id != leader));
+            let round = self.racks.iter().filter_map(|rack| rack.nth(depth));
+            replicas.extend(round.filter(|id| *id != leader));
         }
         replicas.truncate(wanted);
-        if self.start.is_multiple_of(rack_count) {
-            for rack in &mut self.racks {
-                rack.active_start += 1;
-                rack.fenced_start += 1;
+        if self.racks.advance(&mut self.rng) {
+            for rack in &mut self.racks.items {
+                rack.active.advance(&mut self.rng);
+                rack.fenced.advance(&mut self.rng);
             }
         }
         assert_eq!(replicas.len(), wanted, "enough brokers are registered");
@@ -95,12 +95,35 @@ impl ReplicaPlacer {
 impl Rack {
     /// The broker with this number: the active ones come first.
     fn nth(&self, depth: usize) -> Option<NodeId> {
-        let turn = |brokers: &[NodeId], start: usize, nth: usize| {
-            (nth < brokers.len()).then(|| brokers[(start + nth) % brokers.len()])
-        };
-        turn(&self.active, self.active_start, depth).or_else(|| {
-            turn(&self.fenced, self.fenced_start, depth.checked_sub(self.active.len())?)
-        })
+        self.active.iter().chain(self.fenced.iter()).nth(depth).copied()
+    }
+}
+
+impl<T> Default for Rotation<T> {
+    fn default() -> Rotation<T> {
+        Rotation { items: Vec::new(), start: 0 }
+    }
+}
+
+impl<T> Rotation<T> {
+    fn iter(&self) -> impl Iterator<Item = &T> {
+        self.items[self.start..].iter().chain(&self.items[..self.start])
+    }
+
+    /// Lets the next item come first. Returns whether that begins a turn.
+    fn advance(&mut self, rng: &mut Rng) -> bool {
+        self.start += 1;
+        if self.start >= self.items.len() {
+            self.start = 0;
+            self.shuffle(rng);
+        }
+        self.start == 0
+    }
+
+    fn shuffle(&mut self, rng: &mut Rng) {
+        for last in (1..self.items.len()).rev() {
+            self.items.swap(last, rng.below(last + 1));
+        }
     }
 }
 
@@ -175,5 +198,39 @@ mod tests {
     fn fenced_brokers_take_turns() {
         let mut placer = placer(&[(1, None, false), (2, None, true), (3, None, true)], 1);
         assert_ne!(placer.place(2).unwrap(), placer.place(2).unwrap());
+    }
+
+    /// How often each pair of brokers is the first and the second replica.
+    fn pairs(placed: impl Iterator<Item = Vec<NodeId>>) -> BTreeMap<(NodeId, NodeId), usize> {
+        let mut counts = BTreeMap::new();
+        placed.for_each(|replicas| *counts.entry((replicas[0], replicas[1])).or_default() += 1);
+        counts
+    }
+
+    #[test]
+    fn the_partitions_of_a_broker_have_their_second_replicas_on_all_others() {
+        const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+        // Brokers, racks, and the brokers that may follow each one.
+        for (count, racks, heirs) in
+            [(3, 1, 2), (6, 1, 5), (3, 3, 2), (6, 2, 3), (6, 3, 4), (6, 6, 5)]
+        {
+            let brokers: Vec<_> =
+                (0..count).map(|id| (id as i32, Some(NAMES[id % racks]), false)).collect();
+            let partitions = 200 * count * heirs;
+            let mut one = placer(&brokers, 1);
+            let one_topic = pairs((0..partitions).map(|_| one.place(3).unwrap()));
+            let of_first = one_topic.iter().filter(|((leader, _), _)| leader.0 == 0);
+            assert_eq!(
+                of_first.map(|(_, n)| n).sum::<usize>(),
+                partitions / count,
+                "leaders are even"
+            );
+            let seeds = 0..partitions as u64;
+            let many_topics = pairs(seeds.map(|seed| placer(&brokers, seed).place(3).unwrap()));
+            for pairs in [one_topic, many_topics] {
+                assert_eq!(pairs.len(), count * heirs, "{count} brokers in {racks} racks");
+                assert!(pairs.values().all(|n| (140..260).contains(n)), "{pairs:?}");
+            }
+        }
     }
 }
