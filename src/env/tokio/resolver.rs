@@ -1,8 +1,8 @@
-//! Looks up host names, so that a slow name server does not stop a cluster.
+//! Looks up host names, so that a slow or dead name server does not stop a cluster.
 //!
 //! The system's lookup cannot be cancelled, and takes five seconds if the first name server is down. That is longer
 //! than a vote may take. So a lookup has a thread of its own, which no sync and no exit waits for, each host has
-//! one lookup at a time, and the last answer stands in while the next one is late.
+//! one lookup at a time, and the last answer stands in while the next one is late or fails.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,6 +27,16 @@ struct Lookup {
     last: Option<io::Result<Vec<SocketAddr>>>,
 }
 
+impl Lookup {
+    fn end(&mut self, answer: io::Result<Vec<SocketAddr>>) {
+        self.is_running = false;
+        let has_addresses = answer.as_ref().is_ok_and(|found| !found.is_empty());
+        if has_addresses || !matches!(self.last, Some(Ok(_))) {
+            self.last = Some(answer);
+        }
+    }
+}
+
 impl Resolver {
     pub async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         if let Ok(ip) = host.parse::<IpAddr>() {
@@ -47,9 +57,12 @@ impl Resolver {
         let lookup = self.lookup_of(host);
         if lookup.send_if_modified(|it| !std::mem::replace(&mut it.is_running, true)) {
             let own = lookup.clone();
-            let run = move || own.send_replace(Lookup { is_running: false, last: Some(ask()) });
+            let run = move || {
+                let answer = ask();
+                own.send_modify(|it| it.end(answer));
+            };
             if let Err(error) = std::thread::Builder::new().name("ottla-lookup".into()).spawn(run) {
-                lookup.send_replace(Lookup { is_running: false, last: Some(Err(error)) });
+                lookup.send_modify(|it| it.end(Err(error)));
             }
         }
         let mut answers = lookup.subscribe();
@@ -103,5 +116,15 @@ mod tests {
         let (_answer, never) = mpsc::channel();
         let moved = resolver.look_up("a", move || never.recv().map_err(io::Error::other));
         assert!(ended && moved.await.unwrap() == at(2));
+    }
+
+    #[tokio::test]
+    async fn a_failed_lookup_does_not_replace_the_last_good_answer() {
+        let resolver = Resolver::default();
+        let down = || Err(io::Error::other("no name server"));
+        assert!(resolver.look_up("a", down).await.is_err());
+        assert_eq!(resolver.look_up("a", || Ok(at(1))).await.unwrap(), at(1));
+        assert_eq!(resolver.look_up("a", down).await.unwrap(), at(1));
+        assert_eq!(resolver.look_up("a", || Ok(vec![])).await.unwrap(), at(1));
     }
 }
