@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use bytes::Bytes;
 use crate::broker::Broker;
 use crate::client::envelope::Caller;
 use crate::config::listener::ListenerRole;
+use crate::controller::heartbeat_connections::HeartbeatGuard;
 use crate::controller::request::ControllerRequest;
 use crate::env::{Env, FileOf};
 use crate::metadata::image::{self, Endpoint, MetadataImage};
@@ -86,6 +87,8 @@ pub struct ClientInfo {
     pub listener: ListenerInfo,
     /// Name and version of the client's software, if it sent them.
     pub software: OnceLock<(Text, Text)>,
+    /// Set if a broker sends its heartbeats on this connection.
+    pub(crate) heartbeat: Mutex<Option<HeartbeatGuard>>,
 }
 
 /// What a connection does when a request was served.
@@ -234,6 +237,10 @@ impl<E: Env> ReceivedRequest<E> {
         let controller = ctx.broker.controller();
         if ctx.client.listener.role != ListenerRole::Controller {
             return encoder.encode(&controller.handle_for(ctx.caller(), request).await, Vec::new());
+        }
+        if let Some(it) = request.heartbeat() {
+            let guard = controller.heartbeat_connections().on_heartbeat((it.broker, it.epoch));
+            *ctx.client.heartbeat.lock().expect("nothing panics while it holds it") = Some(guard);
         }
         let request = Arc::new(request.upgraded());
         let mut response = match controller.commit_here(request.clone(), ctx.caller()).await {

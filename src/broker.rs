@@ -122,6 +122,8 @@ pub struct Broker<E: Env> {
     stopping: AtomicBool,
     /// Its controlled shutdown has begun. A heartbeat that did not say so would unfence it again.
     wants_shut_down: AtomicBool,
+    /// The addresses of the process that has taken over the id of this broker, if one has.
+    replaced_at: watch::Sender<Option<String>>,
 }
 
 /// The current options. The dynamic ones follow the metadata log.

@@ -25,6 +25,8 @@ pub mod admin;
 pub mod connection;
 pub mod consumer;
 pub mod envelope;
+#[cfg(test)]
+pub(crate) mod fake_node;
 pub mod fetch;
 pub mod fetch_session;
 pub mod group;

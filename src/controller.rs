@@ -20,6 +20,7 @@ pub mod elect_leaders;
 pub mod elections;
 pub mod features;
 pub mod handle;
+pub(crate) mod heartbeat_connections;
 pub mod partition_change;
 pub mod partitions;
 pub mod periodic;

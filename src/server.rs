@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tracing::{debug, info, warn};
@@ -234,7 +234,8 @@ async fn serve<E: Env>(
     place: ConnectionSlot,
 ) {
     let peer = conn.peer();
-    let client = Arc::new(ClientInfo { peer, listener, software: OnceLock::new() });
+    let (software, heartbeat) = (OnceLock::new(), Mutex::default());
+    let client = Arc::new(ClientInfo { peer, listener, software, heartbeat });
     let closed = Connection::new(shared.clone(), conn, client.clone()).run().await;
     drop(place);
     let software = || client.software.get().map(|(name, version)| format!("{name} {version}"));

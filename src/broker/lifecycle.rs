@@ -22,7 +22,7 @@ use crate::broker::producer_ids::ProducerIds;
 use crate::broker::replica_fetchers::ReplicaFetchers;
 use crate::broker::replication_throttle::ReplicationThrottle;
 use crate::broker::transactions::transaction_coordinator;
-use crate::broker::{Broker, Settings};
+use crate::broker::{Broker, Settings, registration};
 use crate::config::broker::BrokerConfig;
 use crate::config::layers::Layers;
 use crate::config::quota::ReplicationQuotas;
@@ -104,6 +104,7 @@ impl<E: Env> Broker<E> {
             disk_work: tokio::sync::RwLock::default(),
             stopping: AtomicBool::new(false),
             wants_shut_down: AtomicBool::new(false),
+            replaced_at: tokio::sync::watch::Sender::default(),
         })
     }
 
@@ -170,6 +171,9 @@ impl<E: Env> Broker<E> {
                 next = updates.next() => next,
             };
             let Some((delta, image)) = next else { return };
+            if registration::check_replaced(&self, &image) {
+                return;
+            }
             let _applying = self.applying_metadata.lock().await;
             let _working = self.disk_work.read().await;
             let end = image.provenance.end;

@@ -2,7 +2,8 @@
 //!
 //! Each start registers again, and the broker is fenced first. The partitions that it led get new leader
 //! epochs. So a leader epoch and an offset always name the same record, even if a crash lost some.
-//! A running broker registers again only if the controller has another process in its place.
+//! A running broker registers again only if the controller has another process in its place. If that one
+//! serves, the broker stops.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,20 +12,22 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::broker::Broker;
+use crate::client::pool::Peer;
 use crate::config::broker::BrokerConfig;
 use crate::controller::features;
 use crate::controller::handle::ControllerHandle;
 use crate::controller::request::{Committed, ControllerError, ControllerRequest};
 use crate::env::Env;
 use crate::env::clock::Clock;
-use crate::metadata::image::Endpoint;
+use crate::metadata::image::{Endpoint, MetadataImage};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::protocol::messages::broker_registration_request::{self, BrokerRegistrationRequest};
 use crate::protocol::messages::controller_registration_request::{
     self, ControllerRegistrationRequest,
 };
-use crate::protocol::wire::Text;
+use crate::protocol::wire::{Message, Text};
+use crate::types::retry_warning::RetryWarning;
 use crate::types::{BrokerEpoch, IncarnationId, NodeId, Offset};
 
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +38,17 @@ pub enum RegisterError {
     Controller(#[from] ControllerError),
     #[error("broker {} was removed from the cluster: restart it to bring it back", .0.0)]
     Removed(NodeId),
+    #[error(
+        "another running process has node.id={} (DUPLICATE_BROKER_REGISTRATION): stop that one, or give this node \
+         another id",
+        .0.0
+    )]
+    IdInUse(NodeId),
+    #[error(
+        "stopped, another process has taken over node.id={} and serves at {addresses}: run only one of the two",
+        id.0
+    )]
+    Replaced { id: NodeId, addresses: String },
 }
 
 /// The pause before the controller is asked again.
@@ -103,6 +117,8 @@ pub fn listener(endpoint: &Endpoint) -> broker_registration_request::Listener {
 /// How long a start waits for the session of an earlier one to end.
 const REGISTRATION_MAX: Duration = Duration::from_secs(60);
 const REGISTRATION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The same when the other process is probably alive. The controller logs each refusal.
+const DUPLICATE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Registers this broker. Returns its broker epoch, and the metadata offset that contains the registration.
 pub async fn register<E: Env>(
@@ -110,25 +126,68 @@ pub async fn register<E: Env>(
     controller: &ControllerHandle<E>,
     registration: BrokerRegistrationRequest,
 ) -> Result<(BrokerEpoch, Offset), RegisterError> {
-    let mut first_answer = None;
+    let (mut first_answer, mut warning) = (None, RetryWarning::default());
+    let (id, mut pause) = (NodeId(registration.broker_id), REGISTRATION_RETRY_INTERVAL);
     loop {
         let (response, end) = ask(env, controller, registration.clone()).await?;
         // Time without a controller does not count.
         let deadline = first_answer.get_or_insert(env.clock().now()).after(REGISTRATION_MAX);
         match accepted(response.error_code) {
-            Err(RegisterError::Refused(ErrorCode::DuplicateBrokerRegistration))
-                if env.clock().now() < deadline =>
-            {
-                env.clock().sleep(REGISTRATION_RETRY_INTERVAL).await;
+            Err(RegisterError::Refused(ErrorCode::DuplicateBrokerRegistration)) => {
+                if env.clock().now() >= deadline {
+                    return Err(RegisterError::IdInUse(id));
+                }
+                if warning.on_failure(env.clock().now()).is_some() {
+                    warn!(
+                        node = id.0,
+                        "another process has this node.id: waiting up to a minute for its end"
+                    );
+                    pause = DUPLICATE_RETRY_INTERVAL;
+                }
+                env.clock().sleep(pause).await;
             }
             done => return done.map(|()| (BrokerEpoch(response.broker_epoch), end)),
         }
     }
 }
 
+/// Returns when a controller answers this broker, which stays fenced.
+pub(crate) async fn wait_for_controller<E: Env>(broker: &Broker<E>) -> Result<(), RegisterError> {
+    let request = BrokerHeartbeatRequest { want_fence: true, ..heartbeat(broker) };
+    ask(broker.env(), broker.controller(), request).await?;
+    Ok(())
+}
+
+/// To be called before an image is applied. If a later process serves under the id of this broker, it must
+/// not be: both would act as the leader of the same partitions.
+pub(super) fn check_replaced<E: Env>(broker: &Broker<E>, image: &MetadataImage) -> bool {
+    let own = broker.epoch();
+    let other = image.broker(broker.node()).filter(|it| own.0 >= 0 && it.epoch > own && !it.fenced);
+    other.inspect(|it| drop(broker.replaced_at.send_replace(Some(it.addresses())))).is_some()
+}
+
+/// Returns when another process has taken over the id of this broker.
+pub(crate) async fn replaced<E: Env>(broker: &Broker<E>) -> RegisterError {
+    let mut changes = broker.replaced_at.subscribe();
+    let addresses = changes.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+    let addresses = addresses.expect("the broker keeps the sender");
+    RegisterError::Replaced { id: broker.node(), addresses }
+}
+
 /// To be called when the logs are open and the registration is published. Returns when the published
 /// metadata has this broker unfenced.
 pub async fn unfence<E: Env>(
+    broker: &Broker<E>,
+    registration: &BrokerRegistrationRequest,
+) -> Result<(), RegisterError> {
+    tokio::select! {
+        biased;
+        error = replaced(broker) => Err(error),
+        done = heartbeat_until_unfenced(broker, registration) => done,
+    }
+}
+
+async fn heartbeat_until_unfenced<E: Env>(
     broker: &Broker<E>,
     registration: &BrokerRegistrationRequest,
 ) -> Result<(), RegisterError> {
@@ -173,8 +232,13 @@ async fn register_again<E: Env>(
         Some(_) => {}
     }
     let (env, controller) = (broker.env(), broker.controller());
+    // Two processes that start together would otherwise replace each other in lockstep.
+    env.clock().sleep(REGISTRATION_RETRY_INTERVAL * (env.random_u64() % 100) as u32 / 100).await;
     let (epoch, end) = register(env, controller, registration.clone()).await?;
-    warn!(epoch = epoch.0, "registered again: a registration of an earlier process arrived late");
+    warn!(
+        epoch = epoch.0,
+        "registered again: another process had registered with this node.id, and does not serve"
+    );
     broker.epoch.store(epoch.0, Ordering::Relaxed);
     published(broker, end).await
 }
@@ -185,8 +249,8 @@ pub fn heartbeat_interval(config: &BrokerConfig) -> Duration {
     Duration::from_millis(ms.max(1) as u64)
 }
 
-/// Sends heartbeats to the controller, and one at once when the controller changes. A broker that was
-/// fenced by a timeout is unfenced by its next heartbeat.
+/// Sends heartbeats to the controller, and one at once when the controller changes or their connection
+/// closes. A broker that was fenced by a timeout is unfenced by its next heartbeat.
 pub async fn send_heartbeats<E: Env>(
     broker: Arc<Broker<E>>,
     interval: Duration,
@@ -197,6 +261,7 @@ pub async fn send_heartbeats<E: Env>(
             biased;
             () = broker.env().clock().sleep(interval) => {}
             () = controller_changed(&broker) => {}
+            () = connection_closed(&broker) => {}
         }
         let answer = broker.controller().commit(heartbeat(&broker)).await;
         let done = match answer.map(|(response, _)| accepted(response.error_code)) {
@@ -222,6 +287,19 @@ async fn controller_changed<E: Env>(broker: &Broker<E>) {
         }
     }
     std::future::pending().await
+}
+
+/// Bounds the rate of heartbeats if each connection is closed after one.
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(10);
+
+/// Returns when the connection of the heartbeats has closed. To the controller that looks like the end of this
+/// process.
+async fn connection_closed<E: Env>(broker: &Broker<E>) {
+    let Some((id, Some(address))) = broker.quorum().other_leader() else {
+        return std::future::pending().await;
+    };
+    broker.quorum().pool().closed(&Peer { id, address }, BrokerHeartbeatRequest::NAME).await;
+    broker.env().clock().sleep(RECONNECT_BACKOFF).await;
 }
 
 /// The pause before the controller is asked again whether this broker may stop.

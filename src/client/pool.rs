@@ -246,3 +246,6 @@ impl<E: Env> ConnectionPool<E> {
         self.shared.slots.lock().expect("nothing panics while it holds the slots")
     }
 }
+
+#[cfg(test)]
+mod tests;

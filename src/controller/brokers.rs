@@ -49,8 +49,8 @@ enum RegistrationError {
     OtherCluster { id: NodeId, theirs: String, ours: String },
     #[error(transparent)]
     Unsupported(#[from] UnsupportedFeature),
-    #[error("broker {} still serves, at {endpoints:?}", id.0)]
-    Duplicate { id: NodeId, endpoints: Vec<Endpoint> },
+    #[error("another process still serves as broker {}, at {addresses}", id.0)]
+    Duplicate { id: NodeId, addresses: String },
     #[error("no log directories")]
     NoDirectory,
     #[error("log directory id {id} is reserved or given twice")]
@@ -188,10 +188,14 @@ fn check(
         return Err(RegistrationError::OtherCluster { id, theirs, ours });
     }
     if let Some(older) = image.broker(id).filter(|it| it.incarnation != request.incarnation_id) {
-        // Two processes cannot listen on the same address, so the older one has ended.
+        // A process with the same addresses need not wait for the end of the session. They prove nothing by
+        // themselves: two machines may advertise one name.
         let has_its_address = !older.endpoints.is_empty() && older.endpoints == endpoints(request);
-        if !has_its_address && context.sessions.is_taken(id, context.now) {
-            return Err(RegistrationError::Duplicate { id, endpoints: older.endpoints.clone() });
+        let has_same_disks = older.directories.iter().all(|it| request.log_dirs.contains(it));
+        let (sessions, now) = (context.sessions, context.now);
+        let is_restart = has_its_address && sessions.seems_ended(id, has_same_disks, now);
+        if !is_restart && sessions.is_taken(id, now) {
+            return Err(RegistrationError::Duplicate { id, addresses: older.addresses() });
         }
     }
     features::check(image, &request.features.iter().map(supported_range).collect())?;

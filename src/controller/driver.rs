@@ -201,7 +201,13 @@ pub async fn open<E: Env>(
     let controller = Controller {
         env: env.clone(),
         quorum: quorum.clone(),
-        brokers: BrokerWatch::new(env, options.settings.node),
+        brokers: BrokerWatch::new(
+            env,
+            options.settings.node,
+            quorum.pool(),
+            handle.heartbeat_connections(),
+            options.session_timeout,
+        ),
         settings: options.settings,
         session_timeout: options.session_timeout,
         bootstrap,
@@ -369,6 +375,7 @@ impl<E: Env> Controller<E> {
         let _appending = self.quorum.hold_appends().await;
         if let Some(term) = &mut self.term {
             term.follow_quorum(&self.env, &self.quorum);
+            term.follow_connections(|process| self.brokers.is_connected(process));
         }
         for operation in operations {
             let Some(term) = &mut self.term else {
@@ -423,6 +430,7 @@ impl<E: Env> Controller<E> {
             self.brokers.follow(self.committed.image());
             return Ok(());
         }
+        self.brokers.on_leader(self.quorum.other_leader());
         self.follow(status.committed_end).await?;
         match status.led {
             Some(led) if self.committed.end() > led.start => self.begin_term(led).await,

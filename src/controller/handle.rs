@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use crate::client::CallError;
 use crate::client::envelope::{self, Caller};
 use crate::client::pool::Peer;
+use crate::controller::heartbeat_connections::HeartbeatConnections;
 use crate::controller::request::ControllerError;
 use crate::controller::request::{Committed, ControllerRequest, Operation, operation};
 use crate::env::clock::Clock;
@@ -26,13 +27,20 @@ pub struct ControllerHandle<E: Env> {
     operations: mpsc::Sender<Box<dyn Operation>>,
     metadata: MetadataHandle,
     quorum: Quorum<E>,
+    heartbeat_connections: HeartbeatConnections,
 }
 
 impl<E: Env> Clone for ControllerHandle<E> {
     fn clone(&self) -> ControllerHandle<E> {
-        let ControllerHandle { env, operations, metadata, quorum } = self;
+        let ControllerHandle { env, operations, metadata, quorum, heartbeat_connections } = self;
         let (env, operations) = (env.clone(), operations.clone());
-        ControllerHandle { env, operations, metadata: metadata.clone(), quorum: quorum.clone() }
+        ControllerHandle {
+            env,
+            operations,
+            metadata: metadata.clone(),
+            quorum: quorum.clone(),
+            heartbeat_connections: heartbeat_connections.clone(),
+        }
     }
 }
 
@@ -43,7 +51,17 @@ impl<E: Env> ControllerHandle<E> {
         metadata: MetadataHandle,
         quorum: Quorum<E>,
     ) -> ControllerHandle<E> {
-        ControllerHandle { env: env.clone(), operations, metadata, quorum }
+        ControllerHandle {
+            env: env.clone(),
+            operations,
+            metadata,
+            quorum,
+            heartbeat_connections: HeartbeatConnections::default(),
+        }
+    }
+
+    pub(crate) fn heartbeat_connections(&self) -> &HeartbeatConnections {
+        &self.heartbeat_connections
     }
 
     /// As `handle_for`, on this node's own behalf.

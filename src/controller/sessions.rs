@@ -48,6 +48,10 @@ struct Session {
     was_heard: bool,
     has_ended: bool,
     is_fenced: bool,
+    /// The connection of its heartbeats is open, or it runs in the controller's process.
+    is_connected: bool,
+    /// When it was last unfenced; if that was before this term, the beginning of the term.
+    unfenced_at: Instant,
     /// Set if it registered with this controller.
     registered: Option<Instant>,
     /// Set in controlled shutdown: the end offset of the record that says so.
@@ -71,7 +75,10 @@ impl Sessions {
             let mut session = known.copied().unwrap_or_else(|| Session::new(broker, now));
             match (session.is_fenced, broker.fenced) {
                 (false, true) => session.has_ended = true,
-                (true, false) => session.on_heard(now),
+                (true, false) => {
+                    session.unfenced_at = now;
+                    session.on_heard(now);
+                }
                 _ => {}
             }
             session.is_fenced = broker.fenced;
@@ -91,6 +98,20 @@ impl Sessions {
                 session.on_heard(now);
             }
         }
+    }
+
+    pub(crate) fn follow_connections(
+        &mut self,
+        is_connected: impl Fn((NodeId, BrokerEpoch)) -> bool,
+    ) {
+        for (&id, session) in &mut self.brokers {
+            session.is_connected = is_connected((id, session.epoch));
+        }
+    }
+
+    /// Since when the broker is known to serve, if it does.
+    pub(crate) fn serves_since(&self, id: NodeId) -> Option<Instant> {
+        self.brokers.get(&id).filter(|it| !it.is_fenced).map(|it| it.unfenced_at)
     }
 
     pub fn presence(&self, id: NodeId, now: Instant) -> Presence {
@@ -130,6 +151,20 @@ impl Sessions {
             false => now.since(session.heard) < limit,
         };
         may_live && !session.has_ended && !session.is_fenced
+    }
+
+    /// Whether the process seems to have ended, although its session has not. `has_same_disks`: another process
+    /// has locked its log directories, or copies of them.
+    pub(crate) fn seems_ended(&self, id: NodeId, has_same_disks: bool, now: Instant) -> bool {
+        match self.brokers.get(&id) {
+            // A machine that loses its power closes no connection.
+            Some(session) if session.is_connected => {
+                id != self.local && now.since(session.heard) >= self.timeout / 2
+            }
+            // It may not have found this controller yet.
+            Some(session) if !session.was_heard => has_same_disks,
+            _ => true,
+        }
     }
 
     /// Whether all other active brokers have read that this one is in controlled shutdown.
@@ -177,6 +212,8 @@ impl Session {
             was_heard: false,
             has_ended: false,
             is_fenced: broker.fenced,
+            is_connected: false,
+            unfenced_at: now,
             registered: Some(now),
             leaves_at: None,
             metadata_offset: -1,

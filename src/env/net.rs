@@ -5,6 +5,7 @@
 //! 2. Reads and writes may be short, and split anywhere.
 //! 3. A vanished peer may look alive for ever. Only timers detect it.
 //! 4. `connect` may hang.
+//! 5. An address is not a process. It may refuse connections while its node serves, or lead to another node.
 
 use std::future::Future;
 use std::io;
@@ -27,6 +28,11 @@ pub trait Net: Clone + Send + Sync + 'static {
     /// connections, so both need a socket of their own.
     fn listen(&self, at: SocketAddr) -> impl Future<Output = io::Result<Self::Listener>> + Send;
 
+    /// As `listen`, but connections are refused until `Listener::listen` is called.
+    fn bind(&self, at: SocketAddr) -> impl Future<Output = io::Result<Self::Listener>> + Send {
+        self.listen(at)
+    }
+
     fn connect(&self, to: SocketAddr) -> impl Future<Output = io::Result<Self::Conn>> + Send;
 }
 
@@ -34,6 +40,12 @@ pub trait Listener: Send + Sync + 'static {
     type Conn: Conn;
 
     fn local(&self) -> SocketAddr;
+
+    /// Ends the refusals of a socket from `Net::bind`. It must be called before `accept`, and may be repeated. It
+    /// can fail because another process has taken the port meanwhile.
+    fn listen(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Returns the next connection. An error means that the machine has no resources for it (file
     /// descriptors, memory); the caller should pause and continue. Connections that were closed meanwhile

@@ -11,6 +11,7 @@ use crate::config::alter::ResourceType;
 use crate::metadata::map::CowMap;
 use crate::metadata::topic::{PartitionRegistration, Topic};
 use crate::metadata::unmanaged::UnmanagedRecords;
+use crate::types::address::format_address;
 use crate::types::{BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -203,6 +204,12 @@ impl MetadataImage {
 }
 
 impl BrokerRegistration {
+    /// Its endpoints, for a message.
+    pub(crate) fn addresses(&self) -> String {
+        let addresses = self.endpoints.iter().map(|it| format_address(&it.host, it.port));
+        addresses.collect::<Vec<_>>().join(", ")
+    }
+
     /// An active broker may lead partitions and be in an ISR.
     pub fn is_active(&self) -> bool {
         !self.fenced && !self.in_controlled_shutdown

@@ -119,7 +119,8 @@ pub async fn run<E: Env>(
     let failed = tokio::select! {
         biased;
         () = stop => None,
-        offline = failed(&started.metadata) => Some(offline),
+        offline = failed(&started.metadata) => Some(RunError::Offline(offline)),
+        replaced = registration::replaced(&started.broker) => Some(replaced.into()),
     };
     info!("stopping");
     let mismatch = started.quorum.mismatch();
@@ -128,7 +129,7 @@ pub async fn run<E: Env>(
     match (failed, mismatch) {
         (None, _) => Ok(()),
         (Some(_), Some(mismatch)) => Err(RunError::Controller(QuorumError::from(mismatch).into())),
-        (Some(offline), None) => Err(RunError::Offline(offline)),
+        (Some(error), None) => Err(error),
     }
 }
 

@@ -310,3 +310,34 @@ fn a_crashed_broker_of_kafka_is_never_trusted() {
     assert!(!is_trusted_after_crash(&[1, 2, 3], Some("1"), -1));
     assert!(!is_trusted_after_crash(&[1, 2], None, -1));
 }
+
+/// The code that another process of broker 2 gets, with the same addresses.
+fn register_twin(controller: &TestController, directory: u8) -> i16 {
+    let log_dirs = vec![DirectoryId([directory; 16])];
+    let twin = BrokerRegistrationRequest { log_dirs, ..TestController::registration_of(2, 7) };
+    controller.clone().handle(&twin).error_code
+}
+
+#[test]
+fn a_connected_broker_keeps_its_id_until_it_misses_heartbeats() {
+    let duplicate = ErrorCode::DuplicateBrokerRegistration.code();
+    let mut controller = TestController::with_brokers(2);
+    controller.sessions.follow_connections(|_| true);
+    controller.pass(4);
+    assert_eq!([102, 200].map(|disk| register_twin(&controller, disk)), [duplicate; 2]);
+    controller.pass(1);
+    assert_eq!(register_twin(&controller, 102), 0, "its machine may have lost its power");
+    let local = controller.handle(&TestController::registration(7));
+    assert_eq!(local.error_code, duplicate, "the controller's own process lives");
+}
+
+#[test]
+fn a_restart_after_a_kill_does_not_wait_for_the_session() {
+    let mut controller = TestController::with_brokers(2);
+    controller.sessions.follow_connections(|_| false);
+    assert_eq!(register_twin(&controller, 102), 0);
+    controller.begin_term();
+    assert_eq!(register_twin(&controller, 102), 0);
+    let on_other_disk = register_twin(&controller, 200);
+    assert_eq!(on_other_disk, ErrorCode::DuplicateBrokerRegistration.code(), "it may be a twin");
+}

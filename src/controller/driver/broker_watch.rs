@@ -1,49 +1,90 @@
 //! Detects at once that the process of a broker has ended.
 //!
-//! The active controller keeps an idle connection to each broker. When it closes, and the broker's port
-//! refuses a new one, the process has ended, and the broker is fenced without waiting for the end of its
-//! session. If the network is cut, or the machine has lost its power, connections are not refused but time
-//! out; then the session decides. A broker that was fenced by mistake is unfenced by its next heartbeat.
+//! Three signs must come together: the connection of its heartbeats is closed, an address at which it has
+//! answered refuses connections, and it answers at no other. Then it is fenced without waiting for the end of its
+//! session. A refusal alone proves nothing: a proxy may be down, or the address may be meant for outside clients.
+//! If the network is cut, or the machine has lost its power, nothing closes and the session decides.
 //!
-//! Kafka's brokers begin to accept connections only after they were unfenced. So a newly unfenced broker is
-//! watched only once it has accepted a connection.
+//! A new controller has seen one process already: the leader of the quorum before it. Any other broker that
+//! it has never reached must also be silent for half a session.
 
-use std::collections::BTreeMap;
-use std::io;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
 use std::time::Duration;
 
-use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
+use tracing::warn;
 
-use crate::client::pool::Address;
+use crate::client::pool::{Address, ConnectionPool, Peer};
+use crate::controller::heartbeat_connections::{BrokerProcess, HeartbeatConnections};
 use crate::env::clock::Clock;
-use crate::env::net::{Conn, Net};
 use crate::env::{Env, Task};
 use crate::metadata::image::MetadataImage;
+use crate::types::address::format_address;
+use crate::types::retry_warning::RetryWarning;
 use crate::types::{BrokerEpoch, NodeId};
 
-/// The pause after a connection that failed without being refused. It doubles, and is short at first: a process
-/// that is just ending resets new connections.
+#[cfg(test)]
+mod tests;
+
+/// The pause between two probes. It doubles, and is short at first: a process that is just ending resets new
+/// connections.
 const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(10);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// The longest pause between two attempts to reach a broker that sends heartbeats.
+const UNREACHED_BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// How long the other addresses may take to answer after one has refused.
+const OTHER_ADDRESSES_WAIT_MAX: Duration = Duration::from_millis(100);
 /// Bounds the lost brokers that are not handled yet.
 const QUEUE_LEN_MAX: usize = 64;
+/// The code of the only security protocol that a probe speaks.
+const PLAINTEXT: i16 = 0;
 
 pub struct BrokerWatch<E: Env> {
-    env: E,
+    prober: Prober<E>,
     local: NodeId,
-    /// Set once the brokers that served at the beginning of the term are watched.
-    has_begun: bool,
+    /// The other node that has led the quorum last.
+    former_leader: Option<Peer>,
     watched: BTreeMap<NodeId, (BrokerEpoch, E::Task)>,
-    sender: mpsc::Sender<(NodeId, BrokerEpoch)>,
-    lost: mpsc::Receiver<(NodeId, BrokerEpoch)>,
+    lost: mpsc::Receiver<BrokerProcess>,
+}
+
+/// What the watches of all brokers share.
+#[derive(Clone)]
+struct Prober<E: Env> {
+    env: E,
+    pool: ConnectionPool<E>,
+    connections: HeartbeatConnections,
+    session_timeout: Duration,
+    lost: mpsc::Sender<BrokerProcess>,
 }
 
 impl<E: Env> BrokerWatch<E> {
-    pub fn new(env: &E, local: NodeId) -> BrokerWatch<E> {
+    pub fn new(
+        env: &E,
+        local: NodeId,
+        pool: &ConnectionPool<E>,
+        connections: &HeartbeatConnections,
+        session_timeout: Duration,
+    ) -> BrokerWatch<E> {
         let (sender, lost) = mpsc::channel(QUEUE_LEN_MAX);
-        let (env, watched) = (env.clone(), BTreeMap::new());
-        BrokerWatch { env, local, has_begun: false, watched, sender, lost }
+        let (env, pool, connections) = (env.clone(), pool.clone(), connections.clone());
+        let prober = Prober { env, pool, connections, session_timeout, lost: sender };
+        BrokerWatch { prober, local, former_leader: None, watched: BTreeMap::new(), lost }
+    }
+
+    /// To be called with the leader of the quorum and its address, while that is another node.
+    pub fn on_leader(&mut self, leader: Option<(NodeId, Option<Address>)>) {
+        if let Some((id, Some(address))) = leader {
+            self.former_leader = Some(Peer { id, address });
+        }
+    }
+
+    /// Whether this process is the local one, or has the connection of its heartbeats.
+    pub fn is_connected(&self, process: BrokerProcess) -> bool {
+        process.0 == self.local || self.prober.connections.is_open(process)
     }
 
     /// Watches all active brokers, except the one in this process.
@@ -51,102 +92,173 @@ impl<E: Env> BrokerWatch<E> {
         let epoch = |id: &NodeId| image.broker(*id).filter(|it| !it.fenced).map(|it| it.epoch);
         let ended = self.watched.extract_if(.., |id, (known, _)| epoch(id) != Some(*known));
         ended.for_each(|(_, (_, task))| task.abort());
+        let former_leader = self.former_leader.take();
         for broker in image.brokers.values().filter(|it| !it.fenced && it.id != self.local) {
-            let Some(endpoint) = broker.endpoints.first() else { continue };
-            let (id, epoch) = (broker.id, broker.epoch);
-            self.watched.entry(id).or_insert_with(|| {
-                let address = (endpoint.host.to_string(), endpoint.port);
+            self.watched.entry(broker.id).or_insert_with(|| {
+                let plain = broker.endpoints.iter().filter(|it| it.security_protocol == PLAINTEXT);
+                let as_leader = former_leader.iter().filter(|leader| leader.id == broker.id);
                 let watching = Watching {
-                    env: self.env.clone(),
-                    address,
-                    broker: (id, epoch),
-                    has_accepted: !self.has_begun,
-                    lost: self.sender.clone(),
+                    prober: self.prober.clone(),
+                    process: (broker.id, broker.epoch),
+                    endpoints: plain.map(|it| (it.host.to_string(), it.port)).collect(),
+                    seen_at: as_leader.map(|leader| leader.address.clone()).collect(),
                 };
-                (epoch, self.env.spawn("watch-broker", watching.run()))
+                (broker.epoch, self.prober.env.spawn("watch-broker", watching.run()))
             });
         }
-        self.has_begun = true;
     }
 
     /// Ends all watches, because this node is not the active controller any more.
     pub fn stop(&mut self) {
-        self.has_begun = false;
         std::mem::take(&mut self.watched).into_values().for_each(|(_, task)| task.abort());
     }
 
-    /// Returns the next broker whose process has ended, with its epoch.
-    pub async fn next_lost(&mut self) -> (NodeId, BrokerEpoch) {
+    /// Returns the next broker whose process has ended. It is returned again until it is fenced or heard.
+    pub async fn next_lost(&mut self) -> BrokerProcess {
         self.lost.recv().await.expect("this end keeps a sender")
     }
 }
 
 struct Watching<E: Env> {
-    env: E,
-    address: Address,
-    broker: (NodeId, BrokerEpoch),
-    has_accepted: bool,
-    lost: mpsc::Sender<(NodeId, BrokerEpoch)>,
+    prober: Prober<E>,
+    process: BrokerProcess,
+    /// What the broker advertises.
+    endpoints: BTreeSet<Address>,
+    /// Where it has answered. Of a name with several addresses, the one that did.
+    seen_at: BTreeSet<Address>,
 }
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Probe {
+    Answers(Address),
+    /// The address refuses connections, or another node answers there.
+    Absent(Address),
+    Unclear,
+}
+
+/// Probes that run side by side, so that an address that swallows packets delays no other.
+struct Probes(Vec<Pin<Box<dyn Future<Output = Probe> + Send>>>);
 
 impl<E: Env> Watching<E> {
     async fn run(mut self) {
-        let mut backoff = RETRY_BACKOFF_MIN;
+        let (connections, process) = (self.prober.connections.clone(), self.process);
         loop {
-            match connect(&self.env, &self.address).await {
-                Ok(conn) => {
-                    (self.has_accepted, backoff) = (true, RETRY_BACKOFF_MIN);
-                    let (mut reader, _writer) = conn.split();
-                    // The broker sends nothing, so this returns when the connection is closed.
-                    let _ = reader.read_u8().await;
-                }
-                Err(error)
-                    if error.kind() == io::ErrorKind::ConnectionRefused && self.has_accepted =>
-                {
-                    // The controller may have stopped.
-                    let _ = self.lost.send(self.broker).await;
-                    return;
-                }
-                Err(_) => {
-                    self.env.clock().sleep(backoff).await;
-                    backoff = RETRY_BACKOFF_MAX.min(2 * backoff);
-                }
+            tokio::select! {
+                biased;
+                () = connections.wait_until(process, true) => {}
+                () = self.report_while_absent() => {}
+            }
+            tokio::select! {
+                biased;
+                () = connections.wait_until(process, false) => {}
+                () = self.find_addresses() => {}
             }
         }
     }
-}
 
-async fn connect<E: Env>(env: &E, (host, port): &Address) -> io::Result<crate::env::ConnOf<E>> {
-    let addresses = env.net().resolve(host, *port).await?;
-    let address = addresses.first().copied().ok_or(io::ErrorKind::NotFound)?;
-    env.net().connect(address).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::controller::testing::TestController;
-    use crate::env::memory::MemoryEnv;
-    use crate::env::memory::tests::settle;
-    use crate::env::tokio::TokioEnv;
-
-    #[tokio::test]
-    async fn a_refused_connection_means_death_only_for_a_broker_that_served_before() {
-        let real = TokioEnv::new(tokio::runtime::Handle::current());
-        let (env, clock) = MemoryEnv::with_manual_clock(real);
-        let mut watch = BrokerWatch::new(&env, NodeId(1));
-        let mut controller = TestController::with_brokers(2);
-        watch.follow(&controller.image);
-        assert_eq!(watch.next_lost().await.0, NodeId(2));
-
-        controller.start(3, 1);
-        watch.follow(&controller.image);
-        for _ in 0..300 {
-            settle().await;
-            clock.advance(RETRY_BACKOFF_MIN);
+    /// For a broker that sends heartbeats. Never returns.
+    async fn find_addresses(&mut self) {
+        let clock = self.prober.env.clock().clone();
+        let (mut backoff, mut warning, mut has_warned) =
+            (RETRY_BACKOFF_MIN, RetryWarning::default(), false);
+        loop {
+            let mut probes = self.probe(&self.endpoints);
+            while let Some(probe) = probes.next().await {
+                if let Probe::Answers(address) = probe {
+                    self.seen_at.insert(address);
+                }
+            }
+            if !self.seen_at.is_empty() {
+                return std::future::pending().await;
+            }
+            if !has_warned && warning.on_failure(clock.now()).is_some() {
+                has_warned = true;
+                let tried = self.endpoints.iter().map(|(host, port)| format_address(host, *port));
+                warn!(
+                    broker = self.process.0.0,
+                    tried = %tried.collect::<Vec<_>>().join(", "),
+                    "the controller cannot reach a broker that sends heartbeats: if it dies, its failover takes seconds"
+                );
+            }
+            clock.sleep(backoff).await;
+            backoff = UNREACHED_BACKOFF_MAX.min(4 * backoff);
         }
-        assert!(watch.lost.is_empty(), "it has not begun to listen");
-        let attempts = env.net().ports_drawn();
-        assert!((8..16).contains(&attempts), "{attempts} in three seconds");
+    }
+
+    /// For a broker without a connection. Never returns.
+    async fn report_while_absent(&mut self) {
+        let clock = self.prober.env.clock().clone();
+        let silent_at = clock.now().after(self.prober.session_timeout / 2);
+        let mut backoff = RETRY_BACKOFF_MIN;
+        loop {
+            match self.look_for_process(clock.now() >= silent_at).await {
+                Probe::Answers(address) => {
+                    self.seen_at.insert(address);
+                    backoff = RETRY_BACKOFF_MAX;
+                }
+                // The controller may have stopped.
+                Probe::Absent(_) => drop(self.prober.lost.send(self.process).await),
+                Probe::Unclear => {}
+            }
+            clock.sleep(backoff).await;
+            backoff = RETRY_BACKOFF_MAX.min(2 * backoff);
+        }
+    }
+
+    /// Probes all addresses. A refusal counts where the process has answered, and anywhere if it `is_silent`.
+    async fn look_for_process(&self, is_silent: bool) -> Probe {
+        let mut probes = self.probe(&(&self.seen_at | &self.endpoints));
+        let absent = loop {
+            match probes.next().await {
+                Some(Probe::Absent(at)) if is_silent || self.seen_at.contains(&at) => break at,
+                Some(answers @ Probe::Answers(_)) => return answers,
+                Some(_) => {}
+                None => return Probe::Unclear,
+            }
+        };
+        let elsewhere = async {
+            while let Some(probe) = probes.next().await {
+                if matches!(probe, Probe::Answers(_)) {
+                    return Some(probe);
+                }
+            }
+            None
+        };
+        let found = self.prober.env.clock().timeout(OTHER_ADDRESSES_WAIT_MAX, elsewhere).await;
+        found.ok().flatten().unwrap_or(Probe::Absent(absent))
+    }
+
+    fn probe(&self, addresses: &BTreeSet<Address>) -> Probes {
+        let mut probes = Probes(Vec::new());
+        for address in addresses {
+            let peer = Peer { id: self.process.0, address: address.clone() };
+            let pool = self.prober.pool.clone();
+            probes.0.push(Box::pin(async move {
+                match pool.connect(&peer).await.map(|connection| connection.peer()) {
+                    Ok(at) => Probe::Answers((at.ip().to_string(), at.port())),
+                    Err(error) if error.is_refused_connection() || error.is_other_node() => {
+                        Probe::Absent(peer.address)
+                    }
+                    Err(_) => Probe::Unclear,
+                }
+            }));
+        }
+        probes
+    }
+}
+
+impl Probes {
+    /// The result of the next probe that ends.
+    async fn next(&mut self) -> Option<Probe> {
+        poll_fn(|cx| {
+            for index in 0..self.0.len() {
+                if let Poll::Ready(probe) = self.0[index].as_mut().poll(cx) {
+                    drop(self.0.remove(index));
+                    return Poll::Ready(Some(probe));
+                }
+            }
+            if self.0.is_empty() { Poll::Ready(None) } else { Poll::Pending }
+        })
+        .await
     }
 }

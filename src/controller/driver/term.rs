@@ -98,6 +98,11 @@ impl Term {
         self.pending.push_back(PendingBatch { replay: self.replay.clone(), operations: vec![] });
     }
 
+    /// Notes which brokers still have the connection of their heartbeats.
+    pub fn follow_connections(&mut self, is_connected: impl Fn((NodeId, BrokerEpoch)) -> bool) {
+        self.sessions.follow_connections(is_connected);
+    }
+
     /// Removes and returns the oldest batch, if it is committed.
     pub fn next_committed(&mut self, end: Offset) -> Option<PendingBatch> {
         let is_committed = self.pending.front().is_some_and(|first| first.replay.end() <= end);
@@ -156,7 +161,9 @@ impl Term {
     /// Called when the process of a broker seems to have ended. Others may end at the same time, so the
     /// decision comes a moment later.
     pub fn on_broker_lost(&mut self, (broker, epoch): (NodeId, BrokerEpoch), now: Instant) {
-        self.suspects.push(Suspect { broker, epoch, since: now });
+        if !self.suspects.iter().any(|it| (it.broker, it.epoch) == (broker, epoch)) {
+            self.suspects.push(Suspect { broker, epoch, since: now });
+        }
         self.check_suspects_at.get_or_insert(now.after(SUSPECT_CHECK_INTERVAL));
     }
 
@@ -173,7 +180,8 @@ impl Term {
         let records = broker_heartbeat::fence_dead(&context, &suspects);
         self.check_suspects_at = (!suspects.is_empty()).then(|| now.after(SUSPECT_CHECK_INTERVAL));
         if !records.is_empty() {
-            info!(brokers = ?suspects, "fenced: their processes have ended");
+            let brokers: Vec<String> = suspects.iter().map(|it| it.broker.0.to_string()).collect();
+            info!(brokers = %brokers.join(","), "fenced: their processes have ended");
         }
         self.suspects = suspects;
         match self.append_all(env, quorum, settings, &records).await {

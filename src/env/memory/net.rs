@@ -1,7 +1,7 @@
 //! A network in memory: pipes of bounded size, which count reads and writes. One read returns all available
 //! bytes that fit in its buffer, and one write takes all bytes that fit in the pipe.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
@@ -24,6 +24,10 @@ pub struct MemoryNet(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     listeners: BTreeMap<SocketAddr, mpsc::Sender<MemoryConn>>,
+    /// Addresses that are bound, and do not listen yet.
+    refusing: BTreeSet<SocketAddr>,
+    /// Names that have several addresses, which differ in their ports.
+    names: BTreeMap<String, Vec<u16>>,
     ports_drawn: u16,
     lost_request: LostRequest,
 }
@@ -32,6 +36,7 @@ struct State {
 type LostRequest = Arc<Mutex<Option<i16>>>;
 
 pub struct MemoryListener {
+    net: MemoryNet,
     local: SocketAddr,
     waiting: tokio::sync::Mutex<mpsc::Receiver<MemoryConn>>,
 }
@@ -104,6 +109,11 @@ impl MemoryNet {
         *self.state().lost_request.lock().unwrap() = Some(key);
     }
 
+    /// From now on the name stands for these ports, whichever is asked for.
+    pub fn set_name(&self, host: &str, ports: &[u16]) {
+        self.state().names.insert(host.to_owned(), ports.to_vec());
+    }
+
     fn draw_port(&self) -> u16 {
         let mut state = self.state();
         state.ports_drawn += 1;
@@ -115,11 +125,18 @@ impl Net for MemoryNet {
     type Conn = MemoryConn;
     type Listener = MemoryListener;
 
-    async fn resolve(&self, _: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        Ok(vec![SocketAddr::from((Ipv4Addr::LOCALHOST, port))])
+    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        let ports = self.state().names.get(host).cloned().unwrap_or_else(|| vec![port]);
+        Ok(ports.into_iter().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect())
     }
 
-    async fn listen(&self, mut at: SocketAddr) -> io::Result<MemoryListener> {
+    async fn listen(&self, at: SocketAddr) -> io::Result<MemoryListener> {
+        let mut listener = self.bind(at).await?;
+        listener.listen()?;
+        Ok(listener)
+    }
+
+    async fn bind(&self, mut at: SocketAddr) -> io::Result<MemoryListener> {
         if at.port() == 0 {
             at.set_port(self.draw_port());
         }
@@ -127,7 +144,12 @@ impl Net for MemoryNet {
         if self.state().listeners.insert(at, sender).is_some_and(|other| !other.is_closed()) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        Ok(MemoryListener { local: at, waiting: tokio::sync::Mutex::new(waiting) })
+        self.state().refusing.insert(at);
+        Ok(MemoryListener {
+            net: self.clone(),
+            local: at,
+            waiting: tokio::sync::Mutex::new(waiting),
+        })
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<MemoryConn> {
@@ -142,6 +164,7 @@ impl Net for MemoryNet {
         };
         let (ours, theirs) = (conn(from, to, &back, &there), conn(to, from, &there, &back));
         let listener = self.state().listeners.get(&to).cloned();
+        let listener = listener.filter(|_| !self.state().refusing.contains(&to));
         let listener = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
         listener.send(theirs).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
         Ok(ours)
@@ -153,6 +176,11 @@ impl Listener for MemoryListener {
 
     fn local(&self) -> SocketAddr {
         self.local
+    }
+
+    fn listen(&mut self) -> io::Result<()> {
+        self.net.state().refusing.remove(&self.local);
+        Ok(())
     }
 
     async fn accept(&self) -> io::Result<MemoryConn> {

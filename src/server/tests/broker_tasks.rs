@@ -11,12 +11,17 @@ use crate::broker::registration::{self, RegisterError};
 use crate::controller::testing::TestController;
 use crate::log::deleted_files;
 use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
 
 /// Has the controller take another process for this broker. Returns the registration of that process.
 async fn replace_registration(world: &World) -> BrokerRegistrationRequest {
     let broker = &world.broker;
     let known = broker.image().broker(broker.node()).unwrap().clone();
+    // The controller gives away only the id of a broker that does not serve.
+    let fence =
+        BrokerHeartbeatRequest { want_fence: true, ..TestController::heartbeat(known.epoch.0) };
+    assert!(broker.controller().handle(fence).await.is_fenced);
     let other = BrokerRegistrationRequest {
         cluster_id: Text::new(broker.cluster_id()),
         log_dirs: known.directories.clone(),
@@ -43,6 +48,21 @@ async fn a_broker_serves_only_when_it_has_applied_all_before_its_unfencing() {
         broker.image().topic("t").is_some()
     });
     assert!(serves_topic.await.unwrap());
+}
+
+#[tokio::test]
+async fn a_broker_whose_id_another_process_serves_under_stops_and_applies_nothing() {
+    let world = World::start(&[]).await;
+    replace_registration(&world).await;
+    let broker = &world.broker;
+    let epoch = broker.image().broker(broker.node()).unwrap().epoch;
+    let (response, _) =
+        broker.controller().commit(TestController::heartbeat(epoch.0)).await.unwrap();
+    assert!(!response.is_fenced);
+    let expected = "stopped, another process has taken over node.id=1 and serves at 127.0.0.1:9092: \
+                    run only one of the two";
+    assert_eq!(registration::replaced(broker).await.to_string(), expected);
+    assert!(broker.image().broker(broker.node()).unwrap().fenced, "it leads nothing");
 }
 
 #[tokio::test]

@@ -77,15 +77,28 @@ async fn a_broker_registers_again_when_an_older_registration_arrives_late() {
         log_dirs: vec![properties.directory_id.unwrap()],
         ..BrokerRegistrationRequest::default()
     };
-    let registered = cluster.ask_controller(&late, |it| it.error_code).await;
-    assert_eq!(registered.error_code, 0);
-    // Asking with its epoch shows whether the late registration still counts.
-    let request = BrokerHeartbeatRequest {
+    // It is refused while the broker serves, so the broker is fenced first. Its epoch is one of the first offsets.
+    let mut fence = BrokerHeartbeatRequest {
         broker_id: 2,
-        broker_epoch: registered.broker_epoch,
+        broker_epoch: 0,
         want_fence: true,
-        ..BrokerHeartbeatRequest::default()
+        ..Default::default()
     };
+    let accepted = async {
+        loop {
+            if cluster.ask_controller(&fence, |it| it.error_code).await.error_code != 0 {
+                fence.broker_epoch += 1;
+                continue;
+            }
+            let registered = cluster.ask_controller(&late, |it| it.error_code).await;
+            if registered.error_code == 0 {
+                return registered;
+            }
+        }
+    };
+    let registered = tokio::time::timeout(PATIENCE, accepted).await.expect("it is accepted");
+    // Asking with its epoch shows whether the late registration still counts.
+    let request = BrokerHeartbeatRequest { broker_epoch: registered.broker_epoch, ..fence };
     let replaced = async {
         while cluster.ask_controller(&request, |it| it.error_code).await.error_code == 0 {
             tokio::time::sleep(Duration::from_millis(20)).await;
