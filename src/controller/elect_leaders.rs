@@ -21,6 +21,7 @@ use crate::protocol::messages::elect_leaders_response::{
     ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
 };
 use crate::protocol::wire::Text;
+use crate::types::NodeId;
 
 #[cfg(test)]
 mod tests;
@@ -181,13 +182,14 @@ fn has_preferred_leader(partition: &PartitionRegistration) -> bool {
     partition.leader.is_some() && partition.leader.as_ref() == partition.replicas.first()
 }
 
-/// Elects the preferred leaders of partitions that others lead, where this is possible.
-pub fn balance(context: &Context<'_>) -> Vec<MetadataRecord> {
+/// Elects the preferred leaders of partitions that others lead, where this is possible and `may_lead` allows it.
+pub fn balance(context: &Context<'_>, may_lead: impl Fn(NodeId) -> bool) -> Vec<MetadataRecord> {
     let broker_presence = BrokerPresence::of(context, &[]);
     let partitions = context.image.topics.values().flat_map(|topic| {
         topic.partitions.iter().map(move |(&index, partition)| (topic, index, partition))
     });
     let moved = partitions.filter(|(_, _, it)| it.leader.is_some() && !has_preferred_leader(it));
+    let moved = moved.filter(|(_, _, it)| it.replicas.first().is_some_and(|id| may_lead(*id)));
     let elected = moved.filter_map(|(topic, index, partition)| {
         elect(&broker_presence, Election::Preferred, (topic, index), partition).ok()
     });

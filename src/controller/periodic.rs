@@ -15,6 +15,9 @@ use crate::types::Instant;
 /// `unclean.leader.election.interval.ms`, which Kafka does not document.
 const ELECTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const ELECTION_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// A broker gets its partitions back only when it has served for so long. Clients that have just failed to reach
+/// it back off for several seconds, and would pause for as long.
+const RETURN_DELAY: Duration = Duration::from_secs(30);
 
 pub struct PeriodicTasks {
     balance_at: Option<Instant>,
@@ -58,9 +61,14 @@ impl PeriodicTasks {
         if let Some(interval) = settings.balance_interval
             && self.balance_at.is_some_and(|at| at <= now)
         {
-            records = elect_leaders::balance(context);
+            let ready_at = |id| context.sessions.serves_since(id).map(|at| at.after(RETURN_DELAY));
+            records =
+                elect_leaders::balance(context, |id| ready_at(id).is_some_and(|at| at <= now));
+            let brokers = context.image.brokers.keys();
+            let waiting = brokers.filter_map(|id| ready_at(*id)).filter(|at| *at > now);
+            let next = waiting.fold(now.after(interval), Instant::min);
             let is_done = records.len() < BALANCED_AT_ONCE_MAX;
-            self.balance_at = Some(if is_done { now.after(interval) } else { now });
+            self.balance_at = Some(if is_done { next } else { now });
         }
         if self.elect_at <= now {
             records.extend(elect_leaders::elect_missing(context));
@@ -105,5 +113,35 @@ mod tests {
         assert_eq!(written, [NoOpRecord {}.into()]);
         tasks.on_appended(controller.now);
         assert!(tasks.next(&controller.image, &controller.settings) > next);
+    }
+
+    #[test]
+    fn a_broker_that_has_just_returned_gets_its_partitions_back_thirty_seconds_later() {
+        use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
+        use crate::types::NodeId;
+
+        let mut controller = TestController::with_brokers(2);
+        controller.settings.idle_interval = None;
+        controller.create("t", &[&[2, 1]]);
+        let mut tasks = PeriodicTasks::new(&controller.settings, controller.now);
+        controller.pass(295);
+        controller.start(2, 2);
+        let (topic_id, isr) = (controller.topic("t").id, Some(vec![1, 2]));
+        controller.apply(&[PartitionChangeRecord {
+            topic_id,
+            partition_id: 0,
+            isr,
+            ..Default::default()
+        }
+        .into()]);
+        let returned = controller.now;
+        for (seconds, leader) in [(5, 1), (30, 2)] {
+            controller.now = tasks.next(&controller.image, &controller.settings).unwrap();
+            assert_eq!(controller.now.since(returned), Duration::from_secs(seconds));
+            controller.beat_all(&[1, 2]);
+            let records = controller.with_context(|context| tasks.run(context));
+            controller.apply(&records);
+            assert_eq!(controller.partition("t", 0).leader, Some(NodeId(leader)));
+        }
     }
 }

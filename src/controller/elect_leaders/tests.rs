@@ -44,13 +44,13 @@ fn the_preferred_leader_comes_back_when_it_is_in_sync() {
     );
     let partition = std::sync::Arc::make_mut(topic.partitions.get_mut(&0).unwrap());
     partition.isr = vec![NodeId(2), NodeId(3)];
-    let balanced = controller.with_context(|context| balance(context));
+    let balanced = controller.with_context(|context| balance(context, |_| true));
     assert_eq!(balanced.len(), 1, "the controller would do it unasked");
     assert_eq!(elect(&mut controller, 0, "t", 0), (0, String::new()));
     assert_eq!(controller.partition("t", 0).leader, Some(NodeId(3)));
     let message = "Leader election not needed for topic partition.";
     assert_eq!(elect(&mut controller, 0, "t", 0), (84, message.into()));
-    assert_eq!(controller.with_context(|context| balance(context)), []);
+    assert_eq!(controller.with_context(|context| balance(context, |_| true)), []);
 }
 
 #[test]
