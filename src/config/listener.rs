@@ -1,7 +1,7 @@
 //! The addresses at which the broker listens, and those that it advertises to clients.
 //!
 //! `localhost` means both loopback addresses, because some clients try IPv4 first and others IPv6. An empty
-//! host means all addresses. Clients then get the name of this machine, because they cannot connect to a
+//! host, `0.0.0.0` and `[::]` mean all addresses of both families, as in Kafka. Clients then get the name of this machine, because they cannot connect to a
 //! wildcard address.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -204,6 +204,17 @@ impl Listeners {
             || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
         let mut own = self.controllers.iter().chain(&self.advertised_controllers);
         own.any(|own| own.port == *port && (is_loopback || own.host.eq_ignore_ascii_case(host)))
+    }
+
+    /// Where one of the listeners listens. A wildcard leaves the other address family to a listener that has it
+    /// on the same port.
+    pub(crate) fn bind_address(&self, endpoint: &Endpoint) -> BindAddress {
+        let all = self.clients.iter().chain(&self.controllers);
+        let is_shared = endpoint.port != 0 && all.filter(|it| it.port == endpoint.port).count() > 1;
+        match endpoint.is_wildcard() && !is_shared {
+            true => Endpoint { host: String::new(), ..endpoint.clone() }.bind_address(),
+            false => endpoint.bind_address(),
+        }
     }
 
     /// The role of one of `clients`.
@@ -437,5 +448,22 @@ mod tests {
         assert!(refusal("PLAINTEXT://:1,PLAINTEXT://:2", None).contains("there twice"));
         assert!(refusal("A://:1,B://:1", None).contains("A and B have the same port"));
         assert!(refusal("PLAINTEXT://:1", Some("OTHER://a:1")).contains("names OTHER"));
+    }
+
+    #[test]
+    fn a_wildcard_serves_both_families_unless_another_listener_has_one() {
+        let bound = |text: &str| {
+            let listeners = Listeners::of(&config(text, None), "here").unwrap();
+            listeners.bind_address(&listeners.clients[0])
+        };
+        let at = |all: &[&str]| {
+            BindAddress::Addresses(all.iter().map(|it| it.parse().unwrap()).collect())
+        };
+        for host in ["", "0.0.0.0", "[::]"] {
+            assert_eq!(bound(&format!("PLAINTEXT://{host}:1")), at(&["0.0.0.0:1", "[::]:1"]));
+        }
+        assert_eq!(bound("PLAINTEXT://0.0.0.0:1,CONTROLLER://[::1]:1"), at(&["0.0.0.0:1"]));
+        assert_eq!(bound("PLAINTEXT://[::]:1,CONTROLLER://0.0.0.0:1"), at(&["[::]:1"]));
+        assert_eq!(bound("PLAINTEXT://[::]:0,CONTROLLER://[::]:0"), at(&["0.0.0.0:0", "[::]:0"]));
     }
 }

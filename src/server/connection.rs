@@ -155,6 +155,25 @@ impl<E: Env> Connection<E> {
         }
     }
 
+    /// Reads the beginning of the first request, and says whether its client id is that of a node: ours, or
+    /// Kafka's. The request is served all the same.
+    pub async fn is_from_node(&mut self) -> bool {
+        // Size, key, version, correlation id, and the length of the client id.
+        const CLIENT_ID_AT: usize = 14;
+        const PREFIXES: [&[u8]; 2] = [b"node-", b"broker-"];
+        const HEAD_BYTES: usize = CLIENT_ID_AT + PREFIXES[1].len() + 1;
+        while self.buffer.len() < HEAD_BYTES {
+            let missing = HEAD_BYTES - self.buffer.len();
+            let read = self.reader.read_buf(&mut (&mut self.buffer).limit(missing)).await;
+            if !matches!(read, Ok(1..)) {
+                return false;
+            }
+        }
+        let mut ids =
+            PREFIXES.iter().filter_map(|it| self.buffer[CLIENT_ID_AT..].strip_prefix(*it));
+        ids.any(|id| id[0].is_ascii_digit())
+    }
+
     /// Serves the peer until one side closes the connection.
     pub async fn run(mut self) -> CloseReason {
         match self.serve().await {

@@ -1,4 +1,5 @@
-//! Counts connections, in all and per address, and refuses those above the limits.
+//! Counts connections, in all and per address, and refuses those above the limits. Clients that reach a
+//! limit do not lock other nodes out.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,7 +8,33 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use crate::config::broker::BrokerConfig;
-use crate::config::listener::ListenerRole;
+
+/// Descriptors that clients cannot take: a quarter of all, up to this many. Half of them are for the quorum alone.
+const RESERVED_DESCRIPTORS_MAX: usize = 256;
+/// Bounds the connections above the limits of clients that have not said yet where they come from.
+const UNIDENTIFIED_MAX: usize = 64;
+
+/// Where a connection comes from, as far as its listener says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Origin {
+    Client,
+    /// It is above the limits of clients, on a listener that they share with brokers.
+    Unidentified,
+    Broker,
+    ControllerListener,
+}
+
+impl Origin {
+    /// So many of `conns_max` connections may be open when another one of this origin is accepted.
+    pub fn share_of(self, conns_max: usize) -> usize {
+        let reserved = RESERVED_DESCRIPTORS_MAX.min(conns_max / 4);
+        match self {
+            Origin::Client => conns_max - reserved,
+            Origin::Unidentified | Origin::Broker => conns_max - reserved / 2,
+            Origin::ControllerListener => conns_max,
+        }
+    }
+}
 
 /// Counts open connections; clones share the count.
 #[derive(Clone, Default)]
@@ -24,13 +51,16 @@ struct Shared {
 #[derive(Default)]
 struct Counts {
     total: usize,
-    per_ip: BTreeMap<IpAddr, usize>,
+    unidentified: usize,
+    /// Nodes may have the address of clients.
+    per_ip: BTreeMap<(IpAddr, Origin), usize>,
 }
 
 /// An open connection. It is counted until this is dropped.
 pub struct ConnectionSlot {
     connections: Connections,
-    ip: IpAddr,
+    source: (IpAddr, Origin),
+    is_unidentified: bool,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,11 +75,11 @@ pub enum TooManyConnections {
 
 impl Connections {
     /// Counts one more connection, if the current options (`max.connections` and the like) and the limit of
-    /// open files allow it. Clients that take all of `max.connections` do not lock out the quorum.
+    /// open files allow it. `max.connections` does not hold for other nodes.
     pub fn acquire(
         &self,
         ip: IpAddr,
-        role: ListenerRole,
+        origin: Origin,
         config: &BrokerConfig,
         conns_max: usize,
     ) -> Result<ConnectionSlot, TooManyConnections> {
@@ -57,19 +87,23 @@ impl Connections {
         let per_ip_max = overrides.get(&ip).copied().unwrap_or(config.max_connections_per_ip);
         let per_ip_max = per_ip_max.max(0) as usize;
         let mut open = self.shared.open();
-        if role != ListenerRole::Controller && open.total >= config.max_connections.max(0) as usize
+        let (source, is_unidentified) = ((ip, origin), origin == Origin::Unidentified);
+        let is_full = open.total >= config.max_connections.max(0) as usize;
+        if (origin == Origin::Client && is_full)
+            || (is_unidentified && open.unidentified >= UNIDENTIFIED_MAX)
         {
             return Err(TooManyConnections::Total(open.total));
         }
         if open.total >= conns_max {
             return Err(TooManyConnections::Descriptors(open.total));
         }
-        if open.per_ip.get(&ip).copied().unwrap_or(0) >= per_ip_max {
+        if open.per_ip.get(&source).copied().unwrap_or(0) >= per_ip_max {
             return Err(TooManyConnections::PerIp(per_ip_max));
         }
-        *open.per_ip.entry(ip).or_default() += 1;
+        *open.per_ip.entry(source).or_default() += 1;
         open.total += 1;
-        Ok(ConnectionSlot { connections: self.clone(), ip })
+        open.unidentified += usize::from(is_unidentified);
+        Ok(ConnectionSlot { connections: self.clone(), source, is_unidentified })
     }
 
     /// Returns once no connection is open.
@@ -91,15 +125,24 @@ impl Shared {
     }
 }
 
+impl ConnectionSlot {
+    /// The connection has turned out to come from a node.
+    pub fn on_identified(&mut self) {
+        let was_unidentified = std::mem::take(&mut self.is_unidentified);
+        self.connections.shared.open().unidentified -= usize::from(was_unidentified);
+    }
+}
+
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let shared = &self.connections.shared;
         let mut open = shared.open();
         open.total -= 1;
-        let from_ip = open.per_ip.get_mut(&self.ip).expect("counted when it came in");
+        open.unidentified -= usize::from(self.is_unidentified);
+        let from_ip = open.per_ip.get_mut(&self.source).expect("counted when it came in");
         *from_ip -= 1;
         if *from_ip == 0 {
-            open.per_ip.remove(&self.ip);
+            open.per_ip.remove(&self.source);
         }
         if open.total == 0 {
             shared.closed.notify_waiters();
@@ -109,8 +152,8 @@ impl Drop for ConnectionSlot {
 
 #[cfg(test)]
 mod tests {
+    use super::Origin::{Broker, Client, ControllerListener, Unidentified};
     use super::*;
-    use crate::config::listener::ListenerRole::{Client, Controller};
     use crate::config::value::ConnectionLimits;
 
     fn config() -> BrokerConfig {
@@ -161,11 +204,40 @@ mod tests {
             connections.acquire(ip, Client, &config, 4).err(),
             Some(TooManyConnections::Total(4))
         );
-        assert!(connections.acquire(ip, Controller, &config, 8).is_ok());
+        assert!(connections.acquire(ip, ControllerListener, &config, 8).is_ok());
         let config = BrokerConfig { max_connections: 9, ..config };
         assert_eq!(
             connections.acquire(ip, Client, &config, 4).err(),
             Some(TooManyConnections::Descriptors(4))
         );
+    }
+
+    #[test]
+    fn clients_at_any_limit_leave_room_for_brokers_and_those_for_the_quorum() {
+        let unlimited = BrokerConfig::default;
+        let limits = [
+            (BrokerConfig { max_connections: 30, ..unlimited() }, [30, 5, 5]),
+            (BrokerConfig { max_connections_per_ip: 10, ..unlimited() }, [10, 10, 10]),
+            (unlimited(), [30, 5, 5]),
+        ];
+        for (config, expected) in limits {
+            let (connections, ip) = (Connections::default(), IpAddr::from([10, 0, 0, 1]));
+            let open = [Client, Broker, ControllerListener].map(|origin| {
+                let acquire = || connections.acquire(ip, origin, &config, origin.share_of(40)).ok();
+                std::iter::from_fn(acquire).collect::<Vec<_>>()
+            });
+            assert_eq!(open.each_ref().map(Vec::len), expected);
+        }
+    }
+
+    #[test]
+    fn unidentified_connections_are_bounded() {
+        let (connections, config) = (Connections::default(), BrokerConfig::default());
+        let acquire = || connections.acquire([10, 0, 0, 1].into(), Unidentified, &config, 999).ok();
+        let mut open: Vec<_> = std::iter::from_fn(acquire).collect();
+        assert_eq!(open.len(), UNIDENTIFIED_MAX);
+        open[0].on_identified();
+        open.pop();
+        assert_eq!(std::iter::from_fn(acquire).collect::<Vec<_>>().len(), 2);
     }
 }

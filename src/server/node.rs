@@ -1,7 +1,7 @@
 //! Starts and stops the parts of one node in the order of their dependencies.
 //!
-//! Listeners are opened first, so that a port in use ends the start before any data is touched. Connections
-//! are accepted last, when all requests can be answered.
+//! Listeners are bound first, so that a port in use ends the start before any data is touched. They refuse
+//! connections until all requests can be answered.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -202,7 +202,7 @@ async fn start_on<E: Env>(
     mut disks: LogDirectories<E>,
 ) -> Result<Node<E>, RunError> {
     let StartupConfig { layers, config, listeners, membership, shutdown_grace, .. } = start;
-    let limits = limits(&config, shutdown_grace);
+    let limits = limits(&config, &listeners, shutdown_grace);
     let endpoints = advertised(&listeners.advertised, &bound);
     let (deleted, unfinished_moves) = (disks.take_deleted(), disks.take_unfinished_moves());
     let metadata = disks.get(Path::new(config.metadata_dir())).clone();
@@ -231,9 +231,9 @@ async fn start_on<E: Env>(
     // Controllers need each other before one of them can lead.
     let is_controller =
         |listener: &BoundListener<E>| listener.info.role == ListenerRole::Controller;
-    let (for_controllers, for_clients): (Vec<_>, Vec<_>) =
+    let (for_controllers, mut for_clients): (Vec<_>, Vec<_>) =
         bound.into_iter().partition(is_controller);
-    server.accept(for_controllers);
+    server.accept(for_controllers)?;
     let caught_up = catch_up(env, &mut controller, &quorum).await;
     let image = restore_on_failure(&disks, caught_up).await?;
     quorum.pool().confirm_cluster();
@@ -255,8 +255,11 @@ async fn start_on<E: Env>(
             return Err(RunError::Unpublished);
         }
         let had_elr = broker.image().elr_enabled();
+        registration::wait_for_controller(&broker).await?;
+        // Others learn that this broker is unfenced as soon as it does, and must not be refused then.
+        for_clients.iter_mut().try_for_each(BoundListener::listen)?;
         registration::unfence(&broker, &registration).await?;
-        server.accept(for_clients);
+        server.accept(for_clients)?;
         let heartbeats = registration::send_heartbeats(broker.clone(), interval, registration);
         broker.track_task(env.spawn("heartbeats", heartbeats));
         broker.resume_moves(unfinished_moves);
@@ -353,10 +356,10 @@ async fn bind_all<E: Env>(
 ) -> Result<Vec<BoundListener<E>>, ListenError> {
     let mut bound = Vec::with_capacity(listeners.clients.len() + listeners.controllers.len());
     for endpoint in &listeners.clients {
-        bound.push(bind(env, endpoint, listeners.client_role(endpoint)).await?);
+        bound.push(bind(env, listeners, endpoint, listeners.client_role(endpoint)).await?);
     }
     for endpoint in &listeners.controllers {
-        bound.push(bind(env, endpoint, ListenerRole::Controller).await?);
+        bound.push(bind(env, listeners, endpoint, ListenerRole::Controller).await?);
     }
     Ok(bound)
 }
@@ -477,7 +480,7 @@ async fn failed<E: Env>(metadata: &LogDirectory<E>) -> Arc<DirectoryOffline> {
     }
 }
 
-fn limits(config: &BrokerConfig, shutdown_grace: Duration) -> Limits {
+fn limits(config: &BrokerConfig, listeners: &Listeners, shutdown_grace: Duration) -> Limits {
     let idle_max = match u64::try_from(config.connections_max_idle_ms) {
         Ok(ms) => Duration::from_millis(ms),
         // Below 0: never.
@@ -489,6 +492,8 @@ fn limits(config: &BrokerConfig, shutdown_grace: Duration) -> Limits {
         idle_max,
         queued_bytes_max: queued_bytes_max.unwrap_or(QUEUED_BYTES_MAX),
         drain_max: DRAIN_MAX.min(shutdown_grace / 2),
+        has_controller_listener: !listeners.controllers.is_empty(),
+        has_separate_inter_broker_listener: listeners.clients.len() > 1,
     }
 }
 

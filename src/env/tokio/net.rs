@@ -37,17 +37,26 @@ impl Net for TokioNet {
     }
 
     async fn listen(&self, at: SocketAddr) -> io::Result<TokioListener> {
+        let mut listener = self.bind(at).await?;
+        listener.listen()?;
+        Ok(listener)
+    }
+
+    async fn bind(&self, at: SocketAddr) -> io::Result<TokioListener> {
         let socket = Socket::new(Domain::for_address(at), Type::STREAM, Some(Protocol::TCP))?;
         if at.is_ipv6() {
             // This allows [::1] and 127.0.0.1, or [::] and 0.0.0.0, to use the same port.
             socket.set_only_v6(true)?;
         }
-        socket.set_reuse_address(true)?;
         socket.set_nonblocking(true)?;
-        socket.bind(&at.into())?;
-        socket.listen(BACKLOG)?;
-        let socket = TcpListener::from_std(socket.into())?;
-        Ok(TokioListener { local: socket.local_addr()?, socket })
+        // With SO_REUSEADDR a socket keeps others off its port only once it listens. So that is set early only
+        // if connections of an earlier process may still linger there.
+        if socket.bind(&at.into()).is_err() {
+            socket.set_reuse_address(true)?;
+            socket.bind(&at.into())?;
+        }
+        let local = socket.local_addr()?.as_socket().unwrap_or(at);
+        Ok(TokioListener { bound: Some(socket), listening: None, local })
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<TokioConn> {
@@ -57,7 +66,9 @@ impl Net for TokioNet {
 
 #[derive(Debug)]
 pub struct TokioListener {
-    socket: TcpListener,
+    /// Until it listens. The event loop would take it for a closed socket.
+    bound: Option<Socket>,
+    listening: Option<TcpListener>,
     local: SocketAddr,
 }
 
@@ -68,10 +79,20 @@ impl Listener for TokioListener {
         self.local
     }
 
+    fn listen(&mut self) -> io::Result<()> {
+        if let Some(socket) = self.bound.take() {
+            socket.set_reuse_address(true)?;
+            socket.listen(BACKLOG)?;
+            self.listening = Some(TcpListener::from_std(socket.into())?);
+        }
+        Ok(())
+    }
+
     /// If a peer has closed its connection already, the next one is returned.
     async fn accept(&self) -> io::Result<TokioConn> {
+        let socket = self.listening.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         loop {
-            let (stream, peer) = self.socket.accept().await?;
+            let (stream, peer) = socket.accept().await?;
             if let Ok(conn) = TokioConn::new(stream, peer) {
                 return Ok(conn);
             }
@@ -195,5 +216,23 @@ mod tests {
     async fn names_have_addresses() {
         let found = TokioNet::default().resolve("localhost", 9092).await.unwrap();
         assert!(found.iter().all(|address| address.ip().is_loopback() && address.port() == 9092));
+    }
+
+    #[tokio::test]
+    async fn a_bound_port_is_taken_and_refuses_until_it_listens_also_after_a_restart() {
+        let net = TokioNet::default();
+        let mut listener = net.bind(ANY_PORT).await.unwrap();
+        let at = listener.local();
+        assert_eq!(net.bind(at).await.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        let mut lingering = Vec::new();
+        for _ in 0..2 {
+            let refused = net.connect(at).await.unwrap_err();
+            assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+            listener.listen().unwrap();
+            lingering.push(net.connect(at).await.unwrap());
+            drop(listener.accept().await.unwrap());
+            drop(listener);
+            listener = net.bind(at).await.unwrap();
+        }
     }
 }

@@ -15,6 +15,7 @@ use crate::server::format::{self, FirstVoters};
 use crate::server::node::Ready;
 use crate::types::{NodeId, Offset};
 
+mod addresses;
 mod compaction;
 mod corruption;
 mod disasters;
