@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::broker::Broker;
 use crate::client::pool::Peer;
@@ -61,11 +61,16 @@ async fn ask<E: Env, R: ControllerRequest + Clone>(
     controller: &ControllerHandle<E>,
     request: R,
 ) -> Committed<R> {
+    let mut warning = RetryWarning::default();
+    // The wait begins now, and not when the first attempt has timed out.
+    warning.on_failure(env.clock().now());
     loop {
         match controller.commit(request.clone()).await {
             stopped @ Err(ControllerError::Stopped { .. }) => return stopped,
             Err(error) => {
-                warn!(%error, "no controller registers this node; it waits for one");
+                if warning.on_failure(env.clock().now()).is_some() {
+                    warn!(%error, "no controller registers this node; it waits for one");
+                }
                 env.clock().sleep(RETRY_BACKOFF).await;
             }
             done => return done,
@@ -256,6 +261,7 @@ pub async fn send_heartbeats<E: Env>(
     interval: Duration,
     registration: BrokerRegistrationRequest,
 ) {
+    let mut warning = RetryWarning::default();
     loop {
         tokio::select! {
             biased;
@@ -263,6 +269,7 @@ pub async fn send_heartbeats<E: Env>(
             () = controller_changed(&broker) => {}
             () = connection_closed(&broker) => {}
         }
+        let sent_at = broker.env().clock().now();
         let answer = broker.controller().commit(heartbeat(&broker)).await;
         let done = match answer.map(|(response, _)| accepted(response.error_code)) {
             Ok(Err(RegisterError::Refused(ErrorCode::StaleBrokerEpoch))) => {
@@ -271,8 +278,18 @@ pub async fn send_heartbeats<E: Env>(
             Ok(done) => done,
             Err(error) => Err(error.into()),
         };
-        if let Err(error) = done {
-            warn!(%error, "this broker is not in the cluster");
+        match done {
+            Ok(()) if warning.on_success() => info!("this broker is in the cluster again"),
+            Ok(()) => {}
+            // The node stops with this error.
+            Err(RegisterError::Replaced { .. }) => return,
+            Err(error) => {
+                // An attempt that has timed out has failed since it began.
+                let mut times = [sent_at, broker.env().clock().now()].into_iter();
+                if times.any(|at| warning.on_failure(at).is_some()) {
+                    warn!(%error, "this broker is not in the cluster");
+                }
+            }
         }
     }
 }
