@@ -138,7 +138,7 @@ options! {
     /// their responses. The controller's listeners have as much again. -1 means no limit.
     queued_max_request_bytes: i64 = "268435456" instead of "-1" in at_least(-1),
         "queued.max.request.bytes", ReadOnly;
-    /// The most connections at the same time. The controller's listeners accept more.
+    /// The most connections at the same time. Other nodes of the cluster may exceed it.
     max_connections: i32 = "2147483647" in at_least(0), "max.connections", ClusterWide;
     /// The most connections at the same time from one address.
     max_connections_per_ip: i32 = "2147483647" in at_least(0),
