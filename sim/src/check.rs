@@ -9,6 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+pub mod addresses;
 pub mod assignments;
 pub mod damage;
 pub mod failed_syncs;
@@ -161,6 +162,8 @@ invariants! {
         "where nothing is broken a commit waits for no timer",
     DeadBrokerFenced "I72"
         "a broker whose process has ended is fenced before its session ends",
+    HealthyBrokerKept "I85"
+        "a broker that runs and reaches its controller is neither fenced nor replaced by a twin",
     DrillsSucceed "I73"
         "one event in a healthy cluster has the documented outcome, in time",
     FilesReplacedAtomically "I74"

@@ -26,6 +26,7 @@ use crate::plan::{DATA_DIR, Plan};
 use crate::prng::{Prng, Subsystem};
 use crate::world::{Kill, World};
 
+mod addresses;
 mod rollback;
 
 const METADATA_LOG: &str = "__cluster_metadata-0";
@@ -127,6 +128,7 @@ impl Nemesis {
         self.strike_process(planned);
         self.strike_disk(planned);
         self.strike_network(planned);
+        self.strike_address(planned);
     }
 
     fn strike_process(&self, planned: &PlannedFault) {

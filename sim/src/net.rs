@@ -71,11 +71,17 @@ impl Net for SimNet {
     }
 
     async fn listen(&self, at: SocketAddr) -> io::Result<SimListener> {
+        let mut listener = self.bind(at).await?;
+        listener.listen()?;
+        Ok(listener)
+    }
+
+    async fn bind(&self, at: SocketAddr) -> io::Result<SimListener> {
         // There is no IPv6 here.
         if at.is_ipv6() || host_of(at.ip(), self.host) != Some(self.host) {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
-        let (port, id) = self.network.listen(self.host, at.port())?;
+        let (port, id) = self.network.bind(self.host, at.port())?;
         Ok(SimListener { network: self.network.clone(), id, local: SocketAddr::new(at.ip(), port) })
     }
 
@@ -103,6 +109,11 @@ impl Listener for SimListener {
 
     fn local(&self) -> SocketAddr {
         self.local
+    }
+
+    fn listen(&mut self) -> io::Result<()> {
+        self.network.listen(self.id);
+        Ok(())
     }
 
     async fn accept(&self) -> io::Result<SimConn> {

@@ -33,6 +33,8 @@ pub mod tables;
 /// Raised when old plans mean something else.
 pub const FORMAT: u32 = 3;
 
+/// Where brokers listen.
+pub const BROKER_PORT: u16 = 9092;
 /// Where controllers listen.
 pub const CONTROLLER_PORT: u16 = 9093;
 

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::broker;
 use crate::budget::Budget;
+use crate::check::addresses::AddressChecker;
 use crate::check::damage::{self, DamageChecker};
 use crate::check::failed_syncs::FailedSyncChecker;
 use crate::check::history::{self, Conditions, Excuse, Summary};
@@ -373,6 +374,7 @@ fn install_hooks(
     let (checker, watch) = (checker.clone(), DamageChecker::new(budget.clone()));
     let (observing, seed, syncs) = (operator.clone(), plan.seed, FailedSyncChecker::default());
     let latency = LatencyChecker::of(plan);
+    let addresses = AddressChecker::of(plan);
     world.set_observer(Arc::new(move |world, node, event| {
         syncs.observe(world, node, event);
         small_files::observe(world, node, event);
@@ -388,6 +390,7 @@ fn install_hooks(
         } else {
             observing.on_probe(world, seed, node, event);
             checker.observe(world, node, event);
+            addresses.observe(world, &checker, event);
         }
     }));
     let (operator_hook, brokers) = (operator.clone(), plan.nodes.len());

@@ -43,7 +43,7 @@ mod table;
 pub mod transact;
 pub mod voters;
 
-pub const BROKER_PORT: u16 = 9092;
+pub const BROKER_PORT: u16 = crate::plan::BROKER_PORT;
 
 /// How long a client waits for an answer.
 const CALL_MS_MAX: u64 = 5_000;

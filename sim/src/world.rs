@@ -262,9 +262,18 @@ impl World {
         self.nodes()[node].serving.load(Ordering::Relaxed)
     }
 
+    /// Whether a process serves here, and has not been asked to stop.
+    pub fn intends_to_serve(&self, node: usize) -> bool {
+        self.is_running(node) && self.is_serving(node) && self.nodes()[node].stop.is_some()
+    }
+
     /// How often it was started.
     pub fn incarnation(&self, node: usize) -> u64 {
         self.nodes()[node].incarnations
+    }
+
+    pub fn program(&self, node: usize) -> Program {
+        self.nodes()[node].program.clone()
     }
 
     pub fn disk(&self, node: usize) -> NodeDisk {

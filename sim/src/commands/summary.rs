@@ -109,8 +109,10 @@ pub fn never_reached(reports: &[Report]) -> Vec<String> {
     if reports.len() < SEEDS_THAT_REACH_ALL || !is_sound {
         return vec![];
     }
+    // A batch of single nodes has no faults of addresses.
+    let expected = Class::ALL.iter().filter(|class| **class != Class::Addresses);
     let mut reached: BTreeMap<String, u64> =
-        Class::ALL.iter().map(|class| (format!("{class:?}"), 0)).collect();
+        expected.map(|class| (format!("{class:?}"), 0)).collect();
     for report in reports {
         let faults = report.faults.iter().map(|(class, count)| (format!("{class:?}"), count));
         let coverage = report.coverage.iter().map(|(name, count)| (name.clone(), count));

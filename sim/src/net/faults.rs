@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::endpoint::{Endpoint, EndpointState, wake};
@@ -24,6 +25,21 @@ impl Network {
             }
         }
         count
+    }
+
+    /// Breaks the connections that these hosts have made to `host`, or to one of its ports.
+    pub fn reset_accepted(&self, host: usize, port: Option<u16>, from: Range<usize>) {
+        let mut state = self.state();
+        let is_hit = |[client, server]: &[Endpoint; 2]| {
+            let has_port = port.is_none_or(|port| port == server.address.port());
+            server.host == host && has_port && from.contains(&client.host)
+        };
+        let hit = state.connections.iter().filter(|(_, ends)| is_hit(ends));
+        for id in hit.map(|(id, _)| *id).collect::<Vec<_>>() {
+            state.break_end(id, 0, ErrorKind::ConnectionReset);
+            state.break_end(id, 1, ErrorKind::ConnectionReset);
+            state.remove_if_closed(id);
+        }
     }
 
     /// Holds back what one drawn connection of `host` sends; it arrives later, in order.

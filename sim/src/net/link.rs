@@ -38,6 +38,11 @@ pub enum LinkFault {
     },
     /// Nobody answers a SYN, and what is established goes on.
     ConnectsHang,
+    /// New connections, or those to this port, lead to another host. Without one they are refused.
+    Diverted {
+        port: Option<u16>,
+        leads_to: Option<usize>,
+    },
     Slow {
         latency: Duration,
         bytes_per_second: u64,
@@ -95,6 +100,17 @@ impl Links {
             _ => false,
         };
         from != to && self.faults(from, to).any(is_cut)
+    }
+
+    /// The host that a new connection to the address of `to` reaches; `None` if it is refused.
+    pub fn route(&self, from: usize, to: usize, port: u16) -> Option<usize> {
+        let diverted = self.faults(from, to).find_map(|fault| match *fault {
+            LinkFault::Diverted { port: only, leads_to } => {
+                only.is_none_or(|only| only == port).then_some(leads_to)
+            }
+            _ => None,
+        });
+        diverted.unwrap_or(Some(to))
     }
 
     pub fn connects_hang(&self, from: usize, to: usize) -> bool {

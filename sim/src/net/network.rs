@@ -50,6 +50,8 @@ struct Host {
 struct Backlog {
     /// Tells a listener from an earlier one of a process that was killed.
     id: u64,
+    /// Until then the port is taken, and refuses connections.
+    is_listening: bool,
     waiting: VecDeque<Socket>,
     acceptor: Option<Waker>,
 }
@@ -137,7 +139,7 @@ impl Network {
     // What sockets ask for.
 
     /// The port, and the listener's name for itself.
-    pub fn listen(&self, host: usize, port: u16) -> io::Result<(u16, u64)> {
+    pub fn bind(&self, host: usize, port: u16) -> io::Result<(u16, u64)> {
         let mut state = self.state();
         let taken = |port: &u16| state.listeners.contains_key(&(host, *port));
         let port = match port {
@@ -147,9 +149,15 @@ impl Network {
         };
         state.listeners_made += 1;
         let id = state.listeners_made;
-        let backlog = Backlog { id, waiting: VecDeque::new(), acceptor: None };
+        let backlog = Backlog { id, is_listening: false, waiting: VecDeque::new(), acceptor: None };
         state.listeners.insert((host, port), backlog);
         Ok((port, id))
+    }
+
+    pub fn listen(&self, listener: u64) {
+        let mut state = self.state();
+        let own = state.listeners.values_mut().filter(|backlog| backlog.id == listener);
+        own.for_each(|backlog| backlog.is_listening = true);
     }
 
     pub fn stop_listening(&self, listener: u64) {
@@ -176,6 +184,8 @@ impl Network {
     /// refusal.
     pub async fn connect(&self, host: usize, to: SocketAddr) -> io::Result<Socket> {
         let peer = super::host_of(to.ip(), host).ok_or(ErrorKind::HostUnreachable)?;
+        let route = self.state().links.route(host, peer, to.port());
+        let peer = route.unwrap_or(peer);
         let (begun, mut retry) = (self.scheduler.now(), Duration::from_secs(1));
         let (there, back) = {
             let mut state = self.state();
@@ -197,12 +207,12 @@ impl Network {
             retry *= 2;
         }
         self.scheduler.sleep(back).await;
-        self.establish(host, peer, to)
+        self.establish(host, route.ok_or(ErrorKind::ConnectionRefused)?, to)
     }
 
     fn establish(&self, host: usize, peer: usize, to: SocketAddr) -> io::Result<Socket> {
         let mut state = self.state();
-        if !state.listeners.contains_key(&(peer, to.port())) {
+        if !state.listeners.get(&(peer, to.port())).is_some_and(|it| it.is_listening) {
             return Err(ErrorKind::ConnectionRefused.into());
         }
         state.connections_made += 1;

@@ -333,3 +333,26 @@ fn a_taken_port_is_refused_and_port_0_draws_one() {
         net.listen((address_of(1), PORT).into()).await.expect("the port is free again");
     });
 }
+
+#[test]
+fn an_address_refuses_or_leads_elsewhere_while_it_is_diverted() {
+    with_pair(1, |pair| async move {
+        let (net, at) = (SimNet::new(&pair.network, 0), (address_of(1), PORT).into());
+        let divert = |leads_to| {
+            pair.network.with_links(|links| {
+                links.remove_fault(1);
+                links.add_fault(1, 0, 1, LinkFault::Diverted { port: Some(PORT), leads_to });
+            });
+        };
+        let refused = Some(ErrorKind::ConnectionRefused);
+        divert(None);
+        assert_eq!(net.connect(at).await.err().map(|error| error.kind()), refused);
+        divert(Some(0));
+        let mut own = net.bind((address_of(0), PORT).into()).await.unwrap();
+        assert_eq!(net.connect(at).await.err().map(|error| error.kind()), refused, "only bound");
+        own.listen().unwrap();
+        assert_eq!(net.connect(at).await.unwrap().peer(), own.local());
+        pair.network.heal(&Default::default());
+        assert_eq!(net.connect(at).await.unwrap().peer(), at);
+    });
+}

@@ -16,6 +16,7 @@ use crate::plan::drills::DRILLS_PER_RUN;
 use crate::prng::{Prng, Subsystem};
 use crate::world::{Hardware, Kill};
 
+mod addresses;
 mod clients;
 mod faults;
 mod partitions;
@@ -92,6 +93,7 @@ impl Plan {
             false => {
                 let mut plan = Plan::draw_without_story(seed, lasts_ms, nodes);
                 plan.draw_unreliable_node(&mut Prng::stream(seed, Subsystem::Plan, 90, 0));
+                addresses::add(&mut Prng::stream(seed, Subsystem::Plan, 70, 0), &mut plan);
                 plan
             }
         }

@@ -174,6 +174,27 @@ pub enum Fault {
         bytes_per_second: u64,
         ms: u64,
     },
+    /// A proxy before the node is down: the connections of nodes to it break, and new ones are refused.
+    Refuse {
+        node: usize,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        port: Option<u16>,
+        ms: u64,
+    },
+    /// The connections of nodes to this one break, and new ones lead to node `to`. They stay when the address
+    /// is right again.
+    Misroute {
+        node: usize,
+        to: usize,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        port: Option<u16>,
+        ms: u64,
+    },
+    /// Another machine runs with the options of this broker.
+    Twin {
+        node: usize,
+        ms: u64,
+    },
     WallJump {
         node: usize,
         by_ms: i64,
@@ -250,6 +271,7 @@ impl Fault {
             | Fault::Forget { .. } => Class::Connections,
             Fault::Cut { .. } | Fault::ConnectsHang { .. } => Class::Partition,
             Fault::SlowLink { .. } => Class::SlowLinks,
+            Fault::Refuse { .. } | Fault::Misroute { .. } | Fault::Twin { .. } => Class::Addresses,
             Fault::WallJump { .. } | Fault::Drift { .. } => Class::Clock,
         }
     }
@@ -274,6 +296,9 @@ impl Fault {
             | Fault::Hold { ms, .. }
             | Fault::Cut { ms, .. }
             | Fault::ConnectsHang { ms, .. }
+            | Fault::Refuse { ms, .. }
+            | Fault::Misroute { ms, .. }
+            | Fault::Twin { ms, .. }
             | Fault::SlowLink { ms, .. } => Some(ms),
             _ => None,
         }
@@ -285,6 +310,7 @@ impl Fault {
             Fault::Cut { from, to, .. }
             | Fault::ConnectsHang { from, to, .. }
             | Fault::SlowLink { from, to, .. } => vec![from, to],
+            Fault::Misroute { node, to, .. } => vec![node, to],
             Fault::Reset { host, .. }
             | Fault::Hold { host, .. }
             | Fault::Sever { host, .. }
@@ -310,6 +336,8 @@ impl Fault {
             | Fault::DamageReplica { node, .. }
             | Fault::RollBack { node, .. }
             | Fault::ReplaceDisk { node }
+            | Fault::Refuse { node, .. }
+            | Fault::Twin { node, .. }
             | Fault::WallJump { node, .. }
             | Fault::Drift { node, .. } => Some(node),
             _ => None,
@@ -345,12 +373,14 @@ pub enum Class {
     Partition,
     SlowLinks,
     Clock,
+    /// Only in clusters.
+    Addresses,
     /// Not one of the swarm: a single node with it is over budget.
     Damage,
 }
 
 impl Class {
-    pub const ALL: [Class; 12] = [
+    pub const ALL: [Class; 13] = [
         Class::Crash,
         Class::PowerLoss,
         Class::Stop,
@@ -363,6 +393,7 @@ impl Class {
         Class::SlowLinks,
         Class::Clock,
         Class::Damage,
+        Class::Addresses,
     ];
 
     pub fn describe(self) -> &'static str {
@@ -377,6 +408,7 @@ impl Class {
             Class::Connections => "resets, ends within a frame, half-open peers, late bytes",
             Class::Partition => "links are cut one way, both ways or in turn; connects hang",
             Class::SlowLinks => "a link has seconds of latency and a trickle of bandwidth",
+            Class::Addresses => "an address refuses or leads to another node; a broker has a twin",
             Class::Clock => "the wall clock jumps up to a day, both clocks drift up to 5 %",
             Class::Damage => "rot, lost writes, old and empty disks; on one node, of the only copy",
         }

@@ -42,7 +42,9 @@ const AT_MILESTONE: f64 = 0.25;
 const TOGETHER_MAX: u64 = 5;
 
 pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
-    let swarm = || Class::ALL.into_iter().filter(|class| *class != Class::Damage);
+    let swarm = || {
+        Class::ALL.into_iter().filter(|class| !matches!(class, Class::Damage | Class::Addresses))
+    };
     let mut classes: Vec<Class> = if prng.happens(NO_FAULTS) {
         vec![]
     } else if prng.happens(SINGLE_CLASS) {
@@ -273,6 +275,7 @@ impl FaultDraw<'_> {
                 Fault::Damage { node, damage, repair: repair(prng) }
             }
             Class::Connections => self.connection(prng),
+            Class::Addresses => unreachable!("addresses.rs draws them"),
             Class::Partition => {
                 let peer = self.peer_of(prng, node);
                 let (from, to) = either_way(prng, node, peer);
@@ -411,7 +414,7 @@ mod tests {
     fn every_class_and_every_window_is_drawn() {
         let faults = all();
         let classes: BTreeSet<_> = faults.iter().map(|planned| planned.fault.class()).collect();
-        assert_eq!(classes, Class::ALL.into_iter().collect());
+        assert_eq!(classes, Class::ALL.into_iter().filter(|it| *it != Class::Addresses).collect());
         let windows: BTreeSet<_> = faults.iter().filter_map(|p| Some(p.trigger?.window)).collect();
         assert_eq!(
             windows,
