@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use self::connection::Connection;
@@ -25,6 +26,7 @@ pub mod admin;
 pub mod connection;
 pub mod consumer;
 pub mod envelope;
+mod failover;
 #[cfg(test)]
 pub(crate) mod fake_node;
 pub mod fetch;
@@ -74,7 +76,7 @@ pub enum CallError {
     Unreachable { tried: String, source: io::Error },
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("no response to {api} within {limit:?}")]
+    #[error("no response to {api} within {}s", limit.as_secs_f64())]
     TimedOut { api: ApiKey, limit: Duration },
     #[error("the broker supports no version of {api} that this client knows")]
     Unsupported { api: ApiKey },
@@ -182,12 +184,17 @@ pub struct Client<E: Env> {
     brokers: BTreeMap<NodeId, Address>,
     /// By node id. The connection to any broker has none.
     connections: BTreeMap<Option<NodeId>, Connection<E>>,
+    /// Whether silent brokers are detected (`failover`).
+    has_failover: bool,
+    /// Where the connection to any broker leads. Only known with failover.
+    any_peer: Option<SocketAddr>,
 }
 
 impl<E: Env> Client<E> {
     /// Connects with the first call.
     pub fn new(env: E, options: ClientOptions) -> Client<E> {
-        Client { env, options, brokers: BTreeMap::new(), connections: BTreeMap::new() }
+        let (brokers, connections) = (BTreeMap::new(), BTreeMap::new());
+        Client { env, options, brokers, connections, has_failover: false, any_peer: None }
     }
 
     pub fn env(&self) -> &E {
@@ -212,7 +219,12 @@ impl<E: Env> Client<E> {
         limit: Duration,
     ) -> Result<R::Response, CallError> {
         let mut connection = self.take_connection(node).await?;
-        let answer = connection.call(request, limit).await?;
+        let watch = self.watch(node, R::API);
+        let answer = tokio::select! {
+            biased;
+            answer = connection.call(request, limit) => answer?,
+            error = watch.silence() => return Err(error),
+        };
         self.put_back(node, connection);
         Ok(answer)
     }
@@ -238,19 +250,28 @@ impl<E: Env> Client<E> {
         self.connections.insert(node, connection);
     }
 
-    async fn connect(&self, node: Option<NodeId>) -> Result<Connection<E>, CallError> {
-        let Some(node) = node else {
-            let mut candidates = self.options.bootstrap.clone();
-            let others = self.brokers.values().filter(|it| !self.options.bootstrap.contains(it));
-            candidates.extend(others.cloned());
-            return Connection::connect(&self.env, &candidates, &self.options).await;
+    async fn connect(&mut self, node: Option<NodeId>) -> Result<Connection<E>, CallError> {
+        let candidates = match node {
+            None => self.candidates(),
+            // Only this broker can serve the request, so no other one is tried.
+            Some(node) => {
+                vec![self.brokers.get(&node).cloned().ok_or_else(|| CallError::Unreachable {
+                    tried: format!("node {}, whose address is not known yet", node.0),
+                    source: io::ErrorKind::NotFound.into(),
+                })?]
+            }
         };
-        // Only this broker can serve the request, so no other one is tried.
-        let broker = self.brokers.get(&node).ok_or_else(|| CallError::Unreachable {
-            tried: format!("node {}, whose address is not known yet", node.0),
-            source: io::ErrorKind::NotFound.into(),
-        })?;
-        Connection::connect(&self.env, std::slice::from_ref(broker), &self.options).await
+        match self.has_failover {
+            true => self.connect_with_failover(node, &candidates).await,
+            false => Connection::connect(&self.env, &candidates, &self.options).await,
+        }
+    }
+
+    /// The bootstrap addresses, then those of the other known brokers.
+    fn candidates(&self) -> Vec<Address> {
+        let bootstrap = &self.options.bootstrap;
+        let others = self.brokers.values().filter(|address| !bootstrap.contains(address));
+        bootstrap.iter().chain(others).cloned().collect()
     }
 
     /// Describes a topic, and updates the addresses of the brokers.

@@ -17,6 +17,7 @@ use super::retry::Backoff;
 use super::{CallError, Client, Topic, check_error_code};
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::init_producer_id_request::InitProducerIdRequest;
 use crate::protocol::messages::produce_request::{
@@ -77,6 +78,7 @@ pub struct Producer<E: Env> {
     topics: BTreeMap<TopicId, Topic>,
     /// Set after an error: the topics must be looked up again.
     needs_metadata_refresh: bool,
+    last_error: Option<CallError>,
 }
 
 impl<E: Env> Producer<E> {
@@ -90,6 +92,7 @@ impl<E: Env> Producer<E> {
             sequences: BTreeMap::new(),
             topics: BTreeMap::new(),
             needs_metadata_refresh: false,
+            last_error: None,
         }
     }
 
@@ -99,6 +102,11 @@ impl<E: Env> Producer<E> {
 
     pub fn options(&mut self) -> &mut ProducerOptions {
         &mut self.options
+    }
+
+    /// Why the last attempt of `deliver` got no response, if it got none.
+    pub fn take_last_error(&mut self) -> Option<CallError> {
+        self.last_error.take()
     }
 
     /// Requests a producer id, if the producer is idempotent and has none. Returns a new one.
@@ -158,7 +166,8 @@ impl<E: Env> Producer<E> {
         loop {
             let round = self.send_round(requests).await;
             self.needs_metadata_refresh = !matches!(round, Ok(true));
-            if let Err(error) = &round {
+            self.last_error = round.err();
+            if let Some(error) = &self.last_error {
                 debug!(%error, "retry");
             }
             let attempts_max = self.options.attempts_max;
@@ -196,6 +205,10 @@ impl<E: Env> Producer<E> {
                 let topic =
                     self.topics.get(&batch.topic_id).ok_or(CallError::IncompleteResponse)?;
                 let leads = leader(topic, batch.partition)?;
+                if leads.is_none() && self.client.has_failover {
+                    // Another broker would answer NOT_LEADER_OR_FOLLOWER, which leaves the batch in doubt.
+                    return Err(CallError::ErrorResponse { code: ErrorCode::LeaderNotAvailable });
+                }
                 // Batches for other leaders are sent in later rounds.
                 if *node.get_or_insert(leads) == leads {
                     together.push(batch);
@@ -211,9 +224,14 @@ impl<E: Env> Producer<E> {
         let Some(node) = node else { return Ok(true) };
         let clock = self.client.env.clock().clone();
         let limit = self.client.options.request_timeout();
-        let exchange = self.exchange(node, &mut window);
+        let watch = self.client.watch(node, ApiKey::Produce);
+        let exchange = clock.timeout(limit, self.exchange(node, &mut window));
         let timed_out = CallError::Io(std::io::ErrorKind::TimedOut.into());
-        clock.timeout(limit, exchange).await.unwrap_or(Err(timed_out))?;
+        tokio::select! {
+            biased;
+            done = exchange => done.unwrap_or(Err(timed_out))?,
+            error = watch.silence() => return Err(error),
+        }
         Ok(window.iter().flatten().all(|batch| batch.is_complete()))
     }
 

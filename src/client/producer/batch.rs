@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::produce_response::PartitionProduceResponse;
 use crate::protocol::records::build::Producer as Origin;
+use crate::protocol::wire::Text;
 use crate::types::{Offset, TopicId};
 
 /// The outcome of a batch.
@@ -31,6 +32,8 @@ pub struct ProducerBatch {
     in_doubt: bool,
     /// The last error code.
     code: Option<ErrorCode>,
+    /// The broker's explanation of it.
+    message: Option<Text>,
     outcome: Option<Outcome>,
 }
 
@@ -50,6 +53,7 @@ impl ProducerBatch {
             was_in_doubt: false,
             in_doubt: false,
             code: None,
+            message: None,
             outcome: None,
         }
     }
@@ -71,6 +75,11 @@ impl ProducerBatch {
 
     pub fn outcome(&self) -> Option<Outcome> {
         self.outcome
+    }
+
+    /// What the broker said about the last error: about the first invalid record, or about the batch.
+    pub fn error_message(&self) -> Option<&Text> {
+        self.message.as_ref()
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -99,6 +108,9 @@ impl ProducerBatch {
             }
             code => {
                 self.code = Some(code);
+                let first = answer.record_errors.first();
+                let of_record = first.and_then(|error| error.batch_index_error_message.as_ref());
+                self.message = of_record.or(answer.error_message.as_ref()).map(Text::detach);
                 self.in_doubt = self.was_in_doubt || !is_definite(code);
                 let again = code.is_retriable()
                     || (code == ErrorCode::OutOfOrderSequenceNumber && behind_open);
@@ -111,7 +123,7 @@ impl ProducerBatch {
 
     /// Ends the attempts because of `code`.
     pub(super) fn fail(&mut self, code: ErrorCode) {
-        self.code = Some(code);
+        (self.code, self.message) = (Some(code), None);
         self.give_up();
     }
 
