@@ -14,12 +14,13 @@ use std::time::Duration;
 use super::aborted::AbortedTransactions;
 use super::fetch::{FetchOptions, FetchTarget, Fetched, FetchedPartition, fetched_partitions};
 use super::fetch_session::request_without_session;
-use super::offsets::{PartitionOffsets, Position};
+use super::offsets::{Isolation, PartitionOffsets, Position};
 use super::pool::ConnectionPool;
 use super::retry::Backoff;
 use super::{CallError, Client, Topic, check_error_code};
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_response::FetchResponse;
 use crate::protocol::records::record::Record;
@@ -45,10 +46,12 @@ pub struct Consumer<E: Env> {
     client: Client<E>,
     pool: ConnectionPool<E>,
     options: FetchOptions,
-    isolation_level: i8,
+    pub(super) isolation: Isolation,
     topics: BTreeMap<TopicId, Topic>,
     /// Where the next fetch of each assigned partition begins.
     positions: BTreeMap<(TopicId, u32), Offset>,
+    /// Where reading stops, if it does. No position moves past its end.
+    ends: Option<BTreeMap<(TopicId, u32), Offset>>,
     /// The leader epoch of the record before each position, if it was fetched.
     last_epochs: BTreeMap<(TopicId, u32), LeaderEpoch>,
     /// Partitions whose position is not in the log any more, and has to be found again.
@@ -73,9 +76,10 @@ impl<E: Env> Consumer<E> {
             pool: ConnectionPool::new(&client.env, client.options.clone()),
             client,
             options: FetchOptions::default(),
-            isolation_level: READ_COMMITTED,
+            isolation: Isolation::ReadCommitted,
             topics: BTreeMap::new(),
             positions: BTreeMap::new(),
+            ends: None,
             last_epochs: BTreeMap::new(),
             out_of_range: BTreeSet::new(),
             fetches: Vec::new(),
@@ -92,7 +96,26 @@ impl<E: Env> Consumer<E> {
 
     /// Gives every record, also those of transactions that are open or were aborted.
     pub fn read_uncommitted(&mut self) {
-        self.isolation_level = 0;
+        self.isolation = Isolation::ReadUncommitted;
+    }
+
+    /// Returns no record at or after these offsets, and none of other partitions. The positions stop there
+    /// too, so a commit never covers a record that was not returned. Must be called before the first `poll`.
+    pub fn stop_at(&mut self, ends: BTreeMap<(TopicId, u32), Offset>) {
+        assert!(self.records.is_empty() && self.fetches.is_empty(), "nothing was fetched yet");
+        self.ends = Some(ends);
+    }
+
+    /// Whether all assigned partitions have been returned up to the offsets of `stop_at`.
+    pub fn is_at_end(&self) -> bool {
+        self.ends.is_some()
+            && self.records.is_empty()
+            && self.positions.iter().all(|(key, next)| *next >= self.end_of(key))
+    }
+
+    fn end_of(&self, key: &(TopicId, u32)) -> Offset {
+        let Some(ends) = &self.ends else { return Offset(i64::MAX) };
+        ends.get(key).copied().unwrap_or(Offset(0))
     }
 
     /// Reads these partitions from now on, and no others.
@@ -133,7 +156,7 @@ impl<E: Env> Consumer<E> {
     ) -> Result<Vec<ConsumedRecord>, CallError> {
         let clock = self.client.env.clock().clone();
         let deadline = clock.now().after(wait);
-        while self.records.is_empty() && clock.now() < deadline {
+        while self.records.is_empty() && !self.is_at_end() && clock.now() < deadline {
             match self.advance(deadline).await {
                 Ok(()) => {}
                 Err(error) if self.may_pass(&error, clock.now()) => {
@@ -161,7 +184,8 @@ impl<E: Env> Consumer<E> {
             self.refresh_topics().await?;
         }
         if !self.out_of_range.is_empty() {
-            self.find_positions().await?;
+            // The new positions may be at the end, which `poll` checks.
+            return self.find_positions().await;
         }
         self.start_fetches()?;
         let fetches = &mut self.fetches;
@@ -219,6 +243,9 @@ impl<E: Env> Consumer<E> {
         let mut by_leader: BTreeMap<NodeId, Vec<FetchTarget>> = BTreeMap::new();
         let mut leaderless = false;
         for (&(id, partition), &from) in &self.positions {
+            if from >= self.end_of(&(id, partition)) {
+                continue;
+            }
             let topic = &self.topics[&id];
             match topic.leaders.get(partition as usize).copied().flatten() {
                 Some(leader) => {
@@ -242,12 +269,16 @@ impl<E: Env> Consumer<E> {
             };
             let pool = self.pool.clone();
             let mut request = request_without_session(&targets, &self.options);
-            request.isolation_level = self.isolation_level;
+            request.isolation_level = self.isolation.level();
             let wait = Duration::from_millis(self.options.wait_ms_max.into());
             let limit = self.client.options.request_timeout() + wait;
+            let watch = self.client.watch(Some(leader), ApiKey::Fetch);
             let answer = async move {
-                let (_, response) = pool.call(&address, "fetch", &request, limit).await?;
-                Ok(response)
+                tokio::select! {
+                    biased;
+                    answer = pool.call(&address, "fetch", &request, limit) => Ok(answer?.1),
+                    error = watch.silence() => Err(error),
+                }
             };
             self.fetches.push(PendingFetch { leader, targets, answer: Box::pin(answer) });
         }
@@ -270,6 +301,10 @@ impl<E: Env> Consumer<E> {
         let mut failed = Ok(());
         for FetchedPartition { index, fetched } in fetched_partitions(answer, targets) {
             let target = &targets[index];
+            // A former leader may respond after its successor has.
+            if self.positions.get(&target.key()) != Some(&target.fetch_offset) {
+                continue;
+            }
             match fetched {
                 Ok(fetched) => self.on_fetched(target, &fetched)?,
                 Err(ErrorCode::OffsetOutOfRange) => {
@@ -293,8 +328,9 @@ impl<E: Env> Consumer<E> {
         }
         let topic: Arc<str> = target.name.as_str().into();
         let mut aborted = AbortedTransactions::new(&fetched.aborted);
+        let end = self.end_of(&target.key());
         for batch in fetched.batches()? {
-            self.positions.insert(target.key(), batch.header().next_offset());
+            self.positions.insert(target.key(), batch.header().next_offset().min(end));
             self.last_epochs.insert(target.key(), batch.header().leader_epoch());
             if !aborted.is_committed(batch.header()) || batch.header().is_control() {
                 continue;
@@ -303,7 +339,7 @@ impl<E: Env> Consumer<E> {
                 let record = record?;
                 let offset = batch.header().offset_of(&record);
                 // A batch may begin before the requested offset.
-                if offset >= target.fetch_offset {
+                if (target.fetch_offset..end).contains(&offset) {
                     self.records.push_back(ConsumedRecord {
                         topic: topic.clone(),
                         topic_id: target.topic_id,

@@ -5,6 +5,7 @@
 //! the next owner reads them again, so each record is processed at least once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::time::Duration;
 
 use super::assignor::{
@@ -92,15 +93,16 @@ impl<E: Env> GroupConsumer<E> {
             self.commit().await?;
             self.next_commit = clock.now().after(COMMIT_INTERVAL);
         }
-        if self.is_member() && clock.now() >= self.next_heartbeat {
+        if !self.is_member() {
+            self.join().await?;
+        }
+        // Also after a join: looking up the positions may have taken longer than the session.
+        if clock.now() >= self.next_heartbeat {
             self.heartbeat().await?;
             self.next_heartbeat = clock.now().after(HEARTBEAT_INTERVAL);
         }
         if !self.is_member() {
-            self.join().await?;
-            let now = clock.now();
-            self.next_heartbeat = now.after(HEARTBEAT_INTERVAL);
-            self.next_commit = now.after(COMMIT_INTERVAL);
+            return Ok(Vec::new());
         }
         self.consumer.poll(wait.min(HEARTBEAT_INTERVAL), count_max).await
     }
@@ -127,7 +129,17 @@ impl<E: Env> GroupConsumer<E> {
         self.membership.tolerate_expulsion(committed)
     }
 
-    async fn heartbeat(&mut self) -> Result<(), CallError> {
+    /// Keeps the session alive while the caller processes records, until it is dropped. Commits nothing.
+    pub async fn keep_alive(&mut self) -> Infallible {
+        let clock = self.consumer.client().env().clock().clone();
+        loop {
+            clock.sleep(HEARTBEAT_INTERVAL).await;
+            // The heartbeat of the next `poll` gets the same error, and handles it.
+            let _ = self.send_heartbeat().await;
+        }
+    }
+
+    async fn send_heartbeat(&mut self) -> Result<(), CallError> {
         let Some(generation) = self.membership.generation else { return Ok(()) };
         let request = HeartbeatRequest {
             group_id: Text::new(&self.membership.group),
@@ -140,7 +152,11 @@ impl<E: Env> GroupConsumer<E> {
             let node = client.coordinator(group).await?;
             check_error_code(client.call(Some(node), &request).await?.error_code)
         });
-        let heard = heard.await;
+        heard.await
+    }
+
+    async fn heartbeat(&mut self) -> Result<(), CallError> {
+        let heard = self.send_heartbeat().await;
         if matches!(heard, Err(CallError::ErrorResponse { code: ErrorCode::RebalanceInProgress })) {
             // Commit before joining again, because the next owners of the partitions begin at the committed
             // offsets.
@@ -150,8 +166,14 @@ impl<E: Env> GroupConsumer<E> {
     }
 
     async fn join(&mut self) -> Result<(), CallError> {
+        // If the join is interrupted, the old positions must not be committed in the new generation.
+        self.consumer.assign(Vec::new());
+        let isolation = self.consumer.isolation;
         let (membership, client) = (&mut self.membership, self.consumer.client());
         let assignment = client.retry(async |client| membership.join(client).await).await?;
+        let now = client.env().clock().now();
+        self.next_heartbeat = now.after(HEARTBEAT_INTERVAL);
+        self.next_commit = now.after(COMMIT_INTERVAL);
         let mut partitions = Vec::new();
         for (name, indexes) in assignment {
             let (group, begin) = (&self.membership.group, self.begin);
@@ -164,7 +186,7 @@ impl<E: Env> GroupConsumer<E> {
                 let new: Vec<u32> = new.collect();
                 let mut offsets = match new.is_empty() {
                     true => PartitionOffsets::new(),
-                    false => client.resolve(&topic, Some(&new), begin).await?,
+                    false => client.resolve_with(&topic, Some(&new), begin, isolation).await?,
                 };
                 offsets.extend(committed);
                 offsets.retain(|index, _| indexes.contains(index));
