@@ -5,22 +5,25 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::io;
 use std::process::ExitCode;
+use std::{env, io};
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
 use self::failure::Failure;
 use self::session::{Flags, Session};
+use self::table::Printer;
 
 mod banner;
 mod cluster;
 mod config;
 mod consume;
 mod dev;
+mod escape;
 mod failure;
 mod group;
+mod habits;
 mod load;
 mod logging;
 mod output;
@@ -41,7 +44,7 @@ mod topic;
 /// An event-streaming broker that speaks Kafka's protocol and keeps Kafka's files.
 #[derive(Debug, Parser)]
 #[command(name = "ottla", version, args_conflicts_with_subcommands = true)]
-#[command(after_help = EXIT_CODES)]
+#[command(after_help = [EXAMPLES, EXIT_CODES].join("\n\n"))]
 struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
@@ -51,18 +54,22 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run the broker; the same as no subcommand at all.
+    /// Run a broker; the same as `ottla` without a command.
+    #[command(after_help = SERVE_EXAMPLES)]
     Serve(Box<serve::Arguments>),
     /// Run a cluster of several nodes on this machine, for development.
     Dev(dev::Arguments),
     #[command(flatten)]
     Ask(Ask),
-    /// Look at the log directories, or format them, while no broker runs.
-    #[command(subcommand)]
+    /// Inspect or format the log directories of a stopped node.
+    #[command(subcommand, after_help = STORAGE_EXAMPLES)]
     Storage(storage::Command),
-    /// Print what makes a shell complete these commands.
+    /// Print a shell completion script.
     #[command(after_help = COMPLETIONS)]
-    Completions { shell: Shell },
+    Completions {
+        /// The shell that the script is for
+        shell: Shell,
+    },
 }
 
 /// What brokers are asked for, here or elsewhere.
@@ -70,15 +77,15 @@ enum Command {
 enum Ask {
     /// Create, list, describe, alter and delete topics.
     Topic(topic::Arguments),
-    /// Write a record for each line of standard input.
+    /// Write records to a topic, from standard input or files.
     Produce(produce::Arguments),
     /// Print the records of topics.
     Consume(consume::Arguments),
-    /// See where consumer groups are, and move them.
+    /// List, describe and delete consumer groups, show their lag, and reset offsets.
     Group(group::Arguments),
-    /// See and change the options of topics and brokers.
+    /// Show and change the options of topics and brokers.
     Config(config::Arguments),
-    /// See the brokers and controllers.
+    /// Describe the brokers and the controller quorum, and unregister a broker.
     Cluster(cluster::Arguments),
 }
 
@@ -106,19 +113,39 @@ impl Ask {
     }
 }
 
+const EXAMPLES: &str = "\
+Examples:
+  ottla                                      run a broker on localhost:9092, with its data in ./data
+  echo hello | ottla produce greetings
+  ottla consume greetings
+  ottla topic describe --help                the flags and examples of a command";
+
+const SERVE_EXAMPLES: &str = "\
+Examples:
+  ottla serve --listen localhost:9092 --data-dir /var/lib/ottla
+  ottla serve --config server.properties -D num.partitions=6";
+
+const STORAGE_EXAMPLES: &str = "\
+Examples:
+  ottla storage random-uuid
+  ottla storage format -t MkU3OEVBNTcwNTJENDM2Qg --config server.properties
+  ottla storage info --config server.properties";
+
 const EXIT_CODES: &str = "\
 Exit codes:
-   2  wrong usage
-   3  no such topic, group, broker or option
+   0  success
+   1  any other error
+   2  wrong usage, or input that cannot be parsed
+   3  the topic, partition, group, broker or option does not exist
    4  it exists already, or is in use
-   5  no broker answers, or not in time
-   6  not allowed
-   7  done in part: each line says what was not
-  65  the data is damaged, incomplete, older than it was, or another node's: nothing was changed
-  74  a disk fails, is full or read-only
-  75  another process has the data directory
-  78  wrong configuration
-   1  anything else";
+   5  no broker responds, or not in time
+   6  not authorized
+   7  partial success: the errors say what was not done
+  10  the check of --exit-code failed
+  65  the data is corrupt, incomplete, rolled back, or of another node; nothing was changed
+  74  a disk has failed, is full or is read-only
+  75  another process has locked the data directory
+  78  invalid configuration";
 
 const COMPLETIONS: &str = "\
 Examples:
@@ -129,7 +156,7 @@ Examples:
 /// Does what the command line says. Wrong usage ends the process here, with code 2.
 pub fn run() -> ExitCode {
     load::unset_empty_variables();
-    let cli = Cli::parse();
+    let cli = Cli::parse_from(habits::rewrite(env::args_os().collect()));
     let done = match cli.command {
         Some(Command::Storage(command)) => storage::run(&command),
         Some(Command::Dev(arguments)) => dev::run(&arguments),
@@ -138,8 +165,10 @@ pub fn run() -> ExitCode {
             session::run(&ask.flags().clone(), async |session| ask.run(session).await)
         }
         Some(Command::Completions { shell }) => {
-            clap_complete::generate(shell, &mut Cli::command(), "ottla", &mut io::stdout());
-            Ok(())
+            // The generator panics if its writer fails, as a closed pipe does.
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "ottla", &mut script);
+            Printer::new(false, Box::new(io::stdout())).write(&script)
         }
         None => serve::run(&cli.serve),
     };

@@ -31,7 +31,7 @@ pub enum Failure {
     #[error("{0}")]
     Usage(String),
     /// The reader of standard output has closed it.
-    #[error("nobody reads standard output any more")]
+    #[error("standard output was closed")]
     OutputClosed,
     #[error("{0}")]
     Other(String),

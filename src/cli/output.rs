@@ -38,13 +38,17 @@ fn write_all(waiting: Receiver<Line>) {
         }
         let dropped = DROPPED.swap(0, Ordering::Relaxed);
         if dropped > 0 {
-            warn!(dropped, "log lines are missing here: nobody read standard error");
+            warn!(dropped, "log lines dropped: standard error was not read in time");
         }
     }
 }
 
 pub fn print_line(line: &str) {
     send(format!("{line}\n").into());
+}
+
+pub fn warn(line: &str) {
+    print_line(&format!("warning: {line}"));
 }
 
 /// Writes to standard output, and waits for its reader.
@@ -59,7 +63,7 @@ fn send(text: Vec<u8>) {
     }
 }
 
-/// To be called before the process ends. Waits for the last lines, but not long.
+/// Waits until the lines so far are written, but not long. To be called before the process ends.
 pub fn finish() {
     let (written, is_written) = mpsc::sync_channel(1);
     if LINES.try_send(Line::Last(written)).is_ok() {

@@ -9,11 +9,12 @@ use ottla::protocol::wire::Text;
 use super::failure::Failure;
 
 const OTHER: u8 = 1;
-const NOT_FOUND: u8 = 3;
-const CONFLICT: u8 = 4;
+pub const NOT_FOUND: u8 = 3;
+pub const CONFLICT: u8 = 4;
 const NO_ANSWER: u8 = 5;
 const NOT_ALLOWED: u8 = 6;
-const PARTLY_DONE: u8 = 7;
+pub const PARTLY_DONE: u8 = 7;
+pub const CHECK_FAILED: u8 = 10;
 
 /// `what` says what was not done; `why` are the broker's own words.
 pub fn refused(what: &str, code: ErrorCode, why: Option<&Text>) -> Failure {
@@ -34,7 +35,7 @@ pub fn failed(what: &str) -> impl FnOnce(CallError) -> Failure {
     move |error| match error {
         CallError::ErrorResponse { code } => refused(&what, code, None),
         CallError::Unreachable { .. } => {
-            let advice = "`ottla` starts a broker here, -b names others";
+            let advice = "Start a broker with `ottla`, or name one with -b HOST:PORT";
             Failure::Request { code: NO_ANSWER, line: format!("{what}: {error}. {advice}") }
         }
         CallError::Io(_) | CallError::TimedOut { .. } => {
@@ -53,8 +54,10 @@ pub fn has_partitions(
     let count = topic.leaders.len();
     let unknown = partitions.unwrap_or_default().iter().find(|&&index| index as usize >= count);
     let Some(index) = unknown else { return Ok(()) };
-    let line =
-        format!("{what}: topic '{}' has {count} partitions, and none is {index}", topic.name);
+    let line = format!(
+        "{what}: topic '{}' has no partition {index}: its partition count is {count}",
+        topic.name
+    );
     Err(Failure::Request { code: NOT_FOUND, line })
 }
 
@@ -85,22 +88,23 @@ fn exit_code(code: ErrorCode) -> u8 {
 
 fn advice(code: ErrorCode) -> Option<&'static str> {
     let advice = match code {
-        ErrorCode::UnknownTopicOrPartition => "`ottla topic list` names those that exist",
-        ErrorCode::GroupIdNotFound => "`ottla group list` names those that exist",
-        ErrorCode::TopicAlreadyExists => "--if-not-exists takes it as it is",
+        ErrorCode::UnknownTopicOrPartition => "`ottla topic list` shows the existing topics",
+        ErrorCode::GroupIdNotFound => "`ottla group list` shows the existing groups",
+        ErrorCode::TopicAlreadyExists => "--if-not-exists ignores this",
         ErrorCode::InvalidReplicationFactor => {
             "A topic cannot have more replicas than there are brokers: try --replication-factor 1"
         }
         ErrorCode::NonEmptyGroup | ErrorCode::UnknownMemberId => {
-            "Stop its members first: `ottla group describe` names them"
+            "Stop its members first: `ottla group describe` shows them"
         }
-        ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge => {
-            "The topic's option max.message.bytes is the limit: `ottla config set` raises it"
-        }
+        ErrorCode::MessageTooLarge => "Raise the topic's max.message.bytes with `ottla config set`",
+        ErrorCode::RecordListTooLarge => "Raise the topic's segment.bytes with `ottla config set`",
         ErrorCode::NotEnoughReplicas | ErrorCode::NotEnoughReplicasAfterAppend => {
-            "Brokers are down, or min.insync.replicas is too high: see `ottla topic describe`"
+            "The ISR is smaller than min.insync.replicas: see `ottla topic describe`"
         }
-        ErrorCode::LeaderNotAvailable => "`ottla topic describe` says which partitions have none",
+        ErrorCode::LeaderNotAvailable => {
+            "`ottla topic describe --unavailable` shows the partitions without a leader"
+        }
         _ => return None,
     };
     Some(advice)
@@ -142,7 +146,7 @@ mod tests {
         assert_eq!(
             failure.to_string(),
             "topic 't' not created: TOPIC_ALREADY_EXISTS (36): Topic 't' already exists. \
-             --if-not-exists takes it as it is"
+             --if-not-exists ignores this"
         );
         assert_eq!(failure.code(), 4);
         let bare = refused("no", ErrorCode::InvalidConfig, Some(&Text::default()));

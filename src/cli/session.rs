@@ -1,6 +1,8 @@
 //! The common part of commands that send requests to brokers: their flags, a client, and the output.
 
+use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use clap::Args;
@@ -10,6 +12,7 @@ use ottla::config::listener::parse_address;
 use ottla::config::unit::duration;
 use ottla::env::tokio::TokioEnv;
 
+use super::escape::quoted;
 use super::failure::Failure;
 use super::table::Printer;
 
@@ -17,15 +20,16 @@ const PORT: u16 = 9092;
 
 #[derive(Args, Clone, Debug)]
 pub struct Flags {
-    /// Brokers to ask first; they name the others
+    /// The brokers to connect to first; the first one that responds is used
     #[arg(short, long, global = true, value_name = "HOST:PORT,...", env = "OTTLA_BROKERS")]
     #[arg(default_value = "localhost:9092", value_parser = brokers, help_heading = "Connection")]
+    #[arg(aliases = ["bootstrap-servers", "brokers"])]
     pub bootstrap_server: Brokers,
-    /// How long to wait for an answer
+    /// How long to wait for a response, and to retry a request
     #[arg(long, global = true, value_name = "DURATION", value_parser = duration)]
     #[arg(default_value = "30s", help_heading = "Connection")]
     pub timeout: Duration,
-    /// Print one JSON object a line, for programs
+    /// Print JSON, one object a line
     #[arg(long, global = true)]
     pub json: bool,
 }
@@ -35,12 +39,19 @@ pub struct Brokers(Vec<Address>);
 
 fn brokers(text: &str) -> Result<Brokers, String> {
     let address = |text: &str| {
-        let with_port = match text.contains(':') {
+        // People copy the address from `advertised.listeners`, with the name of the listener.
+        let (listener, text) = text.split_once("://").unwrap_or(("", text));
+        if ["SSL", "SASL_SSL", "SASL_PLAINTEXT"].iter().any(|it| it.eq_ignore_ascii_case(listener))
+        {
+            return Err(format!("{listener} is not supported: name a PLAINTEXT listener"));
+        }
+        let with_port = match text.contains(':') && !text.ends_with(']') {
             true => text.to_owned(),
             false => format!("{text}:{PORT}"),
         };
-        let (host, port) = parse_address(&with_port)
-            .ok_or_else(|| format!("{text:?} is not HOST:PORT, for example localhost:9092"))?;
+        let (host, port) = parse_address(&with_port).ok_or_else(|| {
+            format!("{} is not HOST:PORT, for example localhost:9092", quoted(text))
+        })?;
         Ok((host.to_owned(), port))
     };
     text.split(',').map(|text| address(text.trim())).collect::<Result<_, _>>().map(Brokers)
@@ -51,6 +62,8 @@ pub struct Session {
     pub client: Client<TokioEnv>,
     pub output: Printer,
     pub input: Box<dyn Read + Send>,
+    /// Whether `input` is a regular file, and so has an end.
+    pub input_is_file: bool,
     /// Whether the command runs on a terminal, so that it can ask questions.
     pub is_interactive: bool,
     pub timeout: Duration,
@@ -69,9 +82,10 @@ impl Session {
             ..ClientOptions::default()
         };
         Session {
-            client: Client::new(env, options),
+            client: Client::new(env, options).with_failover(),
             output: Printer::new(flags.json, output),
             input,
+            input_is_file: false,
             is_interactive: false,
             timeout: flags.timeout,
         }
@@ -88,13 +102,14 @@ impl Session {
             return Ok(());
         }
         if !self.is_interactive {
-            let line = format!("{question} Say so with --yes: there is nobody to ask");
+            let line = format!("{question} Confirm with --yes: this is not a terminal");
             return Err(Failure::Usage(line));
         }
         let mut answer = String::new();
         let requested = write!(io::stderr(), "{question} [y/N] ")
             .and_then(|()| io::stdin().read_line(&mut answer));
-        requested.map_err(|error| Failure::Other(format!("nobody can be asked: {error}")))?;
+        requested
+            .map_err(|error| Failure::Other(format!("the confirmation cannot be read: {error}")))?;
         match answer.trim().to_ascii_lowercase().as_str() {
             "y" | "yes" => Ok(()),
             _ => Err(Failure::Other("nothing was changed".to_owned())),
@@ -112,6 +127,8 @@ pub fn run(
     let env = TokioEnv::new(runtime.handle().clone());
     let mut session = Session::new(env, flags, Box::new(io::stdin()), Box::new(io::stdout()));
     session.is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
+    let stdin = io::stdin().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).metadata());
+    session.input_is_file = stdin.is_ok_and(|metadata| metadata.is_file());
     runtime.block_on(command(session))
 }
 
@@ -121,9 +138,10 @@ mod tests {
 
     #[test]
     fn brokers_are_named_with_or_without_a_port() {
-        let named = brokers("a:1, b,[::1]:3").unwrap();
+        let named = brokers("PLAINTEXT://a:1, b,[::1]:3,[::2]").unwrap();
         let named: Vec<_> = named.0.iter().map(|(host, port)| (host.as_str(), *port)).collect();
-        assert_eq!(named, [("a", 1), ("b", 9092), ("::1", 3)]);
+        assert_eq!(named, [("a", 1), ("b", 9092), ("::1", 3), ("::2", 9092)]);
+        assert!(brokers("SASL_SSL://a:1").unwrap_err().contains("not supported"));
         for wrong in ["", "a:", "a:b", "a:1,"] {
             assert!(brokers(wrong).unwrap_err().contains("HOST:PORT"), "{wrong}");
         }

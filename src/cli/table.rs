@@ -42,9 +42,14 @@ impl Printer {
         if self.json { Ok(()) } else { self.write(format!("{text}\n").as_bytes()) }
     }
 
+    /// Whether a person watches the output.
+    pub fn is_screen(&self) -> bool {
+        !self.json && io::stdout().is_terminal()
+    }
+
     /// Clears the terminal, so that the next output replaces the last one.
     pub fn clear(&mut self) -> Result<(), Failure> {
-        if self.json || !io::stdout().is_terminal() {
+        if !self.is_screen() {
             return Ok(());
         }
         self.write(CLEAR_SCREEN.as_bytes())

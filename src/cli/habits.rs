@@ -1,0 +1,83 @@
+//! Rewrites command lines that people type from habit into the forms that the parser knows.
+
+use std::ffi::OsString;
+
+use ottla::config::unit::duration;
+
+/// The flags of all commands that ask brokers, and whether each takes a value.
+const CLIENT_FLAGS: [(&str, bool); 4] =
+    [("-b", true), ("--bootstrap-server", true), ("--timeout", true), ("--json", false)];
+
+/// `words` begin with the name of the program.
+pub fn rewrite(mut words: Vec<OsString>) -> Vec<OsString> {
+    move_client_flags(&mut words);
+    join_watch_interval(&mut words);
+    name_config_file(&mut words);
+    words
+}
+
+fn word(words: &[OsString], at: usize) -> &str {
+    words.get(at).and_then(|word| word.to_str()).unwrap_or_default()
+}
+
+/// `ottla -b HOST topic list` is `ottla topic -b HOST list`.
+fn move_client_flags(words: &mut [OsString]) {
+    let mut end = 1;
+    loop {
+        let (name, value) = word(words, end).split_once('=').unwrap_or((word(words, end), ""));
+        let Some((_, takes_value)) = CLIENT_FLAGS.iter().find(|(flag, _)| *flag == name) else {
+            break;
+        };
+        end += 1 + usize::from(*takes_value && value.is_empty());
+    }
+    if end < words.len() {
+        words[1..=end].rotate_right(1);
+    }
+}
+
+/// `--watch 5s` is `--watch=5s`. The parser cannot know, because `--watch billing` names a group.
+fn join_watch_interval(words: &mut Vec<OsString>) {
+    let is_interval = |text: &str| text.ends_with(char::is_alphabetic) && duration(text).is_ok();
+    let is_watch = |&at: &usize| {
+        ["--watch", "-w"].contains(&word(words, at)) && is_interval(word(words, at + 1))
+    };
+    if let Some(at) = (2..words.len()).find(is_watch).filter(|_| word(words, 1) == "group") {
+        words[at] = format!("--watch={}", word(words, at + 1)).into();
+        words.remove(at + 1);
+    }
+}
+
+/// `ottla server.properties --override KEY=VALUE`, as for `kafka-server-start`.
+fn name_config_file(words: &mut Vec<OsString>) {
+    let first = if word(words, 1) == "serve" { 2 } else { 1 };
+    let name = word(words, first).to_ascii_lowercase();
+    if !name.starts_with('-') && (name.ends_with(".properties") || name.ends_with(".toml")) {
+        words.insert(first, "--config".into());
+        words.iter_mut().filter(|word| *word == "--override").for_each(|word| *word = "-D".into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn habits_are_rewritten_and_other_lines_are_not() {
+        let rewritten = |line: &str| {
+            let words =
+                rewrite(format!("ottla {line}").split_whitespace().map(Into::into).collect());
+            words[1..].join(" ".as_ref()).into_string().unwrap()
+        };
+        for (habit, known) in [
+            ("-b a:1 --json --timeout=1s topic list", "topic -b a:1 --json --timeout=1s list"),
+            ("-b a group lag g --watch 5s", "group -b a lag g --watch=5s"),
+            ("server.properties --override a=b", "--config server.properties -D a=b"),
+            ("serve ottla.toml", "serve --config ottla.toml"),
+        ] {
+            assert_eq!(rewritten(habit), known);
+        }
+        for line in ["", "-b", "-b a", "group lag --watch g", "group lag -w 0", "--config=a.toml"] {
+            assert_eq!(rewritten(line), line);
+        }
+    }
+}
