@@ -1,81 +1,117 @@
-//! `ottla produce`: a record for each line of standard input.
+//! `ottla produce`: writes lines, pieces between delimiters, whole files, or what `consume --json` printed.
 //!
-//! What is there goes in one batch, so a line that somebody types is sent at once, and a file in large pieces.
+//! `input` reads and splits, `parse` makes records, `writer` sends them, and `report` says what became of
+//! each. What has been read is sent at once, so a typed line does not wait, and a file goes in large batches.
 
-use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Read};
-use std::thread;
+use std::io::Read;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use ottla::client::partitioner::partition_of;
-use ottla::client::producer::batch::Outcome;
 use ottla::client::producer::{Producer, ProducerOptions};
-use ottla::client::retry::Backoff;
 use ottla::client::{CallError, Client, Topic};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::env::tokio::TokioEnv;
 use ottla::protocol::error::ErrorCode;
-use ottla::protocol::records::build::NewRecord;
 use ottla::protocol::records::compression::{Codec, Compression};
 use ottla::protocol::records::record::Header;
-use serde::Serialize;
-use tokio::sync::mpsc;
 
+use self::input::{Framing, Input, Item, Source};
+use self::parse::{Parsed, Parser};
+use self::report::{Delivery, Names, Report};
+use self::writer::Writer;
+use super::escape::{quoted, unescape};
 use super::failure::Failure;
 use super::output;
-use super::position::now_ms;
-use super::refusal::{failed, has_partitions, refused};
+use super::refusal::{NOT_FOUND, PARTLY_DONE, failed, has_partitions};
 use super::session::{Flags, Session};
+use super::stop::StopSignals;
+use super::table::Printer;
 
-/// Records of one batch, below what a topic takes by default. A larger record has a batch of its own.
-const BATCH_BYTES_MAX: usize = 512 << 10;
-/// Lines that are read ahead.
-const LINES_MAX: usize = 10_000;
-const LINE_BYTES_MAX: u64 = 100 << 20;
-/// Of lines that are sent together.
-const CHUNK_BYTES_MAX: usize = 4 << 20;
+mod input;
+mod parse;
+mod report;
+mod text;
+mod writer;
+
 /// How long a topic that is created on demand may take.
 const CREATION_MS_MAX: u64 = 5000;
+/// How long the rest of a pipe is counted after a failure. A pipe may never end.
+const PIPE_COUNT_TIME_MAX: Duration = Duration::from_secs(2);
 
-const EXAMPLES: &str = "\
-Examples:
-  echo hello | ottla produce greetings
-  ottla produce orders -K : < orders.txt               key:value in each line
-  ottla produce orders -k 4711 -H source=shop -z zstd < order.json
+const EXAMPLES: &str = r#"Examples:
+  echo hello | ottla produce greetings                  a record for each line
+  ottla produce orders -K '\t' < orders.tsv             key, tab and value in each line
+  ottla produce orders -k 4711 -z zstd order.json       the whole file as one record
+  ottla produce notes -D '\n\n' < notes.txt             a record for each paragraph
+  ottla consume orders -e --json | ottla produce copy --input json
 
-A topic that does not exist is created, unless the brokers have auto.create.topics.enable=false.";
+Input that is split is read as text: CRLF counts as LF, a byte order mark is removed, UTF-16 becomes UTF-8,
+and empty lines are skipped. --raw keeps every byte. Delimiters may contain \n \t \r \0 \\ and \x1f.
+
+Writing stops at the first record that fails. The error names the lines that were and were not written; the
+exit code is 7 if some were. A missing topic is created, unless auto.create.topics.enable is false."#;
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
     #[command(flatten)]
     pub flags: Flags,
-    /// Where to write
+    /// The topic to write to
     topic: String,
+    /// Send each file as one record, or split it with -l, -D or --input json [default: the lines of standard input]
+    #[arg(value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Send a record for each line of the files
+    #[arg(short, long, conflicts_with = "delimiter")]
+    lines: bool,
+    /// The text between two records [default: \n]
+    #[arg(short = 'D', long, value_name = "TEXT", allow_hyphen_values = true)]
+    delimiter: Option<String>,
+    /// Send all of standard input as one record, byte for byte
+    #[arg(long, conflicts_with_all = ["lines", "delimiter"])]
+    whole: bool,
+    /// Keep the exact bytes between delimiters: carriage returns, byte order marks, empty records
+    #[arg(long)]
+    raw: bool,
+    /// The format of each record in the input
+    #[arg(long, value_name = "FORMAT", default_value = "text", alias = "input-format")]
+    input: InputFormat,
     /// The key of all records
     #[arg(short, long, conflicts_with = "key_delimiter")]
     key: Option<String>,
-    /// What stands between key and value in each line
+    /// The text between the key and the value of each record
     #[arg(short = 'K', long, value_name = "TEXT")]
     key_delimiter: Option<String>,
-    /// A header of all records
+    /// Add a header to all records; may be repeated
     #[arg(short = 'H', long, value_name = "NAME=VALUE")]
     header: Vec<String>,
-    /// [default: by key as Java clients do, else one after the other]
+    /// The partition of all records [default: by the hash of the key, as Java clients do; without a key, in turn]
     #[arg(short, long, value_name = "N")]
     partition: Option<u32>,
-    /// How batches are compressed
+    /// With --input json: write each record to the partition that it names
+    #[arg(long, conflicts_with = "partition")]
+    keep_partitions: bool,
+    /// The compression of batches
     #[arg(short = 'z', long, value_name = "CODEC", default_value = "none")]
     compression: CodecName,
-    /// Whose disks must have a record: all in-sync replicas, the leader, or nobody's
-    #[arg(long, default_value = "all")]
+    /// Which acknowledgements to wait for: the ISR's (all, -1), the leader's (leader, 1), or none (none, 0)
+    #[arg(long, default_value = "all", allow_negative_numbers = true)]
     acks: Acks,
-    /// Send empty values as null, which deletes a key in a compacted topic
+    /// Send empty values as null: tombstones, which delete their key from a compacted topic
     #[arg(short = 'Z', long)]
     null: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum InputFormat {
+    /// The value, or with -K the key and the value
+    Text,
+    /// An object as `ottla consume --json` prints it: key, value, headers, timestamp_ms
+    Json,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -101,64 +137,255 @@ impl CodecName {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Acks {
+    #[value(alias = "-1")]
     All,
+    #[value(alias = "1")]
     Leader,
+    #[value(alias = "0")]
     None,
 }
 
-#[derive(Serialize)]
-struct Written {
-    topic: String,
-    partition: u32,
-    /// None: the broker did not say.
-    offset: Option<i64>,
-    records: usize,
-}
-
 pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> {
-    let Session { mut client, mut output, input, timeout, is_interactive, .. } = session;
-    let headers = headers(&arguments.header)?;
+    let Session { mut client, mut output, input, input_is_file, timeout, is_interactive } = session;
+    let framing = arguments.framing()?;
+    let names = arguments.names(&framing);
+    let (sources, is_finite) = arguments.sources(input, input_is_file)?;
     let what = format!("nothing written to topic '{}'", arguments.topic);
     let topic = find_topic(&mut client, &arguments.topic).await.map_err(failed(&what))?;
-    let partitions = topic.leaders.len() as u32;
     has_partitions(&what, &topic, arguments.partition.as_ref().map(std::slice::from_ref))?;
-    let options = ProducerOptions {
-        acks: match arguments.acks {
-            Acks::All => -1,
-            Acks::Leader => 1,
-            Acks::None => 0,
-        },
-        idempotent: arguments.acks == Acks::All,
-        compression: Compression::from(arguments.compression.codec()),
-        delivery_timeout_ms: timeout.as_millis() as u64,
-        ..ProducerOptions::default()
-    };
-    let mut next_partition = client.env().random_u64() as u32 % partitions;
-    let mut producer = Producer::new(client, options);
-    if is_interactive {
-        output::print_line("Each line becomes a record. Ctrl-D ends.");
+    let clock = client.env().clock().clone();
+    let placement = Placement::new(&arguments, &topic, client.env().random_u64());
+    let producer = Producer::new(client, arguments.producer_options(timeout));
+    let writer = Writer::new(producer, topic, names.clone()).await;
+    let mut stop = StopSignals::listen()
+        .map_err(|error| Failure::Other(format!("signals cannot be caught: {error}")))?;
+    if is_interactive && arguments.files.is_empty() && framing.has_lines() {
+        output::print_line("Each line becomes a record. Ctrl-D ends the input.");
     }
-    let mut lines = read_lines(input);
-    let mut read = Vec::new();
-    while next_lines(&mut lines, &mut read).await? {
-        next_partition = (next_partition + 1) % partitions;
-        let record = |line: Vec<u8>| arguments.record(line, &headers);
-        let records = read.drain(..).map(record).collect::<Result<Vec<_>, _>>()?;
-        let place = |record: &NewRecord| match (arguments.partition, &record.key) {
-            (Some(partition), _) => partition,
-            (None, Some(key)) => partition_of(key, partitions),
-            (None, None) => next_partition,
-        };
-        for written in deliver(&mut producer, &topic, batches(records, place)).await? {
-            if output.json {
-                output.object(&written)?;
-            }
+    let mut pump =
+        Pump { input: Input::read(sources, framing), writer, placement, is_broken: false };
+    let (cause, signal_code) = tokio::select! {
+        biased;
+        (name, code) = stop.next_signal() => {
+            (Failure::Other(format!("interrupted by {name}")), Some(code as u8))
         }
-    }
-    Ok(())
+        done = pump.run(&names, &mut output) => match done {
+            Ok(()) => return Ok(()),
+            Err(cause) => (cause, None),
+        },
+    };
+    let mut report = pump.writer.into_report();
+    let count_time = if is_finite { timeout } else { PIPE_COUNT_TIME_MAX };
+    let is_complete = !pump.is_broken
+        && signal_code.is_none()
+        && tokio::select! {
+            biased;
+            _ = stop.next_signal() => false,
+            () = clock.sleep(count_time) => false,
+            is_complete = count_rest(&mut pump.input, &mut report) => is_complete,
+        };
+    let code = if report.count(Delivery::Written) > 0 { PARTLY_DONE } else { cause.code() };
+    let lines = vec![cause.to_string(), report.summary(&names, is_complete)];
+    Err(Failure::Several { code: signal_code.unwrap_or(code), lines })
 }
 
-/// One that is created by the question is there a moment later.
+/// Moves records from the input to the writer.
+struct Pump {
+    input: Input,
+    writer: Writer,
+    placement: Placement,
+    /// Whether the input could not be read to its end.
+    is_broken: bool,
+}
+
+impl Pump {
+    async fn run(&mut self, names: &Names, output: &mut Printer) -> Result<(), Failure> {
+        while self.input.wait().await {
+            self.placement.turn += 1;
+            let queued = self.fill(names);
+            // The records before a bad one are written, too.
+            self.writer.flush(output).await?;
+            queued?;
+        }
+        Ok(())
+    }
+
+    /// Queues what has been read, up to the first bad record.
+    fn fill(&mut self, names: &Names) -> Result<(), Failure> {
+        while !self.writer.is_full()
+            && let Some(item) = self.input.try_next()
+        {
+            let (place, failure) = match item {
+                Item::Record(place, parsed) => {
+                    match parsed.and_then(|parsed| Ok((self.placement.of(&parsed)?, parsed))) {
+                        Ok((partition, parsed)) => {
+                            self.writer.push(place, partition, parsed.record);
+                            continue;
+                        }
+                        Err(failure) => {
+                            self.writer.skip(place);
+                            (place, failure)
+                        }
+                    }
+                }
+                Item::Unreadable(place, failure) => {
+                    self.is_broken = true;
+                    (place, failure)
+                }
+                Item::NotUtf8(place) => {
+                    let place = names.of(place);
+                    output::warn(&format!("{place} is not UTF-8; its bytes are sent unchanged"));
+                    continue;
+                }
+                Item::Warning(text) => {
+                    output::warn(&text);
+                    continue;
+                }
+            };
+            let line = format!("{}: {failure}", self.writer.stopped_at(place));
+            return Err(Failure::Request { code: failure.code(), line });
+        }
+        Ok(())
+    }
+}
+
+/// Adds the remaining records as not written. Returns whether the input could be read to its end.
+async fn count_rest(input: &mut Input, report: &mut Report) -> bool {
+    while input.wait().await {
+        match input.try_next() {
+            Some(Item::Record(place, _)) => report.add(place, Delivery::NotWritten),
+            Some(Item::Unreadable(..)) => return false,
+            Some(Item::NotUtf8(_) | Item::Warning(_)) | None => {}
+        }
+    }
+    true
+}
+
+/// Chooses the partition of each record.
+struct Placement {
+    fixed: Option<u32>,
+    keeps_partitions: bool,
+    count: u32,
+    /// The partitions for records without a key: those with a leader, if there are any.
+    available: Vec<u32>,
+    turn: usize,
+}
+
+impl Placement {
+    fn new(arguments: &Arguments, topic: &Topic, random: u64) -> Placement {
+        let count = topic.leaders.len().max(1) as u32;
+        let has_leader = |&index: &u32| matches!(topic.leaders.get(index as usize), Some(Some(_)));
+        let mut available: Vec<u32> = (0..count).filter(has_leader).collect();
+        if available.is_empty() {
+            available.extend(0..count);
+        }
+        let (fixed, keeps_partitions) = (arguments.partition, arguments.keep_partitions);
+        let turn = (random % u64::from(count)) as usize;
+        Placement { fixed, keeps_partitions, count, available, turn }
+    }
+
+    fn of(&self, Parsed { record, partition }: &Parsed) -> Result<u32, Failure> {
+        let count = self.count;
+        match (self.fixed, *partition, &record.key) {
+            (Some(fixed), ..) => Ok(fixed),
+            (_, None, _) if self.keeps_partitions => {
+                Err(Failure::Usage("--keep-partitions needs the field `partition`".to_owned()))
+            }
+            (_, Some(named), _) if self.keeps_partitions && named >= count => {
+                let line = format!("the topic has no partition {named}: its last is {}", count - 1);
+                Err(Failure::Request { code: NOT_FOUND, line })
+            }
+            (_, Some(named), _) if self.keeps_partitions => Ok(named),
+            (_, _, Some(key)) => Ok(partition_of(key, count)),
+            // The records of one partition stay together, and so keep their order.
+            (_, Some(named), None) => Ok(named % count),
+            (_, None, None) => Ok(self.available[self.turn % self.available.len()]),
+        }
+    }
+}
+
+impl Arguments {
+    fn framing(&self) -> Result<Framing, Failure> {
+        let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
+        let is_json = self.input == InputFormat::Json;
+        if is_json && (self.key.is_some() || self.key_delimiter.is_some() || self.null) {
+            return usage(
+                "-k, -K and -Z cannot be used with --input json, which has keys and nulls",
+            );
+        }
+        if self.keep_partitions && !is_json {
+            return usage("--keep-partitions needs --input json");
+        }
+        let is_split = !self.whole && (self.files.is_empty() || self.lines || is_json);
+        let delimiter = self.delimiter.as_deref().map(unescape);
+        let delimiter = delimiter.or_else(|| is_split.then(|| b"\n".to_vec()));
+        if delimiter.as_ref().is_some_and(Vec::is_empty) {
+            return usage("--delimiter is empty. --whole sends the input as one record");
+        }
+        let parser = Parser {
+            is_json,
+            key: self.key.clone().map(Bytes::from),
+            key_delimiter: self.key_delimiter.as_deref().map(unescape).filter(|it| !it.is_empty()),
+            headers: headers(&self.header)?,
+            empty_is_null: self.null,
+        };
+        let is_text = !self.raw && (delimiter.is_some() || is_json);
+        Ok(Framing { delimiter, is_text, parser })
+    }
+
+    fn names(&self, framing: &Framing) -> Names {
+        let unit = if framing.has_lines() { "line" } else { "record" };
+        Names {
+            files: self.files.iter().map(|path| path.display().to_string()).collect(),
+            unit: framing.delimiter.is_some().then_some(unit),
+        }
+    }
+
+    /// The sources, and whether all are regular files. A mistyped name is found before anything is written.
+    fn sources(
+        &self,
+        input: Box<dyn Read + Send>,
+        input_is_file: bool,
+    ) -> Result<(Vec<Source>, bool), Failure> {
+        if self.files.is_empty() {
+            return Ok((vec![Source::Stream(input)], input_is_file));
+        }
+        let (mut input, mut sources, mut is_finite) = (Some(input), Vec::new(), true);
+        for path in &self.files {
+            let unusable = |why: &str| {
+                Failure::Usage(format!("nothing written: file {}: {why}", path.display()))
+            };
+            if path.as_os_str() == "-" {
+                sources.push(Source::Stream(input.take().ok_or_else(|| unusable("named twice"))?));
+                is_finite &= input_is_file;
+                continue;
+            }
+            let metadata = path.metadata().map_err(|error| unusable(&error.to_string()))?;
+            if metadata.is_dir() {
+                return Err(unusable("it is a directory"));
+            }
+            is_finite &= metadata.is_file();
+            sources.push(Source::File(path.clone()));
+        }
+        Ok((sources, is_finite))
+    }
+
+    fn producer_options(&self, timeout: Duration) -> ProducerOptions {
+        ProducerOptions {
+            acks: match self.acks {
+                Acks::All => -1,
+                Acks::Leader => 1,
+                Acks::None => 0,
+            },
+            idempotent: self.acks == Acks::All,
+            compression: Compression::from(self.compression.codec()),
+            delivery_timeout_ms: timeout.as_millis() as u64,
+            ..ProducerOptions::default()
+        }
+    }
+}
+
+/// A topic that the request creates exists a moment later.
 async fn find_topic(client: &mut Client<TokioEnv>, name: &str) -> Result<Topic, CallError> {
     let clock = client.env().clock().clone();
     let begun = clock.now();
@@ -179,174 +406,9 @@ fn headers(texts: &[String]) -> Result<Vec<Header>, Failure> {
     let header = |text: &String| {
         let (key, value) = text
             .split_once('=')
-            .ok_or_else(|| Failure::Usage(format!("-H {text:?} is not NAME=VALUE")))?;
+            .ok_or_else(|| Failure::Usage(format!("-H {} is not NAME=VALUE", quoted(text))))?;
         let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
         Ok(Header { key: bytes(key), value: Some(bytes(value)) })
     };
     texts.iter().map(header).collect()
-}
-
-/// Reads in a thread of its own: standard input has no other way of waiting.
-fn read_lines(input: Box<dyn Read + Send>) -> mpsc::Receiver<io::Result<Vec<u8>>> {
-    let (lines, read) = mpsc::channel(LINES_MAX);
-    thread::spawn(move || {
-        let mut input = BufReader::new(input);
-        loop {
-            let mut line = Vec::new();
-            let limited = &mut input.by_ref().take(LINE_BYTES_MAX);
-            let next = match limited.read_until(b'\n', &mut line) {
-                Ok(0) => return,
-                Ok(length) if length as u64 == LINE_BYTES_MAX => {
-                    Err(io::Error::other(format!("a line has more than {LINE_BYTES_MAX} bytes")))
-                }
-                Ok(_) => {
-                    line.pop_if(|last| *last == b'\n');
-                    Ok(line)
-                }
-                Err(error) => Err(error),
-            };
-            let is_last = next.is_err();
-            if lines.blocking_send(next).is_err() || is_last {
-                return;
-            }
-        }
-    });
-    read
-}
-
-/// Waits for a line, and takes with it what else is there. `false`: there are no more.
-async fn next_lines(
-    lines: &mut mpsc::Receiver<io::Result<Vec<u8>>>,
-    read: &mut Vec<Vec<u8>>,
-) -> Result<bool, Failure> {
-    let broken =
-        |error: io::Error| Failure::Other(format!("standard input cannot be read: {error}"));
-    let Some(first) = lines.recv().await else { return Ok(false) };
-    read.push(first.map_err(broken)?);
-    let mut bytes = read[0].len();
-    while bytes < CHUNK_BYTES_MAX
-        && let Ok(next) = lines.try_recv()
-    {
-        let next = next.map_err(broken)?;
-        bytes += next.len();
-        read.push(next);
-    }
-    Ok(true)
-}
-
-impl Arguments {
-    fn record(&self, line: Vec<u8>, headers: &[Header]) -> Result<NewRecord, Failure> {
-        let (mut key, mut value) =
-            (self.key.as_ref().map(|key| Bytes::from(key.clone())), Bytes::from(line));
-        if let Some(delimiter) = self.key_delimiter.as_deref().filter(|it| !it.is_empty()) {
-            let at = value.windows(delimiter.len()).position(|part| part == delimiter.as_bytes());
-            let at = at.ok_or_else(|| {
-                let line = String::from_utf8_lossy(&value[..value.len().min(40)]).into_owned();
-                Failure::Usage(format!("no key in {line:?}: it has no {delimiter:?}"))
-            })?;
-            key = Some(value.split_to(at));
-            value = value.split_off(delimiter.len());
-        }
-        let value = (!(self.null && value.is_empty())).then_some(value);
-        Ok(NewRecord { timestamp_ms: now_ms(), key, value, headers: headers.to_vec() })
-    }
-}
-
-/// Records by partition, in their order, in batches that brokers take.
-fn batches(
-    records: Vec<NewRecord>,
-    place: impl Fn(&NewRecord) -> u32,
-) -> Vec<(u32, Vec<NewRecord>)> {
-    let mut full = Vec::new();
-    let mut open: BTreeMap<u32, (usize, Vec<NewRecord>)> = BTreeMap::new();
-    for record in records {
-        let partition = place(&record);
-        let (bytes, batch) = open.entry(partition).or_default();
-        let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
-        let size = 100 + length(&record.key) + length(&record.value);
-        if *bytes + size > BATCH_BYTES_MAX && !batch.is_empty() {
-            full.push((partition, std::mem::take(batch)));
-            *bytes = 0;
-        }
-        *bytes += size;
-        batch.push(record);
-    }
-    full.extend(open.into_iter().map(|(partition, (_, batch))| (partition, batch)));
-    full
-}
-
-async fn deliver(
-    producer: &mut Producer<TokioEnv>,
-    topic: &Topic,
-    batches: Vec<(u32, Vec<NewRecord>)>,
-) -> Result<Vec<Written>, Failure> {
-    let what = format!("records not written to topic '{}'", topic.name);
-    identify(producer).await.map_err(failed(&what))?;
-    let counts: Vec<usize> = batches.iter().map(|(_, records)| records.len()).collect();
-    let mut requests: Vec<Vec<_>> = batches
-        .into_iter()
-        .map(|(partition, records)| vec![producer.build_batch(topic, partition, records)])
-        .collect();
-    producer.deliver(&mut requests).await;
-    let mut written = Vec::with_capacity(counts.len());
-    for (batch, records) in requests.iter().flatten().zip(counts) {
-        let offset = match batch.outcome() {
-            Some(Outcome::Acknowledged { base, .. }) => base.map(|base| base.0),
-            Some(Outcome::Unknown { code: None }) if producer.options().acks == 0 => None,
-            outcome => return Err(lost(&what, records, outcome)),
-        };
-        let (topic, partition) = (topic.name.clone(), batch.partition);
-        written.push(Written { topic, partition, offset, records });
-    }
-    Ok(written)
-}
-
-/// Whoever asks again wastes an id at most.
-async fn identify(producer: &mut Producer<TokioEnv>) -> Result<(), CallError> {
-    let clock = producer.client().env().clock().clone();
-    let limit = Duration::from_millis(producer.options().delivery_timeout_ms);
-    let (deadline, mut backoff) = (clock.now().after(limit), Backoff::default());
-    loop {
-        match producer.init_producer_id().await {
-            Ok(_) => return Ok(()),
-            Err(error) if !error.is_transient() || clock.now() >= deadline => return Err(error),
-            Err(_) => clock.sleep(backoff.next(producer.client().env().random_u64())).await,
-        }
-    }
-}
-
-fn lost(what: &str, records: usize, outcome: Option<Outcome>) -> Failure {
-    let what = format!("{records} {what}");
-    match outcome {
-        Some(Outcome::Failed { code: Some(code) }) => refused(&what, code, None),
-        Some(Outcome::Unknown { code: Some(code) }) => {
-            refused(&format!("{what}, or perhaps they are"), code, None)
-        }
-        _ => Failure::Request {
-            code: 5,
-            line: format!("{what}, or perhaps they are: no answer came"),
-        },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn record(key: &'static str, bytes: usize) -> NewRecord {
-        let (key, value) = (Some(Bytes::from_static(key.as_bytes())), Some(vec![0; bytes].into()));
-        NewRecord { key, value, ..NewRecord::default() }
-    }
-
-    #[test]
-    fn batches_keep_the_order_of_each_partition_and_their_size() {
-        let half = BATCH_BYTES_MAX / 2;
-        let records = vec![record("a", half), record("b", 1), record("a", half), record("a", 1)];
-        let place = |record: &NewRecord| u32::from(record.key.as_deref() == Some(b"b"));
-        let made = batches(records, place);
-        let sizes: Vec<_> = made.iter().map(|(partition, all)| (*partition, all.len())).collect();
-        assert_eq!(sizes, [(0, 1), (0, 2), (1, 1)]);
-        let large = batches(vec![record("a", 3 * BATCH_BYTES_MAX)], place);
-        assert_eq!(large.len(), 1, "it is the broker that refuses it");
-    }
 }

@@ -1,13 +1,16 @@
-//! How `ottla consume` writes a record: by a format like that of kcat, or as JSON.
+//! How `ottla consume` writes a record: by a format like that of kcat, or as JSON, which `ottla produce` reads back.
 
+use bytes::Bytes;
 use ottla::client::consumer::ConsumedRecord;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+
+use super::escape::{quoted, split_escape};
 
 pub const HELP: &str = "\
 Formats:
   %t topic   %p partition   %o offset   %T timestamp in milliseconds   %h headers
   %k key     %s value       %K %S their lengths, -1 for null           %% a percent sign
-  \\n \\t \\r \\0 \\\\ and \\x7c are the characters that they are elsewhere";
+  \\n \\t \\r \\0 \\\\ and \\x7c are escapes, as in printf";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordFormat(Vec<Piece>);
@@ -37,11 +40,16 @@ impl RecordFormat {
                     other => {
                         let field = other.map(String::from).unwrap_or_default();
                         return Err(format!(
-                            "%{field} is no field: %t %p %o %T %h %k %s %K %S are"
+                            "unknown field %{field}: use %t %p %o %T %h %k %s %K %S or %%"
                         ));
                     }
                 },
-                '\\' => plain.push(escaped(&mut letters)?),
+                '\\' => {
+                    let unknown = r"unknown escape: use \n \t \r \0 \\ or \x and two hex digits";
+                    let (byte, rest) = split_escape(letters.as_str()).ok_or(unknown)?;
+                    plain.push(byte);
+                    letters = rest.chars();
+                }
                 letter => plain.extend(letter.encode_utf8(&mut [0; 4]).bytes()),
             }
         }
@@ -68,21 +76,6 @@ impl RecordFormat {
                 Piece::Field(_) => out.extend_from_slice(value.unwrap_or_default()),
             }
         }
-    }
-}
-
-fn escaped(letters: &mut std::str::Chars<'_>) -> Result<u8, String> {
-    match letters.next() {
-        Some('n') => Ok(b'\n'),
-        Some('t') => Ok(b'\t'),
-        Some('r') => Ok(b'\r'),
-        Some('0') => Ok(0),
-        Some('\\') => Ok(b'\\'),
-        Some('x') => {
-            let digits: String = letters.by_ref().take(2).collect();
-            u8::from_str_radix(&digits, 16).map_err(|_| format!("\\x{digits} is no byte"))
-        }
-        other => Err(format!("\\{} is no character", other.map(String::from).unwrap_or_default())),
     }
 }
 
@@ -115,9 +108,10 @@ pub struct JsonRecord<'a> {
 }
 
 /// Text is a string. Other bytes are an object, so that they cannot be confused with text.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum JsonBytes {
+#[derive(Deserialize, Serialize)]
+#[serde(untagged, deny_unknown_fields)]
+#[serde(expecting = r#"a key, value or header must be a string or {"base64":"..."}"#)]
+pub enum JsonBytes {
     Text(String),
     Binary { base64: String },
 }
@@ -127,6 +121,15 @@ impl JsonBytes {
         match std::str::from_utf8(bytes) {
             Ok(text) => JsonBytes::Text(text.to_owned()),
             Err(_) => JsonBytes::Binary { base64: base64(bytes) },
+        }
+    }
+
+    pub fn into_bytes(self) -> Result<Bytes, String> {
+        match self {
+            JsonBytes::Text(text) => Ok(text.into()),
+            JsonBytes::Binary { base64 } => from_base64(&base64)
+                .map(Bytes::from)
+                .ok_or_else(|| format!("{} is not base64", quoted(&base64))),
         }
     }
 }
@@ -148,9 +151,25 @@ impl<'a> JsonRecord<'a> {
     }
 }
 
+const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+/// RFC 4648, with or without padding.
+fn from_base64(text: &str) -> Option<Vec<u8>> {
+    let digits = text.strip_suffix("==").or(text.strip_suffix('=')).unwrap_or(text);
+    let mut bytes = Vec::with_capacity(digits.len() / 4 * 3 + 2);
+    for chunk in digits.as_bytes().chunks(4) {
+        let mut bits = 0u32;
+        for (at, digit) in chunk.iter().enumerate() {
+            bits |= (DIGITS.iter().position(|known| known == digit)? as u32) << (18 - 6 * at);
+        }
+        bytes
+            .extend_from_slice(bits.to_be_bytes().get(1..chunk.len()).filter(|it| !it.is_empty())?);
+    }
+    Some(bytes)
+}
+
 /// RFC 4648, with padding.
 fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for chunk in bytes.chunks(3) {
         let byte = |at: usize| u32::from(chunk.get(at).copied().unwrap_or(0));
@@ -166,7 +185,6 @@ fn base64(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use ottla::protocol::records::record::{Header, Record};
     use ottla::types::{Offset, TopicId};
 
@@ -214,5 +232,17 @@ mod tests {
         assert!(text(Some(b"\xff\x00")).contains(r#""key":{"base64":"/wA="}"#));
         assert!(text(None).contains(r#""key":null"#));
         assert_eq!((base64(b"abc"), base64(b"a")), ("YWJj".to_owned(), "YQ==".to_owned()));
+    }
+
+    #[test]
+    fn base64_is_read_back() {
+        let all: Vec<u8> = (0..=255).rev().collect();
+        for length in 0..=all.len() {
+            assert_eq!(from_base64(&base64(&all[..length])).unwrap(), all[..length]);
+        }
+        assert_eq!(from_base64("YQ").unwrap(), b"a");
+        for wrong in ["Y", "YQ=a", "Y Q==", "YQ===", "ü"] {
+            assert_eq!(from_base64(wrong), None, "{wrong}");
+        }
     }
 }

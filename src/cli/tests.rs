@@ -1,8 +1,9 @@
 //! The commands over a whole node in this process: what they print, and how they fail.
 
-use std::io::{self, Cursor, Write};
+use std::io::{self, Cursor, Read, Write};
 use std::sync::{Arc, Mutex};
 
+use ottla::client::{Client, ClientOptions};
 use ottla::env::Env;
 use ottla::env::tokio::TokioEnv;
 use tempfile::TempDir;
@@ -10,6 +11,8 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::*;
+
+mod produce;
 
 struct Broker {
     env: TokioEnv,
@@ -19,6 +22,12 @@ struct Broker {
 
 #[derive(Clone, Default)]
 struct Printed(Arc<Mutex<Vec<u8>>>);
+
+impl Printed {
+    fn text(&self) -> String {
+        String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
+    }
+}
 
 impl Write for Printed {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -53,16 +62,36 @@ impl Broker {
         Broker { env, address, _dir: dir }
     }
 
-    async fn try_run(&self, line: &str, input: &str) -> (String, Result<(), Failure>) {
-        let words = line.split(' ').chain(["--timeout", "5s", "-b", &self.address]);
+    async fn try_run(&self, line: &str, input: impl AsRef<[u8]>) -> (String, Result<(), Failure>) {
+        let (input, printed) = (Cursor::new(input.as_ref().to_vec()), Printed::default());
+        let done = self.run_with(line, Box::new(input), Box::new(printed.clone())).await;
+        (printed.text(), done)
+    }
+
+    async fn run_with(
+        &self,
+        line: &str,
+        input: Box<dyn Read + Send>,
+        output: Box<dyn Write + Send>,
+    ) -> Result<(), Failure> {
+        let words = line.split(' ').chain(["--timeout", "60s", "-b", &self.address]);
         let cli = Cli::try_parse_from(["ottla"].into_iter().chain(words));
         let Some(Command::Ask(ask)) = cli.unwrap().command else { panic!("{line}") };
-        let printed = Printed::default();
-        let input = Box::new(Cursor::new(input.to_owned()));
-        let session = Session::new(self.env.clone(), ask.flags(), input, Box::new(printed.clone()));
-        let done = ask.run(session).await;
-        let text = String::from_utf8(printed.0.lock().unwrap().clone()).unwrap();
-        (text, done)
+        let mut session = Session::new(self.env.clone(), ask.flags(), input, output);
+        session.input_is_file = true;
+        Box::pin(ask.run(session)).await
+    }
+
+    /// The objects that a command prints with `--json`.
+    async fn json(&self, line: &str) -> Vec<serde_json::Value> {
+        let printed = self.run(&format!("{line} --json")).await;
+        printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    fn client(&self) -> Client<TokioEnv> {
+        let (host, port) = self.address.rsplit_once(':').unwrap();
+        let bootstrap = vec![(host.to_owned(), port.parse().unwrap())];
+        Client::new(self.env.clone(), ClientOptions { bootstrap, ..ClientOptions::default() })
     }
 
     async fn run(&self, line: &str) -> String {
@@ -71,8 +100,8 @@ impl Broker {
         printed
     }
 
-    async fn write(&self, line: &str, input: &str) {
-        self.try_run(line, input).await.1.unwrap();
+    async fn write(&self, line: &str, input: impl AsRef<[u8]>) {
+        self.try_run(line, input).await.1.unwrap_or_else(|failure| panic!("{line}: {failure}"));
     }
 
     /// The exit code, and what is said.
@@ -151,7 +180,8 @@ async fn lines_become_records_and_lines_again() {
     let (_, refused) = broker.try_run("produce greetings", &large).await;
     let refused = refused.unwrap_err().to_string();
     assert!(
-        refused.starts_with("1 records not written") && refused.contains("max.message.bytes"),
+        refused.ends_with("0 records written, 1 not written (line 1)")
+            && refused.contains("max.message.bytes"),
         "{refused}"
     );
 }
