@@ -1,38 +1,51 @@
-//! `ottla group`: what `kafka-consumer-groups` does, and lag as it changes.
+//! `ottla group`: what `kafka-consumer-groups` does, for groups of every type.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use ottla::client::fetch::LATEST;
 use ottla::client::group::Committer;
-use ottla::client::group::assignor::decode_assignment;
-use ottla::client::offsets::{PartitionOffsets, Partitions, Position};
-use ottla::client::{CallError, Client, Topic};
+use ottla::client::offsets::{Isolation, PartitionOffsets, Partitions, Position};
+use ottla::client::{CallError, Client, Topic, check_error_code};
 use ottla::config::unit::duration;
-use ottla::env::Env;
-use ottla::env::clock::Clock;
 use ottla::env::tokio::TokioEnv;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
-use ottla::protocol::messages::describe_groups_request::DescribeGroupsRequest;
-use ottla::protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use ottla::protocol::messages::list_groups_request::ListGroupsRequest;
+use ottla::protocol::messages::metadata_request::MetadataRequest;
 use ottla::protocol::wire::Text;
+use ottla::types::NodeId;
 use serde::Serialize;
 
+use self::description::describe_group;
+use super::escape::quoted;
 use super::failure::Failure;
 use super::position::{self, position};
-use super::refusal::{Tally, error_of, failed, has_partitions, refused};
+use super::refusal::{NOT_FOUND, Tally, failed, has_partitions, refused};
 use super::session::{Flags, Session};
+
+mod description;
+mod lag;
 
 const EXAMPLES: &str = "\
 Examples:
   ottla group list
-  ottla group lag billing --watch                       how far behind it is, every second
-  ottla group seek billing --to @-1h --dry-run          where it would go on
-  ottla group seek billing --topic orders:0,3 --to start
+  ottla group describe billing
+  ottla group lag billing --watch                       its lag, every second
+  ottla group seek billing --to @-1h --dry-run          preview a reset of its offsets
   ottla group delete billing";
+
+const LAG_EXAMPLES: &str = "\
+Examples:
+  ottla group lag                       all groups
+  ottla group lag billing --watch 5s
+
+Lag is the high watermark minus the committed offset. In a partition without a committed offset, it is the
+high watermark minus the log start offset.";
+
+const SEEK_EXAMPLES: &str = "\
+Examples:
+  ottla group seek billing --to @-1h --dry-run          show the new offsets, and change nothing
+  ottla group seek billing --topic orders:0,3 --to start";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
@@ -45,46 +58,55 @@ pub struct Arguments {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// Name the groups, and say which broker keeps them
+    /// List the groups with their state, coordinator and type
+    #[command(after_help = "Examples:\n  ottla group list\n  ottla group list --json")]
     List,
-    /// Show the members of groups and what they read
+    /// Show the members of groups and their assigned partitions
+    #[command(after_help = "Examples:\n  ottla group describe billing shipping")]
     Describe {
+        /// The groups to describe
         #[arg(required = true, value_name = "GROUP")]
         names: Vec<String>,
     },
-    /// Show how far a group is behind in each partition
+    /// Show the committed offsets and the consumer lag in each partition
+    #[command(after_help = LAG_EXAMPLES)]
     Lag {
+        /// The groups to show [default: all]
         #[arg(value_name = "GROUP")]
-        name: String,
-        /// Look again and again; --watch=5s every five seconds
+        names: Vec<String>,
+        /// Refresh until Ctrl-C: every second, or at this interval
         #[arg(short, long, value_name = "INTERVAL", value_parser = duration)]
         #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "1s")]
         watch: Option<Duration>,
     },
-    /// Say where a group goes on, while it has no members
+    /// Reset the offsets of a group that has no active members
+    #[command(visible_alias = "reset-offsets")]
     Seek(Seek),
-    /// Forget groups and what they committed
+    /// Delete groups and their committed offsets
+    #[command(after_help = "Examples:\n  ottla group delete billing --yes")]
     Delete {
+        /// The groups to delete; they must have no active members
         #[arg(required = true, value_name = "GROUP")]
         names: Vec<String>,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(after_help = position::HELP)]
+#[command(after_help = [SEEK_EXAMPLES, position::HELP].join("\n\n"))]
 struct Seek {
+    /// The group whose offsets are reset
     #[arg(value_name = "GROUP")]
     name: String,
-    /// A position; see below
+    /// The new position; see below
     #[arg(long, value_name = "POSITION", value_parser = position, allow_hyphen_values = true)]
     to: Position,
-    /// Only this topic, or some of its partitions [default: all that the group committed]
+    /// Only this topic, or some of its partitions; may be repeated [default: all with a committed offset]
     #[arg(short, long = "topic", value_name = "TOPIC[:N,...]")]
     topics: Vec<String>,
-    /// Only say where it would go on
+    /// Show the new offsets without committing them
     #[arg(long)]
     dry_run: bool,
 }
@@ -93,7 +115,7 @@ pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> 
     match arguments.command {
         Command::List => list(session).await,
         Command::Describe { names } => describe(session, &names).await,
-        Command::Lag { name, watch } => lag(session, &name, watch).await,
+        Command::Lag { names, watch } => lag::run(session, &names, watch).await,
         Command::Seek(seek) => seek.run(session).await,
         Command::Delete { names, yes } => delete(session, &names, yes).await,
     }
@@ -105,222 +127,88 @@ struct ListedGroup {
     state: String,
     protocol: String,
     coordinator: i32,
+    /// The rebalance protocol: classic, or consumer (KIP-848).
+    r#type: String,
 }
 
-/// Each broker knows the groups that it coordinates.
 async fn list(mut session: Session) -> Result<(), Failure> {
-    let found = session.client.retry(async |client| client.describe_topics(Some(&[])).await).await;
-    found.map_err(failed("groups cannot be listed"))?;
-    let nodes: Vec<_> = session.client.brokers().keys().copied().collect();
-    let (mut groups, mut tally) = (Vec::new(), Tally::default());
-    for node in nodes {
-        let what = format!("groups of broker {} cannot be listed", node.0);
-        let request = ListGroupsRequest::default();
-        let listed = session.client.retry(async |client| {
-            let response = client.call(Some(node), &request).await?;
-            ottla::client::check_error_code(response.error_code).map(|()| response.groups)
-        });
-        match listed.await.map_err(failed(&what)) {
-            Err(failure) => tally.add(Err(failure)),
-            Ok(listed) => {
-                tally.add(Ok(()));
-                groups.extend(listed.into_iter().map(|group| ListedGroup {
-                    group: group.group_id.as_str().to_owned(),
-                    state: group.group_state.as_str().to_owned(),
-                    protocol: group.protocol_type.as_str().to_owned(),
-                    coordinator: node.0,
-                }));
-            }
-        }
-    }
-    groups.sort_by(|a, b| a.group.cmp(&b.group));
-    session.output.rows(&["group", "state", "protocol", "coordinator"], &groups)?;
+    let (groups, tally) = list_groups(&mut session.client).await?;
+    session.output.rows(&["group", "state", "protocol", "coordinator", "type"], &groups)?;
     tally.finish()
 }
 
-/// `None`: there is no such group.
-async fn describe_group(
-    client: &mut Client<TokioEnv>,
-    name: &str,
-) -> Result<Option<(i32, DescribedGroup)>, CallError> {
-    let request =
-        DescribeGroupsRequest { groups: vec![Text::new(name)], ..DescribeGroupsRequest::default() };
-    let described = client.retry(async |client| {
-        let node = client.coordinator(name).await?;
-        let response = client.call(Some(node), &request).await?;
-        let group = response.groups.into_iter().next().ok_or(CallError::IncompleteResponse)?;
-        match error_of(group.error_code) {
-            Some(code) => Err(CallError::ErrorResponse { code }),
-            None => Ok((node.0, group)),
+/// Each broker knows the groups that it coordinates. If one fails, all are asked again, because its groups
+/// may have moved to them. The tally has the brokers that failed to the end.
+async fn list_groups(client: &mut Client<TokioEnv>) -> Result<(Vec<ListedGroup>, Tally), Failure> {
+    let mut last = None;
+    let listed = client.retry(async |client| {
+        client.describe_topics(Some(&[])).await?;
+        // The client also remembers brokers that have left.
+        let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
+        let brokers = client.call(None, &request).await?.brokers;
+        let (mut groups, mut tally, mut may_pass) = (Vec::new(), Tally::default(), false);
+        for node in brokers.iter().map(|broker| broker.node_id) {
+            let listed = groups_of(client, node).await.map(|listed| groups.extend(listed));
+            may_pass |= listed.as_ref().is_err_and(CallError::is_transient);
+            tally.add(listed.map_err(failed(&format!("groups of broker {node} cannot be listed"))));
         }
+        groups.sort_by(|a: &ListedGroup, b| a.group.cmp(&b.group));
+        last = Some((groups, tally));
+        let code = ErrorCode::CoordinatorNotAvailable;
+        if may_pass { Err(CallError::ErrorResponse { code }) } else { Ok(()) }
     });
-    match described.await {
-        Err(CallError::ErrorResponse { code: ErrorCode::GroupIdNotFound }) => Ok(None),
-        // Older brokers return this state for a group that does not exist.
-        Ok((_, group)) if group.group_state == "Dead" => Ok(None),
-        described => described.map(Some),
-    }
+    let listed = listed.await;
+    last.ok_or_else(|| {
+        failed("groups cannot be listed")(listed.expect_err("a success leaves a result"))
+    })
 }
 
-#[derive(Serialize)]
-struct GroupDescription {
-    group: String,
-    state: String,
-    protocol: String,
-    assignor: String,
-    coordinator: i32,
-    members: Vec<Member>,
-}
-
-#[derive(Serialize)]
-struct Member {
-    member: String,
-    instance: Option<String>,
-    client: String,
-    host: String,
-    /// TOPIC:PARTITION,...
-    partitions: Vec<String>,
-}
-
-impl Member {
-    fn new(member: &DescribedGroupMember, is_consumer: bool) -> Member {
-        let text = |text: &Text| text.as_str().to_owned();
-        // Only consumers have an assignment with a known format.
-        let assignment = match is_consumer {
-            true => decode_assignment(&member.member_assignment).unwrap_or_default(),
-            false => BTreeMap::new(),
-        };
-        let partitions = assignment.into_iter().map(|(topic, partitions)| {
-            let partitions: Vec<String> = partitions.iter().map(u32::to_string).collect();
-            format!("{topic}:{}", partitions.join(","))
-        });
-        Member {
-            member: text(&member.member_id),
-            instance: member.group_instance_id.as_ref().map(text),
-            client: text(&member.client_id),
-            host: member.client_host.trim_start_matches('/').to_owned(),
-            partitions: partitions.collect(),
-        }
-    }
-}
-
-fn is_consumer(group: &DescribedGroup) -> bool {
-    group.protocol_type == "consumer"
-}
-
-fn not_found(name: &str) -> Failure {
-    refused(&format!("group '{name}' not described"), ErrorCode::GroupIdNotFound, None)
+async fn groups_of(
+    client: &mut Client<TokioEnv>,
+    node: i32,
+) -> Result<Vec<ListedGroup>, CallError> {
+    let response = client.call(Some(NodeId(node)), &ListGroupsRequest::default()).await?;
+    check_error_code(response.error_code)?;
+    let groups = response.groups.into_iter().map(|group| ListedGroup {
+        group: group.group_id.as_str().to_owned(),
+        state: group.group_state.as_str().to_owned(),
+        protocol: group.protocol_type.as_str().to_owned(),
+        coordinator: node,
+        // Brokers that do not say the type have classic groups only.
+        r#type: match group.group_type.as_str() {
+            "" => description::CLASSIC.to_owned(),
+            named => named.to_ascii_lowercase(),
+        },
+    });
+    Ok(groups.collect())
 }
 
 async fn describe(mut session: Session, names: &[String]) -> Result<(), Failure> {
-    let mut tally = Tally::default();
-    for (at, name) in names.iter().enumerate() {
+    let (mut tally, mut gap) = (Tally::default(), "");
+    for name in names {
         let what = format!("group '{name}' not described");
-        let (coordinator, group) = match describe_group(&mut session.client, name).await {
-            Ok(Some(found)) => found,
-            Ok(None) => {
-                tally.add(Err(not_found(name)));
-                continue;
-            }
+        let group = match describe_group(&mut session.client, name).await {
+            Ok(group) => group,
             Err(error) => {
                 tally.add(Err(failed(&what)(error)));
                 continue;
             }
         };
         tally.add(Ok(()));
-        let members = group.members.iter().map(|member| Member::new(member, is_consumer(&group)));
-        let described = GroupDescription {
-            group: name.clone(),
-            state: group.group_state.as_str().to_owned(),
-            protocol: group.protocol_type.as_str().to_owned(),
-            assignor: group.protocol_data.as_str().to_owned(),
-            coordinator,
-            members: members.collect(),
-        };
         let output = &mut session.output;
         if output.json {
-            output.object(&described)?;
+            output.object(&group)?;
             continue;
         }
-        let GroupDescription { state, members, .. } = &described;
-        let gap = if at > 0 { "\n" } else { "" };
-        let count = members.len();
+        let (state, count, coordinator) = (&group.state, group.members.len(), group.coordinator);
         output.text(&format!(
-            "{gap}group {name}  {state}  {count} members  coordinator {coordinator}"
+            "{gap}group {name}  {state}  {count} members  coordinator {coordinator}  type {}",
+            group.r#type
         ))?;
-        output.rows(&["member", "client", "host", "partitions"], members)?;
+        output.rows(&["member", "client", "host", "partitions"], &group.members)?;
+        gap = "\n";
     }
     tally.finish()
-}
-
-#[derive(Serialize)]
-struct Lag {
-    topic: String,
-    partition: u32,
-    /// `None` if there is no committed offset.
-    committed: Option<i64>,
-    end: Option<i64>,
-    lag: Option<i64>,
-    member: Option<String>,
-}
-
-async fn lag(mut session: Session, name: &str, watch: Option<Duration>) -> Result<(), Failure> {
-    let what = format!("lag of group '{name}' unknown");
-    loop {
-        let measured = measure_lag(&mut session.client, name).await.map_err(failed(&what))?;
-        let (state, rows) = measured.ok_or_else(|| not_found(name))?;
-        if watch.is_some() {
-            session.output.clear()?;
-        }
-        let total: i64 = rows.iter().filter_map(|row| row.lag).sum();
-        session.output.text(&format!("group {name}  {state}  lag {total}"))?;
-        let columns = ["topic", "partition", "committed", "end", "lag", "member"];
-        session.output.rows(&columns, &rows)?;
-        let Some(interval) = watch else { return Ok(()) };
-        session.client.env().clock().clone().sleep(interval).await;
-    }
-}
-
-/// The state of the group, and a row for each partition that it reads or has read.
-async fn measure_lag(
-    client: &mut Client<TokioEnv>,
-    name: &str,
-) -> Result<Option<(String, Vec<Lag>)>, CallError> {
-    let Some((_, group)) = describe_group(client, name).await? else { return Ok(None) };
-    let mut owners: BTreeMap<(String, u32), String> = BTreeMap::new();
-    for member in group.members.iter().filter(|_| is_consumer(&group)) {
-        for (topic, partitions) in decode_assignment(&member.member_assignment)? {
-            let member = member.member_id.as_str();
-            owners.extend(partitions.iter().map(|&i| ((topic.clone(), i), member.to_owned())));
-        }
-    }
-    let committed = client.retry(async |client| {
-        let mut all: BTreeMap<(String, u32), (i64, Option<i64>)> = BTreeMap::new();
-        for (topic, offsets) in client.committed_offsets(name, None).await? {
-            let ends = client.list_known_offsets(&topic, LATEST).await;
-            all.extend(offsets.into_iter().map(|(partition, offset)| {
-                let end = ends.get(&partition).map(|end| end.0);
-                ((topic.name.clone(), partition), (offset.0, end))
-            }));
-        }
-        Ok(all)
-    });
-    let committed = committed.await?;
-    let mut partitions: Vec<&(String, u32)> = committed.keys().chain(owners.keys()).collect();
-    partitions.sort();
-    partitions.dedup();
-    let rows = partitions.into_iter().map(|key| {
-        let (offset, end) = committed.get(key).map_or((None, None), |&(at, end)| (Some(at), end));
-        Lag {
-            topic: key.0.clone(),
-            partition: key.1,
-            committed: offset,
-            end,
-            lag: offset.zip(end).map(|(offset, end)| (end - offset).max(0)),
-            member: owners.get(key).cloned(),
-        }
-    });
-    Ok(Some((group.group_state.as_str().to_owned(), rows.collect())))
 }
 
 #[derive(Serialize)]
@@ -333,7 +221,7 @@ struct Move {
 
 impl Seek {
     async fn run(self, mut session: Session) -> Result<(), Failure> {
-        let what = format!("group '{}' not moved", self.name);
+        let what = format!("offsets of group '{}' not reset", self.name);
         let committed = session
             .client
             .retry(async |client| client.committed_offsets(&self.name, None).await)
@@ -350,8 +238,8 @@ impl Seek {
             }));
         }
         if wanted.is_empty() {
-            let line = format!("{what}: it committed nothing yet. Name a topic with --topic");
-            return Err(Failure::Request { code: 3, line });
+            let line = format!("{what}: it has no committed offsets. Name a topic with --topic");
+            return Err(Failure::Request { code: NOT_FOUND, line });
         }
         let (mut new_offsets, mut rows) = (Vec::new(), Vec::new());
         for (name, partitions) in wanted {
@@ -381,13 +269,15 @@ impl Seek {
         name: &str,
         partitions: Partitions<'_>,
     ) -> Result<(Topic, PartitionOffsets), Failure> {
-        let what = format!("group '{}' not moved", self.name);
+        let what = format!("offsets of group '{}' not reset", self.name);
         let topic = session.client.retry(async |client| client.topic(name).await).await;
         let topic = topic.map_err(failed(&format!("{what}: topic '{name}'")))?;
         has_partitions(&what, &topic, partitions)?;
         let found = session.client.retry(async |client| {
             let topic = client.topic(name).await?;
-            let offsets = client.resolve(&topic, partitions, self.to).await?;
+            let offsets = client
+                .resolve_with(&topic, partitions, self.to, Isolation::ReadUncommitted)
+                .await?;
             Ok((topic, offsets))
         });
         found.await.map_err(failed(&what))
@@ -402,32 +292,43 @@ fn topic_partitions(text: &str) -> Result<(String, Option<Vec<u32>>), Failure> {
     let partitions = partitions.split(',').map(|partition| partition.trim().parse::<u32>());
     match partitions.collect() {
         Ok(partitions) => Ok((topic.to_owned(), Some(partitions))),
-        Err(_) => Err(Failure::Usage(format!("{text:?} is not TOPIC:N,... such as orders:0,3"))),
+        Err(_) => {
+            Err(Failure::Usage(format!("{} is not TOPIC:N,... such as orders:0,3", quoted(text))))
+        }
     }
 }
 
 async fn delete(mut session: Session, names: &[String], yes: bool) -> Result<(), Failure> {
-    let question = format!("Delete {} and where they go on?", names.join(", "));
+    let question = format!("Delete {} and all committed offsets?", names.join(", "));
     session.confirm(&question, yes)?;
     let mut tally = Tally::default();
     for name in names {
-        let what = format!("group '{name}' not deleted");
-        let request = DeleteGroupsRequest { groups_names: vec![Text::new(name)] };
-        let coordinator = session.client.retry(async |client| client.coordinator(name).await).await;
-        let response = match coordinator {
-            Ok(node) => session.client.call(Some(node), &request).await,
-            Err(error) => Err(error),
-        };
-        tally.add(response.map_err(failed(&what)).and_then(|response| {
-            let result = response.results.first();
-            match result.and_then(|result| error_of(result.error_code)) {
-                Some(code) => {
-                    let why = result.and_then(|result| result.error_message.as_ref());
-                    Err(refused(&what, code, why))
-                }
-                None => Ok(()),
-            }
-        }));
+        tally.add(delete_group(&mut session.client, name).await);
     }
     tally.finish()
+}
+
+async fn delete_group(client: &mut Client<TokioEnv>, name: &str) -> Result<(), Failure> {
+    let what = format!("group '{name}' not deleted");
+    // This also waits for a coordinator that responds, so that the deletion is rarely left in doubt.
+    let existed = match describe_group(client, name).await {
+        Ok(_) => true,
+        Err(CallError::ErrorResponse { code: ErrorCode::GroupIdNotFound }) => false,
+        Err(error) => return Err(failed(&what)(error)),
+    };
+    let request = DeleteGroupsRequest { groups_names: vec![Text::new(name)] };
+    let mut why = None;
+    let deleted = client.retry(async |client| {
+        let node = client.coordinator(name).await?;
+        let response = client.call(Some(node), &request).await?;
+        let result = response.results.into_iter().next().ok_or(CallError::IncompleteResponse)?;
+        why = result.error_message;
+        check_error_code(result.error_code)
+    });
+    match deleted.await {
+        // An earlier attempt has deleted it.
+        Err(CallError::ErrorResponse { code: ErrorCode::GroupIdNotFound }) if existed => Ok(()),
+        Err(CallError::ErrorResponse { code }) => Err(refused(&what, code, why.as_ref())),
+        other => other.map_err(failed(&what)),
+    }
 }

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 
+mod group;
 mod produce;
 
 struct Broker {
@@ -184,36 +185,6 @@ async fn lines_become_records_and_lines_again() {
             && refused.contains("max.message.bytes"),
         "{refused}"
     );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_group_goes_on_where_it_stopped_and_can_be_moved() {
-    let broker = Broker::start().await;
-    broker.run("topic create orders --partitions 1").await;
-    broker.write("produce orders", "a\nb\nc\n").await;
-    assert_eq!(broker.run("consume orders -g billing -c 2").await, "a\nb\n");
-    let lag = broker.run("group lag billing").await;
-    let expected = "\
-group billing  Empty  lag 1
-TOPIC   PARTITION  COMMITTED  END  LAG  MEMBER
-orders          0          2    3    1  -
-";
-    assert_eq!(lag, expected);
-    assert_eq!(broker.run("consume orders -g billing -e").await, "c\n");
-    let moves = "TOPIC   PARTITION  FROM  TO\norders          0     3   1\n";
-    assert_eq!(broker.run("group seek billing --to -2 --dry-run").await, moves);
-    assert_eq!(broker.run("group seek billing --to 1 --topic orders:0").await, moves);
-    assert_eq!(broker.run("consume orders -g billing -e").await, "b\nc\n");
-
-    assert!(broker.run("group list").await.contains("billing  Empty  consumer"));
-    assert!(
-        broker.run("group describe billing").await.starts_with("group billing  Empty  0 members")
-    );
-    assert_eq!(broker.fail("group lag nobody").await.0, 3);
-    assert_eq!(broker.fail("group seek nobody --to start").await.0, 3);
-    broker.run("group delete billing --yes").await;
-    let (code, said) = broker.fail("group describe billing").await;
-    assert!(code == 3 && said.contains("GROUP_ID_NOT_FOUND"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
