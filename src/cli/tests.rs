@@ -188,6 +188,16 @@ async fn lines_become_records_and_lines_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn internal_topics_are_described_on_request() {
+    let broker = Broker::start().await;
+    assert_eq!(broker.fail("group lag none").await.0, 3);
+    assert_eq!(broker.run("topic describe --exit-code").await, "");
+    assert_eq!(broker.json("topic describe --internal").await[0]["topic"], "__consumer_offsets");
+    assert_eq!(broker.fail("topic describe --internal --exit-code").await.0, 10);
+    assert_eq!(broker.run("topic describe --under-replicated --exit-code").await, "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_describes_itself() {
     let broker = Broker::start().await;
     let text = broker.run("cluster describe").await;

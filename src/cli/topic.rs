@@ -1,8 +1,7 @@
 //! `ottla topic`: what `kafka-topics` does.
 
 use clap::{Args, Subcommand};
-use ottla::client::fetch::{EARLIEST, LATEST};
-use ottla::client::read_topic;
+use ottla::client::offsets::LogRanges;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
@@ -19,7 +18,8 @@ use serde::Serialize;
 
 use super::config::{self, Changes, Resource};
 use super::failure::Failure;
-use super::refusal::{Tally, error_of, failed, refused};
+use super::output;
+use super::refusal::{CHECK_FAILED, Tally, error_of, failed, refused};
 use super::session::{Flags, Session};
 
 const EXAMPLES: &str = "\
@@ -29,6 +29,21 @@ Examples:
   ottla topic describe orders
   ottla topic alter orders --partitions 12 -c cleanup.policy=compact
   ottla topic delete orders";
+
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  ottla topic create orders --partitions 6 --replication-factor 3 -c retention.ms=7d
+  ottla topic create prices -c cleanup.policy=compact --if-not-exists";
+
+const DESCRIBE_EXAMPLES: &str = "\
+Examples:
+  ottla topic describe orders
+  until ottla topic describe --under-replicated --exit-code; do sleep 1; done";
+
+const ALTER_EXAMPLES: &str = "\
+Examples:
+  ottla topic alter orders --partitions 12
+  ottla topic alter orders -c retention.ms=30d --unset retention.bytes";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
@@ -42,84 +57,98 @@ pub struct Arguments {
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
     /// Create topics
+    #[command(after_help = CREATE_EXAMPLES)]
     Create(Create),
-    /// Name the topics, and say how they are
+    /// List the topics, with their numbers of under-replicated and unavailable partitions
+    #[command(after_help = "Examples:\n  ottla topic list\n  ottla topic list --internal --json")]
     List {
-        /// Also those that brokers keep for themselves
+        /// Include the internal topics, such as __consumer_offsets
         #[arg(long)]
         internal: bool,
     },
-    /// Say where partitions are and how far they reach
+    /// Show the leader, replicas, ISR and offsets of each partition
+    #[command(after_help = DESCRIBE_EXAMPLES)]
     Describe(Describe),
     /// Add partitions to a topic, or change its options
+    #[command(after_help = ALTER_EXAMPLES)]
     Alter(Alter),
     /// Delete topics with all their records
+    #[command(after_help = "Examples:\n  ottla topic delete orders payments --yes")]
     Delete(Delete),
 }
 
 #[derive(Args, Clone, Debug)]
 struct Create {
+    /// The topics to create
     #[arg(required = true, value_name = "TOPIC")]
     names: Vec<String>,
-    /// [default: the brokers' num.partitions]
+    /// The number of partitions [default: the brokers' num.partitions]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
-    /// Copies of each partition [default: the brokers' default.replication.factor]
+    /// The number of replicas of each partition [default: the brokers' default.replication.factor]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
-    /// An option of the topic, by Kafka's name; times and sizes may be 7d or 1GiB
+    /// Set a topic option, by Kafka's name; times and sizes may have units, such as 7d or 1GiB
     #[arg(short, long, value_name = "KEY=VALUE")]
     config: Vec<String>,
-    /// Take a topic that is there already as it is
+    /// Skip topics that exist already
     #[arg(long)]
     if_not_exists: bool,
-    /// Have the brokers check it, and create nothing
+    /// Validate the request, and create nothing
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(Args, Clone, Debug)]
 struct Describe {
-    /// [default: all]
+    /// The topics to describe [default: all except the internal ones]
     #[arg(value_name = "TOPIC")]
     names: Vec<String>,
-    /// Only partitions that miss a copy
+    /// Include the internal topics, such as __consumer_offsets
     #[arg(long)]
+    internal: bool,
+    /// Only partitions whose ISR lacks a replica, also of internal topics
+    #[arg(long, alias = "under-replicated-partitions")]
     under_replicated: bool,
-    /// Only partitions without a leader
-    #[arg(long)]
+    /// Only partitions without a leader, also of internal topics
+    #[arg(long, alias = "unavailable-partitions")]
     unavailable: bool,
+    /// Exit with 10 if a partition is shown, and with 5 if a leader does not respond: a check for scripts
+    #[arg(long)]
+    exit_code: bool,
 }
 
 #[derive(Args, Clone, Debug)]
 struct Alter {
+    /// The topic to change
     #[arg(value_name = "TOPIC")]
     name: String,
-    /// How many it has then; partitions are never taken away
+    /// The new number of partitions; it can only grow
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
-    /// Set an option
+    /// Set a topic option; may be repeated
     #[arg(short, long, value_name = "KEY=VALUE")]
     config: Vec<String>,
-    /// Go back to the brokers' value of an option
+    /// Remove a topic option, so that the brokers' default applies
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
-    /// Have the brokers check it, and change nothing
+    /// Validate the request, and change nothing
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(Args, Clone, Debug)]
 struct Delete {
+    /// The topics to delete
     #[arg(required = true, value_name = "TOPIC")]
     names: Vec<String>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
-    /// Pass over topics that are not there
+    /// Skip topics that do not exist
     #[arg(long)]
     if_exists: bool,
-    /// Only say which would be deleted
+    /// Show the topics, and delete nothing
     #[arg(long)]
     dry_run: bool,
 }
@@ -194,7 +223,7 @@ struct ListedTopic {
     topic: String,
     partitions: usize,
     replication_factor: usize,
-    /// Partitions that miss a copy, and those without a leader.
+    /// Partitions whose ISR lacks a replica, and those without a leader.
     under_replicated: usize,
     unavailable: usize,
     internal: bool,
@@ -246,7 +275,7 @@ struct DescribedPartition {
     replicas: Vec<i32>,
     isr: Vec<i32>,
     offline: Vec<i32>,
-    /// The first offset, and the one after the last that consumers may read.
+    /// The log start offset and the high watermark.
     start_offset: Option<i64>,
     end_offset: Option<i64>,
 }
@@ -254,9 +283,12 @@ struct DescribedPartition {
 impl Describe {
     async fn run(self, mut session: Session) -> Result<(), Failure> {
         let names = (!self.names.is_empty()).then_some(&self.names[..]);
-        let found = session.client.retry(async |client| client.describe_topics(names).await).await;
-        let mut found = found.map_err(failed("topics cannot be described"))?;
+        let found = session.client.describe_with_ranges(names).await;
+        let (mut found, ranges) = found.map_err(failed("topics cannot be described"))?;
         found.sort_by_key(name_of);
+        // A search for trouble must not hide it: a rolling restart waits for these topics, too.
+        let shows_internal =
+            names.is_some() || self.internal || self.under_replicated || self.unavailable;
         let (mut rows, mut tally) = (Vec::new(), Tally::default());
         for topic in &found {
             let name = name_of(topic);
@@ -265,33 +297,40 @@ impl Describe {
                 continue;
             }
             tally.add(Ok(()));
-            if names.is_some() || !topic.is_internal {
-                rows.extend(self.partitions(&mut session, topic).await);
+            if shows_internal || !topic.is_internal {
+                rows.extend(self.partitions(topic, &ranges));
             }
         }
         let columns =
             ["topic", "partition", "leader", "replicas", "isr", "start_offset", "end_offset"];
         session.output.rows(&columns, &rows)?;
-        tally.finish()
+        tally.finish()?;
+        if self.exit_code && !rows.is_empty() {
+            let line = format!("the check failed: {} partitions match", rows.len());
+            return Err(Failure::Request { code: CHECK_FAILED, line });
+        }
+        match ranges.error {
+            // A broker that is down stays in the ISR until it is fenced.
+            Some(error) if self.exit_code => Err(failed("a leader gave no offsets")(error)),
+            Some(error) => {
+                output::warn(&format!("a leader gave no offsets: {error}"));
+                Ok(())
+            }
+            None => Ok(()),
+        }
     }
 
-    async fn partitions(
+    fn partitions(
         &self,
-        session: &mut Session,
         topic: &MetadataResponseTopic,
+        ranges: &LogRanges,
     ) -> Vec<DescribedPartition> {
-        // Where a leader does not answer, the rest is worth knowing.
-        let (mut starts, mut ends) = Default::default();
-        if let Ok(topic) = read_topic(topic) {
-            starts = session.client.list_known_offsets(&topic, EARLIEST).await;
-            ends = session.client.list_known_offsets(&topic, LATEST).await;
-        }
         let is_wanted = |partition: &&MetadataResponsePartition| {
             (!self.under_replicated || is_under_replicated(partition))
                 && (!self.unavailable || is_unavailable(partition))
         };
         let rows = topic.partitions.iter().filter(is_wanted).map(|partition| {
-            let index = partition.partition_index as u32;
+            let range = ranges.known.get(&(name_of(topic), partition.partition_index as u32));
             DescribedPartition {
                 topic: name_of(topic),
                 partition: partition.partition_index,
@@ -300,8 +339,8 @@ impl Describe {
                 replicas: partition.replica_nodes.clone(),
                 isr: partition.isr_nodes.clone(),
                 offline: partition.offline_replicas.clone(),
-                start_offset: starts.get(&index).map(|offset| offset.0),
-                end_offset: ends.get(&index).map(|offset| offset.0),
+                start_offset: range.map(|range| range.start.0),
+                end_offset: range.map(|range| range.end.0),
             }
         });
         let mut rows: Vec<_> = rows.collect();
@@ -314,7 +353,7 @@ impl Alter {
     async fn run(self, mut session: Session) -> Result<(), Failure> {
         let changes = Changes::parse(&self.config, &self.unset)?;
         if self.partitions.is_none() && changes.0.is_empty() {
-            let line = "nothing to alter: name it with --partitions, --config or --unset";
+            let line = "nothing to alter: use --partitions, --config or --unset";
             return Err(Failure::Usage(line.to_owned()));
         }
         let mut tally = Tally::default();
@@ -329,7 +368,7 @@ impl Alter {
     }
 
     async fn grow(&self, session: &mut Session, count: i32) -> Result<(), Failure> {
-        let what = format!("topic '{}' gets no partitions", self.name);
+        let what = format!("no partitions added to topic '{}'", self.name);
         let topic = CreatePartitionsTopic { name: Text::new(&self.name), count, assignments: None };
         let request = CreatePartitionsRequest {
             topics: vec![topic],
@@ -372,7 +411,7 @@ impl Delete {
             }
         } else {
             let names = self.names.join(", ");
-            session.confirm(&format!("Delete {names} and all records there?"), self.yes)?;
+            session.confirm(&format!("Delete {names} with all records?"), self.yes)?;
             let topics = self.names.iter().map(|name| DeleteTopicState {
                 name: Some(Text::new(name)),
                 ..DeleteTopicState::default()
