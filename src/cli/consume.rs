@@ -6,60 +6,64 @@ use std::time::Duration;
 use clap::Args;
 use ottla::client::consumer::{ConsumedRecord, Consumer};
 use ottla::client::group::member::GroupConsumer;
-use ottla::client::offsets::{PartitionOffsets, Partitions, Position};
+use ottla::client::offsets::{Isolation, PartitionOffsets, Partitions, Position};
 use ottla::client::{CallError, Client, Topic};
 use ottla::env::tokio::TokioEnv;
 use ottla::types::{Offset, TopicId};
 
 use super::failure::Failure;
+use super::output;
 use super::position::{self, position};
 use super::record_format::{self, JsonRecord, RecordFormat};
-use super::refusal::{failed, has_partitions};
+use super::refusal::{PARTLY_DONE, failed, has_partitions};
 use super::session::{Flags, Session};
 use super::stop::StopSignals;
 use super::table::Printer;
 
-/// How long one look for records takes, at most.
+/// How long one poll waits for records.
 const POLL_MAX: Duration = Duration::from_secs(1);
 /// Printed at once.
 const RECORDS_MAX: u64 = 1000;
 
 const EXAMPLES: &str = "\
 Examples:
-  ottla consume greetings                                from the first record on; Ctrl-C ends
-  ottla consume greetings -e                             up to the end as it is now
+  ottla consume greetings                                from the first record, until Ctrl-C
+  ottla consume greetings -e                             up to the current end
   ottla consume orders -o -10 -e -f '%p:%o %k %s\\n'      the last ten of each partition
-  ottla consume orders -o @2026-01-31T08:00 --json       since a time, a JSON object a line
-  ottla consume orders payments -g billing               as a member of a group, which goes on";
+  ottla consume orders -o @2026-01-31T08:00 --json       since a time, one JSON object a line
+  ottla consume orders payments -g billing               in a consumer group, from its committed offsets";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = [EXAMPLES, position::HELP, record_format::HELP].join("\n\n"))]
 pub struct Arguments {
     #[command(flatten)]
     pub flags: Flags,
-    /// What to read
+    /// The topics to read
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Share the partitions with the other members of a group, and commit what was printed
+    /// Join this consumer group, and commit the offsets of the printed records
     #[arg(short, long, conflicts_with = "partition")]
     group: Option<String>,
-    /// Where to begin; a group begins there only where it committed nothing
+    /// Where to start; with --group, only in partitions without a committed offset
     #[arg(short, long, value_name = "POSITION", default_value = "start", value_parser = position)]
     #[arg(allow_hyphen_values = true)]
     offset: Position,
-    /// Stop at the end as it is now, instead of waiting for more
+    /// The same as --offset start, which is the default
+    #[arg(long, conflicts_with = "offset")]
+    from_beginning: bool,
+    /// Stop at the current end of each partition, instead of waiting for new records
     #[arg(short, long)]
     exit_at_end: bool,
-    /// Stop after so many records
-    #[arg(short, long, value_name = "N")]
+    /// Stop after this many records
+    #[arg(short, long, value_name = "N", short_alias = 'n', alias = "max-messages")]
     count: Option<u64>,
     /// Read only this partition; may be repeated
     #[arg(short, long, value_name = "N")]
     partition: Vec<u32>,
-    /// Also records of transactions that are open or were aborted
+    /// Also print records of open and aborted transactions (isolation.level=read_uncommitted)
     #[arg(long)]
     uncommitted: bool,
-    /// How a record is printed
+    /// The output format of a record; see below
     #[arg(short, long, default_value = "%s\\n", value_parser = RecordFormat::parse)]
     format: RecordFormat,
 }
@@ -87,57 +91,49 @@ impl Source {
         }
     }
 
-    /// Every partition that it reads was read up to there.
-    fn has_reached(&mut self, ends: &Positions) -> bool {
-        if matches!(self, Source::Member(member) if !member.is_member()) {
-            return false;
-        }
-        let positions = self.consumer().positions();
-        positions.iter().all(|(key, next)| ends.get(key).is_none_or(|end| next >= end))
+    fn is_at_end(&mut self) -> bool {
+        let has_assignment = !matches!(self, Source::Member(member) if !member.is_member());
+        has_assignment && self.consumer().is_at_end()
     }
 
-    /// `all_printed`: what it gave was read by somebody.
-    async fn close(self, all_printed: bool) -> Result<(), CallError> {
+    /// Writes `text`. A member sends heartbeats meanwhile: a slow reader would otherwise cost it its session,
+    /// and the records would be printed again.
+    async fn print(&mut self, mut output: Printer, text: Vec<u8>) -> Result<Printer, Failure> {
+        let Source::Member(member) = self else { return output.write(&text).map(|()| output) };
+        let writing = tokio::task::spawn_blocking(move || output.write(&text).map(|()| output));
+        tokio::select! {
+            biased;
+            written = writing => written.expect("writing does not panic"),
+            never = member.keep_alive() => match never {},
+        }
+    }
+
+    /// `commits`: all records that were returned have been printed.
+    async fn close(self, commits: bool) -> Result<(), Failure> {
         let Source::Member(mut member) = self else { return Ok(()) };
-        let committed = if all_printed { member.commit().await } else { Ok(()) };
+        let what = "the last printed records are not committed";
+        let was_member = member.is_member();
+        let mut committed = Ok(());
+        if commits {
+            committed = member.commit().await.map_err(failed(what));
+        }
+        if was_member && !member.is_member() {
+            let line = format!("{what}: the group has rebalanced, and will read them again");
+            committed = Err(Failure::Request { code: PARTLY_DONE, line });
+        }
         member.leave().await;
         committed
     }
 }
 
 pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> {
-    let Session { mut client, mut output, .. } = session;
+    let Session { client, mut output, .. } = session;
+    let mut source = arguments.open(client).await?;
     let mut stop = StopSignals::listen()
         .map_err(|error| Failure::Other(format!("signals cannot be caught: {error}")))?;
-    let what = format!("no records of {}", arguments.topics.join(", "));
-    let (mut assigned, mut ends) = (Vec::new(), Positions::new());
-    for name in &arguments.topics {
-        let what = format!("no records of topic '{name}'");
-        let topic = client.retry(async |client| client.topic(name).await).await;
-        let topic = topic.map_err(failed(&what))?;
-        has_partitions(&what, &topic, arguments.partitions())?;
-        let (topic, begins, topic_ends) =
-            arguments.find(&mut client, name).await.map_err(failed(&what))?;
-        ends.extend(topic_ends.into_iter().map(|(partition, end)| ((topic.id, partition), end)));
-        assigned.push((topic, begins));
-    }
-    let mut source = match &arguments.group {
-        Some(group) => {
-            let topics = arguments.topics.clone();
-            Source::Member(GroupConsumer::new(client, group, topics, arguments.offset))
-        }
-        None => {
-            let mut consumer = Consumer::new(client);
-            consumer.assign(assigned);
-            Source::Alone(consumer)
-        }
-    };
-    if arguments.uncommitted {
-        source.consumer().read_uncommitted();
-    }
     let mut remaining = arguments.count.unwrap_or(u64::MAX);
     let done = loop {
-        if remaining == 0 || (arguments.exit_at_end && source.has_reached(&ends)) {
+        if remaining == 0 || source.is_at_end() {
             break Ok(());
         }
         let polled = tokio::select! {
@@ -145,55 +141,100 @@ pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> 
             _ = stop.next_signal() => break Ok(()),
             polled = source.poll(remaining) => polled,
         };
-        let printed = polled.map_err(failed(&what)).and_then(|records| {
-            // Others may have written since the end was looked up.
-            let is_wanted = |record: &&ConsumedRecord| {
-                let end = ends.get(&(record.topic_id, record.partition));
-                !arguments.exit_at_end || end.is_none_or(|end| record.offset < *end)
-            };
-            let records: Vec<&ConsumedRecord> = records.iter().filter(is_wanted).collect();
-            remaining -= records.len() as u64;
-            print(&mut output, &arguments.format, &records)
-        });
-        if let Err(failure) = printed {
-            break Err(failure);
-        }
+        let what = || format!("reading {} stopped", arguments.topics.join(", "));
+        // Every record that was returned is printed, because the commit covers all of them.
+        let records = match polled {
+            Ok(records) if records.is_empty() => continue,
+            Ok(records) => records,
+            Err(error) => break Err(failed(&what())(error)),
+        };
+        remaining -= records.len() as u64;
+        let text = render(&records, &arguments.format, output.json);
+        output = match source.print(output, text).await {
+            Ok(output) => output,
+            Err(failure) => break Err(failure),
+        };
     };
     let closed = source.close(done.is_ok()).await;
-    done.and(closed.map_err(failed("what was read is not committed")))
+    done.and(closed)
 }
 
-fn print(
-    output: &mut Printer,
-    format: &RecordFormat,
-    records: &[&ConsumedRecord],
-) -> Result<(), Failure> {
+fn render(records: &[ConsumedRecord], format: &RecordFormat, is_json: bool) -> Vec<u8> {
     let mut text = Vec::new();
     for record in records {
-        if output.json {
-            serde_json::to_writer(&mut text, &JsonRecord::new(record)).expect("memory takes it");
+        if is_json {
+            serde_json::to_writer(&mut text, &JsonRecord::new(record)).expect("a Vec takes it");
             text.push(b'\n');
         } else {
             format.write(record, &mut text);
         }
     }
-    if text.is_empty() { Ok(()) } else { output.write(&text) }
+    text
 }
 
 impl Arguments {
-    /// The topic, where to begin in it, and where it ends.
+    async fn open(&self, mut client: Client<TokioEnv>) -> Result<Source, Failure> {
+        let (mut assigned, mut ends) = (Vec::new(), Positions::new());
+        for name in &self.topics {
+            let what = format!("no records of topic '{name}'");
+            let topic = client.retry(async |client| client.topic(name).await).await;
+            has_partitions(&what, &topic.map_err(failed(&what))?, self.partitions())?;
+            let (topic, starts, topic_ends) =
+                self.find(&mut client, name).await.map_err(failed(&what))?;
+            self.warn_if_out_of_range(name, &starts);
+            ends.extend(topic_ends.into_iter().map(|(index, end)| ((topic.id, index), end)));
+            assigned.push((topic, starts));
+        }
+        let mut source = match &self.group {
+            Some(group) => {
+                Source::Member(GroupConsumer::new(client, group, self.topics.clone(), self.start()))
+            }
+            None => {
+                let mut consumer = Consumer::new(client);
+                consumer.assign(assigned);
+                Source::Alone(consumer)
+            }
+        };
+        if self.uncommitted {
+            source.consumer().read_uncommitted();
+        }
+        if self.exit_at_end {
+            source.consumer().stop_at(ends);
+        }
+        Ok(source)
+    }
+
+    /// The topic, where to start in it, and where it ends.
     async fn find(
         &self,
         client: &mut Client<TokioEnv>,
         name: &str,
     ) -> Result<(Topic, PartitionOffsets, PartitionOffsets), CallError> {
+        let isolation =
+            if self.uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted };
+        let wanted = self.partitions();
         let found = client.retry(async |client| {
             let topic = client.topic(name).await?;
-            let begins = client.resolve(&topic, self.partitions(), self.offset).await?;
-            let ends = client.resolve(&topic, self.partitions(), Position::End).await?;
-            Ok((topic, begins, ends))
+            let starts = client.resolve_with(&topic, wanted, self.start(), isolation).await?;
+            let ends = client.resolve_with(&topic, wanted, Position::End, isolation).await?;
+            Ok((topic, starts, ends))
         });
         found.await
+    }
+
+    fn warn_if_out_of_range(&self, topic: &str, starts: &PartitionOffsets) {
+        let (Position::At(wanted), None) = (self.start(), &self.group) else { return };
+        for (partition, start) in starts.iter().filter(|(_, start)| **start != wanted) {
+            let side = if *start < wanted { "end" } else { "start" };
+            output::warn(&format!(
+                "offset {wanted} is out of range in {topic}-{partition}: reading from its {side}, \
+                 offset {start}"
+            ));
+        }
+    }
+
+    fn start(&self) -> Position {
+        if self.from_beginning { Position::Start } else { self.offset }
     }
 
     fn partitions(&self) -> Partitions<'_> {

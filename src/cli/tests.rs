@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 
+mod consume;
 mod group;
 mod produce;
 
