@@ -9,6 +9,7 @@ mod codec_differential;
 mod codec_golden;
 mod codec_hostile;
 mod codec_records;
+mod command_line;
 mod compat;
 mod dev_cluster;
 mod fuzz_corpus;

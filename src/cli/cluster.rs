@@ -1,4 +1,4 @@
-//! `ottla cluster`: its brokers, its controllers and how far each of them is, its features.
+//! `ottla cluster`: its brokers, its controllers and how far each of them is, its features; and the removal of a broker.
 
 use clap::{Args, Subcommand};
 use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
@@ -11,6 +11,7 @@ use ottla::protocol::messages::describe_quorum_request::{
 use ottla::protocol::messages::describe_quorum_response::{
     PartitionData as PartitionDescription, ReplicaState,
 };
+use ottla::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
 use ottla::protocol::wire::Text;
 use ottla::types::NodeId;
 use ottla::types::address::format_address;
@@ -18,12 +19,25 @@ use serde::Serialize;
 
 use super::failure::Failure;
 use super::position::now_ms;
-use super::refusal::{error_of, failed, refused};
+use super::refusal::{CONFLICT, NOT_FOUND, error_of, failed, refused};
 use super::session::{Flags, Session};
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
+const FENCED: &str = "fenced";
 
 const EXAMPLES: &str = "\
+Examples:
+  ottla cluster describe
+  ottla cluster unregister 3";
+
+const UNREGISTER_EXAMPLES: &str = "\
+Examples:
+  ottla cluster unregister 3 --yes
+
+Partitions stop waiting for the replicas of this broker, so records that only it has may be lost. Its replicas
+are not reassigned, and a controller stays a voter of the quorum.";
+
+const DESCRIBE_EXAMPLES: &str = "\
 Examples:
   ottla cluster describe
   ottla cluster describe --json | jq '.controllers[] | select(.lag > 0)'";
@@ -39,8 +53,19 @@ pub struct Arguments {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// Show brokers, controllers with their lags, and features
+    /// Show the brokers, the controller quorum with its lag, and the feature levels
+    #[command(after_help = DESCRIBE_EXAMPLES)]
     Describe,
+    /// Unregister a fenced broker that will not come back
+    #[command(after_help = UNREGISTER_EXAMPLES)]
+    Unregister {
+        /// The node id of the broker
+        #[arg(value_name = "NODE")]
+        node: i32,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
 }
 
 #[derive(Serialize)]
@@ -84,21 +109,44 @@ struct Feature {
 pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> {
     match arguments.command {
         Command::Describe => describe(session).await,
+        Command::Unregister { node, yes } => unregister(session, node, yes).await,
     }
+}
+
+async fn unregister(mut session: Session, node: i32, yes: bool) -> Result<(), Failure> {
+    let what = format!("broker {node} not unregistered");
+    let mut broker = fenced_broker(&mut session, node, &what).await?;
+    if !yes {
+        let question = format!("Unregister broker {node}, and lose the records that only it has?");
+        session.confirm(&question, yes)?;
+        // It may have come back while the question was open.
+        broker = fenced_broker(&mut session, node, &what).await?;
+    }
+    let request = UnregisterBrokerRequest { broker_id: node };
+    let response = session.client.call(None, &request).await.map_err(failed(&what))?;
+    if let Some(code) = error_of(response.error_code) {
+        return Err(refused(&what, code, response.error_message.as_ref()));
+    }
+    let row = Broker { state: "unregistered", ..broker };
+    session.output.rows(&["broker", "address", "state"], &[row])
+}
+
+/// The controller would also unregister a broker that is serving, so that is checked here.
+async fn fenced_broker(session: &mut Session, node: i32, what: &str) -> Result<Broker, Failure> {
+    let cluster = describe_cluster(session, what).await?;
+    let (code, why) = match brokers(&cluster).into_iter().find(|broker| broker.broker == node) {
+        Some(broker) if broker.state == FENCED => return Ok(broker),
+        Some(_) => (CONFLICT, "it is active. Stop it, and wait until it is fenced"),
+        None => (NOT_FOUND, "it is not registered. `ottla cluster describe` shows the brokers"),
+    };
+    Err(Failure::Request { code, line: format!("{what}: {why}") })
 }
 
 async fn describe(mut session: Session) -> Result<(), Failure> {
     let what = "the cluster cannot be described";
-    let request = DescribeClusterRequest {
-        include_fenced_brokers: true,
-        ..DescribeClusterRequest::default()
-    };
-    let cluster = session.client.retry(async |client| client.call(None, &request).await).await;
-    let cluster = cluster.map_err(failed(what))?;
-    if let Some(code) = error_of(cluster.error_code) {
-        return Err(refused(what, code, cluster.error_message.as_ref()));
-    }
-    let quorum = quorum(&mut session).await?;
+    // This may wait for a failover, so the brokers are described after it.
+    let quorum = quorum(&mut session, what).await?;
+    let cluster = describe_cluster(&mut session, what).await?;
     let request = ApiVersionsRequest {
         client_software_name: Text::from("ottla"),
         client_software_version: Text::from(env!("CARGO_PKG_VERSION")),
@@ -118,9 +166,24 @@ async fn describe(mut session: Session) -> Result<(), Failure> {
     print(session, &description)
 }
 
+async fn describe_cluster(
+    session: &mut Session,
+    what: &str,
+) -> Result<DescribeClusterResponse, Failure> {
+    let request = DescribeClusterRequest {
+        include_fenced_brokers: true,
+        ..DescribeClusterRequest::default()
+    };
+    let cluster = session.client.retry(async |client| client.call(None, &request).await).await;
+    let cluster = cluster.map_err(failed(what))?;
+    if let Some(code) = error_of(cluster.error_code) {
+        return Err(refused(what, code, cluster.error_message.as_ref()));
+    }
+    Ok(cluster)
+}
+
 /// Only the leader knows how far the others are. It is asked itself when it is a broker, too.
-async fn quorum(session: &mut Session) -> Result<PartitionDescription, Failure> {
-    let what = "the quorum cannot be described";
+async fn quorum(session: &mut Session, what: &str) -> Result<PartitionDescription, Failure> {
     let topic = TopicData {
         topic_name: Text::from(METADATA_TOPIC),
         partitions: vec![PartitionData { partition_index: 0 }],
@@ -152,7 +215,7 @@ fn brokers(cluster: &DescribeClusterResponse) -> Vec<Broker> {
             broker: broker.broker_id,
             address: format_address(&broker.host, broker.port),
             rack: broker.rack.as_ref().map(|rack| rack.as_str().to_owned()),
-            state: if broker.is_fenced { "fenced" } else { "active" },
+            state: if broker.is_fenced { FENCED } else { "active" },
         })
         .collect();
     brokers.sort_by_key(|broker| broker.broker);

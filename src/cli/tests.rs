@@ -208,6 +208,11 @@ async fn the_cluster_describes_itself() {
         serde_json::from_str(&broker.run("cluster describe --json").await).unwrap();
     assert_eq!(json["brokers"][0]["address"], broker.address);
     assert_eq!(json["controllers"][0]["lag"], 0);
+
+    let (code, said) = broker.fail("cluster unregister 1 --yes").await;
+    assert!(code == 4 && said.contains("it is active"), "{said}");
+    let (code, said) = broker.fail("cluster unregister 9 --yes").await;
+    assert!(code == 3 && said.contains("it is not registered"), "{said}");
 }
 
 #[tokio::test]
