@@ -17,14 +17,15 @@ use ottla::protocol::wire::Text;
 use ottla::types::NodeId;
 use serde::Serialize;
 
+use super::escape::quoted;
 use super::failure::Failure;
 use super::refusal::{error_of, failed, refused};
 use super::session::{Flags, Session};
 
 const EXAMPLES: &str = "\
 Examples:
-  ottla config get --topic orders                       what is set on the topic itself
-  ottla config get --topic orders --all                 every option, and where its value comes from
+  ottla config get --topic orders                       the options set on the topic
+  ottla config get --topic orders --all                 all options, with the source of each value
   ottla config set --topic orders retention.ms=7d max.message.bytes=2MiB
   ottla config unset --topic orders retention.ms
   ottla config set --all-brokers min.insync.replicas=2";
@@ -40,50 +41,57 @@ pub struct Arguments {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// Show options that are set, or those that are named
+    /// Show the options that are set, or the named ones
+    #[command(
+        after_help = "Examples:\n  ottla config get --topic orders\n  ottla config get --broker 1 log.dirs"
+    )]
     Get {
         #[command(flatten)]
         resource: Resource,
+        /// The options to show [default: all that are set]
         #[arg(value_name = "KEY")]
         names: Vec<String>,
-        /// Also the defaults
+        /// Include options that have their default value
         #[arg(short, long)]
         all: bool,
     },
-    /// Change options; brokers take them at once
+    /// Set dynamic options; they apply without a restart
+    #[command(after_help = "Examples:\n  ottla config set --topic orders retention.ms=7d")]
     Set {
         #[command(flatten)]
         resource: Resource,
-        /// By Kafka's name; times and sizes may be 7d or 1GiB
+        /// The options, by Kafka's names; times and sizes may have units, such as 7d or 1GiB
         #[arg(required = true, value_name = "KEY=VALUE")]
         assignments: Vec<String>,
-        /// Have the brokers check it, and change nothing
+        /// Validate the request, and change nothing
         #[arg(long)]
         dry_run: bool,
     },
-    /// Take changes back: the brokers' own value counts again
+    /// Remove dynamic options, so that the static value or the default applies
+    #[command(after_help = "Examples:\n  ottla config unset --topic orders retention.ms")]
     Unset {
         #[command(flatten)]
         resource: Resource,
+        /// The options to remove
         #[arg(required = true, value_name = "KEY")]
         names: Vec<String>,
-        /// Have the brokers check it, and change nothing
+        /// Validate the request, and change nothing
         #[arg(long)]
         dry_run: bool,
     },
 }
 
-/// Whose options.
+/// The resource that the options belong to.
 #[derive(Args, Clone, Debug, Default)]
 #[group(required = true, multiple = false)]
 pub struct Resource {
-    /// Those of a topic
+    /// The options of this topic
     #[arg(short, long, value_name = "TOPIC")]
     topic: Option<String>,
-    /// Those of one broker, by its node id
+    /// The options of this broker, by its node id
     #[arg(long, value_name = "N")]
     broker: Option<i32>,
-    /// Those that all brokers share
+    /// The cluster-wide defaults of all brokers
     #[arg(long)]
     all_brokers: bool,
 }
@@ -122,7 +130,7 @@ impl Resource {
         if session.client.brokers().contains_key(&node) {
             return Ok(Some(node));
         }
-        let line = format!("broker {} is not there: `ottla cluster describe` names them", node.0);
+        let line = format!("broker {} is not active: see `ottla cluster describe`", node.0);
         Err(Failure::Request { code: 3, line })
     }
 }
@@ -136,7 +144,7 @@ impl Changes {
         for text in assignments {
             let (name, value) = text
                 .split_once('=')
-                .ok_or_else(|| Failure::Usage(format!("{text:?} is not KEY=VALUE")))?;
+                .ok_or_else(|| Failure::Usage(format!("{} is not KEY=VALUE", quoted(text))))?;
             changes.insert(name.trim().to_owned(), Some(plain(name.trim(), value)?));
         }
         changes.extend(unset.iter().map(|name| (name.clone(), None)));

@@ -35,22 +35,22 @@ Examples:
   ottla dev --nodes 5 --port 0       five nodes on free ports
   ottla dev -D num.partitions=6      an option for all of them
 
-The addresses go to standard output when all nodes serve. Ctrl-C stops them, and the next start goes on with
-the same data. A node that was killed is started again with: ottla --config cluster/node2.properties";
+The addresses go to standard output when all nodes are ready. Ctrl-C stops them, and the next run uses
+the same data. To restart a node that was killed: ottla --config cluster/node2.properties";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// How many nodes, each broker and controller [default: those of the directory, or 3]
+    /// The number of nodes, each a broker and a controller [default: as in the data directory, or 3]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=99))]
     pub nodes: Option<u16>,
-    /// Where all of them keep their data
+    /// The directory for the data and configuration of all nodes
     #[arg(long, value_name = "DIR", default_value = "cluster")]
     pub data_dir: PathBuf,
-    /// The first port; each node takes two. 0 draws free ones
+    /// The first port; each node uses two. 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 9092)]
     pub port: u16,
-    /// One option for all nodes, by Kafka's name
+    /// Set an option on all nodes, by Kafka's name
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     pub define: Vec<String>,
 }
@@ -132,6 +132,8 @@ fn announce(layout: &Layout, processes: &[Process], bootstrap: &str) -> Result<(
     }
     text += "  Ctrl-C stops them all. Their addresses, for clients:";
     output::print_line(&text);
+    // Standard error has a thread of its own, and the addresses must follow their heading.
+    output::finish();
     output::print_data(bootstrap)
 }
 

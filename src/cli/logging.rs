@@ -14,11 +14,14 @@ use super::output::Output;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// human on a terminal, json elsewhere.
+    /// human on a terminal, json elsewhere
     #[default]
     Auto,
+    /// Text with colours
     Human,
+    /// Text without colours
     Plain,
+    /// One JSON object a line
     Json,
 }
 

@@ -18,10 +18,10 @@ use super::{banner, load, output};
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct Arguments {
-    /// Where to listen; port 0 draws a free one [default: localhost:9092] [env: OTTLA_LISTEN]
+    /// The address to listen on; port 0 picks a free port [default: localhost:9092] [env: OTTLA_LISTEN]
     #[arg(long, value_name = "HOST:PORT")]
     pub listen: Option<String>,
-    /// Where the data is kept; formatted when it is new [default: ./data] [env: OTTLA_DATA_DIR]
+    /// The log directory; a new one is formatted [default: ./data] [env: OTTLA_DATA_DIR]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// A file of options: Kafka's server.properties, or TOML
@@ -30,23 +30,23 @@ pub struct Arguments {
     /// One option, by Kafka's name; stronger than file and environment
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     pub define: Vec<String>,
-    /// The number of this node: the option node.id [default: 1]
+    /// The id of this node: the option node.id [default: 1]
     #[arg(long, value_name = "N")]
     pub node_id: Option<i32>,
-    /// How long a clean stop may take, such as 30s; then the process ends as if it was killed
+    /// The time limit of a controlled shutdown; after it the process exits, and recovers its logs at startup
     #[arg(long, value_name = "DURATION", env = "OTTLA_SHUTDOWN_GRACE", value_parser = duration)]
     #[arg(default_value = "30s")]
     pub shutdown_grace: Option<Duration>,
-    /// The cluster of this node: new directories get it, those of another are refused
+    /// The cluster id: new log directories are formatted with it, and those of another cluster are refused
     #[arg(long, value_name = "ID", env = "OTTLA_CLUSTER_ID")]
     pub cluster_id: Option<String>,
-    /// Write the addresses to FILE, as JSON, once the broker answers
+    /// Write the listener addresses to FILE, as JSON, when the broker is ready
     #[arg(long, value_name = "FILE", env = "OTTLA_PORTS_FILE")]
     pub ports_file: Option<PathBuf>,
     /// Refuse to start when an option is unknown
     #[arg(long, env = "OTTLA_STRICT_CONFIG", value_parser = BoolishValueParser::new())]
     pub strict_config: bool,
-    /// How the log is written
+    /// The format of the log on standard error; RUST_LOG sets the level
     #[arg(long, value_name = "FORMAT", env = "OTTLA_LOG_FORMAT", default_value = "auto")]
     pub log_format: LogFormat,
 }
