@@ -27,7 +27,7 @@ pub struct Arguments {
     /// A file of options: Kafka's server.properties, or TOML
     #[arg(long, value_name = "FILE", env = "OTTLA_CONFIG")]
     pub config: Option<PathBuf>,
-    /// One option, by Kafka's name; stronger than file and environment
+    /// Set an option, by Kafka's name; it overrides the file and the environment
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     pub define: Vec<String>,
     /// The id of this node: the option node.id [default: 1]

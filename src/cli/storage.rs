@@ -19,6 +19,11 @@ use ottla::types::Uuid;
 use super::failure::Failure;
 use super::{load, output, serve};
 
+const FORMAT_HELP: &str = "\
+Examples:
+  ottla storage format -t MkU3OEVBNTcwNTJENDM2Qg --config server.properties
+  ottla storage format -t MkU3OEVBNTcwNTJENDM2Qg --config server.properties --standalone";
+
 const RECOVER_HELP: &str = "\
 Examples:
   ottla storage recover-quorum --config server.properties --dry-run
@@ -31,11 +36,14 @@ add them as voters again (controller.quorum.auto.join.enable=true does that).";
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Print a new id, for a cluster
+    /// Print a random id, for a new cluster
+    #[command(after_help = "Examples:\n  ottla storage random-uuid")]
     RandomUuid,
-    /// Say whose the log directories are, and what is wrong with them
+    /// Show the cluster id and node id of the log directories, and their problems
+    #[command(after_help = "Examples:\n  ottla storage info --config server.properties")]
     Info(Configuration),
-    /// Make the log directories those of a cluster, without starting the broker
+    /// Format the log directories for a cluster, without starting the node
+    #[command(after_help = FORMAT_HELP)]
     Format(Format),
     /// Make this stopped controller the only voter, after a majority of the controllers was lost
     #[command(after_help = RECOVER_HELP)]
@@ -44,10 +52,10 @@ pub enum Command {
 
 #[derive(Args, Clone, Debug)]
 pub struct Configuration {
-    /// Options in TOML, or in Java's format when it is named *.properties
+    /// A file of options: Kafka's server.properties, or TOML
     #[arg(short, long, value_name = "FILE", env = "OTTLA_CONFIG")]
     config: Option<PathBuf>,
-    /// One option, by Kafka's name; stronger than file and environment
+    /// Set an option, by Kafka's name; it overrides the file and the environment
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     define: Vec<String>,
 }
@@ -59,16 +67,16 @@ pub struct Format {
     /// The id of the cluster
     #[arg(short = 't', long, value_name = "ID")]
     cluster_id: String,
-    /// Leave directories as they are that this cluster has already
+    /// Skip directories that are already formatted for this cluster
     #[arg(short = 'g', long)]
     ignore_formatted: bool,
-    /// This node is the first controller of the cluster; others can be added later
+    /// Start a dynamic quorum with this node as its only voter; others can be added later
     #[arg(short, long, group = "voters")]
     standalone: bool,
-    /// The first controllers of the cluster, ID@HOST:PORT:DIRECTORY,..., the same list on each of them
+    /// The initial voters of a dynamic quorum, as ID@HOST:PORT:DIRECTORY,...; the same list on each of them
     #[arg(short = 'I', long, group = "voters", value_name = "LIST", value_delimiter = ',')]
     initial_controllers: Vec<String>,
-    /// This node finds the controllers by controller.quorum.bootstrap.servers
+    /// Join an existing quorum, which is found through controller.quorum.bootstrap.servers
     #[arg(short = 'N', long, group = "voters")]
     no_initial_controllers: bool,
 }

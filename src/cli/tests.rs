@@ -14,6 +14,7 @@ use super::*;
 
 mod consume;
 mod group;
+mod help;
 mod produce;
 
 struct Broker {
