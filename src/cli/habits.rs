@@ -12,6 +12,7 @@ const CLIENT_FLAGS: [(&str, bool); 4] =
 pub fn rewrite(mut words: Vec<OsString>) -> Vec<OsString> {
     move_client_flags(&mut words);
     join_watch_interval(&mut words);
+    join_cluster_id(&mut words);
     name_config_file(&mut words);
     words
 }
@@ -47,6 +48,23 @@ fn join_watch_interval(words: &mut Vec<OsString>) {
     }
 }
 
+/// One random id in 64 begins with a dash. Allowing any such value would read the next flag as the id when a
+/// script's variable is empty.
+fn join_cluster_id(words: &mut Vec<OsString>) {
+    const ID_CHARS: usize = 22;
+    let is_flag =
+        |text: &str| text == "--cluster-id" || (text == "-t" && word(words, 1) == "storage");
+    let is_id = |text: &str| {
+        let is_digit = |digit: char| digit.is_ascii_alphanumeric() || "-_".contains(digit);
+        text.len() == ID_CHARS && text.starts_with('-') && text.chars().all(is_digit)
+    };
+    let found = (1..words.len()).find(|&at| is_flag(word(words, at)) && is_id(word(words, at + 1)));
+    if let Some(at) = found {
+        words[at] = format!("--cluster-id={}", word(words, at + 1)).into();
+        words.remove(at + 1);
+    }
+}
+
 /// `ottla server.properties --override KEY=VALUE`, as for `kafka-server-start`.
 fn name_config_file(words: &mut Vec<OsString>) {
     let first = if word(words, 1) == "serve" { 2 } else { 1 };
@@ -72,11 +90,23 @@ mod tests {
             ("-b a:1 --json --timeout=1s topic list", "topic -b a:1 --json --timeout=1s list"),
             ("-b a group lag g --watch 5s", "group -b a lag g --watch=5s"),
             ("server.properties --override a=b", "--config server.properties -D a=b"),
+            (
+                "storage format -t -CNSnVBNTcwNTJENDM2Qgw",
+                "storage format --cluster-id=-CNSnVBNTcwNTJENDM2Qgw",
+            ),
             ("serve ottla.toml", "serve --config ottla.toml"),
         ] {
             assert_eq!(rewritten(habit), known);
         }
-        for line in ["", "-b", "-b a", "group lag --watch g", "group lag -w 0", "--config=a.toml"] {
+        for line in [
+            "",
+            "-b",
+            "-b a",
+            "group lag --watch g",
+            "group lag -w 0",
+            "--config=a.toml",
+            "storage format -t --standalone",
+        ] {
             assert_eq!(rewritten(line), line);
         }
     }
