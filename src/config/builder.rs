@@ -409,8 +409,10 @@ fn entries(
         |value, line| Setting { value, origin: Origin::File { path: path.to_owned(), line } };
     let path = path.to_owned();
     if format == Format::Toml {
+        // Web pages put no-break spaces around the equals sign. An error could not show them.
         let found =
-            toml_text::parse(text).map_err(|error| StartupConfigError::Toml { path, error })?;
+            toml_text::parse(text).or_else(|_| toml_text::parse(&text.replace('\u{a0}', " ")));
+        let found = found.map_err(|error| StartupConfigError::Toml { path, error })?;
         return Ok(found.into_iter().map(|(key, value)| (key, setting(value, None))).collect());
     }
     let found =

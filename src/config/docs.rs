@@ -78,6 +78,7 @@ these ends the start with exit code 78. Otherwise it is a warning.
   and that option is not set.
 - A path has quotes, a comment, `~` or `$NAME` in it. Kafka would make them part of the directory's name.
 - No key of the file is known, or most are unknown and `log.dirs` is not set. With both, it is always an error.
+- The file sets nothing, and `log.dirs` is not set.
 - `log.dirs` is not set, and the data directory of the image whose variables are set holds a cluster.
 
 A single node starts, with a warning, even if the options about other nodes contradict the rest: for example

@@ -48,7 +48,11 @@ pub(super) fn all(
 ) -> Vec<String> {
     let mut doubts = Vec::new();
     for FileKeys { path, known, unknown } in files {
-        if unknown > known && (*known == 0 || !has_log_dirs(settings)) {
+        if known + unknown == 0 && !has_log_dirs(settings) {
+            doubts.push(format!(
+                "{path} sets no option, and log.dirs is not set: is the file complete?"
+            ));
+        } else if unknown > known && (*known == 0 || !has_log_dirs(settings)) {
             let all = known + unknown;
             doubts.push(format!("{path}: {unknown} of its {all} keys are not options of a broker"));
         }

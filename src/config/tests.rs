@@ -23,10 +23,12 @@ fn lookup(reference: Variable<'_>) -> Result<String, String> {
     }
 }
 
-/// The start of a new node, as the command line makes it. `variables` has one `NAME=VALUE` a line.
+/// The start of a new node, as the command line makes it. An empty `file` is none. `variables` has one `NAME=VALUE` a line.
 fn new_node(file: impl AsRef<[u8]>, variables: &str) -> Result<StartupConfig, String> {
     let mut settings = ConfigBuilder::default();
-    settings.add_file("server.config", file.as_ref()).map_err(|error| error.to_string())?;
+    if !file.as_ref().is_empty() {
+        settings.add_file("server.config", file.as_ref()).map_err(|error| error.to_string())?;
+    }
     let pairs = variables.split('\n').filter_map(|line| line.trim_start().split_once('='));
     settings.add_environment(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
     settings.expand_references(&mut lookup).map_err(|error| error.to_string())?;
@@ -64,13 +66,14 @@ fn a_file_is_the_same_however_it_was_saved() {
     assert_clean(CLEAN.replace('=', "\u{a0}=\u{a0}"), "");
     assert_clean(CLEAN.replace("log.dirs", "LOG_DIRS").replace("node.id", "Broker.Id"), "");
     assert_clean(format!("{CLEAN}LOG.DIRS=/elsewhere"), "");
-    assert_clean(CLEAN.replace('=', " = '").replace('\n', "' # TOML\r"), "");
+    assert_clean(CLEAN.replace('=', "\u{a0}= '").replace('\n', "' # TOML\r"), "");
 }
 
 #[test]
 fn what_was_not_understood_starts_no_cluster() {
     for (file, cause) in [
         ("{\n  \"log.dirs\": \"/a\"\n}", "server.config"),
+        ("# The rest was cut off\n", "sets no option"),
         ("bootstrap.servers=a:1\ngroup.id=b", "none of its keys"),
         ("export KAFKA_LOG_DIRS=/a\nexport KAFKA_NODE_ID=2", "none of its keys"),
         ("redpanda:\n  node_id: 1\n  data: /a", "2 of its 3 keys"),
