@@ -78,6 +78,8 @@ enum PartitionError {
     Leader(ErrorCode),
     #[error("the leader sends a corrupt batch: {0}")]
     Corrupt(BatchError),
+    #[error("the leader sends a batch with the impossible offset {0}")]
+    Offset(Offset),
     #[error(transparent)]
     Append(AppendError),
 }
@@ -377,10 +379,13 @@ impl<E: Env> Broker<E> {
                 Some(data) if data.error_code == ErrorCode::OffsetOutOfRange.code() => {
                     Ok((self.leader_range(leader, partition, fetch).await, Vec::new()))
                 }
-                Some(data) => read_response(data),
+                Some(data) => read_response(data).and_then(|(result, batches)| {
+                    let may_have_gaps = || partition.may_have_gaps();
+                    Ok((result, with_credible_offsets(batches, fetch.fetch_offset, may_have_gaps)?))
+                }),
                 None => Ok((unchanged(session.last_answer(id), backoff), Vec::new())),
             };
-            let (result, mut batches) = match read {
+            let (result, batches) = match read {
                 Ok(read) => read,
                 Err(error) => {
                     partition.on_replica_fetch_failed(fetch, error.backoff(backoff));
@@ -393,12 +398,6 @@ impl<E: Env> Broker<E> {
                 let bytes = batches.iter().map(|batch| u64::from(batch.size_bytes())).sum();
                 let is_exempt = !partition.is_behind();
                 self.follower_throttle.record(bytes, is_exempt, rate, self.env.clock().now());
-            }
-            // The checksum does not cover the offset. The leader checks it in the first batch of a response.
-            if let Some(count) = count_before_gap(&batches)
-                && !partition.may_have_gaps()
-            {
-                batches.truncate(count);
             }
             // For all partitions first, so that one checkpoint has them.
             let has_gap = has_gap(fetch, &batches);
@@ -636,10 +635,25 @@ impl PartitionError {
     }
 }
 
-/// How many batches there are before the first one that does not begin where the previous one ends.
-fn count_before_gap(batches: &[Batch]) -> Option<usize> {
-    let has_gap = |pair: &[Batch]| pair[1].base_offset() > pair[0].next_offset();
-    batches.windows(2).position(has_gap).map(|at| at + 1)
+/// The checksum does not cover the offset of a batch, so a gap may be corruption. This drops the batches from
+/// such a gap on. The next fetch begins there, and the leader checks the offset of its first batch.
+fn with_credible_offsets(
+    mut batches: Vec<Batch>,
+    fetch_offset: Offset,
+    may_have_gaps: impl Fn() -> bool,
+) -> Result<Vec<Batch>, PartitionError> {
+    let is_suspect = |at: usize| {
+        let end = at.checked_sub(1).map_or(fetch_offset, |before| batches[before].next_offset());
+        let overlaps = |next: &Batch| next.base_offset() < batches[at].next_offset();
+        batches[at].base_offset() > end
+            && (batches.get(at + 1).is_some_and(overlaps) || (at > 0 && !may_have_gaps()))
+    };
+    match (0..batches.len()).find(|at| is_suspect(*at)) {
+        Some(0) => return Err(PartitionError::Offset(batches[0].base_offset())),
+        Some(count) => batches.truncate(count),
+        None => {}
+    }
+    Ok(batches)
 }
 
 /// Whether the leader's compaction has removed batches between these, or before them.
@@ -701,4 +715,30 @@ fn read_response(data: PartitionData) -> Result<(ReplicaFetchResult, Vec<Batch>)
         is_empty: batches.is_empty(),
     };
     Ok((result, batches))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+
+    #[test]
+    fn a_gap_that_may_be_a_corrupt_offset_is_not_copied() {
+        let copied = |bases: &[i64], may_have_gaps| {
+            let batches = bases.iter().map(|base| {
+                let options = BatchOptions { base_offset: Offset(*base), ..Default::default() };
+                let mut batch = BatchBuilder::new(options);
+                batch.push(NewRecord::default());
+                batch.build_batch()
+            });
+            let credible = with_credible_offsets(batches.collect(), Offset(4), || may_have_gaps);
+            credible.ok().map(|batches| batches.len())
+        };
+        assert_eq!(copied(&[4, 5, 6], false), Some(3));
+        assert_eq!(copied(&[4, 5, 70], false), Some(2));
+        assert_eq!(copied(&[4, 5, 70], true), Some(3), "compaction leaves gaps");
+        assert_eq!(copied(&[68, 69], false), Some(2), "the leader has checked the first");
+        assert_eq!(copied(&[4, 69, 6], true), Some(1));
+        assert_eq!(copied(&[68, 5], true), None);
+    }
 }
