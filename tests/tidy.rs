@@ -36,7 +36,7 @@ const SIMULATOR_LAYERS: &[&[&str]] = &[
     &["check", "coverage"],
     &["workload", "operator"],
     &["broker", "harness", "nemesis"],
-    &["idle", "drills"],
+    &["idle", "lasting", "drills"],
     &["run"],
     &["report"],
     &["explore"],

@@ -138,6 +138,8 @@ invariants! {
         "a search through an index finds what a walk would find",
     ServesOnceHealed "I50"
         "once healed, the broker takes and serves records within a minute",
+    ProgressDuringFault "I54"
+        "while one node of three stays full, dead or cut off, the others change metadata and take records",
     NothingLeaked "I53"
         "a broker keeps nothing of clients that are gone",
     NoErrorsWithoutFaults "I55"
@@ -176,6 +178,7 @@ impl Invariant {
         matches!(
             self,
             Invariant::ServesOnceHealed
+                | Invariant::ProgressDuringFault
                 | Invariant::TransactionsEnd
                 | Invariant::BackgroundWorkDone
                 | Invariant::DeadBrokerFenced

@@ -291,6 +291,13 @@ impl NodeDisk {
         Some(at)
     }
 
+    /// Flips this bit of the file at `path`, for good.
+    pub fn flip_bit(&self, path: &Path, at: u64, bit: u8) {
+        let volume = &mut self.state().volume;
+        let ino = volume.find(path).expect("the file is there");
+        volume.flip_bit(ino, at, bit);
+    }
+
     /// Breaks a promise: the second half of the file at `path` is gone, synced or not.
     pub fn lose_second_half(&self, path: &Path) {
         let mut state = self.state();

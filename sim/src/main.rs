@@ -32,6 +32,8 @@ mod history;
 #[cfg(madsim)]
 mod idle;
 #[cfg(madsim)]
+mod lasting;
+#[cfg(madsim)]
 mod mutants;
 #[cfg(madsim)]
 mod nemesis;

@@ -68,7 +68,7 @@ impl Nemesis {
         Nemesis { world, plan, operator, budget, checker, progress: Arc::default() }
     }
 
-    /// Returns when the plan's time is over. Nothing is healed then.
+    /// Returns when the plan's time is over, or that of a lasting fault has come. Nothing is healed then.
     pub async fn run(&self) {
         let begun = self.world.scheduler.now();
         for change in self.plan.voter_changes.iter().filter(|change| change.loses_disk) {
@@ -77,12 +77,10 @@ impl Nemesis {
         }
         for planned in &self.plan.faults {
             self.world.scheduler.sleep_until(begun + Duration::from_millis(planned.at_ms)).await;
-            let mut planned = planned.clone();
-            if let Some(roles) = planned.roles {
-                let by_role = || self.checker.nodes_by_role(&self.plan, roles.of);
-                let numberings = &mut self.progress.lock().unwrap().numberings;
-                planned.fault.renumber(numberings.entry(roles).or_insert_with(by_role));
+            if matches!(planned.fault, Fault::Lasting { .. }) {
+                return;
             }
+            let planned = self.with_nodes(planned);
             let Some(trigger) = planned.trigger else {
                 self.strike(&planned);
                 continue;
@@ -95,6 +93,25 @@ impl Nemesis {
             });
         }
         self.world.scheduler.sleep_until(begun + Duration::from_millis(self.plan.lasts_ms)).await;
+    }
+
+    /// The fault with the nodes that have its roles.
+    fn with_nodes(&self, planned: &PlannedFault) -> PlannedFault {
+        let mut planned = planned.clone();
+        if let Some(roles) = planned.roles {
+            let by_role = || self.checker.nodes_by_role(&self.plan, roles.of);
+            let numberings = &mut self.progress.lock().unwrap().numberings;
+            planned.fault.renumber(numberings.entry(roles).or_insert_with(by_role));
+        }
+        planned
+    }
+
+    /// Counts a lasting fault, which the caller carries out. Returns its node.
+    pub fn on_lasting(&self, planned: &PlannedFault) -> usize {
+        let PlannedFault { id, fault, .. } = self.with_nodes(planned);
+        *self.progress.lock().unwrap().struck.entry(fault.class()).or_default() += 1;
+        self.world.record("nemesis", format!("#{id} {fault:?}"));
+        fault.node().expect("it strikes a node")
     }
 
     pub fn struck(&self) -> BTreeMap<Class, u64> {

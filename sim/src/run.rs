@@ -34,6 +34,7 @@ use crate::fields::{Fields, Seen};
 use crate::harness::SimHarness;
 use crate::history::Entry;
 use crate::idle;
+use crate::lasting::{self, Scene};
 use crate::nemesis::Nemesis;
 use crate::net::address_of;
 use crate::operator::{Operator, Restart};
@@ -248,6 +249,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     );
     *remains.nemesis.lock().unwrap() = Some(nemesis.clone());
     nemesis.run().await;
+    run_lasting_fault(&world, &plan, &checker, &nemesis, &operator).await?;
     let nodes: BTreeSet<usize> = (0..plan.nodes.len()).collect();
     if !recover(&world, &nodes, &nemesis, &operator, &budget, &checker, &workload).await? {
         return Ok(Summary::default());
@@ -303,6 +305,29 @@ async fn run_drills(cluster: drills::Cluster) -> Result<(), Failure> {
     while world.is_running(client) {
         world.sleep(Duration::from_secs(1)).await;
         check_unexpected_stop(&operator)?;
+    }
+    Ok(())
+}
+
+/// Each of its operations has a time limit, so this ends.
+async fn run_lasting_fault(
+    world: &World,
+    plan: &Arc<Plan>,
+    checker: &Arc<StateChecker>,
+    nemesis: &Nemesis,
+    operator: &Operator,
+) -> Result<(), Failure> {
+    if lasting::planned(plan).is_none() {
+        return Ok(());
+    }
+    let (plan, checker, nemesis) = (plan.clone(), checker.clone(), nemesis.clone());
+    let scene = Scene { world: world.clone(), plan, checker, nemesis };
+    let program = client_program(move |env| lasting::run(env, scene.clone()));
+    let client = world.add_node("prober", &client_hardware(), program);
+    world.start(client);
+    while world.is_running(client) {
+        world.sleep(Duration::from_millis(200)).await;
+        check_unexpected_stop(operator)?;
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use crate::world::{Hardware, Kill};
 mod addresses;
 mod clients;
 mod faults;
+mod lasting;
 mod partitions;
 mod script;
 pub mod stories;
@@ -165,6 +166,7 @@ impl Plan {
         plan.draw_rare_options(&mut stream(43, 0));
         plan.draw_drills(&mut stream(42, 0), DRILLS_PER_RUN);
         plan.draw_relaxed_topics(&mut stream(6, 0));
+        plan.draw_lasting_fault(&mut stream(70, 0));
         plan
     }
 

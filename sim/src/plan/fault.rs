@@ -134,6 +134,12 @@ pub enum Fault {
     ReplaceDisk {
         node: usize,
     },
+    /// All other faults end, and this one stays for the rest of the run. The other nodes must go on meanwhile
+    /// (`lasting.rs`).
+    Lasting {
+        node: usize,
+        kind: Lasting,
+    },
     /// Breaks about this share of the host's connections.
     Reset {
         host: usize,
@@ -205,6 +211,25 @@ pub enum Fault {
     },
 }
 
+/// What one node of three may suffer for good.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Lasting {
+    /// Its disk has no space but the reserve.
+    Full,
+    /// Another program also takes every byte that becomes free, so the reserve runs out.
+    KeptFull,
+    /// Its process ends, and its ports refuse connections.
+    Dead,
+    /// Its process stops running, and its connections stay open.
+    Frozen,
+    /// From the other nodes. Clients still reach it.
+    CutOff,
+    /// A bit flips in an old batch of two partitions that it leads, and both get a new replica. Only one of them
+    /// has another copy.
+    CorruptBatches,
+}
+
 /// What the operator does about a broker that stopped over a fault of its disk: he looks into it
 /// for a while, perhaps he turns the machine off and on, then he starts the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -256,6 +281,13 @@ impl Fault {
         match self {
             Fault::Kill { how: Kill::Process, .. } => Class::Crash,
             Fault::Kill { how: Kill::Power(_), .. } => Class::PowerLoss,
+            Fault::Lasting { kind, .. } => match kind {
+                Lasting::Full | Lasting::KeptFull => Class::Shortage,
+                Lasting::Dead => Class::Crash,
+                Lasting::Frozen => Class::Pause,
+                Lasting::CutOff => Class::Partition,
+                Lasting::CorruptBatches => Class::Damage,
+            },
             Fault::Stop { .. } => Class::Stop,
             Fault::Pause { .. } => Class::Pause,
             Fault::DiskStall { .. } | Fault::DiskSlow { .. } => Class::SlowDisk,
@@ -338,6 +370,7 @@ impl Fault {
             | Fault::ReplaceDisk { node }
             | Fault::Refuse { node, .. }
             | Fault::Twin { node, .. }
+            | Fault::Lasting { node, .. }
             | Fault::WallJump { node, .. }
             | Fault::Drift { node, .. } => Some(node),
             _ => None,

@@ -1,0 +1,360 @@
+//! Faults that last: one node of three stays full, dead or cut off, and the other two must go on meanwhile
+//! (`ProgressDuringFault`). All other checks demand progress only when everything is healed.
+//!
+//! The earlier faults are healed first. Then a client changes the metadata and writes with acks=all, round after
+//! round, while the clients of the plan go on. Each of its operations has a time limit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ottla::client::{CallError, Client, ClientOptions};
+use ottla::env::Env;
+use ottla::env::clock::Clock;
+use ottla::metadata::record::MetadataVersion;
+use ottla::metadata::topic::PartitionRegistration;
+use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::alter_partition_reassignments_request::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use ottla::protocol::messages::create_topics_request::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use ottla::protocol::messages::produce_request::{
+    PartitionProduceData, ProduceRequest, TopicProduceData,
+};
+use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use ottla::protocol::wire::{Records, Text};
+use ottla::types::Offset;
+
+use crate::check::state::image::segment_path;
+use crate::check::state::replication::{id_of, node_of};
+use crate::check::state::{StateChecker, log_dir};
+use crate::check::{Invariant, Violation};
+use crate::env::SimEnv;
+use crate::nemesis::Nemesis;
+use crate::net::address_of;
+use crate::net::link::LinkFault;
+use crate::plan::Plan;
+use crate::plan::fault::{Fault, Lasting, PlannedFault};
+use crate::workload::BROKER_PORT;
+use crate::world::{Kill, World};
+
+/// The operator may still restart a node for an earlier fault.
+const CALM: Duration = Duration::from_secs(12);
+/// For each operation before the fault, while the cluster recovers from the earlier ones.
+const RECOVERY_MAX: Duration = Duration::from_secs(120);
+/// An election, and a few requests that time out. The timeouts that the plan sets come on top.
+const FAILOVER_MAX: Duration = Duration::from_secs(15);
+/// For half of the writes beside a partition that cannot be copied. `replica.fetch.backoff.ms` is a second.
+const WRITE_MAX: Duration = Duration::from_millis(500);
+const REQUEST_MS_MAX: u64 = 3000;
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Enough to use up a disk reserve.
+const QUICK_ROUNDS: u32 = 15;
+const ROUND_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Has three replicas. Partition `n` is led by node `n` at first.
+const WRITTEN: &str = "lasting";
+const REPAIRED: &str = "lasting-repaired";
+const ONLY_COPY: &str = "lasting-only-copy";
+const OLD_BATCHES: u64 = 8;
+
+#[derive(Clone)]
+pub struct Scene {
+    pub world: World,
+    pub plan: Arc<Plan>,
+    pub checker: Arc<StateChecker>,
+    pub nemesis: Nemesis,
+}
+
+struct Prober {
+    env: SimEnv,
+    scene: Scene,
+    /// The nodes that the client asks, in turn.
+    nodes: Vec<usize>,
+    /// A node with a full disk goes on leading its partitions, and refuses their records.
+    full: Option<usize>,
+    limit: Duration,
+    /// What is broken if an operation takes longer.
+    invariant: Invariant,
+}
+
+pub fn planned(plan: &Plan) -> Option<(&PlannedFault, Lasting)> {
+    plan.faults.iter().find_map(|planned| match planned.fault {
+        Fault::Lasting { kind, .. } => Some((planned, kind)),
+        _ => None,
+    })
+}
+
+/// The program of a client. It raises what it finds, and leaves the fault to the next healing.
+pub async fn run(env: SimEnv, scene: Scene) {
+    let Scene { world, plan, nemesis, .. } = scene.clone();
+    let Some((planned, kind)) = planned(&plan).filter(|_| plan.can_spare_any_node()) else {
+        return;
+    };
+    nemesis.heal(&(0..3).collect());
+    world.sleep(CALM).await;
+    let (nodes, invariant) = (vec![0, 1, 2], Invariant::ServesOnceHealed);
+    let mut prober = Prober { env, scene, nodes, full: None, limit: RECOVERY_MAX, invariant };
+    prober.prepare().await;
+
+    let node = nemesis.on_lasting(planned);
+    prober.nodes.retain(|other| *other != node);
+    prober.full = matches!(kind, Lasting::Full | Lasting::KeptFull).then_some(node);
+    (prober.limit, prober.invariant) = (limit(&plan, kind), Invariant::ProgressDuringFault);
+    match kind {
+        Lasting::Full | Lasting::KeptFull => world.disk(node).limit_space(0, None),
+        Lasting::Dead => world.kill(node, Kill::Process),
+        Lasting::Frozen => world.pause(node),
+        Lasting::CutOff => world.network.with_links(|links| {
+            for (from, to) in prober.nodes.iter().flat_map(|it| [(node, *it), (*it, node)]) {
+                links.add_fault(planned.id, from, to, LinkFault::Cut { port: None });
+            }
+        }),
+        Lasting::CorruptBatches => prober.corrupt_batches(node, planned).await,
+    }
+    let keep_full = async {
+        loop {
+            world.sleep(RETRY).await;
+            world.disk(node).limit_space(0, None);
+        }
+    };
+    tokio::select! {
+        biased;
+        () = prober.run_rounds() => {}
+        () = keep_full, if kind == Lasting::KeptFull => {}
+    }
+    if kind == Lasting::CorruptBatches {
+        prober.delete(ONLY_COPY).await;
+    }
+}
+
+/// A silent node is fenced after a session. A full one sends heartbeats, and leaves the in-sync sets for its lag.
+fn limit(plan: &Plan, kind: Lasting) -> Duration {
+    let option = |name: &str, default_ms| {
+        Duration::from_millis(
+            plan.options.get(name).map_or(default_ms, |it| it.parse().expect(name)),
+        )
+    };
+    FAILOVER_MAX
+        + match kind {
+            Lasting::Full | Lasting::KeptFull => option("replica.lag.time.max.ms", 30_000) * 3 / 2,
+            _ => option("broker.session.timeout.ms", 9000),
+        }
+}
+
+/// An error says what the client was told.
+fn accepted(code: Option<i16>, also: ErrorCode) -> Result<(), String> {
+    match code.and_then(ErrorCode::from_code) {
+        Some(code) if code == ErrorCode::None || code == also => Ok(()),
+        code => Err(format!("{code:?}")),
+    }
+}
+
+impl Prober {
+    async fn prepare(&self) {
+        self.create(WRITTEN, &[vec![0, 1, 2], vec![1, 2, 0], vec![2, 0, 1]]).await;
+        for index in 0..3 {
+            self.write(WRITTEN, index).await;
+        }
+        self.wait_for_isr(WRITTEN, 0..3, 3).await;
+    }
+
+    async fn run_rounds(&self) {
+        let Scene { world, plan, .. } = &self.scene;
+        for round in 0.. {
+            let topic = format!("lasting-{round}");
+            self.create(&topic, std::slice::from_ref(&self.nodes)).await;
+            self.write(&topic, 0).await;
+            self.delete(&topic).await;
+            for index in 0..3 {
+                self.write(WRITTEN, index).await;
+            }
+            if round >= QUICK_ROUNDS && world.now() >= Duration::from_millis(plan.lasts_ms) {
+                return;
+            }
+            world.sleep(if round < QUICK_ROUNDS { RETRY } else { ROUND_INTERVAL }).await;
+        }
+    }
+
+    /// The partition with another copy is repaired. The other one delays no write to a third partition.
+    async fn corrupt_batches(&self, node: usize, planned: &PlannedFault) {
+        let Scene { world, plan, checker, .. } = &self.scene;
+        let (all, prng) = ([node, self.nodes[0], self.nodes[1]], &mut planned.prng(plan.seed));
+        for (topic, copies) in [(ONLY_COPY, 1), (REPAIRED, 2)] {
+            self.create(topic, &[all[..copies].to_vec()]).await;
+            for _ in 0..OLD_BATCHES {
+                self.write(topic, 0).await;
+            }
+            // The controller can be told of a lost replica only since it knows log directories.
+            let is_repairable = MetadataVersion::of(&checker.image()).has_directories()
+                && self.partition(topic, 0).leader == Some(id_of(node));
+            let end = Offset(OLD_BATCHES as i64);
+            if copies > 1 && !(is_repairable && checker.give_up_replica(node, topic, end).is_some())
+            {
+                return;
+            }
+            let dir = world.disk(node).with_volume(|volume| log_dir(volume, &format!("{topic}-0")));
+            // Not the last batch: only the next one shows that its offset is wrong.
+            let at = prng.between(0..(OLD_BATCHES - 1) * self.batch().len() as u64);
+            world.disk(node).flip_bit(&segment_path(&dir, Offset(0)), at, prng.index(8) as u8);
+            world.record("nemesis", format!("a bit flips in byte {at} of {}", dir.display()));
+            self.reassign(topic, &all).await;
+        }
+        let mut times = vec![];
+        for _ in 0..QUICK_ROUNDS {
+            let begun = world.now();
+            self.write(WRITTEN, node as i32).await;
+            times.push(world.now() - begun);
+            world.sleep(RETRY).await;
+        }
+        times.sort();
+        if times[times.len() / 2] > WRITE_MAX {
+            let evidence =
+                format!("beside a corrupt batch, writes to another topic take {times:?}");
+            Violation::new(self.invariant, evidence).raise();
+        }
+        self.wait_for_isr(REPAIRED, 0..1, 3).await;
+        self.write(REPAIRED, 0).await;
+    }
+
+    /// Repeats an operation until it succeeds, each time with the next node.
+    async fn within_limit<F>(&self, what: String, attempt: impl Fn(usize) -> F)
+    where
+        F: Future<Output = Result<(), String>>,
+    {
+        let (world, begun) = (&self.scene.world, self.scene.world.now());
+        for &node in self.nodes.iter().cycle() {
+            let (result, took) = (attempt(node).await, world.now() - begun);
+            if took > self.limit {
+                let (limit, nodes) = (self.limit, &self.nodes);
+                let evidence =
+                    format!("the nodes {nodes:?} do not {what} within {limit:?}: {result:?}");
+                Violation::new(self.invariant, evidence).raise();
+            }
+            if result.is_ok() {
+                return;
+            }
+            world.sleep(RETRY).await;
+        }
+    }
+
+    async fn wait_for_isr(&self, topic: &str, indexes: std::ops::Range<i32>, len: usize) {
+        for index in indexes {
+            self.within_limit(format!("have {topic}-{index} in sync"), |_| async move {
+                let partition = self.partition(topic, index);
+                if partition.isr.len() == len { Ok(()) } else { Err(format!("{partition:?}")) }
+            })
+            .await;
+        }
+    }
+
+    /// `replicas` has the nodes of each partition.
+    async fn create(&self, topic: &str, replicas: &[Vec<usize>]) {
+        let assignment = |(partition_index, nodes): (i32, &Vec<usize>)| {
+            let broker_ids = nodes.iter().map(|node| id_of(*node).0).collect();
+            CreatableReplicaAssignment { partition_index, broker_ids }
+        };
+        let config = |(name, value): (&str, &str)| CreatableTopicConfig {
+            name: Text::new(name),
+            value: Some(Text::new(value)),
+        };
+        let isr_min = if replicas[0].len() > 1 { "2" } else { "1" };
+        let configs = [
+            ("min.insync.replicas", isr_min),
+            // One segment has all batches.
+            ("segment.index.bytes", "1048576"),
+        ];
+        let topics = vec![CreatableTopic {
+            name: Text::new(topic),
+            num_partitions: -1,
+            replication_factor: -1,
+            assignments: (0..).zip(replicas).map(assignment).collect(),
+            configs: configs.map(config).into(),
+        }];
+        let request = &CreateTopicsRequest { topics, ..CreateTopicsRequest::default() };
+        self.within_limit(format!("create {topic}"), |node| async move {
+            let response =
+                self.client(node).call(None, request).await.map_err(|it| it.to_string())?;
+            accepted(response.topics.first().map(|it| it.error_code), ErrorCode::TopicAlreadyExists)
+        })
+        .await;
+    }
+
+    async fn delete(&self, topic: &str) {
+        self.within_limit(format!("delete {topic}"), |node| async move {
+            match self.client(node).delete_topic(topic).await {
+                Err(CallError::ErrorResponse { code: ErrorCode::UnknownTopicOrPartition }) => {
+                    Ok(())
+                }
+                deleted => deleted.map_err(|error| error.to_string()),
+            }
+        })
+        .await;
+    }
+
+    async fn reassign(&self, topic: &str, nodes: &[usize]) {
+        let replicas = Some(nodes.iter().map(|node| id_of(*node).0).collect());
+        let partitions = vec![ReassignablePartition { partition_index: 0, replicas }];
+        let topics = vec![ReassignableTopic { name: Text::new(topic), partitions }];
+        let request = &AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+        self.within_limit(format!("reassign {topic}"), |node| async move {
+            let response =
+                self.client(node).call(None, request).await.map_err(|it| it.to_string())?;
+            let partition = response.responses.first().and_then(|it| it.partitions.first());
+            accepted(partition.map(|it| it.error_code), ErrorCode::None)
+        })
+        .await;
+    }
+
+    /// One record with acks=all, to the leader that the committed metadata names.
+    async fn write(&self, topic: &str, index: i32) {
+        self.within_limit(format!("take a record in {topic}-{index}"), |_| async move {
+            let partition = self.partition(topic, index);
+            let leader = partition.leader.map(node_of).ok_or_else(|| format!("{partition:?}"))?;
+            if self.full == Some(leader) {
+                return Ok(());
+            }
+            let records = Some(Records::Bytes(self.batch()));
+            let topic_data = vec![TopicProduceData {
+                name: Text::new(topic),
+                topic_id: self.scene.checker.image().topic(topic).ok_or("no topic")?.id,
+                partition_data: vec![PartitionProduceData { index, records }],
+            }];
+            let request =
+                ProduceRequest { acks: -1, timeout_ms: 2000, topic_data, ..Default::default() };
+            let response = self.client(leader).call(None, &request).await;
+            let response = response.map_err(|error| format!("{error}; {partition:?}"))?;
+            let first = response.responses.first().and_then(|it| it.partition_responses.first());
+            let written = accepted(first.map(|it| it.error_code), ErrorCode::None);
+            written.map_err(|code| format!("{code}; {partition:?}"))
+        })
+        .await;
+    }
+
+    /// All have the same size.
+    fn batch(&self) -> Bytes {
+        let mut batch = BatchBuilder::new(BatchOptions::default());
+        let timestamp_ms = self.env.clock().wall_ms();
+        batch.push(NewRecord {
+            timestamp_ms,
+            value: Some(vec![7; 50].into()),
+            ..Default::default()
+        });
+        batch.build()
+    }
+
+    fn partition(&self, topic: &str, index: i32) -> Arc<PartitionRegistration> {
+        let image = self.scene.checker.image();
+        image.topic(topic).and_then(|topic| topic.partition(index)).cloned().unwrap_or_default()
+    }
+
+    fn client(&self, node: usize) -> Client<SimEnv> {
+        let bootstrap = vec![(address_of(node).to_string(), BROKER_PORT)];
+        let options =
+            ClientOptions { bootstrap, request_timeout_ms: REQUEST_MS_MAX, ..Default::default() };
+        Client::new(self.env.clone(), options)
+    }
+}
