@@ -158,6 +158,11 @@ invariants! {
         "a decision that somebody was told of is committed",
     CompactionKeepsLatest "I70"
         "compaction removes only what a later record of the key replaces, and tombstones after their time",
+    CompactedLogKeepsMeaning "I47"
+        "on every replica a reader of committed records finds the latest value of each key, and nothing \
+         that was aborted or deleted",
+    CompactionMakesProgress "I80"
+        "while clients write, every log that is worth cleaning gets its turn",
     BackgroundWorkDone "I71"
         "an idle cluster finishes its checkpoints, snapshots and compactions, and removes what is deleted",
     CommitsWithoutDelay "I60"
@@ -180,6 +185,7 @@ impl Invariant {
             Invariant::ServesOnceHealed
                 | Invariant::ProgressDuringFault
                 | Invariant::TransactionsEnd
+                | Invariant::CompactionMakesProgress
                 | Invariant::BackgroundWorkDone
                 | Invariant::DeadBrokerFenced
                 | Invariant::DrillsSucceed

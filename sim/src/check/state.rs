@@ -14,6 +14,7 @@ use ottla::metadata::image::MetadataImage;
 use ottla::types::{Offset, TopicId, TopicIdPartition};
 
 use self::committed_log::CommittedLog;
+use self::compacted_logs::CompactedLogs;
 use self::expected_producers::ExpectedProducers;
 use self::expired_fetches::{ExpiredFetch as FetchExpired, Timing};
 use self::fetches::FetchedRange;
@@ -39,6 +40,9 @@ mod background;
 mod batches;
 mod cleaning;
 mod committed_log;
+mod compacted_logs;
+mod compaction_progress;
+mod contents;
 mod damaged_replicas;
 mod epochs;
 mod expected_producers;
@@ -97,6 +101,7 @@ struct State {
     relaxed_node: Option<usize>,
     /// One for each partition, whichever nodes hold it.
     committed_logs: BTreeMap<TopicIdPartition, CommittedLog>,
+    compacted: CompactedLogs,
     metadata: Metadata,
     quorum: Quorum,
     /// The nodes that commit the metadata log; none stands for each node that has one.
@@ -131,6 +136,7 @@ impl StateChecker {
             relaxed_node: plan.relaxed_node(),
             voters: plan.controllers().collect(),
             nodes: plan.nodes.len(),
+            compacted: CompactedLogs::of(plan),
             ..State::default()
         };
         StateChecker { state: Mutex::new(state) }
@@ -145,7 +151,10 @@ impl StateChecker {
             running_since: runs_since,
             disk_healthy_since: disk_usual_since,
         };
-        let checked = state.check(&disk, node, event);
+        let checked = state
+            .check_policy(node, event)
+            .and_then(|()| state.check(&disk, node, event))
+            .and_then(|()| state.check_compacted_logs(world, node, event));
         state.count_milestones(&disk, node, event);
         let elections = std::mem::take(&mut state.elections);
         let (reached, nodes) = (std::mem::take(&mut state.just_reached), state.nodes);
@@ -171,6 +180,7 @@ impl StateChecker {
 
     /// Everything once more, when nothing moves any longer and all clients are gone.
     pub fn finish(&self, world: &World, nodes: usize) {
+        self.finish_compacted_logs(world);
         let state = self.state.lock().unwrap();
         let mut segments: BTreeMap<usize, usize> = BTreeMap::new();
         for (log, watched) in &state.logs {
@@ -581,6 +591,7 @@ impl State {
             let start = self.replicas(log).map(|(_, other)| other.replica.latest_start()).max();
             state.replica.on_start_of_others(start.unwrap_or_default());
             self.logs.insert(log, state);
+            self.committed_log(log).contents.excuse_missed_deletions();
         }
         self.logs.get_mut(&log).expect("it was just inserted")
     }

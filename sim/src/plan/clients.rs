@@ -209,6 +209,9 @@ pub struct TransactorPlan {
     /// Of the topics, if it is the first to create them.
     #[serde(default)]
     pub configs: BTreeMap<String, String>,
+    /// The same of the topic of balances. Without any there is no such topic.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub balance_configs: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -257,6 +260,17 @@ pub struct TransactionPlan {
     /// While it is open, the last Produce and the EndTxn of the transaction before it arrive once more.
     #[serde(default)]
     pub repeats_previous: bool,
+    /// Batches for the topic of balances.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub updates: Vec<BalanceUpdate>,
+}
+
+/// A record for each of `count` keys, from `first_key` on.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BalanceUpdate {
+    pub first_key: u32,
+    pub count: u32,
+    pub are_tombstones: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,6 +17,7 @@ use crate::prng::{Prng, Subsystem};
 use crate::world::{Hardware, Kill};
 
 mod addresses;
+mod cleanup;
 mod clients;
 mod faults;
 mod lasting;
@@ -205,6 +206,7 @@ impl Plan {
         self.draw_tables(&|number| stream(31, number));
         self.draw_compacted_transactions(&mut stream(22, 0));
         self.draw_consumer_members(&|number| stream(32, number));
+        self.draw_cleanup(&|number| stream(71, number));
     }
 
     /// Who commits the metadata, how many replicas there are, and how soon a silent node is given up.

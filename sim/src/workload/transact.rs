@@ -4,6 +4,7 @@
 //!
 //! Their topics have nothing but transactions. `check/history/transactions.rs` knows what must become of them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ottla::client::{CallError, Client};
@@ -18,6 +19,7 @@ use crate::plan::clients::{
     TRANSACTION_PARTITIONS as PARTITIONS, TransactionEnd, TransactionPlan, TransactorPlan,
 };
 
+mod balances;
 mod copy;
 mod membership;
 pub(super) mod producer;
@@ -55,8 +57,10 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
     let plan = &workload.plan;
     let ours = &plan.transactors[index];
     let mut client = workload.client(env, name);
-    for topic in [originals(plan), copies(plan)] {
-        while let Err(error) = create(&mut client, &topic, ours).await {
+    let balances = balances::topic(plan).map(|topic| (topic, 1, &ours.balance_configs));
+    let others = [originals(plan), copies(plan)].map(|topic| (topic, PARTITIONS, &ours.configs));
+    for (topic, partitions, configs) in balances.into_iter().chain(others) {
+        while let Err(error) = create(&mut client, &topic, partitions, configs).await {
             workload.note(name, format!("cannot create {topic}: {error}"));
             env.clock().sleep(RETRY).await;
         }
@@ -86,11 +90,11 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
 async fn create<E: Env>(
     client: &mut Client<E>,
     topic: &str,
-    ours: &TransactorPlan,
+    partitions: u32,
+    configs: &BTreeMap<String, String>,
 ) -> Result<(), CallError> {
-    let configs: Vec<_> =
-        ours.configs.iter().map(|(name, value)| (&name[..], &value[..])).collect();
-    match client.create_topic(topic, PARTITIONS as i32, &configs).await {
+    let configs: Vec<_> = configs.iter().map(|(name, value)| (&name[..], &value[..])).collect();
+    match client.create_topic(topic, partitions as i32, &configs).await {
         Ok(_) | Err(CallError::ErrorResponse { code: ErrorCode::TopicAlreadyExists }) => Ok(()),
         Err(error) => Err(error),
     }
@@ -195,6 +199,12 @@ impl<'a, E: Env> Transactor<'a, E> {
             matches!(planned.end, TransactionEnd::Commit | TransactionEnd::CommitUnheard);
         for written in written {
             self.producer.write(written, may_commit).await?;
+        }
+        if let Some(topic) = balances::topic(&self.workload.plan) {
+            for update in &planned.updates {
+                let records = balances::records(update, may_commit, self.env.clock().wall_ms());
+                self.producer.write_unrecorded(&topic, 0, records).await?;
+            }
         }
         match offsets {
             Some(copy::Offsets { group, topic, next, committer }) => {

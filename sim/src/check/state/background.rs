@@ -131,6 +131,11 @@ fn check_removals(volume: &Volume, image: &MetadataImage, node: usize) -> Done {
     Ok(())
 }
 
+/// The entry of the replica in the cleaner's checkpoint.
+pub(super) fn cleaned_end(volume: &Volume, replica: &Replica) -> Offset {
+    LogFiles { volume, replica }.checkpointed(OffsetCheckpoint::Cleaner)
+}
+
 struct LogFiles<'a> {
     volume: &'a Volume,
     replica: &'a Replica,

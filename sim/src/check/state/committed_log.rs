@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ottla::types::{LeaderEpoch, Offset};
 
+use super::contents::Contents;
 use super::image::Batch;
 use super::{Log, Verdict, broken};
 use crate::check::Invariant::{CommittedNeverChanges, OffsetsContiguous};
@@ -22,6 +23,8 @@ pub struct CommittedLog {
     end: Offset,
     /// What compaction made of batches on some node, by first offset.
     cleaned: BTreeMap<Offset, Cleaned>,
+    /// Only of topics that set `cleanup.policy`.
+    pub contents: Contents,
 }
 
 /// A batch that lost records, or all of them.
@@ -119,6 +122,7 @@ impl CommittedLog {
     /// Nobody is bound to remember what lay at or after `end`: its topic does not sync.
     pub fn forget_from(&mut self, end: Offset) {
         self.committed.split_off(&end);
+        self.contents.forget_from(end);
         self.end = self.end.min(end);
     }
 }

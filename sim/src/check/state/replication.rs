@@ -6,6 +6,7 @@
 //! metadata log itself is committed by a majority of its voters (`CommittedMetadataKept`).
 
 use super::committed_log::CommittedLog;
+use super::compacted_logs::topic_option;
 use super::image::{self, View};
 use super::{Log, LogState, State, StateChecker, Verdict, broken};
 use crate::check::Invariant::{
@@ -73,6 +74,10 @@ impl State {
                 continue;
             }
             committed_log.on_committed(log, batch)?;
+            if topic_option(metadata.image(), log.topic, "cleanup.policy").is_some() {
+                let read = || disk.with_volume(|v| batch.whole(v, View::Cache, &replica.dir));
+                committed_log.contents.on_committed(batch.base, read);
+            }
             if log.topic == TopicId::METADATA {
                 // Others may have synced it, and a failed sync may have garbled it here. Only what
                 // recovery has found was not seen when it was written.

@@ -78,7 +78,15 @@ fn transactor(prng: &mut Prng, plan: &Plan, copies: bool) -> TransactorPlan {
         };
         // The older protocol cannot tell a late request from a new one (KAFKA-17754).
         let repeats_previous = version == 2 && prng.happens(0.3);
-        transactions.push(TransactionPlan { after_ms, batches, open_ms, end, repeats_previous });
+        let updates = vec![];
+        transactions.push(TransactionPlan {
+            after_ms,
+            batches,
+            open_ms,
+            end,
+            repeats_previous,
+            updates,
+        });
         at_ms += after_ms + open_ms + 50;
     }
     TransactorPlan {
@@ -89,6 +97,7 @@ fn transactor(prng: &mut Prng, plan: &Plan, copies: bool) -> TransactorPlan {
         transactions,
         group_protocol: None,
         configs: BTreeMap::new(),
+        balance_configs: BTreeMap::new(),
     }
 }
 

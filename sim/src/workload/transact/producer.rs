@@ -194,7 +194,39 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
             records: records.clone(),
             copied: copied.clone(),
         });
-        let sequence = self.sequences.entry((topic.to_string(), *partition)).or_default();
+        let timestamp_ms = self.env.clock().wall_ms();
+        let mut batch = vec![];
+        for (at, number) in records.iter().enumerate() {
+            let value = Some(encode_value(*number, copied.get(at)));
+            if may_commit {
+                self.keys.insert(*partition, *number);
+            }
+            let key = Some(encode_value(*self.keys.get(partition).unwrap_or(number), None));
+            batch.push(NewRecord { timestamp_ms, key, value, ..NewRecord::default() });
+        }
+        self.send(topic, *partition, batch).await
+    }
+
+    /// Writes a batch in the current transaction that does not appear in the history.
+    pub async fn write_unrecorded(
+        &mut self,
+        topic: &str,
+        partition: u32,
+        records: Vec<NewRecord>,
+    ) -> Result<(), ErrorCode> {
+        if self.version < EPOCHS_RAISED_SINCE {
+            self.add_partition(topic, partition).await?;
+        }
+        self.send(topic, partition, records).await
+    }
+
+    async fn send(
+        &mut self,
+        topic: &str,
+        partition: u32,
+        records: Vec<NewRecord>,
+    ) -> Result<(), ErrorCode> {
+        let sequence = self.sequences.entry((topic.to_string(), partition)).or_default();
         let base_sequence = *sequence;
         *sequence += records.len() as i32;
         let mut batch = BatchBuilder::new(BatchOptions {
@@ -206,21 +238,15 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
             transactional: true,
             ..BatchOptions::default()
         });
-        let timestamp_ms = self.env.clock().wall_ms();
-        for (at, number) in records.iter().enumerate() {
-            let value = Some(encode_value(*number, copied.get(at)));
-            if may_commit {
-                self.keys.insert(*partition, *number);
-            }
-            let key = Some(encode_value(*self.keys.get(partition).unwrap_or(number), None));
-            batch.push(NewRecord { timestamp_ms, key, value, ..NewRecord::default() });
+        for record in records {
+            batch.push(record);
         }
         let records = Some(Records::Bytes(batch.build()));
         let topic_id = self.topic_id(topic).await;
         let data = TopicProduceData {
             name: Text::new(topic),
             topic_id,
-            partition_data: vec![PartitionProduceData { index: *partition as i32, records }],
+            partition_data: vec![PartitionProduceData { index: partition as i32, records }],
         };
         let request = ProduceRequest {
             transactional_id: Some(self.id.clone()),
@@ -228,7 +254,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
             timeout_ms: PRODUCE_MS_MAX,
             topic_data: vec![data],
         };
-        let to = Recipient::Leader(topic, *partition);
+        let to = Recipient::Leader(topic, partition);
         let code = |response: &<ProduceRequest as Request>::Response| {
             let topic = response.responses.first();
             let partition = topic.and_then(|topic| topic.partition_responses.first());

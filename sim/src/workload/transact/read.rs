@@ -14,6 +14,7 @@ use ottla::env::clock::Clock;
 use ottla::protocol::records::batch::Batch;
 use ottla::types::Offset;
 
+use super::balances::BalanceReader;
 use super::producer::TransactionalProducer;
 use super::{PARTITIONS, copies, copy, group, originals};
 use crate::check::Invariant;
@@ -158,6 +159,7 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, visibility: V
     let topics = [originals(&workload.plan), copies(&workload.plan)];
     while !workload.is_healed() {
         let mut readers = topics.each_ref().map(|topic| TopicReader::new(workload, name, topic));
+        let mut balances = BalanceReader::default();
         for _ in 0..ROUNDS_MAX {
             if workload.is_healed() {
                 break;
@@ -165,6 +167,13 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, visibility: V
             for reader in &mut readers {
                 if let Err(error) = reader.read(&mut client, visibility).await {
                     workload.note(name, format!("is told: {error}"));
+                }
+            }
+            if visibility == Visibility::Committed {
+                match balances.read(&mut client, workload).await {
+                    Ok(true) => balances = BalanceReader::default(),
+                    Ok(false) => {}
+                    Err(error) => workload.note(name, format!("is told: {error}")),
                 }
             }
             env.clock().sleep(PAUSE).await;
@@ -191,6 +200,19 @@ pub async fn read_last<E: Env>(env: &E, workload: &Workload, name: &str) {
                     return workload.broken(Invariant::TransactionsEnd, evidence);
                 }
             }
+        }
+    }
+    let (mut balances, until) = (BalanceReader::default(), env.clock().now().after(END_MAX));
+    loop {
+        let before = balances.position;
+        match balances.read(&mut client, workload).await {
+            Ok(true) => break,
+            Ok(false) if balances.position != before => {}
+            stuck if env.clock().now() > until => {
+                let evidence = format!("the balances are stable up to {before:?} only: {stuck:?}");
+                return workload.broken(Invariant::TransactionsEnd, evidence);
+            }
+            _ => env.clock().sleep(RETRY).await,
         }
     }
     if plan.transactors.iter().any(|it| it.copies) {
