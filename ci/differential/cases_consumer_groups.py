@@ -51,9 +51,15 @@ def a_partition_moves_between_consumers(peer):
 
 
 def consumer_heartbeats_that_are_wrong(peer):
-    topic, group = peer.create(), _group(peer)
+    topic = peer.create()
+    for version in (0, 1):
+        _wrong_heartbeats(peer, topic, _group(peer, f"group-{version}"), version)
+
+
+def _wrong_heartbeats(peer, topic, group, version):
     for epoch in (-3, -2, -1, 5):
-        _beat(peer, group, "a", epoch, f"no group, epoch {epoch}")
+        _beat(peer, group, "a", epoch, f"no group, epoch {epoch}", version)
+    regexes = ("(", "a)(b", "[z-a]", "(?=a)", r"(a)\1", "*") if version else ()
     for field, value in [
         ("instance_id", ""),
         ("rack_id", ""),
@@ -62,49 +68,57 @@ def consumer_heartbeats_that_are_wrong(peer):
         ("topic_partitions", None),
         ("topic_partitions", [{"topic_id": peer.topic_id("none"), "partitions": [0]}]),
         ("server_assignor", "nobody"),
-        *(("subscribed_topic_regex", regex) for regex in ("(", "a)(b", "[z-a]", "(?=a)", r"(a)\1", "*")),
+        *(("subscribed_topic_regex", regex) for regex in regexes),
     ]:
-        _enter(peer, group, "a", topic, f"{field}={value}", **{field: value})
-    _enter(peer, "", "a", topic, "no group id")
-    _enter(peer, group, "", topic, "no member id")
+        _enter(peer, group, "a", topic, f"{field}={value}", version=version, **{field: value})
+    _enter(peer, "", "a", topic, "no group id", version=version)
+    if version:
+        # In version 0 the broker makes one up.
+        _enter(peer, group, "", topic, "no member id")
     _describe(peer, group, "none of them made it")
     _describe(peer, "", "no group id")
-    epoch = _enter(peer, group, "a", topic)["member_epoch"]
+    epoch = _enter(peer, group, "a", topic, version=version)["member_epoch"]
     for member, sent in [("a", epoch + 1), ("a", epoch - 1), ("b", epoch), ("b", -1)]:
-        _beat(peer, group, member, sent, f"{member} in {sent}")
-    _enter(peer, group, "a", topic, "joins again")
-    _enter(peer, group, "c", "no such/topic", "an illegal name")
-    _enter(peer, group, "d", topic, "too many names", subscribed_topic_names=[f"{n:0200}" for n in range(10_000)])
+        _beat(peer, group, member, sent, f"{member} in {sent}", version)
+    _enter(peer, group, "a", topic, "joins again", version=version)
+    _enter(peer, group, "c", "no such/topic", "an illegal name", version=version)
+    names = [f"{n:0200}" for n in range(10_000)]
+    _enter(peer, group, "d", topic, "too many names", version=version, subscribed_topic_names=names)
     _describe(peer, group, "in the end")
 
 
 def static_consumers(peer):
-    topic, group = peer.create(), _group(peer)
-    epoch = _enter(peer, group, "a", topic, instance_id="i")["member_epoch"]
-    _enter(peer, group, "b", topic, "it is taken", instance_id="i")
-    _beat(peer, group, "b", epoch, "is not its owner", instance_id="i")
-    _beat(peer, group, "a", epoch, "unknown instance", instance_id="j")
-    _enter(peer, group, "a", topic, "its owner joins again", instance_id="i")
-    _beat(peer, group, "a", -2, "will be back", instance_id="i")
-    _describe(peer, group, "meanwhile")
-    _enter(peer, group, "b", topic, "takes its place", instance_id="i")
-    _beat(peer, group, "a", epoch, "was replaced", instance_id="i")
-    peer.ask("LeaveGroup", 5, "by an operator", group_id=group, members=[{"member_id": "", "group_instance_id": "i"}])
-    _describe(peer, group, "in the end")
+    topic = peer.create()
+    for version in (0, 1):
+        group, its = _group(peer, f"group-{version}"), {"version": version, "instance_id": "i"}
+        epoch = _enter(peer, group, "a", topic, **its)["member_epoch"]
+        _enter(peer, group, "b", topic, "it is taken", **its)
+        _beat(peer, group, "b", epoch, "is not its owner", **its)
+        _beat(peer, group, "a", epoch, "unknown instance", version, instance_id="j")
+        _enter(peer, group, "a", topic, "its owner joins again", **its)
+        _beat(peer, group, "a", -2, "will be back", **its)
+        _describe(peer, group, "meanwhile")
+        _enter(peer, group, "b", topic, "takes its place", **its)
+        _beat(peer, group, "a", epoch, "was replaced", **its)
+        members = [{"member_id": "", "group_instance_id": "i"}]
+        peer.ask("LeaveGroup", 4 + version, "by an operator", group_id=group, members=members)
+        _describe(peer, group, "in the end")
 
 
 def offsets_of_consumers(peer):
     topic, group = peer.create(), _group(peer)
     epoch = _enter(peer, group, "a", topic)["member_epoch"]
     for member, sent in [("a", epoch), ("a", epoch + 1), ("a", epoch - 1), ("b", epoch), ("", -1)]:
-        for version in (8, 9, 10):
+        for version in range(2, 11):
             _commit(peer, version, group, topic, note=f"{member} in {sent}", member=member, generation=sent)
         asked = {"group_id": group, "member_id": member or None, "member_epoch": sent, "topics": None}
-        peer.ask("OffsetFetch", 9, f"{member} in {sent}", groups=[asked])
+        for version in (9, 10):
+            peer.ask("OffsetFetch", version, f"{member} in {sent}", groups=[asked])
     peer.ask("OffsetDelete", 0, group_id=group, topics=[{"name": topic, "partitions": [{"partition_index": 0}]}])
-    peer.ask("DeleteGroups", 2, groups_names=[group])
+    peer.every("DeleteGroups", groups_names=[group])
     peer.every("DescribeGroups", groups=[group])
-    _fetch(peer, 10, group, [topic])
+    for version in range(1, 11):
+        _fetch(peer, version, group, [topic])
 
 
 def a_regular_expression_matches_whole_names_and_internal_topics(peer):

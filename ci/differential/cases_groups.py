@@ -117,7 +117,7 @@ def life_of_a_member(peer):
 def joins_that_are_wrong(peer):
     group = peer.name("group")
     _wait_for_coordinator(peer, group)
-    for version in (0, 5, 9):
+    for version in range(10):
         _join(peer, version, "", note="no group")
         _join(peer, version, group, "x", note="unknown member")
         _join(peer, version, group, note="short session", session_timeout_ms=5999)
@@ -125,7 +125,7 @@ def joins_that_are_wrong(peer):
         _join(peer, version, group, note="no type", protocol_type="")
         _join(peer, version, group, note="no protocol", protocols=[])
     member, _ = _settled(peer, group)
-    for version in (0, 5, 9):
+    for version in range(10):
         _join(peer, version, group, note="another type", protocol_type="connect")
         _join(peer, version, group, note="another protocol", protocols=[{"name": "other", "metadata": b""}])
         _join(peer, version, group, member, note="another protocol of its own", protocols=[{"name": "x", "metadata": b""}])
@@ -134,7 +134,7 @@ def joins_that_are_wrong(peer):
 def syncs_and_heartbeats_that_are_wrong(peer):
     group = peer.name("group")
     _wait_for_coordinator(peer, group)
-    for version in (0, 3, 5):
+    for version in range(6):
         _sync(peer, version, group, "x", 1, note="no group")
         _sync(peer, version, "", "x", 1, note="no name")
         _heartbeat(peer, min(version, 4), group, "x", 1, note="no group")
@@ -142,7 +142,7 @@ def syncs_and_heartbeats_that_are_wrong(peer):
         _leave(peer, version, group, "x", note="no group")
         _leave(peer, version, "", "x", note="no name")
     member, generation = _settled(peer, group)
-    for version in (0, 3, 5):
+    for version in range(6):
         _sync(peer, version, group, "x", generation, note="unknown member")
         _sync(peer, version, group, member, generation + 1, note="another generation")
         _heartbeat(peer, min(version, 4), group, "x", generation, note="unknown member")
@@ -154,21 +154,23 @@ def syncs_and_heartbeats_that_are_wrong(peer):
 
 
 def static_members(peer):
-    for version in (5, 8, 9):
+    for version in range(5, 10):
         group, instance = peer.name(f"group{version}"), {"group_instance_id": "one"}
         _wait_for_coordinator(peer, group)
         member, generation = _settled(peer, group, version, **instance)
         back = _join(peer, version, group, note="back", **instance)
-        _heartbeat(peer, 4, group, member, generation, note="the old id", **instance)
-        _heartbeat(peer, 4, group, member, generation, note="the old id alone")
-        _heartbeat(peer, 4, group, back["member_id"], generation, note="the new id", **instance)
-        _sync(peer, 5, group, back["member_id"], generation, note="the new id", **instance)
+        beat, sync = 3 + version % 2, 3 + version % 3
+        _heartbeat(peer, beat, group, member, generation, note="the old id", **instance)
+        _heartbeat(peer, version - 5, group, member, generation, note="the old id alone")
+        _heartbeat(peer, beat, group, back["member_id"], generation, note="the new id", **instance)
+        _sync(peer, sync, group, member, generation, note="the old id", **instance)
+        _sync(peer, sync, group, back["member_id"], generation, note="the new id", **instance)
         _join(peer, version, group, member, note="the old id", **instance)
         _join(peer, version, group, back["member_id"], note="another instance", group_instance_id="two")
-        peer.ask("DescribeGroups", 5, groups=[group])
-        _leave(peer, 5, group, "", note="another instance", instance="two")
-        _leave(peer, 5, group, member, note="the old id", instance="one")
-        _leave(peer, 5, group, "", note="by its instance", instance="one")
+        peer.every("DescribeGroups", groups=[group])
+        _leave(peer, sync, group, "", note="another instance", instance="two")
+        _leave(peer, sync, group, member, note="the old id", instance="one")
+        _leave(peer, sync, group, "", note="by its instance", instance="one")
 
 
 def offsets_without_members(peer):
@@ -191,10 +193,11 @@ def offsets_without_members(peer):
         _fetch(peer, fetch, group, [topic, "missing"], partitions=(0, 1, 9))
         _fetch(peer, fetch, group, None, note="all")
         _fetch(peer, fetch, group, [], note="none")
-    _commit(peer, 9, "", topic, note="no name")
-    _fetch(peer, 1, "", [topic], note="no name")
-    _fetch(peer, 9, "", [topic], note="no name")
-    _commit(peer, 9, group, topic, note="no topics", topics=[])
+    for version in range(2, 11):
+        _commit(peer, version, "", topic, note="no name")
+        _commit(peer, version, group, topic, note="no topics", topics=[])
+    for version in range(1, 11):
+        _fetch(peer, version, "", [topic], note="no name")
 
 
 def deletions(peer):

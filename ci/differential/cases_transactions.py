@@ -3,6 +3,9 @@
 import time
 
 from batches import batch
+from cases_consumer_groups import _enter, _group
+from cases_groups import _commit as _plain_commit
+from cases_groups import _settled
 
 TRANSACTION = 1
 ANNOUNCED, EACH_ITS_EPOCH = "announced", "each its epoch"
@@ -174,13 +177,14 @@ def a_producer_and_its_successor(peer):
         _settle(peer, name)
         _describe(peer, name, note="fenced")
         new = _begin(peer, name, "begins again")
-        _end(peer, end, name, old, True, note="old")
-        _end(peer, end, name, old, False, note="old")
-        for version in range(4):
+        for version in range(6):
+            _end(peer, version, name, old, True, note="old")
+            _end(peer, version, name, old, False, note="old")
             _add(peer, version, name, old, [(topic, [0])], note="old")
-        _produce(peer, 11, topic, name, old, 1, note="old")
-        _produce(peer, 12, topic, name, old, 1, note="old")
-        _init(peer, 4, name, "old", producer=old)
+        for version in range(3, 14):
+            _produce(peer, version, topic, name, old, 1, note="old")
+        for version in range(3, 6):
+            _init(peer, version, name, "old", producer=old)
         _add(peer, 3, name, new, [(topic, [0])])
         _end(peer, end, name, new, True)
         _settle(peer, name)
@@ -209,6 +213,22 @@ def partitions_that_cannot_join(peer):
     _end(peer, 4, name, producer, False)
 
 
+def several_transactions_in_one_request(peer):
+    topic = peer.create(partitions=2)
+    for version in (4, 5):
+        transactions = []
+        for suffix, later, index, verify_only in [("a", 0, 0, False), ("b", 1, 0, False), ("c", 0, 9, False), ("d", 0, 1, True)]:
+            name = peer.name(f"{suffix}{version}")
+            producer_id, epoch = _begin(peer, name)
+            topics = [{"name": topic, "partitions": [index]}]
+            its = {"transactional_id": name, "producer_id": producer_id, "producer_epoch": epoch + later}
+            transactions.append({**its, "topics": topics, "verify_only": verify_only})
+        answer = peer.quietly("AddPartitionsToTxn", version, transactions=transactions)
+        # Kafka lists them as they are decided.
+        answer["results_by_transaction"].sort(key=lambda each: each["transactional_id"])
+        peer.record(f"AddPartitionsToTxn v{version}", answer)
+
+
 def ends_of_what_is_not_open(peer):
     name = peer.name("id")
     producer = _begin(peer, name)
@@ -226,9 +246,9 @@ def ends_of_what_is_not_open(peer):
 def records_that_no_transaction_has(peer):
     topic, name = peer.create(partitions=2), peer.name("id")
     producer = _begin(peer, name)
-    for version in (3, 9, 11):
+    for version in range(3, 12):
         _produce(peer, version, topic, name, producer, note="not announced")
-    for version in (11, 12, 13):
+    for version in range(3, 14):
         _produce(peer, version, topic, name, (producer[0] + 99, 0), note="another producer")
         _produce(peer, version, topic, name, (producer[0], producer[1] + 1), note="a later epoch")
         _produce(peer, version, topic, peer.name("unknown"), producer, note="unknown name")
@@ -297,11 +317,47 @@ def offsets_that_cannot_join(peer):
         _commit(peer, version, peer.name("unknown"), producer, group, topic, note="unknown name")
         _commit(peer, version, name, producer, "", topic, note="no group")
         _commit(peer, version, name, producer, group, "missing", note="unknown topic")
-    for version in (3, 5):
+    for version in range(3, 7):
         member = {"generation_id_or_member_epoch": 1, "member_id": "x"}
         _commit(peer, version, name, producer, group, topic, note="unknown member", **member)
         _commit(peer, version, name, producer, group, topic, note="a generation", generation_id_or_member_epoch=1)
     _end(peer, 5, name, producer, False)
+
+
+def members_that_commit_in_transactions(peer):
+    """What a program gets whose group has changed since it polled. After an unknown code it cannot even abort."""
+    topic, name = peer.create(), peer.name("id")
+    classic, consumer, missing = _group(peer, "classic"), _group(peer, "consumer"), _group(peer, "missing")
+    member, generation = _settled(peer, classic, group_instance_id="one")
+    # Its partition is newer than the epoch before its own.
+    epoch = _enter(peer, consumer, "a", topic)["member_epoch"]
+    committers = [
+        ("current", classic, member, generation, "one"),
+        ("an old generation", classic, member, generation - 1, "one"),
+        ("a later generation", classic, member, generation + 1, "one"),
+        ("unknown member", classic, "x", generation, None),
+        ("fenced instance", classic, "x", generation, "one"),
+        ("current epoch", consumer, "a", epoch, None),
+        ("an old epoch", consumer, "a", epoch - 1, None),
+        ("a later epoch", consumer, "a", epoch + 1, None),
+        ("unknown consumer", consumer, "x", epoch, None),
+        ("no group", missing, "x", 1, None),
+    ]
+    producer = _begin(peer, name)
+    for group in (classic, consumer, missing):
+        body = {"transactional_id": name, "producer_id": producer[0], "producer_epoch": producer[1]}
+        peer.ask("AddOffsetsToTxn", 3, group_id=group, **body)
+    for note, group, who, sent, instance in committers:
+        its = {"member_id": who, "generation_id_or_member_epoch": sent, "group_instance_id": instance}
+        for version in range(3, 7):
+            _commit(peer, version, name, producer, group, topic, note=note, **its)
+        for version in range(2, 11):
+            static = {"group_instance_id": instance} if version >= 7 else {}
+            _plain_commit(peer, version, group, topic, note=note, member=who, generation=sent, **static)
+    for version in range(7):
+        for group in (classic, consumer):
+            _commit(peer, version, name, producer, group, topic, note=f"no member of {group}")
+    _end(peer, 4, name, producer, False)
 
 
 def markers_from_outside(peer):

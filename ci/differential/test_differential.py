@@ -18,6 +18,7 @@ import cases_options
 import cases_produce
 import cases_transactions
 import cases_waits
+import wire
 from compare import differences
 from peer import Peer, TooSlow
 
@@ -30,6 +31,13 @@ CASES = {
     for name, case in vars(module).items()
     if callable(case) and getattr(case, "__module__", "") == module.__name__ and not name.startswith("_")
 }
+
+COORDINATOR_APIS = """FindCoordinator JoinGroup SyncGroup Heartbeat LeaveGroup OffsetCommit OffsetFetch OffsetDelete DescribeGroups
+ListGroups DeleteGroups ConsumerGroupHeartbeat ConsumerGroupDescribe InitProducerId AddPartitionsToTxn AddOffsetsToTxn EndTxn
+TxnOffsetCommit WriteTxnMarkers DescribeTransactions ListTransactions""".split()
+COORDINATOR_MODULES = [cases_groups, cases_consumer_groups, cases_transactions]
+# The API and the version of each step so far, such as "EndTxn v3".
+SENT = set()
 
 
 # A busy machine makes an answer late, never early: what differs in time alone is asked again.
@@ -44,6 +52,7 @@ def test_agrees(name, request, accepted):
     for attempt in range(ATTEMPTS):
         transcripts = run_on_both(CASES[name], pair, f"{name}-{attempt}" if attempt else name)
         assert transcripts[1], "the case asked nothing"
+        SENT.update(" ".join(label.split()[:2]) for label, _ in transcripts[1])
         found = [d for d in differences(*transcripts) if not accepted.covers(name, d[0])]
         if not found or any(not path.endswith(".waited") for path, *_ in found):
             break
@@ -73,6 +82,17 @@ def transcript(case, broker, name, slowness):
     finally:
         peer.disconnect()
     return peer.transcript
+
+
+def test_groups_and_transactions_are_sent_in_every_version(request, pair):
+    ran = {item.callspec.params["name"] for item in request.session.items if item.name.startswith("test_agrees")}
+    modules = {module.__name__ for module in COORDINATOR_MODULES}
+    if not ran >= {name for name, case in CASES.items() if case.__module__ in modules}:
+        pytest.skip("not all cases of groups and transactions were chosen")
+    served = {api["api_key"]: api for api in Peer(pair[0], "versions").quietly("ApiVersions", 0)["api_keys"]}
+    for name in COORDINATOR_APIS:
+        api = served[wire.APIS[name].key]
+        assert {f"{name} v{version}" for version in range(api["min_version"], api["max_version"] + 1)} - SENT == set()
 
 
 def test_every_accepted_difference_is_still_one(request, accepted):
