@@ -34,7 +34,7 @@ const SIMULATOR_LAYERS: &[&[&str]] = &[
     &["plan"],
     &["budget"],
     &["check", "coverage"],
-    &["workload", "operator"],
+    &["workload", "operator", "traffic"],
     &["broker", "harness", "nemesis"],
     &["idle", "lasting", "drills"],
     &["run"],

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 pub mod addresses;
 pub mod assignments;
 pub mod damage;
+pub mod error_codes;
 pub mod failed_syncs;
 pub mod fatal_errors;
 pub mod fetch_sessions;
@@ -136,6 +137,10 @@ invariants! {
         "a log lets go of what its rules name below the high watermark, and of no more",
     IndexMatchesLog "I48"
         "a search through an index finds what a walk would find",
+    ErrorCodesKnown "I87"
+        "a response has only error codes that the clients of its version know",
+    FatalErrorsHaveCause "I88"
+        "a producer gets an error that ends a real client only when it was fenced or took too long",
     ServesOnceHealed "I50"
         "once healed, the broker takes and serves records within a minute",
     ProgressDuringFault "I54"

@@ -15,10 +15,10 @@ use self::schema::{Api, Message};
 pub mod command;
 #[allow(dead_code)]
 #[path = "../../src/protocol/schema.rs"]
-mod schema;
+pub mod schema;
 mod table;
 pub mod tap;
-mod walk;
+pub mod walk;
 
 /// Values that are told apart: more than a few prove nothing more.
 const VALUES_MAX: usize = 8;

@@ -56,6 +56,8 @@ mod shrink;
 #[cfg(madsim)]
 mod trace;
 #[cfg(madsim)]
+mod traffic;
+#[cfg(madsim)]
 mod triggers;
 #[cfg(madsim)]
 mod workload;

@@ -42,16 +42,31 @@ pub fn host_of(ip: IpAddr, me: usize) -> Option<usize> {
     }
 }
 
+/// Sees all bytes of a connection that a process has accepted.
+pub trait Watcher: Send {
+    fn on_read(&mut self, data: &[u8]);
+    fn on_written(&mut self, data: &[u8]);
+}
+
+pub type SharedWatcher = Arc<Mutex<dyn Watcher>>;
+/// Makes the watcher of one connection.
+pub type Watchers = Arc<dyn Fn() -> SharedWatcher + Send + Sync>;
+
 /// The network as one process sees it.
 #[derive(Clone)]
 pub struct SimNet {
     network: Network,
     host: usize,
+    watchers: Option<Watchers>,
 }
 
 impl SimNet {
     pub fn new(network: &Network, host: usize) -> SimNet {
-        SimNet { network: network.clone(), host }
+        SimNet { network: network.clone(), host, watchers: None }
+    }
+
+    pub fn with_watchers(self, watchers: Option<Watchers>) -> SimNet {
+        SimNet { watchers, ..self }
     }
 }
 
@@ -82,18 +97,24 @@ impl Net for SimNet {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
         let (port, id) = self.network.bind(self.host, at.port())?;
-        Ok(SimListener { network: self.network.clone(), id, local: SocketAddr::new(at.ip(), port) })
+        Ok(SimListener {
+            network: self.network.clone(),
+            watchers: self.watchers.clone(),
+            id,
+            local: SocketAddr::new(at.ip(), port),
+        })
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<SimConn> {
         let socket = self.network.connect(self.host, to).await?;
         let tap = self.network.fields().map(|fields| Arc::new(Mutex::new(Tap::new(fields))));
-        Ok(SimConn { socket, tap })
+        Ok(SimConn { socket, tap, watcher: None })
     }
 }
 
 pub struct SimListener {
     network: Network,
+    watchers: Option<Watchers>,
     id: u64,
     local: SocketAddr,
 }
@@ -118,7 +139,9 @@ impl Listener for SimListener {
 
     async fn accept(&self) -> io::Result<SimConn> {
         let accepted = |cx: &mut Context<'_>| self.network.poll_accept(self.id, cx);
-        Ok(SimConn { socket: std::future::poll_fn(accepted).await?, tap: None })
+        let socket = std::future::poll_fn(accepted).await?;
+        let watcher = self.watchers.as_ref().map(|new| new());
+        Ok(SimConn { socket, tap: None, watcher })
     }
 }
 
@@ -126,6 +149,7 @@ pub struct SimConn {
     socket: Socket,
     /// Who listens in on a client.
     tap: Option<Arc<Mutex<Tap>>>,
+    watcher: Option<SharedWatcher>,
 }
 
 impl Conn for SimConn {
@@ -141,14 +165,17 @@ impl Conn for SimConn {
     }
 
     fn split(self) -> (SimReader, SimWriter) {
-        let (socket, tap) = (Arc::new(self.socket), self.tap);
-        (SimReader { socket: socket.clone(), tap: tap.clone() }, SimWriter { socket, tap })
+        let (socket, tap, watcher) = (Arc::new(self.socket), self.tap, self.watcher);
+        let reader =
+            SimReader { socket: socket.clone(), tap: tap.clone(), watcher: watcher.clone() };
+        (reader, SimWriter { socket, tap, watcher })
     }
 }
 
 pub struct SimReader {
     socket: Arc<Socket>,
     tap: Option<Arc<Mutex<Tap>>>,
+    watcher: Option<SharedWatcher>,
 }
 
 impl AsyncRead for SimReader {
@@ -160,10 +187,15 @@ impl AsyncRead for SimReader {
         if into.remaining() == 0 {
             return Poll::Ready(Ok(()));
         }
-        match &self.tap {
+        let before = into.filled().len();
+        let read = match &self.tap {
             None => self.socket.poll_read(into, cx),
             Some(tap) => read_tapped(&self.socket, &mut lock(tap), into, cx),
+        };
+        if let Some(watcher) = &self.watcher {
+            lock(watcher).on_read(&into.filled()[before..]);
         }
+        read
     }
 }
 
@@ -194,7 +226,7 @@ fn read_tapped(
     Poll::Ready(Ok(()))
 }
 
-fn lock(tap: &Mutex<Tap>) -> std::sync::MutexGuard<'_, Tap> {
+fn lock<T: ?Sized>(tap: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     tap.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -202,6 +234,7 @@ fn lock(tap: &Mutex<Tap>) -> std::sync::MutexGuard<'_, Tap> {
 pub struct SimWriter {
     socket: Arc<Socket>,
     tap: Option<Arc<Mutex<Tap>>>,
+    watcher: Option<SharedWatcher>,
 }
 
 impl AsyncWrite for SimWriter {
@@ -213,6 +246,9 @@ impl AsyncWrite for SimWriter {
         let written = self.socket.poll_write(data, cx);
         if let (Some(tap), Poll::Ready(Ok(count))) = (&self.tap, &written) {
             lock(tap).on_written(&data[..*count]);
+        }
+        if let (Some(watcher), Poll::Ready(Ok(count))) = (&self.watcher, &written) {
+            lock(watcher).on_written(&data[..*count]);
         }
         written
     }

@@ -42,6 +42,7 @@ use crate::plan::fault::{Class, Fault, PlannedFault};
 use crate::plan::{DATA_DIR, LastKill, Plan, SECOND_DIR};
 use crate::prng::{Prng, Subsystem};
 use crate::trace;
+use crate::traffic::Traffic;
 use crate::workload::transact::copies;
 use crate::workload::{self, Role, Workload};
 use crate::world::{Hardware, Kill, Program, Running, World};
@@ -500,6 +501,7 @@ fn start_nodes(
     operator: &Arc<Operator>,
     workload: &Arc<Workload>,
 ) {
+    let traffic = Traffic::default();
     for (index, planned) in plan.nodes.iter().enumerate() {
         let (given, disk) = (plan.clone(), Arc::new(OnceLock::<NodeDisk>::new()));
         let (own_disk, operator) = (disk.clone(), operator.clone());
@@ -511,6 +513,7 @@ fn start_nodes(
         let node = world.add_node(&format!("broker-{index}"), &planned.hardware, Arc::new(running));
         world.disk(node).set_latency(planned.latency.clone());
         let _ = disk.set(world.disk(node));
+        world.watch_connections(node, traffic.watchers(world.disk(node).triggers().clone()));
         world.start(node);
     }
     for role in workload::roles(plan) {

@@ -25,6 +25,10 @@ pub enum Window {
     Swapping,
     /// A sync begins, of a kind that has been rare in this run (`disk/steps.rs`). Faults take these one at a time.
     RareStep,
+    /// The node has received a request that changes something.
+    Change,
+    /// The node has received such a request once more, because the first attempt failed or got no response.
+    Retry,
     /// Something has just happened on any node.
     After(Milestone),
 }

@@ -20,8 +20,8 @@ use crate::clock::NodeClock;
 use crate::disk::NodeDisk;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::env::{Process, SimEnv, Tasks};
-use crate::net::SimNet;
 use crate::net::network::Network;
+use crate::net::{SimNet, Watchers};
 use crate::prng::{Prng, Subsystem};
 use crate::scheduler::Scheduler;
 use crate::trace::{Trace, TraceEvent};
@@ -69,6 +69,8 @@ struct Node {
     frozen: bool,
     /// The observer and the exit hook hear of it.
     is_watched: bool,
+    /// Of the connections that its processes accept.
+    watchers: Option<Watchers>,
     /// Asks it to end.
     stop: Option<oneshot::Sender<()>>,
     tasks: Tasks,
@@ -132,6 +134,7 @@ impl World {
             serving: Arc::default(),
             frozen: false,
             is_watched: true,
+            watchers: None,
             stop: None,
             tasks: Tasks::default(),
             exits: vec![],
@@ -166,7 +169,7 @@ impl World {
         let process = Process {
             scheduler: self.scheduler.clone(),
             clock: state.clock.boot(),
-            net: SimNet::new(&self.network, node),
+            net: SimNet::new(&self.network, node).with_watchers(state.watchers.clone()),
             disk: state.disk.boot(incarnation),
             handle: host.clone(),
             tasks: state.tasks.clone(),
@@ -296,6 +299,11 @@ impl World {
     /// How the processes of a node ended that ended by themselves.
     pub fn exits(&self, node: usize) -> Vec<Result<(), String>> {
         self.nodes()[node].exits.clone()
+    }
+
+    /// From the next start of the node on.
+    pub fn watch_connections(&self, node: usize, watchers: Watchers) {
+        self.nodes()[node].watchers = Some(watchers);
     }
 
     pub fn set_watched(&self, node: usize, is_watched: bool) {

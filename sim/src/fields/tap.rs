@@ -200,7 +200,7 @@ fn hash(bytes: &[u8]) -> u64 {
 }
 
 /// With its length before it.
-fn next_frame(bytes: &mut Vec<u8>) -> Option<Vec<u8>> {
+pub fn next_frame(bytes: &mut Vec<u8>) -> Option<Vec<u8>> {
     let len = u32::from_be_bytes(bytes.get(..LEN_BYTES)?.try_into().ok()?) as usize;
     let rest = (bytes.len() >= LEN_BYTES + len).then(|| bytes.split_off(LEN_BYTES + len))?;
     Some(std::mem::replace(bytes, rest))

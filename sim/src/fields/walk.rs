@@ -120,9 +120,10 @@ impl Walk<'_> {
             }
             Type::Struct(name) => {
                 let own = (!field.fields.is_empty()).then_some(&field.fields);
-                let shared = || self.message.shared.iter().find(|shared| shared.name == *name);
-                let fields = own.or_else(|| shared().map(|shared| &shared.fields))?.clone();
-                return self.fields(&fields);
+                let message = self.message;
+                let shared = || message.shared.iter().find(|shared| shared.name == *name);
+                let fields = own.or_else(|| shared().map(|shared| &shared.fields))?;
+                return self.fields(fields);
             }
         };
         let length = start..at.start;
