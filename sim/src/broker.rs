@@ -11,6 +11,7 @@ use crate::env::SimEnv;
 use crate::net::address_of;
 use crate::plan::{CONTROLLER_PORT, DATA_DIR, NodeRole, Plan};
 use crate::workload::BROKER_PORT;
+use crate::workload::transact::transactional_id;
 
 /// The id that all nodes of a cluster are formatted with.
 pub const CLUSTER_ID: &str = "simulated-cluster";
@@ -26,6 +27,9 @@ pub async fn run(env: SimEnv, plan: &Plan, host: usize, is_replaced: bool) -> Re
         };
         format::format(&env, &start, &first).await.map_err(|error| error.to_string())?;
     }
+    let first_epochs =
+        plan.transactors.iter().map(|it| (transactional_id(plan, it), it.first_epoch));
+    let env = env.with_first_epochs(first_epochs.collect());
     let stop = env.stop_requested();
     let serving = env.clone();
     node::run(env, start, |_ready| serving.set_serving(), stop)

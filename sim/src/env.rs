@@ -23,6 +23,8 @@ const OFFLOAD: std::ops::Range<Duration> = Duration::from_micros(10)..Duration::
 #[derive(Clone)]
 pub struct SimEnv {
     process: Arc<Process>,
+    /// By transactional id. Others begin at 0.
+    first_epochs: Arc<BTreeMap<String, i16>>,
 }
 
 /// What a process is given when it starts.
@@ -71,7 +73,11 @@ impl Drop for RunningTask {
 
 impl SimEnv {
     pub fn new(process: Process) -> SimEnv {
-        SimEnv { process: Arc::new(process) }
+        SimEnv { process: Arc::new(process), first_epochs: Arc::default() }
+    }
+
+    pub fn with_first_epochs(self, first_epochs: BTreeMap<String, i16>) -> SimEnv {
+        SimEnv { first_epochs: Arc::new(first_epochs), ..self }
     }
 
     /// Ready when the process is asked to end.
@@ -116,6 +122,10 @@ impl Env for SimEnv {
 
     fn random_u64(&self) -> u64 {
         self.process.prng.lock().unwrap().next_u64()
+    }
+
+    fn first_producer_epoch(&self, transactional_id: &str) -> i16 {
+        self.first_epochs.get(transactional_id).copied().unwrap_or(0)
     }
 
     fn spawn(

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ottla::coordinator::runtime::partition_of;
+use ottla::coordinator::transaction;
+use ottla::types::{LeaderEpoch, NodeId};
+
 use crate::budget::Budget;
 use crate::check::Violation;
 use crate::check::state::image::{View, segment_path, segments};
@@ -41,6 +45,13 @@ impl Harness for SimHarness {
     fn has_fenced_broker(&self) -> bool {
         let serves = |node| self.world.is_running(node) && self.world.is_serving(node);
         self.checker.image().brokers.values().any(|it| it.fenced && serves(node_of(it.id)))
+    }
+
+    fn transaction_coordinator(&self, id: &str) -> Option<(Option<NodeId>, LeaderEpoch)> {
+        let image = self.checker.image();
+        let topic = image.topic(transaction::TOPIC)?;
+        let partition = topic.partition(partition_of(id, topic.partition_count()))?;
+        Some((partition.leader, partition.leader_epoch))
     }
 
     fn disk_bytes(&self, node: usize) -> Option<(i64, i64)> {

@@ -24,6 +24,7 @@ use crate::operator::{Operator, Restart};
 use crate::plan::fault::{Class, Damage, Fault, PlannedFault, Roles};
 use crate::plan::{DATA_DIR, Plan};
 use crate::prng::{Prng, Subsystem};
+use crate::triggers::Window;
 use crate::world::{Kill, World};
 
 mod addresses;
@@ -85,8 +86,11 @@ impl Nemesis {
                 self.strike(&planned);
                 continue;
             };
-            // A fault of the network waits for a milestone, and all nodes hear of those.
-            let disk = self.world.disk(planned.fault.node().unwrap_or(0));
+            let disk = self.world.disk(match (trigger.window, &planned.fault) {
+                (Window::Change | Window::Retry, Fault::Reset { host, .. }) => *host,
+                // Other faults of the network wait for a milestone, and all nodes hear of those.
+                (_, fault) => fault.node().unwrap_or(0),
+            });
             let (nemesis, scheduler) = (self.clone(), self.world.scheduler.clone());
             disk.triggers().on_next(trigger.window, move || {
                 scheduler.run_after(trigger.delay(), move || nemesis.strike(&planned));

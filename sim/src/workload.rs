@@ -15,7 +15,7 @@ use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::protocol::api::ApiKey;
 use ottla::protocol::error::ErrorCode;
-use ottla::types::{TopicId, TopicIdPartition};
+use ottla::types::{LeaderEpoch, NodeId, TopicId, TopicIdPartition};
 
 use self::transact::read::Visibility;
 use crate::check::assignments::AssignmentChecker;
@@ -183,6 +183,11 @@ pub trait Harness: Send + Sync {
     /// Whether a broker serves that the controller has fenced. It may not know that.
     fn has_fenced_broker(&self) -> bool {
         false
+    }
+    /// The leader of the partition that stores this transactional id, and its epoch; `None` where nobody can
+    /// look.
+    fn transaction_coordinator(&self, _id: &str) -> Option<(Option<NodeId>, LeaderEpoch)> {
+        None
     }
     /// Whether deleted records may come back when the broker is killed.
     fn forgets_log_starts(&self) -> bool {

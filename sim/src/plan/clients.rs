@@ -46,6 +46,9 @@ pub struct ProducerPlan {
     /// Of its first batch to each partition: those near 2^31 wrap.
     #[serde(default)]
     pub first_sequence: i32,
+    /// Of each of its producer ids. After the last epoch it asks for another id.
+    #[serde(default)]
+    pub first_epoch: i16,
     pub bursts: Vec<Burst>,
 }
 
@@ -206,6 +209,12 @@ pub struct TransactorPlan {
     /// How one that copies shares the partitions with the others. `None`: they share a transactional id.
     #[serde(default)]
     pub group_protocol: Option<GroupProtocol>,
+    /// The epoch that the coordinator gives to its transactional id first.
+    #[serde(default)]
+    pub first_epoch: i16,
+    /// By API: older versions than its transaction version allows.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions_max: BTreeMap<String, i16>,
     /// Of the topics, if it is the first to create them.
     #[serde(default)]
     pub configs: BTreeMap<String, String>,

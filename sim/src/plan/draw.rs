@@ -43,6 +43,12 @@ const SHORT_RUN_MS_MAX: u64 = 60_000;
 /// One in so many runs has faults at the rare steps of its disks, too.
 const RARE_STEPS_EVERY: u64 = 5;
 
+/// One in so many runs has faults that cause retries, and faults just after them.
+const AFTER_RETRIES_EVERY: u64 = 5;
+
+/// The share of runs in which producers begin near their last epoch.
+const NEAR_LAST_EPOCH: f64 = 0.3;
+
 /// The shares of runs that begin with a story.
 const CLUSTERS_WITH_STORY: f64 = 0.4;
 const SINGLE_NODES_WITH_STORY: f64 = 0.03;
@@ -164,6 +170,11 @@ impl Plan {
         if seed % RARE_STEPS_EVERY == 1 && !plan.faults.is_empty() {
             faults::add_at_rare_steps(&mut stream(45, 0), &mut plan);
         }
+        if seed % AFTER_RETRIES_EVERY == 2 && !plan.faults.is_empty() {
+            faults::add_after_retries(&mut stream(71, 0), &mut plan);
+        }
+        plan.draw_first_epochs(&mut stream(72, 0));
+        plan.draw_transactor_versions(&mut stream(73, 0));
         plan.draw_rare_options(&mut stream(43, 0));
         plan.draw_drills(&mut stream(42, 0), DRILLS_PER_RUN);
         plan.draw_relaxed_topics(&mut stream(6, 0));
@@ -177,6 +188,20 @@ impl Plan {
             for topic in self.topics.iter_mut().filter(|_| prng.happens(0.5)) {
                 topic.configs.insert("flush.ms".to_string(), "700".to_string());
             }
+        }
+    }
+
+    /// A transactional producer of version 2 takes an epoch for each transaction, the others only now and then.
+    fn draw_first_epochs(&mut self, prng: &mut Prng) {
+        if !prng.happens(NEAR_LAST_EPOCH) {
+            return;
+        }
+        for producer in self.producers.iter_mut().filter(|it| it.first_sequence == 0) {
+            producer.first_epoch = i16::MAX - prng.between(0..3) as i16;
+        }
+        for transactor in &mut self.transactors {
+            let left_max = if transactor.version == 2 { 10 } else { 3 };
+            transactor.first_epoch = i16::MAX - 1 - prng.between(0..left_max) as i16;
         }
     }
 

@@ -1,16 +1,17 @@
 //! Producers: bursts of batches while faults strike, and one more when all is well.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use ottla::client::Topic;
 use ottla::client::producer::batch::{Outcome, ProducerBatch};
 use ottla::client::producer::{Producer, ProducerOptions};
+use ottla::client::{CallError, Topic};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::records::build::NewRecord;
 use ottla::protocol::records::compression::{Codec, Compression};
+use ottla::types::{ProducerId, TopicId};
 
 use super::record::{RecordWriter, hash_new_record};
 use super::{RETRY, SeenTopics, Workload, topic_label};
@@ -69,6 +70,8 @@ struct ProducerClient<'a, E: Env> {
     batches: u64,
     /// The latest that were acknowledged, with their numbers, the last one first.
     acknowledged: VecDeque<(u64, ProducerBatch)>,
+    /// Whether all batches so far were acknowledged: by topic, partition, producer id and epoch.
+    is_gapless: BTreeMap<(TopicId, u32, ProducerId, i16), bool>,
 }
 
 impl<'a, E: Env> ProducerClient<'a, E> {
@@ -106,6 +109,7 @@ impl<'a, E: Env> ProducerClient<'a, E> {
             topic: None,
             batches: 0,
             acknowledged: VecDeque::new(),
+            is_gapless: BTreeMap::new(),
         }
     }
 
@@ -133,9 +137,15 @@ impl<'a, E: Env> ProducerClient<'a, E> {
         loop {
             match self.producer.init_producer_id().await {
                 Ok(Some((id, epoch))) => {
+                    (0..self.ours.first_epoch).for_each(|_| self.producer.bump_epoch());
                     return self.record(HistoryEvent::Identity { producer_id: id.0, epoch });
                 }
                 Ok(None) => return,
+                Err(CallError::ErrorResponse { code }) if !code.is_retriable() => {
+                    let evidence = format!("{} got {code} to InitProducerId", self.name);
+                    self.workload.broken(Invariant::FatalErrorsHaveCause, evidence);
+                    self.env.clock().sleep(RETRY).await;
+                }
                 Err(error) => self.workload.back_off(self.env, self.name, &error).await,
             }
         }
@@ -163,8 +173,10 @@ impl<'a, E: Env> ProducerClient<'a, E> {
         }
         self.producer.deliver(&mut requests).await;
         let mut failed = None;
-        for (batch, parcel) in (first..).zip(requests.into_iter().flatten()) {
+        let parcels = requests.into_iter().flatten().zip(partitions.iter().cycle());
+        for (batch, (parcel, partition)) in (first..).zip(parcels) {
             self.record(outcome_event(batch, &parcel));
+            self.check_survival(batch, (topic.id, *partition), &parcel);
             match parcel.outcome() {
                 Some(Outcome::Acknowledged { .. }) => {
                     self.acknowledged.push_front((batch, parcel));
@@ -180,6 +192,38 @@ impl<'a, E: Env> ProducerClient<'a, E> {
             self.topic = None;
         }
         failed
+    }
+
+    /// This client takes a new epoch after any failure. Real idempotent ones end after an error about their
+    /// identity, and librdkafka also after a gap in the sequence that it did not cause.
+    fn check_survival(&mut self, batch: u64, log: (TopicId, u32), parcel: &ProducerBatch) {
+        let Some(origin) = parcel.producer() else { return };
+        let numbering = (log.0, log.1, origin.id, origin.epoch);
+        let follows_acknowledged = self.is_gapless.get(&numbering) == Some(&true);
+        let is_acknowledged = matches!(parcel.outcome(), Some(Outcome::Acknowledged { .. }));
+        *self.is_gapless.entry(numbering).or_insert(true) &= is_acknowledged;
+        let Some(Outcome::Failed { code: Some(code) } | Outcome::Unknown { code: Some(code) }) =
+            parcel.outcome()
+        else {
+            return;
+        };
+        let is_fatal = match code {
+            // In a cluster a former leader may not know the earlier batches.
+            ErrorCode::OutOfOrderSequenceNumber => {
+                let is_kept = self.is_deduplicated && self.ours.acks == -1;
+                follows_acknowledged && is_kept && self.workload.plan.nodes.len() == 1
+            }
+            ErrorCode::InvalidProducerEpoch
+            | ErrorCode::InvalidProducerIdMapping
+            | ErrorCode::InvalidTxnState
+            | ErrorCode::TransactionalIdAuthorizationFailed
+            | ErrorCode::UnsupportedVersion => true,
+            _ => false,
+        };
+        if is_fatal {
+            let evidence = format!("batch {batch} of {} ({origin:?}) got {code}", self.name);
+            self.workload.broken(Invariant::FatalErrorsHaveCause, evidence);
+        }
     }
 
     fn write(

@@ -21,6 +21,7 @@ use crate::plan::clients::{
 
 mod balances;
 mod copy;
+mod fatal;
 mod membership;
 pub(super) mod producer;
 pub mod read;
@@ -52,6 +53,11 @@ pub fn group(plan: &Plan) -> String {
     of_run(plan, "copying")
 }
 
+pub fn transactional_id(plan: &Plan, transactor: &TransactorPlan) -> String {
+    let work = if transactor.copies { "copy" } else { "write" };
+    of_run(plan, &format!("{work}-{}", transactor.id))
+}
+
 pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize) {
     workload.wait_for_topics(env).await;
     let plan = &workload.plan;
@@ -65,20 +71,12 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
             env.clock().sleep(RETRY).await;
         }
     }
-    let id = of_run(plan, &format!("{}-{}", if ours.copies { "copy" } else { "write" }, ours.id));
     let mut transactor = Transactor {
         env,
         workload,
         name,
         ours,
-        producer: TransactionalProducer::new(
-            env,
-            workload,
-            name,
-            &id,
-            ours.version,
-            ours.timeout_ms,
-        ),
+        producer: TransactionalProducer::of_transactor(env, workload, name, ours),
         records: index as u64 * RECORDS_MAX,
     };
     match ours.copies {

@@ -40,11 +40,10 @@ pub fn check(tables: &HistoryIndex, rules: &Conditions) -> Result<(), Violation>
         let expected = tables.expected_of(name);
         let may_be_deleted = expected.is_some_and(|expected| expected.deleted);
         let learns_late = rules.excuses.contains(&Excuse::StaleMetadata);
-        // A broker that does not know a producer refuses each sequence but 0 once.
+        // A broker refuses each sequence but 0 of a new producer once. One that has expired is not new.
         let may_be_unknown = numbering.zip(batch.sequence).is_some_and(|(numbering, sequence)| {
             *first_sequences.entry(numbering).or_insert(sequence.base) != 0
                 || gaps.contains(&numbering)
-                || expected.is_some_and(|expected| expected.producers_expire)
         });
         let wrong = match batch.outcome {
             BatchOutcome::Acknowledged { .. }

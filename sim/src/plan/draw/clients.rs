@@ -213,6 +213,7 @@ fn producer(prng: &mut Prng, plan: &Plan, reliable: bool, each: u64) -> Producer
             true => i32::MAX - prng.between(0..100) as i32,
             false => 0,
         },
+        first_epoch: 0,
         bursts: bursts(prng, plan, topic, idempotent, each),
     }
 }

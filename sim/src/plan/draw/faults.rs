@@ -102,8 +102,40 @@ pub fn add_at_rare_steps(prng: &mut Prng, plan: &mut Plan) {
             drawn.push(at_ms, Some(Trigger { window: Window::RareStep, into_micros: 0 }), fault);
         }
     }
-    let ids = plan.faults.len() as u64 + 1..;
-    let added = ids.zip(drawn.faults).map(|(id, planned)| PlannedFault { id, ..planned });
+    let added = drawn.faults;
+    add(plan, added);
+}
+
+/// Adds pairs of short faults. The first one loses the response to a change, so that it is sent again. The second
+/// one strikes when a retry has arrived, perhaps while the first attempt still waits for the disk.
+pub fn add_after_retries(prng: &mut Prng, plan: &mut Plan) {
+    let every_ms = *prng.pick(&[2000, 5000]);
+    let mut drawn = FaultDraw { plan, faults: vec![] };
+    for at_ms in (every_ms..plan.lasts_ms).step_by(every_ms as usize) {
+        let node = prng.index(plan.nodes.len());
+        let reset = Fault::Reset { host: node, percent: 100 };
+        let crash = Fault::Kill { node, how: Kill::Process, down_ms: prng.between(0..300) };
+        let first = if prng.happens(0.7) { reset.clone() } else { crash };
+        drawn.push(at_ms, Some(trigger_in(prng, Window::Change)), first);
+        if prng.happens(0.5) {
+            let stall = Fault::DiskStall { node, ms: ms(prng, 200, every_ms / 2) };
+            drawn.push(at_ms, Some(Trigger { window: Window::Change, into_micros: 0 }), stall);
+        }
+        let classes = [Class::PowerLoss, Class::PowerLoss, Class::Crash, Class::DiskErrors];
+        let class = *prng.pick(&classes);
+        let mut second = if prng.happens(0.2) { reset } else { drawn.fault(prng, class, node) };
+        if let Some(lasts_ms) = second.lasts_ms() {
+            *lasts_ms %= every_ms / 2;
+        }
+        drawn.push(at_ms, Some(trigger_in(prng, Window::Retry)), second);
+    }
+    let added = drawn.faults;
+    add(plan, added);
+}
+
+fn add(plan: &mut Plan, faults: Vec<PlannedFault>) {
+    let ids = plan.faults.iter().map(|planned| planned.id).max().unwrap_or(0) + 1..;
+    let added = ids.zip(faults).map(|(id, planned)| PlannedFault { id, ..planned });
     plan.faults.extend(added);
     plan.faults.sort_by_key(|planned| planned.at_ms);
 }
@@ -418,7 +450,10 @@ mod tests {
         let windows: BTreeSet<_> = faults.iter().filter_map(|p| Some(p.trigger?.window)).collect();
         assert_eq!(
             windows,
-            Window::ALL.into_iter().chain([Window::Swapping, Window::RareStep]).collect()
+            Window::ALL
+                .into_iter()
+                .chain([Window::Swapping, Window::RareStep, Window::Change, Window::Retry])
+                .collect()
         );
     }
 
@@ -456,7 +491,8 @@ mod tests {
             let ids: BTreeSet<_> = faults.iter().map(|planned| planned.id).collect();
             assert_eq!(ids.len(), faults.len());
             for planned in faults {
-                assert!(planned.trigger.is_none() || planned.fault.node().is_some());
+                let is_reset = matches!(planned.fault, Fault::Reset { .. });
+                assert!(planned.trigger.is_none() || planned.fault.node().is_some() || is_reset);
             }
         }
     }

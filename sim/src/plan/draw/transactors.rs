@@ -96,6 +96,8 @@ fn transactor(prng: &mut Prng, plan: &Plan, copies: bool) -> TransactorPlan {
         timeout_ms,
         transactions,
         group_protocol: None,
+        first_epoch: 0,
+        versions_max: BTreeMap::new(),
         configs: BTreeMap::new(),
         balance_configs: BTreeMap::new(),
     }
@@ -118,6 +120,28 @@ impl Plan {
         for transactor in &mut self.transactors {
             transactor.configs =
                 configs.clone().map(|(name, value)| (name.to_string(), value)).into();
+        }
+    }
+
+    /// Clients of all ages, because each version knows other error codes.
+    pub(super) fn draw_transactor_versions(&mut self, prng: &mut Prng) {
+        for transactor in &mut self.transactors {
+            // Since version 3 a commit says whose it is.
+            let commit_min = if transactor.group_protocol.is_some() { 3 } else { 0 };
+            let versions = match transactor.version {
+                2 => vec![("TxnOffsetCommit", 5..7)],
+                _ => vec![
+                    ("Produce", 3..12),
+                    ("InitProducerId", 0..6),
+                    ("AddPartitionsToTxn", 0..4),
+                    ("AddOffsetsToTxn", 0..5),
+                    ("TxnOffsetCommit", commit_min..5),
+                    ("EndTxn", 0..5),
+                ],
+            };
+            let drawn =
+                versions.into_iter().map(|(api, all)| (api.into(), prng.between(all) as i16));
+            transactor.versions_max = drawn.collect();
         }
     }
 

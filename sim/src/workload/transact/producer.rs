@@ -5,8 +5,10 @@
 //! to its transaction before it uses them; since version 2 the brokers do that (KIP-890).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
+use ottla::api::table::APIS;
 use ottla::client::group::Committer;
 use ottla::client::{CallError, Client, ClientOptions};
 use ottla::env::Env;
@@ -28,10 +30,14 @@ use ottla::protocol::messages::txn_offset_commit_request::{
 };
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use ottla::protocol::wire::{Records, Request, Text};
-use ottla::types::{NodeId, ProducerId};
+use ottla::types::{LeaderEpoch, NodeId, ProducerId};
 
 use super::super::{RETRY, Workload};
+use super::fatal::{self, Circumstances};
+use super::transactional_id;
+use crate::check::Invariant;
 use crate::history::HistoryEvent;
+use crate::plan::clients::TransactorPlan;
 
 /// Since this transaction version brokers add partitions to transactions, and each transaction has an
 /// epoch of its own.
@@ -65,6 +71,14 @@ pub struct TransactionalProducer<'a, E: Env> {
     id: Text,
     version: i16,
     timeout_ms: i32,
+    /// By API: older versions than `version` allows.
+    versions_max: BTreeMap<String, i16>,
+    /// Another producer may have the same id, or an InitProducerId got no response.
+    may_be_fenced: bool,
+    /// When the first request of this transaction was sent.
+    begun_at: Option<Duration>,
+    /// A real client would not have survived an error since the last `init`.
+    is_dead: bool,
     producer_id: i64,
     epoch: i16,
     sequences: BTreeMap<(String, u32), i32>,
@@ -113,10 +127,14 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
             env,
             workload,
             name,
-            client: client(env, workload, name, version),
+            client: client(env, workload, name, version, &BTreeMap::new()),
             id: Text::new(id),
             version,
             timeout_ms,
+            versions_max: BTreeMap::new(),
+            may_be_fenced: true,
+            begun_at: None,
+            is_dead: false,
             producer_id: -1,
             epoch: -1,
             sequences: BTreeMap::new(),
@@ -129,16 +147,30 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         }
     }
 
+    pub fn of_transactor(
+        env: &'a E,
+        workload: &'a Workload,
+        name: &'a str,
+        ours: &TransactorPlan,
+    ) -> TransactionalProducer<'a, E> {
+        let (plan, id) = (&workload.plan, transactional_id(&workload.plan, ours));
+        let users = plan.transactors.iter().filter(|it| transactional_id(plan, it) == id).count();
+        let mut producer = Self::new(env, workload, name, &id, ours.version, ours.timeout_ms);
+        (producer.may_be_fenced, producer.versions_max) = (users > 1, ours.versions_max.clone());
+        producer.restart();
+        producer
+    }
+
     /// As a new process: it knows nothing but its transactional id.
     pub fn restart(&mut self) {
-        self.client = client(self.env, self.workload, self.name, self.version);
+        self.client = client(self.env, self.workload, self.name, self.version, &self.versions_max);
         self.coordinator = None;
         self.forget_producer();
     }
 
     /// Goes on as a new process with another transactional id.
     pub fn rename(&mut self, id: &str) {
-        self.id = Text::new(id);
+        (self.id, self.may_be_fenced) = (Text::new(id), false);
         self.restart();
     }
 
@@ -155,6 +187,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
     /// Fences all others of its transactional id, and ends what they have begun.
     pub async fn init(&mut self) -> Result<(), ErrorCode> {
         self.forget_producer();
+        (self.begun_at, self.is_dead) = (None, false);
         let request = InitProducerIdRequest {
             transactional_id: Some(self.id.clone()),
             transaction_timeout_ms: self.timeout_ms,
@@ -182,6 +215,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         may_commit: bool,
     ) -> Result<(), ErrorCode> {
         let Written { topic, partition, records, copied } = written;
+        self.begun_at.get_or_insert(self.now());
         if self.version < EPOCHS_RAISED_SINCE {
             self.add_partition(topic, *partition).await?;
         }
@@ -214,6 +248,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         partition: u32,
         records: Vec<NewRecord>,
     ) -> Result<(), ErrorCode> {
+        self.begun_at.get_or_insert(self.now());
         if self.version < EPOCHS_RAISED_SINCE {
             self.add_partition(topic, partition).await?;
         }
@@ -305,6 +340,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         topic: &str,
         offsets: &BTreeMap<u32, i64>,
     ) -> Result<(), ErrorCode> {
+        self.begun_at.get_or_insert(self.now());
         if self.version < EPOCHS_RAISED_SINCE {
             let request = AddOffsetsToTxnRequest {
                 transactional_id: self.id.clone(),
@@ -364,6 +400,7 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         self.in_doubt = false;
         let to = Recipient::TransactionCoordinator;
         let ended = self.ask(to, &request, attempts_max, |response| response.error_code).await;
+        self.begun_at = None;
         self.previous = self.produced.take().zip(ended.is_ok().then_some(request));
         let committed = match &ended {
             Ok(_) => Some(commits),
@@ -417,8 +454,8 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         code: impl Fn(&R::Response) -> i16,
     ) -> Result<R::Response, ErrorCode> {
         for _ in 0..attempts_max {
-            let answered = match self.find(to).await {
-                Ok(node) => self.client.call(Some(node), request).await,
+            let (node, answered) = match self.find(to).await {
+                Ok(node) => (node, self.client.call(Some(node), request).await),
                 Err(error) => {
                     self.pause(&error).await;
                     continue;
@@ -437,12 +474,14 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
                         code => {
                             self.in_doubt |= code == ErrorCode::UnknownServerError;
                             self.workload.note(self.name, format!("{} fails: {code}", R::API));
+                            self.on_final_error(R::API, code, to, node);
                             return Err(code);
                         }
                     }
                 }
                 Err(error) => {
                     self.in_doubt |= !error.is_definite();
+                    self.may_be_fenced |= R::API == ApiKey::InitProducerId && !error.is_definite();
                     error
                 }
             };
@@ -450,6 +489,44 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
             self.pause(&error).await;
         }
         Err(ErrorCode::RequestTimedOut)
+    }
+
+    fn on_final_error(&mut self, api: ApiKey, code: ErrorCode, to: Recipient<'_>, from: NodeId) {
+        // The end of an empty transaction, which a shrunk plan may have, is the client's mistake.
+        let is_empty = api == ApiKey::EndTxn && self.begun_at.is_none();
+        if self.is_dead || is_empty {
+            return;
+        }
+        let (plan, now) = (&self.workload.plan, self.now());
+        let coordinator = self.workload.harness.transaction_coordinator(&self.id);
+        let has_moved = coordinator.is_none_or(|(_, epoch)| epoch > LeaderEpoch(0));
+        let has_moved = has_moved && plan.nodes.len() > 1;
+        let open_for = now - self.begun_at.unwrap_or(now);
+        let timeout = Duration::from_millis(self.timeout_ms as u64);
+        let circumstances = Circumstances {
+            may_be_fenced: self.may_be_fenced,
+            may_have_timed_out: fatal::age_max(plan, open_for, now, has_moved) >= timeout,
+            may_be_outdated: match to {
+                Recipient::TransactionCoordinator => {
+                    has_moved && coordinator.and_then(|(leader, _)| leader) != Some(from)
+                }
+                // Nobody knows whom that broker has asked.
+                _ => has_moved,
+            },
+        };
+        if !fatal::is_acceptable(api, code, circumstances) {
+            let evidence = format!(
+                "{} got {code} to {api} from node {}, as producer {} in epoch {}, after {open_for:?} \
+                 of a transaction: {circumstances:?}",
+                self.name, from.0, self.producer_id, self.epoch
+            );
+            self.workload.broken(Invariant::FatalErrorsHaveCause, evidence);
+        }
+        self.is_dead = !fatal::is_acceptable(api, code, Circumstances::default());
+    }
+
+    fn now(&self) -> Duration {
+        Duration::from_nanos(self.workload.now())
     }
 
     async fn pause(&self, error: &CallError) {
@@ -492,8 +569,16 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
     }
 }
 
-fn client<E: Env>(env: &E, workload: &Workload, name: &str, version: i16) -> Client<E> {
+fn client<E: Env>(
+    env: &E,
+    workload: &Workload,
+    name: &str,
+    version: i16,
+    planned: &BTreeMap<String, i16>,
+) -> Client<E> {
     let older = OLDER.into_iter().filter(|_| version < EPOCHS_RAISED_SINCE);
-    let versions_max = older.chain([ADD_PARTITIONS]).collect();
+    let planned = |key: ApiKey| Some((key, *planned.get(&key.to_string())?));
+    let planned = APIS.iter().filter_map(|api| planned(api.key));
+    let versions_max = older.chain([ADD_PARTITIONS]).chain(planned).collect();
     workload.client_with(env, name, ClientOptions { versions_max, ..ClientOptions::default() })
 }
