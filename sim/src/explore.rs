@@ -71,7 +71,7 @@ mod transactions;
 
 #[derive(Args)]
 pub struct Arguments {
-    /// Minutes for all scopes together
+    /// Minutes for all scopes together; each usual scope gets its minimum of states in any case
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     minutes: u64,
     /// States that fit into memory, about 60 bytes each
@@ -101,6 +101,9 @@ const SCOPES_OF_QUORUM: [&str; 4] = [
     "epochs=2,timeouts=2",
     "epochs=2,timeouts=2,voter_changes=1,overtaking=1",
 ];
+/// Raft's classic mistakes, such as to commit the records of a former leader by counting replicas, need three
+/// elections.
+const SCOPES_OF_THREE_ELECTIONS: [&str; 1] = ["epochs=3,timeouts=3"];
 const SCOPES_OF_REPLICAS: [&str; 8] = [
     "writes=1,lags=1,overtaking=1,isr_min=1",
     "brokers=2,writes=2,crashes=1,fencings=1,isr_min=1",
@@ -125,8 +128,8 @@ const SCOPES_OF_TRANSACTIONS: [&str; 4] = [
     "version=2,producers=2,transactions=2,repeats=1,timeouts=1",
 ];
 
-/// A scope to explore, by its name, and how.
-type Task = (String, Box<dyn Fn(Limits) -> Outcome>);
+/// A scope to explore: its name, its minimum of states, and how.
+type Task = (String, usize, Box<dyn Fn(Limits) -> Outcome>);
 
 pub fn run(arguments: &Arguments) -> i32 {
     // The search reports panics itself.
@@ -134,11 +137,11 @@ pub fn run(arguments: &Arguments) -> i32 {
     let ends_at = Instant::now() + Duration::from_secs(arguments.minutes * 60);
     let tasks = tasks(arguments);
     let count = tasks.len();
-    for (at, (name, explore)) in tasks.into_iter().enumerate() {
+    for (at, (name, states_min, explore)) in tasks.into_iter().enumerate() {
         let begun = Instant::now();
         // What a scope leaves of its share is for those after it.
         let time_max = ends_at.saturating_duration_since(begun) / (count - at) as u32;
-        let outcome = explore(Limits { states_max: arguments.states_max, time_max });
+        let outcome = explore(Limits { states_max: arguments.states_max, states_min, time_max });
         println!("{name}: {}", describe(&outcome, begun.elapsed()));
         if let Some(violation) = outcome.violation {
             println!("\n  {}\n\nafter", violation.why);
@@ -152,12 +155,14 @@ pub fn run(arguments: &Arguments) -> i32 {
 
 fn tasks(arguments: &Arguments) -> Vec<Task> {
     let Arguments { quorum, replicas, elections, groups, transactions, .. } = *arguments;
+    // The minimums of states take about a minute together. They make a short search the same on every machine.
     let worlds = [
-        tasks_of("--elections", elections, &["replicas=3"], Elections::new),
-        tasks_of("--transactions", transactions, &SCOPES_OF_TRANSACTIONS, Cluster::new),
-        tasks_of("--groups", groups, &SCOPES_OF_GROUPS, Group::new),
-        tasks_of("--quorum", quorum, &SCOPES_OF_QUORUM, Quorum::new),
-        tasks_of("--replicas", replicas, &SCOPES_OF_REPLICAS, Partition::new),
+        tasks_of("--elections", elections, (&["replicas=3"], usize::MAX), Elections::new),
+        tasks_of("--transactions", transactions, (&SCOPES_OF_TRANSACTIONS, 50_000), Cluster::new),
+        tasks_of("--groups", groups, (&SCOPES_OF_GROUPS, 25_000), Group::new),
+        tasks_of("--quorum", quorum, (&SCOPES_OF_QUORUM, 150_000), Quorum::new),
+        tasks_of("--quorum", None, (&SCOPES_OF_THREE_ELECTIONS, 1_500_000), Quorum::new),
+        tasks_of("--replicas", replicas, (&SCOPES_OF_REPLICAS, 250_000), Partition::new),
     ];
     let (chosen, usual): (Vec<_>, Vec<_>) = worlds.into_iter().unzip();
     let chosen: Vec<Task> = chosen.into_iter().flatten().collect();
@@ -168,18 +173,22 @@ fn tasks(arguments: &Arguments) -> Vec<Task> {
 fn tasks_of<S, W>(
     option: &str,
     chosen: Option<S>,
-    usual: &[&str],
+    (usual, states_min): (&[&str], usize),
     world: fn(S) -> W,
 ) -> (Option<Task>, Vec<Task>)
 where
     S: Copy + std::fmt::Display + std::str::FromStr<Err = String> + 'static,
     W: World + 'static,
 {
-    let task = |scope: S| -> Task {
-        (format!("{option} {scope}"), Box::new(move |limits| search(world(scope), limits)))
+    let task = |scope: S, states_min: usize| -> Task {
+        (
+            format!("{option} {scope}"),
+            states_min,
+            Box::new(move |limits| search(world(scope), limits)),
+        )
     };
     let usual = usual.iter().map(|scope| scope.parse().expect("the usual scopes can be read"));
-    (chosen.map(task), usual.map(task).collect())
+    (chosen.map(|scope| task(scope, 0)), usual.map(|scope| task(scope, states_min)).collect())
 }
 
 fn describe(outcome: &Outcome, took: Duration) -> String {

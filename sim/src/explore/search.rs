@@ -42,6 +42,8 @@ pub trait World: Clone {
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub states_max: usize,
+    /// So many states are searched, however long that takes.
+    pub states_min: usize,
     pub time_max: Duration,
 }
 
@@ -104,7 +106,9 @@ pub fn search<W: World>(first: W, limits: Limits) -> Outcome {
     for number in 0.. {
         outcome.states = states.all.len();
         outcome.is_complete = number == outcome.states;
-        let is_late = number % 64 == 0 && begun.elapsed() >= limits.time_max;
+        let is_late = number % 64 == 0
+            && outcome.states >= limits.states_min
+            && begun.elapsed() >= limits.time_max;
         if outcome.is_complete || is_late || outcome.states >= limits.states_max {
             break;
         }
@@ -302,7 +306,7 @@ mod tests {
     }
 
     fn limits(states_max: usize) -> Limits {
-        Limits { states_max, time_max: Duration::MAX }
+        Limits { states_max, states_min: 0, time_max: Duration::MAX }
     }
 
     #[test]
@@ -331,6 +335,13 @@ mod tests {
         fn fingerprint(&self, _: &mut Vec<u32>) -> u64 {
             self.0.into()
         }
+    }
+
+    #[test]
+    fn a_search_without_time_still_reaches_its_minimum_of_states() {
+        let limits = Limits { states_max: usize::MAX, states_min: 5000, time_max: Duration::ZERO };
+        let states = search(Switches(0), limits).states;
+        assert!((5000..5000 + 64 * 16).contains(&states), "{states}");
     }
 
     #[test]

@@ -609,7 +609,7 @@ mod tests {
         for version in 0..=2 {
             let scope =
                 Scope { version, producers: 2, transactions: 2, repeats: 1, ..Scope::default() };
-            let limits = Limits { states_max: usize::MAX, time_max: Duration::MAX };
+            let limits = Limits { states_max: usize::MAX, states_min: 0, time_max: Duration::MAX };
             let outcome = search(LateEnd(Cluster::new(scope)), limits);
             let is_found =
                 outcome.violation.is_some_and(|it| it.why.starts_with("EndDecidesOwnTransaction"));
