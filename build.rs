@@ -1,10 +1,12 @@
-//! Makes Rust of the protocol's schema tables. See `src/protocol/schema/header.schema`.
+//! Makes Rust of the protocol's schema tables (see `src/protocol/schema/header.schema`), and finds the commit.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 #[path = "src/protocol/codegen.rs"]
 mod codegen;
+#[path = "src/cli/version/locate.rs"]
+mod locate;
 #[path = "src/protocol/schema.rs"]
 #[allow(dead_code)]
 mod schema;
@@ -13,6 +15,7 @@ const TABLES: &str = "src/protocol/schema";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rerun-if-changed=src/cli/version/locate.rs");
     println!("cargo::rerun-if-changed=src/protocol/codegen.rs");
     println!("cargo::rerun-if-changed=src/protocol/schema.rs");
     println!("cargo::rerun-if-changed={TABLES}");
@@ -28,6 +31,9 @@ fn main() {
     let out = PathBuf::from(env::var("OUT_DIR").expect("cargo sets it"));
     write(&out.join("api_keys.rs"), codegen::api_keys(&apis));
     write(&out.join("messages.rs"), codegen::messages(&messages));
+    if env::var_os("CARGO_FEATURE_CLI").is_some() {
+        write(&out.join("reflog.rs"), locate::reflog_expression());
+    }
 }
 
 fn write(path: &Path, text: String) {

@@ -40,10 +40,11 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod topic;
+mod version;
 
 /// An event-streaming broker that speaks Kafka's protocol and keeps Kafka's files.
 #[derive(Debug, Parser)]
-#[command(name = "ottla", version, args_conflicts_with_subcommands = true)]
+#[command(name = "ottla", version = version::text(), args_conflicts_with_subcommands = true)]
 #[command(after_help = [EXAMPLES, EXIT_CODES].join("\n\n"))]
 struct Cli {
     #[command(subcommand)]
