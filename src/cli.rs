@@ -26,6 +26,7 @@ mod group;
 mod habits;
 mod load;
 mod logging;
+mod machine;
 mod output;
 mod ports;
 mod position;

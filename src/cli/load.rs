@@ -66,7 +66,7 @@ pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
     settings.expand_references(&mut lookup)?;
     settings.resolve_hosts(resolve)?;
     let mut doubts = settings.doubts();
-    let mut start = settings.build(&hostname(), arguments.strict_config)?;
+    let mut start = settings.build(&super::machine::name(), arguments.strict_config)?;
     let image_dirs = IMAGE_DIRS.iter().filter(|(name, _)| variable(name).is_some());
     doubts.extend(data_elsewhere(&start, image_dirs.map(|(_, dir)| Path::new(dir))));
     check_doubts(&mut start, doubts)?;
@@ -187,12 +187,6 @@ fn variables() -> impl Iterator<Item = (String, String)> {
 fn variable(name: &str) -> Option<String> {
     let value = env::var_os(name)?.to_string_lossy().trim().to_owned();
     (!value.is_empty()).then_some(value)
-}
-
-/// The name of this machine, which is advertised for listeners on all addresses.
-fn hostname() -> String {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    if name.trim().is_empty() { "localhost".to_owned() } else { name.trim().to_owned() }
 }
 
 #[cfg(test)]
