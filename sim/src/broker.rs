@@ -5,6 +5,7 @@ use ottla::config::layers::Origin;
 use ottla::config::quorum::InitialController;
 use ottla::server::format::{self, FirstVoters};
 use ottla::server::node;
+use ottla::server::recover_quorum::recover_quorum;
 use ottla::types::DirectoryId;
 
 use crate::env::SimEnv;
@@ -15,6 +16,11 @@ use crate::workload::transact::transactional_id;
 
 /// The id that all nodes of a cluster are formatted with.
 pub const CLUSTER_ID: &str = "simulated-cluster";
+
+/// Among the options of a node, these stand for the command line: another cluster id, and
+/// `ottla storage recover-quorum` before the start.
+pub const CLUSTER_ID_FLAG: &str = "--cluster-id";
+pub const RECOVER_QUORUM_FLAG: &str = "--recover-quorum";
 
 /// Runs until the node is killed, or asked to stop. `Err` says why it stopped by itself. A `replaced` disk was
 /// empty when the cluster was there already.
@@ -30,6 +36,9 @@ pub async fn run(env: SimEnv, plan: &Plan, host: usize, is_replaced: bool) -> Re
     let first_epochs =
         plan.transactors.iter().map(|it| (transactional_id(plan, it), it.first_epoch));
     let env = env.with_first_epochs(first_epochs.collect());
+    if plan.options_of(host).contains_key(RECOVER_QUORUM_FLAG) {
+        Box::pin(recover_quorum(&env, &start, false)).await.map_err(|error| error.to_string())?;
+    }
     let stop = env.stop_requested();
     let serving = env.clone();
     node::run(env, start, |_ready| serving.set_serving(), stop)
@@ -76,7 +85,8 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
             set("controller.quorum.voters", &voters.join(","));
         }
     }
-    for (name, value) in &plan.options_of(host) {
+    let options = plan.options_of(host);
+    for (name, value) in options.iter().filter(|(name, _)| !name.starts_with("--")) {
         set(name, value);
     }
     let mut start = settings.build(&format!("host-{host}"), true).map_err(|errors| {
@@ -84,7 +94,8 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
         errors.join("; ")
     })?;
     if !is_alone {
-        start.cluster = ExpectedCluster::Exactly(CLUSTER_ID.to_string());
+        let id = options.get(CLUSTER_ID_FLAG).map_or(CLUSTER_ID, String::as_str);
+        start.cluster = ExpectedCluster::Exactly(id.to_string());
     }
     Ok(start)
 }

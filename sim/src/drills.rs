@@ -71,6 +71,7 @@ mod failovers;
 mod groups;
 mod limits;
 mod logs;
+mod lost_controllers;
 mod lost_directories;
 mod mixed_group;
 mod node;

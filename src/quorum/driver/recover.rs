@@ -58,9 +58,10 @@ impl<E: Env> StoppedReplica<E> {
     pub(crate) async fn find_leader(&self) -> Option<NodeId> {
         let Shared { options, pool, .. } = &*self.quorum.shared;
         let stored = self.quorum.shared.replica().raft.voters().clone();
-        let endpoints = stored.iter().chain(options.voters.iter());
-        let endpoints = endpoints.filter_map(|voter| voter.endpoints.first());
-        let mut addresses: Vec<Address> = endpoints.map(|at| (at.host.clone(), at.port)).collect();
+        let mut addresses: Vec<Address> = Vec::new();
+        for voter in stored.iter().chain(options.voters.iter()) {
+            addresses.extend(voter.endpoints.first().map(|at| (at.host.clone(), at.port)));
+        }
         addresses.extend_from_slice(&options.bootstrap_servers);
         addresses.sort_unstable();
         addresses.dedup();

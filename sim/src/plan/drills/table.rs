@@ -41,6 +41,7 @@ macro_rules! drill_table {
             QuickElections [ThreeControllers] quick_elections,
             DivergedReplica [ThreeControllers] diverged_replica,
             VoterRemoval [DynamicVoters] voter_removal,
+            FullController [ThreeControllers] full_controller,
             CommitLatency [TwoSpares] commit_latency,
             LaggingFollower [TwoSpares] lagging_follower,
             MetadataUpgrade [] metadata_upgrade,
@@ -98,8 +99,12 @@ macro_rules! drill_table {
             FailedIndexSync [OneNode, SyncedTopics] failed_index_sync,
             InterruptedDeletion [TwoSpares, SyncedTopics] interrupted_deletion,
             InterruptedCleaning [OneNode, SyncedTopics] interrupted_cleaning,
-            // New drills go above this line. This one comes after those that count on all voters.
+            // New drills go above this line. These two delete all topics.
+            EmptyVoter [ThreeControllers] empty_voter,
+            WrongClusterId [ThreeControllers] wrong_cluster_id,
+            // These two come after those that count on all voters.
             KraftUpgrade [StaticVoters] kraft_upgrade,
+            QuorumRecovery [ThreeControllers] quorum_recovery,
             // It ends a run: the checkers do not watch its leader afterwards.
             DamagedLeader [TwoPureBrokers] damaged_leader,
             // It ends a run: the cluster does not recover.
