@@ -33,7 +33,7 @@ class Broker:
     start_seconds_max = 180
     host = "127.0.0.1"
     # A command that runs the broker's own, in another namespace for example.
-    launcher = ()
+    launcher: tuple[str, ...] = ()
 
     def __init__(self, directory, settings=None):
         self.directory = Path(directory)

@@ -1,0 +1,23 @@
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import brokers
+import builds
+import pytest
+
+pytest.register_assert_rewrite("stored", "writers")
+
+# Brokers inherit the environment.
+for name in os.environ.keys() - builds.environment().keys():
+    del os.environ[name]
+
+
+@pytest.fixture
+def released(tmp_path: Path) -> Iterator[brokers.Ottla]:
+    """A single node of the release. A test upgrades it by changing its `binary`."""
+    broker = brokers.Ottla(tmp_path / "node", builds.OPTIONS, builds.RELEASED)
+    try:
+        yield broker.start()
+    finally:
+        broker.discard()
