@@ -145,7 +145,7 @@ impl Groups {
             Some(Group { consumer: Some(consumer), .. }) => consumer.on_txn_commit(request)?,
             Some(group) => group.members.check_txn_commit(request)?,
             None if request.generation_id_or_member_epoch < 0 => {}
-            None => return Err(ErrorCode::IllegalGeneration),
+            None => return Err(ErrorCode::GroupIdNotFound),
         }
         self.store_offsets(request, Some(transaction), ctx)
     }

@@ -186,7 +186,7 @@ fn the_later_record_counts_and_not_the_later_marker() {
 #[test]
 fn a_transaction_is_checked_for_the_generation_that_it_names() {
     let mut world = World::new();
-    assert_eq!(world.txn_commit(7, (&nobody(), 1), 5), ErrorCode::IllegalGeneration);
+    assert_eq!(world.txn_commit(7, (&nobody(), 1), 5), ErrorCode::GroupIdNotFound);
     let member = world.settle_one();
     let id = &member.member_id;
     assert_eq!(world.txn_commit(7, (id, 0), 5), ErrorCode::IllegalGeneration);
