@@ -10,9 +10,11 @@ use ottla::protocol::messages::describe_configs_request::{
 use ottla::protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
+use ottla::protocol::records::build::{BatchOptions, Producer};
 use ottla::protocol::wire::Text;
+use ottla::types::ProducerId;
 
-use super::harness::calls::{batch, code};
+use super::harness::calls::{batch, batch_of, code, idempotent, now_ms, record_at};
 use super::harness::eventually;
 use super::harness::faults::{Faults, faulty_env};
 use super::harness::node::{Node, configured};
@@ -152,4 +154,28 @@ fn tightened_durability_is_answered_when_what_was_only_written_is_synced() {
     faults.take_synced(dir.path());
     alter_topic(&mut wire, "t", "flush.messages", "1");
     assert!(faults.take_synced(&dir.path().join("t-0")));
+}
+
+#[test]
+fn a_producer_that_has_expired_is_not_refused_like_a_new_one() {
+    const TWO_DAYS_MS: i64 = 2 * 24 * 3_600_000;
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Node::start(dir.path(), &[]);
+    let mut wire = node.connect();
+    wire.create("t", 1, &[]);
+    let ((idle, epoch), (new, _)) = (wire.new_producer(), wire.new_producer());
+    let producer = Some(Producer { id: ProducerId(idle), epoch, base_sequence: 0 });
+    let options = BatchOptions { producer, ..BatchOptions::default() };
+    let old = batch_of(options, [record_at(now_ms() - TWO_DAYS_MS, "old")]);
+    assert_eq!(code(wire.produce("t", old).error_code), ErrorCode::None);
+    // The first start expires the producer, and the second one reads a snapshot without it.
+    for _ in 0..2 {
+        node.stop().unwrap();
+        node = Node::start(dir.path(), &[]);
+        wire = node.connect();
+        wire.append("t", &["of nobody"]);
+    }
+    let codes = [idle, new].map(|id| wire.produce("t", idempotent(id, 0, 7, &["x"])).error_code);
+    assert_eq!(codes.map(code), [ErrorCode::None, ErrorCode::NotEnoughReplicas]);
+    node.stop().unwrap();
 }
