@@ -337,4 +337,11 @@ mod tests {
         );
         assert!(why(ResourceType::Group, "share.isolation.level").is_some());
     }
+
+    #[test]
+    fn a_running_broker_cannot_be_closed_to_all_clients() {
+        let refused = set(ResourceType::Broker, &[("max.connections", "0")]).unwrap_err();
+        assert!(refused.to_string().ends_with("Value must be at least 1"), "{refused}");
+        assert_eq!(set(ResourceType::Broker, &[("max.connections", "1")]), Ok(()));
+    }
 }
