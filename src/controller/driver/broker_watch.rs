@@ -5,7 +5,7 @@
 //! session. A refusal alone proves nothing: a proxy may be down, or the address may be meant for outside clients.
 //! If the network is cut, or the machine has lost its power, nothing closes and the session decides.
 //!
-//! A new controller has seen one process already: the leader of the quorum before it. Any other broker that
+//! A new controller has seen some nodes already: the leaders of the quorum before it. Any other broker that
 //! it has never reached must also be silent for half a session.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,8 +45,8 @@ const PLAINTEXT: i16 = 0;
 pub struct BrokerWatch<E: Env> {
     prober: Prober<E>,
     local: NodeId,
-    /// The other node that has led the quorum last.
-    former_leader: Option<Peer>,
+    /// Where this node has followed others. One failover may take several elections, so all of them count.
+    former_leaders: BTreeMap<NodeId, Address>,
     watched: BTreeMap<NodeId, (BrokerEpoch, E::Task)>,
     lost: mpsc::Receiver<BrokerProcess>,
 }
@@ -72,13 +72,19 @@ impl<E: Env> BrokerWatch<E> {
         let (sender, lost) = mpsc::channel(QUEUE_LEN_MAX);
         let (env, pool, connections) = (env.clone(), pool.clone(), connections.clone());
         let prober = Prober { env, pool, connections, session_timeout, lost: sender };
-        BrokerWatch { prober, local, former_leader: None, watched: BTreeMap::new(), lost }
+        BrokerWatch {
+            prober,
+            local,
+            former_leaders: BTreeMap::new(),
+            watched: BTreeMap::new(),
+            lost,
+        }
     }
 
     /// To be called with the leader of the quorum and its address, while that is another node.
     pub fn on_leader(&mut self, leader: Option<(NodeId, Option<Address>)>) {
         if let Some((id, Some(address))) = leader {
-            self.former_leader = Some(Peer { id, address });
+            self.former_leaders.insert(id, address);
         }
     }
 
@@ -92,16 +98,14 @@ impl<E: Env> BrokerWatch<E> {
         let epoch = |id: &NodeId| image.broker(*id).filter(|it| !it.fenced).map(|it| it.epoch);
         let ended = self.watched.extract_if(.., |id, (known, _)| epoch(id) != Some(*known));
         ended.for_each(|(_, (_, task))| task.abort());
-        let former_leader = self.former_leader.take();
         for broker in image.brokers.values().filter(|it| !it.fenced && it.id != self.local) {
             self.watched.entry(broker.id).or_insert_with(|| {
                 let plain = broker.endpoints.iter().filter(|it| it.security_protocol == PLAINTEXT);
-                let as_leader = former_leader.iter().filter(|leader| leader.id == broker.id);
                 let watching = Watching {
                     prober: self.prober.clone(),
                     process: (broker.id, broker.epoch),
                     endpoints: plain.map(|it| (it.host.to_string(), it.port)).collect(),
-                    seen_at: as_leader.map(|leader| leader.address.clone()).collect(),
+                    seen_at: self.former_leaders.get(&broker.id).into_iter().cloned().collect(),
                 };
                 (broker.epoch, self.prober.env.spawn("watch-broker", watching.run()))
             });

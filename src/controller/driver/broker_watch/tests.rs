@@ -92,6 +92,7 @@ async fn the_former_leader_of_the_quorum_is_lost_at_once_unless_it_answers() {
             world.listen(INSIDE, Kind::Broker).await;
         }
         world.watch.on_leader(Some((NodeId(2), Some(("two".to_owned(), AS_CONTROLLER)))));
+        world.watch.on_leader(Some((NodeId(3), Some(("three".to_owned(), AS_CONTROLLER)))));
         world.watch.on_leader(None);
         world.begin_term();
         assert_eq!(world.reports_within(0).await, !answers);
