@@ -10,14 +10,15 @@ from cases_consumer_groups import _beat, _group
 from cases_groups import _wait_for_coordinator
 from peer import Peer
 
+# No \p{Ll}: when the case is ignored, the library of Kafka adds only K and S to it (docs/differences.md).
 # fmt: off
 ELEMENTS = [
     "a", "b", "A", "1", "-", "_", ".", ".", ".*", ".*", r"\.", r"\-", r"\_", r"\w", r"\W", r"\d", r"\D", r"\S", r"\b", r"\B",
-    r"\z", "$", "^", r"\pL", r"\PL", r"\p{Lu}", r"\p{^Ll}", r"\pN", r"\pP", r"\p{Latin}", r"\p{Common}", r"\p{Greek}",
+    r"\z", "$", "^", r"\pL", r"\PL", r"\p{Lu}", r"\p{^Lu}", r"\pN", r"\pP", r"\p{Latin}", r"\p{Common}", r"\p{Greek}",
     r"\x61", r"\x{2e}", r"\141", r"\Qa.\E", r"\Q-\E", "{a", "{,2}", "}", "]", "(?i)", "(?-i)", "(?sU)", "é",
 ]
 IN_BRACKETS = [
-    "a", "b", "a-z", "A-Z", "0-9", "-", "-", ".", "_", "[", "&&", "~~", "^", r"\w", r"\W", r"\d", r"\pL", r"\P{Ll}", r"\]",
+    "a", "b", "a-z", "A-Z", "0-9", "-", "-", ".", "_", "[", "&&", "~~", "^", r"\w", r"\W", r"\d", r"\pL", r"\P{Lu}", r"\]",
     "[:alpha:]", "[:^digit:]", "[:punct:]", "[:upper:]",
 ]
 MISTAKES = ["(", ")", "[", "**", r"\1", r"\Z", r"\p{Nope}", "(?=a)", "(?x)", "a{1001}", "a{2,1}", "[[:nope:]]", "[b-a]"]
