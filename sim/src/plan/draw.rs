@@ -178,7 +178,7 @@ impl Plan {
         plan.draw_rare_options(&mut stream(43, 0));
         plan.draw_drills(&mut stream(42, 0), DRILLS_PER_RUN);
         plan.draw_relaxed_topics(&mut stream(6, 0));
-        plan.draw_lasting_fault(&mut stream(70, 0));
+        plan.draw_lasting_fault(&mut stream(135, 0));
         plan
     }
 
@@ -231,7 +231,7 @@ impl Plan {
         self.draw_tables(&|number| stream(31, number));
         self.draw_compacted_transactions(&mut stream(22, 0));
         self.draw_consumer_members(&|number| stream(32, number));
-        self.draw_cleanup(&|number| stream(71, number));
+        self.draw_cleanup(&|number| stream(136, number));
     }
 
     /// Who commits the metadata, how many replicas there are, and how soon a silent node is given up.

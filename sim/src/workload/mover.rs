@@ -145,7 +145,9 @@ impl<E: Env> Mover<'_, E> {
         let of_topic = answer.topics.iter().filter(|it| it.name == *topic);
         let found = of_topic.flat_map(|topic| &topic.partitions);
         let found: Vec<_> = found.filter(|it| it.partition_index == partition).collect();
-        let listed = answer.topics.iter().flat_map(|topic| {
+        // The client of a lasting fault moves topics of its own.
+        let others = answer.topics.iter().filter(|it| !it.name.starts_with("lasting-"));
+        let listed = others.flat_map(|topic| {
             topic.partitions.iter().map(|it| (topic.name.clone(), it.partition_index))
         });
         let is_known = { listed }.all(|partition| self.moved.contains_key(&partition));
