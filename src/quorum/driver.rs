@@ -56,6 +56,7 @@ pub mod recover;
 mod retention;
 pub mod service;
 mod snapshot_fetch;
+mod twin;
 mod voter_changes;
 mod withheld_vote;
 

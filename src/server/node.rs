@@ -234,7 +234,11 @@ async fn start_on<E: Env>(
     let (for_controllers, mut for_clients): (Vec<_>, Vec<_>) =
         bound.into_iter().partition(is_controller);
     server.accept(for_controllers)?;
-    let caught_up = catch_up(env, &mut controller, &quorum).await;
+    let caught_up = tokio::select! {
+        biased;
+        caught_up = catch_up(env, &mut controller, &quorum) => caught_up,
+        () = quorum.wait_for_leading_twin() => return Err(RegisterError::IdInUse(id).into()),
+    };
     let image = restore_on_failure(&disks, caught_up).await?;
     quorum.pool().confirm_cluster();
     env.spawn("controller", controller.run());

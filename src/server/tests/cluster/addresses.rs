@@ -41,3 +41,25 @@ async fn nodes_get_into_a_shared_listener_that_clients_have_filled() {
     }
     assert!(connect(&cluster, "test").await.is_none());
 }
+
+#[tokio::test]
+async fn a_twin_of_the_active_controller_ends_and_says_why() {
+    use crate::protocol::messages::describe_quorum_request::{
+        DescribeQuorumRequest, PartitionData, TopicData,
+    };
+
+    // A slow machine must not cause an election.
+    let mut cluster =
+        Cluster::start_with(vec![("controller.quorum.fetch.timeout.ms", "2000")]).await;
+    let partitions = vec![PartitionData { partition_index: 0 }];
+    let topics = vec![TopicData { topic_name: Text::new("__cluster_metadata"), partitions }];
+    let described = cluster.client().call(None, &DescribeQuorumRequest { topics }).await.unwrap();
+    let id = described.topics[0].partitions[0].leader_id as usize;
+    let listeners = "PLAINTEXT://127.0.0.1:9099,CONTROLLER://127.0.0.1:9199";
+    cluster.options = vec![("listeners", listeners), ("controller.quorum.fetch.timeout.ms", "600")];
+    let env = cluster.env.with_disk(empty_disk());
+    let twin = node::run(env, cluster.config(id), |_| panic!("it serves"), std::future::pending());
+    let ended = tokio::time::timeout(6 * PATIENCE, Box::pin(twin)).await.expect("it ends");
+    let line = ended.unwrap_err().to_string();
+    assert!(line.starts_with(&format!("another running process has node.id={id}")), "{line}");
+}

@@ -1,0 +1,51 @@
+//! Finds out that another process leads the quorum under the id of this one.
+//!
+//! No replica follows itself. So such a twin would wait for ever, and never get as far as the registration that
+//! refuses any other twin.
+
+use crate::client::pool::Peer;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::protocol::messages::describe_quorum_request::{
+    DescribeQuorumRequest, PartitionData, TopicData,
+};
+use crate::protocol::wire::Text;
+use crate::quorum::driver::Quorum;
+use crate::quorum::wire::TOPIC;
+
+/// The pause between two checks, in fetch timeouts.
+const PERIOD: u32 = 3;
+/// So many checks in a row must find the other process. It may be about to stop.
+const CHECKS: usize = 3;
+
+impl<E: Env> Quorum<E> {
+    /// Returns when another process keeps leading at the address of this voter.
+    pub(crate) async fn wait_for_leading_twin(&self) {
+        let mut found = 0;
+        while found < CHECKS {
+            let pause = PERIOD * self.shared.options.raft.fetch_timeout;
+            self.shared.env.clock().sleep(pause).await;
+            found = if self.has_leading_twin().await { found + 1 } else { 0 };
+        }
+    }
+
+    async fn has_leading_twin(&self) -> bool {
+        let id = self.shared.options.me.id;
+        // Usually the address leads to this process.
+        let is_leader_here = || self.describe().leader == Some(id);
+        let address = self.shared.address_of(&self.shared.replica(), id);
+        let Some(address) = address.filter(|_| !is_leader_here()) else { return false };
+        let Ok(mut connection) = self.pool().connect(&Peer { id, address }).await else {
+            return false;
+        };
+        let partitions = vec![PartitionData { partition_index: 0 }];
+        let topics = vec![TopicData { topic_name: Text::new(TOPIC), partitions }];
+        let request = DescribeQuorumRequest { topics };
+        let Ok(response) = connection.call(&request, self.shared.options.request_timeout).await
+        else {
+            return false;
+        };
+        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        partitions.any(|it| it.error_code == 0 && it.leader_id == id.0) && !is_leader_here()
+    }
+}
