@@ -216,7 +216,7 @@ impl<E: Env> Connection<E> {
     }
 
     /// Whether the peer is known to be the expected node. Kafka's controllers accept any identity.
-    pub(crate) fn is_verified(&self) -> bool {
+    pub(super) fn is_verified(&self) -> bool {
         self.has_accepted_identity && !self.versions.contains_key(&ApiKey::BrokerHeartbeat)
     }
 

@@ -31,12 +31,18 @@ impl Fallbacks {
 }
 
 impl<E: Env> Shared<E> {
-    /// Connects to a node. Returns whether it has confirmed its id; older software cannot.
-    pub(super) async fn try_address(&self, peer: &Peer) -> Result<bool, CallError> {
+    /// Connects to a node. Fails also if the process there says that it is another node.
+    pub(super) async fn try_address(&self, peer: &Peer) -> Result<(), CallError> {
         let limit = self.options.request_timeout;
         let timed_out = CallError::TimedOut { api: ApiKey::ApiVersions, limit };
         let connected = self.env.clock().timeout(limit, self.pool.connect(peer)).await;
-        Ok(connected.unwrap_or(Err(timed_out))?.is_verified())
+        connected.unwrap_or(Err(timed_out)).map(drop)
+    }
+
+    /// Whether the process there denies a wrong id. Kafka's controllers accept any, which then proves nothing.
+    async fn checks_identity(&self, peer: &Peer) -> bool {
+        let wrong = Peer { id: NodeId(peer.id.0 ^ 1), address: peer.address.clone() };
+        self.try_address(&wrong).await.is_err_and(|error| error.is_other_node())
     }
 
     /// To be called when a request to `failed` got no response. Requests do not wait for the search.
@@ -72,7 +78,9 @@ impl<E: Env> Shared<E> {
         for address in candidates {
             let peer = Peer { id, address };
             let is_named = named.as_ref() == Some(&peer.address);
-            if self.try_address(&peer).await.is_ok_and(|is_confirmed| is_confirmed || is_named) {
+            if self.try_address(&peer).await.is_ok()
+                && (is_named || self.checks_identity(&peer).await)
+            {
                 return Some(peer);
             }
         }
