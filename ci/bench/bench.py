@@ -1,14 +1,15 @@
-"""Ottla beside Apache Kafka on this machine, interleaved, driven by the same clients.
+"""Ottla beside Apache Kafka on this machine, in turn, driven by the same clients.
 
-Prints medians, spreads and ratios; with --write they replace their sections of docs/benchmark.md and their rows of README.md.
+Prints medians, spreads and ratios; with --write they replace all of docs/benchmark.md and the table in README.md.
 """
 
 import argparse
-import datetime
 import resource
+import shlex
 import sys
 import tempfile
 import time
+import traceback
 from pathlib import Path
 
 import coordinators
@@ -22,6 +23,11 @@ from brokers import ROOT
 from contestants import contestants
 
 SCENARIOS = scenarios.SCENARIOS + coordinators.SCENARIOS + three_nodes.SCENARIOS
+# What --headline runs, in this order. The last two are long, and are measured once.
+HEADLINE = ["7", "1", "3", "4", "5", "15", "20", "21", "13"]
+HEADLINE_ONCE = ["21", "13"]
+# Kafka needs minutes for its restarts.
+HEADLINE_OTTLA_ALONE = ["21"]
 
 
 def arguments():
@@ -30,11 +36,13 @@ def arguments():
         "scenarios", nargs="*", help=f"{', '.join(f'{s.number} ({s.title})' for s in SCENARIOS)}; default all"
     )
     parser.add_argument(
+        "--headline", action="store_true", help="the main scenarios, Ottla and Kafka as it ships: about 12 minutes"
+    )
+    parser.add_argument(
         "--quick", action="store_true", help="a tenth of the load, one repetition: is it alive, not how fast is it"
     )
     parser.add_argument("--scale", type=float, help="share of the load")
-    parser.add_argument("--repetitions", type=int, help="instead of each scenario's own; the first is thrown away")
-    parser.add_argument("--kb", help="an upper-bound broker, started as PROGRAM PORT DIR relaxed|durable PARTITIONS")
+    parser.add_argument("--repetitions", type=int, help="instead of each scenario's own")
     parser.add_argument("--before", help="another build of Ottla, which takes part as 'Ottla before'")
     parser.add_argument("--only", help="contestants, separated by commas")
     parser.add_argument("--force", action="store_true", help="measure on a busy machine, keep disturbed repetitions")
@@ -44,8 +52,24 @@ def arguments():
     return parser.parse_args()
 
 
-def measure(scenario, make, directory, scale, force, cache):
-    """One repetition on a fresh broker; once more where others disturbed it."""
+def repeat(scenario, broker, scale, repetitions):
+    """The figures of each repetition in one process."""
+    if not scenario.prepare:
+        return [scenario.run(broker, scale)]
+    scenario.prepare(broker, scale)
+    warm_at = time.monotonic() + scenario.warm_up_seconds * scale
+    scenario.run(broker, scale)
+    while is_kafka(broker) and time.monotonic() < warm_at:
+        scenario.run(broker, scale)
+    return [scenario.run(broker, scale) for _ in range(repetitions)]
+
+
+def is_kafka(broker):
+    return getattr(broker, "nodes", {1: broker})[1].kind == "kafka"
+
+
+def measure(scenario, make, directory, scale, repetitions, force, cache):
+    """The figures of a new broker, and the share of the machine that others used; once more where they disturbed it."""
     for _ in range(3):
         if cache:
             cache.top_up()
@@ -54,15 +78,15 @@ def measure(scenario, make, directory, scale, force, cache):
             broker.start()
             share = machine.Share()
             own = children_cpu() + broker.cpu_seconds()
-            figures = scenario.run(broker, scale)
+            repeated = repeat(scenario, broker, scale, repetitions)
             # A broker that was restarted is one of the children.
             others = share.of_others(children_cpu() + broker.cpu_seconds() - own)
             if force or others <= machine.OTHERS_SHARE_MAX:
-                return figures
+                return repeated, others
             print(f"    others used {others:.0%} of the machine: once more", flush=True)
         finally:
             broker.discard()
-    sys.exit("the machine does not stay quiet (--force measures all the same)")
+    raise RuntimeError("the machine does not stay quiet (--force measures all the same)")
 
 
 def children_cpu():
@@ -74,60 +98,89 @@ def children_cpu():
 def main():
     args = arguments()
     scale = args.scale or (0.1 if args.quick else 1)
-    chosen = [s for s in SCENARIOS if not args.scenarios or s.number in args.scenarios]
-    everyone = contestants(args.kb, args.before)
-    if args.only:
-        everyone = {label: everyone[label] for label in args.only.split(",")}
+    by_number = {scenario.number: scenario for scenario in SCENARIOS}
+    chosen = [by_number[number] for number in args.scenarios or (HEADLINE if args.headline else by_number)]
+    everyone = contestants(args.before)
+    if only := args.only or (args.headline and "Ottla,Kafka"):
+        everyone = {label: everyone[label] for label in only.split(",")}
+    # Before the first page is written, which makes the checkout dirty.
+    facts = {"Command": f"`{shlex.join(['ci/bench/run', *sys.argv[1:]])}`", "Commit": machine.commit()} | machine.facts()
     generator.build()
     go_programs.built("load")
     directory = Path(args.dir)
     directory.mkdir(parents=True, exist_ok=True)
     machine.wait_until_quiet(args.force or args.quick)
     cache = None if args.quick or args.cold else machine.PageCache(directory)
+    measured, sections, failed = {}, {}, []
     try:
         for scenario in chosen:
-            results = run(scenario, everyone, args, directory, scale, cache)
-            measured = f"Measured on {datetime.date.today().isoformat()}, commit {machine.commit()}"
-            measured += "." if scale == 1 else f", with {scale:.0%} of the load."
-            section = f"## {scenario.number}. {scenario.title}\n\n{measured}\n\n{report.table(results)}\n"
+            results, notes, failures = run(scenario, everyone, args, directory, scale, cache)
+            failed += [f"{scenario.number} ({label})" for label in failures]
+            notes += [f"The run of {label} failed." for label in failures]
+            section = f"## {scenario.number}. {scenario.title}\n\n{' '.join(notes)}\n"
+            section += f"\n{report.table(results)}\n" if results else ""
             print(f"\n{section}", flush=True)
+            measured[scenario.number], sections[scenario.number] = results, section
             if args.write:
-                write(scenario.number, section, results)
+                write(facts, measured, sections)
     finally:
         if cache:
             cache.remove()
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}")
 
 
 def run(scenario, everyone, args, directory, scale, cache):
-    taking_part = {
-        label: make for label, make in everyone.items() if scenario.with_limit or not label.startswith("limit")
-    }
-    repetitions = args.repetitions or (1 if args.quick else scenario.repetitions)
-    seen = {label: {} for label in taking_part}
-    for repetition in range(repetitions):
+    """Returns contestant -> figure -> values, sentences on how they were measured, and the contestants that failed."""
+    labels = [label for label in everyone if label not in scenario.without]
+    if args.headline and scenario.number in HEADLINE_OTTLA_ALONE:
+        labels = [label for label in labels if label.startswith("Ottla")]
+    once = args.quick or (args.headline and scenario.number in HEADLINE_ONCE)
+    repetitions = args.repetitions or (1 if once else scenario.repetitions)
+    # Of several processes the first one finds the machine's caches cold, and is thrown away.
+    processes = 1 if scenario.prepare or repetitions == 1 else repetitions + 1
+    seen, failures, others_max = {label: {} for label in labels}, [], 0
+    for process in range(processes if labels else 0):
         # Another one begins each time: what a broker leaves behind, the next one feels.
-        first = repetition % len(taking_part)
-        order = [*taking_part][first:] + [*taking_part][:first]
-        for label in order:
-            began = time.monotonic()
-            figures = measure(scenario, taking_part[label], directory, scale, args.force or args.quick, cache)
-            print(
-                f"  {scenario.number} {repetition + 1}/{repetitions} {label}: "
-                + ", ".join(f"{k} {report.number(v)}" for k, v in figures.items())
-                + f"  ({time.monotonic() - began:.0f} s)",
-                flush=True,
-            )
-            if repetition or repetitions == 1:
-                for figure, value in figures.items():
-                    seen[label].setdefault(figure, []).append(value)
-    return seen
+        first = process % len(labels)
+        for label in [label for label in labels[first:] + labels[:first] if label not in failures]:
+            began, force = time.monotonic(), args.force or args.quick
+            try:
+                repeated, others = measure(scenario, everyone[label], directory, scale, repetitions, force, cache)
+            except Exception:
+                traceback.print_exc()
+                failures.append(label)
+                continue
+            for figures in repeated:
+                print(f"  {scenario.number} {label}: " + ", ".join(f"{k} {report.number(v)}" for k, v in figures.items()))
+                if process or processes == 1:
+                    others_max = max(others_max, others)
+                    for figure, value in figures.items():
+                        seen[label].setdefault(figure, []).append(value)
+            print(f"  {scenario.number} {label}: {time.monotonic() - began:.0f} s", flush=True)
+    notes = [method(scenario, repetitions, scale)]
+    if others_max > machine.OTHERS_SHARE_MAX:
+        notes.append(f"The kernel and other processes used up to {others_max:.0%} of the machine meanwhile.")
+    return {label: figures for label, figures in seen.items() if label not in failures}, notes, failures
 
 
-def write(number, section, results):
+def method(scenario, repetitions, scale):
+    text = "Measured once" if repetitions == 1 else f"{repetitions} repetitions"
+    if not scenario.prepare:
+        text += ", in a new process." if repetitions == 1 else ", each in a new process."
+    elif scenario.warm_up_seconds:
+        seconds = report.number(scenario.warm_up_seconds * scale)
+        text += f" in one process, after unmeasured ones: one for Ottla, at least {seconds} s of them for Kafka."
+    else:
+        text += " in one process, after an unmeasured one."
+    return f"{text} {scenario.note}".strip()
+
+
+def write(facts, measured, sections):
     page, readme = ROOT / "docs/benchmark.md", ROOT / "README.md"
-    sections = report.sections(page.read_text()) | {number: section}
-    page.write_text(report.document(machine.facts(), [sections[s.number] for s in SCENARIOS if s.number in sections]))
-    readme.write_text(report.with_rows(readme.read_text(), number, results))
+    in_order = [sections[s.number] for s in SCENARIOS if s.number in sections]
+    page.write_text(report.document(facts, in_order, [s for s in SCENARIOS if s.number not in sections]))
+    readme.write_text(report.with_headlines(readme.read_text(), measured))
 
 
 if __name__ == "__main__":

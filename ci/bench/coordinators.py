@@ -104,12 +104,15 @@ def compaction(broker, scale):
     return {"MB/CPU-s": closed_bytes / MB / used.cpu, "MiB before": before_mib, "peak MiB": broker.memory_mib("VmHWM")}
 
 
-def transactions(broker, scale):
+def first_transactions(broker, scale):
     prepare(broker, TRANSACTION, 1)
     load(broker, "transactions", 50, 10 * scale)
+
+
+def transactions(broker, scale):
     figures = {}
     for producers in (1, 10):
-        done = load(broker, "transactions", producers, 4 * scale)
+        done = load(broker, "transactions", producers, 3 * scale)
         figures[f"{producers} at once: transactions/s"] = done["count"] / done["seconds"]
         figures[f"{producers} at once: commit p99 ms"] = done["p99"] * 1e3
     return figures
@@ -144,18 +147,20 @@ def many_ids(broker, scale):
     return {"MiB": before_mib, "start and load s": restart(broker, TRANSACTION), "MiB then": broker.memory_mib()}
 
 
-def scenario(number, title, run, settings=None):
+def scenario(number, title, run, settings=None, **more):
     settings = settings or {"group.initial.rebalance.delay.ms": 0}
-    return Scenario(number, title, run, with_limit=False, repetitions=3, settings=settings)
+    return Scenario(number, title, run, settings=settings, **more)
 
+
+IDLE = "The members only send heartbeats. Forming the groups and 100,000 heartbeats warm the broker up."
 
 SCENARIOS = [
     scenario("11", "Groups: commits of 64 clients, rebalances of 50 members", groups),
     scenario("12", "1,000,000 committed offsets", many_offsets),
-    scenario("13", "10,000 classic groups of 5 members on 1,000 connections", heartbeats("classic")),
-    scenario("13a", "10,000 KIP-848 groups of 5 members on 1,000 connections", heartbeats("consumer")),
+    scenario("13", "10,000 idle classic groups of 5 members on 1,000 connections", heartbeats("classic"), note=IDLE),
+    scenario("13a", "10,000 idle KIP-848 groups of 5 members on 1,000 connections", heartbeats("consumer"), note=IDLE),
     scenario("14", "Compaction of 3,000,000 records of 200 B, five for each key", compaction, CLEANS_SOON),
-    scenario("15", "Transactions of 10 records", transactions),
+    scenario("15", "Transactions of 10 records", transactions, prepare=first_transactions, warm_up_seconds=30),
     scenario("16", "Catch-up read of transactions", committed_reads),
     scenario("17", "100,000 transactional ids", many_ids),
 ]

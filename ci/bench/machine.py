@@ -27,10 +27,10 @@ def facts():
     ]
     java = subprocess.run(["java", "-version"], capture_output=True, text=True).stderr.splitlines()
     return {
-        "kernel": platform.release(),
-        "cores": f"{os.cpu_count()} x {model[0] if model else platform.machine()}",
-        "memory": f"{memory('MemTotal') >> 30} GiB",
-        "java": java[0] if java else "none",
+        "Cores": f"{os.cpu_count()} x {model[0] if model else platform.machine()}",
+        "Memory": f"{memory('MemTotal') >> 30} GiB",
+        "Linux": platform.release(),
+        "Java": java[0] if java else "none",
     }
 
 

@@ -1,15 +1,13 @@
 """Medians, spreads and ratios as Markdown."""
 
-import re
 from statistics import median
 
 RATIOS = [
     ("Ottla", "Kafka"),
     ("Ottla", "Kafka flush=1"),
     ("Ottla relaxed", "Kafka"),
-    ("Ottla", "limit durable"),
-    ("Ottla relaxed", "limit relaxed"),
 ]
+BEGIN = "<!-- benchmark: written by ci/bench/run -->"
 END = "<!-- end of benchmark -->"
 
 
@@ -48,53 +46,47 @@ def table(results):
     return "\n".join(lines)
 
 
-def sections(page):
-    """By the numbers of their scenarios."""
-    return {part[3:].partition(".")[0]: part for part in re.split(r"\n(?=## )", page)[1:]}
+METHOD = """\
+- **Contestants.** Ottla with its defaults acknowledges after the fsync. Kafka is Apache Kafka 4.4.0 as it ships, with a 1 GB heap: it
+  acknowledges before the fsync. Where they take part, "Ottla relaxed" does not wait for the fsync, and "Kafka flush=1" does.
+- **Load.** The brokers run in turn, with the same client: franz-go for groups, transactions and compaction, librdkafka for the rest.
+  The client and all nodes share the machine's cores, so the broker's CPU time says more than the throughput.
+- **Warm-up.** Each table says what ran in the same process before the measurement.
+- **Figures.** Median [least-most] of the repetitions; a number alone is a single measurement. A ratio above 1x is better for Ottla.
+  CPU-s/GB is the broker's CPU seconds for a gigabyte of records, MiB its resident memory, us microseconds.
+
+A scenario's number is its name on the command line: `ci/bench/run 1 4`. [ci/README.md](../ci/README.md#benchmark) has the options.
+"""
 
 
-def document(facts, sections):
-    parts = [
-        "# Benchmark\n",
-        f"By `ci/bench/run`: {', '.join(f'{name} {value}' for name, value in facts.items())}; Apache Kafka 4.4.0 with a "
-        "1 GB heap, as it ships and with `log.flush.interval.messages=1`; Ottla durable (its default) and relaxed.\n",
-        "Both brokers in turn on the same machine, driven by the same client: franz-go for coordinators, else librdkafka. "
-        "Median [least-most] of the repetitions after the first; a number alone is a single measurement. "
-        "A ratio above 1x is better for Ottla.\n",
-    ]
-    return "\n".join(parts + sections)
+def document(facts, sections, not_run):
+    parts = ["# Benchmark\n", "All figures are from one run.\n", "| | |\n|---|---|"]
+    parts += [f"| {name} | {value} |" for name, value in facts.items()]
+    parts += ["", METHOD, *sections]
+    if not_run:
+        parts += ["## Scenarios that were not in this run\n", "| Number | Scenario |\n|---|---|"]
+        parts += [f"| {scenario.number} | {scenario.title} |" for scenario in not_run] + [""]
+    return "\n".join(parts)
 
 
-SHORT = [
-    ("1", "CPU-s/GB", "Produce 1 KB: broker CPU, s/GB"),
-    ("1", "MB/s", "Produce 1 KB: MB/s"),
-    ("2", "CPU-s/M msg", "Produce 100 B: broker CPU, s per M"),
-    ("3", "requests/s", "One record a request, 16 producers: requests/s"),
-    ("3", "CPU us/request", "the same: broker CPU, us a request"),
-    ("4", "CPU-s/GB", "Catch-up read: broker CPU, s/GB"),
-    ("5", "p50 ms", "End to end: p50, ms"),
-    ("5", "p99 ms", "End to end: p99, ms"),
-    ("6", "first records s", "First records into 1000 new partitions, s"),
-    ("8", "at rest MiB", "Memory at rest, MiB"),
-    ("8", "start ms", "Start to first answer, ms"),
-    ("9", "to first answer ms", "Restart after kill -9 with 10 GB, ms"),
-    ("11", "commits/s", "Offset commits of 64 clients, per second"),
-    ("15", "10 at once: transactions/s", "Transactions of 10 producers, per second"),
-    ("20", "CPU-s/GB", "Three replicas: CPU of all brokers, s/GB"),
-    ("21", "kill -9: median pause s", "Pause of a producer after kill -9 of its leader, s"),
+HEADLINES = [
+    ("1", "CPU-s/GB", "Produce 1 KB records: broker CPU seconds per GB"),
+    ("3", "requests/s", "One record per request, 16 producers: requests per second"),
+    ("5", "p50 ms", "End-to-end latency at 2,000 records per second: median, ms"),
+    ("5", "p99 ms", "The same: p99, ms"),
+    ("15", "10 at once: transactions/s", "Transactions per second, 10 producers"),
+    ("20", "CPU-s/GB", "Three replicas: CPU seconds of all brokers per GB"),
+    ("7", "at rest MiB", "Memory at rest, MiB"),
+    ("7", "start ms", "Start to the first answer, ms"),
 ]
-SHORT_LABELS = ["Ottla", "Kafka", "Kafka flush=1"]
 
 
-def cell(result, label, figure):
-    return number(median(result[label][figure])) if label in result else "-"
-
-
-def with_rows(readme, scenario, results):
-    """The README with what one scenario has measured."""
-    for _, figure, title in (row for row in SHORT if row[0] == scenario):
-        row = "| " + " | ".join([title, *(cell(results, label, figure) for label in SHORT_LABELS)]) + " |"
-        readme, replaced = re.subn(rf"^\| {re.escape(title)} \|.*$", row, readme, flags=re.M)
-        if not replaced:
-            readme = readme.replace(END, f"{row}\n{END}")
-    return readme
+def with_headlines(readme, measured):
+    """The README with the rows of this run alone. `measured`: the results by the numbers of their scenarios."""
+    lines = ["| | Ottla, with fsync | Kafka as it ships, without |", "|---|---|---|"]
+    for scenario, figure, title in HEADLINES:
+        results = measured.get(scenario, {})
+        if "Ottla" in results and "Kafka" in results:
+            cells = [number(median(results[label][figure])) for label in ("Ottla", "Kafka")]
+            lines.append("| " + " | ".join([title, *cells]) + " |")
+    return "\n".join([readme[: readme.index(BEGIN)] + BEGIN, *lines, readme[readme.index(END) :]])

@@ -24,11 +24,17 @@ class Scenario:
     number: str
     title: str
     run: Callable
-    # The upper bound knows neither administration nor records that are not one after the other in one partition.
-    with_limit: bool = True
-    repetitions: int = 5
+    repetitions: int = 3
     settings: dict = field(default_factory=dict)
     nodes: int = 1
+    # With it, one process serves all repetitions, and this is called before them. Without it each has a new process.
+    prepare: Callable | None = None
+    # For how long Kafka then runs the scenario unmeasured. Every broker does so at least once.
+    warm_up_seconds: int = 0
+    # Contestants that cannot keep up with a fixed rate: their figures would be those of a growing queue.
+    without: tuple = ()
+    # For the page: what the title does not say about the load.
+    note: str = ""
 
 
 class Measured:
@@ -46,22 +52,36 @@ class Measured:
 
 
 def create(broker, topic, partitions):
-    if broker.kind != "kb":
-        admin = AdminClient({"bootstrap.servers": broker.address})
-        admin.create_topics([NewTopic(topic, partitions, 1)], operation_timeout=60, request_timeout=90)[topic].result()
+    admin = AdminClient({"bootstrap.servers": broker.address})
+    admin.create_topics([NewTopic(topic, partitions, 1)], operation_timeout=60, request_timeout=90)[topic].result()
+
+
+def single_records(broker, topic, partitions, each):
+    """16 producers send one record a request. Returns the milliseconds of the slowest."""
+    options = ["-s", 100, "-c", each, "-a", -1, "-X", "linger.ms=0", "-X", "batch.num.messages=1"]
+    running = [generator.start(broker, "-P", topic, "-p", i % partitions, *options) for i in range(16)]
+    return max(generator.finish(process)[1] for process in running)
 
 
 def warm_up(broker, scale):
-    """A JVM compiles what it runs often; the others get the same."""
+    """A JVM compiles what it runs often, for each request and for each record; the others get the same."""
     create(broker, "warm-up", 1)
     generator.produce(broker, "warm-up", int(400_000 * scale), 100, "-p", 0, "-a", -1)
     generator.consume(broker, "warm-up", int(400_000 * scale), "-p", 0)
+    single_records(broker, "warm-up", 1, int(5000 * scale))
+
+
+def one_partition(broker, scale):
+    warm_up(broker, scale)
+    create(broker, "load", 1)
+
+
+def four_partitions(broker, scale):
+    create(broker, "load", 4)
 
 
 def produce(size, count, acks):
     def run(broker, scale):
-        warm_up(broker, scale)
-        create(broker, "load", 1)
         with Measured(broker) as used:
             messages, ms = generator.produce(
                 broker, "load", int(count * scale), size, "-p", 0, "-a", acks, "-X", "linger.ms=5"
@@ -79,57 +99,33 @@ def produce(size, count, acks):
 
 
 def tiny_requests(broker, scale):
-    """One record a request from 16 producers into 4 partitions."""
-    warm_up(broker, scale)
-    create(broker, "tiny", 4)
-    each = int(20_000 * scale)
+    each = int(8000 * scale)
     with Measured(broker) as used:
-        running = [
-            generator.start(
-                broker,
-                "-P",
-                "tiny",
-                "-p",
-                i % 4,
-                "-s",
-                100,
-                "-c",
-                each,
-                "-a",
-                -1,
-                "-X",
-                "linger.ms=0",
-                "-X",
-                "batch.num.messages=1",
-            )
-            for i in range(16)
-        ]
-        done = [generator.finish(process) for process in running]
-    slowest = max(ms for _, ms in done)
+        slowest = single_records(broker, "load", 4, each)
     return {"requests/s": 16 * each / slowest * 1e3, "CPU us/request": used.cpu / (16 * each) * 1e6}
 
 
+def long_log(broker, scale):
+    one_partition(broker, scale)
+    generator.produce(broker, "load", int(2_000_000 * scale), 1024, "-p", 0, "-a", -1)
+
+
 def catch_up(broker, scale):
-    warm_up(broker, scale)
-    create(broker, "log", 1)
-    count = int(2_000_000 * scale)
-    generator.produce(broker, "log", count, 1024, "-p", 0, "-a", -1)
     with Measured(broker) as used:
-        messages, ms = generator.consume(broker, "log", count, "-p", 0)
+        messages, ms = generator.consume(broker, "load", int(2_000_000 * scale), "-p", 0)
     return {"MB/s": messages * 1024 / ms / 1e3, "CPU-s/GB": used.cpu / (messages * 1024) * GB}
 
 
 def end_to_end(broker, scale):
     """2000 records of 100 bytes a second, each its own request, until a tailing consumer has it."""
-    warm_up(broker, scale)
-    create(broker, "tail", 1)
-    seconds = max(3, int(15 * scale))
+    seconds = max(3, int(5 * scale))
     latencies = broker.directory / "latencies"
-    reader = generator.start(broker, "-C", "tail", "-p", 0, "-o", "end", "-l", "-A", latencies, "-c", 2000 * seconds)
+    latencies.unlink(missing_ok=True)
+    reader = generator.start(broker, "-C", "load", "-p", 0, "-o", "end", "-l", "-A", latencies, "-c", 2000 * seconds)
     time.sleep(1)
     with Measured(broker) as used:
         generator.produce(
-            broker, "tail", 2000 * (seconds + 1), 100, "-p", 0, "-l", "-r", 2000, "-a", -1, "-X", "linger.ms=0"
+            broker, "load", 2000 * (seconds + 1), 100, "-p", 0, "-l", "-r", 2000, "-a", -1, "-X", "linger.ms=0"
         )
     time.sleep(1)
     reader.terminate()
@@ -179,10 +175,12 @@ def wait_for_leaders(broker, topic, partitions):
 
 
 def at_rest(broker, scale):
-    figures = {"start ms": broker.start_seconds * 1000}
-    time.sleep(30 if scale >= 1 else 3)
-    figures["at rest MiB"] = broker.memory_mib()
-    made = 0
+    time.sleep(5 * scale)
+    return {"start ms": broker.start_seconds * 1000, "at rest MiB": broker.memory_mib()}
+
+
+def empty_partitions(broker, scale):
+    figures, made = {}, 0
     for partitions in (1000, 10_000) if scale >= 1 else (100, 1000):
         began = time.monotonic()
         while made < partitions:
@@ -299,27 +297,37 @@ def pipeline(broker, api, version, body, count, in_flight=5):
     connection.close()
 
 
+WARMED = "Before that, 80,000 small requests warm the broker up."
+
 SCENARIOS = [
-    Scenario("1", "Produce 1 KB, acks=all", produce(1024, 2_000_000, -1)),
-    Scenario("1a", "Produce 1 KB, acks=1", produce(1024, 2_000_000, 1)),
-    Scenario("2", "Produce 100 B, acks=all", produce(100, 5_000_000, -1)),
-    Scenario("3", "One record a request, 16 producers, acks=all", tiny_requests),
-    Scenario("4", "Catch-up read, 1 KB", catch_up),
-    Scenario("5", "End to end, 100 B, 2000/s", end_to_end, with_limit=False),
+    Scenario("1", "Produce 1 KB, acks=all", produce(1024, 1_000_000, -1), prepare=one_partition, note=WARMED),
+    Scenario("1a", "Produce 1 KB, acks=1", produce(1024, 1_000_000, 1), prepare=one_partition, note=WARMED),
+    Scenario("2", "Produce 100 B, acks=all", produce(100, 5_000_000, -1), prepare=one_partition, note=WARMED),
+    Scenario(
+        "3", "One record a request, 16 producers, acks=all", tiny_requests, prepare=four_partitions, warm_up_seconds=25
+    ),
+    Scenario("4", "Catch-up read, 1 KB, from the page cache", catch_up, prepare=long_log, warm_up_seconds=8, note=WARMED),
+    Scenario(
+        "5",
+        "End-to-end latency, 100 B, 2000/s",
+        end_to_end,
+        prepare=one_partition,
+        warm_up_seconds=15,
+        without=("Kafka flush=1",),
+        note=WARMED,
+    ),
     Scenario(
         "6",
         "1000 partitions, 1 KB, two producers, each record into any of them",
         # One alone waits for itself more than for a quick broker.
         many_partitions(1_200_000, "-X", "sticky.partitioning.linger.ms=0", producers=2),
-        with_limit=False,
-        repetitions=3,
+        note=WARMED,
     ),
     # Without keys librdkafka fills the batches of one partition for 10 ms, then those of another one.
-    Scenario(
-        "6a", "1000 partitions, 1 KB, one after another", many_partitions(1_000_000), with_limit=False, repetitions=3
-    ),
-    Scenario("8", "At rest, starting, 10,000 partitions", at_rest, with_limit=False, repetitions=3),
-    Scenario("9", "Restart after kill -9, 10 GB in 100 partitions", restart, with_limit=False, repetitions=3),
-    Scenario("10", "Produce JSON with lz4", compressed(3, lz4_blocks), with_limit=False, repetitions=3),
-    Scenario("10z", "Produce JSON with zstd", compressed(4, zstandard.compress), with_limit=False, repetitions=3),
+    Scenario("6a", "1000 partitions, 1 KB, one after another", many_partitions(1_000_000), note=WARMED),
+    Scenario("7", "Start to the first answer, and memory at rest", at_rest, note="Memory is read 5 s after the start."),
+    Scenario("8", "10,000 partitions: creation, memory, restart", empty_partitions),
+    Scenario("9", "Restart after kill -9, 10 GB in 100 partitions", restart),
+    Scenario("10", "Produce JSON with lz4", compressed(3, lz4_blocks), note=WARMED),
+    Scenario("10z", "Produce JSON with zstd", compressed(4, zstandard.compress), note=WARMED),
 ]

@@ -12,7 +12,7 @@ from confluent_kafka import Producer
 import generator
 import wire
 from clusters import ask, elect_preferred, leaders, reassign, wait_until
-from scenarios import GB, Measured, Scenario
+from scenarios import GB, Measured, Scenario, single_records
 
 
 def create(cluster, topic, partitions):
@@ -28,20 +28,31 @@ def seconds_of(action):
     return time.monotonic() - began
 
 
+def warm_up(cluster, scale):
+    create(cluster, "load", 3)
+    single_records(cluster, "load", 3, int(2000 * scale))
+
+
 def replicate(cluster, scale):
+    with Measured(cluster) as used:
+        messages, ms = generator.produce(cluster, "load", int(300_000 * scale), 1024, "-a", -1, "-X", "linger.ms=5")
+    return {
+        "MB/s": messages * 1024 / ms / 1e3,
+        "CPU-s/GB": used.cpu / (messages * 1024) * GB,
+        "peak MiB": cluster.memory_mib("VmHWM"),
+    }
+
+
+def start_and_idle(cluster, scale):
     def first_record():
         create(cluster, "load", 3)
         generator.produce(cluster, "load", 1, 100, "-a", -1)
 
-    figures = {"start to first record s": cluster.start_seconds + seconds_of(first_record)}
-    generator.produce(cluster, "load", int(300_000 * scale), 1024, "-a", -1)
-    with Measured(cluster) as used:
-        messages, ms = generator.produce(cluster, "load", int(600_000 * scale), 1024, "-a", -1, "-X", "linger.ms=5")
-    figures |= {"MB/s": messages * 1024 / ms / 1e3, "CPU-s/GB": used.cpu / (messages * 1024) * GB}
-    time.sleep(2)
+    started = cluster.start_seconds + seconds_of(first_record)
+    time.sleep(60 * scale)
     with Measured(cluster) as idle:
         time.sleep(8 * scale)
-    return figures | {"peak MiB": cluster.memory_mib("VmHWM"), "idle % of a core": 100 * idle.cpu / idle.seconds}
+    return {"start to first record s": started, "idle % of a core": 100 * idle.cpu / idle.seconds}
 
 
 class Pauses(threading.Thread):
@@ -112,8 +123,8 @@ def fail_over(cluster, scale):
         elect_preferred(cluster.nodes[1], "load")
 
     pauses.during(lambda: time.sleep(4))
-    moved = [pauses.during(lambda: move_leaders(by)) for by in range(max(2, int(15 * scale)))]
-    for _ in range(max(1, int(5 * scale))):
+    moved = [pauses.during(lambda: move_leaders(by)) for by in range(max(2, int(9 * scale)))]
+    for _ in range(max(1, int(3 * scale))):
         for seen, action in (
             (killed, kill_controller),
             (killed, lambda: cluster.nodes[standby()].kill()),
@@ -179,12 +190,20 @@ def many_partitions(cluster, scale):
     return figures
 
 
-def scenario(number, title, run):
-    return Scenario(number, title, run, with_limit=False, repetitions=3, settings={"min.insync.replicas": 2}, nodes=3)
+def scenario(number, title, run, **more):
+    return Scenario(number, title, run, settings={"min.insync.replicas": 2}, nodes=3, **more)
 
+
+WARMED = "Before that, 32,000 small requests warm the brokers up. CPU and memory are those of all three."
+PAUSES = (
+    "A pause is the longest time that a record of librdkafka waits during one event. Of six kills, three hit the active "
+    "controller. The client waits up to `reconnect.backoff.max.ms` (10 s) before it tries a node again that was just "
+    "down. A silent node is one under SIGSTOP."
+)
 
 SCENARIOS = [
-    scenario("20", "Three nodes: produce 1 KB, three replicas, acks=all", replicate),
-    scenario("21", "Three nodes: failover, as a producer sees it", fail_over),
+    scenario("20", "Three nodes: produce 1 KB, three replicas, acks=all", replicate, prepare=warm_up, note=WARMED),
+    scenario("20a", "Three nodes: start, and CPU while idle", start_and_idle),
+    scenario("21", "Three nodes: failover, as a producer sees it", fail_over, note=PAUSES),
     scenario("22", "Three nodes: 100,000 partitions, three replicas", many_partitions),
 ]
