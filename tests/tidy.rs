@@ -256,7 +256,8 @@ const PRIVATE_NAMES: &[(&str, &str)] =
     &[("left", "remaining"), ("moves", "version"), ("quiet", "idle")];
 
 /// Pages that name files of this repository.
-const PAGES_WITH_PATHS: &[&str] = &["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/glossary.md"];
+const PAGES_WITH_PATHS: &[&str] =
+    &["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/contributing/glossary.md"];
 
 #[test]
 fn imports_point_downward() {

@@ -1,4 +1,4 @@
-//! The simulator's command line: see `docs/simulation.md`.
+//! The simulator's command line: see `docs/contributing/simulation.md`.
 
 #[cfg(madsim)]
 mod broker;
