@@ -272,6 +272,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     }
     nodes.iter().for_each(|node| world.start(*node));
     wait_for_metadata(&world, &operator, &checker, &plan).await?;
+    wait_for_ports(&world, &plan).await;
     start_client(&world, &workload, Role::LastReader);
     wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
     check_unexpected_stop(&operator)?;
@@ -623,6 +624,16 @@ async fn wait_for_metadata(
             return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));
         }
         world.sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// A broker refuses connections until it serves, and in a run without faults no client may see an error. One that
+/// never serves is found by the next client.
+async fn wait_for_ports(world: &World, plan: &Plan) {
+    let until = world.now() + SETTLE_MAX;
+    let is_starting = || plan.brokers().any(|node| !world.is_serving(node));
+    while plan.faults.is_empty() && is_starting() && world.now() < until {
+        world.sleep(Duration::from_millis(10)).await;
     }
 }
 
