@@ -234,11 +234,7 @@ async fn start_on<E: Env>(
     let (for_controllers, mut for_clients): (Vec<_>, Vec<_>) =
         bound.into_iter().partition(is_controller);
     server.accept(for_controllers)?;
-    let caught_up = tokio::select! {
-        biased;
-        caught_up = catch_up(env, &mut controller, &quorum) => caught_up,
-        () = quorum.wait_for_leading_twin() => return Err(RegisterError::IdInUse(id).into()),
-    };
+    let caught_up = unless_twin_leads(&quorum, id, catch_up(env, &mut controller, &quorum)).await?;
     let image = restore_on_failure(&disks, caught_up).await?;
     quorum.pool().confirm_cluster();
     env.spawn("controller", controller.run());
@@ -292,6 +288,19 @@ impl Ready {
             bound: bound.iter().flat_map(named_addresses).collect(),
             advertised: endpoints.iter().map(address).collect(),
         }
+    }
+}
+
+/// A node whose id the leader of the quorum has would wait for ever.
+async fn unless_twin_leads<E: Env, T>(
+    quorum: &Quorum<E>,
+    id: NodeId,
+    waiting: impl Future<Output = T>,
+) -> Result<T, RegisterError> {
+    tokio::select! {
+        biased;
+        done = waiting => Ok(done),
+        () = quorum.wait_for_leading_twin() => Err(RegisterError::IdInUse(id)),
     }
 }
 

@@ -114,7 +114,8 @@ impl<E: Env> Shared<E> {
     ) {
         match error {
             AppendError::Io(error) if is_out_of_resources(error) => {
-                if !self.flusher.reserve().release_if_full(error, ReserveUse::Essential) {
+                let has_room = self.flusher.reserve().release_if_full(error, ReserveUse::Essential);
+                if !has_room {
                     self.flusher.warn_disk_full(error);
                     return replica.raft.on_no_room_for_fetched(now);
                 }
