@@ -186,7 +186,7 @@ fn controller_dies_before_response(s: &mut Script) {
 
 /// A fetch of an earlier process reaches the leader between two restarts.
 fn two_restarts_in_a_second(s: &mut Script) {
-    s.delay((1, LEADER), 700, 3000).at(1000).power_loss([1], 0).at(1900).power_loss([1], 0);
+    s.delay((1, LEADER), 700, 3000).at(1000).crash(1, 0).at(1900).power_loss([1], 0);
 }
 
 /// A topic begins to sync each record, one follower does not hear of it, and both lose their power.
