@@ -349,9 +349,13 @@ impl Partition {
             !broker.log[..len].starts_with(&self.committed)
         };
         let is_excused = |id: &&NodeId| {
+            let broker = &self.brokers[place(**id)];
+            // If it loses what it has copied again and not synced yet, it is unconfirmed again.
+            let is_harmless =
+                broker.replica.unconfirmed().is_some() || broker.log.starts_with(&self.committed);
             (self.unreliable == Some(**id) || self.left.relaxed > 0)
                 && self.left.isr_min > 1
-                && self.brokers[place(**id)].replica.unconfirmed().is_some()
+                && is_harmless
                 && isr.iter().chain(elr).any(|other| !lacks(&other))
         };
         let Some(id) = isr.iter().chain(elr).find(|id| lacks(id) && !is_excused(id)) else {
