@@ -134,7 +134,7 @@ pub enum RequestError {
     /// The envelope around the request gets this error, and its connection stays open.
     #[error("a forwarded request has reached a controller that is not active")]
     NotController,
-    #[error("a produce request with acks=0 failed: {0:?}")]
+    #[error("a produce request with acks=0 failed: {0}")]
     ProduceWithoutAcks(ErrorCode),
 }
 

@@ -210,7 +210,8 @@ impl<E: Env> Server<E> {
         let drained = self.shared.connections.all_closed();
         let drain_max = self.shared.limits.drain_max;
         if self.shared.env.clock().timeout(drain_max, drained).await.is_err() {
-            warn!("connections still open after {drain_max:?}, closing without them");
+            let seconds = drain_max.as_secs_f64();
+            warn!(seconds, "connections are still open; shutting down without waiting for them");
         }
     }
 }

@@ -184,7 +184,7 @@ impl<E: Env> Broker<E> {
                 pause = READ_RETRY_INTERVAL;
             }
             error => {
-                error!(%partition, %error, "the log is not compacted any more");
+                error!(%partition, %error, "compaction failed; partition marked uncleanable");
                 pause = Duration::MAX;
                 if let CleanError::Unreadable(batch) = error {
                     self.corrupt_batches.suspect((partition.topic_id, partition.index), batch.at);
@@ -205,7 +205,7 @@ impl<E: Env> Broker<E> {
         let mut last = history.get(partition);
         if last.on_failure(self.env.clock().now().after(pause)) {
             warn!(%partition, %error, failures = last.failures,
-                "the compaction of a log fails again and again, so the log grows");
+                "compaction keeps failing, so the log grows");
         }
         history.set(partition, last);
     }

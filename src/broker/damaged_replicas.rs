@@ -70,7 +70,7 @@ impl<E: Env> Broker<E> {
                 answers = false;
                 damaged.insert(key, opening);
             } else if let Err(error) = self.set_aside(&opening).await {
-                debug!(topic = %opening.topic.name, index = key.1, %error, "damaged replica not replaced yet");
+                debug!(topic = %opening.topic.name, index = key.1, %error, "corrupt replica not replaced yet");
                 opening.last_error = Some(error.to_string());
                 damaged.insert(key, opening);
             } else {
@@ -133,12 +133,12 @@ impl<E: Env> Broker<E> {
         self.remove_stale_entries(directory, &name, &path).await?;
         let failed = |error| OpenError::Io { dir: path.clone(), error };
         if !self.env.disk().exists(&path).map_err(failed)? {
-            warn!(log = %name, "the directory of a replica is missing: it is copied anew");
+            warn!(log = %name, "the directory of a replica is missing; replicating it from the leader");
             return Ok(());
         }
         let renamed = directory.files.rename_log(&name, LogState::Stray).map_err(failed)?;
         directory.sync_names().await.map_err(failed)?;
-        warn!(log = %name, renamed = %renamed.display(), "damaged replica set aside: it is copied anew");
+        warn!(log = %name, renamed = %renamed.display(), "corrupt replica quarantined; replicating it from the leader");
         Ok(())
     }
 }

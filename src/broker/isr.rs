@@ -54,7 +54,7 @@ impl<E: Env> Broker<E> {
             Ok(Ok(results)) => {
                 for (id, result) in results {
                     if let Some((leader, proposal)) = proposals.remove(&id) {
-                        debug!(partition = %leader, ?proposal, ?result, "in-sync set");
+                        log_result(&leader, &proposal, &result);
                         leader.on_isr_proposal_result(&proposal, &result);
                     }
                 }
@@ -70,7 +70,7 @@ impl<E: Env> Broker<E> {
         let now = self.env.clock().now();
         if let Some(time) = warning.on_failure(begun).or_else(|| warning.on_failure(now)) {
             warn!(%partition, partitions = proposals.len(), %error, seconds = time.as_secs(),
-                "the controller does not change in-sync sets: writes with acks=all may wait for that");
+                "ISR changes keep failing at the controller: writes with acks=all may wait");
         }
         self.env.clock().sleep(RETRY_BACKOFF).await;
         for (partition, proposal) in proposals.into_values() {
@@ -118,6 +118,17 @@ impl<E: Env> Broker<E> {
             }
         }
     }
+}
+
+fn log_result<E: Env>(leader: &Partition<E>, proposal: &IsrProposal, result: &IsrProposalResult) {
+    let isr: Vec<String> = proposal.isr.iter().map(|(id, _)| id.0.to_string()).collect();
+    let result = match result {
+        IsrProposalResult::Committed { .. } => "committed",
+        IsrProposalResult::NotApplied => "not applied",
+        IsrProposalResult::Outdated => "outdated",
+        IsrProposalResult::Unknown => "unknown",
+    };
+    debug!(partition = %leader, isr = %isr.join(","), result, "ISR change");
 }
 
 /// The result for each partition, or the error for the whole request.

@@ -274,7 +274,7 @@ impl<E: Env> Broker<E> {
             if done != CheckpointOutcome::Written {
                 // Acknowledged records are durable anyway.
                 let path = directory.files.path().display();
-                error!(directory = %path, why = ?done, "not shut down cleanly: the next start takes longer");
+                error!(directory = %path, why = %done, "not shut down cleanly: the next start takes longer");
                 continue;
             }
             // The next start must recover these, if it needs them.

@@ -62,13 +62,13 @@ struct LogCopy<E: Env> {
 
 #[derive(Debug, thiserror::Error)]
 enum MoveError {
-    #[error("it was taken back, or the partition is gone")]
+    #[error("it was cancelled, or the partition was removed")]
     Cancelled,
     #[error("the log was truncated or compacted meanwhile")]
     LogChanged,
-    #[error("{} could not be deleted; a restart sets it aside", .0.display())]
+    #[error("{} could not be deleted; a restart quarantines it", .0.display())]
     NameTaken(PathBuf),
-    #[error("the log directory takes no checkpoints: {0:?}")]
+    #[error("cannot write a checkpoint: {0}")]
     Checkpoint(CheckpointOutcome),
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -160,7 +160,7 @@ impl<E: Env> Broker<E> {
                 Err(error @ MoveError::LogChanged) => {
                     if let Some(time) = warning.on_failure(self.env.clock().now()) {
                         warn!(%partition, %to, %error, seconds = time.as_secs(),
-                            "the move of a replica starts again and again");
+                            "the move of a replica keeps restarting");
                     }
                     continue;
                 }
@@ -311,7 +311,7 @@ impl<E: Env> Broker<E> {
             drop(locks);
             if let Some(time) = warning.on_failure(self.env.clock().now()) {
                 warn!(%partition, seconds = time.as_secs(),
-                    "the move of a replica waits for a truncation, or for a change of its in-sync set");
+                    "the move of a replica waits for a truncation, or for a change of its ISR");
             }
             self.env.clock().sleep(BUSY_BACKOFF).await;
         };

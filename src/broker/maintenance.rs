@@ -48,6 +48,16 @@ pub(super) enum CheckpointOutcome {
     Offline,
 }
 
+impl std::fmt::Display for CheckpointOutcome {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            CheckpointOutcome::Written => "written",
+            CheckpointOutcome::DiskFull => "out of disk space",
+            CheckpointOutcome::Offline => "the log directory is offline",
+        })
+    }
+}
+
 impl<E: Env> Broker<E> {
     /// Starts the tasks; they end with the broker.
     pub(super) fn start_maintenance(self: &Arc<Self>) {

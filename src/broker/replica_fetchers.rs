@@ -595,7 +595,11 @@ impl<E: Env> Broker<E> {
             match self.write_recovery_checkpoints(&directory, &[]).await {
                 CheckpointOutcome::Written => match partition.truncate(fetch, truncation).await {
                     Ok(()) => {
-                        info!(%partition, ?truncation, "log truncated where it diverged from the leader");
+                        let (offset, whole_log) = match truncation {
+                            ReplicaTruncation::To(offset) => (offset, false),
+                            ReplicaTruncation::FullyAndStartAt(offset) => (offset, true),
+                        };
+                        info!(%partition, %offset, whole_log, "log truncated where it diverged from the leader");
                         return None;
                     }
                     Err(TruncateError::LogChanged) => {}

@@ -150,10 +150,10 @@ impl<E: Env> Broker<E> {
             transactions.on_timeout(id, spare, ctx)
         });
         match aborted.await {
-            Ok(()) => debug!(transactional_id = %id, "transaction aborted: it took too long"),
+            Ok(()) => debug!(transactional_id = %id, "transaction aborted after its timeout"),
             // The coordinator reports the transaction again after the next interval.
             Err(error) if warned.is_due(self.env.clock().now()) => {
-                warn!(transactional_id = &**id, %error, "cannot abort a transaction that takes too long");
+                warn!(transactional_id = &**id, %error, "cannot abort a transaction that has timed out");
             }
             Err(_) => {}
         }
@@ -185,7 +185,7 @@ impl<E: Env> Broker<E> {
             clock.sleep(RETRY_BACKOFF).await;
         }
         if has_warned && !self.stopping.load(Ordering::Relaxed) {
-            info!(transactional_id = &**id, "a transaction waits here no longer");
+            info!(transactional_id = &**id, "a transaction is no longer blocked here");
         }
     }
 

@@ -29,9 +29,10 @@ impl StopSignals {
     pub async fn first_signal(mut self, grace: Duration) {
         let (name, code) = self.next_signal().await;
         if grace.is_zero() {
-            exit_now(code, "told to stop without grace");
+            exit_now(code, "--shutdown-grace is 0");
         }
-        info!(signal = name, ?grace, "stopping; a second signal ends at once");
+        let grace_seconds = grace.as_secs_f64();
+        info!(signal = name, grace_seconds, "stopping; a second signal ends at once");
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -52,7 +53,7 @@ impl StopSignals {
 }
 
 fn exit_now(code: i32, why: &str) -> ! {
-    warn!(why, "ended before the stop was finished; recovery follows at start");
+    warn!(why, "exiting before the shutdown is complete; the next startup recovers the logs");
     output::finish();
     process::exit(code)
 }

@@ -61,7 +61,7 @@ pub enum QuorumError {
     )]
     MissingListener { name: String },
     #[error(
-        "process.roles has broker, but listeners has nothing for clients: add PLAINTEXT://:9092"
+        "process.roles has broker, but no client listener is configured: add PLAINTEXT://:9092"
     )]
     NoClientListener,
     #[error(
@@ -282,7 +282,7 @@ mod tests {
             (checked("broker", COMBINED, "2@a:9093", ""), "listeners has CONTROLLER"),
             (checked("controller", COMBINED, "1@a:9093", ""), "listeners has PLAINTEXT"),
             (checked(BOTH, BROKER, "1@a:9093", ""), "listeners lacks CONTROLLER"),
-            (checked(BOTH, CONTROLLER, "1@a:9093", ""), "nothing for clients"),
+            (checked(BOTH, CONTROLLER, "1@a:9093", ""), "no client listener"),
         ];
         for (result, expected) in refused {
             let error = result.unwrap_err();

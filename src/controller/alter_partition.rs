@@ -46,8 +46,7 @@ impl ControllerRequest for AlterPartitionRequest {
         let &AlterPartitionRequest { broker_id, broker_epoch, .. } = self;
         let registered = context.image.broker(NodeId(broker_id)).map(|broker| broker.epoch.0);
         if registered != Some(broker_epoch) {
-            let why =
-                format!("broker {broker_id} of epoch {broker_epoch}, registered is {registered:?}");
+            let why = context.describe_stale_epoch(broker_id, broker_epoch);
             return ControllerResult::refused(failed(ErrorCode::StaleBrokerEpoch), &why);
         }
         // The sender is alive, because it has just sent this request.

@@ -30,9 +30,7 @@ impl ControllerRequest for AssignReplicasToDirsRequest {
         let &AssignReplicasToDirsRequest { broker_id, broker_epoch, .. } = self;
         let registered = context.image.broker(NodeId(broker_id));
         let Some(broker) = registered.filter(|broker| broker.epoch.0 == broker_epoch) else {
-            let registered = registered.map(|broker| broker.epoch.0);
-            let why =
-                format!("broker {broker_id} of epoch {broker_epoch}, registered is {registered:?}");
+            let why = context.describe_stale_epoch(broker_id, broker_epoch);
             return ControllerResult::refused(failed(ErrorCode::StaleBrokerEpoch), &why);
         };
         let (mut records, mut seen) = (Vec::new(), BTreeSet::new());

@@ -62,11 +62,9 @@ impl ControllerRequest for BrokerHeartbeatRequest {
 
     fn decide(&self, context: &mut Context<'_>) -> ControllerResult<BrokerHeartbeatResponse> {
         let id = NodeId(self.broker_id);
-        let registered = context.image.broker(id).map(|broker| broker.epoch);
         let Some(broker) = context.image.broker(id).filter(|it| it.epoch.0 == self.broker_epoch)
         else {
-            let epoch = self.broker_epoch;
-            let why = format!("broker {} of epoch {epoch}, registered is {registered:?}", id.0);
+            let why = context.describe_stale_epoch(id.0, self.broker_epoch);
             let response = heartbeat_error(ErrorCode::StaleBrokerEpoch);
             return ControllerResult::refused(response, &why);
         };

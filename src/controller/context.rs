@@ -28,6 +28,16 @@ pub struct Context<'a> {
     pub rng: &'a mut Rng,
 }
 
+impl Context<'_> {
+    /// Why a request of this broker gets STALE_BROKER_EPOCH.
+    pub(crate) fn describe_stale_epoch(&self, id: i32, epoch: i64) -> String {
+        match self.image.broker(NodeId(id)).map(|broker| broker.epoch.0) {
+            Some(current) => format!("broker {id} sent epoch {epoch}, but has epoch {current}"),
+            None => format!("broker {id} is not registered"),
+        }
+    }
+}
+
 /// The configuration of this controller.
 #[derive(Clone, Debug)]
 pub struct Settings {

@@ -112,7 +112,7 @@ pub enum StartError {
     Decode(#[from] DecodeError),
     #[error("the metadata log could not be committed: {why}")]
     Failed { why: String },
-    #[error("nobody uses the controller any more")]
+    #[error("the controller is shutting down")]
     Unused,
 }
 
@@ -172,7 +172,10 @@ pub async fn open<E: Env>(
     }
     let (quorum, opened) = Quorum::open(env, flusher, quorum_options(&options)).await?;
     if opened.cut_bytes > 0 {
-        warn!(bytes = opened.cut_bytes, "cut an unfinished write off the metadata log");
+        warn!(
+            bytes = opened.cut_bytes,
+            "truncated an incomplete write at the end of the metadata log"
+        );
     }
     let (committed, bootstrap) = match opened.snapshot {
         // The records of the bootstrap snapshot are not in the log yet. The first active controller writes
@@ -313,7 +316,7 @@ impl<E: Env> Controller<E> {
         let why: Arc<str> = loop {
             match self.step().await {
                 Ok(()) => {}
-                Err(StartError::Unused) => return info!("controller stops: nobody uses it"),
+                Err(StartError::Unused) => return info!("controller shut down"),
                 Err(error) => break error.to_string().into(),
             }
         };

@@ -17,8 +17,7 @@ impl ControllerRequest for AllocateProducerIdsRequest {
         let &AllocateProducerIdsRequest { broker_id, broker_epoch } = self;
         let registered = context.image.broker(NodeId(broker_id)).map(|broker| broker.epoch.0);
         if registered != Some(broker_epoch) {
-            let why =
-                format!("broker {broker_id} of epoch {broker_epoch}, registered is {registered:?}");
+            let why = context.describe_stale_epoch(broker_id, broker_epoch);
             return ControllerResult::refused(failed(ErrorCode::StaleBrokerEpoch), &why);
         }
         let next = context.image.next_producer_id;

@@ -47,7 +47,7 @@ pub enum AppendError {
     /// The disk is full or has failed. The existing records are unchanged.
     #[error("cannot write: {0}")]
     Io(#[from] io::Error),
-    #[error("an earlier write failed; the log must be opened anew")]
+    #[error("an earlier write failed; the log must be reopened")]
     LogFailed,
     /// After a crash, truncated records could appear again after new ones. So the truncation must be synced
     /// first.

@@ -40,7 +40,7 @@ pub enum ApplyError {
     TopicExists { record: &'static str, name: Arc<str>, id: TopicId, existing: TopicId },
     #[error("{record} names partition {index} of topic id {id}, which does not exist")]
     UnknownPartition { record: &'static str, id: TopicId, index: i32 },
-    #[error("{record} names broker {id} of epoch {epoch}, registered is {registered:?}")]
+    #[error("{record} names broker {id} of epoch {epoch}, but the registered epoch is {} (-1: none)", registered.map_or(-1, |it| it.0))]
     StaleBrokerEpoch { record: &'static str, id: i32, epoch: i64, registered: Option<BrokerEpoch> },
     #[error("{record} has leader recovery state {state}")]
     InvalidRecoveryState { record: &'static str, state: i8 },

@@ -92,19 +92,19 @@ pub enum Effect {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeadershipError {
-    #[error("not the leader in epoch {0:?}")]
+    #[error("not the leader in epoch {}", .0.0)]
     NotLeader(LeaderEpoch),
-    #[error("the request's epoch {requested:?} is older than {current:?}")]
+    #[error("the request's epoch {} is older than {}", requested.0, current.0)]
     FencedEpoch { requested: LeaderEpoch, current: LeaderEpoch },
-    #[error("the request's epoch {requested:?} is newer than {current:?}")]
+    #[error("the request's epoch {} is newer than {}", requested.0, current.0)]
     UnknownEpoch { requested: LeaderEpoch, current: LeaderEpoch },
     #[error("{isr_len} replicas in sync, {isr_min} needed")]
     NotEnoughReplicas { isr_len: usize, isr_min: usize },
     #[error("{isr_len} replicas in sync, {isr_min} needed; the records were appended")]
     NotEnoughReplicasAfterAppend { isr_len: usize, isr_min: usize },
-    #[error("the leader knows no replica of this partition on broker {0:?}")]
+    #[error("the leader knows no replica of this partition on broker {}", .0.0)]
     UnknownReplica(NodeId),
-    #[error("broker {0:?} has restarted since it sent this request")]
+    #[error("broker {} has restarted since it sent this request", .0.0)]
     StaleBroker(NodeId),
 }
 

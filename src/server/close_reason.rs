@@ -15,17 +15,17 @@ pub enum CloseReason {
     PeerClosedWithinFrame,
     #[error("the broker is shutting down")]
     Shutdown,
-    #[error("a frame of {size} bytes; 1 to {size_max} are taken (socket.request.max.bytes)")]
+    #[error("a frame of {size} bytes; 1 to {size_max} are allowed (socket.request.max.bytes)")]
     FrameSize { size: i32, size_max: i32 },
     #[error("{0}")]
     Request(api::RequestError),
-    #[error("idle for {0:?} (connections.max.idle.ms)")]
+    #[error("idle for {} ms (connections.max.idle.ms)", .0.as_millis())]
     Idle(Duration),
-    #[error("less than {READ_STALL_BYTES} bytes of a frame in {0:?}")]
+    #[error("less than {READ_STALL_BYTES} bytes of a frame in {} ms", .0.as_millis())]
     ReadStalled(Duration),
-    #[error("the peer read nothing for {0:?}")]
+    #[error("the peer read nothing for {} ms", .0.as_millis())]
     WriteStalled(Duration),
-    #[error("too slow for {0:?}, while others wait for its memory")]
+    #[error("too slow for {} ms, while others wait for its memory", .0.as_millis())]
     TooSlow(Duration),
     #[error("{0}")]
     Io(#[from] io::Error),

@@ -134,7 +134,8 @@ impl Term {
         let context = self.context(settings, now, quorum.kraft_version());
         let records = broker_heartbeat::fence(&context, &silent);
         if !records.is_empty() {
-            info!(brokers = ?silent, "fenced: no heartbeat came in time");
+            let brokers: Vec<String> = silent.iter().map(|id| id.0.to_string()).collect();
+            info!(brokers = %brokers.join(","), "fenced: no heartbeat came in time");
             match self.append_all(env, quorum, settings, &records).await {
                 Err(StartError::Quorum(error)) if error.is_disk_full() => {
                     self.sessions.extend(&silent, now);

@@ -43,7 +43,7 @@ pub struct UnknownCodec {
 pub enum CompressionError {
     #[error(transparent)]
     UnknownCodec(#[from] UnknownCodec),
-    #[error("the {codec:?} data is damaged: {reason}")]
+    #[error("the {} data is damaged: {reason}", codec.name())]
     Damaged { codec: Codec, reason: String },
     #[error("more than {bytes_max} bytes when decompressed")]
     TooLarge { bytes_max: usize },
@@ -59,6 +59,16 @@ impl Codec {
             Codec::Snappy => 2,
             Codec::Lz4 => 3,
             Codec::Zstd => 4,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Codec::None => "uncompressed",
+            Codec::Gzip => "gzip",
+            Codec::Snappy => "snappy",
+            Codec::Lz4 => "lz4",
+            Codec::Zstd => "zstd",
         }
     }
 

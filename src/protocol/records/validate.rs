@@ -52,7 +52,7 @@ pub enum ValidationError {
     NoBatch { have: usize },
     #[error("more than one batch for one partition")]
     SecondBatch,
-    #[error("a message of format {magic}, which is no longer taken")]
+    #[error("a message of format {magic}, which is no longer supported")]
     OldMagic { magic: i8 },
     #[error(transparent)]
     Corrupt(BatchError),
@@ -105,7 +105,7 @@ pub enum InvalidRecordKind {
     MissingKey,
     #[error("timestamp {timestamp_ms} is not within {from_ms} and {to_ms}")]
     Timestamp { timestamp_ms: i64, from_ms: i64, to_ms: i64 },
-    #[error("the producer claims the time of the append")]
+    #[error("the batch has the timestamp type LogAppendTime, which only brokers set")]
     LogAppendTime,
 }
 

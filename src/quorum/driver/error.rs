@@ -65,7 +65,7 @@ pub enum QuorumError {
     Append(#[from] AppendError),
     #[error(transparent)]
     Offline(#[from] Arc<DirectoryOffline>),
-    #[error("not the leader of epoch {epoch:?}, which is {current:?} now")]
+    #[error("not the leader of epoch {}, which is {} now", epoch.0, current.0)]
     NotLeader { epoch: LeaderEpoch, current: LeaderEpoch },
 }
 

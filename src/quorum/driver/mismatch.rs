@@ -148,7 +148,7 @@ impl<E: Env> Shared<E> {
         let limit = self.options.request_timeout;
         let (_, response) = self.pool.call(&peer.address, "vote", &request, limit).await.ok()?;
         Some(match response.cluster_id.is_empty() {
-            true => "(not told)".to_owned(),
+            true => "(unknown)".to_owned(),
             false => response.cluster_id.to_string(),
         })
     }

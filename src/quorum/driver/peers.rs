@@ -140,7 +140,7 @@ impl<E: Env> Shared<E> {
             }
         }
         let answer =
-            answer.inspect_err(|error| debug!(to = ?to, api = %R::API, %error, "no answer"));
+            answer.inspect_err(|error| debug!(node = id.0, api = %R::API, %error, "no answer"));
         Ok(answer?.1)
     }
 

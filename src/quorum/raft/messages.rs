@@ -82,13 +82,13 @@ pub enum FetchCheck {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    #[error("not the leader of epoch {epoch:?}")]
+    #[error("not the leader of epoch {}", epoch.0)]
     NotLeader { epoch: LeaderEpoch },
-    #[error("request of epoch {theirs:?}, this replica is in {ours:?}")]
+    #[error("request of epoch {}, this replica is in {}", theirs.0, ours.0)]
     FencedEpoch { theirs: LeaderEpoch, ours: LeaderEpoch },
-    #[error("request of epoch {theirs:?}, this replica is still in {ours:?}")]
+    #[error("request of epoch {}, this replica is still in {}", theirs.0, ours.0)]
     UnknownEpoch { theirs: LeaderEpoch, ours: LeaderEpoch },
-    #[error("vote request of {candidate} with last epoch {last_epoch:?} and log end {log_end}")]
+    #[error("vote request of {candidate} with last epoch {} and log end {log_end}", last_epoch.0)]
     InvalidVote { candidate: ReplicaKey, last_epoch: LeaderEpoch, log_end: Offset },
     #[error("request meant for {voter}, this is {me}")]
     InvalidVoterKey { voter: ReplicaKey, me: ReplicaKey },

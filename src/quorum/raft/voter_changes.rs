@@ -70,7 +70,7 @@ pub struct KRaftVersion {
 pub enum UpgradeError {
     #[error("this controller does not lead the quorum")]
     NotLeader,
-    #[error("voter {} has not told its directory yet", .id.0)]
+    #[error("voter {} has not reported its directory id yet", .id.0)]
     UnknownDirectory { id: NodeId },
     #[error("{voter} does not support kraft.version {level}")]
     UnsupportedLevel { voter: ReplicaKey, level: i16 },
