@@ -130,7 +130,7 @@ pub struct Submitted<S: StateMachine, L> {
 }
 
 /// The output of a decision, which may be told once its records are committed.
-type Decided<T, S, L> = (T, Uncommitted<S, L>);
+type Pending<T, S, L> = (T, Uncommitted<S, L>);
 
 /// A decision that is not committed yet.
 #[must_use]
@@ -504,7 +504,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
     /// Waits for decisions that were made together, and for all of them only as long as for one.
     pub async fn all_committed<T, X: for<'a> From<&'a CoordinatorError>>(
         &self,
-        decisions: Vec<Result<Decided<T, S, L>, X>>,
+        decisions: Vec<Result<Pending<T, S, L>, X>>,
     ) -> Vec<Result<T, X>> {
         let clock = self.env.clock();
         let deadline = clock.now().after(self.options.commit_timeout);
