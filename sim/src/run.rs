@@ -264,12 +264,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     if plan.last_stop {
         stop_nodes(&world, &operator, &nodes).await?;
     }
-    if let Some(LastKill { how, nodes }) = &plan.last_kill {
-        nodes.iter().for_each(|node| world.kill(*node, *how));
-        if plan.canary {
-            nodes.iter().for_each(|node| lose_synced_records(&world, *node, &plan.topics[0].name));
-        }
-    }
+    kill_at_end(&world, &plan);
     nodes.iter().for_each(|node| world.start(*node));
     wait_for_metadata(&world, &operator, &checker, &plan).await?;
     wait_for_ports(&world, &plan).await;
@@ -296,6 +291,15 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
             .await?;
     }
     Ok(summary)
+}
+
+fn kill_at_end(world: &World, plan: &Plan) {
+    if let Some(LastKill { how, nodes }) = &plan.last_kill {
+        nodes.iter().for_each(|node| world.kill(*node, *how));
+        if plan.canary {
+            nodes.iter().for_each(|node| lose_synced_records(world, *node, &plan.topics[0].name));
+        }
+    }
 }
 
 /// Each step of a drill has a time limit, so this ends.

@@ -167,12 +167,7 @@ impl Plan {
             plan.draw_ends(&mut stream(8, 0));
         }
         plan.draw_coordinated(&stream);
-        if seed % RARE_STEPS_EVERY == 1 && !plan.faults.is_empty() {
-            faults::add_at_rare_steps(&mut stream(45, 0), &mut plan);
-        }
-        if seed % AFTER_RETRIES_EVERY == 2 && !plan.faults.is_empty() {
-            faults::add_after_retries(&mut stream(71, 0), &mut plan);
-        }
+        plan.draw_aimed_faults(&stream);
         plan.draw_first_epochs(&mut stream(72, 0));
         plan.draw_transactor_versions(&mut stream(73, 0));
         plan.draw_rare_options(&mut stream(43, 0));
@@ -180,6 +175,15 @@ impl Plan {
         plan.draw_relaxed_topics(&mut stream(6, 0));
         plan.draw_lasting_fault(&mut stream(135, 0));
         plan
+    }
+
+    fn draw_aimed_faults(&mut self, stream: &dyn Fn(u64, u64) -> Prng) {
+        if self.seed % RARE_STEPS_EVERY == 1 && !self.faults.is_empty() {
+            faults::add_at_rare_steps(&mut stream(45, 0), self);
+        }
+        if self.seed % AFTER_RETRIES_EVERY == 2 && !self.faults.is_empty() {
+            faults::add_after_retries(&mut stream(71, 0), self);
+        }
     }
 
     fn draw_relaxed_topics(&mut self, prng: &mut Prng) {

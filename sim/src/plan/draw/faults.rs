@@ -326,14 +326,7 @@ impl FaultDraw<'_> {
                 let ms = ms(prng, 500, 30_000);
                 Fault::SlowLink { from, to, latency_ms, bytes_per_second, ms }
             }
-            Class::Clock if prng.happens(0.5) => {
-                let by_ms = ms(prng, 1000, 86_400_000) as i64;
-                Fault::WallJump { node, by_ms: if prng.happens(0.5) { by_ms } else { -by_ms } }
-            }
-            Class::Clock => {
-                let most = if prng.happens(0.1) { 50_000 } else { 500 };
-                Fault::Drift { node, ppm: prng.between(0..2 * most + 1) as i64 - most as i64 }
-            }
+            Class::Clock => clock(prng, node),
         }
     }
 
@@ -376,6 +369,15 @@ fn kills(prng: &mut Prng, class: Class, node: usize) -> Fault {
         _ => ms(prng, 1, 5000),
     };
     Fault::Kill { node, how: kill(prng, class), down_ms }
+}
+
+fn clock(prng: &mut Prng, node: usize) -> Fault {
+    if prng.happens(0.5) {
+        let by_ms = ms(prng, 1000, 86_400_000) as i64;
+        return Fault::WallJump { node, by_ms: if prng.happens(0.5) { by_ms } else { -by_ms } };
+    }
+    let most = if prng.happens(0.1) { 50_000 } else { 500 };
+    Fault::Drift { node, ppm: prng.between(0..2 * most + 1) as i64 - most as i64 }
 }
 
 pub fn kill(prng: &mut Prng, class: Class) -> Kill {
