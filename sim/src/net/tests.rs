@@ -354,5 +354,6 @@ fn an_address_refuses_or_leads_elsewhere_while_it_is_diverted() {
         assert_eq!(net.connect(at).await.unwrap().peer(), own.local());
         pair.network.heal(&Default::default());
         assert_eq!(net.connect(at).await.unwrap().peer(), at);
+        assert_eq!(pair.listener.accept().await.unwrap().local(), at);
     });
 }
