@@ -157,7 +157,18 @@ impl Plan {
     pub fn draw_for_drill(drill: Drill, first_seed: u64, nodes: Option<usize>) -> Option<Plan> {
         let sizes = nodes.map_or(SIZES_TRIED.to_vec(), |nodes| vec![nodes]);
         let seeds = (0..SEEDS_TRIED_MAX).map(|step| first_seed.wrapping_add(step));
-        let plans = |seed| sizes.iter().map(move |nodes| Plan::draw_without_faults(seed, *nodes));
+        let draw = move |seed, nodes| {
+            let mut plan = Plan::draw_without_faults(seed, nodes);
+            // The warm-up is too short for a drawn change of the voters.
+            if drill.requirements().contains(&Requirement::DynamicVoters)
+                && plan.controllers().count() >= 3
+            {
+                let change = super::VoterChange { at_ms: WARM_UP_MS, node: 0, loses_disk: false };
+                plan.voter_changes.push(change);
+            }
+            plan
+        };
+        let plans = |seed| sizes.iter().map(move |nodes| draw(seed, *nodes));
         let plan = seeds.flat_map(plans).find(|plan| drill.fits(plan))?;
         Some(Plan { drills: vec![drill], ..plan })
     }
