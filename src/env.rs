@@ -6,6 +6,7 @@
 
 use std::future::{Future, poll_fn};
 use std::io;
+use std::sync::Arc;
 use std::task::Poll;
 
 use ::tokio::io::AsyncWriteExt;
@@ -22,6 +23,7 @@ pub mod loggers;
 pub mod memory;
 pub mod net;
 pub mod probe;
+pub mod store;
 pub mod tokio;
 pub mod usage;
 #[cfg(test)]
@@ -78,6 +80,14 @@ pub trait Env: Clone + Send + Sync + 'static {
     /// The system's Kerberos, if this build has it.
     fn kerberos(&self) -> Option<kerberos::Library> {
         None
+    }
+
+    /// A client of this object store. Opening it makes no call.
+    fn store(
+        &self,
+        _options: &store::StoreOptions,
+    ) -> Result<Arc<dyn store::Store>, store::StoreError> {
+        Err(store::StoreError::Unknown("this environment has no object store".to_owned()))
     }
 
     /// What the process has used, for metrics. It may block for a moment.

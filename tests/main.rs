@@ -16,6 +16,7 @@ mod fuzz_corpus;
 mod log;
 mod metadata;
 mod mutants;
+mod object_store;
 mod options;
 mod single_broker;
 mod tidy;

@@ -17,6 +17,7 @@ use self::clock::TokioClock;
 use self::disk::{TokioDisk, TokioFile};
 use self::halves::TokioWriter;
 use self::net::TokioNet;
+use super::store::{Store, StoreError, StoreOptions};
 use super::{Env, Task};
 
 mod blocking;
@@ -33,6 +34,7 @@ pub mod net;
 mod permits;
 mod resolver;
 mod send;
+mod store;
 mod syncfs;
 mod tls;
 mod usage;
@@ -162,6 +164,10 @@ impl Env for TokioEnv {
 
     fn usage(&self) -> Option<super::usage::Usage> {
         Some(usage::measure(&self.0.runtime))
+    }
+
+    fn store(&self, options: &StoreOptions) -> Result<Arc<dyn Store>, StoreError> {
+        store::open(&self.0.runtime, options)
     }
 
     fn conns_max(&self) -> usize {
