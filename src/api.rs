@@ -83,6 +83,7 @@ mod offset_commit;
 mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
+mod peer_call;
 mod produce;
 mod push_telemetry;
 mod refusals;

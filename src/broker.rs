@@ -16,10 +16,12 @@ use self::replica_fetchers::ReplicaFetchers;
 use self::telemetry::Telemetry;
 use self::tls::NodeTls;
 use self::transactions::TransactionCoordinator;
+use crate::broker::backup::Backup;
 use crate::broker::cluster::ClusterView;
 use crate::broker::coordinators::Coordinators;
 use crate::broker::damaged_replicas::ReplicaRepair;
 use crate::broker::on_demand::OnDemandTopics;
+use crate::broker::tiering::Tiering;
 use crate::client::envelope::Caller;
 use crate::config::settings;
 use crate::controller::handle::ControllerHandle;
@@ -37,6 +39,7 @@ use crate::storage::throttle::ReplicationThrottle;
 use crate::storage::{self, Storage};
 use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 
+pub(crate) mod backup;
 mod batched_calls;
 pub(crate) mod client_throttle;
 pub(crate) mod cluster;
@@ -55,6 +58,7 @@ mod log_ends;
 pub(crate) mod meters;
 pub(crate) mod metrics;
 mod on_demand;
+pub(crate) mod peer_call;
 mod producer_ids;
 mod recently_fenced;
 pub mod registration;
@@ -65,6 +69,7 @@ pub mod share_partitions;
 pub(crate) mod share_sessions;
 pub(crate) mod share_state;
 pub(crate) mod telemetry;
+pub(crate) mod tiering;
 pub mod tls;
 pub mod transactions;
 mod txn_markers;
@@ -84,6 +89,8 @@ pub struct Broker<E: Env> {
     fetchers: Arc<ReplicaFetchers<E>>,
     repair: Arc<ReplicaRepair<E>>,
     on_demand: Arc<OnDemandTopics<E>>,
+    tiering: Arc<Tiering<E>>,
+    backup: Arc<Backup<E>>,
     tls: Arc<NodeTls>,
     /// What followers that are behind get from this broker.
     leader_throttle: ReplicationThrottle,
@@ -237,6 +244,14 @@ impl<E: Env> Broker<E> {
 
     pub(crate) fn storage(&self) -> &Arc<Storage<E>> {
         &self.storage
+    }
+
+    pub(crate) fn tiering(&self) -> &Arc<Tiering<E>> {
+        &self.tiering
+    }
+
+    pub(crate) fn backup(&self) -> &Backup<E> {
+        &self.backup
     }
 
     pub(crate) fn coordinators(&self) -> &Arc<Coordinators<E>> {

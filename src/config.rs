@@ -34,6 +34,7 @@ pub mod settings;
 pub(crate) mod share;
 mod single_node;
 mod spelling;
+pub mod store;
 pub mod stored;
 pub mod suggest;
 #[cfg(test)]

@@ -65,6 +65,8 @@ pub mod partition;
 pub mod protocol;
 #[doc(hidden)]
 pub mod quorum;
+#[doc(hidden)]
+pub mod remote;
 pub mod search;
 pub mod security;
 #[doc(hidden)]

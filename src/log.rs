@@ -65,6 +65,7 @@ pub mod truncate;
 pub mod txn_index;
 pub mod txn_marker;
 pub mod unwritten_indexes;
+mod upload;
 pub(crate) mod verify;
 pub mod write_error;
 
@@ -495,8 +496,18 @@ impl<E: Env> Log<E> {
         let Some(segments) = self.segments.summaries(self.end()) else { return Ok(None) };
         let (config, start) = (&self.config, self.start());
         let expired = retention::expired(&segments, config, start, high_watermark, now_ms);
+        self.begin_delete_segments(expired, expired == segments.len(), now_ms)
+    }
+
+    /// Begins to delete the first segments. The active one must be rolled to be among them.
+    pub(crate) fn begin_delete_segments(
+        &mut self,
+        expired: usize,
+        rolls: bool,
+        now_ms: i64,
+    ) -> io::Result<Option<SegmentDeletion<E>>> {
         let mut count = expired.min(self.segments.closed_count());
-        if expired > count {
+        if rolls {
             match self.roll(self.end(), now_ms) {
                 Ok(()) => count = expired,
                 // The deletion of the closed segments frees the space for it.

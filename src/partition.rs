@@ -13,7 +13,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::io;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll};
 
 use tokio::sync::RwLock;
@@ -29,10 +29,12 @@ use crate::log::flush_batch::FlushBatch;
 use crate::log::write_error::WriteError;
 use crate::metadata::topic::PartitionRegistration;
 use crate::partition::changes::ChangedPartitions;
+use crate::partition::cut::CutGate;
 use crate::partition::isr_changes::IsrChanges;
 use crate::partition::maintenance::log_config;
 use crate::partition::packed::{StoredState, Usage};
 use crate::partition::replica::{Effect, Replica};
+use crate::partition::tier::RemoteState;
 use crate::partition::unknown_producers::UnknownProducers;
 use crate::partition::verification::Verifications;
 use crate::partition::waiters::{WaiterId, Waiters};
@@ -40,6 +42,7 @@ use crate::types::{BrokerEpoch, NodeId, Offset, TopicId};
 
 pub mod changes;
 pub mod cleaning;
+pub(crate) mod cut;
 mod events;
 pub mod fetch;
 pub mod follower;
@@ -55,7 +58,9 @@ pub mod produce;
 pub mod relocation;
 pub mod replica;
 pub mod replication;
+pub mod tier;
 mod unknown_producers;
+pub(crate) mod upload;
 pub mod validation;
 pub mod verification;
 pub mod waiters;
@@ -70,6 +75,8 @@ pub struct Partition<E: Env> {
     flush_flags: FlushFlags,
     /// The log is being compacted, and retention must not delete its segments meanwhile.
     is_retention_paused: AtomicBool,
+    /// Set on a broker with a backup.
+    cut_gate: OnceLock<Arc<CutGate<E>>>,
     state: Mutex<StoredState<E>>,
 }
 
@@ -104,6 +111,7 @@ struct State<E: Env> {
     last_append_time_ms: i64,
     /// Segments whose damage was reported.
     damage_reported: BTreeSet<Offset>,
+    remote: Option<Box<RemoteState>>,
 }
 
 /// Why a partition is not served any more.
@@ -155,6 +163,7 @@ impl<E: Env> Partition<E> {
             replacements: 0,
             last_append_time_ms: 0,
             damage_reported: BTreeSet::new(),
+            remote: None,
         };
         let partition = Partition {
             env: env.clone(),
@@ -163,6 +172,7 @@ impl<E: Env> Partition<E> {
             index,
             flusher,
             flush_flags: FlushFlags::default(),
+            cut_gate: OnceLock::new(),
             is_retention_paused: AtomicBool::new(false),
             state: Mutex::new(StoredState::Unpacked(Box::new(state), Usage::Unlisted)),
         };
@@ -211,6 +221,7 @@ impl<E: Env> Partition<E> {
         event: impl FnOnce(&mut Replica, &mut Vec<Effect>),
     ) {
         assert!(state.effects.is_empty(), "the effects of one event are executed before the next");
+        self.pass_gate(state);
         event(&mut state.replica, &mut state.effects);
         self.execute_effects(state);
     }
@@ -296,6 +307,7 @@ impl<E: Env> Partition<E> {
         state.log.set_config(Arc::new(log_config));
         self.report_configured(&config);
         self.apply(&mut state, |replica, effects| replica.on_configured(&config, effects));
+        state.tier_mut().into_iter().for_each(|tier| tier.is_tiered &= config.is_tiered());
         state.config = config;
     }
 

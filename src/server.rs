@@ -46,9 +46,11 @@ pub mod monitor;
 pub mod node;
 mod pending;
 pub mod recover_quorum;
+pub mod restore;
 mod scrape;
 pub mod security;
 pub mod shutdown;
+mod store;
 #[cfg(test)]
 mod tests;
 mod wire;

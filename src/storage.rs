@@ -20,6 +20,7 @@ use crate::metadata::handle::MetadataHandle;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::Topic;
 use crate::partition::Partition;
+use crate::partition::cut::CutGate;
 use crate::partition::isr_changes::IsrChanges;
 use crate::partition::replica::confirmation::LastStop;
 use crate::storage::delete::Deletions;
@@ -88,6 +89,8 @@ pub(crate) struct Storage<E: Env> {
     pub directories: Vec<Arc<LogDirectory<E>>>,
     pub partitions: Replicas<E>,
     pub isr_changes: Arc<IsrChanges<E>>,
+    /// Set with a backup.
+    pub cuts: Option<Arc<CutGate<E>>>,
     deletions: Deletions,
     /// Held by the directory whose logs are being cleaned.
     cleaner_turn: tokio::sync::Mutex<()>,
@@ -113,7 +116,9 @@ impl<E: Env> Storage<E> {
         on_change: OnChange<E>,
     ) -> Arc<Storage<E>> {
         let node = NodeId(settings.load().config.node_id);
+        let cuts = settings.load().config.backup_enable.then(|| Arc::new(CutGate::new()));
         Arc::new(Storage {
+            cuts,
             env: env.clone(),
             node,
             last_stop: disks.previous_epoch().map_or(LastStop::Crash, |_| LastStop::Clean),

@@ -84,11 +84,15 @@ fn broker_options_are_kafkas() {
         "console.read.only",
         "console.threads",
         "http.listener",
+        "log.retention.time.paused",
         "metrics.series.max",
         // Kafka has it, and does not describe it.
         "share.coordinator.state.topic.prune.interval.ms",
     ];
-    for option in BROKER_OPTIONS.iter().filter(|option| !own.contains(&option.name)) {
+    let is_own = |name: &str| {
+        own.contains(&name) || name.starts_with("object.store.") || name.starts_with("backup.")
+    };
+    for option in BROKER_OPTIONS.iter().filter(|option| !is_own(option.name)) {
         agrees(option, facts.get(option.name).expect("Kafka has the option"));
     }
 }

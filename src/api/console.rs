@@ -17,6 +17,7 @@ use super::{
 };
 use crate::broker::Broker;
 use crate::broker::console::Sample;
+use crate::broker::peer_call::PEER_MARK;
 use crate::client::envelope::{Caller, LENGTH_BYTES};
 use crate::config::listener::ListenerRole;
 use crate::env::Env;
@@ -219,10 +220,20 @@ pub(super) fn relay<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
     let (api, version) = (request.frame.api, request.frame.version);
     let is_of_brokers = request.ctx.client.listener.role == ListenerRole::InterBroker;
     let decoded = (is_of_brokers && version == 0).then(|| request.decode::<EnvelopeRequest>());
-    let decoded = decoded.and_then(Result::ok).filter(|it| it.1.request_data.starts_with(MARK));
+    let decoded = decoded
+        .and_then(Result::ok)
+        .filter(|it| [MARK, PEER_MARK].iter().any(|mark| it.1.request_data.starts_with(mark)));
     let Some((ctx, envelope, encoder)) = decoded else {
         return Stage::Answered(Response::Close(RequestError::UnsupportedVersion { api, version }));
     };
+    if envelope.request_data.starts_with(PEER_MARK) {
+        return Stage::Submitted(Box::pin(async move {
+            let served =
+                super::peer_call::serve(&ctx, &envelope.request_data[PEER_MARK.len()..]).await;
+            let error_code = served.as_ref().err().map_or(0, |code| code.code());
+            encoder.encode(&EnvelopeResponse { response_data: served.ok(), error_code }, Vec::new())
+        }));
+    }
     let broker = ctx.broker.clone();
     let serving = Box::pin(async move {
         let served = async {

@@ -13,6 +13,7 @@ use crate::metadata::authorizer::Access;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::Topic;
 use crate::partition::Partition;
+use crate::partition::maintenance::HIGH_WATERMARK;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
@@ -49,7 +50,9 @@ pub async fn handle<E: Env>(
         let mut partitions = Vec::with_capacity(begun.len());
         for (requested, begun) in topic.partitions.iter().zip(begun) {
             let ended = match begun {
-                Ok((partition, start)) => end_deletion(&ctx, &partition, start, deadline).await,
+                Ok((partition, start)) => {
+                    end_deletion(&ctx, &partition, (requested.offset, start), deadline).await
+                }
                 Err(error) => Err(error),
             };
             let (low_watermark, error) = match ended {
@@ -87,14 +90,23 @@ fn start_deletion<E: Env>(
 /// Waits until all replicas have deleted the records. Returns the lowest start offset of them.
 async fn end_deletion<E: Env>(
     ctx: &RequestContext<E>,
-    partition: &Partition<E>,
-    start: Offset,
+    partition: &Arc<Partition<E>>,
+    (requested, start): (i64, Offset),
     deadline: Instant,
 ) -> Result<Offset, ErrorCode> {
     check_deleted(ctx, partition, start)?;
     let clock = ctx.broker.env().clock();
     let limit = deadline.since(clock.now());
-    let replicated = clock.timeout(limit, partition.wait_for_low_watermark(start)).await;
+    let deleting = async {
+        let (on_disks, tiering) =
+            (partition.wait_for_low_watermark(start).await?, ctx.broker.tiering());
+        if !tiering.has_records(partition) {
+            return Ok(on_disks);
+        }
+        let to = if requested == HIGH_WATERMARK { start } else { Offset(requested) };
+        tiering.delete_records(partition, to).await.map(|in_store| in_store.min(on_disks))
+    };
+    let replicated = clock.timeout(limit, deleting).await;
     let low_watermark = replicated.map_err(|_| ErrorCode::RequestTimedOut)?;
     low_watermark.map_err(|error| ErrorCode::from(&error))
 }

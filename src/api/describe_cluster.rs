@@ -59,6 +59,10 @@ pub async fn handle<E: Env>(
         brokers,
         ..DescribeClusterResponse::default()
     };
+    if let Some((age, is_behind)) = ctx.broker.backup().status() {
+        response.backup_age_ms = age.map_or(-1, |it| it.as_millis() as i64);
+        response.is_backup_behind = is_behind;
+    }
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations = access.cluster_operations();
     }

@@ -168,7 +168,10 @@ impl From<&FetchError> for ErrorCode {
             FetchError::Leadership(error) => error.into(),
             FetchError::OutOfRange(_) => ErrorCode::OffsetOutOfRange,
             FetchError::Unavailable(error) => error.into(),
-            FetchError::Damaged => ErrorCode::KafkaStorageError,
+            FetchError::Damaged | FetchError::Tiered(_) | FetchError::Offloaded => {
+                ErrorCode::KafkaStorageError
+            }
+            FetchError::MovedToTier(_) => ErrorCode::OffsetMovedToTieredStorage,
         }
     }
 }

@@ -137,17 +137,21 @@ struct ResponseBuilder<'a, E: Env> {
 impl<E: Env> ResponseBuilder<'_, E> {
     fn partition(&mut self, key: &PartitionKey, served: PartitionRead<E>) -> PartitionData {
         let code = error::versions::for_version(ApiKey::Fetch, self.ctx.version, served.error);
-        let mut data = PartitionData {
-            partition_index: key.partition,
-            error_code: code.code(),
-            high_watermark: served.high_watermark.0,
-            epoch_start_offset: served.epoch_start.map_or(-1, |start| start.0),
-            accepts_unsynced: self.is_follower && served.len > 0,
-            last_stable_offset: served.last_stable.0,
-            log_start_offset: served.log_start.0,
-            records: Some(self.records(served.file, served.at, served.len)),
-            ..PartitionData::default()
-        };
+        let mut data =
+            PartitionData {
+                partition_index: key.partition,
+                error_code: code.code(),
+                high_watermark: served.high_watermark.0,
+                epoch_start_offset: served.epoch_start.map_or(-1, |start| start.0),
+                accepts_unsynced: self.is_follower && served.len > 0,
+                last_stable_offset: served.last_stable.0,
+                log_start_offset: served.log_start.0,
+                records: Some(served.downloaded.map_or_else(
+                    || self.records(served.file, served.at, served.len),
+                    Records::Bytes,
+                )),
+                ..PartitionData::default()
+            };
         data.aborted_transactions = served.aborted.map(|aborted| {
             let aborted = aborted.iter().map(|aborted| fetch_response::AbortedTransaction {
                 producer_id: aborted.producer.0,

@@ -4,16 +4,18 @@
 //!    4  leader epochs
 //!    7  -3, the record with the largest timestamp
 //!    8  -4, the earliest record on this broker
-//!    9  -5, the latest in tiered storage: there is none
-//!   11  -6, the earliest to go there: there is none
+//!    9  -5, the latest in tiered storage
+//!   11  -6, the earliest to go there
 //!
 //! When nothing is found there is no error: offset and timestamp are -1.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::api::RequestContext;
 use crate::api::error::versions;
 use crate::env::Env;
+use crate::env::clock::Clock;
 use crate::metadata::authorizer::Access;
 use crate::metadata::image::MetadataImage;
 use crate::partition::list_offsets::{ListOffsetsParams, ListedOffset};
@@ -25,7 +27,7 @@ use crate::protocol::messages::list_offsets_response::{
 };
 use crate::protocol::wire::Text;
 use crate::security::acl::Operation;
-use crate::types::LeaderEpoch;
+use crate::types::{Instant, LeaderEpoch};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
@@ -45,6 +47,10 @@ pub async fn handle<E: Env>(
     access: Access,
 ) -> ListOffsetsResponse {
     let image = ctx.broker.image();
+    let deadline = match request.timeout_ms {
+        ..=0 => ctx.broker.tiering().search_deadline(),
+        ms => ctx.broker.env().clock().now().after(Duration::from_millis(ms as u64)),
+    };
     let twice = duplicates(&request);
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut answered = BTreeSet::new();
@@ -66,7 +72,7 @@ pub async fn handle<E: Env>(
                     from_consumer: request.replica_id == CONSUMER_REPLICA_ID,
                     read_committed: request.isolation_level == READ_COMMITTED,
                 };
-                find(&ctx, &image, &topic.name, requested, params).await
+                find(&ctx, &image, &topic.name, requested, params, deadline).await
             };
             partitions.push(answer(ctx.version, requested.partition_index, found));
         }
@@ -104,18 +110,24 @@ async fn find<E: Env>(
     topic: &str,
     requested: &ListOffsetsPartition,
     params: ListOffsetsParams,
+    deadline: Instant,
 ) -> Result<Option<ListedOffset>, ErrorCode> {
     if requested.timestamp < 0 && ctx.version < place_version_min(requested.timestamp) {
         return Err(ErrorCode::UnsupportedVersion);
     }
     let topic = image.topic(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     let partition = ctx.partition(topic, requested.partition_index)?;
+    let tiering = ctx.broker.tiering();
     let found = match requested.timestamp {
         LATEST => partition.latest_offset(params).map(Some),
-        EARLIEST | EARLIEST_LOCAL => partition.earliest_offset(params).map(Some),
-        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => partition.latest_tiered_offset(params),
-        MAX_TIMESTAMP => partition.max_timestamp_offset(params).await,
-        timestamp_ms => partition.offset_for_timestamp(timestamp_ms, params).await,
+        EARLIEST => tiering.earliest_offset(&partition, params).await.map(Some),
+        EARLIEST_LOCAL => partition.earliest_offset(params).map(Some),
+        LATEST_TIERED => tiering.tiered_offsets(&partition, params).await.map(|[last, _]| last),
+        EARLIEST_PENDING_UPLOAD => {
+            tiering.tiered_offsets(&partition, params).await.map(|[_, next]| next)
+        }
+        MAX_TIMESTAMP => tiering.offset_by_time(&partition, None, params, deadline).await,
+        time_ms => tiering.offset_by_time(&partition, Some(time_ms), params, deadline).await,
     };
     found.map_err(|it| versions::for_version(ApiKey::ListOffsets, ctx.version, (&it).into()))
 }

@@ -23,32 +23,34 @@ pub async fn handle<E: Env>(
 ) -> OffsetForLeaderEpochResponse {
     let image = ctx.broker.image();
     let is_node = access.allows_cluster(Operation::ClusterAction);
-    let topics = request.topics.iter().map(|topic| {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for topic in &request.topics {
         let allowed =
             if is_node { Ok(()) } else { access.check_topic(Operation::Describe, &topic.topic) };
-        let partitions = topic.partitions.iter().map(|requested| {
-            let found = allowed.and_then(|()| end_of(&ctx, &image, &topic.topic, requested));
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        for requested in &topic.partitions {
+            let found = match allowed {
+                Ok(()) => end_of(&ctx, &image, &topic.topic, requested).await,
+                Err(code) => Err(code),
+            };
             let end =
                 EpochEndOffset { partition: requested.partition, ..EpochEndOffset::default() };
-            match found {
+            partitions.push(match found {
                 Ok((leader_epoch, end_offset)) => {
                     EpochEndOffset { leader_epoch, end_offset, ..end }
                 }
                 Err(error) => EpochEndOffset { error_code: error.code(), ..end },
-            }
-        });
-        OffsetForLeaderTopicResult {
-            topic: Text::new(&topic.topic),
-            partitions: partitions.collect(),
+            });
         }
-    });
-    OffsetForLeaderEpochResponse { topics: topics.collect(), ..Default::default() }
+        topics.push(OffsetForLeaderTopicResult { topic: Text::new(&topic.topic), partitions });
+    }
+    OffsetForLeaderEpochResponse { topics, ..Default::default() }
 }
 
 const UNDEFINED: i32 = -1;
 
 /// -1 and -1 when the epoch is unknown.
-fn end_of<E: Env>(
+async fn end_of<E: Env>(
     ctx: &RequestContext<E>,
     image: &MetadataImage,
     topic: &str,
@@ -62,8 +64,11 @@ fn end_of<E: Env>(
         partition.end_offset_for(current, LeaderEpoch(0)).map_err(|e| ErrorCode::from(&e))?;
         return Ok((UNDEFINED, -1));
     }
-    let end = partition
-        .end_offset_for(current, LeaderEpoch(requested.leader_epoch))
+    let end = ctx
+        .broker
+        .tiering()
+        .end_offset_for(&partition, current, LeaderEpoch(requested.leader_epoch))
+        .await
         .map_err(|error| ErrorCode::from(&error))?;
     Ok(end.map_or((-1, -1), |end| (end.epoch.0, end.end.0)))
 }

@@ -343,7 +343,7 @@ fn append<E: Env>(
 
 fn failure<E: Env>(partition: &Partition<E>, error: ProduceError) -> ProduceFailure {
     let tells_start = error::includes_log_start(&error);
-    let log_start = tells_start.then(|| partition.log_start());
+    let log_start = tells_start.then(|| partition.starts().0).flatten();
     ProduceFailure { log_start, ..ProduceFailure::from(error) }
 }
 

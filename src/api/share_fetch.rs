@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::api::share_member::{Acknowledgements, Failure, ShareMember};
 use crate::api::{FileSlice, ReceivedRequest, RequestContext, Response, Stage};
 use crate::broker::meters::Traffic;
-use crate::broker::share_partitions::read::Delivered;
+use crate::broker::share_partitions::read::{BatchSource, Delivered};
 use crate::broker::share_sessions::{CLOSE, OPEN, SessionFetch, ShareSessionError};
 use crate::delivery::acknowledgement::Acknowledgement;
 use crate::env::Env;
@@ -156,11 +156,18 @@ fn respond<E: Env>(
             (data.acknowledge_error_code, data.acknowledge_error_message) = (code.code(), message);
         }
         match fetched {
-            Some(Ok(Delivered { ranges, file, bytes })) => {
+            Some(Ok(Delivered { ranges, source, bytes })) => {
                 let len = bytes.end - bytes.start;
                 broker.meters().count(Some(id.0), |traffic| traffic.add(Traffic::BytesOut, len));
-                slices.push(FileSlice { file, at: bytes.start, len });
-                data.records = Records::Placeholder(len);
+                data.records = match source {
+                    BatchSource::Memory(all) => {
+                        Records::Bytes(all.slice(bytes.start as usize..bytes.end as usize))
+                    }
+                    BatchSource::File(file) => {
+                        slices.push(FileSlice { file, at: bytes.start, len });
+                        Records::Placeholder(len)
+                    }
+                };
                 data.acquired_records.extend(ranges.into_iter().map(|it| AcquiredRecords {
                     first_offset: it.offsets.start,
                     last_offset: it.offsets.end - 1,

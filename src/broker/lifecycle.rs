@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, Weak};
 use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 
+use crate::broker::backup::Backup;
 use crate::broker::client_throttle::ClientThrottle;
 use crate::broker::cluster::ClusterView;
 use crate::broker::config_warnings::UnsupportedConfigWarnings;
@@ -22,6 +23,7 @@ use crate::broker::on_demand::OnDemandTopics;
 use crate::broker::reload::apply_broker_config;
 use crate::broker::replica_fetchers::ReplicaFetchers;
 use crate::broker::telemetry::Telemetry;
+use crate::broker::tiering::Tiering;
 use crate::broker::tls::NodeTls;
 use crate::broker::unconfirmed_leaders::report_unconfirmed_leaders;
 use crate::broker::{Broker, registration};
@@ -107,13 +109,14 @@ impl<E: Env> Broker<E> {
                 meters.clone(),
             );
             let on_demand = OnDemandTopics::new(cluster.clone());
+            let coordinators =
+                Coordinators::new(cluster.clone(), storage.clone(), on_demand.clone());
+            let tiering = Tiering::new(&cluster, &storage, disks.cluster_id(), &corrupt_batches);
             Broker {
+                backup: Backup::new(&tiering),
+                tiering,
                 cluster_id: disks.cluster_id().to_owned(),
-                coordinators: Coordinators::new(
-                    cluster.clone(),
-                    storage.clone(),
-                    on_demand.clone(),
-                ),
+                coordinators,
                 share_partitions: Default::default(),
                 repair: Arc::new(ReplicaRepair {
                     cluster: cluster.clone(),
@@ -171,6 +174,17 @@ impl<E: Env> Broker<E> {
         broker.track_task(env.spawn("unconfirmed-leaders", reporting));
 
         broker.storage.start_maintenance();
+    }
+
+    /// To be called when the broker serves.
+    pub(crate) fn start_uploads(&self) {
+        self.tiering.start();
+        self.backup.start();
+        if self.settings().config.log_retention_time_paused {
+            tracing::warn!(
+                "retention by time is paused: unset log.retention.time.paused before the disks fill up"
+            );
+        }
     }
 
     async fn follow_metadata(

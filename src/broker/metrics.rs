@@ -72,10 +72,13 @@ pub(crate) fn write<E: Env>(
     cluster::write_totals(&image, is_controller, out);
     replicas::write_totals(broker, &image, &replicas, out);
     broker.share_partitions.write_totals(out);
+    broker.tiering.write_totals(out);
+    broker.backup.write_metrics(out);
     groups::write_totals(&gathered.groups, out);
 
     out.limit(broker.settings().config.metrics_series_max as usize);
     node::write_traffic(broker, &image, out);
+    broker.tiering.write_metrics(out);
     broker.share_partitions.write_metrics(&image, out);
     groups::write(gathered, &replicas, &mut history.growth, now, out);
     groups::write_shares(gathered, out);

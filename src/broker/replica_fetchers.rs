@@ -413,6 +413,11 @@ impl<E: Env> ReplicaFetchers<E> {
         (session, syncing): (&mut FollowerSession, &mut Syncing<E>),
         followed: &Followed<E>,
     ) -> Result<Option<Duration>, String> {
+        if self.cluster.settings().config.object_store_url.is_some() {
+            Box::pin(self.copy_producers(leader, followed))
+                .await
+                .map_err(|error| error.to_string())?;
+        }
         // Only the process that has the session is known to read `unsynced`. Another one refuses the request.
         let earlier = std::mem::take(syncing);
         let is_ahead = !earlier.is_empty() && !session.is_empty();

@@ -23,6 +23,7 @@ use super::{CallError, ClientOptions};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metrics::Counter;
+use crate::protocol::api::ApiKey;
 use crate::protocol::messages::response_header::ResponseHeader;
 use crate::protocol::wire::{Request, Text};
 use crate::types::address::format_address;
@@ -197,6 +198,10 @@ impl<E: Env> ConnectionPool<E> {
                 // Boxed, because it is rare, and larger than all the rest of a call.
                 old => Box::pin(self.renew(to, old)).await?,
             };
+            if R::API == ApiKey::Envelope {
+                // Brokers serve it to each other without advertising it.
+                pooled.connection.assume_served(R::API, 0);
+            }
             self.traffic().requests.add(1);
             let answer = pooled.connection.exchange(request).await?;
             self.traffic().on_response(pooled.connection.take_traffic());

@@ -153,7 +153,14 @@ pub fn check(
         None => held.get(name).map(String::as_str),
     };
     match owner {
-        ResourceType::Topic => check_compaction_lag(after),
+        ResourceType::Topic => {
+            check_compaction_lag(after)?;
+            let all = held
+                .keys()
+                .chain(changes.keys())
+                .filter_map(|name| Some((name.clone(), after(name)?.to_owned())));
+            super::store::check_tiers(held, &all.collect(), layers).map_err(InvalidConfig)
+        }
         ResourceType::Broker => check_connections(changes, after),
         ResourceType::ClientMetrics | ResourceType::Group => Ok(()),
     }

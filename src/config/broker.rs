@@ -7,6 +7,7 @@ use super::authorizer::{AuthorizerClass, SuperUsers};
 use super::http::HttpListener;
 use super::layers::{ConfigError, Layers};
 use super::option::{Range, any, at_least, between, options};
+use super::store::{CredentialSource, SecretKey, StoreEndpoint, StoreUrl};
 use super::topic::RATIO;
 use super::value::{
     AssignorNames, CleanupPolicy, CompressionType, ConnectionLimits, GroupMigration,
@@ -578,6 +579,85 @@ options! {
     /// How long an unused transactional id is kept.
     transactional_id_expiration_ms: i32 = "604800000" in at_least(1),
         "transactional.id.expiration.ms", ReadOnly;
+
+    /// The store for tiers and backups, the same on all brokers: s3://BUCKET/PREFIX or file:///PATH.
+    object_store_url: Option<StoreUrl> = "null" in any(),
+        "object.store.url", ReadOnly;
+    /// The address of the S3 server, such as https://minio:9000. Default: Amazon's.
+    object_store_endpoint: Option<StoreEndpoint> = "null" in any(),
+        "object.store.endpoint", ReadOnly;
+    /// The region of the bucket.
+    object_store_region: String = "us-east-1" in any(),
+        "object.store.region", ReadOnly;
+    /// Where the keys for S3 come from. options: the next two. environment: AWS_ACCESS_KEY_ID and the like.
+    /// role: that of the pod, task or instance, from the cloud's services.
+    object_store_credentials: CredentialSource = "options" in any(),
+        "object.store.credentials", ReadOnly;
+    /// The id of the key for S3.
+    object_store_access_key_id: Option<String> = "null" in any(),
+        "object.store.access.key.id", ReadOnly;
+    /// Its secret.
+    object_store_secret_access_key: Option<SecretKey> = "null" in any(),
+        "object.store.secret.access.key", ReadOnly;
+    /// How long one call to the store may take. Most have at most 9 MiB.
+    object_store_request_timeout_ms: i32 = "30000" in at_least(1),
+        "object.store.request.timeout.ms", ReadOnly;
+    /// The memory for records and indexes that were read from the store.
+    object_store_cache_bytes: i64 = "134217728" in at_least(1 << 20),
+        "object.store.cache.bytes", ReadOnly;
+    /// How often objects are deleted that nothing needs any more.
+    object_store_sweep_interval_ms: i64 = "900000" in at_least(100),
+        "object.store.sweep.interval.ms", ReadOnly;
+    /// The cluster sets this when it first uses a store, and then accepts no other. Remove it to begin with an
+    /// empty one.
+    object_store_id: Option<String> = "null" in any(),
+        "object.store.id", ClusterWide;
+    /// Whether the whole cluster is backed up to the store. Set it on all brokers.
+    backup_enable: bool = "false" in any(),
+        "backup.enable", ReadOnly;
+    /// The time between two restore points.
+    backup_interval_ms: i64 = "10000" in between(100, 86_400_000),
+        "backup.interval.ms", ReadOnly;
+    /// How long restore points are kept.
+    backup_retention_ms: i64 = "604800000" in at_least(1000),
+        "backup.retention.ms", ReadOnly;
+    /// The longest time for which a restore point delays acknowledgements. It needs about two round trips
+    /// between brokers.
+    backup_hold_max_ms: i32 = "250" in between(10, 10_000),
+        "backup.hold.max.ms", ReadOnly;
+    /// Whether retention.ms is ignored in all topics. A restore sets this.
+    log_retention_time_paused: bool = "false" in any(),
+        "log.retention.time.paused", ClusterWide;
+    /// How many bytes of a tiered partition stay on the disk; -2 means as retention.bytes.
+    log_local_retention_bytes: i64 = "-2" in at_least(-2),
+        "log.local.retention.bytes", ClusterWide;
+    /// How long the records of a tiered topic stay on the disk; -2 means as retention.ms.
+    log_local_retention_ms: i64 = "-2" in at_least(-2),
+        "log.local.retention.ms", ClusterWide;
+    /// A closed segment is uploaded when so many bytes follow it; -1 means as local.retention.bytes.
+    log_remote_copy_lag_bytes: i64 = "-1" in at_least(-1),
+        "log.remote.copy.lag.bytes", ClusterWide;
+    /// A closed segment is uploaded when it has this age; -1 means as local.retention.ms.
+    log_remote_copy_lag_ms: i64 = "0" in at_least(-1),
+        "log.remote.copy.lag.ms", ClusterWide;
+    /// With true, a node without object.store.url does not start. That option alone turns tiers on.
+    remote_log_storage_system_enable: bool = "false" in any(),
+        "remote.log.storage.system.enable", ReadOnly;
+    /// How often the age of the records in the store is checked.
+    remote_log_manager_task_interval_ms: i64 = "30000" in at_least(1),
+        "remote.log.manager.task.interval.ms", ReadOnly;
+    /// How fast a broker uploads segments.
+    remote_log_manager_copy_max_bytes_per_second: i64 = "9223372036854775807" in at_least(1),
+        "remote.log.manager.copy.max.bytes.per.second", ClusterWide;
+    /// How fast a broker serves records from the store.
+    remote_log_manager_fetch_max_bytes_per_second: i64 = "9223372036854775807" in at_least(1),
+        "remote.log.manager.fetch.max.bytes.per.second", ClusterWide;
+    /// How long a fetch without other records waits for the store, if its own wait is shorter.
+    remote_fetch_max_wait_ms: i32 = "500" in at_least(1),
+        "remote.fetch.max.wait.ms", ClusterWide;
+    /// How long a search by time waits for the store, if its request has no timeout.
+    remote_list_offsets_request_timeout_ms: i64 = "30000" in at_least(1),
+        "remote.list.offsets.request.timeout.ms", ClusterWide;
 
     /// The largest segment of the metadata log, in bytes.
     metadata_log_segment_bytes: i32 = "1073741824" in at_least(8 << 20),

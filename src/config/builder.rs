@@ -387,6 +387,14 @@ fn start(
 ) -> Result<StartupConfig, StartupConfigError> {
     let config = BrokerConfig::resolve(&layers)?;
     check_log_dirs(&config, &layers)?;
+    if let Some((name, problem)) = super::store::unusable_option(&config) {
+        let origin = layers.startup(name).map_or(Origin::CommandLine, |it| it.origin.clone());
+        return Err(StartupConfigError::Unusable {
+            name: name.to_owned(),
+            origin,
+            problem: problem.to_owned(),
+        });
+    }
     let listeners = Listeners::of(&config, machine)?;
     let membership = quorum::membership(&config, &listeners)?;
     warnings.extend(super::authorizer::check(&config, &layers, &listeners)?);

@@ -4,7 +4,7 @@
 //! effect, and why.
 
 use super::option::{Kind, Opt, Range, any, at_least, between};
-use super::unsupported::{NO_JVM, NO_TIERS};
+use super::unsupported::NO_JVM;
 
 pub struct StoredOption {
     pub option: Opt,
@@ -26,24 +26,11 @@ const fn stored(
     StoredOption { option: option.dynamic(super::option::Dynamic::ClusterWide), reason: why }
 }
 
-impl StoredOption {
-    const fn verify(self, verify: fn(&str) -> Result<(), String>) -> StoredOption {
-        StoredOption { option: self.option.verify(verify), ..self }
-    }
-}
-
-use Kind::{Boolean, Int, Long};
+use Kind::{Boolean, Int};
 
 pub const STORED_BY_TOPICS: &[StoredOption] = &[
     stored("compression.lz4.level", Int, "9", between(1, 17), "lz4 has one level here"),
-    stored("local.retention.bytes", Long, "-2", at_least(-2), NO_TIERS),
-    stored("local.retention.ms", Long, "-2", at_least(-2), NO_TIERS),
     stored("preallocate", Boolean, "false", any(), "files grow as they are written"),
-    stored("remote.copy.lag.bytes", Long, "-1", at_least(-1), NO_TIERS),
-    stored("remote.copy.lag.ms", Long, "0", at_least(-1), NO_TIERS),
-    stored("remote.log.copy.disable", Boolean, "false", any(), NO_TIERS),
-    stored("remote.log.delete.on.disable", Boolean, "false", any(), NO_TIERS),
-    stored("remote.storage.enable", Boolean, "false", any(), NO_TIERS).verify(not_true),
 ];
 
 /// Keys of `unsupported.rs` that are not here are refused while the broker runs.
@@ -64,10 +51,6 @@ const BUFFER: Range = at_least(512 << 10);
 
 /// Empty: all options of groups have an effect, and are in `group`.
 pub const STORED_BY_GROUPS: &[StoredOption] = &[];
-
-fn not_true(text: &str) -> Result<(), String> {
-    if text.eq_ignore_ascii_case("true") { Err(NO_TIERS.to_owned()) } else { Ok(()) }
-}
 
 #[cfg(test)]
 mod tests {

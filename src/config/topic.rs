@@ -84,6 +84,27 @@ options! {
     /// The number of in-sync replicas that a write with acks=all needs.
     min_insync_replicas: i32 = "1" in at_least(1),
         "min.insync.replicas" from "min.insync.replicas", Topic;
+    /// How many bytes of a tiered partition stay on the disk; -2 means as retention.bytes.
+    local_retention_bytes: i64 = "-2" in at_least(-2),
+        "local.retention.bytes" from "log.local.retention.bytes", Topic;
+    /// How long the records of a tiered topic stay on the disk; -2 means as retention.ms.
+    local_retention_ms: i64 = "-2" in at_least(-2),
+        "local.retention.ms" from "log.local.retention.ms", Topic;
+    /// A closed segment is uploaded when so many bytes follow it; -1 means as local.retention.bytes.
+    remote_copy_lag_bytes: i64 = "-1" in at_least(-1),
+        "remote.copy.lag.bytes" from "log.remote.copy.lag.bytes", Topic;
+    /// A closed segment is uploaded when it has this age; -1 means as local.retention.ms.
+    remote_copy_lag_ms: i64 = "0" in at_least(-1),
+        "remote.copy.lag.ms" from "log.remote.copy.lag.ms", Topic;
+    /// Stops the uploads of a tiered topic. What is in the store is still read.
+    remote_log_copy_disable: bool = "false" in any(),
+        "remote.log.copy.disable", Topic;
+    /// Allows remote.storage.enable=false, which deletes the records that only the store has.
+    remote_log_delete_on_disable: bool = "false" in any(),
+        "remote.log.delete.on.disable", Topic;
+    /// Whether old records move to the object store. All brokers need object.store.url.
+    remote_storage_enable: bool = "false" in any(),
+        "remote.storage.enable", Topic;
     /// How many bytes of a partition are kept; -1 means no limit.
     retention_bytes: i64 = "-1" in any(), "retention.bytes" from "log.retention.bytes", Topic;
     /// How long records are kept; -1 means for ever.
@@ -113,7 +134,7 @@ impl TopicConfig {
         overrides: &BTreeMap<String, String>,
         broker: &Layers,
     ) -> Result<TopicConfig, ConfigError> {
-        TopicConfig::read(|option| match overrides.get(option.name) {
+        let mut config = TopicConfig::read(|option| match overrides.get(option.name) {
             None => inherited(option, broker),
             Some(text) => option.check(text).map(Some).map_err(|invalid| ConfigError {
                 invalid: Box::new(invalid),
@@ -121,7 +142,11 @@ impl TopicConfig {
                 allowed: option.allowed(),
                 default: option.default_text().unwrap_or("not set"),
             }),
-        })
+        })?;
+        // A new default of the brokers must not hide the records that only the store has.
+        config.cleanup_policy.compact &=
+            !config.remote_storage_enable || overrides.contains_key("cleanup.policy");
+        Ok(config)
     }
 }
 

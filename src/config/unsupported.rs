@@ -34,7 +34,6 @@ pub(super) const NO_ACL: &str =
 pub(super) const NO_JVM: &str = "thread pools and buffers are sized automatically";
 const NO_PLUGINS: &str = "Java plug-ins cannot be loaded";
 pub(super) const NO_SASL: &str = "no SASL option has this name";
-pub(super) const NO_TIERS: &str = "there is no tiered storage";
 pub(super) const NO_TLS: &str = "no TLS option has this name";
 const OF_JAVA_LOGINS: &str = "the times of logins and their retries are fixed";
 const NO_SAMPLES: &str = "metrics are counters, and Prometheus computes their rates";
@@ -48,7 +47,6 @@ pub const UNSUPPORTED_KEYS: &[UnsupportedKey] = &[
     rejected("alter.config.policy.class.name", RejectUnless(""), NO_PLUGINS),
     rejected("client.quota.callback.class", RejectUnless(""), NO_PLUGINS),
     rejected("create.topic.policy.class.name", RejectUnless(""), NO_PLUGINS),
-    rejected("remote.log.storage.system.enable", RejectUnless("false"), NO_TIERS),
     rejected("transaction.two.phase.commit.enable", RejectUnless("false"), NO_TWO_PHASE_COMMIT),
     key(
         "add.partitions.to.txn.retry.backoff.ms",
@@ -70,7 +68,10 @@ pub const UNSUPPORTED_KEYS: &[UnsupportedKey] = &[
     key("delegation.token.master.key", "its name is delegation.token.secret.key"),
     key("delete.records.purgatory.purge.interval.requests", NO_JVM),
     key("fetch.purgatory.purge.interval.requests", NO_JVM),
-    key("follower.fetch.last.tiered.offset.enable", NO_TIERS),
+    key(
+        "follower.fetch.last.tiered.offset.enable",
+        "a new replica always begins after the last uploaded record",
+    ),
     key("group.share.assignors", "share groups have one assignor, simple"),
     key("group.share.assignor.offload.enable", NO_JVM),
     key("group.share.enable", "the feature level share.version decides it"),
@@ -109,12 +110,10 @@ pub const UNSUPPORTED_KEYS: &[UnsupportedKey] = &[
         "start offsets are written with the recovery points",
     ),
     key("log.initial.task.delay.ms", "background work starts at once"),
-    key("log.local.retention.*", NO_TIERS),
     key("log.message.downconversion.enable", REMOVED),
     key("log.message.format.version", REMOVED),
     key("log.message.timestamp.difference.max.ms", REMOVED),
     key("log.preallocate", "files grow as they are written"),
-    key("log.remote.*", NO_TIERS),
     key("metric.reporters", NO_PLUGINS),
     key("metrics.jmx.*", NO_PLUGINS),
     key("metrics.num.samples", NO_SAMPLES),
@@ -130,13 +129,18 @@ pub const UNSUPPORTED_KEYS: &[UnsupportedKey] = &[
     ),
     key("producer.purgatory.purge.interval.requests", NO_JVM),
     key("queued.max.requests", "requests are bounded by their bytes: queued.max.request.bytes"),
-    key("remote.*", NO_TIERS),
+    key("remote.log.index.*", "object.store.cache.bytes bounds the cache, which is in memory"),
+    key("remote.log.manager.copy.quota.*", "uploads are throttled over windows of one second"),
+    key("remote.log.manager.fetch.quota.*", "reads are throttled over windows of one second"),
+    key("remote.log.metadata.*", NO_PLUGINS),
+    key("remote.log.storage.*", NO_PLUGINS),
+    key("remote.*", NO_JVM),
     key("replica.socket.receive.*", NO_JVM),
     key("replication.quota.*", "replication is throttled over windows of one second"),
     key("request.timeout.ms", FIXED_TIMEOUTS),
     key("reserved.broker.max.id", REMOVED),
-    key("rlmm.config.*", NO_TIERS),
-    key("rsm.config.*", NO_TIERS),
+    key("rlmm.config.*", NO_PLUGINS),
+    key("rsm.config.*", NO_PLUGINS),
     key("sasl.kerberos.kinit.cmd", OF_JAVA_LOGINS),
     key("sasl.kerberos.min.time.before.relogin", OF_JAVA_LOGINS),
     key("sasl.kerberos.ticket.renew.*", OF_JAVA_LOGINS),

@@ -41,12 +41,13 @@ pub(super) fn with_defaults(
     let version =
         metadata_version(records).or_else(|| metadata_version(&[release_record(release?)?]));
     let mut all = version.map_or_else(format_records, |it| levels_with(it.0));
+    let defaults = all.len();
     for record in records {
         let is_same = |default: &&mut MetadataRecord| match (&**default, record) {
             (MetadataRecord::FeatureLevel(a), MetadataRecord::FeatureLevel(b)) => a.name == b.name,
             _ => false,
         };
-        match all.iter_mut().find(is_same) {
+        match all[..defaults].iter_mut().find(is_same) {
             Some(default) => *default = record.clone(),
             None => all.push(record.clone()),
         }
@@ -84,10 +85,14 @@ pub fn activation_records(
     let mut records = bootstrap.to_vec();
     let level = metadata_version(bootstrap);
     let elr = |record: &MetadataRecord| match record {
-        MetadataRecord::FeatureLevel(feature) => &*feature.name == ELR_VERSION,
+        MetadataRecord::FeatureLevel(feature) => {
+            &*feature.name == ELR_VERSION && feature.feature_level > 0
+        }
         _ => false,
     };
-    if bootstrap.iter().any(elr) {
+    // A restored cluster has its own.
+    let is_minimum = |record: &MetadataRecord| matches!(record, MetadataRecord::Config(it) if it.resource_name.is_empty() && &*it.name == "min.insync.replicas");
+    if bootstrap.iter().any(elr) && !bootstrap.iter().any(is_minimum) {
         // Eligible leader replicas (KIP-966) need one min.insync.replicas for the whole cluster.
         let minimum = ConfigRecord {
             resource_type: ConfigResource::BROKER,

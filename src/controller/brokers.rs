@@ -136,6 +136,9 @@ fn restart_changes(
     broker_presence.restarted = Some(id);
     broker_presence.has_crashed = before.is_none_or(|it| it.epoch.0 != *previous_broker_epoch);
     broker_presence.syncs_by_default = syncs_by_default(context, request);
+    // A restore registers brokers that have never run, and syncs their logs.
+    broker_presence.has_crashed &=
+        !before.is_some_and(|it| it.epoch.0 == 0 && it.endpoints.is_empty());
     // Its disk tells of a clean stop before its last start, so it is a backup.
     let is_backup = before.is_some_and(|it| (0..it.epoch.0).contains(previous_broker_epoch));
     // A broker tells late where it has put a replica, or moved it. So any one may have been on the old disk.

@@ -12,14 +12,17 @@ use crate::config::alter::{self, Changes, ListEdit, ResourceType, edit_list};
 use crate::config::cordon::CORDONED_LOG_DIRS;
 use crate::config::layers::Layers;
 use crate::config::per_listener;
+use crate::config::store::{STORE_ID, TIERED};
 use crate::controller::api_error::ApiError;
 use crate::controller::bootstrap;
 use crate::controller::context::{Context, owned_overrides};
+use crate::controller::features::OBJECT_STORE;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::topics::{BATCH_RECORDS_MAX, check_name};
 use crate::metadata::apply::NO_LEADER_CHANGE;
 use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::metadata::record::MetadataVersion;
+use crate::metadata::topic::Topic;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::alter_configs_request::AlterConfigsRequest;
@@ -221,6 +224,8 @@ impl AlterConfigsRequest {
                 .config(&current)
                 .keys()
                 .filter(|current| resource.configs.iter().all(|config| *config.name != ***current));
+            // A client that replaces all options knows nothing of this one.
+            let unnamed = unnamed.filter(|name| ***name != *STORE_ID);
             let deleted = unnamed.map(|name| change(&Text::new(name), DELETE, None));
             let set = resource.configs.iter().map(|it| change(&it.name, SET, it.value.clone()));
             AlterConfigsResource {
@@ -420,6 +425,26 @@ fn has_elr(image: &MetadataImage, resource: &ConfigResource) -> bool {
     })
 }
 
+/// `enable` is a new value of `remote.storage.enable`.
+pub(super) fn check_may_tier(
+    image: &MetadataImage,
+    topic: &str,
+    enable: Option<&String>,
+) -> Result<(), ApiError> {
+    if !enable.is_some_and(|it| it.trim().eq_ignore_ascii_case("true")) {
+        return Ok(());
+    }
+    let message = match image.brokers.values().find(|it| !it.features.contains_key(OBJECT_STORE)) {
+        Some(broker) => format!(
+            "{TIERED}=true needs object.store.url on all brokers, and broker {} has none",
+            broker.id.0
+        ),
+        None if Topic::is_internal(topic) => format!("an internal topic cannot have {TIERED}=true"),
+        None => return Ok(()),
+    };
+    refuse(ErrorCode::InvalidConfig, message)
+}
+
 fn check_changes(
     context: &Context<'_>,
     resource: &ConfigResource,
@@ -428,6 +453,13 @@ fn check_changes(
 ) -> Result<(), ApiError> {
     let current = owned_overrides(context.image.config(resource));
     alter::check(owner(resource), changes, &current, layers)?;
+    if resource.kind == ConfigResource::TOPIC {
+        check_may_tier(
+            context.image,
+            &resource.name,
+            changes.get(TIERED).and_then(Option::as_ref),
+        )?;
+    }
     let mut set = changes.iter().filter(|(_, value)| value.is_some()).map(|(name, _)| name);
     let of_one_broker = set.find(|name| {
         *name == CORDONED_LOG_DIRS

@@ -11,6 +11,8 @@ use crate::protocol::wire::Text;
 
 pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
 pub const KRAFT_VERSION: &str = "kraft.version";
+/// A broker with an object store names this among its features. It has no level in the cluster.
+pub(crate) const OBJECT_STORE: &str = "ottla.object.store";
 
 pub struct Feature {
     pub name: &'static str,
@@ -58,6 +60,14 @@ pub fn of_broker() -> Vec<broker_registration_request::Feature> {
         max_supported_version: feature.range.max,
     };
     FEATURES.iter().map(feature).collect()
+}
+
+pub(crate) fn object_store() -> broker_registration_request::Feature {
+    broker_registration_request::Feature {
+        name: Text::new(OBJECT_STORE),
+        min_supported_version: 0,
+        max_supported_version: 1,
+    }
 }
 
 /// The supported ranges, for ControllerRegistration.

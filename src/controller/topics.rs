@@ -16,6 +16,7 @@ use std::time::Duration;
 use crate::config::alter::{self, Changes, ResourceType};
 use crate::config::layers::{Layers, Source};
 use crate::config::option::{Opt, find};
+use crate::config::store::TIERED;
 use crate::config::stored::STORED_BY_TOPICS;
 use crate::config::topic::{TOPIC_OPTIONS, fallbacks};
 use crate::controller::api_error::ApiError;
@@ -187,6 +188,7 @@ fn create_one(context: &mut Context<'_>, topic: &CreatableTopic) -> Result<Creat
         return Err(ApiError::new(ErrorCode::InvalidTopicException, message));
     }
     let overrides = check_configs(topic, context.layers)?;
+    super::configs::check_may_tier(context.image, &topic.name, overrides.get(TIERED))?;
     let assignments = assign(context, topic)?;
     context.admit_mutations(assignments.len())?;
 

@@ -43,6 +43,8 @@ pub enum Event {
     OutOfOrderSequence { topic: TopicId, partition: i32, sent: BatchSequence },
     /// The state of all producers of a log.
     ProducersChecked { topic: TopicId, partition: i32, producers: ProducerStates },
+    /// An empty follower of a tiered log has taken over the producers of its leader.
+    ProducersInstalled { topic: TopicId, partition: i32, producers: ProducerStates },
     /// A follower wrote a batch of its leader to the page cache.
     Replicated { topic: TopicId, partition: i32, base: Offset, end: Offset, epoch: LeaderEpoch },
     /// A follower cut off what its leader does not have. Its log is `start` to `end` now.
@@ -154,6 +156,7 @@ impl Event {
             | Event::DuplicateBatch { topic, partition, .. }
             | Event::OutOfOrderSequence { topic, partition, .. }
             | Event::ProducersChecked { topic, partition, .. }
+            | Event::ProducersInstalled { topic, partition, .. }
             | Event::Replicated { topic, partition, .. }
             | Event::Truncated { topic, partition, .. }
             | Event::Durable { topic, partition, .. }

@@ -138,6 +138,12 @@ impl<F: Clone> PendingCheckpoint<F> {
         self.check();
     }
 
+    pub(super) fn on_snapshot_rewritten(&mut self, offset: Offset) {
+        if let Err(at) = self.snapshots.binary_search(&offset) {
+            self.snapshots.insert(at, offset);
+        }
+    }
+
     /// An entry was added to the transaction index of the segment at `base`.
     pub fn on_aborted_txn(&mut self, base: Offset, file: F) {
         if self.txn_index_of != Some(base) {

@@ -163,7 +163,11 @@ impl<E: Env> TimestampLookup<E> {
     }
 }
 
-fn first_record(batch: &Batch, timestamp_ms: i64, start: Offset) -> Option<OffsetAndTimestamp> {
+pub(crate) fn first_record(
+    batch: &Batch,
+    timestamp_ms: i64,
+    start: Offset,
+) -> Option<OffsetAndTimestamp> {
     let leader_epoch = batch.leader_epoch();
     for record in batch.records(DECOMPRESSED_BYTES_MAX) {
         let Ok(record) = record else {

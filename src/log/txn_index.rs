@@ -17,7 +17,7 @@ const VERSION: i16 = 0;
 /// A marker is one small record.
 pub const MARKER_BYTES_MAX: usize = 1 << 16;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct AbortedTxn {
     pub producer: ProducerId,
     pub first: Offset,

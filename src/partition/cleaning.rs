@@ -98,7 +98,7 @@ impl<E: Env> Partition<E> {
         let (range, segments, truncations) = {
             let state = self.lock();
             let stable_end = state.log.last_stable_offset(state.replica.high_watermark());
-            let log = &state.log;
+            let (log, stable_end) = (&state.log, stable_end.min(state.cleaner_limit()));
             let dirty = log.cleanable(stable_end, min_lag_ms.map(before));
             match dirty.or_else(|| log.cleaned_range(stable_end).filter(|_| is_forced)) {
                 Some(range) => (range, log.dirty_segments(range), log.truncations()),

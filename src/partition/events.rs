@@ -116,6 +116,11 @@ impl<E: Env> Partition<E> {
         let deletes = |limit: Option<u64>| limit.filter(|_| config.cleanup_delete);
         let retention_ms = deletes(config.retention_ms);
         let retention_bytes = deletes(config.retention_bytes);
+        let (retention_ms, retention_bytes) = if state.config.is_tiered() {
+            state.config.local_retention()
+        } else {
+            (retention_ms, retention_bytes)
+        };
         let rules = RetentionRules { now_ms, retention_ms, retention_bytes };
         self.probe(|topic, partition| Event::SegmentsExpired { topic, partition, first, rules });
     }
@@ -142,6 +147,14 @@ impl<E: Env> Partition<E> {
                 producers: state.log.probe_producers(expired_at_ms),
             });
         }
+    }
+
+    pub(super) fn report_installed(&self, state: &State<E>) {
+        self.probe(|topic, partition| Event::ProducersInstalled {
+            topic,
+            partition,
+            producers: state.log.probe_producers(None),
+        });
     }
 
     pub(super) fn report_deleted(&self) {

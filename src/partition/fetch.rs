@@ -8,6 +8,7 @@ use std::io;
 
 use bytes::{Bytes, BytesMut};
 
+use super::tier::TieredRead;
 use crate::env::Env;
 use crate::env::disk::File;
 use crate::log::epochs::EpochEndOffset;
@@ -63,6 +64,12 @@ pub enum FetchError {
     Unavailable(#[from] Unavailable),
     #[error("the records are missing or damaged")]
     Damaged,
+    #[error("the records are only in the object store")]
+    Tiered(TieredRead),
+    #[error("the records have left the disk during the read, and are in the object store")]
+    Offloaded,
+    #[error("a follower begins at offset {0}: earlier records are in the object store")]
+    MovedToTier(Offset),
 }
 
 /// The bytes of a slice.
@@ -134,6 +141,9 @@ impl<E: Env> Partition<E> {
             return refused;
         }
         let (start, end) = (state.log.start(), state.log.end());
+        if from < start && state.config.is_tiered() {
+            return FetchError::Offloaded;
+        }
         if from < start {
             return OffsetOutOfRange { requested: from, start, end }.into();
         }
@@ -163,13 +173,17 @@ impl<E: Env> State<E> {
 
     fn read(&self, params: &FetchParams) -> Result<LogReadInfo<E>, FetchError> {
         self.check_readable_by(params.current_epoch, params.leader_only)?;
+        self.check_local(params)?;
         let high_watermark = self.replica.high_watermark();
         let last_stable_offset = self.log.last_stable_offset(high_watermark);
         let mut read = LogReadInfo {
             high_watermark,
             epoch_start: self.replica.uncommitted_epoch_start().filter(|_| params.from_follower),
             last_stable_offset,
-            log_start: self.log.start(),
+            log_start: match params.from_follower {
+                true => self.log.start(),
+                false => self.known_start().unwrap_or(Offset(-1)),
+            },
             leader_epoch: self.replica.leader_epoch(),
             version: self.waiters.version(),
             diverging: self.diverging_epoch(params)?,

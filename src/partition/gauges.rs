@@ -18,7 +18,7 @@ pub struct Gauges {
     pub segments: usize,
     pub min_isr: i32,
     /// Set if this replica leads in this epoch, and may tell consumers its high watermark.
-    pub(super) listed_in: Option<LeaderEpoch>,
+    pub(crate) listed_in: Option<LeaderEpoch>,
 }
 
 impl<E: Env> State<E> {
@@ -31,7 +31,7 @@ impl<E: Env> State<E> {
         };
         let is_listable = self.last_fetchable_offset(consumer).is_ok();
         Gauges {
-            start: self.log.start(),
+            start: self.known_start().unwrap_or(self.log.start()),
             high_watermark: self.replica.high_watermark(),
             end: self.log.end(),
             size_bytes: self.log.begin_measure().is_none().then(|| self.log.size_bytes()),

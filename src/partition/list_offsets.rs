@@ -82,7 +82,8 @@ impl<E: Env> Partition<E> {
         Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch })
     }
 
-    /// Tiered storage is not supported.
+    /// Always `None`.
+    #[deprecated(note = "a partition knows only its disk: send ListOffsets with the timestamp -5")]
     pub fn latest_tiered_offset(
         &self,
         params: ListOffsetsParams,

@@ -183,6 +183,9 @@ impl<E: Env> Partition<E> {
         let Some(_stays) = self.hold_directory() else { return Ok(0) };
         let _alone = self.hold_segments().await;
         let Some(removal) = self.begin_delete_old_segments()? else { return Ok(0) };
+        if self.config().is_tiered() {
+            Box::pin(self.keep_producers(removal.next())).await?;
+        }
         if let Err(error) = removal.rename_files().await {
             return match self.flusher.on_error(&error, None) {
                 Remedy::Offline => Err(error.into_io()),
@@ -215,7 +218,11 @@ impl<E: Env> Partition<E> {
         }
         let high_watermark = state.replica.high_watermark();
         let removal = loop {
-            match state.log.begin_delete_old_segments(high_watermark, now_ms) {
+            let begun = match state.config.is_tiered() {
+                true => state.begin_delete_tiered(now_ms),
+                false => state.log.begin_delete_old_segments(high_watermark, now_ms),
+            };
+            match begun {
                 // The reserve does not help a log with unwritten indexes: it cannot roll.
                 Err(error)
                     if !state.log.has_unwritten_indexes()
@@ -249,7 +256,7 @@ impl<E: Env> Partition<E> {
             return Err(DeleteRecordsError::OutOfRange { to, high_watermark });
         }
         let log_start = state.log.start();
-        if to > log_start {
+        if to > log_start || state.config.is_tiered() {
             self.report_delete_records(to);
             self.mark_changed(&mut state);
         }

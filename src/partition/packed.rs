@@ -74,6 +74,14 @@ impl<E: Env> Partition<E> {
         })
     }
 
+    /// This does not count as a use of the partition.
+    pub(crate) fn peek_config(&self) -> Arc<TopicConfig> {
+        match &*self.lock_stored() {
+            StoredState::Unpacked(state, _) => state.config.clone(),
+            StoredState::Packed(packed) => packed.config.clone(),
+        }
+    }
+
     pub(super) fn gauges_if_packed(&self) -> Option<Gauges> {
         match &*self.lock_stored() {
             StoredState::Unpacked(..) => None,
@@ -151,6 +159,7 @@ impl<E: Env> Partition<E> {
             replacements,
             last_append_time_ms,
             damage_reported,
+            remote,
         } = state
         else {
             return None;
@@ -166,7 +175,7 @@ impl<E: Env> Partition<E> {
         to.put(&gauges)?;
         log.pack(self.flusher.directory(), &mut to)?;
         to.put(&(replica, verifications, unknown_producers, is_changed, is_under_replicated))?;
-        to.put(&(replacements, last_append_time_ms, damage_reported))?;
+        to.put(&(replacements, last_append_time_ms, damage_reported, remote))?;
         waiters.shrink_to_fit();
         Some(PackedState {
             bytes: to.finish(),
@@ -190,6 +199,7 @@ impl<E: Env> Partition<E> {
             replacements: from.take(),
             last_append_time_ms: from.take(),
             damage_reported: from.take(),
+            remote: from.take(),
             waiters: std::mem::take(&mut packed.waiters),
             config: packed.config.clone(),
             changes: Some(packed.changes.clone()),

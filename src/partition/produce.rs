@@ -133,7 +133,7 @@ impl<E: Env> Partition<E> {
             end: info.end,
             epoch,
             log_append_time_ms: if has_time { info.max_timestamp_ms } else { -1 },
-            log_start: state.log.start(),
+            log_start: state.known_start().unwrap_or(Offset(-1)),
         })
     }
 

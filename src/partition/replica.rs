@@ -44,6 +44,8 @@ pub struct Replica {
     pending_log_start: Option<Offset>,
     /// Set from a restart until it is known that this replica lacks no committed record.
     unconfirmed: Option<LastStop>,
+    /// A leader does not move its high watermark now (`partition/cut`).
+    pub(super) is_held: bool,
 }
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -165,6 +167,7 @@ impl Replica {
             high_watermark: high_watermark.min(log_end),
             pending_log_start: None,
             unconfirmed: None,
+            is_held: false,
         }
     }
 
@@ -413,7 +416,7 @@ impl Replica {
         }
     }
 
-    fn advance_and_wake(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn advance_and_wake(&mut self, effects: &mut Vec<Effect>) {
         if self.advance(effects) {
             effects.push(Effect::Wake);
         }
@@ -422,6 +425,7 @@ impl Replica {
     /// Moves the high watermark as far as it may go.
     fn advance(&mut self, effects: &mut Vec<Effect>) -> bool {
         let end = match &self.role {
+            Role::Leader(_) if self.is_held => self.high_watermark,
             Role::Leader(leader) if self.check_isr().is_ok() => {
                 leader.replicated_end(self.acked_end())
             }
@@ -585,6 +589,14 @@ impl Replica {
     /// Whether the replica on this broker is in sync.
     pub fn is_in_sync(&self, id: NodeId) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.isr().committed().contains(&id))
+    }
+
+    /// Whether a follower whose empty log is at `end` may begin again earlier. Not if an election relies on that end: the
+    /// follower is in the ISR, or may be eligible because the ISR is too small.
+    pub(super) fn may_rewind(&self, id: NodeId, end: Offset, knows_store: bool) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let has_diverged = end > leader.epoch_start_offset();
+        !leader.isr().may_contain(id) && (has_diverged || (knows_store && self.check_isr().is_ok()))
     }
 
     /// The follower that a consumer should read instead of this leader, from `offset` on.

@@ -77,6 +77,7 @@ impl<E: Env> Partition<E> {
             FollowerLog { replica, broker_epoch, leader_epoch: params.current_epoch, tip };
         self.on_follower_log(&mut state, &follower, now);
         state.replica.check_follower(replica, broker_epoch, params.current_epoch)?;
+        state.check_copied(replica, params.fetch_offset, log_start == params.fetch_offset)?;
         if state.diverging_epoch(params)?.is_some() {
             return Ok(());
         }
@@ -109,6 +110,7 @@ impl<E: Env> Partition<E> {
         follower: &FollowerLog,
         now: Instant,
     ) {
+        self.pass_gate(state);
         let State { replica, log, effects, .. } = state;
         let own = || LogTip::of(log.start(), log.end(), log.epochs());
         replica.on_follower_log(follower, own, now, effects);
@@ -173,6 +175,7 @@ impl<E: Env> Partition<E> {
         let now = self.env.clock().now();
         let Some(mut state) = self.lock_if_unpacked() else { return false };
         let state = &mut *state;
+        self.pass_gate(state);
         let was_leader = state.replica.is_leader();
         state.replica.on_tick(lag_max, now, &mut state.effects);
         // An idle partition is no work for the next checkpoint.

@@ -29,6 +29,14 @@ pub enum FirstVoters {
     Unknown,
 }
 
+impl FirstVoters {
+    /// The id that they give to the metadata directory of this node.
+    pub(super) fn directory_of(&self, node: NodeId) -> Option<DirectoryId> {
+        let FirstVoters::Initial(controllers) = self else { return None };
+        controllers.iter().find(|it| it.id == node.0).map(|it| it.directory)
+    }
+}
+
 /// Formats the directories that are new, and returns them. On a controller it also writes the bootstrap
 /// snapshot with the voters, if there is no metadata log yet.
 pub async fn format<E: Env>(
@@ -50,12 +58,8 @@ pub async fn format_with<E: Env>(
     let node = NodeId(config.node_id);
     let configured = scram_argument::first_users(&start.layers, || env.random_u64());
     let records = &[&configured.map_err(SecurityError::from)?, records].concat();
-    let given = match first {
-        FirstVoters::Initial(controllers) => controllers.iter().find(|it| it.id == config.node_id),
-        _ => None,
-    };
-    let given = given.map(|controller| controller.directory);
-    let formatted = startup::format(env, config, cluster, given).await?;
+
+    let formatted = startup::format(env, config, cluster, first.directory_of(node)).await?;
     let own_endpoints = listeners.advertised_controllers.iter().map(|at| VoterEndpoint {
         name: at.listener.clone(),
         host: at.host.clone(),

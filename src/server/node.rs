@@ -224,6 +224,7 @@ pub(super) async fn start_up<E: Env>(
         start.cluster = ExpectedCluster::Formatted;
     }
     format::check_may_found(env, &start)?;
+    super::store::check(env, &start).await.map_err(SecurityError::from)?;
     let disks = LogDirectories::open(env, &start.config, &start.cluster).await?;
     let metadata = disks.get(Path::new(start.config.metadata_dir())).clone();
     monitor.set_stage(Stage::OpeningMetadata);
@@ -314,6 +315,7 @@ async fn start_on<E: Env>(
         let had_elr = broker.image().elr_enabled();
         serve_clients(&broker, &server, for_clients, (registration, interval)).await?;
         broker.storage().resume_moves(unfinished_moves);
+        broker.start_uploads();
         let assigning = broker.repair().clone().assign_directories(had_elr);
         broker.track_task(env.spawn("assign-directories", assigning));
     } else {
@@ -456,7 +458,10 @@ fn registration_request<E: Env>(
         cluster_id: Text::new(disks.cluster_id()),
         incarnation_id,
         listeners: endpoints.iter().map(registration::listener).collect(),
-        features: features::of_broker(),
+        features: features::of_broker()
+            .into_iter()
+            .chain(config.object_store_url.as_ref().map(|_| features::object_store()))
+            .collect(),
         rack: config.broker_rack.as_deref().map(Text::new),
         log_dirs: disks.directories.iter().map(|each| each.files.id()).collect(),
         previous_broker_epoch: disks.previous_epoch().map_or(-1, |epoch| epoch.0),

@@ -13,6 +13,7 @@ use crate::config::builder::StartupConfig;
 use crate::config::sasl::JAAS_FILE;
 use crate::env::Env;
 use crate::protocol::messages::MetadataRecord;
+use crate::remote::bucket::RemoteError;
 use crate::security::sasl::SettingError;
 use crate::security::sasl::credentials::Credentials;
 use crate::security::sasl::delegation::TokenSettings;
@@ -38,6 +39,8 @@ pub enum SecurityError {
     Login { listener: String, error: SettingError },
     #[error(transparent)]
     Setting(#[from] SettingError),
+    #[error(transparent)]
+    Store(#[from] RemoteError),
 }
 
 /// Whether a node with this configuration would get past its stores and logins.

@@ -237,6 +237,7 @@ impl<E: Env> Storage<E> {
         name: &TopicPartition,
     ) {
         let HostedPartition { partition, directory } = hosted;
+        self.cuts.iter().for_each(|gate| partition.join_cuts(gate));
         self.partitions.apply(&directory, key, ReplicaEvent::Opened(partition.clone()));
         directory.claim(name);
         // An interrupted move leaves entries in another directory. They would later pass for a lost log.

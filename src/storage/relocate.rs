@@ -22,9 +22,10 @@ use crate::directory::LogDirectory;
 use crate::directory::name::{LogState, TopicPartition};
 use crate::env::Env;
 use crate::env::clock::Clock;
-use crate::env::disk::Disk;
+use crate::env::disk::{Disk, File};
 use crate::log::Log;
 use crate::log::append::AppendError;
+use crate::log::producer_snapshot;
 use crate::log::recovery::{CheckpointState, OpenError};
 use crate::partition::Partition;
 use crate::partition::maintenance::log_config;
@@ -208,7 +209,12 @@ impl<E: Env> Storage<E> {
             Log::open(self.env.clone(), &path, partition.topic_id, config.into(), known, now_ms);
         // On a full disk the directory may be there without its files.
         let remove = |_: &OpenError| to.files.remove_log_later(path.clone(), Duration::ZERO);
-        let (log, _) = opened.await.inspect_err(remove)?;
+        let (mut log, _) = opened.await.inspect_err(remove)?;
+        if partition.config().is_tiered() && log.lacks_producers() {
+            copy_producers(moving, &mut log)
+                .await
+                .inspect_err(|_| to.files.remove_log_later(path.clone(), Duration::ZERO))?;
+        }
         Ok(LogCopy { log, path, source })
     }
 
@@ -419,4 +425,23 @@ impl<E: Env> Storage<E> {
         self.host(key, HostedPartition { partition, directory: directory.clone() }, name);
         self.report(Change::Moved(name));
     }
+}
+
+/// The records that only the object store has are not deleted, so their producers may still retry them.
+async fn copy_producers<E: Env>(moving: &LogMove<E>, log: &mut Log<E>) -> Result<(), MoveError> {
+    let snapshot = moving.partition.producers_at(log.end()).await;
+    let snapshot = snapshot.ok_or_else(|| match moving.partition.log_start() > log.end() {
+        true => MoveError::LogChanged,
+        false => io::Error::other("its producers cannot be read").into(),
+    })?;
+    let file = log.write_producers(&snapshot)?;
+    moving
+        .to
+        .flusher
+        .check_sync(file.sync().await.and(log.env().disk().sync_dir(log.dir()).await))?;
+    log.on_producers_written(
+        producer_snapshot::decode(&snapshot).expect("it was just encoded"),
+        file,
+    );
+    Ok(())
 }

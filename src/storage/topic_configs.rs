@@ -35,7 +35,11 @@ fn topic_config(settings: &Settings, image: &MetadataImage, topic: &str) -> Arc<
         warn!(topic, %error, "topic options ignored");
         TopicConfig::resolve(&BTreeMap::new(), &settings.layers)
     });
-    Arc::new(resolved.unwrap_or_default())
+    let mut config = resolved.unwrap_or_default();
+    if settings.config.log_retention_time_paused {
+        config.retention_ms = -1;
+    }
+    Arc::new(config)
 }
 
 pub fn owned((name, value): (&Arc<str>, &Arc<str>)) -> (String, String) {

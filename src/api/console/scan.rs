@@ -191,7 +191,10 @@ fn scan(
             continue;
         }
         let before = range.offset;
-        if with_records == 0 && !is_throttled {
+        let end =
+            if request.read_committed { data.last_stable_offset } else { data.high_watermark };
+        // Before the end, the records may be on their way from the object store.
+        if with_records == 0 && !is_throttled && range.offset >= end {
             // The log has lost its end since the search began.
             range.offset = range.end.unwrap_or(range.offset);
         } else if let Err(failure) = scan.read(data, &mut range, share) {

@@ -50,7 +50,8 @@ known! {
         OffsetOutOfRange, CorruptMessage, ReplicaNotAvailable, OffsetNotAvailable,
         UnsupportedCompressionType, TopicAuthorizationFailed, KafkaStorageError 6,
         FetchSessionIdNotFound 7, InvalidFetchSessionEpoch 7, FetchSessionTopicIdError 7,
-        FencedLeaderEpoch 9, UnknownLeaderEpoch 9, UnknownTopicId 13, InconsistentTopicId 13;
+        FencedLeaderEpoch 9, UnknownLeaderEpoch 9, UnknownTopicId 13, InconsistentTopicId 13,
+        OffsetMovedToTieredStorage 14;
     ListOffsets:
         KafkaStorageError, LeaderNotAvailable, ReplicaNotAvailable, RequestTimedOut,
         FencedLeaderEpoch 4, UnknownLeaderEpoch 4, OffsetNotAvailable 5;

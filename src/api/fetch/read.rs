@@ -21,6 +21,8 @@ use crate::api::RequestContext;
 use crate::broker::fetch_sessions::{
     FetchSession, PartitionKey, PartitionOutcome, Place, Reader, RequestedPartition, TopicKey,
 };
+use crate::broker::tiering::Tiering;
+use crate::broker::tiering::read::RemoteRecords;
 use crate::config::listener::ListenerRole;
 use crate::config::value::ReplicaSelector;
 use crate::env::clock::Clock;
@@ -33,12 +35,14 @@ use crate::partition::Partition;
 use crate::partition::fetch::{FetchError, FetchParams, LogReadInfo};
 use crate::partition::replica::LeadershipError;
 use crate::partition::replication::{FollowerDisk, FollowerId};
+use crate::partition::tier::TieredRead;
 use crate::partition::watch::{PartitionWatch, Watched};
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_request::FetchRequest;
 use crate::security::acl::Operation;
 use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
+use bytes::Bytes;
 
 const READ_COMMITTED: i8 = 1;
 const RACKS_SINCE: i16 = 11;
@@ -147,12 +151,13 @@ impl FetchLimits {
         }
     }
 
-    /// Takes the offset of a follower as its acknowledgement of all earlier records.
+    /// Takes the offset of a follower as its acknowledgement of all earlier records. An error comes with the log start for
+    /// its response.
     fn acknowledge<E: Env>(
         &self,
         partition: &Arc<Partition<E>>,
         target: &RequestedPartition,
-    ) -> Result<(), ErrorCode> {
+    ) -> Result<(), (ErrorCode, Offset)> {
         let Some(follower) = self.reader.follower else { return Ok(()) };
         let (params, log_start) = (self.params(target, 0), Offset(target.log_start_offset));
         let durable_end = self.unsynced.get(&(partition.topic_id, partition.index)).copied();
@@ -162,9 +167,10 @@ impl FetchLimits {
             FetchError::Leadership(LeadershipError::UnknownReplica(_))
                 if target.current_leader_epoch < 0 =>
             {
-                ErrorCode::NotLeaderOrFollower
+                (ErrorCode::NotLeaderOrFollower, UNKNOWN)
             }
-            error => ErrorCode::from(&error),
+            FetchError::MovedToTier(start) => (ErrorCode::from(&error), start),
+            error => (ErrorCode::from(&error), UNKNOWN),
         })
     }
 }
@@ -233,6 +239,10 @@ pub struct PartitionRead<E: Env> {
     /// The follower that the consumer should read instead.
     pub preferred_replica: Option<NodeId>,
     pub file: Option<FileOf<E>>,
+    /// In place of a file: records from the object store.
+    pub downloaded: Option<Bytes>,
+    /// The records are on their way from there.
+    is_downloading: bool,
     pub at: u64,
     pub len: u32,
     /// Bytes that the response could have if all other partitions were empty.
@@ -261,6 +271,8 @@ impl<E: Env> PartitionRead<E> {
             diverging: None,
             preferred_replica: None,
             file: None,
+            downloaded: None,
+            is_downloading: false,
             at: 0,
             len: 0,
             available: 0,
@@ -275,7 +287,7 @@ impl<E: Env> PartitionRead<E> {
 
     fn drop_records(&mut self) {
         (self.file, self.len, self.available, self.has_more) = (None, 0, 0, false);
-        self.aborted = None;
+        (self.aborted, self.downloaded) = (None, None);
     }
 
     fn has_redirect(&self) -> bool {
@@ -295,6 +307,7 @@ impl<E: Env> PartitionRead<E> {
 
 /// The partitions of a fetch that are not idle, with their results.
 struct FetchRead<'a, E: Env> {
+    tiering: &'a Arc<Tiering<E>>,
     limits: &'a FetchLimits,
     partitions: Vec<ActivePartition<E>>,
     bytes: u64,
@@ -330,16 +343,25 @@ pub async fn read_partitions<E: Env>(
             true => Err(ErrorCode::TopicAuthorizationFailed),
             false => topics.check(&image, &target).and_then(|()| find(ctx, &image, &mut target)),
         };
-        let found = found.and_then(|it| limits.acknowledge(&it, &target).map(|()| it));
-        ActivePartition::new(place, target, found)
+        let refused = found.as_ref().ok().and_then(|it| limits.acknowledge(it, &target).err());
+        let mut active = ActivePartition::new(place, target, refused.map_or(found, |it| Err(it.0)));
+        active.served.log_start = refused.map_or(UNKNOWN, |it| it.1);
+        active
     });
-    let mut reading = FetchRead::new(limits, active.collect(), session.partition_count());
+    let mut reading =
+        FetchRead::new(ctx.broker.tiering(), limits, active.collect(), session.partition_count());
     drop(image);
     for index in 0..reading.partitions.len() {
         reading.read(index).await;
     }
-    if !reading.can_respond() && !limits.wait_max.is_zero() {
-        reading.wait(ctx, session).await;
+    let mut wait_max = limits.wait_max;
+    if reading.awaits_store() {
+        wait_max = wait_max.max(Duration::from_millis(
+            ctx.broker.settings().config.remote_fetch_max_wait_ms as u64,
+        ));
+    }
+    if !reading.can_respond() && !wait_max.is_zero() {
+        reading.wait(ctx, session, wait_max).await;
         reading.authorize_again(ctx);
     }
     let follower = limits.reader.follower.map(|follower| follower.replica);
@@ -408,6 +430,7 @@ fn is_unknown(error: ErrorCode) -> bool {
 impl<'a, E: Env> FetchRead<'a, E> {
     /// `requested` also counts the idle partitions.
     fn new(
+        tiering: &'a Arc<Tiering<E>>,
         limits: &'a FetchLimits,
         partitions: Vec<ActivePartition<E>>,
         requested: usize,
@@ -415,19 +438,37 @@ impl<'a, E: Env> FetchRead<'a, E> {
         let failed = partitions.iter().filter(|it| it.partition.is_none()).count();
         let unknown = partitions.iter().filter(|it| is_unknown(it.served.error)).count();
         let is_urgent = unknown == requested || failed > unknown;
-        FetchRead { limits, partitions, bytes: 0, available: 0, at_least_one: None, is_urgent }
+        FetchRead {
+            tiering,
+            limits,
+            partitions,
+            bytes: 0,
+            available: 0,
+            at_least_one: None,
+            is_urgent,
+        }
     }
 
     fn can_respond(&self) -> bool {
         // `available` also counts bytes that do not fit any more: waiting would not make room for them.
-        self.is_urgent || self.available >= self.limits.bytes_min
+        self.is_urgent || (self.available >= self.limits.bytes_min && !self.awaits_store())
+    }
+
+    /// Even a fetch that does not wait for new records expects those that exist.
+    fn awaits_store(&self) -> bool {
+        self.bytes == 0 && self.partitions.iter().any(|it| it.served.is_downloading)
     }
 
     /// Reads the partitions that change, until there is enough or the time is over.
-    async fn wait(&mut self, ctx: &RequestContext<E>, session: &mut FetchSession<E>) {
+    async fn wait(
+        &mut self,
+        ctx: &RequestContext<E>,
+        session: &mut FetchSession<E>,
+        wait_max: Duration,
+    ) {
         let clock = ctx.broker.env().clock();
         let begun = clock.now();
-        let mut expiry = std::pin::pin!(expiry(ctx, self.limits, begun));
+        let mut expiry = std::pin::pin!(expiry(ctx, self.limits, begun, wait_max));
         let mut indexes = BTreeMap::new();
         for (index, active) in self.partitions.iter_mut().enumerate() {
             active.watched = active.watch(&session.watch);
@@ -484,7 +525,18 @@ impl<'a, E: Env> FetchRead<'a, E> {
         let mut params = self.limits.params(target, self.bytes);
         // A partition that is read again keeps what it had.
         params.at_least_one |= self.at_least_one == Some(index);
-        let mut served = read(partition, target, &params).await;
+        let mut served = loop {
+            match read(partition, target, &params).await {
+                Err(FetchError::Offloaded) => {}
+                Err(FetchError::Tiered(log)) => {
+                    break read_tiered(self.tiering, partition, &log, &params);
+                }
+                read => {
+                    break read
+                        .unwrap_or_else(|error| PartitionRead::failed(ErrorCode::from(&error)));
+                }
+            }
+        };
         self.limits.redirect_or_hold_back(partition, target, &mut served);
         if params.at_least_one && served.len > 0 {
             self.at_least_one = Some(index);
@@ -518,14 +570,19 @@ impl<'a, E: Env> FetchRead<'a, E> {
 ///
 /// A follower can add a partition only with its next request, and until then nothing is committed there. So
 /// when this broker begins to lead one, its followers wait only briefly, and then twice as long each time.
-async fn expiry<E: Env>(ctx: &RequestContext<E>, limits: &FetchLimits, begun: Instant) {
+async fn expiry<E: Env>(
+    ctx: &RequestContext<E>,
+    limits: &FetchLimits,
+    begun: Instant,
+    wait_max: Duration,
+) {
     let clock = ctx.broker.env().clock();
     if limits.reader.follower.is_none() {
-        return clock.sleep_until(begun.after(limits.wait_max)).await;
+        return clock.sleep_until(begun.after(wait_max)).await;
     }
     let mut gained = ctx.broker.leadership_gained();
     let since = gained.borrow().map_or(Duration::MAX, |at| begun.since(at));
-    let wait = limits.wait_max.min(since.max(FOLLOWER_WAIT_MIN));
+    let wait = wait_max.min(since.max(FOLLOWER_WAIT_MIN));
     tokio::select! {
         biased;
         () = clock.sleep_until(begun.after(wait)) => {}
@@ -537,7 +594,7 @@ async fn read<E: Env>(
     partition: &Arc<Partition<E>>,
     target: &RequestedPartition,
     requested: &FetchParams,
-) -> PartitionRead<E> {
+) -> Result<PartitionRead<E>, FetchError> {
     let partition_bytes_max = target.partition_bytes_max.max(0) as u32;
     let LogReadInfo {
         high_watermark,
@@ -549,38 +606,66 @@ async fn read<E: Env>(
         is_at_end,
         plan,
         ..
-    } = match partition.read(requested) {
-        Ok(read) => read,
-        Err(error) => return PartitionRead::failed(ErrorCode::from(&error)),
-    };
-    match plan.resolve().await {
-        Ok(slice) => {
-            partition.report_fetched(requested, high_watermark, &slice);
-            PartitionRead {
-                error: ErrorCode::None,
-                high_watermark,
-                epoch_start,
-                last_stable,
-                log_start,
-                version,
-                diverging: diverging.map(|end| (end.epoch, end.end)),
-                preferred_replica: None,
-                len: slice.len,
-                available: slice.available.min(partition_bytes_max).max(slice.len),
-                at: slice.at,
-                has_more: slice.has_more,
-                is_at_end,
-                file: slice.file,
-                aborted: requested.read_committed.then_some(slice.aborted_txns),
-                is_throttled: false,
-                is_in_sync: false,
-                is_held_back: false,
-            }
-        }
-        Err(error) => {
-            let error = partition.on_read_error(requested.fetch_offset, &error);
-            PartitionRead::failed(ErrorCode::from(&error))
-        }
+    } = partition.read(requested)?;
+    let slice = plan
+        .resolve()
+        .await
+        .map_err(|error| partition.on_read_error(requested.fetch_offset, &error))?;
+    partition.report_fetched(requested, high_watermark, &slice);
+    Ok(PartitionRead {
+        error: ErrorCode::None,
+        high_watermark,
+        epoch_start,
+        last_stable,
+        log_start,
+        version,
+        diverging: diverging.map(|end| (end.epoch, end.end)),
+        preferred_replica: None,
+        len: slice.len,
+        available: slice.available.min(partition_bytes_max).max(slice.len),
+        at: slice.at,
+        has_more: slice.has_more,
+        is_at_end,
+        file: slice.file,
+        downloaded: None,
+        is_downloading: false,
+        aborted: requested.read_committed.then_some(slice.aborted_txns),
+        is_throttled: false,
+        is_in_sync: false,
+        is_held_back: false,
+    })
+}
+
+fn read_tiered<E: Env>(
+    tiering: &Arc<Tiering<E>>,
+    partition: &Arc<Partition<E>>,
+    log: &TieredRead,
+    params: &FetchParams,
+) -> PartitionRead<E> {
+    if params.from_follower {
+        return PartitionRead {
+            log_start: partition.log_start(),
+            ..PartitionRead::failed(ErrorCode::OffsetMovedToTieredStorage)
+        };
+    }
+    let (is_downloading, RemoteRecords { bytes, aborted }) =
+        match tiering.try_read(partition, log, params) {
+            Ok(records) => (records.is_none(), records.unwrap_or_default()),
+            Err(error) => return PartitionRead::failed(ErrorCode::from(&FetchError::from(error))),
+        };
+    let len = bytes.len() as u32;
+    PartitionRead {
+        high_watermark: log.high_watermark,
+        last_stable: log.last_stable_offset,
+        log_start: log.log_start.unwrap_or(UNKNOWN),
+        version: log.version,
+        downloaded: Some(bytes),
+        is_downloading,
+        len,
+        available: len,
+        has_more: len > 0,
+        aborted: params.read_committed.then_some(aborted),
+        ..PartitionRead::failed(ErrorCode::None)
     }
 }
 

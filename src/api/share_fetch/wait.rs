@@ -160,6 +160,7 @@ impl<'a, E: Env> Fetch<'a, E> {
         (target.watched, target.bytes) = ((Some(share.watch(&waker)), None), None);
         let read = ShareRead {
             env: broker.env(),
+            tiering: broker.tiering(),
             partition: &partition,
             options: &sender.options,
             demand: &self.demand,

@@ -11,6 +11,8 @@ use super::response::{
 };
 use super::session::FollowerSession;
 use super::{Fetching, Followed, METADATA_BACKOFF, ReplicaFetchers};
+use crate::broker::peer_call::{PeerCall, PeerReply};
+use crate::client::CallError;
 use crate::client::pool::Peer;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -29,6 +31,7 @@ use crate::types::{Offset, TopicIdPartition};
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
+const EARLIEST_LOCAL: i64 = -4;
 
 impl<E: Env> ReplicaFetchers<E> {
     pub(super) async fn apply_response(
@@ -97,6 +100,38 @@ impl<E: Env> ReplicaFetchers<E> {
             self.storage.keep_committed_records(partition, truncation).await;
             self.truncate_or_postpone(followed, partition, fetch, truncation).await;
         }
+    }
+
+    /// A replica that begins in the middle of a tiered log must recognize the retries of earlier batches. It asks
+    /// before it fetches, because a fetch may add it to the ISR.
+    pub(super) async fn copy_producers(
+        &self,
+        leader: &Peer,
+        followed: &Followed<E>,
+    ) -> Result<(), CallError> {
+        let active = followed.partitions().active.clone();
+        for id in active {
+            let Some((offset, partition)) =
+                followed.get(id).and_then(|it| Some((it.lacks_producers()?, it)))
+            else {
+                continue;
+            };
+            let reply = self
+                .cluster
+                .call_peer(leader, "producers", PeerCall::Producers(id, offset), self.fetch_limit())
+                .await?;
+            if let PeerReply::Producers(snapshot) = reply
+                && let Err(error) = partition.install_producers(offset, &snapshot).await
+            {
+                followed.partitions().failed.on_failure(
+                    id,
+                    self.fetch_backoff(),
+                    self.cluster.env.clock().now(),
+                );
+                debug!(%partition, %error, "cannot store the producers of a replica");
+            }
+        }
+        Ok(())
     }
 
     fn count_copied(&self, partition: &Partition<E>, batches: &[Batch]) {
@@ -193,7 +228,8 @@ impl<E: Env> ReplicaFetchers<E> {
             let answered = answer.ok()?.topics.into_iter().next()?.partitions.into_iter().next()?;
             (answered.error_code == 0 && answered.offset >= 0).then_some(Offset(answered.offset))
         };
-        match (offset(EARLIEST).await, offset(LATEST).await) {
+        let earliest = if partition.config().is_tiered() { EARLIEST_LOCAL } else { EARLIEST };
+        match (offset(earliest).await, offset(LATEST).await) {
             (Some(log_start), Some(log_end)) => {
                 ReplicaFetchResult::OutOfRange { log_start, log_end }
             }

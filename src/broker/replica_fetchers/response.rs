@@ -98,6 +98,11 @@ pub(super) fn read_response(
     match ErrorCode::from_code(data.error_code).unwrap_or(ErrorCode::UnknownServerError) {
         ErrorCode::None => {}
         ErrorCode::FencedLeaderEpoch => return Ok((ReplicaFetchResult::FencedEpoch, Vec::new())),
+        ErrorCode::OffsetMovedToTieredStorage if data.log_start_offset >= 0 => {
+            // The follower begins there, whether that is before or after its end.
+            let [log_start, log_end] = [Offset(data.log_start_offset); 2];
+            return Ok((ReplicaFetchResult::OutOfRange { log_start, log_end }, Vec::new()));
+        }
         code => return Err(PartitionError::Leader(code)),
     }
     let LeaderOffsets { high_watermark, epoch_start, log_start } = leader_offsets(&data);

@@ -145,11 +145,16 @@ async fn read_records<E: Env>(task: &Task<E>, offsets: Vec<i64>) -> Result<Copie
     let bytes_max = if offsets.len() == 1 { 0 } else { BYTES_MAX as u32 };
     // The records were committed, but the high watermark of a new leader may be behind them.
     let params = FetchParams { bytes_max, from_follower: true, ..task.share.params(from) };
-    let plan = match partition.read(&params) {
+    let bytes = match partition.read(&params) {
         Err(FetchError::OutOfRange(log)) => return none_below(log.start.max(from.plus(1))),
-        read => read.map_err(unreadable)?.plan,
+        Err(FetchError::Tiered(log)) => {
+            task.broker.tiering().read(&partition, &log, &params).await.map_err(unreadable)?
+        }
+        read => {
+            let slice = read.map_err(unreadable)?.plan.resolve().await.map_err(unreadable)?;
+            read_bytes(&slice).await.map_err(unreadable)?
+        }
     };
-    let bytes = read_bytes(&plan.resolve().await.map_err(unreadable)?).await.map_err(unreadable)?;
     partition.end_offset_for(task.share.epoch, task.share.epoch).map_err(unreadable)?;
     task.broker.env().offload(move || decode(bytes, &offsets)).await
 }

@@ -5,23 +5,30 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use tracing::warn;
 
 use super::{GroupOptions, Inactive, SharePartition, probes};
+use crate::broker::tiering::Tiering;
+use crate::broker::tiering::read::RemoteRecords;
 use crate::delivery::window::acquire::{Acquired, Demand, LogBatch};
 use crate::env::clock::Clock;
 use crate::env::{Env, FileOf};
-use crate::log::read::{FileSlice, ReadError};
+use crate::log::read::ReadError;
 use crate::log::scan::{BatchScanner, Step};
+use crate::log::txn_index::AbortedTxn;
 use crate::partition::Partition;
 use crate::partition::fetch::{FetchError, FetchParams};
-use crate::protocol::records::batch::HEADER_BYTES;
+use crate::partition::tier::TieredRead;
+use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use crate::types::Offset;
+use bytes::Bytes;
 
 pub(crate) struct ShareRead<'a, E: Env> {
     pub env: &'a E,
-    pub partition: &'a Partition<E>,
+    pub tiering: &'a Arc<Tiering<E>>,
+    pub partition: &'a Arc<Partition<E>>,
     pub options: &'a GroupOptions,
     pub demand: &'a Demand,
     pub bytes_max: u32,
@@ -33,8 +40,14 @@ pub(crate) struct ShareRead<'a, E: Env> {
 
 pub(crate) struct Delivered<E: Env> {
     pub ranges: Vec<Acquired>,
-    pub file: FileOf<E>,
+    pub source: BatchSource<E>,
     pub bytes: Range<u64>,
+}
+
+pub(crate) enum BatchSource<E: Env> {
+    File(FileOf<E>),
+    /// From the object store.
+    Memory(Bytes),
 }
 
 pub(crate) enum Found<E: Env> {
@@ -62,7 +75,7 @@ impl SharePartition {
         while let Some(wanted) = self.view(|it| it.wanted(read.demand.records_max, rules))? {
             match self.fetch_at(wanted, read).await {
                 Ok(Some(found)) => return Ok(found),
-                Ok(None) => {}
+                Ok(None) | Err(ShareReadError::Log(_, FetchError::Offloaded)) => {}
                 Err(ShareReadError::Log(from, FetchError::OutOfRange(log))) if from < log.start => {
                     self.change(rules, |window| window.skip(from.0..log.start.0))?;
                 }
@@ -103,21 +116,66 @@ impl SharePartition {
         let unreadable = |error| failed(partition.on_read_error(from, &error));
         let read_committed = options.config.read_committed;
         let params = FetchParams { bytes_max, at_least_one, read_committed, ..self.params(from) };
-        let log = partition.read(&params).map_err(failed)?;
+        let log = match partition.read(&params) {
+            Err(FetchError::Tiered(log)) => {
+                return self.fetch_tiered(wanted, read, &log, &params).await;
+            }
+            log => log.map_err(failed)?,
+        };
         let limit = if read_committed { log.last_stable_offset } else { log.high_watermark };
         let slice = log.plan.resolve().await.map_err(unreadable)?;
         let is_short = slice.available < read.bytes_min && !slice.has_more;
         if log.is_at_end || (slice.available > 0 && (is_short || slice.len == 0)) {
             return Ok(Some(Found::TooLittle { bytes: slice.available, version: log.version }));
         }
-        let (batches, positions) = scan(&slice, wanted, limit).await.map_err(unreadable)?;
+        let (source, bytes) =
+            (slice.file.map(BatchSource::File), slice.at..slice.at + u64::from(slice.len));
+        let scanned = scan(source.as_ref(), bytes, &slice.aborted_txns, (wanted, limit))
+            .await
+            .map_err(unreadable)?;
         // A former leader may have truncated the file meanwhile.
         partition.end_offset_for(self.epoch, self.epoch).map_err(failed)?;
-        let Some(file) = slice.file else {
+        let Some(source) = source else {
             self.change(rules, |window| window.skip(from.0..limit.0))?;
             return Ok(None);
         };
-        let now = read.env.clock().now();
+        self.acquire(read, from, source, scanned)
+    }
+
+    async fn fetch_tiered<E: Env>(
+        &self,
+        wanted: Range<i64>,
+        read: &ShareRead<'_, E>,
+        log: &TieredRead,
+        params: &FetchParams,
+    ) -> Result<Option<Found<E>>, ShareReadError> {
+        let from = params.fetch_offset;
+        let records = read
+            .tiering
+            .try_read(read.partition, log, params)
+            .map_err(|it| ShareReadError::Log(from, it.into()))?;
+        let Some(RemoteRecords { bytes, aborted }) = records.filter(|it| !it.bytes.is_empty())
+        else {
+            return Ok(Some(Found::TooLittle { bytes: 0, version: log.version }));
+        };
+        let (all, source) = (0..bytes.len() as u64, BatchSource::Memory(bytes));
+        let scanned = scan(Some(&source), all, &aborted, (wanted, log.high_watermark)).await;
+        self.acquire(
+            read,
+            from,
+            source,
+            scanned.map_err(|_| ShareReadError::Log(from, FetchError::Damaged))?,
+        )
+    }
+
+    fn acquire<E: Env>(
+        &self,
+        read: &ShareRead<'_, E>,
+        from: Offset,
+        source: BatchSource<E>,
+        (batches, positions): (Vec<LogBatch>, Vec<u64>),
+    ) -> Result<Option<Found<E>>, ShareReadError> {
+        let (now, rules) = (read.env.clock().now(), &read.options.rules);
         let ranges =
             self.change(rules, |it| it.acquire(read.demand, (from.0, &batches), rules, now))?;
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(None) };
@@ -125,7 +183,7 @@ impl SharePartition {
         let first = batches.partition_point(|it| it.offsets.end <= first.offsets.start);
         let end = batches.partition_point(|it| it.offsets.start < last.offsets.end);
         let bytes = positions[first]..positions[end];
-        Ok(Some(Found::Records(Delivered { ranges, file, bytes })))
+        Ok(Some(Found::Records(Delivered { ranges, source, bytes })))
     }
 
     fn warn_beyond_log(&self, from: Offset, log_end: Offset) {
@@ -142,19 +200,30 @@ impl SharePartition {
 
 /// The whole batches of the slice, until `wanted` is covered. Also returns where each begins, and the last one ends.
 async fn scan<E: Env>(
-    slice: &FileSlice<E>,
-    mut wanted: Range<i64>,
-    limit: Offset,
+    source: Option<&BatchSource<E>>,
+    Range { start: mut at, end }: Range<u64>,
+    aborted: &[AbortedTxn],
+    (mut wanted, limit): (Range<i64>, Offset),
 ) -> Result<(Vec<LogBatch>, Vec<u64>), ReadError> {
-    let (mut batches, mut positions) = (Vec::<LogBatch>::new(), vec![slice.at]);
-    let Some(file) = &slice.file else { return Ok((batches, positions)) };
-    let aborted = slice.aborted_txns.iter().map(|it| ((it.producer, it.last), it.first));
+    let (mut batches, mut positions) = (Vec::<LogBatch>::new(), vec![at]);
+    let Some(source) = source else { return Ok((batches, positions)) };
+    let aborted = aborted.iter().map(|it| ((it.producer, it.last), it.first));
     let aborted = BTreeMap::from_iter(aborted);
-    let end = slice.at + u64::from(slice.len);
-    let mut scanner = BatchScanner::new(file.clone(), slice.at, end);
+    let mut scanner = None;
     let mut next = wanted.start;
-    while next < wanted.end && scanner.at() + HEADER_BYTES as u64 <= end {
-        let Step::Batch(batch) = scanner.header().await? else { break };
+    while next < wanted.end && at + HEADER_BYTES as u64 <= end {
+        let step = match source {
+            BatchSource::Memory(bytes) => {
+                BatchHeader::parse(&bytes[at as usize..]).map_or_else(Step::Invalid, Step::Batch)
+            }
+            BatchSource::File(file) => {
+                let scanner =
+                    scanner.get_or_insert_with(|| BatchScanner::new(file.clone(), at, end));
+                scanner.seek(at);
+                scanner.header().await?
+            }
+        };
+        let Step::Batch(batch) = step else { break };
         let offsets = batch.base_offset().0..batch.next_offset().0;
         // No checksum covers the offsets of a batch, and wrong ones would make the window skip records.
         let overlaps = !batches.is_empty() && offsets.start < next;
@@ -168,12 +237,12 @@ async fn scan<E: Env>(
         });
         let skipped = if is_aborted { offsets.end } else { offsets.start } - next;
         (next, wanted.end) = (offsets.end, wanted.end.saturating_add(skipped.max(0)));
-        scanner.skip(&batch);
+        at += u64::from(batch.size_bytes());
         batches.push(LogBatch { offsets, is_aborted });
-        positions.push(scanner.at());
+        positions.push(at);
     }
     match batches.is_empty() {
-        true => Err(ReadError::Damaged { base: Offset(wanted.start), at: slice.at }),
+        true => Err(ReadError::Damaged { base: Offset(wanted.start), at }),
         false => Ok((batches, positions)),
     }
 }

@@ -93,14 +93,19 @@ impl<E: Env> Task<E> {
             read_committed: false,
         };
         let partition = self.partition()?;
+        let tiering = self.broker.tiering();
         let latest = partition.latest_offset(params);
         let found = match self.options().config.offset_reset {
-            OffsetReset::Earliest => partition.earliest_offset(params),
+            OffsetReset::Earliest => tiering.earliest_offset(&partition, params).await,
             OffsetReset::Latest => latest,
             OffsetReset::ByDuration(age) => {
                 let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
                 let since_ms = self.broker.env().clock().wall_ms().saturating_sub(age_ms).max(0);
-                partition.offset_for_timestamp(since_ms, params).await.transpose().unwrap_or(latest)
+                tiering
+                    .offset_by_time(&partition, Some(since_ms), params, tiering.search_deadline())
+                    .await
+                    .transpose()
+                    .unwrap_or(latest)
             }
         };
         found.map(|it| it.offset.0).map_err(|error| ErrorCode::from(&error))

@@ -1,0 +1,27 @@
+//! Serves the calls of `broker/peer_call`. They need ClusterAction, and the listener of the brokers.
+
+use bytes::Bytes;
+
+use crate::api::RequestContext;
+use crate::broker::peer_call::{PeerCall, PeerReply};
+use crate::env::Env;
+use crate::protocol::api::ApiKey;
+use crate::protocol::error::ErrorCode;
+
+pub(super) async fn serve<E: Env>(
+    ctx: &RequestContext<E>,
+    call: &[u8],
+) -> Result<Bytes, ErrorCode> {
+    ctx.check_whole(ApiKey::Envelope)?;
+    let reply = match postcard::from_bytes(call).map_err(|_| ErrorCode::InvalidRequest)? {
+        PeerCall::Producers(id, offset) => match ctx.broker.storage().partitions.get(id) {
+            Some(partition) => partition
+                .producers_at(offset)
+                .await
+                .map_or(PeerReply::Refused, PeerReply::Producers),
+            None => PeerReply::Refused,
+        },
+        PeerCall::Backup(call) => ctx.broker.backup().serve(call).await,
+    };
+    Ok(postcard::to_extend(&reply, Vec::new()).expect("a vector takes all").into())
+}

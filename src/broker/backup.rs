@@ -1,0 +1,325 @@
+//! Makes a restore point every `backup.interval.ms` (decision 0062). The broker with the lowest id drives:
+//!
+//! 1. All brokers hold their high watermarks, and are released when all have answered. Clients carry causes from one
+//!    partition to another, so offsets of different instants would not fit together.
+//! 2. Each broker stores the records up to that instant which the store lacks (`pack`).
+//! 3. The driver takes the current metadata, which shows whether the real leaders have answered.
+//! 4. It stores the point unless one has that number, which fences another driver, and adds it to the catalog.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tracing::warn;
+
+use crate::broker::cluster::ClusterView;
+use crate::broker::peer_call::{BackupCall, PeerCall, PeerReply};
+use crate::broker::tiering::{TierError, Tiering};
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::store::{PutCondition, StoreError};
+use crate::metadata::image::MetadataImage;
+use crate::metrics::exposition::Exposition;
+use crate::remote::bucket::{Bucket, RemoteError};
+use crate::remote::catalog::Catalog;
+use crate::remote::format::{ObjectId, PACKS, Stored, point_key};
+use crate::remote::parallel::try_at_once;
+use crate::remote::point::{PointId, RestorePoint, StoredMetadata};
+use crate::types::retry_warning::RetryWarning;
+use crate::types::{NodeId, TopicIdPartition};
+
+mod pack;
+
+/// A broker that does not answer in this time takes no part, so that no hold waits for it.
+const ANNOUNCE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// A point relies on at most so many earlier ones. That bounds what a restore reads.
+const REACH_MAX: i64 = 360;
+/// The backup counts as behind after so many intervals, and at least this time.
+const STALE_AFTER: (u32, Duration) = (6, Duration::from_secs(60));
+
+pub(crate) struct Backup<E: Env> {
+    cluster: Arc<ClusterView<E>>,
+    tiering: Arc<Tiering<E>>,
+    last_complete: Mutex<Option<PointId>>,
+}
+
+/// The last metadata that this driver has stored.
+type LastMetadata = Option<(MetadataImage, ObjectId)>;
+
+impl<E: Env> Backup<E> {
+    pub(super) fn new(tiering: &Arc<Tiering<E>>) -> Arc<Backup<E>> {
+        Arc::new(Backup {
+            cluster: tiering.cluster.clone(),
+            tiering: tiering.clone(),
+            last_complete: Mutex::default(),
+        })
+    }
+
+    pub(super) fn start(self: &Arc<Self>) {
+        if self.cluster.settings().config.backup_enable {
+            self.tiering.storage.track_task(self.cluster.env.spawn("backup", self.clone().run()));
+        }
+    }
+
+    /// The age of the last complete point that this broker knows of, and whether the backup is behind. `None` if it is off.
+    pub fn status(&self) -> Option<(Option<Duration>, bool)> {
+        let (_, clock) = (
+            self.tiering.storage.cuts.as_ref().filter(|_| self.cluster.epoch().0 >= 0)?,
+            self.cluster.env.clock(),
+        );
+        let age = self.last_complete().map(|it| {
+            Duration::from_millis(clock.wall_ms().saturating_sub(it.time_ms).max(0) as u64)
+        });
+        Some((
+            age,
+            age.unwrap_or(clock.now().0) > (self.interval() * STALE_AFTER.0).max(STALE_AFTER.1),
+        ))
+    }
+
+    pub(super) fn write_metrics(&self, out: &mut Exposition) {
+        if let Some((age, _)) = self.status() {
+            let help = "The age of the last complete restore point. While none is known: the time since the start.";
+            out.gauge(
+                "ottla_backup_age_seconds",
+                help,
+                age.unwrap_or(self.cluster.env.clock().now().0).as_secs_f64(),
+            );
+        }
+    }
+
+    pub async fn serve(&self, call: BackupCall) -> PeerReply {
+        let Some(gate) = self.tiering.storage.cuts.clone() else { return PeerReply::Refused };
+        let reply = match call {
+            BackupCall::Announce(point) => {
+                let mut last = self.last_complete();
+                *last = point.max(*last);
+                Some(PeerReply::Done)
+            }
+            BackupCall::Hold => gate.hold().map(|cut| {
+                let (clock, hold_max) = (self.cluster.env.clock().clone(), self.hold_max());
+                self.cluster.env.spawn("end-hold", async move {
+                    clock.sleep(hold_max).await;
+                    gate.release(cut);
+                });
+                PeerReply::Held { cut }
+            }),
+            BackupCall::Release { cut } => gate.release(cut).then_some(PeerReply::Done),
+            // The check of the store has its own warning.
+            BackupCall::Pack { .. } if self.tiering.bucket().is_err() => None,
+            BackupCall::Pack { cut, catalog } => {
+                let packed = Box::pin(self.pack(cut, catalog)).await;
+                packed
+                    .inspect_err(|error| self.tiering.warn("making a restore point", error))
+                    .ok()
+                    .map(PeerReply::Packed)
+            }
+        };
+        reply.unwrap_or(PeerReply::Refused)
+    }
+
+    async fn run(self: Arc<Self>) {
+        let (clock, interval) = (self.cluster.env.clock(), self.interval());
+        let (mut metadata, mut warning) = (None, RetryWarning::default());
+        let first_backoff = (interval / 10).min(Duration::from_secs(1));
+        let (mut next, mut backoff) = (clock.now(), first_backoff);
+        loop {
+            clock.sleep_until(next).await;
+            let begun = clock.now();
+            next = begun.after(first_backoff);
+            let Some(bucket) = self.tiering.bucket().ok().filter(|_| self.tiering.is_driver())
+            else {
+                continue;
+            };
+            match self
+                .make_point(bucket, &mut metadata)
+                .await
+                .map(|it| (it.first().copied(), it.len()))
+            {
+                Ok((None, _)) => {
+                    warning.on_success();
+                    (next, backoff) = (begun.after(interval), first_backoff);
+                    continue;
+                }
+                Ok((Some((topic, index)), partitions)) => {
+                    if let Some(time) = warning.on_failure(clock.now()) {
+                        let topic =
+                            self.cluster.image().topic_by_id(topic).map(|it| it.name.to_string());
+                        warn!(
+                            topic,
+                            index,
+                            partitions,
+                            seconds = time.as_secs(),
+                            "restore points are partial: partitions lack a leader that has backup.enable and keeps up"
+                        );
+                    }
+                }
+                Err(error) => self.tiering.warn("making a restore point", &error),
+            }
+            (next, backoff) = (begun.after(backoff), (backoff * 2).min(interval));
+        }
+    }
+
+    /// Returns its stale partitions.
+    async fn make_point(
+        &self,
+        bucket: &Bucket<E>,
+        metadata: &mut LastMetadata,
+    ) -> Result<Vec<TopicIdPartition>, TierError> {
+        let (catalog, _) = bucket.catalog().await?;
+        let previous = last_point(bucket, catalog).await?;
+        let present = self.announce(previous.last_complete).await;
+        let id = PointId { number: catalog.end, time_ms: self.cluster.env.clock().wall_ms() };
+        let cuts = self.cut(present).await;
+        let packs =
+            cuts.into_iter().map(|(node, cut)| (node, BackupCall::Pack { cut, catalog })).collect();
+        let (packed, image) = tokio::join!(
+            self.call_all(packs, 2 * self.pack_time_max()),
+            self.cluster.current_image()
+        );
+        let (image, mut reports) = (image?, Vec::new());
+        for (_, reply) in packed {
+            if let PeerReply::Packed(partitions) = reply {
+                reports.extend(partitions);
+            }
+        }
+        let object = self.store_metadata(bucket, (&image, id.number), &previous, metadata).await?;
+        let point = Arc::new(RestorePoint::new(id, &previous, (&image, object), reports));
+        let stored = bucket.swap(&point_key(id.number), &point, None).await;
+        // A driver that has died may have stored the point, and not the catalog.
+        if stored.as_ref().err().is_none_or(|it| it.is(&StoreError::PreconditionFailed)) {
+            add_to_catalog(bucket, id.number).await?;
+        }
+        stored?;
+        self.announce(point.last_complete).await;
+        Ok(point.stale.clone())
+    }
+
+    /// Returns the brokers that have answered.
+    async fn announce(&self, last_complete: Option<PointId>) -> Vec<NodeId> {
+        let calls = self
+            .tiering
+            .brokers_with_store()
+            .into_iter()
+            .map(|node| (node, BackupCall::Announce(last_complete)))
+            .collect();
+        self.call_all(calls, ANNOUNCE_WAIT_MAX).await.into_keys().collect()
+    }
+
+    /// Returns the brokers that were held at one instant, each with its number of that cut.
+    async fn cut(&self, brokers: Vec<NodeId>) -> BTreeMap<NodeId, u64> {
+        let (holds, mut cuts) =
+            (brokers.into_iter().map(|node| (node, BackupCall::Hold)).collect(), BTreeMap::new());
+        for (node, reply) in self.call_all(holds, self.hold_max() * 2 / 3).await {
+            if let PeerReply::Held { cut } = reply {
+                cuts.insert(node, cut);
+            }
+        }
+        let releases =
+            cuts.iter().map(|(&node, &cut)| (node, BackupCall::Release { cut })).collect();
+        let released = self.call_all(releases, ANNOUNCE_WAIT_MAX).await;
+        cuts.retain(|node, _| released.contains_key(node));
+        cuts
+    }
+
+    /// Without those that fail or refuse.
+    async fn call_all(
+        &self,
+        calls: Vec<(NodeId, BackupCall)>,
+        limit: Duration,
+    ) -> BTreeMap<NodeId, PeerReply> {
+        let call = |&(node, call): &(NodeId, BackupCall)| async move {
+            let reply = match self.cluster.address_of(node) {
+                _ if node == self.cluster.node => {
+                    self.cluster.env.clock().timeout(limit, self.serve(call)).await.ok()
+                }
+                Some(peer) => self
+                    .cluster
+                    .call_peer(&peer, "backup", PeerCall::Backup(call), limit)
+                    .await
+                    .ok(),
+                None => None,
+            };
+            Ok::<_, Infallible>(
+                reply.filter(|it| !matches!(it, PeerReply::Refused)).map(|it| (node, it)),
+            )
+        };
+        let Ok(replies) = try_at_once(usize::MAX, &calls, call).await;
+        replies.into_iter().flatten().collect()
+    }
+
+    async fn store_metadata(
+        &self,
+        bucket: &Bucket<E>,
+        (image, number): (&MetadataImage, u64),
+        previous: &RestorePoint,
+        last: &mut LastMetadata,
+    ) -> Result<ObjectId, RemoteError> {
+        let image = MetadataImage { next_producer_id: 0, ..image.clone() };
+        let usable = last.clone().filter(|(_, object)| {
+            *object == previous.metadata && number < object.serial + self.reach()
+        });
+        let stored = image.clone();
+        let encode = move || {
+            usable
+                .is_none_or(|it| !it.0.has_same_contents(&stored))
+                .then(|| StoredMetadata::of(&stored).to_object())
+        };
+        let Some(bytes) = self.cluster.env.offload(encode).await else {
+            return Ok(previous.metadata);
+        };
+        let object = ObjectId { serial: number, random: self.cluster.env.random_u64(), part: 0 };
+        bucket.put(&object.key(PACKS), vec![bytes], PutCondition::Always).await?;
+        *last = Some((image, object));
+        Ok(object)
+    }
+
+    fn reach(&self) -> u64 {
+        let config = &self.cluster.settings().config;
+        (config.backup_retention_ms / config.backup_interval_ms).clamp(4, REACH_MAX) as u64
+    }
+
+    fn interval(&self) -> Duration {
+        Duration::from_millis(self.cluster.settings().config.backup_interval_ms as u64)
+    }
+
+    fn hold_max(&self) -> Duration {
+        Duration::from_millis(self.cluster.settings().config.backup_hold_max_ms as u64)
+    }
+
+    fn pack_time_max(&self) -> Duration {
+        2 * self.interval() + Duration::from_secs(5)
+    }
+
+    fn last_complete(&self) -> MutexGuard<'_, Option<PointId>> {
+        self.last_complete.lock().expect("nothing panics while it holds the point")
+    }
+}
+
+/// An empty one if there is none.
+async fn last_point<E: Env>(
+    bucket: &Bucket<E>,
+    catalog: Catalog,
+) -> Result<RestorePoint, RemoteError> {
+    match catalog.last() {
+        Some(number) => bucket.point(number).await,
+        None => Ok(RestorePoint::default()),
+    }
+}
+
+async fn add_to_catalog<E: Env>(bucket: &Bucket<E>, number: u64) -> Result<(), RemoteError> {
+    // The expiry of old points changes the catalog, too.
+    let mut added = Ok(());
+    for _ in 0..2 {
+        added = match bucket.catalog().await? {
+            (catalog, version) if catalog.end == number => {
+                bucket.swap_catalog(Catalog { end: number + 1, ..catalog }, version).await
+            }
+            _ => Ok(()),
+        };
+        if added.is_ok() {
+            break;
+        }
+    }
+    added
+}

@@ -1,0 +1,184 @@
+//! Stores the last records of all partitions that this broker led at a cut. They share objects, because a request
+//! for each partition and point would cost a thousand times more.
+
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+
+use super::Backup;
+use super::last_point;
+use crate::broker::tiering::leader::LedManifest;
+use crate::broker::tiering::schedule::eager_bytes;
+use crate::broker::tiering::{TierError, Tiering};
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::partition::Partition;
+use crate::remote::block::RemoteBlock;
+use crate::remote::bucket::RemoteError;
+use crate::remote::catalog::Catalog;
+use crate::remote::format::PACKS;
+use crate::remote::point::{CutOffsets, PartitionPoint, RestorePoint};
+use crate::remote::writer::ObjectWriter;
+use crate::types::{Instant, LeaderEpoch, Offset, TopicIdPartition};
+
+const OBJECTS_IN_FLIGHT_MAX: usize = 4;
+
+struct Packing<'a, E: Env> {
+    tiering: &'a Arc<Tiering<E>>,
+    writer: ObjectWriter<E>,
+    previous: RestorePoint,
+    /// The number of the point, and how far it may reach back.
+    numbers: (u64, u64),
+    /// Until then a partition waits for its segments.
+    uploads_due: Instant,
+}
+
+impl<E: Env> Backup<E> {
+    /// A partition that fails or is late has no report, and makes the point partial.
+    pub(super) async fn pack(
+        &self,
+        cut: u64,
+        catalog: Catalog,
+    ) -> Result<Vec<(TopicIdPartition, PartitionPoint)>, TierError> {
+        let (tiering, clock) = (&self.tiering, self.cluster.env.clock());
+        let (bucket, begun, time_max) = (tiering.bucket()?, clock.now(), self.pack_time_max());
+        let mut packing = Packing {
+            tiering,
+            writer: ObjectWriter::new(
+                bucket,
+                PACKS.to_owned(),
+                catalog.end,
+                Arc::new(Semaphore::new(OBJECTS_IN_FLIGHT_MAX)),
+            ),
+            previous: last_point(bucket, catalog).await?,
+            numbers: (catalog.end, self.reach()),
+            uploads_due: begun.after(time_max / 2),
+        };
+        let (mut reports, mut changed) = (Vec::new(), Vec::new());
+        for (partition, epoch) in tiering.led_partitions() {
+            if let Some(report) = packing.if_unchanged(&partition, epoch) {
+                reports.push(((partition.topic_id, partition.index), report));
+                continue;
+            }
+            let led = tiering.led(&partition, epoch);
+            // This begins all claims at once.
+            if tiering.try_manifest(&led).is_ok() {
+                changed.extend(
+                    partition
+                        .offsets_at_cut(cut)
+                        .filter(|it| it.leader_epoch == led.epoch)
+                        .map(|it| (led, it)),
+                );
+            }
+        }
+        // If the time is too short for all, it is not always the same ones that miss it.
+        let first = self.cluster.env.random_u64() % changed.len().max(1) as u64;
+        changed.rotate_left(first as usize);
+        while let Some((led, cut)) = changed.pop()
+            && clock.now().since(begun) < time_max
+        {
+            if let Some(plan) = packing.plan(&led, cut).await {
+                reports.extend(packing.add(&led, plan).await?.map(|it| (led.id(), it)));
+            }
+        }
+        packing.writer.finish().await?;
+        Ok(reports)
+    }
+}
+
+impl<E: Env> Packing<'_, E> {
+    /// A partition that is as it was before the cut needs no look at its log, and stays packed.
+    fn if_unchanged(
+        &self,
+        partition: &Arc<Partition<E>>,
+        leader_epoch: LeaderEpoch,
+    ) -> Option<PartitionPoint> {
+        let gauges = partition.gauges(true).filter(|it| it.listed_in == Some(leader_epoch))?;
+        let Some(previous) = self.previous.partitions.get(&(partition.topic_id, partition.index))
+        else {
+            let cut = CutOffsets { leader_epoch, ..CutOffsets::default() };
+            return (gauges.high_watermark == Offset(0))
+                .then(|| PartitionPoint { cut, ..PartitionPoint::default() });
+        };
+        let manifest = self.tiering.led(partition, leader_epoch).status().manifest.clone()?;
+        let is_same = previous.cut
+            == CutOffsets {
+                leader_epoch,
+                start: gauges.start,
+                end: gauges.high_watermark,
+                ..previous.cut
+            }
+            && (previous.revisions.1, previous.cut.start) == (manifest.revision, manifest.start)
+            && previous.is_compacted == partition.peek_config().cleanup_policy.compact;
+        (is_same && !self.is_old(previous)).then(|| PartitionPoint {
+            revisions: (manifest.revision, manifest.revision),
+            ..previous.unchanged()
+        })
+    }
+
+    /// Its first pack will soon be out of reach.
+    fn is_old(&self, point: &PartitionPoint) -> bool {
+        point.has_packs() && self.numbers.0 >= point.first_pack + self.numbers.1 * 3 / 4
+    }
+
+    async fn plan(&self, led: &Arc<LedManifest<E>>, cut: CutOffsets) -> Option<PartitionPoint> {
+        let (tiering, clock) = (self.tiering, self.tiering.cluster.env.clock());
+        let mut manifest = tiering.until(|| tiering.try_manifest(led)).await.ok()?;
+        loop {
+            let log = led.partition.local_log(led.epoch).await.ok()?;
+            let plan = PartitionPoint::plan(
+                self.numbers,
+                cut,
+                (&manifest, &log.epochs),
+                self.previous.partitions.get(&led.id()),
+            )?;
+            let is_offloaded = plan.packed_from < log.start.min(cut.end);
+            let is_large =
+                led.partition.bytes_between(&log, plan.packed_from..cut.stable_end).await.ok()?
+                    >= eager_bytes(&manifest);
+            if is_large || self.is_old(&plan) {
+                tiering.request_upload(led, cut.stable_end);
+            }
+            if !is_large && !is_offloaded {
+                return Some(PartitionPoint {
+                    is_compacted: log.config.cleanup_policy.compact,
+                    ..plan
+                });
+            }
+            let newer =
+                || led.status().manifest.clone().filter(|it| it.revision > manifest.revision);
+            manifest = match is_offloaded {
+                true => newer()?,
+                false => clock
+                    .timeout(self.uploads_due.since(clock.now()), tiering.until(|| Ok(newer())))
+                    .await
+                    .ok()?
+                    .ok()?,
+            };
+        }
+    }
+
+    async fn add(
+        &mut self,
+        led: &LedManifest<E>,
+        mut point: PartitionPoint,
+    ) -> Result<Option<PartitionPoint>, RemoteError> {
+        let mut next = point.packed_from;
+        while next < point.cut.end {
+            let Some(read) = self
+                .tiering
+                .read_block(led, next..point.cut.end)
+                .await
+                .ok()
+                .filter(|it| !it.is_compacted)
+            else {
+                self.tiering.request_upload(led, point.cut.stable_end);
+                return Ok(None);
+            };
+            let block = RemoteBlock::new(self.writer.add(read.bytes).await?, &read.headers);
+            next = block.end;
+            point.blocks.push(block);
+        }
+        Ok(Some(point))
+    }
+}

@@ -1,0 +1,85 @@
+//! The calls between brokers for which Kafka has no request. Each is an Envelope that begins with `PEER_MARK`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::broker::cluster::ClusterView;
+use crate::client::pool::Peer;
+use crate::client::{CallError, check_error_code};
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::metadata::image::MetadataImage;
+use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
+use crate::protocol::messages::envelope_request::EnvelopeRequest;
+use crate::remote::catalog::Catalog;
+use crate::remote::point::{PartitionPoint, PointId};
+use crate::types::{Offset, TopicIdPartition};
+
+/// No request of Kafka begins so. The digit is the version of `PeerCall` and `PeerReply`.
+pub(crate) const PEER_MARK: &[u8] = b"\xff\xffbroker1";
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum PeerCall {
+    /// For a follower that begins in the middle of a tiered log.
+    Producers(TopicIdPartition, Offset),
+    Backup(BackupCall),
+}
+
+/// The steps of a restore point, in order.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum BackupCall {
+    /// Names the last complete point.
+    Announce(Option<PointId>),
+    Hold,
+    Release {
+        cut: u64,
+    },
+    /// For the point after those of the catalog.
+    Pack {
+        cut: u64,
+        catalog: Catalog,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum PeerReply {
+    Refused,
+    Done,
+    Producers(Vec<u8>),
+    Held { cut: u64 },
+    Packed(Vec<(TopicIdPartition, PartitionPoint)>),
+}
+
+impl<E: Env> ClusterView<E> {
+    pub(super) async fn call_peer(
+        &self,
+        peer: &Peer,
+        purpose: &'static str,
+        call: PeerCall,
+        limit: Duration,
+    ) -> Result<PeerReply, CallError> {
+        let request_data =
+            postcard::to_extend(&call, PEER_MARK.to_vec()).expect("a vector takes all").into();
+        let request = EnvelopeRequest { request_data, ..EnvelopeRequest::default() };
+        let (_, response) = self.peers.call_node(peer, purpose, &request, limit).await?;
+        check_error_code(response.error_code)?;
+        postcard::from_bytes(&response.response_data.unwrap_or_default())
+            .map_err(|_| CallError::IncompleteResponse)
+    }
+
+    /// An image with all that was committed before this call. Only a write proves that the controller is not a
+    /// deposed one, and a block of producer ids is the cheapest.
+    pub(super) async fn current_image(&self) -> Result<Arc<MetadataImage>, CallError> {
+        let request =
+            AllocateProducerIdsRequest { broker_id: self.node.0, broker_epoch: self.epoch().0 };
+        let block = self.controller.handle(request).await;
+        check_error_code(block.error_code)?;
+        // Kafka's controllers do not say where their records end.
+        while self.image().next_producer_id <= block.producer_id_start {
+            self.env.clock().sleep(Duration::from_millis(10)).await;
+        }
+        Ok(self.image())
+    }
+}

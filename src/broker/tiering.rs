@@ -1,0 +1,274 @@
+//! Keeps the manifests of the partitions that this broker leads, for tiers and for the backup.
+//!
+//! One task looks for work, and a few workers do it: `leader` claims and changes a manifest, `schedule` decides what
+//! `upload` sends, and `garbage` deletes. `read` and `lookup` serve clients.
+//!
+//! **Invariant.** Nothing waits for the store but a request for what only the store has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::sync::{Notify, Semaphore};
+use tracing::{debug, warn};
+
+use crate::broker::cluster::ClusterView;
+use crate::broker::corrupt_batches::CorruptBatches;
+use crate::broker::tiering::cache::DownloadCache;
+use crate::broker::tiering::garbage::Sweep;
+use crate::broker::tiering::leader::LedManifest;
+use crate::client::CallError;
+use crate::controller::features::OBJECT_STORE;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::partition::Partition;
+use crate::partition::fetch::FetchError;
+use crate::remote::bucket::{Bucket, RemoteError};
+use crate::storage::Storage;
+use crate::storage::throttle::ReplicationThrottle;
+use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
+
+mod attach;
+mod cache;
+mod garbage;
+pub(super) mod leader;
+mod lookup;
+mod metrics;
+pub(crate) mod read;
+pub(super) mod schedule;
+mod upload;
+
+const TICK_MAX: Duration = Duration::from_secs(1);
+const TICK_MIN: Duration = Duration::from_millis(20);
+/// Each fills one object at a time.
+const WORKERS: usize = 8;
+const OBJECTS_IN_FLIGHT_MAX: usize = 8;
+/// Claims and searches for clients, which must not wait for uploads.
+const LOOKUPS_MAX: usize = 32;
+
+pub(crate) struct Tiering<E: Env> {
+    pub(super) cluster: Arc<ClusterView<E>>,
+    pub(super) storage: Arc<Storage<E>>,
+    cluster_id: String,
+    corrupt_batches: Arc<CorruptBatches>,
+    bucket: Option<Bucket<E>>,
+    state: Mutex<TieringState<E>>,
+    cache: Mutex<DownloadCache>,
+    work_due: Notify,
+    /// A manifest was stored, or a download has ended.
+    progress: Notify,
+    uploads: Arc<Semaphore>,
+    lookups: Semaphore,
+    copy_throttle: ReplicationThrottle,
+    fetch_throttle: ReplicationThrottle,
+}
+
+struct TieringState<E: Env> {
+    /// The id of the store, once it is known to be this cluster's.
+    attached: Result<String, TierError>,
+    led: BTreeMap<TopicIdPartition, Arc<LedManifest<E>>>,
+    sweep: Arc<Sweep>,
+    /// When a call began that has shown the metadata to be current.
+    confirmed_at: Option<Instant>,
+    warned_at: BTreeMap<&'static str, Instant>,
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum TierError {
+    #[error("this broker has no object.store.url")]
+    NoStore,
+    #[error("the object store has not answered yet")]
+    Slow,
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+    #[error(transparent)]
+    Local(#[from] FetchError),
+    #[error("the log was compacted meanwhile")]
+    Compacted,
+    #[error("the controller does not confirm it: {0}")]
+    Controller(String),
+}
+
+impl From<CallError> for TierError {
+    fn from(error: CallError) -> TierError {
+        TierError::Controller(error.to_string())
+    }
+}
+
+impl<E: Env> Tiering<E> {
+    pub(super) fn new(
+        cluster: &Arc<ClusterView<E>>,
+        storage: &Arc<Storage<E>>,
+        cluster_id: &str,
+        corrupt_batches: &Arc<CorruptBatches>,
+    ) -> Arc<Tiering<E>> {
+        let config = &cluster.settings().config;
+        let (led, sweep, confirmed_at, warned_at) = Default::default();
+        Arc::new(Tiering {
+            cluster: cluster.clone(),
+            storage: storage.clone(),
+            cluster_id: cluster_id.to_owned(),
+            corrupt_batches: corrupt_batches.clone(),
+            // An error has stopped the start already.
+            bucket: Bucket::of_node(&cluster.env, config).ok().flatten(),
+            state: Mutex::new(TieringState {
+                attached: Err(TierError::Slow),
+                led,
+                sweep,
+                confirmed_at,
+                warned_at,
+            }),
+            cache: Mutex::new(DownloadCache::new(config.object_store_cache_bytes as u64)),
+            work_due: Notify::new(),
+            progress: Notify::new(),
+            uploads: Arc::new(Semaphore::new(OBJECTS_IN_FLIGHT_MAX)),
+            lookups: Semaphore::new(LOOKUPS_MAX),
+            copy_throttle: ReplicationThrottle::default(),
+            fetch_throttle: ReplicationThrottle::default(),
+        })
+    }
+
+    pub(super) fn start(self: &Arc<Self>) {
+        if self.bucket.is_some() {
+            self.storage.track_task(self.cluster.env.spawn("tiering", self.clone().run()));
+            self.storage.track_task(
+                self.cluster.env.spawn("sweep-store", self.clone().sweep_periodically()),
+            );
+        }
+    }
+
+    async fn run(self: Arc<Self>) {
+        let (clock, workers) = (self.cluster.env.clock(), Arc::new(Semaphore::new(WORKERS)));
+        loop {
+            let begun = clock.now();
+            self.cache().remove_idle(begun);
+            let due = if self.attach().await { self.find_work() } else { Vec::new() };
+            // With very many partitions the search must not take much of a core.
+            let pause = (clock.now().since(begun) * 50).clamp(TICK_MIN, TICK_MAX);
+            for led in due {
+                let (permit, this) = (workers.clone().acquire_owned().await, self.clone());
+                self.cluster.env.spawn("tier-partition", async move {
+                    this.work(&led).await;
+                    drop(permit);
+                });
+            }
+            clock.sleep(pause).await;
+            let _ = clock.timeout(self.interval().min(TICK_MAX), self.work_due.notified()).await;
+        }
+    }
+
+    /// Unpacks no idle partition.
+    fn find_work(&self) -> Vec<Arc<LedManifest<E>>> {
+        let (sweep, has_backup, now) = (self.state().sweep.clone(), self.has_backup(), self.now());
+        let (all, mut due) = (self.led_partitions(), Vec::new());
+        let ids: BTreeSet<_> = all.iter().map(|(it, _)| (it.topic_id, it.index)).collect();
+        self.state().led.retain(|id, led| {
+            ids.contains(id)
+                || led.partition.disk().is_blocked()
+                || led.partition.led_epoch(led.epoch).is_ok()
+        });
+        for (partition, epoch) in all {
+            let config = partition.peek_config();
+            if (has_backup
+                || config.remote_storage_enable
+                || sweep.topics.contains(&partition.topic_id))
+                && let Some(gauges) = partition.gauges(true).filter(|it| it.end > Offset(0))
+            {
+                let led = self.led(&partition, epoch);
+                due.extend(led.begin_work((gauges, config, sweep.number), now).then_some(led));
+            }
+        }
+        due
+    }
+
+    /// By the published metadata.
+    pub(super) fn led_partitions(&self) -> Vec<(Arc<Partition<E>>, LeaderEpoch)> {
+        let (image, mut all) = (self.cluster.image(), Vec::new());
+        for topic in image.topics.values() {
+            let led =
+                topic.partitions.iter().filter(|(_, it)| it.leader == Some(self.cluster.node));
+            all.extend(led.filter_map(|(&index, it)| {
+                Some((self.storage.partition(topic, index).ok()?, it.leader_epoch))
+            }));
+        }
+        all
+    }
+
+    /// That of this epoch, or of a later one.
+    pub(super) fn led(
+        &self,
+        partition: &Arc<Partition<E>>,
+        epoch: LeaderEpoch,
+    ) -> Arc<LedManifest<E>> {
+        let new = || Arc::new(LedManifest::new(partition.clone(), epoch));
+        let mut state = self.state();
+        let led = state.led.entry((partition.topic_id, partition.index)).or_insert_with(new);
+        if led.epoch < epoch || !Arc::ptr_eq(&led.partition, partition) {
+            *led = new();
+        }
+        led.clone()
+    }
+
+    /// Calls `attempt` until it has a result. The caller bounds the time.
+    pub(super) async fn until<T>(
+        &self,
+        attempt: impl Fn() -> Result<Option<T>, TierError>,
+    ) -> Result<T, TierError> {
+        loop {
+            let progress = self.progress.notified();
+            if let Some(done) = attempt()? {
+                return Ok(done);
+            }
+            let _ = self.cluster.env.clock().timeout(TICK_MAX / 10, progress).await;
+        }
+    }
+
+    /// One line a minute for each kind of work. A change of the log or of its leader is no trouble.
+    pub(super) fn warn(&self, what: &'static str, error: &TierError) {
+        let (now, mut state) = (self.now(), self.state());
+        let is_due =
+            state.warned_at.get(what).is_none_or(|at| now.since(*at) >= Duration::from_secs(60));
+        if is_due && !matches!(error, TierError::Local(_) | TierError::Compacted) {
+            state.warned_at.insert(what, now);
+            warn!(what, %error, "a call to the object store failed, and is retried");
+        } else {
+            debug!(what, %error, "work for the object store is retried");
+        }
+    }
+
+    /// Whether this broker does the work that the cluster needs once. Two at a time do no harm.
+    pub(super) fn is_driver(&self) -> bool {
+        self.brokers_with_store().first() == Some(&self.cluster.node)
+    }
+
+    pub(super) fn brokers_with_store(&self) -> Vec<NodeId> {
+        self.cluster
+            .image()
+            .brokers_alive()
+            .filter(|it| it.features.contains_key(OBJECT_STORE))
+            .map(|it| it.id)
+            .collect()
+    }
+
+    fn has_backup(&self) -> bool {
+        self.cluster.settings().config.backup_enable
+    }
+
+    fn interval(&self) -> Duration {
+        Duration::from_millis(
+            self.cluster.settings().config.remote_log_manager_task_interval_ms as u64,
+        )
+    }
+
+    fn now(&self) -> Instant {
+        self.cluster.env.clock().now()
+    }
+
+    fn state(&self) -> MutexGuard<'_, TieringState<E>> {
+        self.state.lock().expect("nothing panics while it holds the state")
+    }
+
+    fn cache(&self) -> MutexGuard<'_, DownloadCache> {
+        self.cache.lock().expect("nothing panics while it holds the cache")
+    }
+}

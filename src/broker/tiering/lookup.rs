@@ -1,0 +1,227 @@
+//! The requests that ask both tiers: offsets by position, time and epoch, and DeleteRecords. For a topic without
+//! tiers they are those of the partition.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::broker::tiering::{TierError, Tiering};
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::log::epochs::EpochEndOffset;
+use crate::log::timestamp_lookup::first_record;
+use crate::partition::Partition;
+use crate::partition::fetch::FetchError;
+use crate::partition::list_offsets::{ListOffsetsError, ListOffsetsParams, ListedOffset};
+use crate::partition::replica::LeadershipError;
+use crate::protocol::records::batch::Batch;
+use crate::remote::format::folder_of;
+use crate::remote::manifest::{Manifest, RemoteSegment};
+use crate::types::{Instant, LeaderEpoch, Offset};
+
+type Listed = Result<Option<ListedOffset>, ListOffsetsError>;
+
+/// A client is told only that the storage has failed. Never that an offset is out of range: it would skip records.
+impl From<TierError> for FetchError {
+    fn from(error: TierError) -> FetchError {
+        match error {
+            TierError::Local(error @ (FetchError::Leadership(_) | FetchError::Unavailable(_))) => {
+                error
+            }
+            _ => FetchError::Damaged,
+        }
+    }
+}
+
+impl<E: Env> Tiering<E> {
+    async fn manifest(
+        self: &Arc<Self>,
+        partition: &Arc<Partition<E>>,
+        current: LeaderEpoch,
+    ) -> Result<Arc<Manifest>, FetchError> {
+        let led = self.led(partition, partition.led_epoch(current)?);
+        Ok(self
+            .until(|| self.try_manifest(&led))
+            .await
+            .inspect_err(|error| self.warn("reading", error))?)
+    }
+
+    /// The manifest, the start and the local start, if there are records that only the store has.
+    async fn remote_part(
+        self: &Arc<Self>,
+        partition: &Arc<Partition<E>>,
+        current: LeaderEpoch,
+    ) -> Result<Option<(Arc<Manifest>, Offset, Offset)>, FetchError> {
+        let (start, local) = partition.starts();
+        if start == Some(local) {
+            return Ok(None);
+        }
+        let manifest = self.manifest(partition, current).await?;
+        let start =
+            partition.starts().0.ok_or(LeadershipError::NotLeader(manifest.leader_epoch))?;
+        Ok(Some((manifest, start, local)))
+    }
+
+    pub async fn earliest_offset(
+        self: &Arc<Self>,
+        partition: &Arc<Partition<E>>,
+        params: ListOffsetsParams,
+    ) -> Result<ListedOffset, ListOffsetsError> {
+        let local = partition.earliest_offset(params)?;
+        let remote = self.remote_part(partition, params.current_epoch).await?;
+        Ok(remote.map_or(local, |(manifest, start, _)| listed(partition, &manifest, start)))
+    }
+
+    /// The last offset in the store, and the first one that is not.
+    pub async fn tiered_offsets(
+        self: &Arc<Self>,
+        partition: &Arc<Partition<E>>,
+        params: ListOffsetsParams,
+    ) -> Result<[Option<ListedOffset>; 2], ListOffsetsError> {
+        let local = partition.earliest_offset(params)?;
+        if !partition.config().remote_storage_enable || partition.high_watermark() == Offset(0) {
+            return Ok([None, None]);
+        }
+        let manifest = self.manifest(partition, params.current_epoch).await?;
+        let last = manifest.segments.last().map(|it| Offset(it.end.0 - 1));
+        Ok([last, Some(manifest.end.max(local.offset))]
+            .map(|it| Some(listed(partition, &manifest, it?))))
+    }
+
+    /// Without a time: the first record with the largest one. The disk is searched first, so that records which leave
+    /// it meanwhile are not missed.
+    pub async fn offset_by_time(
+        self: &Arc<Self>,
+        partition: &Arc<Partition<E>>,
+        time_ms: Option<i64>,
+        params: ListOffsetsParams,
+        deadline: Instant,
+    ) -> Listed {
+        let local = loop {
+            let found = match time_ms {
+                Some(time_ms) => partition.offset_for_timestamp(time_ms, params).await,
+                None => partition.max_timestamp_offset(params).await,
+            };
+            if !matches!(found, Err(ListOffsetsError::Fetch(FetchError::Offloaded))) {
+                break found?;
+            }
+        };
+        let Some((manifest, start, local_start)) =
+            self.remote_part(partition, params.current_epoch).await?
+        else {
+            return Ok(local);
+        };
+        let (limit, least_ms) = (
+            partition.latest_offset(params)?.offset,
+            time_ms.or(local.map(|it| it.timestamp_ms)).unwrap_or(0),
+        );
+        let remote = manifest.segments_from(start).iter().take_while(|it| it.start < local_start);
+        let mut segments: Vec<_> =
+            remote.filter(|it| it.largest_timestamp_ms >= least_ms).collect();
+        if time_ms.is_none() {
+            segments.sort_by_key(|it| Reverse(it.largest_timestamp_ms));
+        }
+        let search = async {
+            let _turn = self.lookups.acquire().await;
+            for segment in segments {
+                let time_ms = time_ms.unwrap_or(segment.largest_timestamp_ms);
+                if let Some(found) = self.search(partition, segment, time_ms, start).await? {
+                    return Ok(Some(found).filter(|it| it.offset < limit));
+                }
+            }
+            Ok(local)
+        };
+        let found =
+            self.cluster.env.clock().timeout(deadline.since(self.now()), Box::pin(search)).await;
+        Ok(found
+            .unwrap_or(Err(TierError::Slow))
+            .inspect_err(|error| self.warn("reading", error))
+            .map_err(FetchError::from)?)
+    }
+
+    /// For a search whose request has no timeout.
+    pub fn search_deadline(&self) -> Instant {
+        self.now().after(Duration::from_millis(
+            self.cluster.settings().config.remote_list_offsets_request_timeout_ms as u64,
+        ))
+    }
+
+    async fn search(
+        &self,
+        partition: &Partition<E>,
+        segment: &RemoteSegment,
+        time_ms: i64,
+        start: Offset,
+    ) -> Result<Option<ListedOffset>, TierError> {
+        let (bucket, folder) = (
+            self.bucket()?.of_source(segment.source.as_deref())?,
+            folder_of((partition.topic_id, partition.index)),
+        );
+        let mut blocks = bucket.index(&folder, segment.index).await?.blocks;
+        blocks.retain(|it| it.end > start && it.largest_timestamp_ms >= time_ms);
+        for block in blocks {
+            let mut batches = Batch::split_all(bucket.blocks(&folder, vec![block]).await?)
+                .expect("they were checked");
+            batches
+                .retain(|it| it.max_timestamp_ms() >= time_ms && it.next_offset() <= segment.end);
+            if let Some(found) = self
+                .cluster
+                .env
+                .offload(move || batches.iter().find_map(|it| first_record(it, time_ms, start)))
+                .await
+            {
+                return Ok(Some(found.into()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Without the store the end of an old epoch is the local start. That may be too late, but makes no consumer go back.
+    pub async fn end_offset_for(
+        self: &Arc<Self>,
+        partition: &Arc<Partition<E>>,
+        current: LeaderEpoch,
+        requested: LeaderEpoch,
+    ) -> Result<Option<EpochEndOffset>, FetchError> {
+        let local = partition.end_offset_for(current, requested)?;
+        let Some(old) = local.filter(|it| it.end <= partition.log_start()) else {
+            return Ok(local);
+        };
+        let remote = self.remote_part(partition, current).await.ok().flatten();
+        Ok(remote.map_or(local, |(manifest, ..)| {
+            manifest.epochs(&partition.epochs()).end_offset_for(requested, old.end)
+        }))
+    }
+
+    /// Whether the store may have records of this partition that count, or may count again.
+    pub fn has_records(&self, partition: &Partition<E>) -> bool {
+        let config = partition.config();
+        config.is_tiered() || (config.remote_log_delete_on_disable && self.bucket.is_some())
+    }
+
+    /// To be called when the disks have deleted the records below `to`. Returns the start of the log.
+    pub async fn delete_records(
+        self: &Arc<Self>,
+        partition: &Arc<Partition<E>>,
+        to: Offset,
+    ) -> Result<Offset, FetchError> {
+        let epoch = self.manifest(partition, LeaderEpoch(-1)).await?.leader_epoch;
+        let led = self.led(partition, epoch);
+        let deleting = async {
+            let mut claim = self.claim(&led).await?;
+            claim
+                .follow(&partition.local_log(epoch).await?, to)
+                .await
+                .map(|()| claim.manifest.start)
+        };
+        Ok(Box::pin(deleting).await.inspect_err(|error| self.warn("deleting records", error))?)
+    }
+}
+
+fn listed<E: Env>(partition: &Partition<E>, manifest: &Manifest, offset: Offset) -> ListedOffset {
+    ListedOffset {
+        offset,
+        timestamp_ms: -1,
+        leader_epoch: manifest.epochs(&partition.epochs()).epoch_for_offset(offset),
+    }
+}

@@ -1,0 +1,112 @@
+//! The metrics of the object store, with Kafka's names where it has some.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::broker::tiering::leader::LedManifest;
+use crate::broker::tiering::{TierError, Tiering};
+use crate::env::Env;
+use crate::metrics::exposition::{Exposition, Kind, Labels};
+use crate::remote::bucket::Bucket;
+
+const PREFIX: &str = "kafka_server_brokertopicmetrics_remote";
+const OF_TOPICS: [(&str, &str); 6] = [
+    ("copylagbytes", "Bytes of closed segments that are not uploaded."),
+    ("copylagsegments", "Closed segments that are not uploaded."),
+    (
+        "deletelagbytes",
+        "Bytes in the store that wait for their deletion, or that restore points need.",
+    ),
+    ("deletelagsegments", "The segments of those."),
+    ("logsizebytes", "Bytes of the log in the store."),
+    ("logmetadatacount", "Segments of the log in the store."),
+];
+
+impl<E: Env> Tiering<E> {
+    pub(in crate::broker) fn write_totals(&self, out: &mut Exposition) {
+        let Some(Bucket { meters, .. }) = &self.bucket else { return };
+        for (name, calls) in [
+            ("copy", &meters.put),
+            ("fetch", &meters.get),
+            ("delete", &meters.delete),
+            ("list", &meters.list),
+        ] {
+            out.counter(
+                &format!("{PREFIX}{name}requests_total"),
+                "Calls to the object store.",
+                calls.requests.get(),
+            );
+            out.counter(
+                &format!("{PREFIX}{name}errors_total"),
+                "Calls to the object store that failed.",
+                calls.errors.get(),
+            );
+        }
+        out.counter(
+            &format!("{PREFIX}copybytes_total"),
+            "Bytes written to the object store.",
+            meters.put.bytes.get(),
+        );
+        out.counter(
+            &format!("{PREFIX}fetchbytes_total"),
+            "Bytes read from the object store.",
+            meters.get.bytes.get(),
+        );
+        let (mut is_failing, mut uncopied) = (self.bucket().is_err(), 0);
+        for led in self.all_led() {
+            let status = led.status();
+            is_failing |= matches!(status.failure, Some((TierError::Remote(_), _)));
+            let segments = status.manifest.iter().flat_map(|it| it.all_segments());
+            uncopied += segments.filter(|it| it.source.is_some()).map(|it| it.bytes).sum::<u64>();
+        }
+        out.gauge(
+            "ottla_object_store_failing",
+            "1 if the store is not checked yet, or the last upload of a partition failed.",
+            u64::from(is_failing),
+        );
+        out.gauge(
+            "ottla_object_store_cache_bytes",
+            "Bytes of downloads in memory.",
+            self.cache().bytes(),
+        );
+        out.gauge(
+            "ottla_restore_uncopied_bytes",
+            "Bytes that only the store has from which this cluster was restored.",
+            uncopied,
+        );
+    }
+
+    pub(in crate::broker) fn write_metrics(&self, out: &mut Exposition) {
+        let mut topics = BTreeMap::<Arc<str>, [u64; OF_TOPICS.len()]>::new();
+        for led in self.all_led() {
+            let status = led.status();
+            let (manifest, (lag_bytes, lag_segments)) =
+                (status.manifest.clone().unwrap_or_default(), status.lag);
+            let retired_bytes = manifest.retired.iter().map(|it| it.segment.bytes).sum();
+            let values = [
+                lag_bytes,
+                lag_segments as u64,
+                retired_bytes,
+                manifest.retired.len() as u64,
+                manifest.bytes(),
+                manifest.segments.len() as u64,
+            ];
+            topics
+                .entry(led.partition.topic.clone())
+                .or_default()
+                .iter_mut()
+                .zip(values)
+                .for_each(|(sum, it)| *sum += it);
+        }
+        for (at, (name, help)) in OF_TOPICS.iter().enumerate().filter(|_| self.bucket.is_some()) {
+            out.family(&format!("{PREFIX}{name}"), Kind::Gauge, help);
+            topics.iter().for_each(|(topic, values)| {
+                out.sample(&Labels::new().with("topic", topic), values[at])
+            });
+        }
+    }
+
+    fn all_led(&self) -> Vec<Arc<LedManifest<E>>> {
+        self.state().led.values().cloned().collect()
+    }
+}

@@ -1,0 +1,103 @@
+//! Decides which records of a partition are uploaded next. Pure.
+
+use crate::partition::upload::LocalLog;
+use crate::remote::manifest::Manifest;
+use crate::remote::writer::OBJECT_BYTES;
+use crate::types::Offset;
+
+/// A larger range becomes several segments, so that a failure repeats little.
+const SEGMENT_BYTES: u64 = 256 << 20;
+/// Each upload rewrites the manifest. So segments grow with their number, and that costs below 1 % of their bytes.
+const BYTES_PER_LISTED_SEGMENT: u64 = 8 << 10;
+
+fn bytes_min(manifest: &Manifest) -> u64 {
+    manifest.segments.len() as u64 * BYTES_PER_LISTED_SEGMENT
+}
+
+pub fn segment_bytes_max(manifest: &Manifest) -> u64 {
+    bytes_min(manifest).max(SEGMENT_BYTES)
+}
+
+/// With a backup, so many bytes become a segment at once. Fewer go into packs first, and so are uploaded twice.
+pub fn eager_bytes(manifest: &Manifest) -> u64 {
+    bytes_min(manifest).max(OBJECT_BYTES.into())
+}
+
+/// The end of the closed segments that are due for one upload.
+pub fn closed_end(manifest: &Manifest, log: &LocalLog, now_ms: i64) -> Option<Offset> {
+    let config = &log.config;
+    // The cleaner waits for the upload.
+    if !config.cleanup_policy.compact
+        && (!config.remote_storage_enable || config.remote_log_copy_disable)
+    {
+        return None;
+    }
+    let (local_ms, local_bytes) = config.local_retention();
+    let limit = |lag: i64, local: Option<u64>| u64::try_from(lag).into_iter().chain(local).min();
+    let (lag_ms, lag_bytes) = (
+        limit(config.remote_copy_lag_ms, local_ms),
+        limit(config.remote_copy_lag_bytes, local_bytes),
+    );
+    let pending = &log.segments[log.segments.partition_point(|it| it.end <= manifest.end)..];
+    let total: u64 = pending.iter().map(|it| it.bytes).sum();
+    let (mut end, mut bytes) = (None, 0);
+    for segment in pending.split_last()?.1 {
+        let is_full = bytes > bytes_min(manifest);
+        bytes += segment.bytes;
+        let age_ms = now_ms.saturating_sub(segment.largest_timestamp_ms).max(0) as u64;
+        let is_due = config.cleanup_policy.compact
+            || lag_ms.is_some_and(|it| age_ms >= it)
+            || lag_bytes.is_some_and(|it| total - bytes >= it);
+        if is_full || !is_due || segment.end > log.stable_end {
+            break;
+        }
+        end = Some(segment.end);
+    }
+    end
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::topic::TopicConfig;
+    use crate::log::retention::SegmentSummary;
+
+    #[test]
+    fn a_segment_is_due_when_it_is_closed_stable_and_past_its_lag() {
+        let due = |uploaded, stable, change: fn(&mut TopicConfig)| {
+            let mut config = TopicConfig { remote_storage_enable: true, ..TopicConfig::default() };
+            change(&mut config);
+            let segments = [10, 20, 30]
+                .map(|end| SegmentSummary { end: Offset(end), bytes: 100, largest_timestamp_ms: 0 })
+                .into();
+            let log = LocalLog {
+                config: config.into(),
+                stable_end: Offset(stable),
+                segments,
+                ..LocalLog::default()
+            };
+            closed_end(&Manifest { end: Offset(uploaded), ..Manifest::default() }, &log, 1000)
+                .map(|it| it.0)
+        };
+        assert_eq!(
+            [0, 15, 20, 30].map(|uploaded| due(uploaded, 30, |_| ())),
+            [Some(10), Some(20), None, None]
+        );
+        assert_eq!(due(0, 9, |_| ()), None);
+        assert_eq!(due(0, 30, |it| it.remote_log_copy_disable = true), None);
+        assert_eq!(due(0, 30, |it| it.remote_copy_lag_ms = 1000), Some(10));
+        assert_eq!(due(0, 30, |it| it.remote_copy_lag_ms = 1001), None);
+        assert_eq!(
+            due(0, 30, |it| (it.remote_copy_lag_ms, it.remote_copy_lag_bytes) = (-1, 200)),
+            Some(10)
+        );
+        assert_eq!(
+            due(0, 30, |it| (it.remote_copy_lag_ms, it.remote_copy_lag_bytes) = (-1, 201)),
+            None
+        );
+        assert_eq!(
+            due(0, 30, |it| (it.remote_copy_lag_ms, it.local_retention_ms) = (-1, 500)),
+            Some(10)
+        );
+    }
+}

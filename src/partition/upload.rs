@@ -1,0 +1,163 @@
+//! Reads the log of a leader for the object store. Every call fails when its leader epoch is over, because the log
+//! may have been truncated since.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::config::topic::TopicConfig;
+use crate::env::Env;
+use crate::log::epochs::LeaderEpochs;
+use crate::log::read::{FileSlice, ReadError, ReadRequest};
+use crate::log::retention::SegmentSummary;
+use crate::log::txn_index::AbortedTxn;
+use crate::partition::Partition;
+use crate::partition::fetch::FetchError;
+use crate::protocol::records::batch::{Batch, BatchHeader};
+use crate::remote::block::BLOCK_BYTES;
+use crate::types::{LeaderEpoch, Offset};
+
+/// The log on the disk at one moment.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LocalLog {
+    pub config: Arc<TopicConfig>,
+    /// In both tiers.
+    pub known_start: Option<Offset>,
+    pub start: Offset,
+    pub stable_end: Offset,
+    /// No replica has compared the keys of later records.
+    pub committed_end: Offset,
+    pub end: Offset,
+    pub epochs: LeaderEpochs,
+    /// The active one is the last.
+    pub segments: Vec<SegmentSummary>,
+    pub has_gaps: bool,
+    pub replacements: u64,
+}
+
+/// Whole batches with right checksums.
+pub(crate) struct LocalBatches {
+    pub bytes: Bytes,
+    pub headers: Vec<BatchHeader>,
+    /// Compaction has removed records before or in them.
+    pub is_compacted: bool,
+}
+
+impl<E: Env> Partition<E> {
+    pub(crate) async fn local_log(&self, epoch: LeaderEpoch) -> Result<LocalLog, FetchError> {
+        self.measure().await.map_err(|_| FetchError::Damaged)?;
+        let state = self.lock();
+        state.check_readable(epoch)?;
+        let (log, high_watermark) = (&state.log, state.replica.high_watermark());
+        Ok(LocalLog {
+            config: state.config.clone(),
+            known_start: state.known_start(),
+            start: log.start(),
+            stable_end: log.last_stable_offset(high_watermark),
+            committed_end: state.replica.uncommitted_epoch_start().unwrap_or(high_watermark),
+            end: log.end(),
+            epochs: log.epochs().clone(),
+            segments: log.summaries().ok_or(FetchError::Damaged)?,
+            has_gaps: log.has_gaps(),
+            replacements: state.replacements,
+        })
+    }
+
+    pub(crate) fn epochs(&self) -> LeaderEpochs {
+        self.lock().log.epochs().clone()
+    }
+
+    /// The epoch in which this replica leads, if that fits `current`.
+    pub(crate) fn led_epoch(&self, current: LeaderEpoch) -> Result<LeaderEpoch, FetchError> {
+        let state = self.lock();
+        state.check_readable(current).map(|()| state.replica.leader_epoch())
+    }
+
+    async fn find_slice(
+        &self,
+        Range { start: from, end: limit }: Range<Offset>,
+    ) -> Result<FileSlice<E>, FetchError> {
+        let request = ReadRequest {
+            from,
+            limit,
+            bytes_max: BLOCK_BYTES,
+            at_least_one: true,
+            include_aborted_txns: false,
+        };
+        let plan = self.lock().log.read(&request)?;
+        plan.resolve().await.map_err(|error| self.on_read_error(from, &error))
+    }
+
+    pub(crate) async fn bytes_between(
+        &self,
+        log: &LocalLog,
+        offsets: Range<Offset>,
+    ) -> Result<u64, FetchError> {
+        let (mut bytes, mut base) = (0, None);
+        for segment in &log.segments {
+            let part = offsets.start.max(log.start).max(base.unwrap_or_default())
+                ..offsets.end.min(segment.end);
+            bytes += match base.replace(segment.end) {
+                _ if part.is_empty() => 0,
+                Some(base) if part == (base..segment.end) => segment.bytes,
+                _ => self.find_slice(part).await?.available.into(),
+            };
+        }
+        Ok(bytes)
+    }
+
+    /// The first block of these offsets. A corrupt batch must not become the only copy, so all are checked.
+    pub(crate) async fn read_block(
+        &self,
+        epoch: LeaderEpoch,
+        offsets: Range<Offset>,
+    ) -> Result<LocalBatches, FetchError> {
+        let (from, slice) = (offsets.start, self.find_slice(offsets.clone()).await?);
+        let read = match &slice.file {
+            Some(file) => crate::log::index::read(file, slice.at, slice.len)
+                .await
+                .map_err(|it| self.on_read_error(from, &it.into()))?,
+            None => Bytes::new(),
+        };
+        let (mut rest, mut headers, mut len) = (read.clone(), Vec::<BatchHeader>::new(), 0);
+        while let Ok(Some(batch)) = Batch::split(&mut rest)
+            && batch.verify_crc().is_ok()
+        {
+            len += batch.size_bytes() as usize;
+            headers.push(*batch.header());
+        }
+        self.led_epoch(epoch)?;
+        let ends = || std::iter::once(from).chain(headers.iter().map(BatchHeader::next_offset));
+        let has_gap = headers.is_empty()
+            || headers.iter().zip(ends()).any(|(it, end)| it.base_offset() > end);
+        let is_ordered = headers.is_sorted_by(|a, b| {
+            a.next_offset() <= b.base_offset() && a.leader_epoch() <= b.leader_epoch()
+        }) && headers.iter().all(|it| {
+            from < it.next_offset() && it.next_offset() <= offsets.end && it.leader_epoch() <= epoch
+        });
+        if !is_ordered || (len == 0 && slice.len > 0) || (has_gap && !self.may_have_gaps()) {
+            return Err(self.on_read_error(from, &ReadError::Damaged { base: from, at: slice.at }));
+        }
+        let is_compacted =
+            has_gap || headers.iter().any(|it| it.record_count() != it.offset_count());
+        // A few bytes must not keep a large buffer.
+        let bytes = if len < read.len() / 2 {
+            Bytes::copy_from_slice(&read[..len])
+        } else {
+            read.slice(..len)
+        };
+        self.env.yield_now().await;
+        Ok(LocalBatches { bytes, headers, is_compacted })
+    }
+
+    pub(crate) async fn aborted_between(
+        &self,
+        epoch: LeaderEpoch,
+        offsets: Range<Offset>,
+    ) -> Result<Vec<AbortedTxn>, FetchError> {
+        let reading = self.lock().log.aborted_txns(offsets.start, offsets.end);
+        let aborted = reading.await.map_err(|error| self.on_read_error(offsets.start, &error))?;
+        self.led_epoch(epoch).map(|_| aborted)
+    }
+}

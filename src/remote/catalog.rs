@@ -1,0 +1,86 @@
+//! Which restore points a store keeps. They are numbered without gaps, so finding one needs no listing.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::bucket::{Bucket, RemoteError};
+use super::format::{Stored, point_key};
+use super::point::RestorePoint;
+use crate::env::Env;
+use crate::env::store::ObjectVersion;
+
+pub const CATALOG_KEY: &str = "backup";
+
+/// The points `first..end` can be restored. Both numbers only rise. Point `end` may be stored, too, and no later one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalog {
+    pub first: u64,
+    pub end: u64,
+}
+
+impl Stored for Catalog {
+    const KIND: u8 = b'b';
+
+    fn is_valid(&self) -> bool {
+        self.first <= self.end
+    }
+}
+
+impl Catalog {
+    pub fn last(self) -> Option<u64> {
+        (self.first..self.end).next_back()
+    }
+}
+
+impl<E: Env> Bucket<E> {
+    pub async fn catalog(&self) -> Result<(Catalog, Option<ObjectVersion>), RemoteError> {
+        Ok(self
+            .find(CATALOG_KEY)
+            .await?
+            .map_or_else(Default::default, |(catalog, version)| (catalog, Some(version))))
+    }
+
+    pub async fn swap_catalog(
+        &self,
+        catalog: Catalog,
+        old: Option<ObjectVersion>,
+    ) -> Result<(), RemoteError> {
+        self.swap(CATALOG_KEY, &Arc::new(catalog), old).await.map(drop)
+    }
+
+    pub async fn point(&self, number: u64) -> Result<RestorePoint, RemoteError> {
+        self.load(&point_key(number)).await
+    }
+
+    /// The last point at or before this time.
+    pub async fn point_at(
+        &self,
+        catalog: Catalog,
+        time_ms: i64,
+    ) -> Result<Option<RestorePoint>, RemoteError> {
+        let (Catalog { mut first, mut end }, mut found) = (catalog, None);
+        while first < end {
+            let number = if end == catalog.end { end - 1 } else { first.midpoint(end) };
+            let point = self.point(number).await?;
+            match point.id.time_ms <= time_ms {
+                true => (first, found) = (number + 1, Some(point)),
+                false => end = number,
+            }
+        }
+        Ok(found)
+    }
+
+    /// The last complete point up to this one.
+    pub async fn complete_point(
+        &self,
+        catalog: Catalog,
+        point: &RestorePoint,
+    ) -> Result<Option<RestorePoint>, RemoteError> {
+        match point.last_complete.filter(|it| it.number >= catalog.first) {
+            Some(id) if id == point.id => Ok(Some(point.clone())),
+            Some(id) => self.point(id.number).await.map(Some),
+            None => Ok(None),
+        }
+    }
+}

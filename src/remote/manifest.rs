@@ -1,0 +1,254 @@
+//! Which segments of one partition are in the store. Pure.
+//!
+//! Only the leader changes a manifest, by compare-and-swap. Its first change is a claim, after which no swap of an
+//! earlier leader succeeds. A segment that is removed stays as a retired one, so a restore point finds the manifest
+//! as it was at its revision.
+//!
+//! **Invariant.** The live segments cover `start..end` without a gap or an overlap.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::block::Extent;
+use super::format::{ObjectId, Stored};
+use crate::log::epochs::{EpochEntry, LeaderEpochs};
+use crate::types::{LeaderEpoch, Offset};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// Counts the swaps.
+    pub revision: u64,
+    pub leader_epoch: LeaderEpoch,
+    /// Its records are a part of the log also where the disks do not have them. Otherwise they are only a copy.
+    pub is_tiered: bool,
+    pub start: Offset,
+    pub end: Offset,
+    /// Records may be missing because of later ones below this offset, so no restore point may end earlier.
+    pub compacted_to: Offset,
+    pub segments: Vec<RemoteSegment>,
+    pub retired: Vec<RetiredSegment>,
+}
+
+/// A range of offsets. It need not match a segment on any disk, and its objects may have later batches.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteSegment {
+    pub start: Offset,
+    pub end: Offset,
+    pub bytes: u64,
+    /// The time of the upload, if no record has one.
+    pub largest_timestamp_ms: i64,
+    pub epochs: Vec<EpochEntry>,
+    /// In the last of its objects.
+    pub index: Extent,
+    /// The revision that added it.
+    pub added: u64,
+    /// After a restore: the store that has its objects, until they are copied.
+    pub source: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetiredSegment {
+    pub segment: RemoteSegment,
+    pub revision: u64,
+    /// The start of the log has passed it. Otherwise other records have its offsets.
+    pub is_expired: bool,
+}
+
+impl Stored for Manifest {
+    const KIND: u8 = b'm';
+
+    fn is_valid(&self) -> bool {
+        self.segments.is_sorted_by(|a, b| a.end == b.start && b.start < b.end)
+            && self.segments.first().is_none_or(|it| (it.start..it.end).contains(&self.start))
+            && self.segments.last().map_or(self.start, |it| it.end) == self.end
+    }
+}
+
+impl RemoteSegment {
+    pub fn objects(&self) -> impl Iterator<Item = ObjectId> + use<> {
+        let last = self.index.object;
+        (0..=last.part).map(move |part| ObjectId { part, ..last })
+    }
+
+    pub fn cut_at(&self, end: Offset) -> RemoteSegment {
+        let epochs = self.epochs.iter().copied().filter(|it| it.start < end).collect();
+        RemoteSegment { end: end.min(self.end), epochs, ..self.clone() }
+    }
+}
+
+impl Manifest {
+    /// The copy that the next swap writes.
+    pub fn next(&self) -> Manifest {
+        Manifest { revision: self.revision + 1, ..self.clone() }
+    }
+
+    /// Makes it fit the log of a new leader, which has `start..end` on its disk. Returns where records were removed
+    /// that this leader lacks: after an unclean election the elected log wins.
+    pub fn claim(
+        &mut self,
+        epoch: LeaderEpoch,
+        (start, end): (Offset, Offset),
+        epochs: &LeaderEpochs,
+    ) -> Option<Offset> {
+        assert!(epoch >= self.leader_epoch, "an earlier leader does not claim");
+        self.leader_epoch = epoch;
+        let common_end = self.common_end((start, end), epochs);
+        let is_cut = common_end < self.end && !self.segments.is_empty();
+        if is_cut {
+            self.truncate(common_end);
+        }
+        if self.segments.is_empty() {
+            self.restart_at(start);
+        }
+        is_cut.then_some(common_end)
+    }
+
+    /// Two logs with the same epoch at one offset are equal up to there.
+    fn common_end(&self, (start, end): (Offset, Offset), local: &LeaderEpochs) -> Offset {
+        if self.end <= start {
+            return self.end;
+        }
+        let mut epoch_end = self.end;
+        for entry in self.segments.iter().flat_map(|it| &it.epochs).rev() {
+            if let Some(own) =
+                local.end_offset_for(entry.epoch, end).filter(|it| it.epoch == entry.epoch)
+                && own.end > entry.start
+            {
+                return own.end.min(epoch_end);
+            }
+            epoch_end = entry.start;
+        }
+        if local.entries().is_empty() { start.min(self.end) } else { self.start }
+    }
+
+    fn truncate(&mut self, end: Offset) {
+        let kept = self.segments.partition_point(|it| it.end <= end);
+        let removed = self.segments.split_off(kept);
+        let rest = removed.first().filter(|it| it.start.max(self.start) < end);
+        self.segments
+            .extend(rest.map(|it| RemoteSegment { added: self.revision, ..it.cut_at(end) }));
+        self.retire(removed, false);
+        self.end = end.max(self.start);
+        self.compacted_to = self.compacted_to.min(end);
+    }
+
+    /// Removes all segments, for a log that is uploaded again.
+    pub fn restart_at(&mut self, start: Offset) {
+        let removed = std::mem::take(&mut self.segments);
+        self.retire(removed, false);
+        (self.start, self.end, self.compacted_to) = (start, start, Offset(0));
+    }
+
+    pub fn raise_start(&mut self, start: Offset) {
+        let expired = self.segments.partition_point(|it| it.end <= start);
+        let removed = self.segments.drain(..expired).collect();
+        self.retire(removed, true);
+        (self.start, self.end) = (self.start.max(start), self.end.max(start));
+    }
+
+    fn retire(&mut self, segments: Vec<RemoteSegment>, is_expired: bool) {
+        let revision = self.revision;
+        self.retired.extend(segments.into_iter().map(|segment| RetiredSegment {
+            segment,
+            revision,
+            is_expired,
+        }));
+    }
+
+    pub fn append(&mut self, segment: RemoteSegment) {
+        assert_eq!(segment.start, self.end, "segments neither overlap nor leave a gap");
+        assert_eq!(
+            segment.index.object.serial, self.revision,
+            "any other revision takes it for garbage"
+        );
+        self.end = segment.end;
+        self.segments.push(RemoteSegment { added: self.revision, ..segment });
+    }
+
+    /// The live segments from the one with `offset` on.
+    pub fn segments_from(&self, offset: Offset) -> &[RemoteSegment] {
+        &self.segments[self.segments.partition_point(|it| it.end <= offset)..]
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.segments.iter().map(|it| it.bytes).sum()
+    }
+
+    /// The epochs of its records, and then the `local` ones.
+    pub fn epochs(&self, local: &LeaderEpochs) -> LeaderEpochs {
+        let mut all = LeaderEpochs::default();
+        for entry in self.segments.iter().flat_map(|it| &it.epochs).chain(local.entries()) {
+            if all.latest() < Some(entry.epoch) {
+                all.assign(entry.epoch, entry.start);
+            }
+        }
+        all.truncate_start(self.start);
+        all
+    }
+
+    /// Where retention lets the log start. `later_bytes` follow the last segment, so each byte counts once.
+    pub fn retained_start(
+        &self,
+        (ms, bytes): (Option<u64>, Option<u64>),
+        later_bytes: u64,
+        now_ms: i64,
+    ) -> Offset {
+        let mut rest = self.bytes() + later_bytes;
+        let expired = self.segments.iter().take_while(|it| {
+            rest -= it.bytes;
+            bytes.is_some_and(|max| rest >= max)
+                || ms.is_some_and(|max| now_ms.saturating_sub(it.largest_timestamp_ms) > max as i64)
+        });
+        expired.last().map_or(self.start, |it| it.end)
+    }
+
+    /// The segments with `start..end` as they were at `revision`, when the manifest ended at `end`. Those that
+    /// expired after the revision `since` count, too. `None` if some are missing.
+    pub fn segments_at(
+        &self,
+        (since, revision): (u64, u64),
+        (start, end): (Offset, Offset),
+    ) -> Option<Vec<&RemoteSegment>> {
+        let retired = self
+            .retired
+            .iter()
+            .filter(|it| it.revision > revision || (it.is_expired && it.revision > since));
+        let mut all: Vec<_> = retired
+            .map(|it| &it.segment)
+            .chain(&self.segments)
+            .filter(|it| it.added <= revision)
+            .collect();
+        all.sort_by_key(|it| (it.end, it.added));
+        let (mut found, mut next) = (Vec::new(), end);
+        for segment in all.into_iter().rev() {
+            if next > start && segment.end == next {
+                next = segment.start;
+                found.push(segment);
+            }
+        }
+        found.reverse();
+        (next <= start).then_some(found)
+    }
+
+    /// The live and the retired ones.
+    pub fn all_segments(&self) -> impl Iterator<Item = &RemoteSegment> {
+        self.segments.iter().chain(self.retired.iter().map(|it| &it.segment))
+    }
+
+    /// The objects of the segment with this index are in the own store now.
+    pub fn on_copied(&mut self, index: Extent) {
+        let all = self.segments.iter_mut().chain(self.retired.iter_mut().map(|it| &mut it.segment));
+        all.filter(|it| it.index == index).for_each(|it| it.source = None);
+    }
+
+    /// Tests for objects that neither this revision nor a later one can name. That needs no clock.
+    pub fn garbage(&self) -> impl Fn(ObjectId) -> bool + use<> {
+        let named: BTreeSet<_> = self
+            .all_segments()
+            .map(|it| (it.index.object.serial, it.index.object.random))
+            .collect();
+        let revision = self.revision;
+        move |object| object.serial <= revision && !named.contains(&(object.serial, object.random))
+    }
+}

@@ -1,0 +1,147 @@
+//! The pure rules of manifests and restore points, and the stored format.
+
+use proptest::prelude::{any, proptest};
+
+use super::block::{Extent, RemoteBlock, RemoteIndex};
+use super::catalog::Catalog;
+use super::format::{ObjectError, ObjectId, Stored};
+use super::manifest::{Manifest, RemoteSegment};
+use super::point::{CutOffsets, PartitionPoint};
+use crate::log::epochs::{EpochEntry, LeaderEpochs};
+use crate::types::{LeaderEpoch, Offset};
+
+/// The next revision, with ten more records of ten bytes. Their time is their end.
+fn grown(manifest: &Manifest, epoch: i32) -> Manifest {
+    let (mut next, start) = (manifest.next(), manifest.end);
+    next.append(RemoteSegment {
+        start,
+        end: start.plus(10),
+        bytes: 100,
+        largest_timestamp_ms: start.0 + 10,
+        epochs: vec![EpochEntry { epoch: LeaderEpoch(epoch), start }],
+        index: Extent {
+            object: ObjectId { serial: next.revision, ..ObjectId::default() },
+            ..Extent::default()
+        },
+        ..RemoteSegment::default()
+    });
+    next
+}
+
+fn manifest(epochs: &[i32]) -> Manifest {
+    epochs.iter().fold(Manifest::default(), |it, epoch| grown(&it, *epoch))
+}
+
+fn epochs(entries: &[(i32, i64)]) -> LeaderEpochs {
+    let mut all = LeaderEpochs::default();
+    for &(epoch, start) in entries {
+        all.assign(LeaderEpoch(epoch), Offset(start));
+    }
+    all
+}
+
+#[test]
+fn a_claim_removes_only_what_the_elected_log_lacks() {
+    let claimed = |start, end, local: &[(i32, i64)]| {
+        let mut next = manifest(&[1, 1, 3]).next();
+        next.claim(LeaderEpoch(9), (Offset(start), Offset(end)), &epochs(local));
+        assert!(next.is_valid());
+        next.start.0..next.end.0
+    };
+    assert_eq!(claimed(0, 35, &[(1, 0), (3, 20)]), 0..30);
+    assert_eq!(claimed(30, 30, &[]), 0..30);
+    assert_eq!(claimed(10, 25, &[(1, 10), (3, 20)]), 0..25);
+    assert_eq!(claimed(10, 40, &[(1, 10), (2, 15)]), 0..15);
+    assert_eq!(claimed(10, 40, &[(1, 10)]), 0..20);
+}
+
+#[test]
+fn retention_counts_each_byte_once() {
+    let start = |limits| manifest(&[1, 1, 1]).retained_start(limits, 50, 100).0;
+    assert_eq!([251, 250, 150, 0].map(|bytes| start((None, Some(bytes)))), [0, 10, 20, 30]);
+    assert_eq!([90, 89, 0].map(|ms| start((Some(ms), None))), [0, 10, 30]);
+    assert_eq!(start((None, None)), 0);
+}
+
+#[test]
+fn an_object_is_garbage_only_when_no_revision_can_name_it() {
+    let mut manifest = manifest(&[1, 1]);
+    manifest.raise_start(Offset(10));
+    let is_garbage = |(serial, random)| manifest.garbage()(ObjectId { serial, random, part: 0 });
+    assert_eq!([(1, 0), (2, 0), (2, 7), (3, 7)].map(is_garbage), [false, false, true, false]);
+}
+
+#[test]
+fn a_point_packs_only_what_is_new_while_the_log_continues() {
+    let manifest = manifest(&[1]);
+    let plan = |number, (epoch, end), local: &[(i32, i64)], previous| {
+        let cut = CutOffsets {
+            leader_epoch: LeaderEpoch(epoch),
+            end: Offset(end),
+            ..CutOffsets::default()
+        };
+        PartitionPoint::plan((number, 4), cut, (&manifest, &epochs(local)), previous).unwrap()
+    };
+    let first = plan(0, (1, 15), &[(1, 0)], None);
+    assert_eq!(first.packed_from.0, 10);
+    assert_eq!(plan(1, (2, 20), &[(1, 0), (2, 15)], Some(&first)).packed_from.0, 15);
+    assert_eq!(
+        plan(1, (2, 20), &[(1, 0), (2, 12)], Some(&first)).packed_from.0,
+        10,
+        "an unclean election"
+    );
+    assert_eq!(plan(4, (1, 20), &[(1, 0)], Some(&first)).packed_from.0, 10, "out of reach");
+}
+
+#[test]
+fn every_flipped_bit_and_every_cut_of_an_object_is_noticed() {
+    let whole = manifest(&[1, 2]).to_object();
+    assert_eq!(Manifest::from_object(&whole), Ok(manifest(&[1, 2])));
+    for bit in 0..whole.len() * 8 {
+        let mut bytes = whole.to_vec();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        assert!(
+            Manifest::from_object(&bytes).is_err()
+                && Manifest::from_object(&whole[..bit / 8]).is_err()
+        );
+    }
+    assert_eq!(Catalog::from_object(&whole), Err(ObjectError::Corrupt));
+    assert_eq!(Manifest::from_object(b"ottlam\0\x02"), Err(ObjectError::Newer(2)));
+}
+
+#[test]
+fn an_index_whose_blocks_overlap_is_invalid() {
+    let block = |at| RemoteBlock {
+        extent: Extent { at, len: 10, ..Extent::default() },
+        end: Offset(at.into()),
+        largest_timestamp_ms: 0,
+        crc: 0,
+    };
+    let is_valid =
+        |at| RemoteIndex { blocks: vec![block(0), block(at)], aborted: vec![] }.is_valid();
+    assert_eq!([9, 10, 11].map(is_valid), [false, true, false]);
+}
+
+proptest! {
+    #[test]
+    fn a_manifest_knows_the_segments_of_each_earlier_revision(steps in any::<[(u8, u8); 20]>()) {
+        let mut all = vec![Manifest::default()];
+        for (step, place) in steps {
+            let last = all.last().unwrap();
+            let (mut next, span) = (last.next(), last.end.0 - last.start.0 + 1);
+            let at = Offset(last.start.0 + i64::from(place) % span);
+            match step % 8 {
+                0 => next.raise_start(at),
+                1 => next.restart_at(at),
+                2 => _ = next.claim(LeaderEpoch(1), (last.start, at), &epochs(&[(1, last.start.0)])),
+                _ => next = grown(last, 1),
+            }
+            assert!(next.is_valid());
+            for old in &all {
+                let found = next.segments_at((0, old.revision), (old.start, old.end));
+                assert_eq!(found, Some(old.segments.iter().collect()));
+            }
+            all.push(next);
+        }
+    }
+}

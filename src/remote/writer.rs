@@ -1,0 +1,106 @@
+//! Writes blocks into objects of bounded size, several at a time. There are no multipart uploads, so none is ever
+//! left unfinished.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::{Semaphore, oneshot};
+
+use super::block::Extent;
+use super::bucket::{Bucket, RemoteError};
+use super::format::{ObjectId, object_header};
+use crate::env::Env;
+use crate::env::store::{PutCondition, StoreError};
+
+/// An object ends with the block that reaches this size.
+pub const OBJECT_BYTES: u32 = 8 << 20;
+/// Of one writer.
+const IN_FLIGHT_MAX: usize = 4;
+pub const RECORDS_KIND: u8 = b'r';
+
+pub struct ObjectWriter<E: Env> {
+    bucket: Bucket<E>,
+    folder: String,
+    /// One for each object in flight.
+    permits: Arc<Semaphore>,
+    object: ObjectId,
+    parts: Vec<Bytes>,
+    len: u32,
+    in_flight: VecDeque<oneshot::Receiver<Result<(), RemoteError>>>,
+}
+
+impl<E: Env> ObjectWriter<E> {
+    pub fn new(
+        bucket: &Bucket<E>,
+        folder: String,
+        serial: u64,
+        permits: Arc<Semaphore>,
+    ) -> ObjectWriter<E> {
+        let object = ObjectId { serial, random: bucket.env.random_u64(), part: 0 };
+        ObjectWriter {
+            bucket: bucket.clone(),
+            folder,
+            permits,
+            object,
+            parts: Vec::new(),
+            len: 0,
+            in_flight: VecDeque::new(),
+        }
+    }
+
+    /// Returns where the bytes are after `finish`.
+    pub async fn add(&mut self, bytes: Bytes) -> Result<Extent, RemoteError> {
+        if self.len >= OBJECT_BYTES {
+            self.send().await?;
+        }
+        Ok(self.add_to_last(bytes))
+    }
+
+    /// For a few bytes that are not worth another object.
+    pub fn add_to_last(&mut self, bytes: Bytes) -> Extent {
+        if self.parts.is_empty() {
+            self.parts.push(object_header(RECORDS_KIND));
+            self.len = self.parts[0].len() as u32;
+        }
+        let extent = Extent { object: self.object, at: self.len, len: bytes.len() as u32 };
+        self.len += extent.len;
+        self.parts.push(bytes);
+        extent
+    }
+
+    /// Returns when the store has confirmed all objects.
+    pub async fn finish(mut self) -> Result<(), RemoteError> {
+        if !self.parts.is_empty() {
+            self.send().await?;
+        }
+        self.wait_until_in_flight(0).await
+    }
+
+    async fn send(&mut self) -> Result<(), RemoteError> {
+        self.wait_until_in_flight(IN_FLIGHT_MAX - 1).await?;
+        let permit = self.permits.clone().acquire_owned().await;
+        let (bucket, key, parts) =
+            (self.bucket.clone(), self.object.key(&self.folder), std::mem::take(&mut self.parts));
+        let (done, result) = oneshot::channel();
+        self.bucket.env.spawn("put-object", async move {
+            let _ = done.send(bucket.put(&key, parts, PutCondition::Always).await.map(drop));
+            drop(permit);
+        });
+        self.in_flight.push_back(result);
+        (self.object.part, self.len) = (self.object.part + 1, 0);
+        Ok(())
+    }
+
+    async fn wait_until_in_flight(&mut self, count: usize) -> Result<(), RemoteError> {
+        while self.in_flight.len() > count
+            && let Some(result) = self.in_flight.pop_front()
+        {
+            let stopped = |_| {
+                self.bucket.error(&self.folder, StoreError::Unknown("the node stops".to_owned()))
+            };
+            result.await.map_err(stopped)??;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,168 @@
+//! Makes one node of a new cluster from a restore point. Each node computes the same `layout` by itself. The store
+//! of the backup is only read.
+//!
+//! | Durable step | A start after it |
+//! |---|---|
+//! | 1. Each log directory is formatted, and gets the folder `restore.unfinished` | is refused |
+//! | 2. The logs are written, the manifests in the new store, and the checkpoints | is refused |
+//! | 3. The metadata is written, as the bootstrap snapshot | is refused |
+//! | 4. The folders of step 1 are removed | serves |
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::format::{self, FirstVoters};
+use crate::config::builder::{ExpectedCluster, StartupConfig};
+use crate::controller::driver;
+use crate::directory::startup;
+use crate::env::Env;
+use crate::env::disk::Disk;
+use crate::remote::bucket::{Bucket, RemoteError};
+use crate::remote::identity::{IDENTITY_KEY, StoreIdentity};
+use crate::remote::parallel::try_at_once;
+use crate::remote::point_reader::PointReader;
+use crate::server::node::RunError;
+use crate::server::restore::layout::{RestoreLayout, RestoreOptions};
+use crate::server::restore::logs::{LogWriter, write_offset_files};
+use crate::server::store::given_cluster_id;
+use crate::types::NodeId;
+
+pub mod layout;
+mod logs;
+
+/// No log has such a name, and a node refuses a directory that has other folders.
+const UNFINISHED: &str = "restore.unfinished";
+/// Each holds about one object in memory.
+const LOGS_AT_ONCE: usize = 16;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("{} is not empty; restore into an empty directory. Nothing was changed", .0.display())]
+    NotEmpty(PathBuf),
+    #[error(
+        "{0} is the store of the backup; set object.store.url to a new prefix. Nothing was changed"
+    )]
+    SameStore(String),
+    #[error(
+        "{0} is in use; restore all nodes with the same --point and flags before one starts, or take a new prefix. Nothing was changed"
+    )]
+    StoreInUse(String),
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+    #[error("cannot write {}: {error}", path.display())]
+    Disk { path: PathBuf, error: io::Error },
+    #[error(transparent)]
+    Node(#[from] RunError),
+}
+
+#[derive(Debug)]
+pub struct Restored {
+    pub cluster_id: String,
+    /// The topics whose older records stay in the store.
+    pub tiered_topics: usize,
+}
+
+/// Gets the bytes that were just downloaded, and about how many there are in all.
+pub type OnProgress<'a> = &'a (dyn Fn(u64, u64) + Sync);
+
+pub async fn restore<E: Env>(
+    reader: &PointReader<E>,
+    (start, voters): (&StartupConfig, &FirstVoters),
+    options: &RestoreOptions,
+    on_progress: OnProgress<'_>,
+) -> Result<Restored, RestoreError> {
+    let (env, config) = (&reader.bucket.env, &start.config);
+    let (disk, paths, node) = (env.disk(), startup::paths(config), NodeId(config.node_id));
+    paths.iter().try_for_each(|path| check_empty(disk, path))?;
+    let own = Bucket::of_node(env, config)?;
+    let layout = RestoreLayout::new(&reader.point, &reader.image, options, config);
+    let cluster_id = given_cluster_id(start).unwrap_or(&layout.id).to_owned();
+    let logs = reader
+        .logs(&|id| {
+            layout.image.partition(id.0, id.1).is_some_and(|it| it.replicas.contains(&node))
+        })
+        .await?;
+    if let Some(own) = &own {
+        take_store(
+            own,
+            &reader.bucket,
+            StoreIdentity {
+                cluster_id: cluster_id.clone(),
+                store_id: layout.id.clone(),
+                is_used: false,
+            },
+        )
+        .await?;
+    }
+    let start =
+        &StartupConfig { cluster: ExpectedCluster::Exactly(cluster_id.clone()), ..start.clone() };
+    startup::format(env, config, &start.cluster, voters.directory_of(node))
+        .await
+        .map_err(RunError::from)?;
+    for path in &paths {
+        disk.create_dir_all(&path.join(UNFINISHED)).map_err(disk_error(path))?;
+        disk.sync_dir(path).await.map_err(disk_error(path))?;
+    }
+    let total = logs.iter().map(|it| it.bytes_from(layout.local_start(it))).sum();
+    let writer = LogWriter {
+        reader,
+        layout: &layout,
+        start,
+        own: own.as_ref(),
+        on_read: &|bytes| on_progress(bytes, total),
+    };
+    let directories = config.data_dirs();
+    for (at, directory) in directories.iter().enumerate() {
+        let (directory, logs) =
+            (Path::new(directory), Vec::from_iter(logs.iter().skip(at).step_by(directories.len())));
+        let offsets = try_at_once(LOGS_AT_ONCE, &logs, |log| writer.write(directory, log)).await?;
+        write_offset_files(disk, directory, &offsets).await.map_err(disk_error(directory))?;
+    }
+    let records = layout.records();
+    format::format_with(env, start, voters, &records).await?;
+    // For static voters, and for brokers: logs without any metadata would look like a damaged node.
+    let records = if start.membership.is_controller { &records[..] } else { &[] };
+    driver::format_with(env, Path::new(config.metadata_dir()), None, records)
+        .await
+        .map_err(RunError::from)?;
+    for path in &paths {
+        disk.sync_all(path)
+            .await
+            .and_then(|()| disk.remove_dir_all(&path.join(UNFINISHED)))
+            .map_err(disk_error(path))?;
+        disk.sync_dir(path).await.map_err(disk_error(path))?;
+    }
+    Ok(Restored { cluster_id, tiered_topics: layout.tiered.len() })
+}
+
+fn check_empty(disk: &impl Disk, path: &Path) -> Result<(), RestoreError> {
+    match disk.list(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(disk_error(path)(error)),
+        Ok(entries) if entries.iter().any(|it| it.name != "lost+found") => {
+            Err(RestoreError::NotEmpty(path.to_owned()))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn take_store<E: Env>(
+    own: &Bucket<E>,
+    source: &Bucket<E>,
+    identity: StoreIdentity,
+) -> Result<(), RestoreError> {
+    if own.url() == source.url() {
+        return Err(RestoreError::SameStore(own.url().to_owned()));
+    }
+    let (found, _) = match own.find(IDENTITY_KEY).await? {
+        Some(found) => found,
+        None => {
+            own.check_conditions().await?;
+            own.create_identity(&identity.cluster_id, identity.store_id.clone()).await?
+        }
+    };
+    if found == identity { Ok(()) } else { Err(RestoreError::StoreInUse(own.url().to_owned())) }
+}
+
+fn disk_error(path: &Path) -> impl Fn(io::Error) -> RestoreError {
+    move |error| RestoreError::Disk { path: path.to_owned(), error }
+}

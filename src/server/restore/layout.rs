@@ -1,0 +1,187 @@
+//! The metadata of a restored cluster, and which records its disks get. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use siphasher::sip128::SipHasher;
+
+use crate::config::broker::BrokerConfig;
+use crate::config::store::{RETENTION_PAUSED, STORE_ID, TIERED};
+use crate::controller::features;
+use crate::metadata::image::{BrokerRegistration, ConfigOverrides, ConfigResource, MetadataImage};
+use crate::metadata::image_writer;
+use crate::metadata::topic::{DIRECTORY_UNASSIGNED, PartitionRegistration, Topic};
+use crate::protocol::messages::MetadataRecord;
+use crate::remote::point::RestorePoint;
+use crate::remote::point_reader::StoredLog;
+use crate::types::{BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId, Uuid};
+
+/// Clients may know epochs and producer ids from after the restore point.
+const EPOCH_JUMP: i32 = 10_000;
+const PRODUCER_ID_JUMP: i64 = 1_000_000_000;
+/// They name the brokers or the store of the old cluster.
+const DROPPED_OPTIONS: [&str; 3] =
+    [STORE_ID, "leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+
+/// The same on each node.
+#[derive(Clone, Debug)]
+pub struct RestoreOptions {
+    pub brokers: BTreeSet<NodeId>,
+    /// All records go to the disks, also if the new cluster has a store.
+    pub downloads: bool,
+    /// Only this topic, under the second name.
+    pub topic: Option<(String, String)>,
+}
+
+pub(super) struct RestoreLayout {
+    /// Nodes that were restored in different ways have different ones, and so do not join each other.
+    pub id: String,
+    pub image: MetadataImage,
+    /// The topics whose older records stay in the store.
+    pub tiered: BTreeSet<TopicId>,
+}
+
+impl RestoreLayout {
+    pub fn new(
+        point: &RestorePoint,
+        old: &MetadataImage,
+        options: &RestoreOptions,
+        config: &BrokerConfig,
+    ) -> RestoreLayout {
+        let (RestoreOptions { brokers, downloads, topic: only }, store) =
+            (options, config.object_store_url.as_ref().map(|it| &it.0));
+        assert!(!brokers.is_empty(), "a cluster has a broker");
+        let inputs = postcard::to_extend(
+            &(point.id, point.metadata, brokers, downloads, only, store),
+            Vec::new(),
+        )
+        .expect("a vector takes all");
+        let mut key = 0;
+        let id = Uuid::random(|| {
+            key += 1;
+            SipHasher::new_with_keys(key, 0).hash(&inputs).h1
+        });
+        let image = MetadataImage {
+            brokers: brokers.iter().map(|&id| (id, Arc::new(awaited_broker(id)))).collect(),
+            controllers: BTreeMap::new(),
+            topics: Default::default(),
+            configs: Default::default(),
+            next_producer_id: point.next_producer_id + PRODUCER_ID_JUMP,
+            ..old.clone()
+        };
+        let mut layout = RestoreLayout { id: id.to_string(), image, tiered: BTreeSet::new() };
+        for (resource, overrides) in old
+            .configs
+            .iter()
+            .filter(|(it, _)| it.kind != ConfigResource::TOPIC && it.broker_id().is_none())
+        {
+            layout.configure(resource.clone(), overrides, None);
+        }
+        let cluster = ConfigResource::all_brokers();
+        layout.configure(cluster.clone(), old.config(&cluster), Some((RETENTION_PAUSED, true)));
+        let mut placed = 0;
+        for topic in
+            old.topics.values().filter(|it| only.as_ref().is_none_or(|only| only.0 == *it.name))
+        {
+            let name = only.as_ref().map_or(topic.name.clone(), |it| it.1.as_str().into());
+            let logs =
+                || point.partitions.range((topic.id, 0)..=(topic.id, i32::MAX)).map(|it| it.1);
+            let has_segments =
+                logs().any(|it| it.cut.start < it.segments_end.min(it.cut.stable_end));
+            let is_compacted = logs().any(|it| it.is_compacted)
+                || old
+                    .topic_config(&topic.name, "cleanup.policy")
+                    .is_some_and(|it| it.contains("compact"));
+            let is_tiered = store.is_some()
+                && !downloads
+                && has_segments
+                && !is_compacted
+                && !Topic::is_internal(&name);
+            layout.tiered.extend(is_tiered.then_some(topic.id));
+            let change = (is_tiered || store.is_none()).then_some((TIERED, is_tiered));
+            layout.configure(
+                ConfigResource::topic(&name),
+                old.config(&ConfigResource::topic(&topic.name)),
+                change,
+            );
+            let mut new = Topic { id: topic.id, name, partitions: Default::default() };
+            for (&index, partition) in topic.partitions.iter() {
+                new.set_partition(
+                    index,
+                    place(partition, brokers, placed, old.brokers.keys().eq(brokers)),
+                );
+                placed += 1;
+            }
+            layout.image.topics.insert(new.id, Arc::new(new));
+        }
+        layout
+    }
+
+    /// `flag` is set to true, or removed.
+    fn configure(
+        &mut self,
+        resource: ConfigResource,
+        old: &ConfigOverrides,
+        flag: Option<(&str, bool)>,
+    ) {
+        let mut overrides = old.clone();
+        overrides.retain(|name, _| {
+            !DROPPED_OPTIONS.contains(&&**name) && flag.is_none_or(|it| *it.0 != **name)
+        });
+        overrides.extend(flag.filter(|it| it.1).map(|it| (it.0.into(), "true".into())));
+        self.image.configs.insert(resource, Arc::new(overrides));
+    }
+
+    pub fn records(&self) -> Vec<MetadataRecord> {
+        let mut image = self.image.clone();
+        // A format would give a feature that is off its default.
+        for feature in features::FEATURES.iter().filter(|it| it.name != features::KRAFT_VERSION) {
+            image.features.entry(feature.name.into()).or_insert(0);
+        }
+        image_writer::records(&image)
+    }
+
+    /// The disks have all open transactions, and all after them.
+    pub fn local_start(&self, log: &StoredLog) -> Offset {
+        if self.tiered.contains(&log.id.0) { log.decided_end() } else { log.cut.start }
+    }
+}
+
+/// A broker that the controller does not know would count as one that has lost its records.
+fn awaited_broker(id: NodeId) -> BrokerRegistration {
+    BrokerRegistration {
+        id,
+        epoch: BrokerEpoch(0),
+        incarnation: IncarnationId::ZERO,
+        endpoints: Vec::new(),
+        features: features::supported(),
+        rack: None,
+        fenced: true,
+        in_controlled_shutdown: false,
+        is_migrating_zk: false,
+        directories: Vec::new(),
+        cordoned_directories: Some(Vec::new()),
+    }
+}
+
+/// A cluster with the old brokers keeps their places, and so their racks.
+fn place(
+    old: &PartitionRegistration,
+    brokers: &BTreeSet<NodeId>,
+    number: usize,
+    are_old: bool,
+) -> PartitionRegistration {
+    let count = (old.replicas.len() - old.removing_replicas.len()).clamp(1, brokers.len());
+    let replicas: Vec<NodeId> = match are_old && old.replicas.iter().all(|id| brokers.contains(id))
+    {
+        true => old.replicas[..count].to_vec(),
+        false => brokers.iter().copied().cycle().skip(number % brokers.len()).take(count).collect(),
+    };
+    PartitionRegistration {
+        directories: vec![DIRECTORY_UNASSIGNED; replicas.len()],
+        isr: replicas.clone(),
+        replicas,
+        leader_epoch: LeaderEpoch(old.leader_epoch.0.saturating_add(EPOCH_JUMP)),
+        ..PartitionRegistration::default()
+    }
+}
