@@ -20,6 +20,8 @@ use crate::types::{LeaderEpoch, NodeId, Offset, TopicId};
 /// Special timestamps of ListOffsets: the first offset, and the end of the log.
 pub const EARLIEST: i64 = -2;
 pub const LATEST: i64 = -1;
+/// The first record that is not only in the object store.
+pub const EARLIEST_LOCAL: i64 = -4;
 
 /// How to fetch.
 #[derive(Clone, Copy, Debug)]

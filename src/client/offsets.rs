@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::consumer::READ_COMMITTED;
-use super::fetch::{EARLIEST, LATEST};
+use super::fetch::{EARLIEST, EARLIEST_LOCAL, LATEST};
 use super::retry::Backoff;
 use super::{CallError, Client, Topic, check_error_code, read_topic};
 use crate::env::Env;
@@ -224,7 +224,19 @@ impl<E: Env> Client<E> {
             Position::At(_) | Position::Time { .. } => Isolation::ReadUncommitted,
             Position::Start | Position::End | Position::BeforeEnd(_) => isolation,
         };
-        let starts = self.list_offsets_with(topic, wanted, EARLIEST, isolation).await?;
+        let (starts, mut unknown_start) =
+            match self.list_offsets_with(topic, wanted, EARLIEST, isolation).await {
+                // The object store may be away. The records on the disks can be read without it.
+                Err(error @ CallError::ErrorResponse { code: ErrorCode::KafkaStorageError })
+                    if position != Position::Start =>
+                {
+                    match self.list_offsets_with(topic, wanted, EARLIEST_LOCAL, isolation).await {
+                        Ok(local) => (local, Some(error)),
+                        Err(_) => return Err(error),
+                    }
+                }
+                starts => (starts?, None),
+            };
         let ends = self.list_offsets_with(topic, wanted, LATEST, isolation).await?;
         let is_complete = match wanted {
             Some(wanted) => wanted.iter().all(|partition| ends.contains_key(partition)),
@@ -250,6 +262,9 @@ impl<E: Env> Client<E> {
                 _ if offset.0 < 0 => *end,
                 _ => *offset,
             };
+            if let Some(error) = unknown_start.take_if(|_| *offset < *start) {
+                return Err(error);
+            }
             *offset = (*offset).min(*end).max(*start);
         }
         Ok(found)
