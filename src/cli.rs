@@ -18,6 +18,7 @@ use std::path::PathBuf;
 
 mod acl;
 mod apply;
+mod backup;
 mod banner;
 mod bench;
 mod client_properties;
@@ -48,6 +49,7 @@ mod progress;
 mod quota;
 mod record_format;
 mod refusal;
+mod restore;
 mod security;
 mod serve;
 mod session;
@@ -87,6 +89,11 @@ enum Command {
     /// Inspect or format the log directories of a stopped node.
     #[command(subcommand, after_help = STORAGE_EXAMPLES)]
     Storage(storage::Command),
+    /// List and verify the restore points of a backup, without a cluster.
+    #[command(subcommand, after_help = backup::EXAMPLES)]
+    Backup(backup::Command),
+    /// Make a node of a new cluster from a backup, or bring one topic back.
+    Restore(Box<restore::Arguments>),
     /// Make the certificates and the configuration of a secure node or cluster.
     #[command(subcommand, after_help = security::EXAMPLES)]
     Security(security::Command),
@@ -228,7 +235,7 @@ Exit codes:
    5  no broker responds, or not in time; or what it knows may be out of date
    6  not authorized, or a login or a certificate was refused
    7  partial success: the errors say what was not done
-  10  a check failed: cluster health, can-stop, log verify, acl check, --exit-code
+  10  a check failed: cluster health, can-stop, log verify, backup verify, acl check, --exit-code
   65  the data is corrupt, incomplete, rolled back, or of another node; nothing was changed
   74  a disk has failed, is full or is read-only
   75  another process has locked the data directory
@@ -250,6 +257,8 @@ pub fn run() -> ExitCode {
     let cli = Cli::parse_from(habits::rewrite(words));
     let done = match cli.command {
         Some(Command::Storage(command)) => storage::run(&command),
+        Some(Command::Backup(command)) => backup::run(&command),
+        Some(Command::Restore(arguments)) => restore::run(&arguments),
         Some(Command::Security(command)) => security::run(&command),
         Some(Command::Log(command)) => log::run(&command),
         Some(Command::Man { directory }) => {

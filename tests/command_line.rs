@@ -168,3 +168,24 @@ fn a_closed_pipe_is_no_error() {
     let output = command.args(["completions", "bash"]).stdout(writer).output().unwrap();
     assert_eq!((output.status.code(), &output.stderr[..]), (Some(0), &b""[..]));
 }
+
+/// The archive has a tiered topic with transactions, a retired segment, and packs of two points.
+#[test]
+fn a_store_of_format_1_is_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = flate2::read::GzDecoder::new(&include_bytes!("golden/store-format-1.tar.gz")[..]);
+    tar::Archive::new(archive).unpack(&dir).unwrap();
+    let home = dir.path().display();
+    let own = format!("file://{home}/new");
+    let restore = format!("restore --from file://{home}/store --data-dir {home}/data");
+    Process::start(&format!("{restore} -D object.store.url={own}"), "unused").output();
+    let node = ottla::Node::builder()
+        .data_dir(dir.path().join("data"))
+        .option("object.store.url", own)
+        .start()
+        .unwrap();
+    assert_eq!(
+        Process::start("consume t -e", &node.bootstrap_servers()).output(),
+        "tiered\npacked\nlast\n"
+    );
+}

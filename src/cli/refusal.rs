@@ -16,7 +16,7 @@ const OTHER: u8 = 1;
 pub const NOT_FOUND: u8 = 3;
 pub const CONFLICT: u8 = 4;
 pub const NO_ANSWER: u8 = 5;
-const NOT_ALLOWED: u8 = 6;
+pub const NOT_ALLOWED: u8 = 6;
 pub const PARTLY_DONE: u8 = 7;
 pub const CHECK_FAILED: u8 = 10;
 

@@ -70,7 +70,7 @@ pub struct Configuration {
     define: Vec<String>,
     /// The log directory [env: OTTLA_DATA_DIR]
     #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
+    pub data_dir: Option<PathBuf>,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -83,6 +83,18 @@ pub struct Format {
     /// Skip directories that are already formatted for this cluster
     #[arg(short = 'g', long)]
     ignore_formatted: bool,
+    #[command(flatten)]
+    voter_flags: Voters,
+    /// A user of the new cluster, as SCRAM-SHA-512=[name=NAME,password=PASSWORD]; the same on each controller
+    #[arg(short = 'S', long, value_name = "CREDENTIAL")]
+    add_scram: Vec<String>,
+    /// The release of Kafka, 4.1 to 4.4, whose feature levels the cluster begins with [default: 4.4]
+    #[arg(short, long, value_name = "VERSION", value_parser = release)]
+    release_version: Option<MetadataRecord>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Voters {
     /// Start a dynamic quorum with this node as its only voter; others can be added later
     #[arg(short, long, group = "voters")]
     standalone: bool,
@@ -92,12 +104,12 @@ pub struct Format {
     /// Join an existing quorum, which is found through controller.quorum.bootstrap.servers
     #[arg(short = 'N', long, group = "voters")]
     no_initial_controllers: bool,
-    /// A user of the new cluster, as SCRAM-SHA-512=[name=NAME,password=PASSWORD]; the same on each controller
-    #[arg(short = 'S', long, value_name = "CREDENTIAL")]
-    add_scram: Vec<String>,
-    /// The release of Kafka, 4.1 to 4.4, whose feature levels the cluster begins with [default: 4.4]
-    #[arg(short, long, value_name = "VERSION", value_parser = release)]
-    release_version: Option<MetadataRecord>,
+}
+
+impl Voters {
+    pub fn is_given(&self) -> bool {
+        self.standalone || !self.initial_controllers.is_empty() || self.no_initial_controllers
+    }
 }
 
 fn release(text: &str) -> Result<MetadataRecord, &'static str> {
@@ -122,7 +134,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     }
 }
 
-fn load_with(
+pub fn load_with(
     configuration: &Configuration,
     cluster_id: Option<String>,
 ) -> Result<StartupConfig, Failure> {
@@ -139,7 +151,7 @@ fn load_with(
 fn format(arguments: &Format) -> Result<(), Failure> {
     let Format { configuration, cluster_id, ignore_formatted, .. } = arguments;
     let start = load_with(configuration, Some(cluster_id.clone()))?;
-    let first = first_voters(arguments, &start)?;
+    let first = first_voters(&arguments.voter_flags, &start)?;
     let users = arguments
         .add_scram
         .iter()
@@ -169,7 +181,7 @@ fn format(arguments: &Format) -> Result<(), Failure> {
     })
 }
 
-fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     TokioEnv::runtime()
         .map_err(|error| Failure::Other(format!("the runtime does not start: {error}")))
 }
@@ -201,11 +213,11 @@ fn recover(arguments: &RecoverQuorum) -> Result<(), Failure> {
 }
 
 /// Checks the flags against the configuration, by the rules of Kafka's tool.
-fn first_voters(arguments: &Format, start: &StartupConfig) -> Result<FirstVoters, Failure> {
+pub fn first_voters(arguments: &Voters, start: &StartupConfig) -> Result<FirstVoters, Failure> {
     let refused = |line: &str| Err(Failure::Config(vec![line.to_owned()]));
-    let Format { standalone, initial_controllers: initial, no_initial_controllers, .. } = arguments;
+    let Voters { standalone, initial_controllers: initial, no_initial_controllers, .. } = arguments;
     let is_static = !start.config.controller_quorum_voters.is_empty();
-    let has_flag = *standalone || !initial.is_empty() || *no_initial_controllers;
+    let has_flag = arguments.is_given();
     let membership = &start.membership;
     match has_flag {
         true if is_static => refused(

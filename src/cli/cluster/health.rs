@@ -7,6 +7,7 @@ use clap::Args;
 use ottla::client::{CallError, Client};
 use ottla::config::unit::duration;
 use ottla::env::tokio::TokioEnv;
+use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -62,12 +63,15 @@ struct Report<'a> {
     brokers: usize,
     brokers_up: usize,
     partitions: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup_age_ms: Option<u64>,
     problems: &'a [Problem],
 }
 
 struct Findings {
     survey: Survey,
     partitions: usize,
+    backup_age_ms: Option<u64>,
     problems: Vec<Problem>,
 }
 
@@ -174,7 +178,7 @@ async fn check(
 ) -> Result<(), Failure> {
     let began = Instant::now();
     let (mut fanout, bar) = (Fanout::default(), progress::waiting());
-    let Findings { survey, partitions, problems } = loop {
+    let Findings { survey, partitions, backup_age_ms, problems } = loop {
         let found = examine(&mut session, &mut fanout, stop).await;
         let reason = match &found {
             Ok(findings) => findings.problems.first().map(|problem| problem.detail.clone()),
@@ -193,6 +197,7 @@ async fn check(
         brokers: survey.brokers.len(),
         brokers_up: survey.up().count(),
         partitions,
+        backup_age_ms,
         problems: &problems,
     };
     let [passed, not_passed] = verdicts;
@@ -201,6 +206,9 @@ async fn check(
     } else {
         let verdict = if report.ok { &passed } else { &not_passed };
         session.output.text(&format!("{verdict}: {}", summary(&survey, partitions)))?;
+        if let Some(age_ms) = backup_age_ms {
+            session.output.text(&format!("the last restore point is {} s old", age_ms / 1000))?;
+        }
         session.output.rows(&["problem", "detail"], &problems)?;
     }
     let line = format!("the check failed: {not_passed}");
@@ -234,11 +242,22 @@ async fn examine(
         return Err(failed(what)(error));
     }
     let partitions = partitions::selected(client, &[], what).await?;
-    let problems = match stop {
+    let mut problems = match stop {
         Some(stop) => stop.problems(client, &survey, &partitions).await?,
         None => problems(&survey, &partitions),
     };
-    Ok(Findings { survey, partitions: partitions.len(), problems })
+    let cluster = session.ask(&DescribeClusterRequest::default(), what).await?;
+    if cluster.is_backup_behind && stop.is_none() {
+        let detail =
+            "there is no recent complete restore point: see the warnings of the brokers".to_owned();
+        problems.push(Problem { problem: "backup_behind", count: 1, detail });
+    }
+    Ok(Findings {
+        survey,
+        partitions: partitions.len(),
+        backup_age_ms: cluster.backup_age_ms.try_into().ok(),
+        problems,
+    })
 }
 
 fn quorum_problem(survey: &Survey) -> Option<Problem> {

@@ -1,0 +1,167 @@
+//! `ottla restore`: makes a node of a new cluster from a restore point, or brings one topic back into a running one.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use clap::Args;
+use ottla::config::builder::StartupConfig;
+use ottla::config::store::RETENTION_PAUSED;
+use ottla::env::tokio::TokioEnv;
+use ottla::metadata::topic::Topic;
+use ottla::server::format::FirstVoters;
+use ottla::server::restore::layout::RestoreOptions;
+use ottla::server::restore::{RestoreError, Restored, restore};
+use ottla::types::NodeId;
+use serde_json::json;
+
+use super::backup::{Source, name_of};
+use super::failure::Failure;
+use super::partitions::plural;
+use super::progress;
+use super::refusal::CONFLICT;
+use super::session::{self, Flags};
+use super::storage::{self, Voters};
+use super::table::{Printer, size};
+
+mod topic;
+
+const EXAMPLES: &str = "\
+Examples:
+  ottla restore --from file:///mnt/backup --data-dir data
+  ottla restore --from s3://bucket/prod --at 2026-01-31T08:00 --config node-1.properties
+  ottla restore --from file:///mnt/backup --topic orders --as orders-old -b localhost:9092
+
+Run it on each node of the new cluster, before the first one starts.";
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    #[command(flatten)]
+    source: Source,
+    /// The node ids of all brokers of the new cluster [default: its voters]
+    #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
+    broker_ids: Vec<i32>,
+    /// Put all records on the disks, also if the new cluster has an object store
+    #[arg(long)]
+    download: bool,
+    /// The id of the new cluster [default: one that follows from the point]
+    #[arg(short = 't', long, value_name = "ID")]
+    cluster_id: Option<String>,
+    #[command(flatten)]
+    voter_flags: Voters,
+    /// Only this topic: into a running cluster, or with --data-dir into a new one
+    #[arg(long, value_name = "NAME", value_parser = topic_name)]
+    topic: Option<String>,
+    /// The new name of that topic
+    #[arg(long = "as", value_name = "NAME", requires = "topic", value_parser = topic_name)]
+    new_name: Option<String>,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+fn topic_name(name: &str) -> Result<String, &'static str> {
+    match ottla::controller::topics::check_name(name) {
+        Ok(()) if Topic::is_internal(name) || name == "__cluster_metadata" => {
+            Err("an internal topic comes back only with its cluster")
+        }
+        Ok(()) => Ok(name.to_owned()),
+        Err(_) => {
+            Err("the name of a topic has up to 249 letters, digits, dots, underscores and hyphens")
+        }
+    }
+}
+
+pub fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let Arguments { source, topic, flags, .. } = arguments;
+    let start = storage::load_with(&source.configuration, arguments.cluster_id.clone())?;
+    let names = topic.clone().map(|old| (old.clone(), arguments.new_name.clone().unwrap_or(old)));
+    if let Some((old, new)) = names.as_ref().filter(|_| source.configuration.data_dir.is_none()) {
+        if arguments.download
+            || !arguments.broker_ids.is_empty()
+            || arguments.cluster_id.is_some()
+            || arguments.voter_flags.is_given()
+        {
+            return Err(Failure::Usage(
+                "these flags are for a new cluster: with --topic, add --data-dir".to_owned(),
+            ));
+        }
+        return session::run(flags, async |session| {
+            let reader = source.open(&session.client.env().clone(), &start, Some(old)).await?;
+            topic::restore(session, &reader, (old, new)).await
+        });
+    }
+    let voters = storage::first_voters(&arguments.voter_flags, &start)?;
+    let options = RestoreOptions {
+        brokers: brokers(&arguments.broker_ids, &start, &voters)?,
+        downloads: arguments.download,
+        topic: names,
+    };
+    let runtime = storage::runtime()?;
+    let reader = runtime.block_on(source.open(
+        &TokioEnv::new(runtime.handle().clone()),
+        &start,
+        topic.as_deref(),
+    ))?;
+    let bar = progress::bytes(0).with_message("restoring");
+    let on_progress = |bytes, total| {
+        bar.set_length(total);
+        bar.inc(bytes);
+    };
+    let Restored { cluster_id, tiered_topics } =
+        runtime.block_on(restore(&reader, (&start, &voters), &options, &on_progress))?;
+    let (bytes, id, node) = (bar.position(), reader.point.id, start.config.node_id);
+    drop(bar);
+    let mut output = Printer::new(flags.json, Box::new(io::stdout()));
+    if output.json {
+        return output.object(&json!({
+            "point": id.number, "time_ms": id.time_ms, "cluster_id": cluster_id, "node_id": node, "bytes": bytes, "tiered_topics": tiered_topics,
+        }));
+    }
+    output.text(&format!(
+        "Restored {} as node {node} of cluster {cluster_id}; downloaded {}.",
+        name_of(id),
+        size(bytes)
+    ))?;
+    if tiered_topics > 0 {
+        let (url, topics) = (reader.bucket.url(), plural(tiered_topics, "topic"));
+        output.text(&format!("The older records of {topics} are read from {url}. Keep it until ottla_restore_uncopied_bytes is 0."))?;
+    }
+    output.text(&format!("Retention by time is paused. To resume it: ottla config unset --all-brokers {RETENTION_PAUSED}"))
+}
+
+fn brokers(
+    given: &[i32],
+    start: &StartupConfig,
+    voters: &FirstVoters,
+) -> Result<BTreeSet<NodeId>, Failure> {
+    let (node, membership) = (start.config.node_id, &start.membership);
+    let ids: Vec<i32> = match voters {
+        _ if !given.is_empty() => given.to_vec(),
+        FirstVoters::Initial(controllers) => controllers.iter().map(|it| it.id).collect(),
+        FirstVoters::Standalone => vec![node],
+        _ if membership.is_alone() => vec![node],
+        _ => membership.voters.keys().copied().collect(),
+    };
+    if ids.is_empty() || ids.contains(&node) != membership.is_broker {
+        let role = if membership.is_broker { "one of them" } else { "not one" };
+        return Err(Failure::Usage(format!(
+            "name all brokers of the new cluster with --broker-ids, on each node; node {node} is {role}"
+        )));
+    }
+    Ok(ids.into_iter().map(NodeId).collect())
+}
+
+impl From<RestoreError> for Failure {
+    fn from(error: RestoreError) -> Failure {
+        let line = error.to_string();
+        match error {
+            RestoreError::NotEmpty(_) | RestoreError::StoreInUse(_) => {
+                Failure::Request { code: CONFLICT, line }
+            }
+            RestoreError::SameStore(_) => Failure::Config(vec![line]),
+            RestoreError::Disk { .. } => Failure::Disk(line),
+            RestoreError::Remote(error) => error.into(),
+            RestoreError::Node(error) => error.into(),
+        }
+    }
+}
