@@ -215,6 +215,20 @@ invariants! {
         "every record that was given up has a dead letter, and no accepted one has",
     QueueDrains "I108"
         "once healed, the lag of a share group reaches 0",
+    RecordsInSomeTier "O1"
+        "a committed record of a tiered topic leaves the disks only when the store has it, or it is deleted",
+    StoredObjectsComplete "O2"
+        "segments are contiguous, committed and stable, and all objects that they and the restore points need exist",
+    ManifestFenced "O3"
+        "each swap follows the last one, and none is of an earlier leader",
+    TiersUnnoticed "O4"
+        "a replica that begins from the store knows the producers of the earlier records",
+    TiersKeepRetention "O5"
+        "retention removes nothing from the store that the options keep, counting each byte once",
+    StoreCatchesUp "O6"
+        "once healed, uploads and restore points catch up, and no garbage stays",
+    RestoreIsConsistent "O7"
+        "a restore point is the committed state of one instant, and its cluster keeps all promises made by then",
     DrillsSucceed "I73"
         "one event in a healthy cluster has the documented outcome, in time",
     FilesReplacedAtomically "I74"
@@ -233,6 +247,7 @@ impl Invariant {
                 | Invariant::BackgroundWorkDone
                 | Invariant::DeadBrokerFenced
                 | Invariant::QueueDrains
+                | Invariant::StoreCatchesUp
                 | Invariant::DrillsSucceed
         )
     }

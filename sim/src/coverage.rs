@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::history::{Answer, Entry, HistoryEvent, Operation};
 
 /// All that should come about in some run of a batch.
-const NAMES: [&str; 65] = [
+const NAMES: [&str; 66] = [
     "produced",
     "produced, acks 1",
     "produced, not idempotent",
@@ -58,6 +58,7 @@ const NAMES: [&str; 65] = [
     "compared: recreate",
     "compared: unknown",
     "compared: table",
+    "compared: restored cluster",
     "compared: queue",
     "compared: queue reset",
     "compared: dead letter",

@@ -82,6 +82,7 @@ mod replicas;
 mod requests;
 mod segments;
 pub mod tally;
+mod tiers;
 mod transactions;
 
 /// For a step whose speed is not what a drill is about.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use madsim::runtime::NodeHandle;
 use madsim::task::AbortHandle;
+use ottla::env::store::{Store, StoreError, StoreOptions};
 use ottla::env::{Env, Task, probe};
 use tokio::sync::oneshot;
 
@@ -16,6 +17,7 @@ use crate::disk::SimDisk;
 use crate::net::SimNet;
 use crate::prng::Prng;
 use crate::scheduler::Scheduler;
+use crate::store::SimStore;
 
 /// How long offloaded work waits for a thread, and its result for the event loop.
 const OFFLOAD: std::ops::Range<Duration> = Duration::from_micros(10)..Duration::from_micros(500);
@@ -34,6 +36,8 @@ pub struct Process {
     pub clock: SimClock,
     pub net: SimNet,
     pub disk: SimDisk,
+    /// With the number of this host.
+    pub store: (SimStore, usize),
     pub handle: NodeHandle,
     pub stop_requested: Mutex<Option<oneshot::Receiver<()>>>,
     pub prng: Mutex<Prng>,
@@ -127,6 +131,11 @@ impl Env for SimEnv {
 
     fn random_u64(&self) -> u64 {
         self.process.prng.lock().unwrap().next_u64()
+    }
+
+    fn store(&self, options: &StoreOptions) -> Result<Arc<dyn Store>, StoreError> {
+        let (store, host) = &self.process.store;
+        Ok(store.client(*host, &options.url))
     }
 
     fn first_release(&self) -> Option<&str> {

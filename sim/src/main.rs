@@ -48,11 +48,15 @@ mod prng;
 #[cfg(madsim)]
 mod report;
 #[cfg(madsim)]
+mod restore;
+#[cfg(madsim)]
 mod run;
 #[cfg(madsim)]
 mod scheduler;
 #[cfg(madsim)]
 mod shrink;
+#[cfg(madsim)]
+mod store;
 #[cfg(madsim)]
 mod trace;
 #[cfg(madsim)]

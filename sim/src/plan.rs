@@ -31,6 +31,7 @@ pub mod draw;
 pub mod drills;
 pub mod fault;
 pub mod queue;
+pub mod store;
 pub mod streams;
 pub mod tables;
 pub mod tenants;
@@ -87,6 +88,8 @@ pub struct Plan {
     pub streams: Option<streams::StreamsPlan>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue: Option<queue::QueuePlan>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<store::StorePlan>,
     /// In the order of `at_ms`.
     pub faults: Vec<PlannedFault>,
     /// Controllers lose their votes. If there are any, the voters are in the metadata log, and a controller

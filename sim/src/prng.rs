@@ -19,6 +19,7 @@ pub enum Subsystem {
     Process = 6,
     /// The node is the fault's id.
     Fault = 7,
+    Store = 8,
 }
 
 /// One stream.

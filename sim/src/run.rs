@@ -29,10 +29,10 @@ use crate::deadline::Deadline;
 use crate::disk::{NodeDisk, files_below};
 use crate::drills;
 use crate::drills::tally::Tally;
-use crate::env::SimEnv;
+
 use crate::fields::{Fields, Seen};
 use crate::harness::SimHarness;
-use crate::history::Entry;
+use crate::history::{Entry, HistoryEvent};
 use crate::idle;
 use crate::lasting::{self, Scene};
 use crate::nemesis::Nemesis;
@@ -41,11 +41,12 @@ use crate::operator::{Operator, Restart};
 use crate::plan::fault::{Class, Fault, PlannedFault};
 use crate::plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, queue};
 use crate::prng::{Prng, Subsystem};
+use crate::restore;
 use crate::trace;
 use crate::traffic::Traffic;
 use crate::workload::transact::copies;
 use crate::workload::{self, Role, Workload};
-use crate::world::{Hardware, Kill, Program, Running, World};
+use crate::world::{Hardware, Kill, Running, World, client_program};
 
 /// Once healed, everything that was begun must end within this.
 const SETTLE_MAX: Duration = Duration::from_secs(90);
@@ -239,6 +240,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     let workload = Workload::new(plan.clone(), bootstrap, Box::new(harness));
     *remains.workload.lock().unwrap() = Some(workload.clone());
     install_hooks(&world, &workload, &budget, &checker, &operator);
+    let backup = restore::watch_store(&world, &plan, &checker);
     start_nodes(&world, &plan, &operator, &workload);
 
     let nemesis = Nemesis::new(
@@ -285,10 +287,15 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
         wait_until_idle(&world, &plan).await;
         idle::wait_for_background_work(&world, &checker, &plan).await.map_err(violation_failure)?;
+        restore::wait_until_settled(&world, &plan, &checker).await.map_err(violation_failure)?;
         checker.finish(&world, plan.nodes.len());
         check_not_vacuous(&plan, &checker, &summary, &nemesis)?;
-        run_drills(drills::Cluster { world, plan, checker, operator, tally: remains.drills })
-            .await?;
+        run_last_steps(
+            drills::Cluster { world, plan, checker, operator, tally: remains.drills },
+            &backup,
+            &workload,
+        )
+        .await?;
     }
     Ok(summary)
 }
@@ -300,6 +307,33 @@ fn kill_at_end(world: &World, plan: &Plan) {
             nodes.iter().for_each(|node| lose_synced_records(world, *node, &plan.topics[0].name));
         }
     }
+}
+
+/// The drills, and the restore, which ends the cluster.
+async fn run_last_steps(
+    cluster: drills::Cluster,
+    backup: &restore::Remains,
+    workload: &Workload,
+) -> Result<(), Failure> {
+    run_drills(cluster.clone()).await?;
+    let drills::Cluster { world, plan, checker, .. } = &cluster;
+    if Box::pin(restore::restore_and_check(
+        world,
+        plan,
+        checker,
+        backup,
+        &workload.history.entries(),
+    ))
+    .await
+    .map_err(violation_failure)?
+    {
+        workload.history.add(
+            world.now().as_nanos() as u64,
+            "restore",
+            HistoryEvent::Compared { action: "restored cluster".to_string() },
+        );
+    }
+    Ok(())
 }
 
 /// Each step of a drill has a time limit, so this ends.
@@ -469,6 +503,7 @@ fn conditions(plan: &Plan) -> Conditions {
         // Who moves away is no leader any more, and clients hear of it.
         fault_free: plan.faults.is_empty()
             && plan.moves.is_empty()
+            && plan.store.as_ref().is_none_or(|it| it.faults.is_empty())
             && is_patient
             && link.loss_ppm == 0
             && link.bytes_per_second >= HEALTHY_BYTES_PER_SECOND,
@@ -540,18 +575,6 @@ fn start_client(world: &World, workload: &Arc<Workload>, role: Role) {
     let playing = client_program(move |env| workload::run_client(env, workload.clone(), role));
     let node = world.add_node(&role.to_string(), &client_hardware(), playing);
     world.start(node);
-}
-
-fn client_program<F: Future<Output = ()> + Send + 'static>(
-    client: impl Fn(SimEnv) -> F + Send + Sync + 'static,
-) -> Program {
-    Arc::new(move |env| -> Running {
-        let running = client(env);
-        Box::pin(async move {
-            running.await;
-            Ok(())
-        })
-    })
 }
 
 fn client_hardware() -> Hardware {

@@ -293,6 +293,12 @@ impl Workload {
         self.healed.store(true, Ordering::Relaxed);
     }
 
+    /// For the clients of a restored cluster, which has its topics and no faults.
+    pub fn on_restored(&self) {
+        self.prepared.store(true, Ordering::Relaxed);
+        self.heal();
+    }
+
     fn is_healed(&self) -> bool {
         self.healed.load(Ordering::Relaxed)
     }

@@ -24,6 +24,7 @@ use crate::net::network::Network;
 use crate::net::{SimNet, Watchers};
 use crate::prng::{Prng, Subsystem};
 use crate::scheduler::Scheduler;
+use crate::store::SimStore;
 use crate::trace::{Trace, TraceEvent};
 use crate::triggers::Window;
 
@@ -42,6 +43,7 @@ pub struct World {
     pub scheduler: Scheduler,
     pub trace: Arc<Trace>,
     pub network: Network,
+    pub store: SimStore,
     seed: u64,
     nodes: Arc<Mutex<Vec<Node>>>,
     observer: Arc<Mutex<Option<Observer>>>,
@@ -84,6 +86,18 @@ pub struct Hardware {
     pub disk_bytes: u64,
 }
 
+pub fn client_program<F: Future<Output = ()> + Send + 'static>(
+    client: impl Fn(SimEnv) -> F + Send + Sync + 'static,
+) -> Program {
+    Arc::new(move |env| -> Running {
+        let running = client(env);
+        Box::pin(async move {
+            running.await;
+            Ok(())
+        })
+    })
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kill {
@@ -95,10 +109,19 @@ pub enum Kill {
 impl World {
     pub fn new(seed: u64) -> World {
         let host = Handle::current().create_node().name("fabric").build();
-        let (scheduler, trace) = (Scheduler::start(&host), Arc::new(Trace::default()));
+        World::within(Scheduler::start(&host), Arc::default(), seed)
+    }
+
+    /// For a second cluster: it has a network and a store of its own, and shares the time and the trace.
+    pub fn beside(&self) -> World {
+        World::within(self.scheduler.clone(), self.trace.clone(), !self.seed)
+    }
+
+    fn within(scheduler: Scheduler, trace: Arc<Trace>, seed: u64) -> World {
+        let store = SimStore::new(scheduler.clone(), trace.clone(), seed);
         let network = Network::new(scheduler.clone(), trace.clone(), seed);
         let (nodes, observer, exit_hook) = (Arc::default(), Arc::default(), Arc::default());
-        World { scheduler, trace, network, seed, nodes, observer, exit_hook }
+        World { scheduler, trace, network, store, seed, nodes, observer, exit_hook }
     }
 
     pub fn set_observer(&self, observer: Observer) {
@@ -171,6 +194,7 @@ impl World {
             clock: state.clock.boot(),
             net: SimNet::new(&self.network, node).with_watchers(state.watchers.clone()),
             disk: state.disk.boot(incarnation),
+            store: (self.store.clone(), node),
             handle: host.clone(),
             tasks: state.tasks.clone(),
             stop_requested: Mutex::new(Some(stop_asked)),

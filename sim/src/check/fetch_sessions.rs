@@ -22,6 +22,8 @@ pub struct SentFetch {
     /// Topics that are no more.
     pub gone: BTreeSet<TopicId>,
     pub took: Duration,
+    /// Only the leader of a tiered log knows its start, and only when the store has answered. Others say -1.
+    pub has_store: bool,
 }
 
 /// What the client of a session was told last of each partition in it.
@@ -92,7 +94,8 @@ impl SessionChecker {
                 return broken(format!("{place:?} is asked for, and not answered"));
             };
             let start = sent.starts.get(&place).copied().unwrap_or(0);
-            if told.code == 0 && told.log_start < start {
+            if told.code == 0 && told.log_start < start && !(sent.has_store && told.log_start == -1)
+            {
                 let evidence = format!(
                     "{place:?} begins at {start}, and the session's client still believes {told:?}"
                 );
@@ -182,7 +185,8 @@ mod tests {
         took_ms: u64,
     ) -> Option<Invariant> {
         let (mut session, starts) = (SessionChecker::default(), LogStarts::from([((TOPIC, 2), 2)]));
-        let mut sent = SentFetch { starts, gone: BTreeSet::new(), took: Duration::ZERO };
+        let mut sent =
+            SentFetch { starts, gone: BTreeSet::new(), took: Duration::ZERO, has_store: false };
         let first = answer(&[(0, 0, 5, 0), (1, UNKNOWN, -1, -1)]);
         session.on_answer(&request(0, &[0, 1], &[]), &first, &sent).unwrap();
         let (request, answer) = (request(1, asked, forgotten), answer(told));
@@ -221,7 +225,8 @@ mod tests {
     #[test]
     fn a_new_session_knows_nothing_of_the_last_one() {
         let (starts, gone, took) = (LogStarts::new(), BTreeSet::new(), Duration::from_secs(1));
-        let (mut session, sent) = (SessionChecker::default(), SentFetch { starts, gone, took });
+        let (mut session, sent) =
+            (SessionChecker::default(), SentFetch { starts, gone, took, has_store: false });
         let both = answer(&[(0, 0, 5, 0), (1, 0, 5, 0)]);
         session.on_answer(&request(0, &[0, 1], &[]), &both, &sent).unwrap();
         session.on_answer(&request(0, &[0], &[]), &answer(&[(0, 0, 5, 0)]), &sent).unwrap();
@@ -233,7 +238,12 @@ mod tests {
         let answer = answer(&[(0, 0, 5, 0)]);
         let served = |gone: &[TopicId]| {
             let gone = gone.iter().copied().collect();
-            let sent = SentFetch { starts: LogStarts::new(), gone, took: Duration::ZERO };
+            let sent = SentFetch {
+                starts: LogStarts::new(),
+                gone,
+                took: Duration::ZERO,
+                has_store: false,
+            };
             SessionChecker::default().on_answer(&request(0, &[0], &[]), &answer, &sent).is_ok()
         };
         assert!(served(&[]) && served(&[TopicId::ZERO]) && !served(&[TOPIC]));

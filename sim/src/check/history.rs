@@ -98,6 +98,18 @@ pub fn check(history: &[Entry], rules: &Conditions) -> Result<Summary, Violation
     Ok(summary)
 }
 
+/// For the history of a cluster up to a restore point, and then of the restored one. Only records and transactions
+/// carry over: what a consumer or an administrator was told may be of a moment later.
+pub fn check_restored(history: &[Entry]) -> Result<(), Violation> {
+    let (tables, rules) =
+        (HistoryIndex::build(history)?, Conditions { power_failed: true, ..Conditions::default() });
+    for log in 0..tables.logs.len() {
+        let shown = records::read_records(&tables, &tables.logs[log])?;
+        order::check(&tables, log, &records::check(&tables, &rules, log, &shown)?)?;
+    }
+    transactions::check(history)
+}
+
 fn count(tables: &HistoryIndex, summary: &mut Summary) {
     for batch in &tables.batches {
         let records = batch.records.len() as u64;

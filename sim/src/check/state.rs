@@ -30,6 +30,7 @@ use super::Invariant::{
 };
 use super::Violation;
 use crate::budget::Copies;
+use crate::check::state::stored::StoredLogs;
 use crate::disk::NodeDisk;
 use crate::disk::volume::Volume;
 use crate::plan::{DATA_DIR, Plan, SECOND_DIR};
@@ -60,6 +61,7 @@ pub mod replication;
 mod retention;
 mod rollbacks;
 mod segments;
+mod stored;
 
 #[cfg(test)]
 mod tests;
@@ -102,6 +104,9 @@ struct State {
     /// One for each partition, whichever nodes hold it.
     committed_logs: BTreeMap<TopicIdPartition, CommittedLog>,
     compacted: CompactedLogs,
+    /// Only with an object store.
+    stored: Option<StoredLogs>,
+    ignored: BTreeSet<TopicId>,
     metadata: Metadata,
     quorum: Quorum,
     /// The nodes that commit the metadata log; none stands for each node that has one.
@@ -137,6 +142,7 @@ impl StateChecker {
             voters: plan.controllers().collect(),
             nodes: plan.nodes.len(),
             compacted: CompactedLogs::of(plan),
+            stored: plan.store.as_ref().map(|_| StoredLogs::default()),
             ..State::default()
         };
         StateChecker { state: Mutex::new(state) }
@@ -145,6 +151,9 @@ impl StateChecker {
     pub fn observe(&self, world: &World, node: usize, event: &Event) {
         let disk = world.disk(node);
         let mut state = self.state.lock().unwrap();
+        if event.log().is_some_and(|it| state.ignored.contains(&it.0)) {
+            return;
+        }
         let (runs_since, disk_usual_since) = (world.running_since(node), disk.healthy_since());
         state.now = Timing {
             at: world.now(),
@@ -153,6 +162,7 @@ impl StateChecker {
         };
         let checked = state
             .check_policy(node, event)
+            .and_then(|()| state.check_tiers(&disk, node, event))
             .and_then(|()| state.check(&disk, node, event))
             .and_then(|()| state.check_compacted_logs(world, node, event));
         state.count_milestones(&disk, node, event);
@@ -348,12 +358,20 @@ fn check_indexes(disk: &NodeDisk, log: Log, replica: &mut Replica) -> Verdict {
     disk.with_volume(|volume| indexes::check(log, batches, (volume, dir), start))
 }
 
-fn check_retention(disk: &NodeDisk, log: Log, replica: &mut Replica, event: &Event) -> Verdict {
+fn check_retention(
+    disk: &NodeDisk,
+    log: Log,
+    replica: &mut Replica,
+    event: &Event,
+    is_tiered: bool,
+) -> Verdict {
     match event {
         Event::SegmentsExpired { first, rules, .. } => {
             let expired =
                 ExpiredSegments { log, from: replica.start, first: *first, rules: *rules };
-            let (batches, high_watermark) = (&replica.batches, replica.high_watermark);
+            // A tiered log keeps expired segments until they are uploaded. `stored/settled` demands that they go.
+            let (batches, high_watermark) =
+                (&replica.batches, if is_tiered { Offset(0) } else { replica.high_watermark });
             disk.with_volume(|v| expired.check(batches, v, &replica.dir, high_watermark))?;
             replica.on_segments_expired(*first)
         }
@@ -498,8 +516,13 @@ impl State {
 
     /// How far a log reaches, and from where.
     fn check_ends(&mut self, disk: &NodeDisk, log: Log, event: &Event) -> Verdict {
-        let LogState { replica, .. } = self.log_state(log);
+        let is_tiered = self.was_tiered(log.topic);
+        let LogState { replica, sequences, .. } = self.log_state(log);
         match event {
+            Event::ProducersInstalled { producers, .. } => {
+                *sequences = ExpectedProducers::default();
+                sequences.on_recovered(log, producers, &replica.batches, replica.start)?;
+            }
             Event::HighWatermark { offset, epoch, .. } => {
                 replica.leader_epoch = *epoch;
                 self.high_watermark(disk, log, *offset, *epoch)?
@@ -525,7 +548,7 @@ impl State {
                 replica.batches.on_replaced();
             }
             Event::SegmentsExpired { .. } | Event::LogStartMoved { .. } => {
-                check_retention(disk, log, replica, event)?;
+                check_retention(disk, log, replica, event, is_tiered)?;
                 self.tell_others_of_start(log);
             }
             _ => {}

@@ -107,6 +107,7 @@ impl Plan {
                 plan.draw_queue(&mut Prng::stream(seed, Subsystem::Plan, 160, 0));
                 plan.draw_disk_health(&mut Prng::stream(seed, Subsystem::Plan, 140, 0));
                 plan.draw_streams(&mut Prng::stream(seed, Subsystem::Plan, 188, 0));
+                plan.draw_store(&mut Prng::stream(seed, Subsystem::Plan, 190, 0));
                 plan
             }
         }
@@ -142,6 +143,7 @@ impl Plan {
             tenants: vec![],
             access_changes: vec![],
             queue: None,
+            store: None,
             streams: None,
             faults: vec![],
             core: vec![],

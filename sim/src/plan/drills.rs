@@ -95,6 +95,7 @@ pub enum Requirement {
     Groups,
     Transactions,
     Queue,
+    Store,
     /// For a drill that fails a sync or the power: the records of relaxed topics must be kept.
     SyncedTopics,
     LastingProducers,
@@ -117,6 +118,7 @@ impl Requirement {
             Requirement::TwoDirs => plan.has_second_dir(),
             Requirement::Groups => !plan.members.is_empty(),
             Requirement::Transactions => !plan.transactors.is_empty(),
+            Requirement::Store => plan.store.is_some(),
             Requirement::Queue => plan.queue.is_some(),
             Requirement::SyncedTopics => {
                 !plan.topics.iter().any(|topic| topic.configs.contains_key("flush.messages"))
@@ -144,6 +146,7 @@ impl Requirement {
             Requirement::TwoDirs => "two log directories",
             Requirement::Groups => "a consumer group",
             Requirement::Transactions => "a transactional producer",
+            Requirement::Store => "an object store",
             Requirement::Queue => "a share group",
             Requirement::SyncedTopics => "no topic with flush.messages",
             Requirement::LastingProducers => "the default producer.id.expiration.ms",
@@ -183,6 +186,9 @@ impl Plan {
             let mut plan = Plan::draw_without_faults(seed, nodes);
             if drill.requirements().contains(&Requirement::Queue) {
                 plan.add_queue(&mut Prng::stream(seed, Subsystem::Plan, 160, 0));
+            }
+            if drill.requirements().contains(&Requirement::Store) {
+                plan.add_store(&mut Prng::stream(seed, Subsystem::Plan, 190, 0));
             }
             // The warm-up is too short for a drawn change of the voters.
             if drill.requirements().contains(&Requirement::DynamicVoters)

@@ -244,7 +244,12 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
         let (starts, asked) = (self.workload.starts(), self.workload.now());
         let answer = self.client.fetch_in_session(session, node, &request).await?;
         let took = Duration::from_nanos(self.workload.now() - asked);
-        let sent = fetch_sessions::SentFetch { starts, gone, took };
+        let sent = fetch_sessions::SentFetch {
+            starts,
+            gone,
+            took,
+            has_store: self.workload.plan.store.is_some(),
+        };
         if let Err(violation) = told.on_answer(&request, &answer, &sent) {
             self.workload.harness.broken(violation);
         }

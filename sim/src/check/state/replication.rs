@@ -12,6 +12,7 @@ use super::{Log, LogState, State, StateChecker, Verdict, broken};
 use crate::check::Invariant::{
     DurableBeforeAck, HighWatermarkNeverFalls, InSyncReplicasComplete, TruncationKeepsCommitted,
 };
+use crate::check::state::expected_producers::ExpectedProducers;
 use crate::disk::NodeDisk;
 use crate::plan::Plan;
 use crate::plan::fault::ReplicatedLog;
@@ -57,7 +58,9 @@ impl State {
             self.committed_log(log).on_high_watermark(offset);
         }
         let leads = log.topic != TopicId::METADATA && self.leads(log, epoch);
-        let State { logs, committed_logs, metadata, now, .. } = self;
+        let State { logs, committed_logs, metadata, now, stored, .. } = self;
+        let mut model = stored.as_mut().and_then(|it| it.logs.get_mut(&(log.topic, log.partition)));
+        model.iter_mut().for_each(|it| it.on_high_watermark(offset, now.at));
         let LogState { replica, .. } = logs.entry(log).or_insert_with(|| LogState::new(log));
         let counted = if leads { replica.acked_end() } else { replica.end };
         replica.on_high_watermark(offset, counted, now.at)?;
@@ -74,6 +77,11 @@ impl State {
                 continue;
             }
             committed_log.on_committed(log, batch)?;
+            if let Some(model) = &mut model {
+                model.on_committed(batch.base, || {
+                    disk.with_volume(|v| batch.whole(v, View::Cache, &replica.dir))
+                });
+            }
             if topic_option(metadata.image(), log.topic, "cleanup.policy").is_some() {
                 let read = || disk.with_volume(|v| batch.whole(v, View::Cache, &replica.dir));
                 committed_log.contents.on_committed(batch.base, read);
@@ -281,6 +289,11 @@ impl State {
         }
         sequences.on_rebuilt(start);
         segments.on_recovered();
+        if start == end && self.was_tiered(log.topic) {
+            // It begins where the store ends, with the producers of its leader. If it leads, the others follow that start.
+            self.log_state(log).sequences = ExpectedProducers::default();
+            self.tell_others_of_start(log);
+        }
         let committed_log = self.committed_log(log);
         if let Some(batch) = lost.iter().find(|batch| committed_log.has(batch) && !follows_former) {
             let evidence = format!("{log} is cut at {end}, and this is committed: {batch:?}");

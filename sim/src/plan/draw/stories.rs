@@ -11,6 +11,7 @@ use crate::plan::fault::{Fault, ReplicatedLog, Rollback};
 use crate::plan::tables::{TableAction, TablePlan, TableStep};
 use crate::plan::{DATA_DIR, LOG_DIRS, Move, Plan, SECOND_DIR};
 use crate::prng::{Prng, Subsystem};
+use crate::store::{StoreFault, StoreFaultKind};
 use crate::triggers::Milestone::{
     self, ConfigWritten, ControllerElected, DamagedReplicaReplaced, EligibleReplicaElected,
     IsrGrown, IsrShrunk, LeaderChanged, LeaderLost, LogCompacted, MetadataTruncated,
@@ -100,6 +101,7 @@ pub const STORIES: &[Story] = &[
     story!(tombstone_missed, 3, Reaches(LogCompacted)),
     story!(slow_voter, 3, Reaches(RecordsCopied)),
     story!(queue_owners_fail, 3, Reaches(LeaderChanged)),
+    story!(stale_leader_uploads, 3, Reaches(LeaderChanged)),
     story!(clocks_days_apart, 3, Never(&[ControllerElected, IsrShrunk, LeaderLost])),
 ];
 
@@ -107,6 +109,20 @@ pub const STORIES: &[Story] = &[
 fn queue_owners_fail(s: &mut Script) {
     s.plan.add_queue(&mut s.prng);
     s.isolate(LEADER, 7000).at(9000).when(RecordsCopied).within(5).power_loss([1, 2], 500);
+}
+
+/// A deposed leader still reaches the object store, and its writes land after those of its successor.
+fn stale_leader_uploads(s: &mut Script) {
+    s.isolate(LEADER, 7000).at(9000).power_loss([1], 500);
+    s.plan.add_store(&mut s.prng);
+    let late = StoreFault {
+        at_ms: 4000,
+        ms: 5000,
+        node: None,
+        percent: 30,
+        kind: StoreFaultKind::LandsLate,
+    };
+    s.plan.store.iter_mut().for_each(|it| it.faults.push(late.clone()));
 }
 
 /// A former leader truncates, copies other records to the same offsets, and loses its power.

@@ -98,6 +98,11 @@ macro_rules! drill_table {
             InterruptedDeletion [TwoSpares, SyncedTopics] interrupted_deletion,
             InterruptedCleaning [OneNode, SyncedTopics] interrupted_cleaning,
             QueueTraps [OneNode, Queue] queue_traps,
+            StoreOutage [Store] store_outage,
+            LostObject [Store] lost_object,
+            ReplicaFromStore [Store, TwoSpares, LastingProducers] replica_from_store,
+            LaggingSweeper [Store, TwoSpares] lagging_sweeper,
+            UncleanElectionWithTiers [Store, TwoSpares] unclean_election_with_tiers,
             // New drills go above this line. These two delete all topics.
             EmptyVoter [ThreeControllers] empty_voter,
             WrongClusterId [ThreeControllers] wrong_cluster_id,

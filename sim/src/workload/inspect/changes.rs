@@ -132,10 +132,18 @@ impl<E: Env> Inspector<'_, E> {
             let name = Text::from(name);
             let (config, value) = (name.clone(), value.clone());
             let config = alter_configs_request::AlterableConfig { name: config, value };
+            // The request replaces all options, and so would turn tiers off.
+            let consent =
+                (resource_type == TOPIC && self.workload.plan.store.is_some()).then(|| {
+                    alter_configs_request::AlterableConfig {
+                        name: "remote.log.delete.on.disable".into(),
+                        value: Some("true".into()),
+                    }
+                });
             let resource = alter_configs_request::AlterConfigsResource {
                 resource_type,
                 resource_name: resource_name.clone(),
-                configs: vec![config],
+                configs: [config].into_iter().chain(consent).collect(),
             };
             let request = AlterConfigsRequest { resources: vec![resource], validate_only: true };
             let answer = self.client.call(None, &request).await?;

@@ -1,0 +1,395 @@
+//! Watches the object store: each change of it, and each deletion on a disk, is compared with what is committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ottla::config::topic::TopicConfig;
+use ottla::controller::context::owned_overrides;
+use ottla::env::probe::{Event, RetentionRules};
+use ottla::metadata::image::{ConfigResource, MetadataImage};
+use ottla::protocol::records::batch::Batch;
+use ottla::remote::block::RemoteIndex;
+use ottla::remote::catalog::{CATALOG_KEY, Catalog};
+use ottla::remote::format::{MANIFEST, ObjectId, PACKS, POINTS, Stored, folder_of, point_key};
+use ottla::remote::identity::IDENTITY_KEY;
+use ottla::remote::manifest::{Manifest, RemoteSegment};
+use ottla::remote::point::{RestorePoint, StoredMetadata};
+use ottla::remote::point_reader::StoredLog;
+use ottla::types::{Offset, TopicId, TopicIdPartition};
+
+use self::model::LogModel;
+use super::Log;
+use super::State;
+use super::StateChecker;
+use super::Verdict;
+use super::broken;
+use super::retention::ExpiredSegments;
+use crate::check::Invariant::{
+    self, ManifestFenced, RecordsInSomeTier, RestoreIsConsistent, StoredObjectsComplete,
+    TiersKeepRetention,
+};
+use crate::check::Violation;
+use crate::disk::NodeDisk;
+use crate::plan::store::STORE_URL;
+use crate::store::Objects;
+use crate::world::World;
+
+mod model;
+mod settled;
+
+#[derive(Default)]
+pub struct StoredLogs {
+    pub logs: BTreeMap<TopicIdPartition, LogModel>,
+    /// Their only replica did not sync, and has lost committed records. They have no model.
+    rolled_back: BTreeSet<TopicIdPartition>,
+    topics: BTreeMap<TopicId, TopicRules>,
+    manifests: BTreeMap<TopicIdPartition, Manifest>,
+    /// Those of the catalog.
+    points: BTreeMap<u64, RestorePoint>,
+    /// Of each complete point: a time at which exactly its records were committed.
+    instants: BTreeMap<u64, Duration>,
+    /// When the last point was added.
+    added_at: Duration,
+    /// The latest that any node's clock has shown.
+    wall_ms: i64,
+}
+
+/// All that a topic's options have ever allowed: a node may know old ones.
+#[derive(Clone, Copy, Default)]
+struct TopicRules {
+    was_tiered: bool,
+    was_untiered: bool,
+    was_relaxed: bool,
+    retention_ms: Option<u64>,
+    retention_bytes: Option<u64>,
+}
+
+/// The partition of a key, and the rest of it.
+fn partition_of(key: &str) -> Option<(TopicIdPartition, &str)> {
+    let [topic, index, name] = key.strip_prefix("topics/")?.split('/').collect::<Vec<_>>()[..]
+    else {
+        return None;
+    };
+    Some(((TopicId::parse(topic)?, index.parse().ok()?), name))
+}
+
+fn decoded<T: Stored>(objects: &Objects, key: &str) -> Option<T> {
+    T::from_object(objects.get(&format!("{STORE_URL}/{key}"))?).ok()
+}
+
+/// The batches of a segment, and its index. `None` if an object is missing.
+fn read_segment(
+    objects: &Objects,
+    id: TopicIdPartition,
+    segment: &RemoteSegment,
+) -> Option<(Vec<Batch>, RemoteIndex)> {
+    let object = |it: ObjectId| objects.get(&format!("{STORE_URL}/{}", it.key(&folder_of(id))));
+    let index =
+        RemoteIndex::from_object(&segment.index.slice(0, object(segment.index.object)?).ok()?)
+            .ok()?;
+    let blocks: Option<Vec<_>> =
+        index.blocks.iter().map(|it| it.batches(0, object(it.extent.object)?).ok()).collect();
+    Some((blocks?.concat(), index))
+}
+
+impl StateChecker {
+    pub fn observe_store(&self, world: &World, url: &str, old: Option<Bytes>, objects: &Objects) {
+        let state = &mut *self.state.lock().unwrap();
+        let (image, stored) =
+            (state.metadata.image(), state.stored.as_mut().expect("the plan has a store"));
+        stored.wall_ms =
+            (0..state.nodes).map(|node| world.clock(node).wall_ms()).fold(stored.wall_ms, i64::max);
+        let key = &url[STORE_URL.len() + 1..];
+        let checked = match partition_of(key) {
+            _ if !objects.contains_key(url) => {
+                old.map_or(Ok(()), |_| stored.on_deleted(key, image))
+            }
+            Some((id, MANIFEST)) => {
+                stored.on_manifest(id, decoded(objects, key).expect("it is whole"), objects, image)
+            }
+            None if key == CATALOG_KEY => {
+                stored.on_catalog(decoded(objects, key).expect("it is whole"), objects, world.now())
+            }
+            _ if old.is_some_and(|it| it != objects[url]) && key != IDENTITY_KEY => {
+                broken(ManifestFenced, "it is overwritten".to_string())
+            }
+            _ => Ok(()),
+        };
+        if let Err(Violation { invariant, evidence }) = checked {
+            Violation::new(invariant, format!("{key}: {evidence}")).raise();
+        }
+    }
+
+    /// A time at which exactly the records of this complete point were committed.
+    pub fn instant_of(&self, point: u64) -> Option<Duration> {
+        self.state.lock().unwrap().stored.as_ref()?.instants.get(&point).copied()
+    }
+
+    /// Compares what a restore point gives of a log with what was committed.
+    pub fn check_restored(&self, log: &StoredLog, batches: &[Batch]) -> Verdict {
+        let state = self.state.lock().unwrap();
+        let Some(model) = state.stored.as_ref().and_then(|it| it.logs.get(&log.id)) else {
+            return Ok(());
+        };
+        let span = log.cut.start..log.cut.end;
+        let checked =
+            model.compare(batches, span.clone()).and_then(|()| model.compare_tables(batches, span));
+        checked.or_else(|it| {
+            broken(RestoreIsConsistent, format!("{} at {:?}: {it}", folder_of(log.id), log.cut))
+        })
+    }
+
+    /// For a drill that loses committed records of this topic, and looks at the outcome itself.
+    pub fn ignore_topic(&self, topic: TopicId) {
+        let state = &mut *self.state.lock().unwrap();
+        state.ignored.insert(topic);
+        state.logs.retain(|log, _| log.topic != topic);
+        state.committed_logs.retain(|id, _| id.0 != topic);
+        state.stored.iter_mut().for_each(|it| it.logs.retain(|id, _| id.0 != topic));
+    }
+}
+
+impl StoredLogs {
+    fn is_needed(&self, id: TopicIdPartition, image: &MetadataImage) -> bool {
+        image.topic_by_id(id.0).is_some()
+            || self.points.values().any(|it| it.partitions.contains_key(&id))
+    }
+
+    fn on_deleted(&mut self, key: &str, image: &MetadataImage) -> Verdict {
+        let is_needed = match (partition_of(key), key.split_once('/')) {
+            (Some((id, name)), _) => {
+                let mut named = self
+                    .manifests
+                    .get(&id)
+                    .into_iter()
+                    .flat_map(Manifest::all_segments)
+                    .flat_map(RemoteSegment::objects);
+                self.is_needed(id, image)
+                    && ObjectId::parse(name).is_none_or(|object| named.any(|it| it == object))
+            }
+            (_, Some((POINTS | PACKS, name))) => name[..12]
+                .parse()
+                .is_ok_and(|number| self.points.values().any(|it| it.first_needed() <= number)),
+            _ => false,
+        };
+        if is_needed {
+            broken(StoredObjectsComplete, "it is deleted, and still needed".to_string())
+        } else {
+            Ok(())
+        }
+    }
+
+    fn on_manifest(
+        &mut self,
+        id: TopicIdPartition,
+        new: Manifest,
+        objects: &Objects,
+        image: &MetadataImage,
+    ) -> Verdict {
+        let old = self.manifests.insert(id, new.clone()).unwrap_or_default();
+        if new == old || !self.is_needed(id, image) {
+            return Ok(());
+        }
+        let [before, after] = [&old, &new].map(|it| (it.revision, it.leader_epoch));
+        if after.0 != before.0 + 1 || after.1 < before.1 {
+            return broken(ManifestFenced, format!("{after:?} replaces {before:?}"));
+        }
+        self.points.values().try_for_each(|point| check_segments_of(point, id, &new))?;
+        let (Some(model), Some(rules)) = (self.logs.get_mut(&id), self.topics.get(&id.0)) else {
+            return Ok(());
+        };
+        for segment in new.segments.iter().filter(|it| it.added == new.revision) {
+            let read = read_segment(objects, id, segment).ok_or("an object is missing".to_string());
+            let checked = read.and_then(|(batches, index)| {
+                model.check_segment(&batches, &index.aborted, segment.start..segment.end)
+            });
+            checked.or_else(|it| broken(StoredObjectsComplete, format!("{segment:?}: {it}")))?;
+        }
+        if rules.was_untiered {
+            return Ok(());
+        }
+        if new.end < old.end && old.end > model.deleted_end {
+            return broken(
+                RecordsInSomeTier,
+                format!("its end falls from {} to {}", old.end, new.end),
+            );
+        }
+        let rules = RetentionRules {
+            now_ms: self.wall_ms,
+            retention_ms: rules.retention_ms,
+            retention_bytes: rules.retention_bytes,
+        };
+        model.on_expired(new.start, rules).or_else(|it| broken(TiersKeepRetention, it))
+    }
+
+    fn on_catalog(&mut self, catalog: Catalog, objects: &Objects, now: Duration) -> Verdict {
+        if self.points.keys().next_back().is_some_and(|last| *last >= catalog.end) {
+            return broken(ManifestFenced, format!("it goes back to {catalog:?}"));
+        }
+        self.points = self.points.split_off(&catalog.first);
+        let Some(number) = catalog.last().filter(|it| !self.points.contains_key(it)) else {
+            return Ok(());
+        };
+        let has =
+            |object: ObjectId| objects.contains_key(&format!("{STORE_URL}/{}", object.key(PACKS)));
+        let is_whole = |it: &RestorePoint| {
+            has(it.metadata)
+                && it.partitions.values().flat_map(|it| &it.blocks).all(|it| has(it.extent.object))
+        };
+        let Some(point) = decoded(objects, &point_key(number)).filter(is_whole) else {
+            return broken(StoredObjectsComplete, format!("point {number} lacks an object"));
+        };
+        point
+            .partitions
+            .keys()
+            .try_for_each(|id| check_segments_of(&point, *id, &self.manifests[id]))?;
+        if point.stale.is_empty() {
+            let image = decoded(objects, &point.metadata.key(PACKS))
+                .and_then(StoredMetadata::into_image)
+                .expect("it is whole");
+            self.instants.insert(number, self.find_instant(&point, &image)?);
+        }
+        self.points.insert(number, point);
+        self.added_at = now;
+        Ok(())
+    }
+
+    /// The ends of a point were all the committed ones at some time after the previous point.
+    fn find_instant(
+        &self,
+        point: &RestorePoint,
+        image: &MetadataImage,
+    ) -> Result<Duration, Violation> {
+        let (mut from, mut until) = ((self.added_at, None), (Duration::MAX, None));
+        for (&id, model) in self.logs.iter().filter(|(id, _)| image.topic_by_id(id.0).is_some()) {
+            let end = point.partitions.get(&id).map_or(Offset(0), |it| it.cut.end);
+            from = from.max((model.committed_at(end), Some((id, end))));
+            until = until.min((model.committed_at(end.plus(1)), Some((id, end))));
+        }
+        if from.0 > until.0 || from.0 == Duration::MAX {
+            return broken(
+                RestoreIsConsistent,
+                format!(
+                    "point {} has what was committed at {from:?}, and lacks what was at {until:?}",
+                    point.id.number
+                ),
+            );
+        }
+        Ok(from.0)
+    }
+}
+
+fn check_segments_of(point: &RestorePoint, id: TopicIdPartition, manifest: &Manifest) -> Verdict {
+    match point.partitions.get(&id) {
+        Some(it)
+            if manifest.segments_at(it.revisions, (it.cut.start, it.segments_end)).is_none() =>
+        {
+            broken(
+                StoredObjectsComplete,
+                format!("point {} lacks segments: {it:?} in {manifest:?}", point.id.number),
+            )
+        }
+        _ => Ok(()),
+    }
+}
+
+impl State {
+    pub(super) fn was_tiered(&self, topic: TopicId) -> bool {
+        self.stored.as_ref().and_then(|it| it.topics.get(&topic)).is_some_and(|it| it.was_tiered)
+    }
+
+    /// To be called before the other checkers see the event.
+    pub(super) fn check_tiers(&mut self, disk: &NodeDisk, node: usize, event: &Event) -> Verdict {
+        let (Some(stored), Some(id)) =
+            (&mut self.stored, event.log().filter(|it| it.0 != TopicId::METADATA))
+        else {
+            return Ok(());
+        };
+        let (log, image) = (Log { node, topic: id.0, partition: id.1 }, self.metadata.image());
+        if stored.rolled_back.contains(&id) {
+            return Ok(());
+        }
+        let (model, rules) =
+            (stored.logs.entry(id).or_default(), stored.topics.entry(id.0).or_default());
+        let check_kept = |start: Offset, model: &LogModel, rules: &TopicRules| {
+            let stored_end = stored.manifests.get(&id).map_or(Offset(0), |it| it.end);
+            match rules.was_untiered
+                || !rules.was_tiered
+                || start <= stored_end.max(model.deleted_end)
+            {
+                true => Ok(()),
+                false => broken(
+                    RecordsInSomeTier,
+                    format!("{log} is to begin at {start}, and the store ends at {stored_end}"),
+                ),
+            }
+        };
+        match *event {
+            Event::Configured { synced, .. } => {
+                rules.was_relaxed |= !synced;
+                rules.add(image, id.0);
+            }
+            Event::LogOpened { end, .. }
+                if rules.was_relaxed
+                    && end < model.end()
+                    && image.partition(id.0, id.1).is_none_or(|it| it.replicas.len() == 1) =>
+            {
+                stored.logs.remove(&id);
+                stored.rolled_back.insert(id);
+            }
+            Event::SegmentsCleaned { .. } => model.is_compacted = true,
+            Event::DeleteRecordsRequested { start, .. } => {
+                model.deleted_end = start.max(model.deleted_end)
+            }
+            Event::Truncated { start, .. } => return check_kept(start, model, rules),
+            Event::SegmentsExpired { first, rules: RetentionRules { now_ms, .. }, .. } => {
+                stored.wall_ms = now_ms.max(stored.wall_ms);
+                let (Err(lost), Some(watched)) =
+                    (check_kept(first, model, rules), self.logs.get(&log))
+                else {
+                    return Ok(());
+                };
+                let rules = RetentionRules {
+                    now_ms,
+                    retention_ms: rules.retention_ms,
+                    retention_bytes: rules.retention_bytes,
+                };
+                let (replica, expired) = (
+                    &watched.replica,
+                    ExpiredSegments { log, from: watched.replica.start, first, rules },
+                );
+                disk.with_volume(|it| expired.check(&replica.batches, it, &replica.dir, Offset(0)))
+                    .map_err(|_| lost)?;
+                model.deleted_end = first;
+            }
+            Event::ProducersInstalled { ref producers, .. } if !rules.was_untiered => {
+                let end = self.logs.get(&log).map_or(Offset(0), |it| it.replica.end);
+                return model
+                    .check_producers(producers, end, stored.wall_ms)
+                    .or_else(|it| broken(Invariant::TiersUnnoticed, format!("{log}: {it}")));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn config_of(image: &MetadataImage, topic: TopicId) -> Option<TopicConfig> {
+    let mut overrides =
+        owned_overrides(image.config(&ConfigResource::topic(&image.topic_by_id(topic)?.name)));
+    // As the options of all plans say.
+    overrides.entry("retention.ms".to_string()).or_insert("-1".to_string());
+    TopicConfig::resolve(&overrides, &Default::default()).ok()
+}
+
+impl TopicRules {
+    fn add(&mut self, image: &MetadataImage, topic: TopicId) {
+        let Some(config) = config_of(image, topic) else { return };
+        let (ms, bytes) = config.total_retention();
+        self.was_tiered |= config.is_tiered();
+        self.was_untiered |= !config.is_tiered();
+        self.retention_ms = ms.into_iter().chain(self.retention_ms).min();
+        self.retention_bytes = bytes.into_iter().chain(self.retention_bytes).min();
+    }
+}

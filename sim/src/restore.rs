@@ -1,0 +1,299 @@
+//! The end of a run with an object store: it settles, and its backup gives a second cluster that keeps all promises
+//! which the first had made by then.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use ottla::remote::bucket::{Bucket, RemoteError};
+use ottla::remote::point::RestorePoint;
+use ottla::remote::point_reader::PointReader;
+use ottla::server::format::FirstVoters;
+use ottla::server::restore::layout::RestoreOptions;
+
+use crate::broker;
+use crate::budget::Budget;
+use crate::check::state::StateChecker;
+use crate::check::state::replication::id_of;
+use crate::check::{Invariant, Violation, history};
+use crate::env::SimEnv;
+use crate::harness::SimHarness;
+use crate::history::Entry;
+use crate::net::address_of;
+use crate::net::link::Link;
+use crate::plan::clients::TransactorPlan;
+use crate::plan::store::{RestorePlan, STORE_URL};
+use crate::plan::{NodePlan, NodeRole, Plan};
+use crate::store::Objects;
+use crate::workload::{self, Role, Workload};
+use crate::world::{Kill, Program, Running, World, client_program};
+use ottla::env::Env;
+
+/// The restore points expire, and a full sweep follows.
+const SETTLE_MAX: Duration = Duration::from_secs(400);
+const CLIENT_MAX: Duration = Duration::from_secs(300);
+const SECOND_URL: &str = "s3://bucket/second";
+const SECOND_CLUSTER_ID: &str = "restored-cluster";
+
+/// The objects at the time of the planned disaster.
+pub type Remains = Arc<Mutex<Option<Objects>>>;
+
+pub fn watch_store(world: &World, plan: &Plan, checker: &Arc<StateChecker>) -> Remains {
+    let remains = Remains::default();
+    let Some(planned) = &plan.store else { return remains };
+    let (seen, checker) = (world.clone(), checker.clone());
+    world.store.set_faults(planned.faults.clone());
+    world.store.set_observer(Some(Arc::new(move |url, old, objects| {
+        checker.observe_store(&seen, url, old, objects)
+    })));
+    if let Some(restore) = &planned.restore {
+        let (store, remains) = (world.store.clone(), remains.clone());
+        world.scheduler.run_at(Duration::from_millis(restore.at_ms), move || {
+            *remains.lock().unwrap() = Some(store.with_objects(|it| it.clone()))
+        });
+    }
+    remains
+}
+
+pub async fn wait_until_settled(
+    world: &World,
+    plan: &Plan,
+    checker: &StateChecker,
+) -> Result<(), Violation> {
+    if plan.store.is_none() {
+        return Ok(());
+    }
+    world.scheduler.sleep_until(world.store.landed_at()).await;
+    let (until, since) = (
+        world.now() + SETTLE_MAX,
+        plan.has_backup().then_some(Duration::from_millis(plan.lasts_ms)),
+    );
+    while let Some(evidence) = checker.unsettled_store(world, since) {
+        if world.now() > until {
+            return Err(Violation::new(Invariant::StoreCatchesUp, evidence));
+        }
+        world.sleep(Duration::from_secs(3)).await;
+    }
+    Ok(())
+}
+
+/// Ends the first cluster. Returns whether there was a complete point to restore.
+pub async fn restore_and_check(
+    first: &World,
+    plan: &Plan,
+    checker: &Arc<StateChecker>,
+    remains: &Remains,
+    history: &[Entry],
+) -> Result<bool, Violation> {
+    let objects = remains.lock().unwrap().take();
+    let (Some(planned), Some(objects)) =
+        (plan.store.as_ref().and_then(|it| it.restore.as_ref()), objects)
+    else {
+        return Ok(false);
+    };
+    for node in 0..plan.nodes.len() {
+        first.set_frozen(node, true);
+        first.kill(node, Kill::Process);
+    }
+    let (world, plan) = (first.beside(), Arc::new(second_plan(plan, planned)));
+    world.network.with_links(|links| links.set_usual(Link::FAST));
+    world.store.with_objects(|it| *it = objects);
+    world.store.set_observer(Some(Arc::new(|url, _, _| {
+        if !url.starts_with(SECOND_URL) {
+            inconsistent(format!("the restored cluster changes {url}")).raise();
+        }
+    })));
+    let chosen = Arc::new(OnceLock::new());
+    for node in 0..plan.nodes.len() {
+        let (given, chosen) = (plan.clone(), chosen.clone());
+        let program = move |env| -> Running {
+            Box::pin(restore_and_serve(
+                env,
+                given.clone(),
+                node,
+                chosen.get().cloned().expect("it is chosen first"),
+            ))
+        };
+        world.add_node(&format!("restored-{node}"), &plan.nodes[node].hardware, Arc::new(program));
+    }
+    let (verifying, found, given) = (checker.clone(), chosen.clone(), plan.clone());
+    run_to_end(
+        &world,
+        &plan,
+        "verifier",
+        Arc::new(move |env| -> Running {
+            let (checker, found, plan) = (verifying.clone(), found.clone(), given.clone());
+            Box::pin(async move {
+                let point = verify_and_choose(&source(&env, &plan)?, &checker)
+                    .await
+                    .map_err(|it| it.to_string())?;
+                point.into_iter().for_each(|point| _ = found.set(point));
+                Ok(())
+            })
+        }),
+    )
+    .await?;
+    let Some(instant) = chosen.get().and_then(|it| checker.instant_of(it.id.number)) else {
+        return Ok(false);
+    };
+    (0..plan.nodes.len()).for_each(|node| world.start(node));
+    let earlier = history.iter().take_while(|it| u128::from(it.at) < instant.as_nanos()).cloned();
+    // Only the last reader of the second cluster must find everything.
+    let earlier = earlier.filter(|it| it.process != Role::LastReader.to_string());
+    let whole: Vec<Entry> = earlier.chain(run_clients(&world, &plan).await?).collect();
+    history::check_restored(&whole).map_err(|it| {
+        inconsistent(format!("restored as of {instant:?}: {:?}: {}", it.invariant, it.evidence))
+    })?;
+    Ok(true)
+}
+
+fn inconsistent(evidence: String) -> Violation {
+    Violation::new(Invariant::RestoreIsConsistent, evidence)
+}
+
+/// Of another size, without faults. Its last transactor takes over from the one that copied.
+fn second_plan(first: &Plan, restore: &RestorePlan) -> Plan {
+    let node =
+        NodePlan { roles: NodeRole::both(), options: BTreeMap::new(), ..first.nodes[0].clone() };
+    let mut plan = Plan {
+        nodes: vec![node; restore.nodes],
+        faults: vec![],
+        voter_changes: vec![],
+        ..first.clone()
+    };
+    plan.options.retain(|name, _| {
+        !["replication.factor", "min.isr", "object.store.url", "backup.enable"]
+            .iter()
+            .any(|it| name.ends_with(it))
+    });
+    plan.options.insert(broker::CLUSTER_ID_FLAG.to_string(), SECOND_CLUSTER_ID.to_string());
+    let store = [("object.store.url", SECOND_URL), ("backup.enable", "true")];
+    plan.options.extend(
+        store.iter().filter(|_| restore.has_store).map(|it| (it.0.to_string(), it.1.to_string())),
+    );
+    let successor = first.transactors.iter().max_by_key(|it| it.copies).cloned();
+    plan.transactors.iter_mut().for_each(|it| it.copies = false);
+    plan.transactors.extend(successor.map(|it| TransactorPlan { configs: BTreeMap::new(), ..it }));
+    plan
+}
+
+fn source(env: &SimEnv, plan: &Plan) -> Result<Bucket<SimEnv>, String> {
+    Bucket::open(env, STORE_URL, &broker::settings(plan, 0)?.config).map_err(|it| it.to_string())
+}
+
+/// Reads the oldest point, the newest, and a random complete one, which it returns.
+async fn verify_and_choose(
+    bucket: &Bucket<SimEnv>,
+    checker: &StateChecker,
+) -> Result<Option<RestorePoint>, RemoteError> {
+    let (catalog, _) = bucket.catalog().await?;
+    let complete: Vec<u64> =
+        (catalog.first..catalog.end).filter(|it| checker.instant_of(*it).is_some()).collect();
+    let (number, mut chosen) =
+        (complete.get(bucket.env.random_u64() as usize % complete.len().max(1)).copied(), None);
+    for at in BTreeSet::from_iter(
+        catalog.last().into_iter().flat_map(|last| [catalog.first, last]).chain(number),
+    ) {
+        let reader = PointReader::open(bucket, bucket.point(at).await?).await?;
+        for log in reader.logs(&|_| true).await? {
+            let (mut batches, mut all) = (reader.batches(&log, log.cut.start), Vec::new());
+            while let Some(some) = batches.next().await? {
+                all.extend(some);
+            }
+            checker.check_restored(&log, &all).unwrap_or_else(|violation| violation.raise());
+        }
+        chosen = chosen.or((Some(at) == number).then_some(reader.point));
+    }
+    Ok(chosen)
+}
+
+async fn restore_and_serve(
+    env: SimEnv,
+    plan: Arc<Plan>,
+    node: usize,
+    point: RestorePoint,
+) -> Result<(), String> {
+    let reader =
+        PointReader::open(&source(&env, &plan)?, point).await.map_err(|it| it.to_string())?;
+    let options = RestoreOptions {
+        brokers: plan.brokers().map(id_of).collect(),
+        downloads: false,
+        topic: None,
+    };
+    let (start, begun) = (broker::settings(&plan, node)?, env.scheduler().now());
+    ottla::server::restore::restore(
+        &reader,
+        (&start, &FirstVoters::Configured),
+        &options,
+        &|_, _| (),
+    )
+    .await
+    .map_err(|it| it.to_string())?;
+    // All nodes are restored before one starts.
+    env.scheduler().sleep_until(begun + Duration::from_secs(30)).await;
+    Box::pin(broker::run(env, &plan, node, false)).await
+}
+
+async fn run_clients(world: &World, plan: &Arc<Plan>) -> Result<Vec<Entry>, Violation> {
+    wait_until(world, plan.nodes.len(), "the start", || {
+        plan.brokers().all(|node| world.is_serving(node))
+    })
+    .await?;
+    let bootstrap =
+        plan.brokers().map(|node| (address_of(node).to_string(), workload::BROKER_PORT)).collect();
+    let harness =
+        SimHarness { world: world.clone(), budget: Budget::of(plan), checker: Arc::default() };
+    let workload = Workload::new(plan.clone(), bootstrap, Box::new(harness));
+    workload.on_restored();
+    for role in plan
+        .transactors
+        .len()
+        .checked_sub(1)
+        .map(Role::Transactor)
+        .into_iter()
+        .chain([Role::LastReader])
+    {
+        let workload = workload.clone();
+        run_to_end(
+            world,
+            plan,
+            &role.to_string(),
+            client_program(move |env| workload::run_client(env, workload.clone(), role)),
+        )
+        .await?;
+    }
+    Ok(workload.history.entries())
+}
+
+async fn run_to_end(
+    world: &World,
+    plan: &Plan,
+    name: &str,
+    program: Program,
+) -> Result<(), Violation> {
+    let client = world.add_node(name, &plan.nodes[0].hardware, program);
+    world.start(client);
+    wait_until(world, client + 1, name, || !world.is_running(client)).await
+}
+
+/// Fails as soon as one of the first `hosts` does.
+async fn wait_until(
+    world: &World,
+    hosts: usize,
+    what: &str,
+    is_done: impl Fn() -> bool,
+) -> Result<(), Violation> {
+    let until = world.now() + CLIENT_MAX;
+    loop {
+        (0..hosts)
+            .flat_map(|host| world.exits(host))
+            .try_for_each(|exit| exit.map_err(inconsistent))?;
+        match is_done() {
+            true => return Ok(()),
+            false if world.now() > until => {
+                return Err(inconsistent(format!("in the restored cluster {what} does not end")));
+            }
+            false => world.sleep(Duration::from_millis(100)).await,
+        }
+    }
+}
