@@ -1,12 +1,8 @@
 """One node, three nodes and a Kafka for the whole run. Each starts when a test first asks for it."""
 
-import json
 import os
 import signal
-import subprocess
 import tempfile
-import urllib.error
-import urllib.request
 import uuid
 
 import brokers
@@ -14,45 +10,11 @@ import kafka_jars
 import pytest
 from clusters import Cluster, ask, is_in_sync, wait_until
 
-BINARY = os.environ.get("OTTLA", str(brokers.TARGET / "release/ottla"))
-
 
 def pytest_sessionfinish(session, exitstatus):
     reporter = session.config.pluginmanager.get_plugin("terminalreporter")
     if os.environ.get("CI") == "true" and reporter.stats.get("skipped") and exitstatus == 0:
         session.exitstatus = pytest.ExitCode.TESTS_FAILED
-
-
-def ottla(target, *arguments, code=0, stdin=""):
-    """Runs a command against a node or a cluster, or offline with None. `code=None` accepts any exit code."""
-    servers = [] if target is None else ["-b", target.address]
-    command = [BINARY, *map(str, arguments), *servers]
-    done = subprocess.run(command, check=False, input=stdin, capture_output=True, text=True, timeout=180)
-    assert code in (None, done.returncode), f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
-    return done
-
-
-def ottla_json(target, *arguments, code=0):
-    return json.loads(ottla(target, *arguments, "--json", code=code).stdout)
-
-
-def rows(target, *arguments, code=0):
-    return [json.loads(line) for line in ottla(target, *arguments, "--json", code=code).stdout.splitlines()]
-
-
-def get(url):
-    """The status and the text. The status is None if nobody answers."""
-    try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=60) as response:
-            return response.status, response.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
-    except OSError as error:
-        return None, str(error)
-
-
-def http_url(node):
-    return json.loads(node.ports_file.read_text())["http_url"]
 
 
 def unique(prefix):

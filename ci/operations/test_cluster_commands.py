@@ -8,7 +8,8 @@ import subprocess
 
 import pytest
 from clusters import ask, leaders, wait_until
-from conftest import BINARY, ottla, ottla_json, rows, unique
+from commands import BINARY, ottla, ottla_json, rows
+from conftest import unique
 
 RECORDS = "".join(f"{number:01000}\n" for number in range(1200))
 

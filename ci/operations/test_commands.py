@@ -11,8 +11,9 @@ import kafka_jars
 import pki
 import pytest
 from clusters import ask, partitions, wait_until
+from commands import ottla, ottla_json, rows
 from confluent_kafka import Consumer, KafkaException, Producer
-from conftest import ottla, ottla_json, rows, unique
+from conftest import unique
 from test_metrics import HOSTILE, commit
 
 

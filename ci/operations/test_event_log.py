@@ -5,8 +5,9 @@ import re
 
 import pytest
 from clusters import ask, leaders, partitions, wait_until
+from commands import ottla
 from confluent_kafka import Consumer
-from conftest import ottla, unique
+from conftest import unique
 
 LOGGER, SET, DELETE, APPEND = 8, 0, 1, 2
 

@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import kafka_jars
 import pytest
 from clusters import wait_until
+from commands import BINARY, ottla
 from confluent_kafka import Consumer
-from conftest import BINARY, ottla
 
 OPTIONS = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",

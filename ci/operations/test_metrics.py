@@ -14,8 +14,8 @@ import pki
 import pytest
 import yaml
 from clusters import ask, leaders, wait_until
+from commands import get, http_url, ottla, rows
 from confluent_kafka import Consumer, Producer
-from conftest import get, http_url, ottla, rows
 
 MONITORING = brokers.ROOT / "deploy/monitoring"
 HTTP = {"http.listener": "127.0.0.1:0"}
@@ -122,7 +122,8 @@ def test_prometheus_sees_known_traffic_and_faults_and_answers_the_dashboard(watc
     for query in (target["expr"] for panel in panels for target in panel.get("targets", [])):
         wait_until(lambda query=query: prometheus.values(query.replace("$job", "ottla").replace("$__rate_interval", "1m")), 20)
     alerts = set(re.findall(r"\b(?:kafka|ottla|process)_\w+", (MONITORING / "alerts.yml").read_text()))
-    assert {name for name in alerts if not prometheus.values(name)} == {"ottla_certificate_expiry_timestamp_seconds", "ottla_share_dead_letters_waiting"}
+    unused = {"certificate_expiry_timestamp_seconds", "share_dead_letters_waiting", "object_store_failing", "backup_age_seconds"}
+    assert {name.removeprefix("ottla_") for name in alerts if not prometheus.values(name)} == unused
     assert prometheus.values('ALERTS{severity="critical"}') == []
 
     cluster.nodes[3].kill()

@@ -13,7 +13,7 @@ import brokers
 import pytest
 import yaml
 from clusters import wait_until
-from conftest import BINARY, get
+from commands import BINARY, get
 
 DEPLOY = brokers.ROOT / "deploy"
 
