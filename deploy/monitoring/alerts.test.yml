@@ -175,3 +175,23 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: ottla, instance: a }
             exp_annotations: { summary: "A share group cannot write its dead letters. The broker's log says why." }
+  - interval: 1m
+    input_series:
+      - { series: 'ottla_object_store_failing{job="ottla",instance="a"}', values: 0x9 1x30 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: OttlaObjectStoreFails }
+      - eval_time: 25m
+        alertname: OttlaObjectStoreFails
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ottla, instance: a }
+            exp_annotations: { summary: "Uploads fail, and records stay on the disks. The broker's log says why." }
+  - interval: 1m
+    input_series:
+      - { series: 'ottla_backup_age_seconds{job="ottla",instance="a"}', values: 10x9 600x30 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: OttlaBackupBehind }
+      - eval_time: 25m
+        alertname: OttlaBackupBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ottla, instance: a }
+            exp_annotations: { summary: "There is no recent complete restore point. Run ottla cluster health." }

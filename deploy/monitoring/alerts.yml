@@ -83,3 +83,13 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "A share group cannot write its dead letters. The broker's log says why." }
+      - alert: OttlaObjectStoreFails
+        expr: ottla_object_store_failing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "Uploads fail, and records stay on the disks. The broker's log says why." }
+      - alert: OttlaBackupBehind
+        expr: ottla_backup_age_seconds > 120
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "There is no recent complete restore point. Run ottla cluster health." }
