@@ -16,7 +16,6 @@ mod fuzz_corpus;
 mod log;
 mod metadata;
 mod mutants;
-mod object_store;
 mod options;
 mod single_broker;
 mod tidy;

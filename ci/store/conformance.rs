@@ -1,13 +1,12 @@
-//! The conformance test of a store against a real S3 server.
+//! The conformance test of a store against the S3 server of `ci/store/run`.
 
 use ottla::env::Env;
 use ottla::env::store::{StoreCredentials, StoreOptions, conformance};
 use ottla::env::tokio::TokioEnv;
 
-#[test]
-#[ignore = "ci/store/run starts the server, and runs this"]
-fn s3_keeps_the_promises_of_a_store() {
-    let port: u16 = std::env::var("S3_TEST_PORT").unwrap().parse().unwrap();
+fn main() {
+    let port: u16 =
+        std::env::args().nth(1).and_then(|it| it.parse().ok()).expect("the port of the server");
     let options = StoreOptions {
         url: "s3://bucket/conformance".into(),
         endpoint: Some(format!("http://127.0.0.1:{port}")),
