@@ -320,9 +320,11 @@ mod tests {
             configuration: Configuration { config: None, define, data_dir: None },
             cluster_id: cluster_id.to_owned(),
             ignore_formatted,
-            standalone: true,
-            initial_controllers: vec![],
-            no_initial_controllers: false,
+            voter_flags: Voters {
+                standalone: true,
+                initial_controllers: vec![],
+                no_initial_controllers: false,
+            },
         })))
     }
 

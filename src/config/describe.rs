@@ -307,6 +307,6 @@ mod tests {
         let entries = describe_topic(&map(&[("preallocate", "true")]), &layers());
         let entry = entries.iter().find(|entry| entry.name == "preallocate").unwrap();
         assert_eq!((entry.kind, entry.value.as_deref()), (Some(Kind::Boolean), Some("true")));
-        assert!(!entries.iter().any(|entry| entry.name == "local.retention.ms"));
+        assert!(!entries.iter().any(|entry| entry.name == "compression.lz4.level"));
     }
 }
