@@ -65,9 +65,8 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     for warning in &start.warnings {
         warn!("{warning}");
     }
-    let runtime = TokioEnv::runtime()
+    let (runtime, env) = TokioEnv::with_new_runtime()
         .map_err(|error| Failure::Other(format!("the runtime does not start: {error}")))?;
-    let env = TokioEnv::new(runtime.handle().clone());
     runtime.block_on(async {
         let no_signals = |error| Failure::Other(format!("signals cannot be caught: {error}"));
         let stop = StopSignals::listen().map_err(no_signals)?;

@@ -17,6 +17,7 @@ use self::clock::TokioClock;
 use self::disk::{TokioDisk, TokioFile};
 use self::halves::TokioWriter;
 use self::net::TokioNet;
+use self::spare_worker::SpareWorker;
 use super::store::{Store, StoreError, StoreOptions};
 use super::{Env, Task};
 
@@ -34,6 +35,7 @@ pub mod net;
 mod permits;
 mod resolver;
 mod send;
+mod spare_worker;
 mod store;
 mod syncfs;
 mod tls;
@@ -65,7 +67,18 @@ struct Shared {
 }
 
 impl TokioEnv {
-    /// The runtime that production runs on.
+    /// What a broker runs best on: a runtime with a worker for each core, and a spare one for a disk that hangs.
+    pub fn with_new_runtime() -> io::Result<(Runtime, TokioEnv)> {
+        let workers = TokioEnv::runtime()?.metrics().num_workers();
+        let runtime = runtime_builder().worker_threads(workers + 1).build()?;
+        let (handle, spare) = (runtime.handle().clone(), SpareWorker::hold(runtime.handle()));
+        Ok((
+            runtime,
+            TokioEnv::build(handle, Descriptors::of(raise_open_files_limit()), None, Some(spare)),
+        ))
+    }
+
+    /// A runtime for [`TokioEnv::new`].
     pub fn runtime() -> io::Result<Runtime> {
         let runtime = runtime_builder().build()?;
         match runtime.metrics().num_workers() {
@@ -81,21 +94,27 @@ impl TokioEnv {
     }
 
     pub fn with_descriptors(runtime: Handle, descriptors: Descriptors) -> TokioEnv {
-        TokioEnv::build(runtime, descriptors, None)
+        TokioEnv::build(runtime, descriptors, None, None)
     }
 
     fn build(
         runtime: Handle,
         descriptors: Descriptors,
         panics: Option<watch::Sender<Option<&'static str>>>,
+        spare: Option<SpareWorker>,
     ) -> TokioEnv {
         let Descriptors { files_max, conns_max } = descriptors;
+        let workers = runtime.metrics().num_workers() - usize::from(spare.is_some());
+        let disk = TokioDisk::new(runtime.clone(), files_max);
+        if let Some(spare) = spare {
+            disk.blocking_calls().spare.get_or_init(|| spare);
+        }
         TokioEnv(Arc::new(Shared {
             conns_max,
-            work: WorkerThreads::new("ottla-work", runtime.metrics().num_workers()),
+            work: WorkerThreads::new("ottla-work", workers),
             clock: TokioClock::start(),
             net: TokioNet::default(),
-            disk: TokioDisk::new(runtime.clone(), files_max),
+            disk,
             runtime,
             panics,
         }))
@@ -163,7 +182,7 @@ impl Env for TokioEnv {
     }
 
     fn usage(&self) -> Option<super::usage::Usage> {
-        Some(usage::measure(&self.0.runtime))
+        Some(usage::measure(&self.0.runtime, self.0.disk.blocking_calls().spare.get()))
     }
 
     fn store(&self, options: &StoreOptions) -> Result<Arc<dyn Store>, StoreError> {

@@ -3,7 +3,8 @@
 //! A write to the page cache takes microseconds, until a journal stalls or too many pages are dirty. Handing each
 //! write to another thread would cost more than the write. So calls run in place, under three rules:
 //!
-//! 1. One worker is never in such a call. A call that would take it hands the worker's tasks over first.
+//! 1. One worker is never in such a call. A call that would take it hands the worker's tasks over first. In the
+//!    binary that is a `spare_worker`, so calls on all cores need no hand-over.
 //! 2. A watchdog wakes a worker while calls are running: the blocked one may have been the one to poll the sockets.
 //! 3. After a slow call, all calls hand their tasks over for some time.
 //!
@@ -17,12 +18,16 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
+use super::spare_worker::SpareWorker;
+
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// In watch intervals: how long a slow call takes, and how long all calls hand over after one.
 const SLOW_TICKS: u32 = 5;
 const CAUTIOUS_TICKS: u32 = 1200;
 /// About the cost of a hand-over. Most calls of other workers end sooner.
 const SPIN_MAX: Duration = Duration::from_micros(20);
+/// A call also takes longer when its thread has lost its core. Each hand-over may then start a thread.
+const WAIT_MAX: Duration = Duration::from_millis(1);
 
 thread_local! {
     /// A call within another one needs no slot of its own.
@@ -33,6 +38,7 @@ pub(super) struct BlockingCalls {
     runtime: Handle,
     /// One less than there are workers. Each counts the calls that begin and end, so it is odd during one.
     slots: Box<[Slot]>,
+    pub spare: OnceLock<SpareWorker>,
     is_cautious: AtomicBool,
     /// The watchdog sleeps while there are no calls.
     is_watched: AtomicBool,
@@ -49,8 +55,16 @@ struct Call<'a>(Option<&'a Slot>);
 impl BlockingCalls {
     pub fn new(runtime: Handle) -> Arc<BlockingCalls> {
         let slots = (1..runtime.metrics().num_workers()).map(|_| Slot::default()).collect();
-        let (is_cautious, is_watched, is_stopped, watchdog) = Default::default();
-        Arc::new(BlockingCalls { runtime, slots, is_cautious, is_watched, is_stopped, watchdog })
+        let (spare, is_cautious, is_watched, is_stopped, watchdog) = Default::default();
+        Arc::new(BlockingCalls {
+            runtime,
+            slots,
+            spare,
+            is_cautious,
+            is_watched,
+            is_stopped,
+            watchdog,
+        })
     }
 
     pub fn run<R>(self: &Arc<Self>, call: impl FnOnce() -> R) -> R {
@@ -85,11 +99,14 @@ impl BlockingCalls {
         };
         let mut begun = None;
         while !self.is_cautious.load(SeqCst) {
-            let slot = self.slots.iter().find(take);
-            if slot.is_some() || begun.get_or_insert_with(Instant::now).elapsed() >= SPIN_MAX {
-                return slot;
+            if let Some(slot) = self.slots.iter().find(take) {
+                return Some(slot);
             }
-            std::hint::spin_loop();
+            match begun.get_or_insert_with(Instant::now).elapsed() {
+                waited if waited < SPIN_MAX => std::hint::spin_loop(),
+                waited if waited < WAIT_MAX => thread::sleep(SPIN_MAX),
+                _ => break,
+            }
         }
         None
     }
@@ -141,7 +158,9 @@ fn watch(calls: &Weak<BlockingCalls>) {
     while let Some(shared) = calls.upgrade().filter(|it| !it.is_stopped.load(SeqCst)) {
         let counts = || shared.slots.iter().map(|slot| slot.0.load(SeqCst)).collect::<Vec<_>>();
         let now = counts();
-        let is_blocked = now.iter().zip(&before).any(|(now, before)| now == before && now % 2 == 1);
+        let blocked =
+            now.iter().zip(&before).filter(|(now, before)| now == before && *now % 2 == 1).count();
+        let is_blocked = blocked > 0;
         if is_blocked {
             shared.runtime.spawn(async {});
         }
@@ -152,6 +171,9 @@ fn watch(calls: &Weak<BlockingCalls>) {
             cautious_ticks.saturating_sub(1)
         };
         shared.is_cautious.store(cautious_ticks > 0, SeqCst);
+        if blocked == now.len() || cautious_ticks > 0 {
+            shared.spare.get().into_iter().for_each(SpareWorker::release);
+        }
         let mut is_idle = now == before && !is_blocked && cautious_ticks == 0;
         if is_idle {
             // A call that takes its slot after this second look sees the flag.
@@ -174,11 +196,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_runtime_ends_while_its_spare_worker_sleeps() {
+        let (runtime, env) = super::super::TokioEnv::with_new_runtime().unwrap();
+        drop(runtime);
+        assert_eq!(env.0.runtime.metrics().num_alive_tasks(), 0);
+    }
+
+    #[test]
     fn timers_fire_while_more_calls_block_than_there_are_workers() {
+        block_many_calls(false);
+        block_many_calls(true);
+    }
+
+    fn block_many_calls(has_spare: bool) {
         const CALLS: usize = 8;
         let runtime = super::super::runtime_builder().worker_threads(2).build().unwrap();
         let (calls, disk) =
             (BlockingCalls::new(runtime.handle().clone()), Arc::new(Barrier::new(CALLS + 1)));
+        if has_spare {
+            calls.spare.get_or_init(|| SpareWorker::hold(runtime.handle()));
+        }
         let (blocked, entered) = std::sync::mpsc::channel();
         for _ in 0..CALLS {
             let (calls, disk, blocked) = (calls.clone(), disk.clone(), blocked.clone());

@@ -36,6 +36,10 @@ pub struct TokioDisk {
 }
 
 impl TokioDisk {
+    pub(super) fn blocking_calls(&self) -> &super::blocking::BlockingCalls {
+        &self.files.blocking
+    }
+
     pub fn new(runtime: runtime::Handle, files_open_max: usize) -> TokioDisk {
         let files = Files::new(runtime, files_open_max);
         TokioDisk { _close_recent: Arc::new(CloseRecent(files.clone())), files }

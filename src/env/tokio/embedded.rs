@@ -33,7 +33,8 @@ impl EmbeddedRuntime {
         let mut descriptors = Descriptors::of(limit);
         descriptors.files_max = descriptors.files_max.min((limit / FILES_SHARE).max(FILES_MIN));
         let panics = watch::Sender::new(None);
-        let env = TokioEnv::build(runtime.handle().clone(), descriptors, Some(panics.clone()));
+        let env =
+            TokioEnv::build(runtime.handle().clone(), descriptors, Some(panics.clone()), None);
         Ok(EmbeddedRuntime { runtime: Some(runtime), env, panics })
     }
 
