@@ -13,6 +13,7 @@
 
 pub mod block;
 pub mod bucket;
+pub(crate) mod buffers;
 pub mod catalog;
 pub mod format;
 pub mod identity;

@@ -24,6 +24,7 @@ use crate::env::clock::Clock;
 use crate::partition::Partition;
 use crate::partition::fetch::FetchError;
 use crate::remote::bucket::{Bucket, RemoteError};
+use crate::remote::buffers::BlockBuffers;
 use crate::storage::Storage;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
@@ -54,6 +55,7 @@ pub(crate) struct Tiering<E: Env> {
     bucket: Option<Bucket<E>>,
     state: Mutex<TieringState<E>>,
     cache: Mutex<DownloadCache>,
+    buffers: BlockBuffers,
     work_due: Notify,
     /// A manifest was stored, or a download has ended.
     progress: Notify,
@@ -119,6 +121,7 @@ impl<E: Env> Tiering<E> {
                 warned_at,
             }),
             cache: Mutex::new(DownloadCache::new(config.object_store_cache_bytes as u64)),
+            buffers: BlockBuffers::default(),
             work_due: Notify::new(),
             progress: Notify::new(),
             uploads: Arc::new(Semaphore::new(OBJECTS_IN_FLIGHT_MAX)),
@@ -142,6 +145,7 @@ impl<E: Env> Tiering<E> {
         loop {
             let begun = clock.now();
             self.cache().remove_idle(begun);
+            self.buffers.shrink();
             let due = if self.attach().await { self.find_work() } else { Vec::new() };
             // With very many partitions the search must not take much of a core.
             let pause = (clock.now().since(begun) * 50).clamp(TICK_MIN, TICK_MAX);

@@ -1,6 +1,7 @@
 //! Reads the log of a leader for the object store. Every call fails when its leader epoch is over, because the log
 //! may have been truncated since.
 
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use bytes::Bytes;
 
 use crate::config::topic::TopicConfig;
 use crate::env::Env;
+use crate::env::disk::File;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::read::{FileSlice, ReadError, ReadRequest};
 use crate::log::retention::SegmentSummary;
@@ -16,6 +18,7 @@ use crate::partition::Partition;
 use crate::partition::fetch::FetchError;
 use crate::protocol::records::batch::{Batch, BatchHeader};
 use crate::remote::block::BLOCK_BYTES;
+use crate::remote::buffers::BlockBuffers;
 use crate::types::{LeaderEpoch, Offset};
 
 /// The log on the disk at one moment.
@@ -112,10 +115,11 @@ impl<E: Env> Partition<E> {
         &self,
         epoch: LeaderEpoch,
         offsets: Range<Offset>,
+        buffers: &BlockBuffers,
     ) -> Result<LocalBatches, FetchError> {
         let (from, slice) = (offsets.start, self.find_slice(offsets.clone()).await?);
         let read = match &slice.file {
-            Some(file) => crate::log::index::read(file, slice.at, slice.len)
+            Some(file) => read_bytes(file, (slice.at, slice.len), buffers)
                 .await
                 .map_err(|it| self.on_read_error(from, &it.into()))?,
             None => Bytes::new(),
@@ -160,4 +164,17 @@ impl<E: Env> Partition<E> {
         let aborted = reading.await.map_err(|error| self.on_read_error(offsets.start, &error))?;
         self.led_epoch(epoch).map(|_| aborted)
     }
+}
+
+async fn read_bytes(
+    file: &impl File,
+    (at, len): (u64, u32),
+    buffers: &BlockBuffers,
+) -> io::Result<Bytes> {
+    if let Some(mut buffer) = buffers.take(len)
+        && file.try_read_at(at, len, &mut buffer)? == Some(len)
+    {
+        return Ok(buffers.freeze(buffer));
+    }
+    crate::log::index::read(file, at, len).await
 }

@@ -163,7 +163,8 @@ impl<E: Env> Tiering<E> {
         led: &LedManifest<E>,
         offsets: Range<Offset>,
     ) -> Result<LocalBatches, FetchError> {
-        let (from, read) = (offsets.start, led.partition.read_block(led.epoch, offsets).await);
+        let (from, read) =
+            (offsets.start, led.partition.read_block(led.epoch, offsets, &self.buffers).await);
         if let Err(FetchError::Damaged) = read {
             self.corrupt_batches.suspect(led.id(), from);
         }
