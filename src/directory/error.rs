@@ -8,6 +8,16 @@ use crate::log::checkpoint_file::FormatError;
 use crate::log::write_error::WriteError;
 use crate::types::{DirectoryId, NodeId};
 
+/// The folder that a log directory has while `ottla restore` writes it.
+pub(crate) const UNFINISHED_RESTORE: &str = "restore.unfinished";
+
+fn not_a_log_advice(path: &Path) -> &'static str {
+    match path.ends_with(UNFINISHED_RESTORE) {
+        true => "A restore did not finish: empty all log directories of this node, and repeat it",
+        false => "Log directories hold nothing else: move it away",
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     #[error("cannot {doing} {}: {error}{}", path.display(), advice(error))]
@@ -66,9 +76,7 @@ pub enum DirectoryError {
     )]
     NotFounded { path: PathBuf, setting: String },
     #[error(
-        "{} is no name of a log (topic-partition, or one marked -delete, -future or -stray). \
-         Log directories hold nothing else: move it away",
-        path.display()
+        "{} is no name of a log (topic-partition, or one marked -delete, -future or -stray). {}", path.display(), not_a_log_advice(path)
     )]
     NotALog { path: PathBuf },
     #[error(

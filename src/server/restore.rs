@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use super::format::{self, FirstVoters};
 use crate::config::builder::{ExpectedCluster, StartupConfig};
 use crate::controller::driver;
+use crate::directory::error::UNFINISHED_RESTORE;
 use crate::directory::startup;
 use crate::env::Env;
 use crate::env::disk::Disk;
@@ -30,8 +31,6 @@ use crate::types::NodeId;
 pub mod layout;
 mod logs;
 
-/// No log has such a name, and a node refuses a directory that has other folders.
-const UNFINISHED: &str = "restore.unfinished";
 /// Each holds about one object in memory.
 const LOGS_AT_ONCE: usize = 16;
 
@@ -100,7 +99,7 @@ pub async fn restore<E: Env>(
         .await
         .map_err(RunError::from)?;
     for path in &paths {
-        disk.create_dir_all(&path.join(UNFINISHED)).map_err(disk_error(path))?;
+        disk.create_dir_all(&path.join(UNFINISHED_RESTORE)).map_err(disk_error(path))?;
         disk.sync_dir(path).await.map_err(disk_error(path))?;
     }
     let total = logs.iter().map(|it| it.bytes_from(layout.local_start(it))).sum();
@@ -128,7 +127,7 @@ pub async fn restore<E: Env>(
     for path in &paths {
         disk.sync_all(path)
             .await
-            .and_then(|()| disk.remove_dir_all(&path.join(UNFINISHED)))
+            .and_then(|()| disk.remove_dir_all(&path.join(UNFINISHED_RESTORE)))
             .map_err(disk_error(path))?;
         disk.sync_dir(path).await.map_err(disk_error(path))?;
     }
