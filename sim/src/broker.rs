@@ -66,6 +66,11 @@ fn first_controller(node: usize) -> InitialController {
     InitialController { id, host, port: CONTROLLER_PORT, directory: DirectoryId([id as u8; 16]) }
 }
 
+/// What clients bootstrap from.
+pub fn addresses(plan: &Plan) -> Vec<(String, u16)> {
+    plan.brokers().map(|node| (address_of(node).to_string(), BROKER_PORT)).collect()
+}
+
 pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
     let mut settings = ConfigBuilder::default();
     let mut set = |name: &str, value: &str| settings.set(name, value, Origin::CommandLine);

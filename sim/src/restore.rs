@@ -19,7 +19,6 @@ use crate::check::{Invariant, Violation, history};
 use crate::env::SimEnv;
 use crate::harness::SimHarness;
 use crate::history::Entry;
-use crate::net::address_of;
 use crate::net::link::Link;
 use crate::plan::clients::TransactorPlan;
 use crate::plan::store::{RestorePlan, STORE_URL};
@@ -47,12 +46,17 @@ pub fn watch_store(world: &World, plan: &Plan, checker: &Arc<StateChecker>) -> R
         checker.observe_store(&seen, url, old, objects)
     })));
     if let Some(restore) = &planned.restore {
-        let (store, remains) = (world.store.clone(), remains.clone());
-        world.scheduler.run_at(Duration::from_millis(restore.at_ms), move || {
-            *remains.lock().unwrap() = Some(store.with_objects(|it| it.clone()))
-        });
+        let (later, remains) = (world.clone(), remains.clone());
+        world
+            .scheduler
+            .run_at(Duration::from_millis(restore.at_ms), move || keep_remains(&later, &remains));
     }
     remains
+}
+
+/// The disaster comes before the last reader at the latest, because later clients write records that no history has.
+pub fn keep_remains(world: &World, remains: &Remains) {
+    remains.lock().unwrap().get_or_insert_with(|| world.store.with_objects(|it| it.clone()));
 }
 
 pub async fn wait_until_settled(
@@ -138,8 +142,7 @@ pub async fn restore_and_check(
     };
     (0..plan.nodes.len()).for_each(|node| world.start(node));
     let earlier = history.iter().take_while(|it| u128::from(it.at) < instant.as_nanos()).cloned();
-    // Only the last reader of the second cluster must find everything.
-    let earlier = earlier.filter(|it| it.process != Role::LastReader.to_string());
+
     let whole: Vec<Entry> = earlier.chain(run_clients(&world, &plan).await?).collect();
     history::check_restored(&whole).map_err(|it| {
         inconsistent(format!("restored as of {instant:?}: {:?}: {}", it.invariant, it.evidence))
@@ -239,11 +242,10 @@ async fn run_clients(world: &World, plan: &Arc<Plan>) -> Result<Vec<Entry>, Viol
         plan.brokers().all(|node| world.is_serving(node))
     })
     .await?;
-    let bootstrap =
-        plan.brokers().map(|node| (address_of(node).to_string(), workload::BROKER_PORT)).collect();
+
     let harness =
         SimHarness { world: world.clone(), budget: Budget::of(plan), checker: Arc::default() };
-    let workload = Workload::new(plan.clone(), bootstrap, Box::new(harness));
+    let workload = Workload::new(plan.clone(), broker::addresses(plan), Box::new(harness));
     workload.on_restored();
     for role in plan
         .transactors

@@ -36,7 +36,6 @@ use crate::history::{Entry, HistoryEvent};
 use crate::idle;
 use crate::lasting::{self, Scene};
 use crate::nemesis::Nemesis;
-use crate::net::address_of;
 use crate::operator::{Operator, Restart};
 use crate::plan::fault::{Class, Fault, PlannedFault};
 use crate::plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, queue};
@@ -233,11 +232,10 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     let checker = Arc::new(StateChecker::of(&plan));
     *remains.checker.lock().unwrap() = Some(checker.clone());
     let (budget, operator) = (Budget::of(&plan), Arc::new(Operator::default()));
-    let address = |node| (address_of(node).to_string(), workload::BROKER_PORT);
-    let bootstrap = plan.brokers().map(address).collect();
+
     let harness =
         SimHarness { world: world.clone(), budget: budget.clone(), checker: checker.clone() };
-    let workload = Workload::new(plan.clone(), bootstrap, Box::new(harness));
+    let workload = Workload::new(plan.clone(), broker::addresses(&plan), Box::new(harness));
     *remains.workload.lock().unwrap() = Some(workload.clone());
     install_hooks(&world, &workload, &budget, &checker, &operator);
     let backup = restore::watch_store(&world, &plan, &checker);
@@ -270,6 +268,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     nodes.iter().for_each(|node| world.start(*node));
     wait_for_metadata(&world, &operator, &checker, &plan).await?;
     wait_for_ports(&world, &plan).await;
+    restore::keep_remains(&world, &backup);
     start_client(&world, &workload, Role::LastReader);
     wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
     check_unexpected_stop(&operator)?;
@@ -290,12 +289,8 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         restore::wait_until_settled(&world, &plan, &checker).await.map_err(violation_failure)?;
         checker.finish(&world, plan.nodes.len());
         check_not_vacuous(&plan, &checker, &summary, &nemesis)?;
-        run_last_steps(
-            drills::Cluster { world, plan, checker, operator, tally: remains.drills },
-            &backup,
-            &workload,
-        )
-        .await?;
+        let cluster = drills::Cluster { world, plan, checker, operator, tally: remains.drills };
+        run_last_steps(cluster, &backup, &workload).await?;
     }
     Ok(summary)
 }

@@ -149,10 +149,7 @@ impl Plan {
             core: vec![],
             last_stop: configuration.happens(STOPS_AT_END),
             idles: stream(16, 0).happens(IDLES_AT_END),
-            last_kill: Some(LastKill {
-                how: faults::kill(configuration, Class::PowerLoss),
-                nodes: vec![0],
-            }),
+            last_kill: Some(last_power_loss(configuration)),
             drills: vec![],
             canary: false,
             watch: None,
@@ -451,6 +448,10 @@ fn node(prng: &mut Prng) -> (NodePlan, BTreeMap<String, String>) {
     let options = own.into_iter().map(owned).collect();
     let node = NodePlan { roles: NodeRole::both(), rack: None, hardware, latency, options };
     (node, common.into_iter().map(owned).collect())
+}
+
+fn last_power_loss(prng: &mut Prng) -> LastKill {
+    LastKill { how: faults::kill(prng, Class::PowerLoss), nodes: vec![0] }
 }
 
 fn link(prng: &mut Prng) -> Link {

@@ -30,6 +30,7 @@ use crate::check::Invariant::{
     TiersKeepRetention,
 };
 use crate::check::Violation;
+use crate::check::state::replication::id_of;
 use crate::disk::NodeDisk;
 use crate::plan::store::STORE_URL;
 use crate::store::Objects;
@@ -312,19 +313,12 @@ impl State {
         }
         let (model, rules) =
             (stored.logs.entry(id).or_default(), stored.topics.entry(id.0).or_default());
-        let check_kept = |start: Offset, model: &LogModel, rules: &TopicRules| {
-            let stored_end = stored.manifests.get(&id).map_or(Offset(0), |it| it.end);
-            match rules.was_untiered
-                || !rules.was_tiered
-                || start <= stored_end.max(model.deleted_end)
-            {
-                true => Ok(()),
-                false => broken(
-                    RecordsInSomeTier,
-                    format!("{log} is to begin at {start}, and the store ends at {stored_end}"),
-                ),
-            }
-        };
+        let (partition, manifest) = (image.partition(id.0, id.1), stored.manifests.get(&id));
+        model.track_emptied(
+            node,
+            partition.is_some_and(|it| it.leader == Some(id_of(node))),
+            event,
+        );
         match *event {
             Event::Configured { synced, .. } => {
                 rules.was_relaxed |= !synced;
@@ -333,7 +327,7 @@ impl State {
             Event::LogOpened { end, .. }
                 if rules.was_relaxed
                     && end < model.end()
-                    && image.partition(id.0, id.1).is_none_or(|it| it.replicas.len() == 1) =>
+                    && partition.is_none_or(|it| it.replicas.len() == 1) =>
             {
                 stored.logs.remove(&id);
                 stored.rolled_back.insert(id);
@@ -342,11 +336,11 @@ impl State {
             Event::DeleteRecordsRequested { start, .. } => {
                 model.deleted_end = start.max(model.deleted_end)
             }
-            Event::Truncated { start, .. } => return check_kept(start, model, rules),
+            Event::Truncated { start, .. } => return rules.check_kept(log, start, model, manifest),
             Event::SegmentsExpired { first, rules: RetentionRules { now_ms, .. }, .. } => {
                 stored.wall_ms = now_ms.max(stored.wall_ms);
                 let (Err(lost), Some(watched)) =
-                    (check_kept(first, model, rules), self.logs.get(&log))
+                    (rules.check_kept(log, first, model, manifest), self.logs.get(&log))
                 else {
                     return Ok(());
                 };
@@ -384,6 +378,23 @@ fn config_of(image: &MetadataImage, topic: TopicId) -> Option<TopicConfig> {
 }
 
 impl TopicRules {
+    fn check_kept(
+        &self,
+        log: Log,
+        start: Offset,
+        model: &LogModel,
+        manifest: Option<&Manifest>,
+    ) -> Verdict {
+        let stored_end = manifest.map_or(Offset(0), |it| it.end);
+        if self.was_untiered || !self.was_tiered || start <= stored_end.max(model.deleted_end) {
+            return Ok(());
+        }
+        broken(
+            RecordsInSomeTier,
+            format!("{log} is to begin at {start}, and the store ends at {stored_end}"),
+        )
+    }
+
     fn add(&mut self, image: &MetadataImage, topic: TopicId) {
         let Some(config) = config_of(image, topic) else { return };
         let (ms, bytes) = config.total_retention();

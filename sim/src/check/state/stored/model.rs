@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use ottla::env::probe::{ProducerStates, RetentionRules};
+use ottla::env::probe::{Event, ProducerStates, RetentionRules};
 use ottla::log::txn_index::{self, AbortedTxn};
 use ottla::protocol::records::batch::Batch;
 use ottla::types::Offset;
@@ -21,6 +21,10 @@ pub struct LogModel {
     commits: BTreeMap<Offset, Duration>,
     /// A committed batch could not be read, so no contents are compared.
     is_incomplete: bool,
+    /// The nodes whose logs were emptied at this offset, and have not got the producers of a leader since.
+    emptied: BTreeMap<usize, Offset>,
+    /// One of those was elected, so no replica need know the producers below (decision 0061).
+    forgotten_end: Offset,
     pub is_compacted: bool,
     /// A client or the total retention has let go of the records below.
     pub deleted_end: Offset,
@@ -177,10 +181,23 @@ impl LogModel {
         Ok(())
     }
 
+    pub fn track_emptied(&mut self, node: usize, is_leader: bool, event: &Event) {
+        match *event {
+            Event::Truncated { start, end, .. } if start == end => {
+                _ = self.emptied.insert(node, end)
+            }
+            Event::ProducersInstalled { .. } => _ = self.emptied.remove(&node),
+            _ => {}
+        }
+        if let Some(&end) = self.emptied.get(&node).filter(|_| is_leader) {
+            self.forgotten_end = end.max(self.forgotten_end);
+        }
+    }
+
     /// A replica that begins at `end` knows the last batch of each producer that may retry it.
     pub fn check_producers(&self, told: &ProducerStates, end: Offset, now_ms: i64) -> Checked {
         let last: BTreeMap<_, _> = self
-            .within(self.deleted_end..end)
+            .within(self.deleted_end.max(self.forgotten_end)..end)
             .filter_map(|it| Some((it.producer_id()?, it)))
             .collect();
         for (id, batch) in
