@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ottla::client::producer::batch::Outcome;
 use ottla::client::producer::{Producer, ProducerOptions};
-use ottla::client::{CallError, Topic};
+use ottla::client::{CallError, Client, Topic};
 use ottla::config::store::TIERED;
 use ottla::env::tokio::TokioEnv;
 use ottla::metadata::image::ConfigResource;
@@ -49,19 +49,11 @@ pub async fn restore(
         .config(&ConfigResource::topic(old))
         .iter()
         .map(|(name, value)| (&**name, &**value));
-    let mut options: BTreeMap<_, _> =
+    let options: BTreeMap<_, _> =
         overrides.filter(|it| !it.0.ends_with(".throttled.replicas")).chain(OPTIONS).collect();
-    let mut created =
-        client.create_topic(new, stored.partition_count(), &Vec::from_iter(options.clone())).await;
-    // This cluster may have no store.
-    if matches!(created, Err(CallError::ErrorResponse { code: ErrorCode::InvalidConfig }))
-        && options.remove(TIERED).is_some()
-    {
-        created = client
-            .create_topic(new, stored.partition_count(), &Vec::from_iter(options.clone()))
-            .await;
-    }
-    created.map_err(failed(what))?;
+    create(&mut client, (new, stored.partition_count()), options.clone())
+        .await
+        .map_err(failed(what))?;
     let bytes_max = options
         .get("max.message.bytes")
         .and_then(|it| it.parse().ok())
@@ -110,6 +102,21 @@ pub async fn restore(
             plural(records, "record"),
             name_of(id)
         )),
+    }
+}
+
+async fn create(
+    client: &mut Client<TokioEnv>,
+    (name, partitions): (&str, i32),
+    mut options: BTreeMap<&str, &str>,
+) -> Result<(), CallError> {
+    loop {
+        match client.create_topic(name, partitions, &Vec::from_iter(options.clone())).await {
+            // This cluster may have no store.
+            Err(CallError::ErrorResponse { code: ErrorCode::InvalidConfig })
+                if options.remove(TIERED).is_some() => {}
+            created => return created.map(drop),
+        }
     }
 }
 
