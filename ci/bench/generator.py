@@ -23,7 +23,9 @@ def finish(process, timeout=600):
     """Messages and milliseconds of the generator's last summary line."""
     out, err = process.communicate(timeout=timeout)
     found = re.findall(r"^% (\d+) messages (?:produced|\().*? in (\d+)ms", out, re.MULTILINE)
-    if process.returncode or not found:
+    # Now and then it does not count its last message as produced, and exits with 1 although all were delivered.
+    wanted = process.args[process.args.index("-c") + 1] if "-c" in process.args else None
+    if (process.returncode and f" {wanted} delivered" not in out) or not found:
         raise RuntimeError(f"{process.args}: {out[-800:]}{err[-800:]}")
     failed = re.findall(r"\(offset -?\d+, (\d+) failed\)", out)
     if failed and int(failed[-1]):
