@@ -46,8 +46,9 @@ def get(url: str) -> tuple[int | None, str]:
         return None, str(error)
 
 
-def http_url(node: brokers.Ottla) -> str:
-    return str(json.loads(node.ports_file.read_text())["http_url"])
+def http_url(node: brokers.Ottla) -> str | None:
+    url: str | None = json.loads(node.ports_file.read_text())["http_url"]
+    return url
 
 
 def metric(node: brokers.Ottla, name: str) -> float:
