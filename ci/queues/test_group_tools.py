@@ -58,6 +58,9 @@ def successor(request):
             node.start()
         node = coordinator(cluster.nodes, "queue")
         wait_until(lambda: [(it["committed"], it["lag"]) for it in ottla(node, "lag", "queue")] == [(4, 6)])
+        # A fenced broker stays in the list for two seconds, and Java's listGroups would wait for it.
+        running = [it for it in cluster.nodes.values() if it.runs()]
+        wait_until(lambda: all(len(ask(it, "Metadata", 4, {"topics": []})["brokers"]) == len(running) for it in running))
         yield node
     finally:
         cluster.discard()
