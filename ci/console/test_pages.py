@@ -26,7 +26,7 @@ def visit(page, node, view):
 
 def press(page, name):
     """The button of the open dialog, or else of the page."""
-    dialog = page.locator("dialog")
+    dialog = page.locator("dialog[open]")
     (dialog if dialog.count() else page).get_by_role("button", name=name, exact=True).first.click()
 
 
