@@ -98,7 +98,8 @@ def test_a_static_member_restarts_without_a_rebalance(broker, new_topic, member,
 
 def test_who_assigns_itself_its_partitions_commits_too(broker, topic, group):
     consumer = Consumer({"bootstrap.servers": broker.address, "group.id": group})
-    consumer.assign([TopicPartition(topic, 0)])
+    # With an offset: librdkafka deadlocks if it resets one while it closes.
+    consumer.assign([TopicPartition(topic, 0, 0)])
     consumer.commit(offsets=[TopicPartition(topic, 0, 42, "some words", 0)], asynchronous=False)
     [committed] = consumer.committed([TopicPartition(topic, 0)], 10)
     assert (committed.offset, committed.metadata) == (42, "some words")
