@@ -312,8 +312,10 @@ async fn add_to_catalog<E: Env>(bucket: &Bucket<E>, number: u64) -> Result<(), R
     let mut added = Ok(());
     for _ in 0..2 {
         added = match bucket.catalog().await? {
-            (catalog, version) if catalog.end == number => {
-                bucket.swap_catalog(Catalog { end: number + 1, ..catalog }, version).await
+            (catalog, version) if catalog.end == number || version.is_none() => {
+                bucket
+                    .swap_catalog(Catalog { end: catalog.end.max(number + 1), ..catalog }, version)
+                    .await
             }
             _ => Ok(()),
         };

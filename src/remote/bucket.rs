@@ -207,6 +207,14 @@ impl<E: Env> Bucket<E> {
         self.find(key).await?.map(|it| it.0).ok_or_else(|| self.error(key, StoreError::NotFound))
     }
 
+    /// Unlike a listing, this is never out of date.
+    pub async fn exists(&self, key: &str) -> Result<bool, RemoteError> {
+        match self.call(key, &self.meters.get, &|| self.store.get(key, Some(0..1))).await {
+            Err(error) if error.is(&StoreError::NotFound) => Ok(false),
+            found => found.map(|_| true),
+        }
+    }
+
     pub async fn index(&self, folder: &str, at: Extent) -> Result<RemoteIndex, RemoteError> {
         Ok(self
             .get(&at.object.key(folder), Some(at.range()), |bytes| RemoteIndex::from_object(&bytes))
@@ -232,7 +240,7 @@ impl<E: Env> Bucket<E> {
         self.call(folder, &self.meters.list, &|| self.store.list(folder, page.clone())).await
     }
 
-    /// For the folders of topics and of partitions, which the metadata bounds.
+    /// For the topics, their partitions and the points, which the metadata and the retention bound.
     pub async fn list_all(&self, folder: &str) -> Result<Vec<String>, RemoteError> {
         let ListedPage { mut names, mut next } = self.list(folder, None).await?;
         while next.is_some() {

@@ -1,11 +1,12 @@
 //! Which restore points a store keeps. They are numbered without gaps, so finding one needs no listing.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{Bucket, RemoteError};
-use super::format::{Stored, point_key};
+use super::format::{POINTS, Stored, point_key};
 use super::point::RestorePoint;
 use crate::env::Env;
 use crate::env::store::ObjectVersion;
@@ -34,11 +35,35 @@ impl Catalog {
 }
 
 impl<E: Env> Bucket<E> {
+    /// A lost catalog is rebuilt from the points. It has no version until the next point stores it.
     pub async fn catalog(&self) -> Result<(Catalog, Option<ObjectVersion>), RemoteError> {
-        Ok(self
-            .find(CATALOG_KEY)
-            .await?
-            .map_or_else(Default::default, |(catalog, version)| (catalog, Some(version))))
+        let mut found = self.find(CATALOG_KEY).await?;
+        let mut rebuilt = Catalog::default();
+        if found.is_none() {
+            rebuilt = self.rebuild_catalog().await?;
+        }
+        if rebuilt.last().is_some() {
+            // The backup may just have begun.
+            found = self.find(CATALOG_KEY).await?;
+        }
+        Ok(found.map_or((rebuilt, None), |(catalog, version)| (catalog, Some(version))))
+    }
+
+    /// The newest points that follow each other without a gap.
+    async fn rebuild_catalog(&self) -> Result<Catalog, RemoteError> {
+        let listed: BTreeSet<u32> =
+            self.list_all(POINTS).await?.iter().filter_map(|name| name.parse().ok()).collect();
+        // Point 0 is stored before the first catalog.
+        let Some(&last) = listed.last().filter(|it| **it > 0) else {
+            return Ok(Catalog::default());
+        };
+        let mut first = last;
+        while let Some(earlier) = first.checked_sub(1)
+            && (listed.contains(&earlier) || self.exists(&point_key(earlier.into())).await?)
+        {
+            first = earlier;
+        }
+        Ok(Catalog { first: first.into(), end: u64::from(last) + 1 })
     }
 
     pub async fn swap_catalog(

@@ -1,0 +1,67 @@
+"""Something else deletes objects of a backup. The cluster repairs that, or stops calling its points complete."""
+
+import pytest
+from clusters import wait_until
+from commands import ottla, rows
+from conftest import BACKUP, consumed, next_point, source
+
+FAST = BACKUP | {"backup.interval.ms": 200, "backup.retention.ms": 4000, "object.store.sweep.interval.ms": 100}
+
+
+@pytest.fixture
+def root(tmp_path):
+    return tmp_path / "store"
+
+
+@pytest.fixture
+def node(new, folder, root):
+    """Its topic `t` has a segment in the store."""
+    node = new(folder | FAST).start()
+    ottla(node, "produce", "t", stdin="a\n")
+    wait_until(lambda: list(root.glob("topics/*/0/0*")))
+    next_point(folder)
+    next_point(folder)
+    return node
+
+
+def newest(folder):
+    return rows(None, "backup", "list", "-n", 1, *source(folder))[0]
+
+
+def restored(new, node, folder):
+    """What a new node gets of `t`, if this one is lost after its next point."""
+    next_point(folder)
+    node.kill()
+    second = new({})
+    ottla(None, "restore", *source(folder), "--data-dir", second.data)
+    return consumed(second.start(), "t")
+
+
+def wait_for_warning(node, path):
+    wait_until(lambda: f"{path}: the object is missing" in node.log.read_text())
+
+
+def test_a_lost_catalog_is_rebuilt(new, node, folder, root):
+    node.kill()
+    last = newest(folder)["point"]
+    (root / "backup").unlink()
+    assert newest(folder)["point"] >= last
+    ottla(None, "backup", "verify", *source(folder))
+    ottla(node.start(), "produce", "t", stdin="b\n")
+    wait_until((root / "backup").exists)
+    assert restored(new, node, folder) == "a\nb\n"
+
+
+def test_the_backup_goes_on_without_a_lost_point_once_the_catalog_is_deleted(new, node, folder, root):
+    wait_until(lambda: not (root / f"points/{0:012}").exists())
+    node.kill()
+    last = newest(folder)["point"]
+    lost = root / f"points/{last:012}"
+    for path in root.glob("points/0*"):
+        if path >= lost:
+            path.unlink()
+    wait_for_warning(node.start(), lost)
+    ottla(node, "produce", "t", stdin="b\n")
+    (root / "backup").unlink()
+    assert next_point(folder)["point"] >= last
+    assert restored(new, node, folder) == "a\nb\n"
