@@ -1,8 +1,10 @@
 """Something else deletes objects of a backup. The cluster repairs that, or stops calling its points complete."""
 
+import shutil
+
 import pytest
 from clusters import wait_until
-from commands import ottla, rows
+from commands import metric, ottla, rows
 from conftest import BACKUP, consumed, next_point, source
 
 FAST = BACKUP | {"backup.interval.ms": 200, "backup.retention.ms": 4000, "object.store.sweep.interval.ms": 100}
@@ -65,3 +67,14 @@ def test_the_backup_goes_on_without_a_lost_point_once_the_catalog_is_deleted(new
     (root / "backup").unlink()
     assert next_point(folder)["point"] >= last
     assert restored(new, node, folder) == "a\nb\n"
+
+
+def test_an_emptied_store_gets_no_points_until_it_is_given_up(new, node, folder, root, tmp_path):
+    root.rename(tmp_path / "unmounted")
+    root.mkdir(exist_ok=True)
+    wait_until(lambda: metric(node, "ottla_backup_age_seconds") > 3)
+    assert not rows(None, "backup", "list", *source(folder), code=None)
+    ottla(node, "config", "unset", "--all-brokers", "object.store.id")
+    node.kill()
+    shutil.rmtree(root)
+    assert restored(new, node.start(), folder) == "a\n"

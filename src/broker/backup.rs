@@ -166,7 +166,7 @@ impl<E: Env> Backup<E> {
         bucket: &Bucket<E>,
         metadata: &mut LastMetadata,
     ) -> Result<Vec<TopicIdPartition>, TierError> {
-        let (catalog, _) = bucket.catalog().await?;
+        let (catalog, _) = bucket.own_catalog().await?;
         let previous = last_point(bucket, catalog).await?;
         let present = self.announce(previous.last_complete).await;
         let id = PointId { number: catalog.end, time_ms: self.cluster.env.clock().wall_ms() };
@@ -311,7 +311,7 @@ async fn add_to_catalog<E: Env>(bucket: &Bucket<E>, number: u64) -> Result<(), R
     // The expiry of old points changes the catalog, too.
     let mut added = Ok(());
     for _ in 0..2 {
-        added = match bucket.catalog().await? {
+        added = match bucket.own_catalog().await? {
             (catalog, version) if catalog.end == number || version.is_none() => {
                 bucket
                     .swap_catalog(Catalog { end: catalog.end.max(number + 1), ..catalog }, version)

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bucket::{Bucket, RemoteError};
 use super::format::{POINTS, Stored, point_key};
+use super::identity::{IDENTITY_KEY, StoreIdentity};
 use super::point::RestorePoint;
 use crate::env::Env;
 use crate::env::store::ObjectVersion;
@@ -47,6 +48,15 @@ impl<E: Env> Bucket<E> {
             found = self.find(CATALOG_KEY).await?;
         }
         Ok(found.map_or((rebuilt, None), |(catalog, version)| (catalog, Some(version))))
+    }
+
+    /// For a broker. A store that was emptied or unmounted must not pass for one without points.
+    pub async fn own_catalog(&self) -> Result<(Catalog, Option<ObjectVersion>), RemoteError> {
+        let (catalog, version) = self.catalog().await?;
+        if version.is_none() {
+            self.load::<StoreIdentity>(IDENTITY_KEY).await?;
+        }
+        Ok((catalog, version))
     }
 
     /// The newest points that follow each other without a gap.

@@ -90,7 +90,7 @@ impl<E: Env> Tiering<E> {
     async fn sweep(&self, bucket: &Bucket<E>) -> Result<(), TierError> {
         let topics: BTreeSet<_> =
             bucket.list_all(TOPICS).await?.iter().filter_map(|it| TopicId::parse(it)).collect();
-        let (catalog, _) = bucket.catalog().await?;
+        let (catalog, _) = bucket.own_catalog().await?;
         let (mut revisions, mut first_needed) =
             (self.has_backup().then(BTreeMap::new), catalog.first);
         if catalog.last().is_some() {
@@ -132,7 +132,7 @@ impl<E: Env> Tiering<E> {
                 .min(catalog.end.saturating_sub(kept)),
             false => old.id.number + 1,
         };
-        match bucket.catalog().await? {
+        match bucket.own_catalog().await? {
             (now, version) if (now.first + 1..=now.end).contains(&first) => {
                 bucket.swap_catalog(Catalog { first, ..now }, version).await
             }
@@ -152,7 +152,7 @@ impl<E: Env> Tiering<E> {
         // An image from before the listing may lack a topic because that is new.
         let image = self.cluster.current_image().await?;
         listed.retain(|id| image.topic_by_id(*id).is_none());
-        let (catalog, _) = bucket.catalog().await?;
+        let (catalog, _) = bucket.own_catalog().await?;
         for id in listed {
             let (folder, tombstone) =
                 (format!("{TOPICS}/{id}"), format!("{TOPICS}/{id}/{TOMBSTONE}"));
