@@ -5,7 +5,7 @@ import shutil
 import pytest
 from clusters import wait_until
 from commands import metric, ottla, rows
-from conftest import BACKUP, consumed, next_point, source
+from conftest import BACKUP, TIERED, consumed, create, next_point, source, wait_until_offloaded
 
 FAST = BACKUP | {"backup.interval.ms": 200, "backup.retention.ms": 4000, "object.store.sweep.interval.ms": 100}
 
@@ -77,4 +77,36 @@ def test_an_emptied_store_gets_no_points_until_it_is_given_up(new, node, folder,
     ottla(node, "config", "unset", "--all-brokers", "object.store.id")
     node.kill()
     shutil.rmtree(root)
+    assert restored(new, node.start(), folder) == "a\n"
+
+
+def test_a_lost_segment_is_uploaded_again_from_the_disk(new, node, folder, root):
+    [path] = root.glob("topics/*/0/0*")
+    path.unlink()
+    wait_for_warning(node, path)
+    assert restored(new, node, folder) == "a\n"
+
+
+def test_points_are_partial_while_a_tiered_segment_is_lost(new, folder, root):
+    node = new(folder | FAST).start()
+    create(node, "t", TIERED)
+    ottla(node, "produce", "t", stdin="a\n")
+    wait_until_offloaded(node, "t")
+    next_point(folder)
+    [path] = root.glob("topics/*/0/0*")
+    path.unlink()
+    wait_for_warning(node, path)
+    wait_until(lambda: newest(folder)["state"] != "complete")
+    ottla(node, "produce", "t", stdin="b\n")
+    ottla(node, "topic", "trim", "t:0", "--before", 1, "--yes")
+    assert restored(new, node, folder) == "b\n"
+
+
+def test_points_are_partial_until_a_lost_manifest_is_given_up(new, node, folder, root):
+    [path] = root.glob("topics/*/0/manifest")
+    path.unlink()
+    wait_for_warning(node, path)
+    wait_until(lambda: newest(folder)["state"] != "complete")
+    node.kill()
+    shutil.rmtree(path.parent)
     assert restored(new, node.start(), folder) == "a\n"

@@ -62,6 +62,7 @@ macro_rules! within {
 }
 
 mod admin;
+mod backup;
 mod controllers;
 mod directories;
 mod disk_errors;

@@ -150,7 +150,7 @@ impl<E: Env> Backup<E> {
                             index,
                             partitions,
                             seconds = time.as_secs(),
-                            "restore points are partial: partitions lack a leader that has backup.enable and keeps up"
+                            "restore points are partial: partitions lack objects, or a leader that has backup.enable and keeps up"
                         );
                     }
                 }

@@ -1,7 +1,7 @@
 //! Keeps the manifests of the partitions that this broker leads, for tiers and for the backup.
 //!
 //! One task looks for work, and a few workers do it: `leader` claims and changes a manifest, `schedule` decides what
-//! `upload` sends, and `garbage` deletes. `read` and `lookup` serve clients.
+//! `upload` sends, `garbage` deletes, and `audit` finds what is missing. `read` and `lookup` serve clients.
 //!
 //! **Invariant.** Nothing waits for the store but a request for what only the store has.
 
@@ -30,6 +30,7 @@ use crate::storage::throttle::ReplicationThrottle;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 
 mod attach;
+mod audit;
 mod cache;
 mod garbage;
 pub(super) mod leader;

@@ -259,7 +259,7 @@ impl<E: Env> Bucket<E> {
     pub async fn delete_if(
         &self,
         folder: &str,
-        is_garbage: &(dyn Fn(&str) -> bool + Sync),
+        is_garbage: &mut (dyn FnMut(&str) -> bool + Send),
     ) -> Result<(), RemoteError> {
         let mut next = None;
         loop {

@@ -17,7 +17,7 @@ use crate::types::{LeaderEpoch, Offset};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Counts the swaps.
+    /// Each swap adds 1.
     pub revision: u64,
     pub leader_epoch: LeaderEpoch,
     /// Its records are a part of the log also where the disks do not have them. Otherwise they are only a copy.
@@ -78,6 +78,11 @@ impl RemoteSegment {
 }
 
 impl Manifest {
+    /// Its revisions are above those of a manifest that was given up in an earlier epoch, which restore points still have.
+    pub fn empty(epoch: LeaderEpoch) -> Manifest {
+        Manifest { revision: u64::from(epoch.0.unsigned_abs()) << 32, ..Manifest::default() }
+    }
+
     /// The copy that the next swap writes.
     pub fn next(&self) -> Manifest {
         Manifest { revision: self.revision + 1, ..self.clone() }

@@ -200,7 +200,7 @@ impl Drills {
     }
 
     /// The topic gets five records that only the store has.
-    async fn create_offloaded(&self, nodes: &[usize]) -> Outcome {
+    pub(super) async fn create_offloaded(&self, nodes: &[usize]) -> Outcome {
         self.create(nodes, &TIERS).await?;
         self.fill(nodes[0], 5, 10).await?;
         within!(self, PATIENCE_MS, self.listed(nodes[0], EARLIEST_LOCAL).await == Some(5));

@@ -34,7 +34,7 @@ struct Packing<'a, E: Env> {
 }
 
 impl<E: Env> Backup<E> {
-    /// A partition that fails or is late has no report, and makes the point partial.
+    /// A partition that fails, is late or is damaged has no report, and makes the point partial.
     pub(super) async fn pack(
         &self,
         cut: u64,
@@ -82,6 +82,7 @@ impl<E: Env> Backup<E> {
             }
         }
         packing.writer.finish().await?;
+        reports.retain(|(id, _)| !tiering.is_damaged(*id));
         Ok(reports)
     }
 }

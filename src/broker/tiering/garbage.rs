@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::broker::tiering::leader::Claim;
+use crate::broker::tiering::audit::live_objects;
+use crate::broker::tiering::leader::{Claim, LedManifest};
 use crate::broker::tiering::{TierError, Tiering};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::catalog::Catalog;
 use crate::remote::format::{MANIFEST, ObjectId, PACKS, POINTS, Stored, TOPICS, folder_of};
+use crate::remote::manifest::Manifest;
 use crate::types::{TopicId, TopicIdPartition};
 
 /// A write may land long after it was given up, and a listing may miss an object. So one sweep in this many lists
@@ -41,7 +43,7 @@ impl Stored for Tombstone {
 
 impl<E: Env> Tiering<E> {
     pub(super) async fn collect_garbage(&self, mut claim: Claim<'_, E>) -> Result<(), TierError> {
-        let (sweep, led, bucket) = (self.state().sweep.clone(), claim.led, claim.bucket);
+        let (sweep, led) = (self.state().sweep.clone(), claim.led);
         // Reads that have begun get the time between two sweeps.
         let (number, unread) = led.status().swept;
         if number == sweep.number {
@@ -61,16 +63,29 @@ impl<E: Env> Tiering<E> {
         drop(claim);
         led.status().swept = (sweep.number, manifest.revision);
         let has_reason = std::mem::take(&mut led.status().may_have_orphans);
-        if has_reason || sweep.number / FULL_SWEEP_EVERY > number / FULL_SWEEP_EVERY {
-            let is_garbage = manifest.garbage();
-            let deleted = bucket
-                .delete_if(&folder_of(led.id()), &|name| {
-                    ObjectId::parse(name).is_some_and(&is_garbage)
-                })
-                .await;
-            deleted.inspect_err(|_| led.status().may_have_orphans = true)?;
+        if has_reason
+            || led.status().is_damaged
+            || sweep.number / FULL_SWEEP_EVERY > number / FULL_SWEEP_EVERY
+        {
+            let listed = self.list_partition(led, &manifest).await;
+            listed.inspect_err(|_| led.status().may_have_orphans = true)?;
         }
         Ok(())
+    }
+
+    /// One listing shows what is too much, and what is missing.
+    async fn list_partition(
+        &self,
+        led: &LedManifest<E>,
+        manifest: &Manifest,
+    ) -> Result<(), TierError> {
+        let (is_garbage, mut unlisted) = (manifest.garbage(), live_objects(manifest));
+        self.bucket()?
+            .delete_if(&folder_of(led.id()), &mut |name| {
+                ObjectId::parse(name).is_some_and(|it| !unlisted.remove(&it) && is_garbage(it))
+            })
+            .await?;
+        self.audit(led, unlisted).await
     }
 
     pub(super) async fn sweep_periodically(self: Arc<Self>) {
@@ -106,10 +121,10 @@ impl<E: Env> Tiering<E> {
         }
         if first_needed > 0 {
             bucket
-                .delete_if(POINTS, &|name| name.parse().is_ok_and(|it: u64| it < first_needed))
+                .delete_if(POINTS, &mut |name| name.parse().is_ok_and(|it: u64| it < first_needed))
                 .await?;
             bucket
-                .delete_if(PACKS, &|name| {
+                .delete_if(PACKS, &mut |name| {
                     ObjectId::parse(name).is_some_and(|it| it.serial < first_needed)
                 })
                 .await?;
@@ -168,7 +183,7 @@ impl<E: Env> Tiering<E> {
             for name in bucket.list_all(&folder).await? {
                 if let Ok(index) = name.parse() {
                     bucket
-                        .delete_if(&folder_of((id, index)), &|name| {
+                        .delete_if(&folder_of((id, index)), &mut |name| {
                             name == MANIFEST || ObjectId::parse(name).is_some()
                         })
                         .await?;

@@ -55,6 +55,8 @@ pub(crate) struct ManifestStatus {
     /// The number of the last sweep, and the revision then.
     pub(super) swept: (u64, u64),
     pub(super) may_have_orphans: bool,
+    /// The store lacks the manifest or a live object.
+    pub(super) is_damaged: bool,
     pub(super) failure: Option<(TierError, Instant)>,
     seen: Option<Seen>,
     due_at: Option<Instant>,
@@ -154,10 +156,10 @@ impl<E: Env> Tiering<E> {
             return Ok(Claim { led, bucket, manifest, version, progress });
         }
         led.partition.led_epoch(led.epoch)?;
-        let (manifest, found) = match bucket.find::<Manifest>(&manifest_key(led.id())).await? {
-            Some((manifest, version)) => (manifest, Some(version)),
-            None => (self.first_manifest(bucket, led).await?, None),
-        };
+        let (manifest, found) = self
+            .read_manifest(bucket, led)
+            .await
+            .inspect_err(|error| led.status().is_damaged |= error.is_damage())?;
         if manifest.leader_epoch > led.epoch {
             return Err(FetchError::from(LeadershipError::NotLeader(led.epoch)).into());
         }
@@ -174,16 +176,19 @@ impl<E: Env> Tiering<E> {
     }
 
     /// A new manifest in place of a lost one would make consumers skip its records.
-    async fn first_manifest(
+    async fn read_manifest(
         &self,
         bucket: &Bucket<E>,
         led: &LedManifest<E>,
-    ) -> Result<Manifest, RemoteError> {
+    ) -> Result<(Manifest, Option<ObjectVersion>), RemoteError> {
+        if let Some((manifest, version)) = bucket.find(&manifest_key(led.id())).await? {
+            return Ok((manifest, Some(version)));
+        }
         bucket.load::<StoreIdentity>(IDENTITY_KEY).await?;
         let has_objects = !bucket.list(&folder_of(led.id()), None).await?.names.is_empty();
         match has_objects || led.status().manifest.is_some() {
             true => Err(bucket.error(&manifest_key(led.id()), StoreError::NotFound)),
-            false => Ok(Manifest::default()),
+            false => Ok((Manifest::empty(led.epoch), None)),
         }
     }
 

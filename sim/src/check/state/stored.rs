@@ -188,7 +188,10 @@ impl StoredLogs {
         objects: &Objects,
         image: &MetadataImage,
     ) -> Verdict {
-        let old = self.manifests.insert(id, new.clone()).unwrap_or_default();
+        let old = self
+            .manifests
+            .insert(id, new.clone())
+            .unwrap_or_else(|| Manifest::empty(new.leader_epoch));
         if new == old || !self.is_needed(id, image) {
             return Ok(());
         }

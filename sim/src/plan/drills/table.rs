@@ -103,6 +103,7 @@ macro_rules! drill_table {
             ReplicaFromStore [Store, TwoSpares, LastingProducers] replica_from_store,
             LaggingSweeper [Store, TwoSpares] lagging_sweeper,
             UncleanElectionWithTiers [Store, TwoSpares] unclean_election_with_tiers,
+            DamagedBackup [Store] damaged_backup,
             // New drills go above this line. These two delete all topics.
             EmptyVoter [ThreeControllers] empty_voter,
             WrongClusterId [ThreeControllers] wrong_cluster_id,

@@ -1,0 +1,76 @@
+//! A drill of a backup from which something else deletes objects.
+
+use ottla::remote::bucket::{Bucket, RemoteError};
+use ottla::remote::catalog::CATALOG_KEY;
+use ottla::remote::format::{MANIFEST, folder_of};
+use ottla::remote::point_reader::PointReader;
+use ottla::types::{Offset, TopicIdPartition};
+
+use super::{Drills, Outcome, PATIENCE_MS, text};
+use crate::broker;
+use crate::env::SimEnv;
+use crate::plan::store::STORE_URL;
+use crate::store::Objects;
+
+/// Longer than 24 sweeps.
+const AUDIT_MS: u64 = 3 * PATIENCE_MS;
+
+/// What the newest restore point has of a partition.
+#[derive(Debug, PartialEq)]
+enum Backed {
+    InSegments,
+    InPacks,
+    Stale,
+    Unreadable,
+}
+
+impl Drills {
+    /// The backup is repaired, or its points are partial until the objects are back.
+    pub(super) async fn damaged_backup(&mut self) -> Outcome {
+        if !self.plan.has_backup() {
+            return self.skip("the plan has no backup");
+        }
+        let (node, is_tiered) = (self.any_broker(), self.prng.happens(0.5));
+        if is_tiered {
+            self.create_offloaded(&[node]).await?;
+        } else {
+            self.create(&[node], &[("min.insync.replicas", "1")]).await?;
+            self.fill(node, 5, 10).await?;
+        }
+        let (id, config) = ((self.topic_id()?, 0), broker::settings(&self.plan, node)?.config);
+        let bucket = Bucket::open(&self.env, STORE_URL, &config).map_err(text)?;
+        within!(self, AUDIT_MS, newest(&bucket, id).await == Ok(Backed::InSegments));
+
+        let (folder, hits_manifest) =
+            (format!("{STORE_URL}/{}", folder_of(id)), self.prng.happens(0.3));
+        let taken: Objects = self.world.store.with_objects(|all| {
+            all.extract_if(.., |url, _| {
+                url.starts_with(&folder) && url.ends_with(MANIFEST) == hits_manifest
+            })
+            .collect()
+        });
+        if is_tiered || hits_manifest {
+            within!(self, AUDIT_MS, newest(&bucket, id).await == Ok(Backed::Stale));
+            self.world.store.with_objects(|all| all.extend(taken));
+        }
+        within!(self, AUDIT_MS, newest(&bucket, id).await == Ok(Backed::InSegments));
+
+        self.world.store.with_objects(|all| all.remove(&format!("{STORE_URL}/{CATALOG_KEY}")));
+        within!(self, PATIENCE_MS, bucket.exists(CATALOG_KEY).await == Ok(true));
+        within!(self, PATIENCE_MS, newest(&bucket, id).await == Ok(Backed::InSegments));
+        Ok(())
+    }
+}
+
+async fn newest(bucket: &Bucket<SimEnv>, id: TopicIdPartition) -> Result<Backed, RemoteError> {
+    let point = bucket.point(bucket.catalog().await?.0.last().unwrap_or(0)).await?;
+    if point.stale.contains(&id) {
+        return Ok(Backed::Stale);
+    }
+    if point.partitions.get(&id).is_none_or(|it| it.segments_end < Offset(5)) {
+        return Ok(Backed::InPacks);
+    }
+    let reader = PointReader::open(bucket, point).await?;
+    let errors = reader.verify(&reader.logs(&|it| it == id).await?, &|_| ()).await?;
+    Ok(if errors == [None] { Backed::InSegments } else { Backed::Unreadable })
+}
