@@ -417,8 +417,11 @@ impl<E: Env> Controller<E> {
                 }
                 self.on_operations(operations).await
             }
-            () = wake => {
+            () = wake, if self.brokers.can_hear() => {
                 let _appending = self.quorum.hold_appends().await;
+                if !self.brokers.can_hear() {
+                    return Ok(());
+                }
                 let term = self.term.as_mut().expect("only a term has plans");
                 term.follow_quorum(&self.env, &self.quorum);
                 let done = term.on_wake(&self.env, &self.quorum, &self.settings).await;

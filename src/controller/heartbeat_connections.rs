@@ -22,6 +22,7 @@ struct State {
     /// The number of the latest heartbeat of each process, while its connection is open.
     latest: BTreeMap<BrokerProcess, u64>,
     heartbeats: u64,
+    is_stopping: bool,
 }
 
 /// A connection keeps this until its next heartbeat, or until it closes.
@@ -41,6 +42,15 @@ impl HeartbeatConnections {
             state.latest.insert(process, number).is_none()
         });
         HeartbeatGuard { connections: self.clone(), process, number }
+    }
+
+    /// To be called before this node closes its listeners.
+    pub(crate) fn on_stop(&self) {
+        self.0.send_modify(|state| state.is_stopping = true);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.0.borrow().is_stopping
     }
 
     pub(crate) fn is_open(&self, process: BrokerProcess) -> bool {

@@ -190,6 +190,7 @@ impl<E: Env> Node<E> {
             // Other brokers must lead the partitions before the connections are closed.
             leave(&broker, leave_max).await;
         }
+        broker.controller().heartbeat_connections().on_stop();
         server.stop().await;
         if leaves && is_alone {
             leave(&broker, leave_max).await;

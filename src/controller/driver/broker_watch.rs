@@ -96,6 +96,11 @@ impl<E: Env> BrokerWatch<E> {
         process.0 == self.local || self.prober.connections.is_open(process)
     }
 
+    /// A node that has closed its listeners hears no heartbeats, so it must fence nobody.
+    pub fn can_hear(&self) -> bool {
+        !self.prober.connections.is_stopping()
+    }
+
     /// Watches all active brokers, except the one in this process.
     pub fn follow(&mut self, image: &MetadataImage) {
         let epoch = |id: &NodeId| image.broker(*id).filter(|it| !it.fenced).map(|it| it.epoch);
