@@ -6,7 +6,7 @@ use ottla::remote::format::{MANIFEST, folder_of};
 use ottla::remote::point_reader::PointReader;
 use ottla::types::{Offset, TopicIdPartition};
 
-use super::{Drills, Outcome, PATIENCE_MS, text};
+use super::{Drills, Outcome, PATIENCE_MS, expect, text};
 use crate::broker;
 use crate::env::SimEnv;
 use crate::plan::store::STORE_URL;
@@ -14,6 +14,8 @@ use crate::store::Objects;
 
 /// Longer than 24 sweeps.
 const AUDIT_MS: u64 = 3 * PATIENCE_MS;
+/// Longer than two intervals of the backup.
+const UNMOUNTED_MS: u64 = 12_000;
 
 /// What the newest restore point has of a partition.
 #[derive(Debug, PartialEq)]
@@ -54,6 +56,12 @@ impl Drills {
             self.world.store.with_objects(|all| all.extend(taken));
         }
         within!(self, AUDIT_MS, newest(&bucket, id).await == Ok(Backed::InSegments));
+
+        // As if it were unmounted.
+        let taken: Objects = self.world.store.with_objects(std::mem::take);
+        self.sleep(UNMOUNTED_MS).await;
+        expect("a catalog in the empty store", bucket.exists(CATALOG_KEY).await, Ok(false))?;
+        self.world.store.with_objects(|all| all.extend(taken));
 
         self.world.store.with_objects(|all| all.remove(&format!("{STORE_URL}/{CATALOG_KEY}")));
         within!(self, PATIENCE_MS, bucket.exists(CATALOG_KEY).await == Ok(true));
