@@ -5,7 +5,7 @@ import shutil
 import pytest
 from clusters import wait_until
 from commands import metric, ottla, rows
-from conftest import BACKUP, TIERED, consumed, create, next_point, source, wait_until_offloaded
+from conftest import BACKUP, TIERED, consumed, create, leader, next_point, source, wait_until_offloaded
 
 FAST = BACKUP | {"backup.interval.ms": 200, "backup.retention.ms": 4000, "object.store.sweep.interval.ms": 100}
 
@@ -110,3 +110,25 @@ def test_points_are_partial_until_a_lost_manifest_is_given_up(new, node, folder,
     node.kill()
     shutil.rmtree(path.parent)
     assert restored(new, node.start(), folder) == "a\n"
+
+
+def test_the_next_leader_repairs_the_backup_while_one_node_of_three_is_down(new, folder, root):
+    cluster = new(folder | FAST, 3).start()
+    ottla(cluster, "cluster", "health", "--wait", "60s")
+    create(cluster, "t", {}, "-r", 3)
+    ottla(cluster, "produce", "t", stdin="a\n")
+    wait_until(lambda: list(root.glob("topics/*/0/0*")))
+    next_point(folder)
+    cluster.nodes[leader(cluster, "t")].kill()
+    for path in [root / "backup", *root.glob("topics/*/0/0*")]:
+        path.unlink(missing_ok=True)
+    ottla(cluster, "produce", "t", stdin="b\n")
+    wait_until(lambda: list(root.glob("topics/*/0/0*")))
+    next_point(folder)
+    wait_until(lambda: ottla(None, "backup", "verify", *source(folder), code=None).returncode == 0)
+    for it in cluster.nodes.values():
+        if it.runs():
+            it.kill()
+    second = new({})
+    ottla(None, "restore", *source(folder), "--data-dir", second.data)
+    assert consumed(second.start(), "t") == "a\nb\n"
