@@ -17,10 +17,8 @@ use self::telemetry::Telemetry;
 use self::tls::NodeTls;
 use self::transactions::TransactionCoordinator;
 use crate::broker::backup::Backup;
-use crate::broker::cluster::ClusterView;
 use crate::broker::coordinators::Coordinators;
 use crate::broker::damaged_replicas::ReplicaRepair;
-use crate::broker::on_demand::OnDemandTopics;
 use crate::broker::tiering::Tiering;
 use crate::client::envelope::Caller;
 use crate::config::settings;
@@ -32,6 +30,9 @@ use crate::metadata::authorizer::{Access, Authorizer};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::Topic;
 use crate::partition::Partition;
+use crate::peers::cluster::ClusterView;
+use crate::peers::meters::Meters;
+use crate::peers::on_demand::OnDemandTopics;
 use crate::quorum::driver::Quorum;
 use crate::security::audit::Audit;
 use crate::security::principal::Principal;
@@ -40,12 +41,9 @@ use crate::storage::{self, Storage};
 use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 
 pub(crate) mod backup;
-mod batched_calls;
 pub(crate) mod client_throttle;
-pub(crate) mod cluster;
 mod config_warnings;
 pub(crate) mod console;
-mod contacts;
 pub mod coordinators;
 mod corrupt_batches;
 mod damaged_replicas;
@@ -55,10 +53,7 @@ mod group_jobs;
 mod isr;
 pub mod lifecycle;
 mod log_ends;
-pub(crate) mod meters;
 pub(crate) mod metrics;
-mod on_demand;
-pub(crate) mod peer_call;
 mod producer_ids;
 mod recently_fenced;
 pub mod registration;
@@ -96,7 +91,7 @@ pub struct Broker<E: Env> {
     leader_throttle: ReplicationThrottle,
     client_throttle: Arc<ClientThrottle>,
     telemetry: Telemetry,
-    meters: Arc<meters::Meters>,
+    meters: Arc<Meters>,
     console: console::ConsoleState,
     fetch_sessions: Mutex<FetchSessionCache<E>>,
     share_partitions: share_partitions::SharePartitions,
@@ -195,7 +190,7 @@ impl<E: Env> Broker<E> {
         &self.client_throttle
     }
 
-    pub(crate) fn meters(&self) -> &meters::Meters {
+    pub(crate) fn meters(&self) -> &Meters {
         &self.meters
     }
 

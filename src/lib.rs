@@ -62,6 +62,7 @@ pub mod metadata;
 pub mod metrics;
 #[doc(hidden)]
 pub mod partition;
+mod peers;
 pub mod protocol;
 #[doc(hidden)]
 pub mod quorum;

@@ -18,7 +18,7 @@ const LAYERS: &[&[&str]] = &[
     &["directory", "remote"],
     &["quorum"],
     &["partition", "controller", "coordinator"],
-    &["storage"],
+    &["storage", "peers"],
     &["broker"],
     &["api"],
     &["http"],
@@ -27,7 +27,10 @@ const LAYERS: &[&[&str]] = &[
     &["embed"],
 ];
 
-/// The same of the simulator.
+/// The layers that `broker` connects. They log under its name.
+const BROKER_PARTS: &[&str] = &["src/peers"];
+
+/// The layers of the simulator.
 const SIMULATOR_LAYERS: &[&[&str]] = &[
     &["deadline", "prng", "trace", "history", "shrink", "fields"],
     &["scheduler", "triggers"],
@@ -139,7 +142,7 @@ const PURE: &[&str] = &[
     "partition/replica.rs",
     "partition/waiters.rs",
     "broker/corrupt_batches/repeated_reads.rs",
-    "broker/contacts.rs",
+    "peers/contacts.rs",
     "broker/recently_fenced.rs",
     "broker/replica_fetchers/failures.rs",
     "broker/telemetry/otlp.rs",
@@ -351,7 +354,8 @@ fn every_module_has_a_layer() {
 
 #[test]
 fn one_place_decides_what_a_disk_error_means_for_a_replica() {
-    for source in ["src/partition", "src/storage", "src/broker"].into_iter().flat_map(sources) {
+    let folders = ["src/partition", "src/storage", "src/broker"].iter().chain(BROKER_PARTS);
+    for source in folders.copied().flat_map(sources) {
         for call in [".take_offline(", ".warn_disk_full("] {
             assert!(
                 source.is_test() || !source.text.contains(call),
@@ -371,6 +375,25 @@ fn the_parts_of_the_broker_are_types_of_their_own() {
             "{}: give these methods a type that has only the fields they need",
             source.name()
         );
+    }
+}
+
+/// Operators filter lines and set levels by target, and `ottla.broker` is the logger of all these layers.
+#[test]
+fn the_parts_of_the_broker_log_under_its_name() {
+    for source in BROKER_PARTS.iter().copied().flat_map(sources) {
+        let code: String = source.code().collect();
+        let has_target = code.contains("const LOG_TARGET: &str = \"ottla::broker::");
+
+        for call in ["trace!(", "debug!(", "info!(", "warn!(", "error!("] {
+            for arguments in code.split(call).skip(1) {
+                assert!(
+                    has_target && arguments.trim_start().starts_with("target: LOG_TARGET,"),
+                    "{}: begin {call}..) with `target: LOG_TARGET`, a name in `ottla::broker`",
+                    source.name()
+                );
+            }
+        }
     }
 }
 

@@ -17,12 +17,12 @@ use super::{
 };
 use crate::broker::Broker;
 use crate::broker::console::Sample;
-use crate::broker::peer_call::PEER_MARK;
 use crate::client::envelope::{Caller, LENGTH_BYTES};
 use crate::config::listener::ListenerRole;
 use crate::env::Env;
 use crate::env::disk::File;
 use crate::partition::fetch::{FetchParams, read_bytes};
+use crate::peers::peer_call::PEER_MARK;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::frame::RequestFrame;

@@ -1,10 +1,10 @@
-//! Serves the calls of `broker/peer_call`. They need ClusterAction, and the listener of the brokers.
+//! Serves the calls of `peers/peer_call`. They need ClusterAction, and the listener of the brokers.
 
 use bytes::Bytes;
 
 use crate::api::RequestContext;
-use crate::broker::peer_call::{PeerCall, PeerReply};
 use crate::env::Env;
+use crate::peers::peer_call::{PeerCall, PeerReply};
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 

@@ -26,7 +26,6 @@ use bytes::Bytes;
 use super::authorization::TopicRef;
 use super::error::{self, ProduceFailure, versions};
 use super::{ReceivedRequest, RequestContext, RequestError, Response, ResponseEncoder, Stage};
-use crate::broker::meters::{Meters, TopicTraffic, Traffic};
 use crate::broker::transactions::Join;
 use crate::coordinator::transaction::TopicPartitions;
 use crate::coordinator::transaction::partitions::AddPartitions;
@@ -41,6 +40,7 @@ use crate::partition::produce::{Acks, AppendOutcome, AppendTerms, Appended, Prod
 use crate::partition::validation::Validation;
 use crate::partition::verification::Verification;
 use crate::partition::waiters::WaiterId;
+use crate::peers::meters::{Meters, TopicTraffic, Traffic};
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::produce_request::{

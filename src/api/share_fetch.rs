@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use crate::api::share_member::{Acknowledgements, Failure, ShareMember};
 use crate::api::{FileSlice, ReceivedRequest, RequestContext, Response, Stage};
-use crate::broker::meters::Traffic;
 use crate::broker::share_partitions::read::{BatchSource, Delivered};
 use crate::broker::share_sessions::{CLOSE, OPEN, SessionFetch, ShareSessionError};
 use crate::delivery::acknowledgement::Acknowledgement;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::peers::meters::Traffic;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::share_fetch_request::ShareFetchRequest;

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::broker::cluster::ClusterView;
-use crate::broker::peer_call::{BackupCall, PeerCall, PeerReply};
 use crate::broker::tiering::{TierError, Tiering};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::store::{PutCondition, StoreError};
 use crate::metadata::image::MetadataImage;
 use crate::metrics::exposition::Exposition;
+use crate::peers::cluster::ClusterView;
+use crate::peers::peer_call::{BackupCall, PeerCall, PeerReply};
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::catalog::Catalog;
 use crate::remote::format::{ObjectId, PACKS, Stored, point_key};

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::Broker;
-use super::meters::Traffic;
 use crate::config::broker::BrokerConfig;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::peers::meters::Traffic;
 
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// A quarter of an hour.

@@ -8,9 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::broker::batched_calls::BatchedCalls;
-use crate::broker::cluster::ClusterView;
-use crate::broker::on_demand::OnDemandTopics;
 use crate::broker::producer_ids::ProducerIds;
 use crate::broker::share_state::{self, RemoteCalls, ShareCoordinator};
 use crate::broker::transactions::{JoinCall, TransactionCoordinator, transaction_coordinator};
@@ -36,6 +33,9 @@ use crate::metadata::image::MetadataImage;
 use crate::partition::led_partition::LedPartition;
 use crate::partition::produce::ProduceError;
 use crate::partition::replica::LeadershipError;
+use crate::peers::batched_calls::BatchedCalls;
+use crate::peers::cluster::ClusterView;
+use crate::peers::on_demand::OnDemandTopics;
 use crate::protocol::records::compression::{Codec, Compression};
 use crate::protocol::records::validate::ValidationError;
 use crate::protocol::wire::Text;

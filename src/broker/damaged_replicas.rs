@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use crate::broker::cluster::ClusterView;
 use crate::broker::corrupt_batches::CorruptBatches;
 use crate::broker::replica_fetchers::ReplicaFetchers;
 use crate::env::Env;
 use crate::metadata::topic::{DIRECTORY_LOST, PartitionRegistration, Topic};
+use crate::peers::cluster::ClusterView;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use tracing::{debug, warn};
 
-use crate::broker::cluster::ClusterView;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::partition::Partition;
 use crate::partition::replica::{IsrProposal, IsrProposalResult};
+use crate::peers::cluster::ClusterView;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::alter_partition_request::{
     self, AlterPartitionRequest, BrokerState, TopicData,

@@ -12,7 +12,6 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::broker::Broker;
-use crate::broker::contacts::silence_timeout;
 use crate::client::pool::Peer;
 use crate::config::broker::BrokerConfig;
 use crate::controller::features;
@@ -23,6 +22,7 @@ use crate::directory::health::Health;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::image::{Endpoint, MetadataImage};
+use crate::peers::contacts::silence_timeout;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::protocol::messages::broker_registration_request::{self, BrokerRegistrationRequest};

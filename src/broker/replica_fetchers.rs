@@ -21,9 +21,7 @@ use self::failures::FailedPartitions;
 use self::fetcher_id::{FetcherId, is_catching_up};
 use self::response::leader_offsets;
 use self::session::FollowerSession;
-use crate::broker::cluster::ClusterView;
 use crate::broker::corrupt_batches::CorruptBatches;
-use crate::broker::meters::Meters;
 use crate::client::CallError;
 use crate::client::pool::Peer;
 use crate::env::Env;
@@ -31,6 +29,8 @@ use crate::env::clock::Clock;
 use crate::partition::Partition;
 use crate::partition::follower::ReplicaFetch;
 use crate::partition::replication::ReplicaTruncation;
+use crate::peers::cluster::ClusterView;
+use crate::peers::meters::Meters;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_request::{
     FetchPartition, FetchRequest, ReplicaState, Unsynced,

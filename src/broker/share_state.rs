@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::calls::{Batched, Delete, Read, StateCall, Summarize, Write};
-use crate::broker::batched_calls::BatchedCalls;
 use crate::broker::coordinators::{Coordinators, compression};
 use crate::client::pool::ConnectionPool;
 use crate::config::broker::BrokerConfig;
@@ -16,6 +15,7 @@ use crate::coordinator::share::{ShareKey, ShareStateConfig, ShareStates, TOPIC};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::partition::led_partition::LedPartition;
+use crate::peers::batched_calls::BatchedCalls;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Request;

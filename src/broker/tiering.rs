@@ -12,7 +12,6 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tracing::{debug, warn};
 
-use crate::broker::cluster::ClusterView;
 use crate::broker::corrupt_batches::CorruptBatches;
 use crate::broker::tiering::cache::DownloadCache;
 use crate::broker::tiering::garbage::Sweep;
@@ -23,6 +22,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::partition::Partition;
 use crate::partition::fetch::FetchError;
+use crate::peers::cluster::ClusterView;
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::buffers::BlockBuffers;
 use crate::storage::Storage;

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::batched_calls::BatchedCall;
 use crate::broker::coordinators::Coordinators;
 use crate::config::broker::BrokerConfig;
 use crate::coordinator::driver::{Coordinator, Options, Uncommitted};
@@ -18,6 +17,7 @@ use crate::coordinator::transaction::{
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::partition::led_partition::LedPartition;
+use crate::peers::batched_calls::BatchedCall;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::add_partitions_to_txn_request::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,

@@ -12,7 +12,6 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::{debug, info, warn};
 
-use crate::broker::batched_calls::BatchedCall;
 use crate::broker::coordinators::Coordinators;
 use crate::coordinator::driver::{CoordinatorError, Uncommitted};
 use crate::coordinator::group::{self, Groups};
@@ -26,6 +25,7 @@ use crate::log::txn_marker::TxnMarker;
 use crate::metadata::image::MetadataImage;
 use crate::partition::led_partition::LedPartition;
 use crate::partition::produce::ProduceError;
+use crate::peers::batched_calls::BatchedCall;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,

@@ -32,7 +32,8 @@ mod simulated;
 pub mod sites;
 
 /// The layers whose behaviour the simulator sees.
-const LAYERS: [&str; 7] = ["quorum", "metadata", "controller", "partition", "log", "broker", "api"];
+const LAYERS: [&str; 8] =
+    ["quorum", "metadata", "controller", "partition", "log", "peers", "broker", "api"];
 
 #[derive(Args, Clone)]
 pub struct Generated {

@@ -2,7 +2,6 @@
 
 use super::History;
 use crate::broker::Broker;
-use crate::broker::meters::Traffic;
 use crate::directory::LogDirectory;
 use crate::directory::health::SLOW;
 use crate::env::Env;
@@ -11,6 +10,7 @@ use crate::env::disk::Disk;
 use crate::env::usage::Usage;
 use crate::metadata::image::MetadataImage;
 use crate::metrics::exposition::{Exposition, Kind, Labels, Value};
+use crate::peers::meters::Traffic;
 
 const QUANTILES: [(&str, f64); 6] = [
     ("0.50", 0.5),

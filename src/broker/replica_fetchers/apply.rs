@@ -11,7 +11,6 @@ use super::response::{
 };
 use super::session::FollowerSession;
 use super::{Fetching, Followed, METADATA_BACKOFF, ReplicaFetchers};
-use crate::broker::peer_call::{PeerCall, PeerReply};
 use crate::client::CallError;
 use crate::client::pool::Peer;
 use crate::env::Env;
@@ -20,6 +19,7 @@ use crate::log::append::AppendError;
 use crate::partition::Partition;
 use crate::partition::follower::{ReplicaFetch, ReplicaFetchResult};
 use crate::partition::replication::ReplicaTruncation;
+use crate::peers::peer_call::{PeerCall, PeerReply};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_response::{FetchResponse, PartitionData};
 use crate::protocol::messages::list_offsets_request::{

@@ -3,11 +3,11 @@
 use std::marker::PhantomData;
 
 use super::Initialize;
-use crate::broker::batched_calls::BatchedCall;
 use crate::coordinator::share::record::{from_batches, to_batches};
 use crate::coordinator::share::state::{Epochs, Summary};
 use crate::coordinator::share::{ShareContext, ShareKey, ShareStates};
 use crate::delivery::stored::{StoredState, UNKNOWN_COUNT};
+use crate::peers::batched_calls::BatchedCall;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::{
     delete_share_group_state_request as delete_request,

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::broker::cluster::ClusterView;
 use crate::client::pool::Peer;
 use crate::client::{CallError, check_error_code};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::image::MetadataImage;
+use crate::peers::cluster::ClusterView;
 use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
 use crate::remote::catalog::Catalog;
@@ -53,7 +53,7 @@ pub(crate) enum PeerReply {
 }
 
 impl<E: Env> ClusterView<E> {
-    pub(super) async fn call_peer(
+    pub(crate) async fn call_peer(
         &self,
         peer: &Peer,
         purpose: &'static str,
@@ -71,7 +71,7 @@ impl<E: Env> ClusterView<E> {
 
     /// An image with all that was committed before this call. Only a write proves that the controller is not a
     /// deposed one, and a block of producer ids is the cheapest.
-    pub(super) async fn current_image(&self) -> Result<Arc<MetadataImage>, CallError> {
+    pub(crate) async fn current_image(&self) -> Result<Arc<MetadataImage>, CallError> {
         let request =
             AllocateProducerIdsRequest { broker_id: self.node.0, broker_epoch: self.epoch().0 };
         let block = self.controller.handle(request).await;

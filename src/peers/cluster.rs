@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::ArcSwap;
 
-use crate::broker::contacts::Contacts;
 use crate::client::CallError;
 use crate::client::connection::Connection;
 use crate::client::pool::{ConnectionPool, Peer};
@@ -15,6 +14,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::handle::MetadataHandle;
 use crate::metadata::image::MetadataImage;
+use crate::peers::contacts::Contacts;
 use crate::quorum::driver::Quorum;
 use crate::types::{BrokerEpoch, NodeId};
 
@@ -58,7 +58,7 @@ impl<E: Env> ClusterView<E> {
         }
     }
 
-    pub(super) fn contacts(&self) -> MutexGuard<'_, Contacts> {
+    pub(crate) fn contacts(&self) -> MutexGuard<'_, Contacts> {
         self.contacts.lock().expect("nothing panics while it holds the contacts")
     }
 

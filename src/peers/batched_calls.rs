@@ -20,6 +20,8 @@ use crate::protocol::wire::Request;
 use crate::types::Instant;
 use crate::types::retry_warning::RetryWarning;
 
+const LOG_TARGET: &str = "ottla::broker::batched_calls";
+
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// Items of one request.
 const ITEMS_MAX: usize = 1000;
@@ -145,15 +147,21 @@ impl<E: Env, C: BatchedCall> BatchedCalls<E, C> {
         queue.in_flight.remove(&lane);
         let (broker, api) = (to.id.0, <C::Request as Request>::API);
         match &sent {
-            Ok(()) if queue.warning.on_success() => info!(broker, %api, "a broker responds again"),
+            Ok(()) if queue.warning.on_success() => info!(
+                target: LOG_TARGET,
+                broker,
+                %api,
+                "a broker responds again"
+            ),
             Ok(()) => {}
             Err(error) => {
-                debug!(broker, address = %to, %api, %error, "no response");
+                debug!(target: LOG_TARGET, broker, address = %to, %api, %error, "no response");
                 if let Some(failing_for) =
                     queue.warning.on_failed_attempt(sent_at, self.env.clock().now())
                 {
                     let seconds = failing_for.as_secs();
                     warn!(
+                        target: LOG_TARGET,
                         broker, address = %to, %api, seconds, %error,
                         "{} wait for a broker that does not respond", C::CALLERS
                     );

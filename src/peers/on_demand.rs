@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use tracing::{debug, warn};
 
-use crate::broker::cluster::ClusterView;
 use crate::client::envelope::Caller;
 use crate::config::broker::BrokerConfig;
 use crate::config::quorum::sign_of_other_nodes;
@@ -19,12 +18,15 @@ use crate::coordinator::{group, share, transaction};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::image::MetadataImage;
+use crate::peers::cluster::ClusterView;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use crate::protocol::wire::Text;
 use crate::types::Instant;
+
+const LOG_TARGET: &str = "ottla::broker::on_demand";
 
 /// Bounds the topics that are being created on demand. One request may name any number of them.
 const TOPICS_BEING_CREATED_MAX: usize = 1000;
@@ -35,7 +37,7 @@ const CREATED_PARTITIONS_MAX: usize = 5000;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const INTERNAL_TOPICS: [&str; 3] = [group::TOPIC, transaction::TOPIC, share::TOPIC];
 
-pub(super) struct OnDemandTopics<E: Env> {
+pub(crate) struct OnDemandTopics<E: Env> {
     cluster: Arc<ClusterView<E>>,
     on_demand: Mutex<OnDemand>,
 }
@@ -96,12 +98,22 @@ impl<E: Env> OnDemandTopics<E> {
         for topic in self.cluster.controller.handle_for(requester, request).await.topics {
             let code = ErrorCode::from_code(topic.error_code);
             match code.unwrap_or(ErrorCode::UnknownServerError) {
-                ErrorCode::None => debug!(topic = %topic.name, "topic created on demand"),
+                ErrorCode::None => debug!(
+                    target: LOG_TARGET,
+                    topic = %topic.name,
+                    "topic created on demand"
+                ),
                 ErrorCode::TopicAlreadyExists => {}
                 ErrorCode::InvalidReplicationFactor => self.warn_of_few_brokers(&topic.name),
                 code => {
                     let message = topic.error_message.as_deref();
-                    warn!(topic = %topic.name, %code, message, "cannot create a topic on demand");
+                    warn!(
+                        target: LOG_TARGET,
+                        topic = %topic.name,
+                        %code,
+                        message,
+                        "cannot create a topic on demand"
+                    );
                 }
             }
         }
@@ -131,6 +143,7 @@ impl<E: Env> OnDemandTopics<E> {
             warned_at.insert(option, now);
             let brokers = self.cluster.image().brokers_alive().count();
             warn!(
+                target: LOG_TARGET,
                 topic,
                 brokers,
                 option,
@@ -141,7 +154,7 @@ impl<E: Env> OnDemandTopics<E> {
     }
 
     /// Warns once of an internal topic that has fewer replicas than configured, as after a single node has grown.
-    pub(super) fn warn_of_missing_copies(&self, image: &MetadataImage) {
+    pub(crate) fn warn_of_missing_copies(&self, image: &MetadataImage) {
         let settings = self.cluster.settings();
         for name in INTERNAL_TOPICS {
             let Some(topic) = image.topic(name) else { continue };
@@ -158,6 +171,7 @@ impl<E: Env> OnDemandTopics<E> {
                 self.on_demand().reported.remove(name);
             } else if self.on_demand().reported.insert(name) {
                 warn!(
+                    target: LOG_TARGET,
                     topic = name,
                     replicas,
                     wanted,

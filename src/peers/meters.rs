@@ -35,16 +35,16 @@ pub(crate) enum Traffic {
 pub(crate) struct TopicTraffic([Counter; Traffic::FailedFetches as usize + 1]);
 
 pub(crate) struct Meters {
-    pub(super) topics: ArcSwap<CowMap<TopicId, Arc<TopicTraffic>>>,
+    pub(crate) topics: ArcSwap<CowMap<TopicId, Arc<TopicTraffic>>>,
     /// Of deleted topics, and of names that are no topic. Only the totals have it.
-    pub(super) unnamed: TopicTraffic,
+    pub(crate) unnamed: TopicTraffic,
     pub replication_bytes_in: Counter,
     pub replication_bytes_out: Counter,
-    pub(super) isr_shrinks: Counter,
-    pub(super) isr_expands: Counter,
-    pub(super) unclean_elections: Counter,
+    pub(crate) isr_shrinks: Counter,
+    pub(crate) isr_expands: Counter,
+    pub(crate) unclean_elections: Counter,
     /// By the code of the API.
-    pub(super) request_times: Box<[Histogram]>,
+    pub(crate) request_times: Box<[Histogram]>,
     /// Each connection holds a clone of its listener's entry.
     listeners: Mutex<BTreeMap<Arc<str>, Arc<()>>>,
 }
@@ -55,7 +55,7 @@ impl TopicTraffic {
         self.0[what as usize].add(amount);
     }
 
-    pub(super) fn get(&self, what: Traffic) -> u64 {
+    pub(crate) fn get(&self, what: Traffic) -> u64 {
         self.0[what as usize].get()
     }
 }
@@ -98,7 +98,7 @@ impl Meters {
         traffic
     }
 
-    pub(super) fn total(&self, what: Traffic) -> u64 {
+    pub(crate) fn total(&self, what: Traffic) -> u64 {
         self.unnamed.get(what) + self.topics.load().iter().map(|(_, it)| it.get(what)).sum::<u64>()
     }
 
@@ -110,7 +110,7 @@ impl Meters {
         }
     }
 
-    pub(super) fn requests(&self) -> impl Iterator<Item = (ApiKey, &Histogram)> {
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (ApiKey, &Histogram)> {
         (0..).zip(&self.request_times).filter_map(|(code, it)| Some((ApiKey::from_code(code)?, it)))
     }
 
@@ -119,7 +119,7 @@ impl Meters {
         self.listeners().entry(listener.clone()).or_default().clone()
     }
 
-    pub(super) fn connections(&self) -> Vec<(Arc<str>, usize)> {
+    pub(crate) fn connections(&self) -> Vec<(Arc<str>, usize)> {
         self.listeners()
             .iter()
             .map(|(name, it)| (name.clone(), Arc::strong_count(it) - 1))
@@ -131,7 +131,7 @@ impl Meters {
     }
 
     /// Each change counts on one node: that of an ISR on the leader, an election on the active controller.
-    pub(super) fn on_metadata(&self, delta: &MetadataDelta, (node, is_controller): (NodeId, bool)) {
+    pub(crate) fn on_metadata(&self, delta: &MetadataDelta, (node, is_controller): (NodeId, bool)) {
         for PartitionChange { old, new, .. } in &delta.partitions_changed {
             let Some(old) = old else { continue };
             if new.leader == Some(node) {
@@ -148,7 +148,7 @@ impl Meters {
 
     /// Moves the counts of topics that `image` lacks into the totals. A request that runs meanwhile may add its
     /// topic once more, until the next deletion.
-    pub(super) fn forget_deleted(&self, image: &MetadataImage) {
+    pub(crate) fn forget_deleted(&self, image: &MetadataImage) {
         let is_deleted = |id: TopicId| image.topic_by_id(id).is_none();
         let before = self.topics.rcu(|topics| {
             let mut kept = CowMap::clone(topics);

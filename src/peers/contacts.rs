@@ -28,7 +28,7 @@ impl Contacts {
 }
 
 /// Zero if only the session counts. Who has set a longer session expects longer pauses.
-pub(super) fn silence_timeout(config: &BrokerConfig) -> Duration {
+pub(crate) fn silence_timeout(config: &BrokerConfig) -> Duration {
     let default = (i64::from(config.broker_session_timeout_ms) * 2 / 9).max(SILENCE_TIMEOUT_MS_MIN);
     Duration::from_millis(
         config.broker_silence_timeout_ms.unwrap_or(default).min(i32::MAX.into()) as u64
