@@ -68,6 +68,7 @@ pub mod protocol;
 pub mod quorum;
 #[doc(hidden)]
 pub mod remote;
+mod replication;
 pub mod search;
 pub mod security;
 #[doc(hidden)]

@@ -19,6 +19,7 @@ const LAYERS: &[&[&str]] = &[
     &["quorum"],
     &["partition", "controller", "coordinator"],
     &["storage", "peers"],
+    &["replication"],
     &["broker"],
     &["api"],
     &["http"],
@@ -28,7 +29,7 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// The layers that `broker` connects. They log under its name.
-const BROKER_PARTS: &[&str] = &["src/peers"];
+const BROKER_PARTS: &[&str] = &["src/peers", "src/replication"];
 
 /// The layers of the simulator.
 const SIMULATOR_LAYERS: &[&[&str]] = &[
@@ -141,10 +142,10 @@ const PURE: &[&str] = &[
     "partition/replica",
     "partition/replica.rs",
     "partition/waiters.rs",
-    "broker/corrupt_batches/repeated_reads.rs",
+    "replication/corrupt_batches/repeated_reads.rs",
     "peers/contacts.rs",
     "broker/recently_fenced.rs",
-    "broker/replica_fetchers/failures.rs",
+    "replication/replica_fetchers/failures.rs",
     "broker/telemetry/otlp.rs",
     "broker/telemetry/series.rs",
     "broker/telemetry/subscriptions.rs",

@@ -12,7 +12,6 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tracing::{debug, warn};
 
-use crate::broker::corrupt_batches::CorruptBatches;
 use crate::broker::tiering::cache::DownloadCache;
 use crate::broker::tiering::garbage::Sweep;
 use crate::broker::tiering::leader::LedManifest;
@@ -25,6 +24,7 @@ use crate::partition::fetch::FetchError;
 use crate::peers::cluster::ClusterView;
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::buffers::BlockBuffers;
+use crate::replication::corrupt_batches::CorruptBatches;
 use crate::storage::Storage;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};

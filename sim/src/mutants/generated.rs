@@ -32,8 +32,17 @@ mod simulated;
 pub mod sites;
 
 /// The layers whose behaviour the simulator sees.
-const LAYERS: [&str; 8] =
-    ["quorum", "metadata", "controller", "partition", "log", "peers", "broker", "api"];
+const LAYERS: [&str; 9] = [
+    "quorum",
+    "metadata",
+    "controller",
+    "partition",
+    "log",
+    "peers",
+    "replication",
+    "broker",
+    "api",
+];
 
 #[derive(Args, Clone)]
 pub struct Generated {

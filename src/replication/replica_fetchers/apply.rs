@@ -29,6 +29,8 @@ use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::Text;
 use crate::types::{Offset, TopicIdPartition};
 
+const LOG_TARGET: &str = "ottla::broker::replica_fetchers::apply";
+
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const EARLIEST_LOCAL: i64 = -4;
@@ -128,7 +130,12 @@ impl<E: Env> ReplicaFetchers<E> {
                     self.fetch_backoff(),
                     self.cluster.env.clock().now(),
                 );
-                debug!(%partition, %error, "cannot store the producers of a replica");
+                debug!(
+                    target: LOG_TARGET,
+                    %partition,
+                    %error,
+                    "cannot store the producers of a replica"
+                );
             }
         }
         Ok(())
@@ -158,7 +165,7 @@ impl<E: Env> ReplicaFetchers<E> {
     ) {
         let (id, backoff) = ((partition.topic_id, partition.index), self.fetch_backoff());
         let (leader, offset) = (fetch.leader.0, fetch.fetch_offset);
-        debug!(%partition, leader, %offset, %error, "cannot copy a partition");
+        debug!(target: LOG_TARGET, %partition, leader, %offset, %error, "cannot copy a partition");
         let mut partitions = followed.partitions();
         if partitions.all.get(&id).is_some()
             && let Some(time) = partitions.failed.on_failure(
@@ -167,7 +174,7 @@ impl<E: Env> ReplicaFetchers<E> {
                 self.cluster.env.clock().now(),
             )
         {
-            warn!(%partition, leader, %offset, %error, seconds = time.as_secs(),
+            warn!(target: LOG_TARGET, %partition, leader, %offset, %error, seconds = time.as_secs(),
                 failing_partitions = partitions.failed.count(),
                 "cannot copy a partition from its leader: this replica falls behind");
         }

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::broker::damaged_replicas::{ReplicaRepair, is_replaceable};
 use crate::directory::health::Health;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -25,8 +24,11 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::assign_replicas_to_dirs_request::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };
+use crate::replication::damaged_replicas::{ReplicaRepair, is_replaceable};
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{DirectoryId, NodeId, TopicId, Uuid};
+
+const LOG_TARGET: &str = "ottla::broker::directory_assignments";
 
 /// Replicas of one request.
 const REPLICAS_MAX: usize = 2000;
@@ -149,7 +151,7 @@ impl<E: Env> ReplicaRepair<E> {
             Err(error) => error.to_string(),
         };
         if let Some(time) = warning.on_failure(self.cluster.env.clock().now()) {
-            warn!(%error, seconds = time.as_secs(),
+            warn!(target: LOG_TARGET, %error, seconds = time.as_secs(),
                 "cannot report the log directories of replicas to the controller");
         }
     }

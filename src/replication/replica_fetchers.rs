@@ -21,7 +21,6 @@ use self::failures::FailedPartitions;
 use self::fetcher_id::{FetcherId, is_catching_up};
 use self::response::leader_offsets;
 use self::session::FollowerSession;
-use crate::broker::corrupt_batches::CorruptBatches;
 use crate::client::CallError;
 use crate::client::pool::Peer;
 use crate::env::Env;
@@ -37,6 +36,7 @@ use crate::protocol::messages::fetch_request::{
 };
 use crate::protocol::messages::fetch_response::FetchResponse;
 use crate::protocol::wire::{Records, Request};
+use crate::replication::corrupt_batches::CorruptBatches;
 use crate::storage::Storage;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::types::partition_map::PartitionMap;
@@ -49,10 +49,12 @@ mod fetcher_id;
 mod response;
 mod session;
 
+const LOG_TARGET: &str = "ottla::broker::replica_fetchers";
+
 /// The pause after an error that ends as soon as all brokers have the newest metadata.
 const METADATA_BACKOFF: Duration = Duration::from_millis(50);
 
-pub(super) struct ReplicaFetchers<E: Env> {
+pub(crate) struct ReplicaFetchers<E: Env> {
     cluster: Arc<ClusterView<E>>,
     storage: Arc<Storage<E>>,
     corrupt_batches: Arc<CorruptBatches>,
@@ -134,7 +136,7 @@ impl<E: Env> ReplicaFetchers<E> {
 
     /// Assigns the partition to a task of its current leader. To be called when its leader or the number of
     /// tasks changed, or when it was removed.
-    pub(super) fn update_fetcher(self: &Arc<Self>, partition: &Arc<Partition<E>>) {
+    pub(crate) fn update_fetcher(self: &Arc<Self>, partition: &Arc<Partition<E>>) {
         let id = (partition.topic_id, partition.index);
         let leader = partition.followed_leader().filter(|_| !self.corrupt_batches.is_given_up(id));
         let directory = self
@@ -170,7 +172,12 @@ impl<E: Env> ReplicaFetchers<E> {
                 partitions.all.remove(&id);
                 partitions.failed.remove(id);
                 partitions.active.insert(id);
-                debug!(%partition, leader = other.leader.0, "no longer fetched");
+                debug!(
+                    target: LOG_TARGET,
+                    %partition,
+                    leader = other.leader.0,
+                    "no longer fetched"
+                );
             }
         }
         let Some(fetcher) = fetcher else { return };
@@ -223,7 +230,7 @@ impl<E: Env> ReplicaFetchers<E> {
     }
 
     /// To be called when retention has deleted records: the leader must not send consumers here for them.
-    pub(super) fn send_log_start_to_leader(&self, partition: &Partition<E>) {
+    pub(crate) fn send_log_start_to_leader(&self, partition: &Partition<E>) {
         let id = (partition.topic_id, partition.index);
         for followed in self.fetchers().values().filter(|it| it.get(id).is_some()) {
             followed.partitions().active.insert(id);
@@ -258,15 +265,29 @@ impl<E: Env> ReplicaFetchers<E> {
             let pause = match round {
                 Ok(pause) => {
                     if pause.is_none() && warning.on_success() {
-                        info!(leader = leader.0, "fetching from the leader works again");
+                        info!(
+                            target: LOG_TARGET,
+                            leader = leader.0,
+                            "fetching from the leader works again"
+                        );
                     }
                     pause
                 }
                 Err(error) => {
                     match warning.on_failed_attempt(begun, clock.now()) {
-                        Some(time) => warn!(leader = leader.0, %error, seconds = time.as_secs(),
-                            "cannot fetch from a leader: the replicas on this broker fall behind"),
-                        None => debug!(leader = leader.0, %error, "cannot fetch from a leader"),
+                        Some(time) => warn!(
+                            target: LOG_TARGET,
+                            leader = leader.0,
+                            %error,
+                            seconds = time.as_secs(),
+                            "cannot fetch from a leader: the replicas on this broker fall behind"
+                        ),
+                        None => debug!(
+                            target: LOG_TARGET,
+                            leader = leader.0,
+                            %error,
+                            "cannot fetch from a leader"
+                        ),
                     }
                     Some(METADATA_BACKOFF)
                 }

@@ -10,8 +10,6 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use crate::broker::corrupt_batches::CorruptBatches;
-use crate::broker::replica_fetchers::ReplicaFetchers;
 use crate::env::Env;
 use crate::metadata::topic::{DIRECTORY_LOST, PartitionRegistration, Topic};
 use crate::peers::cluster::ClusterView;
@@ -20,6 +18,8 @@ use crate::protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use crate::protocol::wire::Text;
+use crate::replication::corrupt_batches::CorruptBatches;
+use crate::replication::replica_fetchers::ReplicaFetchers;
 use crate::storage::Storage;
 use crate::storage::open::LogToOpen;
 use crate::types::{NodeId, TopicId};
@@ -48,17 +48,17 @@ pub(super) fn must_report(
 
 /// Finds damaged replicas, reports them to the controller, and has them copied again.
 pub(crate) struct ReplicaRepair<E: Env> {
-    pub(super) cluster: Arc<ClusterView<E>>,
-    pub(super) storage: Arc<Storage<E>>,
-    pub(super) fetchers: Arc<ReplicaFetchers<E>>,
-    pub(super) corrupt_batches: Arc<CorruptBatches>,
+    pub(crate) cluster: Arc<ClusterView<E>>,
+    pub(crate) storage: Arc<Storage<E>>,
+    pub(crate) fetchers: Arc<ReplicaFetchers<E>>,
+    pub(crate) corrupt_batches: Arc<CorruptBatches>,
     /// The controller must know soon which replicas are in an unhealthy directory.
-    pub(super) health_changed: Notify,
+    pub(crate) health_changed: Notify,
 }
 
 impl<E: Env> ReplicaRepair<E> {
     /// Sets the damaged logs aside whose records others have.
-    pub(super) async fn replace_damaged(&self) {
+    pub(crate) async fn replace_damaged(&self) {
         let image = self.cluster.image();
         for log in self.storage.partitions.damaged() {
             let partition = image.partition(log.topic.id, log.index);

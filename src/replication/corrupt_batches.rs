@@ -15,7 +15,6 @@ use tokio::sync::Notify;
 use tracing::error;
 
 use self::repeated_reads::RepeatedReads;
-use crate::broker::damaged_replicas::{ReplicaRepair, is_replaceable, must_report};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::image::MetadataImage;
@@ -26,10 +25,13 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::{Records, Text};
+use crate::replication::damaged_replicas::{ReplicaRepair, is_replaceable, must_report};
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, NodeId, Offset, TopicIdPartition};
 
 mod repeated_reads;
+
+const LOG_TARGET: &str = "ottla::broker::corrupt_batches";
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const PEER_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -37,7 +39,7 @@ const PEER_WAIT_MAX: Duration = Duration::from_secs(2);
 const ERROR_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(super) struct CorruptBatches {
+pub(crate) struct CorruptBatches {
     state: Mutex<State>,
     suspected: Notify,
     /// The controller may not know the directory of a replica any more.
@@ -79,7 +81,7 @@ impl<E: Env> ReplicaRepair<E> {
         }
     }
 
-    pub(super) async fn repair_corrupt_batches(self: Arc<Self>) {
+    pub(crate) async fn repair_corrupt_batches(self: Arc<Self>) {
         let (shared, clock) = (&self.corrupt_batches, self.cluster.env.clock());
         let (mut logged_at, mut warning) = (BTreeMap::new(), RetryWarning::default());
         loop {
@@ -115,7 +117,7 @@ impl<E: Env> ReplicaRepair<E> {
             // Under the lock, so that `update_fetcher` sees the entry when the replica stops leading.
             let mut state = self.corrupt_batches.lock();
             if partition.is_serving_leader() {
-                error!(%partition, %offset, %error, intact_on = peer.0,
+                error!(target: LOG_TARGET, %partition, %offset, %error, intact_on = peer.0,
                     "corrupt batch: another replica takes over, and this one is copied again");
                 state.given_up.insert(id, offset);
             }
@@ -124,7 +126,8 @@ impl<E: Env> ReplicaRepair<E> {
         let now = self.cluster.env.clock().now();
         logged_at.retain(|_, at| now.since(*at) < ERROR_INTERVAL);
         logged_at.entry(id).or_insert_with(|| {
-            error!(%partition, %offset, %error, "corrupt batch, and no in-sync replica has it intact: \
+            error!(target: LOG_TARGET, %partition, %offset, %error,
+                "corrupt batch, and no in-sync replica has it intact: \
                 readers and new replicas stop there; restore the segment, or delete the records up to it");
             now
         });
@@ -161,7 +164,7 @@ impl<E: Env> ReplicaRepair<E> {
     }
 
     /// Closes the replicas that were given up, and are not needed in `image`.
-    pub(super) async fn close_given_up(&self, image: &MetadataImage) {
+    pub(crate) async fn close_given_up(&self, image: &MetadataImage) {
         let is_replaced = |id: &TopicIdPartition, _: &mut Offset| {
             image.partition(id.0, id.1).is_none_or(|it| {
                 !it.replicas.contains(&self.cluster.node) || is_replaceable(it, self.cluster.node)

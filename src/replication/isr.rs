@@ -23,19 +23,21 @@ use crate::storage::Storage;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{LeaderEpoch, NodeId, TopicIdPartition};
 
+const LOG_TARGET: &str = "ottla::broker::isr";
+
 /// Partitions of one request.
 const PARTITIONS_MAX: usize = 1000;
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 type Proposals<E> = BTreeMap<TopicIdPartition, (Arc<Partition<E>>, IsrProposal)>;
 
-pub(super) struct IsrUpdates<E: Env> {
+pub(crate) struct IsrUpdates<E: Env> {
     pub cluster: Arc<ClusterView<E>>,
     pub storage: Arc<Storage<E>>,
 }
 
 impl<E: Env> IsrUpdates<E> {
-    pub(super) async fn alter_partitions(self: Arc<Self>) {
+    pub(crate) async fn alter_partitions(self: Arc<Self>) {
         let mut warning = RetryWarning::default();
         loop {
             let partitions = self.storage.isr_changes.take(PARTITIONS_MAX).await;
@@ -75,8 +77,14 @@ impl<E: Env> IsrUpdates<E> {
         };
         let now = self.cluster.env.clock().now();
         if let Some(time) = warning.on_failed_attempt(begun, now) {
-            warn!(%partition, partitions = proposals.len(), %error, seconds = time.as_secs(),
-                "ISR changes keep failing at the controller: writes with acks=all may wait");
+            warn!(
+                target: LOG_TARGET,
+                %partition,
+                partitions = proposals.len(),
+                %error,
+                seconds = time.as_secs(),
+                "ISR changes keep failing at the controller: writes with acks=all may wait"
+            );
         }
         self.cluster.env.clock().sleep(RETRY_BACKOFF).await;
         for (partition, proposal) in proposals.into_values() {
@@ -109,7 +117,7 @@ impl<E: Env> IsrUpdates<E> {
     }
 
     /// Proposes to remove replicas that have fallen behind.
-    pub(super) async fn check_replicas_periodically(self: Arc<Self>) {
+    pub(crate) async fn check_replicas_periodically(self: Arc<Self>) {
         let lag_max_ms = self.cluster.settings().config.replica_lag_time_max_ms.max(0) as u64;
         let lag_max = Duration::from_millis(lag_max_ms);
         loop {
@@ -118,6 +126,7 @@ impl<E: Env> IsrUpdates<E> {
             let partitions = all.filter(|hosted| hosted.partition.on_tick(lag_max)).count();
             if partitions > 0 {
                 warn!(
+                    target: LOG_TARGET,
                     partitions,
                     "no other complete replica has answered since the restart; leading without one"
                 );
@@ -134,7 +143,7 @@ fn log_result<E: Env>(leader: &Partition<E>, proposal: &IsrProposal, result: &Is
         IsrProposalResult::Outdated => "outdated",
         IsrProposalResult::Unknown => "unknown",
     };
-    debug!(partition = %leader, isr = %isr.join(","), result, "ISR change");
+    debug!(target: LOG_TARGET, partition = %leader, isr = %isr.join(","), result, "ISR change");
 }
 
 /// The result for each partition, or the error for the whole request.
