@@ -8,19 +8,19 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use self::client_throttle::ClientThrottle;
-use self::coordinators::GroupCoordinator;
 use self::fetch_sessions::FetchSessionCache;
-use self::producer_ids::ProducerIds;
 use self::recently_fenced::RecentlyFenced;
 use self::telemetry::Telemetry;
 use self::tls::NodeTls;
-use self::transactions::TransactionCoordinator;
 use crate::broker::backup::Backup;
-use crate::broker::coordinators::Coordinators;
 use crate::broker::tiering::Tiering;
 use crate::client::envelope::Caller;
 use crate::config::settings;
 use crate::controller::handle::ControllerHandle;
+use crate::coordination::coordinators::Coordinators;
+use crate::coordination::coordinators::GroupCoordinator;
+use crate::coordination::producer_ids::ProducerIds;
+use crate::coordination::transactions::TransactionCoordinator;
 use crate::directory::LogDirectory;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -44,26 +44,33 @@ pub(crate) mod backup;
 pub(crate) mod client_throttle;
 mod config_warnings;
 pub(crate) mod console;
-pub mod coordinators;
 pub mod fetch_sessions;
 mod group_jobs;
 pub mod lifecycle;
 mod log_ends;
 pub(crate) mod metrics;
-mod producer_ids;
 mod recently_fenced;
 pub mod registration;
 pub(crate) mod reload;
 pub(crate) mod share_groups;
 pub mod share_partitions;
 pub(crate) mod share_sessions;
-pub(crate) mod share_state;
 pub(crate) mod telemetry;
 pub(crate) mod tiering;
 pub mod tls;
-pub mod transactions;
-mod txn_markers;
 mod unconfirmed_leaders;
+
+#[deprecated = "use `coordination::coordinators`"]
+pub mod coordinators {
+    pub use crate::coordination::coordinators::GroupCoordinator;
+}
+
+#[deprecated = "use `coordination::transactions`"]
+pub mod transactions {
+    pub use crate::coordination::transactions::{
+        BegunJoin, Join, JoinCall, TransactionCoordinator,
+    };
+}
 
 #[deprecated = "use `config::settings::Settings`"]
 pub type Settings = settings::Settings;

@@ -46,6 +46,8 @@ mod console;
 #[doc(hidden)]
 pub mod controller;
 #[doc(hidden)]
+pub mod coordination;
+#[doc(hidden)]
 pub mod coordinator;
 #[doc(hidden)]
 pub mod delivery;

@@ -19,7 +19,7 @@ const LAYERS: &[&[&str]] = &[
     &["quorum"],
     &["partition", "controller", "coordinator"],
     &["storage", "peers"],
-    &["replication"],
+    &["replication", "coordination"],
     &["broker"],
     &["api"],
     &["http"],
@@ -29,7 +29,7 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// The layers that `broker` connects. They log under its name.
-const BROKER_PARTS: &[&str] = &["src/peers", "src/replication"];
+const BROKER_PARTS: &[&str] = &["src/peers", "src/replication", "src/coordination"];
 
 /// The layers of the simulator.
 const SIMULATOR_LAYERS: &[&[&str]] = &[
@@ -510,7 +510,17 @@ fn there_is_one_path_to_each_thing() {
     for source in all_sources().filter(|source| !source.is_unit_test()) {
         let name = source.name();
         assert!(!name.ends_with("/mod.rs"), "{name}: name it after its folder, beside the folder");
-        for line in source.code() {
+        let code: Vec<_> = source.code().collect();
+        for (at, line) in code.iter().enumerate() {
+            // A public module that has moved leaves a deprecated one, with one re-export.
+            if let [.., attribute, module] = &code[..at]
+                && attribute.starts_with("#[deprecated")
+                && module.starts_with("pub mod ")
+                && module.ends_with('{')
+            {
+                continue;
+            }
+
             let line = line.trim();
             let is_use = line.starts_with("use ") || line.starts_with("pub use ");
             assert!(!(is_use && line.ends_with("::*;")), "{name}: import by name: {line}");

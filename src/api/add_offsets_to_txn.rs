@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use crate::api::RequestContext;
 use crate::api::error::versions;
-use crate::broker::transactions::Join;
+use crate::coordination::transactions::Join;
 use crate::coordinator::group;
 use crate::coordinator::transaction::TopicPartitions;
 use crate::coordinator::transaction::partitions::AddPartitions;

@@ -9,7 +9,7 @@
 
 use crate::api::RequestContext;
 use crate::api::error::versions;
-use crate::broker::transactions::Join;
+use crate::coordination::transactions::Join;
 use crate::coordinator::transaction::TopicPartitions;
 use crate::coordinator::transaction::partitions::AddPartitions;
 use crate::env::Env;

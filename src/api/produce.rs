@@ -26,7 +26,7 @@ use bytes::Bytes;
 use super::authorization::TopicRef;
 use super::error::{self, ProduceFailure, versions};
 use super::{ReceivedRequest, RequestContext, RequestError, Response, ResponseEncoder, Stage};
-use crate::broker::transactions::Join;
+use crate::coordination::transactions::Join;
 use crate::coordinator::transaction::TopicPartitions;
 use crate::coordinator::transaction::partitions::AddPartitions;
 use crate::coordinator::transaction::state::EPOCHS_RAISED_SINCE;

@@ -6,8 +6,10 @@
 
 use crate::api::RequestContext;
 use crate::api::refusals::Refusable;
-use crate::broker::share_state::calls::{Delete, Read, ResponseOf, StateCall, Summarize, Write};
-use crate::broker::share_state::{Initialize, decide_here};
+use crate::coordination::share_state::calls::{
+    Delete, Read, ResponseOf, StateCall, Summarize, Write,
+};
+use crate::coordination::share_state::{Initialize, decide_here};
 use crate::env::Env;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages as m;

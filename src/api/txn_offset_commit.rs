@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use crate::api::error::versions;
 use crate::api::offset_commit::{Commit, commit};
 use crate::api::{RequestContext, error};
-use crate::broker::transactions::Join;
+use crate::coordination::transactions::Join;
 use crate::coordinator::group;
 use crate::coordinator::runtime::InTransaction;
 use crate::coordinator::transaction::TopicPartitions;

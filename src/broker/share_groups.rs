@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::broker::share_state::{self, Initialize};
 use crate::broker::{Broker, log_ends};
+use crate::coordination::share_state::{self, Initialize};
 use crate::coordinator::driver::Uncommitted;
 use crate::coordinator::group::share::state::{StateChange, StateOutcome};
 use crate::coordinator::group::{GroupContext, GroupError, Groups};

@@ -230,7 +230,7 @@ impl<C: BatchedCall> Queue<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::transactions::JoinCall;
+    use crate::coordination::transactions::JoinCall;
     use crate::protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTransaction;
     use crate::protocol::wire::Text;
 

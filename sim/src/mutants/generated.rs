@@ -32,7 +32,7 @@ mod simulated;
 pub mod sites;
 
 /// The layers whose behaviour the simulator sees.
-const LAYERS: [&str; 9] = [
+const LAYERS: [&str; 10] = [
     "quorum",
     "metadata",
     "controller",
@@ -40,6 +40,7 @@ const LAYERS: [&str; 9] = [
     "log",
     "peers",
     "replication",
+    "coordination",
     "broker",
     "api",
 ];

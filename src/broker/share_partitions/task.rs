@@ -9,9 +9,9 @@ use tracing::{info, warn};
 
 use super::{GroupOptions, Inactive, SharePartition, dead_letters, probes};
 use crate::broker::Broker;
-use crate::broker::share_state::calls::{Read, Write};
-use crate::broker::share_state::{read, write};
 use crate::config::share::OffsetReset;
+use crate::coordination::share_state::calls::{Read, Write};
+use crate::coordination::share_state::{read, write};
 use crate::coordinator::share::ShareKey;
 use crate::coordinator::share::state::Epochs;
 use crate::delivery::stored::StoredState;

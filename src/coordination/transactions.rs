@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::coordinators::Coordinators;
 use crate::config::broker::BrokerConfig;
+use crate::coordination::coordinators::Coordinators;
 use crate::coordinator::driver::{Coordinator, Options, Uncommitted};
 use crate::coordinator::runtime::partition_of;
 use crate::coordinator::transaction::partitions::AddPartitions;

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::broker::producer_ids::ProducerIds;
-use crate::broker::share_state::{self, RemoteCalls, ShareCoordinator};
-use crate::broker::transactions::{JoinCall, TransactionCoordinator, transaction_coordinator};
-use crate::broker::txn_markers::MarkerCall;
 use crate::config::broker::BrokerConfig;
 use crate::config::value::GroupMigration;
+use crate::coordination::producer_ids::ProducerIds;
+use crate::coordination::share_state::{self, RemoteCalls, ShareCoordinator};
+use crate::coordination::transactions::{
+    JoinCall, TransactionCoordinator, transaction_coordinator,
+};
+use crate::coordination::txn_markers::MarkerCall;
 use crate::coordinator::driver::{Coordinator, Log, Options};
 use crate::coordinator::group::assigned::settings::MembershipConfig;
 use crate::coordinator::group::consumer::assignor::Assignor;
@@ -51,7 +53,7 @@ pub(crate) struct Coordinators<E: Env> {
     pub(super) transactions: Arc<TransactionCoordinator<E>>,
     pub(super) join_calls: Arc<BatchedCalls<E, JoinCall>>,
     pub(super) marker_calls: Arc<BatchedCalls<E, MarkerCall>>,
-    pub(super) producer_ids: ProducerIds,
+    pub(crate) producer_ids: ProducerIds,
     pub(super) shares: Arc<ShareCoordinator<E>>,
     pub(super) share_calls: RemoteCalls<E>,
     pub(super) on_demand: Arc<OnDemandTopics<E>>,
@@ -204,7 +206,7 @@ fn consumer_config(config: &BrokerConfig) -> ConsumerConfig {
 }
 
 impl<E: Env> Coordinators<E> {
-    pub(super) fn new(
+    pub(crate) fn new(
         cluster: Arc<ClusterView<E>>,
         storage: Arc<Storage<E>>,
         on_demand: Arc<OnDemandTopics<E>>,
@@ -225,7 +227,7 @@ impl<E: Env> Coordinators<E> {
     }
 
     /// Starts the tasks; they end with the broker.
-    pub(super) fn start(self: &Arc<Self>, group_jobs: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn start(self: &Arc<Self>, group_jobs: impl Future<Output = ()> + Send + 'static) {
         let (env, storage) = (&self.cluster.env, &self.storage);
         let (own, transactions) = (self.clone(), self.transactions.clone());
         storage.track_task(env.spawn("group-timers", async move {
@@ -255,7 +257,7 @@ impl<E: Env> Coordinators<E> {
     }
 
     /// Takes over what is kept in partitions that this node leads now, and gives up the rest.
-    pub(super) fn follow_coordinators(self: &Arc<Self>, image: &Arc<MetadataImage>) {
+    pub(crate) fn follow_coordinators(self: &Arc<Self>, image: &Arc<MetadataImage>) {
         self.follow_coordinator(&self.groups, group::TOPIC, image);
         self.follow_coordinator(&self.transactions, transaction::TOPIC, image);
         self.follow_coordinator(&self.shares, share::TOPIC, image);
@@ -303,7 +305,7 @@ impl<E: Env> Coordinators<E> {
     }
 
     /// Deletes the committed offsets of deleted topics.
-    pub(super) fn forget_offsets(&self, delta: &MetadataDelta) {
+    pub(crate) fn forget_offsets(&self, delta: &MetadataDelta) {
         // A topic of the same name may be there already, with the same partitions and epochs.
         let is_removed = |name: &str| delta.topics_removed.iter().any(|topic| *topic.name == *name);
         if is_removed(group::TOPIC) {
@@ -330,7 +332,7 @@ impl<E: Env> Coordinators<E> {
     }
 
     /// A coordinator still has the old partition, or has found it unavailable.
-    pub(super) fn reload_coordinator(self: &Arc<Self>, name: &TopicPartition) {
+    pub(crate) fn reload_coordinator(self: &Arc<Self>, name: &TopicPartition) {
         match name.topic.as_str() {
             group::TOPIC => self.groups.resign(name.partition),
             transaction::TOPIC => self.transactions.resign(name.partition),

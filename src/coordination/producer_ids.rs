@@ -5,13 +5,15 @@ use std::ops::Range;
 use tokio::sync::Mutex;
 use tracing::warn;
 
-use crate::broker::coordinators::Coordinators;
+use crate::coordination::coordinators::Coordinators;
 use crate::env::clock::Clock;
 use crate::env::{Env, probe};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
 use crate::types::ProducerId;
 use crate::types::retry_warning::RetryWarning;
+
+const LOG_TARGET: &str = "ottla::broker::producer_ids";
 
 /// The unused ids of the current block. The lock is held during the request for the next block, so that
 /// many waiting producers cause only one request.
@@ -35,7 +37,7 @@ impl<E: Env> Coordinators<E> {
                     let error = error.unwrap_or(ErrorCode::UnknownServerError);
                     let now = self.cluster.env.clock().now();
                     if let Some(time) = warning.on_failed_attempt(begun, now) {
-                        warn!(%error, seconds = time.as_secs(),
+                        warn!(target: LOG_TARGET, %error, seconds = time.as_secs(),
                             "the controller gives out no producer ids: new producers wait");
                     }
                     return Err(match error {

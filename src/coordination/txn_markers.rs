@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::{debug, info, warn};
 
-use crate::broker::coordinators::Coordinators;
+use crate::coordination::coordinators::Coordinators;
 use crate::coordinator::driver::{CoordinatorError, Uncommitted};
 use crate::coordinator::group::{self, Groups};
 use crate::coordinator::runtime::WriteError;
@@ -36,6 +36,8 @@ use crate::protocol::messages::write_txn_markers_response::{
 use crate::protocol::wire::Text;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, NodeId, Offset};
+
+const LOG_TARGET: &str = "ottla::broker::txn_markers";
 
 /// The pause before a marker is sent again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
@@ -152,10 +154,19 @@ impl<E: Env> Coordinators<E> {
             transactions.on_timeout(id, spare, ctx)
         });
         match aborted.await {
-            Ok(()) => debug!(transactional_id = %id, "transaction aborted after its timeout"),
+            Ok(()) => debug!(
+                target: LOG_TARGET,
+                transactional_id = %id,
+                "transaction aborted after its timeout"
+            ),
             // The coordinator reports the transaction again after the next interval.
             Err(error) if warned.is_due(self.cluster.env.clock().now()) => {
-                warn!(transactional_id = &**id, %error, "cannot abort a transaction that has timed out");
+                warn!(
+                    target: LOG_TARGET,
+                    transactional_id = &**id,
+                    %error,
+                    "cannot abort a transaction that has timed out"
+                );
             }
             Err(_) => {}
         }
@@ -180,6 +191,7 @@ impl<E: Env> Coordinators<E> {
                 has_warned = true;
                 let seconds = waiting_for.as_secs();
                 warn!(
+                    target: LOG_TARGET,
                     transactional_id = &**id,
                     seconds, "a transaction cannot end: it waits for {obstacle}"
                 );
@@ -187,7 +199,11 @@ impl<E: Env> Coordinators<E> {
             clock.sleep(RETRY_BACKOFF).await;
         }
         if has_warned && !self.storage.is_stopping() {
-            info!(transactional_id = &**id, "a transaction is no longer blocked here");
+            info!(
+                target: LOG_TARGET,
+                transactional_id = &**id,
+                "a transaction is no longer blocked here"
+            );
         }
     }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::calls::{Batched, Delete, Read, StateCall, Summarize, Write};
-use crate::broker::coordinators::{Coordinators, compression};
 use crate::client::pool::ConnectionPool;
 use crate::config::broker::BrokerConfig;
+use crate::coordination::coordinators::{Coordinators, compression};
 use crate::coordinator::driver::{Coordinator, Options};
 use crate::coordinator::runtime::partition_of;
 use crate::coordinator::share::state::Summary;
@@ -101,14 +101,14 @@ pub(crate) async fn summarize<E: Env>(
     call(node, &node.share_calls.summarize, items).await
 }
 
-pub(super) async fn read<E: Env>(
+pub(crate) async fn read<E: Env>(
     node: &Coordinators<E>,
     item: (ShareKey, Read),
 ) -> Result<<Read as StateCall>::Output, ErrorCode> {
     call(node, &node.share_calls.read, vec![item]).await.remove(0)
 }
 
-pub(super) async fn write<E: Env>(
+pub(crate) async fn write<E: Env>(
     node: &Coordinators<E>,
     item: (ShareKey, Write),
 ) -> Result<(), ErrorCode> {
