@@ -12,8 +12,6 @@ use self::fetch_sessions::FetchSessionCache;
 use self::recently_fenced::RecentlyFenced;
 use self::telemetry::Telemetry;
 use self::tls::NodeTls;
-use crate::broker::backup::Backup;
-use crate::broker::tiering::Tiering;
 use crate::client::envelope::Caller;
 use crate::config::settings;
 use crate::controller::handle::ControllerHandle;
@@ -38,9 +36,10 @@ use crate::security::audit::Audit;
 use crate::security::principal::Principal;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::storage::{self, Storage};
+use crate::tiers::backup::Backup;
+use crate::tiers::tiering::Tiering;
 use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 
-pub(crate) mod backup;
 pub(crate) mod client_throttle;
 mod config_warnings;
 pub(crate) mod console;
@@ -56,7 +55,6 @@ pub(crate) mod share_groups;
 pub mod share_partitions;
 pub(crate) mod share_sessions;
 pub(crate) mod telemetry;
-pub(crate) mod tiering;
 pub mod tls;
 mod unconfirmed_leaders;
 

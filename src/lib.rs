@@ -77,6 +77,7 @@ pub mod security;
 pub mod server;
 #[doc(hidden)]
 pub mod storage;
+mod tiers;
 pub mod types;
 
 // It generates the code of the whole broker for `TokioEnv`. These builds have an `Env` of their own.

@@ -20,6 +20,7 @@ const LAYERS: &[&[&str]] = &[
     &["partition", "controller", "coordinator"],
     &["storage", "peers"],
     &["replication", "coordination"],
+    &["tiers"],
     &["broker"],
     &["api"],
     &["http"],
@@ -29,7 +30,7 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// The layers that `broker` connects. They log under its name.
-const BROKER_PARTS: &[&str] = &["src/peers", "src/replication", "src/coordination"];
+const BROKER_PARTS: &[&str] = &["src/peers", "src/replication", "src/coordination", "src/tiers"];
 
 /// The layers of the simulator.
 const SIMULATOR_LAYERS: &[&[&str]] = &[
@@ -163,8 +164,8 @@ const PURE: &[&str] = &[
     "remote/format.rs",
     "remote/manifest.rs",
     "remote/point.rs",
-    "broker/tiering/cache.rs",
-    "broker/tiering/schedule.rs",
+    "tiers/tiering/cache.rs",
+    "tiers/tiering/schedule.rs",
     "server/restore/layout.rs",
     "search",
     "search.rs",

@@ -9,13 +9,11 @@ use std::sync::{Arc, Mutex, Weak};
 use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 
-use crate::broker::backup::Backup;
 use crate::broker::client_throttle::ClientThrottle;
 use crate::broker::config_warnings::UnsupportedConfigWarnings;
 use crate::broker::fetch_sessions::FetchSessionCache;
 use crate::broker::reload::apply_broker_config;
 use crate::broker::telemetry::Telemetry;
-use crate::broker::tiering::Tiering;
 use crate::broker::tls::NodeTls;
 use crate::broker::unconfirmed_leaders::report_unconfirmed_leaders;
 use crate::broker::{Broker, registration};
@@ -44,6 +42,8 @@ use crate::replication::replica_fetchers::ReplicaFetchers;
 use crate::storage::maintenance::DISK_FULL_RETRY_INTERVAL;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::storage::{Change, OnChange, Storage};
+use crate::tiers::backup::Backup;
+use crate::tiers::tiering::Tiering;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{BrokerEpoch, NodeId};
 

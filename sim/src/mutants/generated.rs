@@ -32,7 +32,7 @@ mod simulated;
 pub mod sites;
 
 /// The layers whose behaviour the simulator sees.
-const LAYERS: [&str; 10] = [
+const LAYERS: [&str; 11] = [
     "quorum",
     "metadata",
     "controller",
@@ -41,6 +41,7 @@ const LAYERS: [&str; 10] = [
     "peers",
     "replication",
     "coordination",
+    "tiers",
     "broker",
     "api",
 ];

@@ -21,8 +21,6 @@ use crate::api::RequestContext;
 use crate::broker::fetch_sessions::{
     FetchSession, PartitionKey, PartitionOutcome, Place, Reader, RequestedPartition, TopicKey,
 };
-use crate::broker::tiering::Tiering;
-use crate::broker::tiering::read::RemoteRecords;
 use crate::config::listener::ListenerRole;
 use crate::config::value::ReplicaSelector;
 use crate::env::clock::Clock;
@@ -41,6 +39,8 @@ use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_request::FetchRequest;
 use crate::security::acl::Operation;
+use crate::tiers::tiering::Tiering;
+use crate::tiers::tiering::read::RemoteRecords;
 use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 use bytes::Bytes;
 

@@ -10,8 +10,6 @@ use std::sync::Arc;
 use tracing::warn;
 
 use super::{GroupOptions, Inactive, SharePartition, probes};
-use crate::broker::tiering::Tiering;
-use crate::broker::tiering::read::RemoteRecords;
 use crate::delivery::window::acquire::{Acquired, Demand, LogBatch};
 use crate::env::clock::Clock;
 use crate::env::{Env, FileOf};
@@ -22,6 +20,8 @@ use crate::partition::Partition;
 use crate::partition::fetch::{FetchError, FetchParams};
 use crate::partition::tier::TieredRead;
 use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
+use crate::tiers::tiering::Tiering;
+use crate::tiers::tiering::read::RemoteRecords;
 use crate::types::Offset;
 use bytes::Bytes;
 

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::broker::tiering::audit::live_objects;
-use crate::broker::tiering::leader::{Claim, LedManifest};
-use crate::broker::tiering::{TierError, Tiering};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::catalog::Catalog;
 use crate::remote::format::{MANIFEST, ObjectId, PACKS, POINTS, Stored, TOPICS, folder_of};
 use crate::remote::manifest::Manifest;
+use crate::tiers::tiering::audit::live_objects;
+use crate::tiers::tiering::leader::{Claim, LedManifest};
+use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::{TopicId, TopicIdPartition};
 
 /// A write may land long after it was given up, and a listing may miss an object. So one sweep in this many lists

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::broker::tiering::leader::LedManifest;
-use crate::broker::tiering::{TierError, Tiering};
 use crate::env::Env;
 use crate::metrics::exposition::{Exposition, Kind, Labels};
 use crate::remote::bucket::Bucket;
+use crate::tiers::tiering::leader::LedManifest;
+use crate::tiers::tiering::{TierError, Tiering};
 
 const PREFIX: &str = "kafka_server_brokertopicmetrics_remote";
 const OF_TOPICS: [(&str, &str); 6] = [
@@ -23,7 +23,7 @@ const OF_TOPICS: [(&str, &str); 6] = [
 ];
 
 impl<E: Env> Tiering<E> {
-    pub(in crate::broker) fn write_totals(&self, out: &mut Exposition) {
+    pub(crate) fn write_totals(&self, out: &mut Exposition) {
         let Some(Bucket { meters, .. }) = &self.bucket else { return };
         for (name, calls) in [
             ("copy", &meters.put),
@@ -76,7 +76,7 @@ impl<E: Env> Tiering<E> {
         );
     }
 
-    pub(in crate::broker) fn write_metrics(&self, out: &mut Exposition) {
+    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
         let mut topics = BTreeMap::<Arc<str>, [u64; OF_TOPICS.len()]>::new();
         for led in self.all_led() {
             let status = led.status();

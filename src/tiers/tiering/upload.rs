@@ -8,9 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::broker::tiering::leader::{Claim, LedManifest};
-use crate::broker::tiering::schedule::{closed_end, eager_bytes, segment_bytes_max};
-use crate::broker::tiering::{TierError, Tiering};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::store::PutCondition;
@@ -22,6 +19,9 @@ use crate::remote::block::{RemoteBlock, RemoteIndex};
 use crate::remote::format::{Stored, folder_of};
 use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::remote::writer::ObjectWriter;
+use crate::tiers::tiering::leader::{Claim, LedManifest};
+use crate::tiers::tiering::schedule::{closed_end, eager_bytes, segment_bytes_max};
+use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::Offset;
 
 impl<E: Env> Tiering<E> {
@@ -158,7 +158,7 @@ impl<E: Env> Tiering<E> {
         Ok(next)
     }
 
-    pub(in crate::broker) async fn read_block(
+    pub(in crate::tiers) async fn read_block(
         &self,
         led: &LedManifest<E>,
         offsets: Range<Offset>,

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use crate::broker::tiering::{TierError, Tiering};
 use crate::client::{CallError, check_error_code};
 use crate::config::store::STORE_ID;
 use crate::env::Env;
@@ -15,11 +14,12 @@ use crate::protocol::messages::incremental_alter_configs_request::{
 use crate::protocol::wire::Text;
 use crate::remote::bucket::{Bucket, RemoteCause};
 use crate::remote::identity::{IDENTITY_KEY, StoreIdentity};
+use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::Uuid;
 
 impl<E: Env> Tiering<E> {
     /// The store, if it is known to be this cluster's.
-    pub(in crate::broker) fn bucket(&self) -> Result<&Bucket<E>, TierError> {
+    pub(in crate::tiers) fn bucket(&self) -> Result<&Bucket<E>, TierError> {
         let bucket = self.bucket.as_ref().ok_or(TierError::NoStore)?;
         let id = self.state().attached.clone()?;
         match Some(id) == self.store_id() {

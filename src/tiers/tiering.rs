@@ -12,9 +12,6 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tracing::{debug, warn};
 
-use crate::broker::tiering::cache::DownloadCache;
-use crate::broker::tiering::garbage::Sweep;
-use crate::broker::tiering::leader::LedManifest;
 use crate::client::CallError;
 use crate::controller::features::OBJECT_STORE;
 use crate::env::Env;
@@ -27,6 +24,9 @@ use crate::remote::buffers::BlockBuffers;
 use crate::replication::corrupt_batches::CorruptBatches;
 use crate::storage::Storage;
 use crate::storage::throttle::ReplicationThrottle;
+use crate::tiers::tiering::cache::DownloadCache;
+use crate::tiers::tiering::garbage::Sweep;
+use crate::tiers::tiering::leader::LedManifest;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 
 mod attach;
@@ -39,6 +39,8 @@ mod metrics;
 pub(crate) mod read;
 pub(super) mod schedule;
 mod upload;
+
+const LOG_TARGET: &str = "ottla::broker::tiering";
 
 const TICK_MAX: Duration = Duration::from_secs(1);
 const TICK_MIN: Duration = Duration::from_millis(20);
@@ -99,7 +101,7 @@ impl From<CallError> for TierError {
 }
 
 impl<E: Env> Tiering<E> {
-    pub(super) fn new(
+    pub(crate) fn new(
         cluster: &Arc<ClusterView<E>>,
         storage: &Arc<Storage<E>>,
         cluster_id: &str,
@@ -132,7 +134,7 @@ impl<E: Env> Tiering<E> {
         })
     }
 
-    pub(super) fn start(self: &Arc<Self>) {
+    pub(crate) fn start(self: &Arc<Self>) {
         if self.bucket.is_some() {
             self.storage.track_task(self.cluster.env.spawn("tiering", self.clone().run()));
             self.storage.track_task(
@@ -235,9 +237,14 @@ impl<E: Env> Tiering<E> {
             state.warned_at.get(what).is_none_or(|at| now.since(*at) >= Duration::from_secs(60));
         if is_due && !matches!(error, TierError::Local(_) | TierError::Compacted) {
             state.warned_at.insert(what, now);
-            warn!(what, %error, "a call to the object store failed, and is retried");
+            warn!(
+                target: LOG_TARGET,
+                what,
+                %error,
+                "a call to the object store failed, and is retried"
+            );
         } else {
-            debug!(what, %error, "work for the object store is retried");
+            debug!(target: LOG_TARGET, what, %error, "work for the object store is retried");
         }
     }
 

@@ -7,9 +7,6 @@ use tokio::sync::Semaphore;
 
 use super::Backup;
 use super::last_point;
-use crate::broker::tiering::leader::LedManifest;
-use crate::broker::tiering::schedule::eager_bytes;
-use crate::broker::tiering::{TierError, Tiering};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::partition::Partition;
@@ -19,6 +16,9 @@ use crate::remote::catalog::Catalog;
 use crate::remote::format::PACKS;
 use crate::remote::point::{CutOffsets, PartitionPoint, RestorePoint};
 use crate::remote::writer::ObjectWriter;
+use crate::tiers::tiering::leader::LedManifest;
+use crate::tiers::tiering::schedule::eager_bytes;
+use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::{Instant, LeaderEpoch, Offset, TopicIdPartition};
 
 const OBJECTS_IN_FLIGHT_MAX: usize = 4;

@@ -8,9 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::broker::tiering::cache::{Download, DownloadCache};
-use crate::broker::tiering::leader::LedManifest;
-use crate::broker::tiering::{TierError, Tiering};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::txn_index::AbortedTxn;
@@ -23,6 +20,9 @@ use crate::remote::block::{BLOCK_BYTES, Extent, RemoteBlock, RemoteIndex, runs_o
 use crate::remote::bucket::RemoteError;
 use crate::remote::format::folder_of;
 use crate::remote::manifest::RemoteSegment;
+use crate::tiers::tiering::cache::{Download, DownloadCache};
+use crate::tiers::tiering::leader::LedManifest;
+use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::Offset;
 
 const OBJECTS_AHEAD: usize = 3;

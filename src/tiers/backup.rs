@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::broker::tiering::{TierError, Tiering};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::store::{PutCondition, StoreError};
@@ -26,10 +25,13 @@ use crate::remote::catalog::Catalog;
 use crate::remote::format::{ObjectId, PACKS, Stored, point_key};
 use crate::remote::parallel::try_at_once;
 use crate::remote::point::{PointId, RestorePoint, StoredMetadata};
+use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{NodeId, TopicIdPartition};
 
 mod pack;
+
+const LOG_TARGET: &str = "ottla::broker::backup";
 
 /// A broker that does not answer in this time takes no part, so that no hold waits for it.
 const ANNOUNCE_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -48,7 +50,7 @@ pub(crate) struct Backup<E: Env> {
 type LastMetadata = Option<(MetadataImage, ObjectId)>;
 
 impl<E: Env> Backup<E> {
-    pub(super) fn new(tiering: &Arc<Tiering<E>>) -> Arc<Backup<E>> {
+    pub(crate) fn new(tiering: &Arc<Tiering<E>>) -> Arc<Backup<E>> {
         Arc::new(Backup {
             cluster: tiering.cluster.clone(),
             tiering: tiering.clone(),
@@ -56,7 +58,7 @@ impl<E: Env> Backup<E> {
         })
     }
 
-    pub(super) fn start(self: &Arc<Self>) {
+    pub(crate) fn start(self: &Arc<Self>) {
         if self.cluster.settings().config.backup_enable {
             self.tiering.storage.track_task(self.cluster.env.spawn("backup", self.clone().run()));
         }
@@ -77,7 +79,7 @@ impl<E: Env> Backup<E> {
         ))
     }
 
-    pub(super) fn write_metrics(&self, out: &mut Exposition) {
+    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
         if let Some((age, _)) = self.status() {
             let help = "The age of the last complete restore point. While none is known: the time since the start.";
             out.gauge(
@@ -146,6 +148,7 @@ impl<E: Env> Backup<E> {
                         let topic =
                             self.cluster.image().topic_by_id(topic).map(|it| it.name.to_string());
                         warn!(
+                            target: LOG_TARGET,
                             topic,
                             index,
                             partitions,

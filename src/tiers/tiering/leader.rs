@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tracing::error;
 
-use crate::broker::tiering::{TierError, Tiering};
 use crate::config::topic::TopicConfig;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -23,7 +22,10 @@ use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::format::{folder_of, manifest_key};
 use crate::remote::identity::{IDENTITY_KEY, StoreIdentity};
 use crate::remote::manifest::Manifest;
+use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::{Instant, LeaderEpoch, Offset, TopicIdPartition};
+
+const LOG_TARGET: &str = "ottla::broker::tiering::leader";
 
 /// A client does not wait for a claim that has taken longer.
 const CLAIM_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -165,7 +167,13 @@ impl<E: Env> Tiering<E> {
         }
         let (log, mut next) = (led.partition.local_log(led.epoch).await?, manifest.next());
         if let Some(from) = next.claim(led.epoch, (log.start, log.end), &log.epochs) {
-            error!(partition = %led.partition, %from, to = %manifest.end, "removing records from the object store that the leader lacks");
+            error!(
+                target: LOG_TARGET,
+                partition = %led.partition,
+                %from,
+                to = %manifest.end,
+                "removing records from the object store that the leader lacks"
+            );
         }
         next.raise_start(start_of(&next, &log));
         next.is_tiered = log.config.is_tiered();
@@ -193,7 +201,7 @@ impl<E: Env> Tiering<E> {
     }
 
     /// `None` while it is being claimed. The readers of the partition are woken afterwards.
-    pub(in crate::broker) fn try_manifest(
+    pub(in crate::tiers) fn try_manifest(
         self: &Arc<Self>,
         led: &Arc<LedManifest<E>>,
     ) -> Result<Option<Arc<Manifest>>, TierError> {
@@ -223,7 +231,7 @@ impl<E: Env> Tiering<E> {
     }
 
     /// Has the records below `end` uploaded, also if they are few.
-    pub(in crate::broker) fn request_upload(&self, led: &LedManifest<E>, end: Offset) {
+    pub(in crate::tiers) fn request_upload(&self, led: &LedManifest<E>, end: Offset) {
         let mut status = led.status();
         (status.wanted_end, status.seen) = (end, None);
         self.work_due.notify_one();

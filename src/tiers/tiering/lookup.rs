@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::tiering::{TierError, Tiering};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::epochs::EpochEndOffset;
@@ -17,6 +16,7 @@ use crate::partition::replica::LeadershipError;
 use crate::protocol::records::batch::Batch;
 use crate::remote::format::folder_of;
 use crate::remote::manifest::{Manifest, RemoteSegment};
+use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::{Instant, LeaderEpoch, Offset};
 
 type Listed = Result<Option<ListedOffset>, ListOffsetsError>;

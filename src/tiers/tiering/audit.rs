@@ -6,14 +6,16 @@ use std::collections::BTreeSet;
 
 use tracing::warn;
 
-use crate::broker::tiering::leader::LedManifest;
-use crate::broker::tiering::{TierError, Tiering};
 use crate::env::Env;
 use crate::env::store::StoreError;
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::format::{ObjectId, folder_of, manifest_key};
 use crate::remote::manifest::{Manifest, RemoteSegment};
+use crate::tiers::tiering::leader::LedManifest;
+use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::TopicIdPartition;
+
+const LOG_TARGET: &str = "ottla::broker::tiering::audit";
 
 /// What a listing of the partition should have.
 pub(super) fn live_objects(manifest: &Manifest) -> BTreeSet<ObjectId> {
@@ -26,7 +28,7 @@ pub(super) fn live_objects(manifest: &Manifest) -> BTreeSet<ObjectId> {
 }
 
 impl<E: Env> Tiering<E> {
-    pub(in crate::broker) fn is_damaged(&self, id: TopicIdPartition) -> bool {
+    pub(in crate::tiers) fn is_damaged(&self, id: TopicIdPartition) -> bool {
         let led = self.state().led.get(&id).cloned();
         led.is_some_and(|it| it.status().is_damaged)
     }
@@ -48,7 +50,12 @@ impl<E: Env> Tiering<E> {
         // The objects of a deleted topic are meant to be gone.
         led.partition.led_epoch(led.epoch)?;
         if !std::mem::replace(&mut led.status().is_damaged, true) {
-            warn!(partition = %led.partition, %error, "the object store has lost records");
+            warn!(
+                target: LOG_TARGET,
+                partition = %led.partition,
+                %error,
+                "the object store has lost records"
+            );
         }
         let mut claim = self.claim(led).await?;
         if claim.manifest.is_tiered || !error.is(&StoreError::NotFound) {
