@@ -29,6 +29,8 @@ use crate::partition::Partition;
 use crate::peers::cluster::ClusterView;
 use crate::peers::meters::Meters;
 use crate::peers::on_demand::OnDemandTopics;
+use crate::queues::Queues;
+use crate::queues::share_partitions::SharePartitions;
 use crate::quorum::driver::Quorum;
 use crate::replication::damaged_replicas::ReplicaRepair;
 use crate::replication::replica_fetchers::ReplicaFetchers;
@@ -46,14 +48,10 @@ pub(crate) mod console;
 pub mod fetch_sessions;
 mod group_jobs;
 pub mod lifecycle;
-mod log_ends;
 pub(crate) mod metrics;
 mod recently_fenced;
 pub mod registration;
 pub(crate) mod reload;
-pub(crate) mod share_groups;
-pub mod share_partitions;
-pub(crate) mod share_sessions;
 pub(crate) mod telemetry;
 pub mod tls;
 mod unconfirmed_leaders;
@@ -68,6 +66,11 @@ pub mod transactions {
     pub use crate::coordination::transactions::{
         BegunJoin, Join, JoinCall, TransactionCoordinator,
     };
+}
+
+#[deprecated = "use `queues::share_partitions`"]
+pub mod share_partitions {
+    pub use crate::queues::share_partitions::probes;
 }
 
 #[deprecated = "use `config::settings::Settings`"]
@@ -94,7 +97,7 @@ pub struct Broker<E: Env> {
     meters: Arc<Meters>,
     console: console::ConsoleState,
     fetch_sessions: Mutex<FetchSessionCache<E>>,
-    share_partitions: share_partitions::SharePartitions,
+    queues: Arc<Queues<E>>,
     recently_fenced: Mutex<RecentlyFenced>,
     /// When this broker last began to lead a partition.
     leadership_gained: watch::Sender<Option<Instant>>,
@@ -166,8 +169,12 @@ impl<E: Env> Broker<E> {
         self.fetch_sessions.lock().expect("nobody panics while holding the sessions")
     }
 
-    pub(crate) fn share_partitions(&self) -> &share_partitions::SharePartitions {
-        &self.share_partitions
+    pub(crate) fn share_partitions(&self) -> &SharePartitions {
+        self.queues.share_partitions()
+    }
+
+    pub(crate) fn queues(&self) -> &Arc<Queues<E>> {
+        &self.queues
     }
 
     pub fn recently_fenced(&self) -> MutexGuard<'_, RecentlyFenced> {

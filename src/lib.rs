@@ -67,6 +67,8 @@ pub mod partition;
 mod peers;
 pub mod protocol;
 #[doc(hidden)]
+pub mod queues;
+#[doc(hidden)]
 pub mod quorum;
 #[doc(hidden)]
 pub mod remote;

@@ -21,6 +21,7 @@ const LAYERS: &[&[&str]] = &[
     &["storage", "peers"],
     &["replication", "coordination"],
     &["tiers"],
+    &["queues"],
     &["broker"],
     &["api"],
     &["http"],
@@ -30,7 +31,8 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// The layers that `broker` connects. They log under its name.
-const BROKER_PARTS: &[&str] = &["src/peers", "src/replication", "src/coordination", "src/tiers"];
+const BROKER_PARTS: &[&str] =
+    &["src/peers", "src/replication", "src/coordination", "src/tiers", "src/queues"];
 
 /// The layers of the simulator.
 const SIMULATOR_LAYERS: &[&[&str]] = &[

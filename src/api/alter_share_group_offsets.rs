@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use crate::api::RequestContext;
 use crate::api::authorization::TopicRef;
 use crate::api::group_request::{check_id, item_fields};
-use crate::broker::share_groups::change_state;
 use crate::coordinator::group::GroupError;
 use crate::coordinator::share::FEATURE;
 use crate::env::Env;
@@ -18,6 +17,7 @@ use crate::protocol::messages::alter_share_group_offsets_response::{
     AlterShareGroupOffsetsResponsePartition as PartitionResult,
     AlterShareGroupOffsetsResponseTopic as TopicResult,
 };
+use crate::queues::share_groups::change_state;
 use crate::security::acl::Operation;
 
 pub async fn handle<E: Env>(ctx: RequestContext<E>, request: Request, access: Access) -> Response {
@@ -47,7 +47,7 @@ async fn alter<E: Env>(
             requested.partitions.iter().filter(|it| topic.partition(it.partition_index).is_some());
         offsets.extend(existing.map(|it| ((topic.id, it.partition_index), it.start_offset)));
     }
-    let changed = change_state(&ctx.broker, id, |it, ctx| {
+    let changed = change_state(ctx.broker.queues(), id, |it, ctx| {
         it.begin_share_reset(id, offsets.clone(), &image, ctx)
     });
     let (_, outcome) = changed.await?;

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use crate::api::RequestContext;
-use crate::broker::share_groups::change_state;
 use crate::coordinator::group::Groups;
 use crate::coordinator::group::kind::GroupKind;
 use crate::env::Env;
@@ -14,6 +13,7 @@ use crate::protocol::messages::delete_groups_response::{
     DeletableGroupResult, DeleteGroupsResponse,
 };
 use crate::protocol::wire::Text;
+use crate::queues::share_groups::change_state;
 use crate::security::acl::Operation;
 
 pub async fn handle<E: Env>(
@@ -58,6 +58,7 @@ async fn delete_share_state<E: Env>(ctx: &RequestContext<E>, id: &Text) -> Resul
         return Ok(());
     }
     let (_, outcome) =
-        change_state(&ctx.broker, id, |it, ctx| it.begin_share_deletion(id, None, ctx)).await?;
+        change_state(ctx.broker.queues(), id, |it, ctx| it.begin_share_deletion(id, None, ctx))
+            .await?;
     outcome.errors.into_values().next().map_or(Ok(()), Err)
 }

@@ -3,7 +3,6 @@
 use crate::api::RequestContext;
 use crate::api::authorization::TopicRef;
 use crate::api::group_request::{check_id, item_fields};
-use crate::broker::share_groups::change_state;
 use crate::coordinator::group::GroupError;
 use crate::coordinator::share::FEATURE;
 use crate::env::Env;
@@ -14,6 +13,7 @@ use crate::protocol::messages::delete_share_group_offsets_response::{
     DeleteShareGroupOffsetsResponse as Response,
     DeleteShareGroupOffsetsResponseTopic as TopicResult,
 };
+use crate::queues::share_groups::change_state;
 use crate::security::acl::Operation;
 
 pub async fn handle<E: Env>(ctx: RequestContext<E>, request: Request, access: Access) -> Response {
@@ -34,8 +34,9 @@ async fn delete<E: Env>(
     let find = |name| TopicRef::Name(name).find(&image, access, Operation::Read).map(|it| it.id);
     let found: Vec<_> = request.topics.iter().map(|it| find(&it.topic_name)).collect();
     let topics = found.iter().flatten().copied().collect();
-    let changed =
-        change_state(&ctx.broker, id, |it, ctx| it.begin_share_deletion(id, Some(&topics), ctx));
+    let changed = change_state(ctx.broker.queues(), id, |it, ctx| {
+        it.begin_share_deletion(id, Some(&topics), ctx)
+    });
     let (change, outcome) = changed.await?;
     if let Some(&code) = outcome.errors.values().next() {
         return Err(code.into());

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use crate::api::RequestContext;
 use crate::api::authorization::TopicRef;
 use crate::api::group_request::{item_fields, silent};
-use crate::broker::share_groups::{Progress, key, progress};
 use crate::coordinator::group::GroupError;
 use crate::coordinator::group::assigned::reconcile::by_topic;
 use crate::coordinator::share::FEATURE;
@@ -23,6 +22,7 @@ use crate::protocol::messages::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponseTopic as TopicResult,
 };
 use crate::protocol::wire::Text;
+use crate::queues::share_groups::{Progress, key, progress};
 use crate::security::acl::Operation;
 use crate::types::TopicId;
 
@@ -41,7 +41,7 @@ pub async fn handle<E: Env>(ctx: RequestContext<E>, request: Request, access: Ac
             keys.extend(existing.map(|&index| key(group, (topic, index))));
         }
     }
-    let found = progress(&ctx.broker, Vec::from_iter(keys)).await;
+    let found = progress(ctx.broker.queues(), Vec::from_iter(keys)).await;
     let groups = selected.into_iter().map(|(group, topics)| {
         let (error_code, error_message) =
             topics.as_ref().err().cloned().map_or((0, None), GroupError::fields);

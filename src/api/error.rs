@@ -6,9 +6,6 @@
 use bytes::Bytes;
 
 use crate::broker::fetch_sessions::SessionError;
-use crate::broker::share_partitions::Inactive;
-use crate::broker::share_partitions::read::ShareReadError;
-use crate::broker::share_sessions::ShareSessionError;
 use crate::broker::telemetry::TelemetryError;
 use crate::coordinator::driver::CoordinatorError;
 use crate::delivery::acknowledgement::AcknowledgeError;
@@ -26,6 +23,9 @@ use crate::protocol::records::batch::BatchHeader;
 use crate::protocol::records::compression::CompressionError;
 use crate::protocol::records::validate::ValidationError;
 use crate::protocol::wire::Text;
+use crate::queues::share_partitions::Inactive;
+use crate::queues::share_partitions::read::ShareReadError;
+use crate::queues::share_sessions::ShareSessionError;
 use crate::storage::NotHosted;
 use crate::types::Offset;
 

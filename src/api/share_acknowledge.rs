@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 use crate::api::RequestContext;
 use crate::api::share_member::{Acknowledgements, Failure, ShareMember};
-use crate::broker::share_sessions::CLOSE;
 use crate::delivery::acknowledgement::Acknowledgement;
 use crate::env::Env;
 use crate::metadata::authorizer::Access;
@@ -18,6 +17,7 @@ use crate::protocol::messages::share_acknowledge_response::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeResponse,
     ShareAcknowledgeTopicResponse,
 };
+use crate::queues::share_sessions::CLOSE;
 use crate::types::TopicIdPartition;
 
 pub async fn handle<E: Env>(

@@ -10,8 +10,6 @@ use std::time::Duration;
 
 use crate::api::share_member::{Acknowledgements, Failure, ShareMember};
 use crate::api::{FileSlice, ReceivedRequest, RequestContext, Response, Stage};
-use crate::broker::share_partitions::read::{BatchSource, Delivered};
-use crate::broker::share_sessions::{CLOSE, OPEN, SessionFetch, ShareSessionError};
 use crate::delivery::acknowledgement::Acknowledgement;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -24,6 +22,8 @@ use crate::protocol::messages::share_fetch_response::{
     ShareFetchableTopicResponse,
 };
 use crate::protocol::wire::Records;
+use crate::queues::share_partitions::read::{BatchSource, Delivered};
+use crate::queues::share_sessions::{CLOSE, OPEN, SessionFetch, ShareSessionError};
 use crate::types::TopicIdPartition;
 
 mod wait;

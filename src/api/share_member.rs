@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use crate::api::{RequestContext, error};
 use crate::broker::Broker;
-use crate::broker::share_partitions::{GroupOptions, Inactive, SharePartition};
-use crate::broker::share_sessions::{ConnectionId, Member};
 use crate::coordinator::share::{FEATURE, ShareKey};
 use crate::delivery::acknowledgement::Acknowledgement;
 use crate::delivery::window::{Window, WriteId};
@@ -18,6 +16,8 @@ use crate::metadata::authorizer::Access;
 use crate::partition::Partition;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::queues::share_partitions::{GroupOptions, Inactive, SharePartition};
+use crate::queues::share_sessions::{ConnectionId, Member};
 use crate::security::acl::Operation;
 use crate::types::{LeaderEpoch, TopicIdPartition};
 
@@ -79,7 +79,7 @@ impl<'a, E: Env> ShareMember<'a, E> {
         let id = id.filter(|id| (1..=MEMBER_ID_CHARS_MAX).contains(&id.chars().count()));
         let id = id.ok_or(ErrorCode::InvalidRequest)?;
         let member = Member { group: Text::new(group), id: Text::new(id) };
-        Ok(ShareMember { ctx, member, options: GroupOptions::of(&ctx.broker, group) })
+        Ok(ShareMember { ctx, member, options: GroupOptions::of(ctx.broker.queues(), group) })
     }
 
     pub fn key(&self, (topic, partition): TopicIdPartition) -> ShareKey {
@@ -198,7 +198,7 @@ impl ConnectionSessions {
             let on_close: OnClose = Box::new(move || {
                 let members = broker.share_partitions().sessions().on_connection_closed(id);
                 for member in &members {
-                    let rules = GroupOptions::of(&broker, &member.group).rules;
+                    let rules = GroupOptions::of(broker.queues(), &member.group).rules;
                     broker.share_partitions().release(broker.env(), member, &rules);
                 }
             });

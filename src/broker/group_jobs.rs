@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use tracing::debug;
 
-use crate::broker::{Broker, share_groups};
+use crate::broker::Broker;
 use crate::env::Env;
+use crate::queues::share_groups;
 
 /// Runs for ever.
 pub(super) async fn run<E: Env>(broker: Arc<Broker<E>>) {
@@ -38,7 +39,7 @@ fn start_work<E: Env>(broker: &Arc<Broker<E>>, partition: i32) {
     for change in changes {
         let (broker, taken) = (broker.clone(), taken.clone());
         env.spawn("share-state-change", async move {
-            if let Err(error) = share_groups::carry_out(&broker, &change, &taken).await {
+            if let Err(error) = share_groups::carry_out(broker.queues(), &change, &taken).await {
                 debug!(partition, %error, "change of a share group's state not stored");
             }
         });

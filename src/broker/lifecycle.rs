@@ -34,6 +34,7 @@ use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::peers::cluster::ClusterView;
 use crate::peers::meters::Meters;
 use crate::peers::on_demand::OnDemandTopics;
+use crate::queues::Queues;
 use crate::quorum::driver::Quorum;
 use crate::replication::corrupt_batches::CorruptBatches;
 use crate::replication::damaged_replicas::ReplicaRepair;
@@ -114,10 +115,10 @@ impl<E: Env> Broker<E> {
             let tiering = Tiering::new(&cluster, &storage, disks.cluster_id(), &corrupt_batches);
             Broker {
                 backup: Backup::new(&tiering),
+                queues: Queues::new(&cluster, &storage, &coordinators, &tiering),
                 tiering,
                 cluster_id: disks.cluster_id().to_owned(),
                 coordinators,
-                share_partitions: Default::default(),
                 repair: Arc::new(ReplicaRepair {
                     cluster: cluster.clone(),
                     storage: storage.clone(),

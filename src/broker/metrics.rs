@@ -10,8 +10,6 @@ use std::time::Duration;
 
 use self::groups::GroupOffsets;
 use crate::broker::Broker;
-use crate::broker::log_ends;
-use crate::broker::share_groups::{self, Progress};
 use crate::coordinator::share::ShareKey;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -21,6 +19,8 @@ use crate::metrics::log_growth::LogGrowth;
 use crate::metrics::window::Window;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
+use crate::queues::log_ends;
+use crate::queues::share_groups::{self, Progress};
 use crate::types::TopicIdPartition;
 
 mod cluster;
@@ -51,9 +51,9 @@ pub(crate) struct Gathered {
 pub(crate) async fn gather<E: Env>(broker: &Arc<Broker<E>>) -> Gathered {
     let own = broker.clone();
     let (groups, remote) = broker.cluster.env.offload(move || groups::collect(&own)).await;
-    let shares = share_groups::progress(broker, groups.shares.keys().cloned().collect());
+    let shares = share_groups::progress(broker.queues(), groups.shares.keys().cloned().collect());
     let shares = broker.env().clock().timeout(SHARE_WAIT_MAX, shares).await.unwrap_or_default();
-    Gathered { groups, shares, remote_ends: log_ends::ask_ends(broker, remote).await }
+    Gathered { groups, shares, remote_ends: log_ends::ask_ends(broker.queues(), remote).await }
 }
 
 /// Takes a while with many partitions. The series that `metrics.series.max` bounds come last, the least wanted at
@@ -71,7 +71,7 @@ pub(crate) fn write<E: Env>(
     broker.cluster.quorum.write_metrics(out);
     cluster::write_totals(&image, is_controller, out);
     replicas::write_totals(broker, &image, &replicas, out);
-    broker.share_partitions.write_totals(out);
+    broker.share_partitions().write_totals(out);
     broker.tiering.write_totals(out);
     broker.backup.write_metrics(out);
     groups::write_totals(&gathered.groups, out);
@@ -79,7 +79,7 @@ pub(crate) fn write<E: Env>(
     out.limit(broker.settings().config.metrics_series_max as usize);
     node::write_traffic(broker, &image, out);
     broker.tiering.write_metrics(out);
-    broker.share_partitions.write_metrics(&image, out);
+    broker.share_partitions().write_metrics(&image, out);
     groups::write(gathered, &replicas, &mut history.growth, now, out);
     groups::write_shares(gathered, out);
     broker.client_throttle.write_metrics(out, now);

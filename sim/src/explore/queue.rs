@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ottla::broker::share_partitions::probes;
 use ottla::coordinator::runtime::{
     InTransaction, Journal, Moment, Record, Shard, StateMachine, WriteError,
 };
@@ -21,6 +20,7 @@ use ottla::delivery::window::{Rules, Window, WriteId};
 use ottla::env::probe::ShareEvent;
 use ottla::log::txn_marker::TxnMarker;
 use ottla::protocol::wire::Text;
+use ottla::queues::share_partitions::probes;
 use ottla::types::{Instant, Offset, TopicId};
 
 use super::search::{Fingerprint, World, add_faults_left};

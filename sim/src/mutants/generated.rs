@@ -32,7 +32,7 @@ mod simulated;
 pub mod sites;
 
 /// The layers whose behaviour the simulator sees.
-const LAYERS: [&str; 11] = [
+const LAYERS: [&str; 12] = [
     "quorum",
     "metadata",
     "controller",
@@ -42,6 +42,7 @@ const LAYERS: [&str; 11] = [
     "replication",
     "coordination",
     "tiers",
+    "queues",
     "broker",
     "api",
 ];

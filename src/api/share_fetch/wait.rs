@@ -10,9 +10,6 @@ use std::sync::Arc;
 use super::RECORD_LIMIT;
 use crate::api::error;
 use crate::api::share_member::{Failure, ShareMember};
-use crate::broker::share_partitions::read::{Delivered, Found, ShareRead, ShareReadError};
-use crate::broker::share_partitions::{Inactive, SharePartition, WatchedWindow};
-use crate::broker::share_sessions::SessionFetch;
 use crate::delivery::window::acquire::Demand;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -21,6 +18,9 @@ use crate::partition::fetch::FetchError;
 use crate::partition::watch::{PartitionWatch, Watched};
 use crate::protocol::api::ApiKey;
 use crate::protocol::messages::share_fetch_request::ShareFetchRequest;
+use crate::queues::share_partitions::read::{Delivered, Found, ShareRead, ShareReadError};
+use crate::queues::share_partitions::{Inactive, SharePartition, WatchedWindow};
+use crate::queues::share_sessions::SessionFetch;
 use crate::security::acl::Operation;
 use crate::types::{Instant, TopicIdPartition};
 
@@ -153,7 +153,7 @@ impl<'a, E: Env> Fetch<'a, E> {
         let (broker, (partition, epoch)) = (&sender.ctx.broker, sender.find(access, target.id)?);
         if target.share.is_none() {
             let key = sender.key(target.id);
-            target.share = broker.share_partitions().get_or_load(broker, &key, epoch);
+            target.share = broker.share_partitions().get_or_load(broker.queues(), &key, epoch);
         }
         let Some(share) = target.share.clone() else { return Ok(None) };
         let waker = self.watch.waker(index);

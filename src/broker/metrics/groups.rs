@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use super::Gathered;
 use super::replicas::Replica;
 use crate::broker::Broker;
-use crate::broker::log_ends::Remote;
-use crate::broker::share_groups::key;
 use crate::coordinator::group::Groups;
 use crate::coordinator::share::ShareKey;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
 use crate::metrics::exposition::{Exposition, Kind, Labels};
 use crate::metrics::log_growth::LogGrowth;
+use crate::queues::log_ends::Remote;
+use crate::queues::share_groups::key;
 use crate::types::{Instant, Offset, TopicId, TopicIdPartition};
 
 /// Each offset gives so many series.

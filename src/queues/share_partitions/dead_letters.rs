@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::task::Task;
-use crate::broker::Broker;
 use crate::client::CallError;
 use crate::config::share::DeliveryConfig;
 use crate::config::topic::TopicConfig;
@@ -32,6 +31,7 @@ use crate::protocol::records::batch::{Batch, HEADER_BYTES};
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::protocol::records::record::{Header, Record};
 use crate::protocol::wire::{Records, Text};
+use crate::queues::Queues;
 use crate::types::Offset;
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
@@ -68,7 +68,7 @@ pub(super) async fn write<E: Env>(
     config: &DeliveryConfig,
     due: Vec<DueLetters>,
 ) -> Result<Vec<DueLetters>, LetterError> {
-    let Task { broker, share, .. } = task;
+    let Task { queues, share, .. } = task;
     let single =
         |it: DueLetters| it.offsets.clone().map(move |at| DueLetters { offsets: at..at + 1, ..it });
     let mut due = Vec::from_iter(due.into_iter().flat_map(single).take(LETTERS_MAX));
@@ -78,7 +78,7 @@ pub(super) async fn write<E: Env>(
         share.lock().dropped += due.len() as u64;
         return Ok(due);
     };
-    let bytes_max = prepare_topic(broker, name).await?.min(BYTES_MAX);
+    let bytes_max = prepare_topic(queues, name).await?.min(BYTES_MAX);
     let mut copies = BTreeMap::new();
     if config.copies_records {
         let read = read_records(task, due.iter().map(|it| it.offsets.start).collect()).await?;
@@ -95,20 +95,20 @@ pub(super) async fn write<E: Env>(
         batch.push(letter);
     }
     due.truncate(batch.record_count() as usize);
-    let topic = broker.image().topic(name).cloned().ok_or(LetterError::Missing)?;
-    produce(broker, &topic, share.key.partition % topic.partition_count(), batch.build()).await?;
+    let topic = queues.cluster.image().topic(name).cloned().ok_or(LetterError::Missing)?;
+    produce(queues, &topic, share.key.partition % topic.partition_count(), batch.build()).await?;
     share.meters.dead_letters.add(due.len() as u64);
     Ok(due)
 }
 
 /// Checks that the topic takes dead letters, and returns its `max.message.bytes`.
-async fn prepare_topic<E: Env>(broker: &Broker<E>, name: &str) -> Result<usize, LetterError> {
-    let settings = broker.settings();
+async fn prepare_topic<E: Env>(queues: &Queues<E>, name: &str) -> Result<usize, LetterError> {
+    let settings = queues.cluster.settings();
     let prefix = &settings.config.errors_deadletterqueue_topic_name_prefix;
     if !name.starts_with(prefix) {
         return Err(LetterError::Prefix(prefix.clone()));
     }
-    if broker.image().topic(name).is_none() {
+    if queues.cluster.image().topic(name).is_none() {
         if !settings.config.errors_deadletterqueue_auto_create_topics_enable {
             return Err(LetterError::Missing);
         }
@@ -121,10 +121,10 @@ async fn prepare_topic<E: Env>(broker: &Broker<E>, name: &str) -> Result<usize, 
             ..CreatableTopic::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
-        let created = broker.controller().handle_for(None, request).await;
+        let created = queues.cluster.controller.handle_for(None, request).await;
         check(created.topics.first().map(|it| it.error_code)).map_err(LetterError::NotCreated)?;
     }
-    let image = broker.image();
+    let image = queues.cluster.image();
     let own = image.config(&ConfigResource::topic(name)).iter();
     let own = own.map(|(key, value)| (key.to_string(), value.to_string())).collect();
     let config = TopicConfig::resolve(&own, &settings.layers);
@@ -148,7 +148,7 @@ async fn read_records<E: Env>(task: &Task<E>, offsets: Vec<i64>) -> Result<Copie
     let bytes = match partition.read(&params) {
         Err(FetchError::OutOfRange(log)) => return none_below(log.start.max(from.plus(1))),
         Err(FetchError::Tiered(log)) => {
-            task.broker.tiering().read(&partition, &log, &params).await.map_err(unreadable)?
+            task.queues.tiering.read(&partition, &log, &params).await.map_err(unreadable)?
         }
         read => {
             let slice = read.map_err(unreadable)?.plan.resolve().await.map_err(unreadable)?;
@@ -156,7 +156,7 @@ async fn read_records<E: Env>(task: &Task<E>, offsets: Vec<i64>) -> Result<Copie
         }
     };
     partition.end_offset_for(task.share.epoch, task.share.epoch).map_err(unreadable)?;
-    task.broker.env().offload(move || decode(bytes, &offsets)).await
+    task.queues.env().offload(move || decode(bytes, &offsets)).await
 }
 
 fn decode(mut bytes: Bytes, offsets: &[i64]) -> Result<Copies, LetterError> {
@@ -202,25 +202,25 @@ fn letter<E: Env>(task: &Task<E>, due: &DueLetters, copy: Option<Record>) -> New
     // Clients take the last header of a name, so the record's own cannot pass for these.
     let headers = copy.iter().flat_map(|it| it.headers.iter()).chain(context).collect();
     let (key, value) = copy.map_or((None, None), |it| (it.key, it.value));
-    NewRecord { timestamp_ms: task.broker.env().clock().wall_ms(), key, value, headers }
+    NewRecord { timestamp_ms: task.queues.env().clock().wall_ms(), key, value, headers }
 }
 
 /// Returns when all in-sync replicas have the batch.
 async fn produce<E: Env>(
-    broker: &Broker<E>,
+    queues: &Queues<E>,
     topic: &Topic,
     index: i32,
     batch: Bytes,
 ) -> Result<(), LetterError> {
-    if let Some(log) = broker.partition(topic, index).ok().and_then(LedPartition::new) {
+    if let Some(log) = queues.storage.partition(topic, index).ok().and_then(LedPartition::new) {
         let refused = |error: ProduceError| LetterError::Refused(ErrorCode::from(&error));
         let end = log.append(&batch, None).map_err(refused)?;
-        let committed = broker.env().clock().timeout(TIME_LIMIT, log.committed(end)).await;
+        let committed = queues.env().clock().timeout(TIME_LIMIT, log.committed(end)).await;
         return committed
             .or(Err(LetterError::Refused(ErrorCode::RequestTimedOut)))?
             .map_err(refused);
     }
-    let peer = topic.partition(index).and_then(|it| broker.cluster.address_of(it.leader?));
+    let peer = topic.partition(index).and_then(|it| queues.cluster.address_of(it.leader?));
     let peer = peer.ok_or(LetterError::Refused(ErrorCode::LeaderNotAvailable))?;
     let partition_data = vec![PartitionProduceData { index, records: Some(Records::Bytes(batch)) }];
     let data =
@@ -232,7 +232,7 @@ async fn produce<E: Env>(
         ..ProduceRequest::default()
     };
     let lane = topic.id.0[0].wrapping_add(index as u8) % LANES;
-    let call = broker.cluster.peers.call_in_lane(
+    let call = queues.cluster.peers.call_in_lane(
         &peer,
         "dead-letters",
         lane.into(),

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::broker::Broker;
 use crate::client::fetch::LATEST;
 use crate::env::Env;
 use crate::partition::list_offsets::ListOffsetsParams;
@@ -14,19 +13,20 @@ use crate::protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use crate::protocol::wire::Text;
+use crate::queues::Queues;
 use crate::types::{LeaderEpoch, NodeId, TopicId, TopicIdPartition};
 
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The partitions whose ends must be asked for, by their leaders.
-pub(super) type Remote = BTreeMap<NodeId, BTreeMap<TopicId, BTreeSet<i32>>>;
+pub(crate) type Remote = BTreeMap<NodeId, BTreeMap<TopicId, BTreeSet<i32>>>;
 
 /// Partitions whose leader does not say are left out.
 pub(super) async fn of_leaders<E: Env>(
-    broker: &Arc<Broker<E>>,
+    queues: &Arc<Queues<E>>,
     partitions: BTreeSet<TopicIdPartition>,
 ) -> BTreeMap<TopicIdPartition, i64> {
-    let (image, mut ends, mut remote) = (broker.image(), BTreeMap::new(), Remote::new());
+    let (image, mut ends, mut remote) = (queues.cluster.image(), BTreeMap::new(), Remote::new());
     let params = ListOffsetsParams {
         current_epoch: LeaderEpoch(-1),
         leader_only: true,
@@ -36,26 +36,27 @@ pub(super) async fn of_leaders<E: Env>(
     for (id, index) in partitions {
         let Some(topic) = image.topic_by_id(id) else { continue };
         let Some(leader) = topic.partition(index).and_then(|it| it.leader) else { continue };
-        if leader != broker.node() {
+        if leader != queues.cluster.node {
             remote.entry(leader).or_default().entry(id).or_default().insert(index);
         } else if let Ok(Ok(end)) =
-            broker.partition(topic, index).map(|it| it.latest_offset(params))
+            queues.storage.partition(topic, index).map(|it| it.latest_offset(params))
         {
             ends.insert((id, index), end.offset.0);
         }
     }
-    ends.extend(ask_ends(broker, remote).await);
+    ends.extend(ask_ends(queues, remote).await);
     ends
 }
 
 /// Asks all leaders at the same time. Those that do not answer are left out.
-pub(super) async fn ask_ends<E: Env>(
-    broker: &Arc<Broker<E>>,
+pub(crate) async fn ask_ends<E: Env>(
+    queues: &Arc<Queues<E>>,
     remote: Remote,
 ) -> BTreeMap<TopicIdPartition, i64> {
-    let (image, (results, mut answers)) = (broker.image(), mpsc::channel(remote.len().max(1)));
+    let (image, (results, mut answers)) =
+        (queues.cluster.image(), mpsc::channel(remote.len().max(1)));
     for (leader, topics) in remote {
-        let Some(peer) = broker.cluster.address_of(leader) else { continue };
+        let Some(peer) = queues.cluster.address_of(leader) else { continue };
         let topics = topics.into_iter().filter_map(|(id, indexes)| {
             let partitions = indexes.into_iter().map(|partition_index| ListOffsetsPartition {
                 partition_index,
@@ -67,8 +68,8 @@ pub(super) async fn ask_ends<E: Env>(
         });
         let request =
             ListOffsetsRequest { replica_id: -1, topics: topics.collect(), ..Default::default() };
-        let (peers, results) = (broker.cluster.peers.clone(), results.clone());
-        broker.cluster.env.spawn("lag", async move {
+        let (peers, results) = (queues.cluster.peers.clone(), results.clone());
+        queues.cluster.env.spawn("lag", async move {
             if let Ok((_, response)) =
                 peers.call_node(&peer, "lag", &request, LEADER_WAIT_MAX).await
             {

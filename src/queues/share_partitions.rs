@@ -11,8 +11,6 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use crate::broker::Broker;
-use crate::broker::share_sessions::{Member, ShareSessions};
 use crate::config::share::DeliveryConfig;
 use crate::coordinator::share::{FEATURE, ShareKey};
 use crate::delivery::acknowledgement::{AcknowledgeError, Acknowledgement};
@@ -24,6 +22,8 @@ use crate::metadata::image::ConfigResource;
 use crate::metrics::Counter;
 use crate::partition::waiters::{WaiterId, Waiters};
 use crate::protocol::wire::Text;
+use crate::queues::Queues;
+use crate::queues::share_sessions::{Member, ShareSessions};
 use crate::types::{Instant, LeaderEpoch, TopicId};
 
 mod dead_letters;
@@ -107,10 +107,10 @@ pub(crate) struct WatchedWindow {
 }
 
 impl GroupOptions {
-    pub fn of<E: Env>(broker: &Broker<E>, group: &str) -> GroupOptions {
-        let image = broker.image();
+    pub fn of<E: Env>(queues: &Queues<E>, group: &str) -> GroupOptions {
+        let image = queues.cluster.image();
         let own = image.config(&ConfigResource::new(ConfigResource::GROUP, group));
-        let mut config = DeliveryConfig::resolve(own, &broker.settings().config);
+        let mut config = DeliveryConfig::resolve(own, &queues.cluster.settings().config);
         config.dead_letter_topic.take_if(|_| image.feature(FEATURE) < DEAD_LETTERS_SINCE);
         let rules = Rules {
             delivery_limit: config.delivery_limit as i16,
@@ -135,7 +135,7 @@ impl SharePartitions {
     /// `None` while too many are being loaded. `epoch` is one in which this broker leads the partition.
     pub fn get_or_load<E: Env>(
         &self,
-        broker: &Arc<Broker<E>>,
+        queues: &Arc<Queues<E>>,
         key: &ShareKey,
         epoch: LeaderEpoch,
     ) -> Option<Arc<SharePartition>> {
@@ -148,7 +148,7 @@ impl SharePartitions {
         if let Some(earlier) = table.insert(key.clone(), partition.clone()) {
             earlier.check_due.notify_one();
         }
-        broker.env().spawn("share-partition", task::run(broker.clone(), partition.clone(), load));
+        queues.env().spawn("share-partition", task::run(queues.clone(), partition.clone(), load));
         Some(partition)
     }
 

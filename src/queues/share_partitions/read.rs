@@ -25,6 +25,8 @@ use crate::tiers::tiering::read::RemoteRecords;
 use crate::types::Offset;
 use bytes::Bytes;
 
+const LOG_TARGET: &str = "ottla::broker::share_partitions::read";
+
 pub(crate) struct ShareRead<'a, E: Env> {
     pub env: &'a E,
     pub tiering: &'a Arc<Tiering<E>>,
@@ -189,6 +191,7 @@ impl SharePartition {
     fn warn_beyond_log(&self, from: Offset, log_end: Offset) {
         if !std::mem::replace(&mut self.lock().is_beyond_log, true) {
             warn!(
+                target: LOG_TARGET,
                 group = %self.key.group, topic_id = %self.key.topic, partition = self.key.partition,
                 offset = from.0, log_end = log_end.0,
                 "a share group is beyond the end of the log, and skips the records up to its offset; \

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::broker::{Broker, log_ends};
 use crate::coordination::share_state::{self, Initialize};
 use crate::coordinator::driver::Uncommitted;
 use crate::coordinator::group::share::state::{StateChange, StateOutcome};
@@ -17,6 +16,7 @@ use crate::env::clock::Clock;
 use crate::partition::led_partition::LedPartition;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::queues::{Queues, log_ends};
 use crate::types::TopicIdPartition;
 
 /// An operator's request waits so long for an earlier change of its group. Then the client repeats it.
@@ -41,14 +41,15 @@ impl Progress {
 
 /// Carries out the change that `begin` decides for an operator.
 pub(crate) async fn change_state<E: Env>(
-    broker: &Arc<Broker<E>>,
+    queues: &Arc<Queues<E>>,
     group_id: &str,
     begin: impl Fn(&mut Groups, &mut GroupContext<'_>) -> Result<StateChange, GroupError>,
 ) -> Result<(StateChange, StateOutcome), GroupError> {
-    let clock = broker.env().clock();
+    let clock = queues.env().clock();
     let deadline = clock.now().after(BUSY_WAIT_MAX);
     let (change, decision) = loop {
-        match broker.groups().begin(broker.partition_of_group(group_id), &begin)? {
+        let partition = queues.coordinators.partition_of_group(group_id);
+        match queues.coordinators.groups().begin(partition, &begin)? {
             (Ok(change), decision) => break (change, decision),
             (Err(error), _)
                 if error.code == ErrorCode::CoordinatorLoadInProgress && clock.now() < deadline =>
@@ -56,31 +57,31 @@ pub(crate) async fn change_state<E: Env>(
                 clock.sleep(BUSY_BACKOFF).await
             }
             (Err(error), decision) => {
-                broker.groups().committed(&decision).await?;
+                queues.coordinators.groups().committed(&decision).await?;
                 return Err(error);
             }
         }
     };
     // The group waits for the end of the change, also if the client closes its connection.
-    let ((sender, result), own) = (oneshot::channel(), broker.clone());
-    broker.env().spawn("share-state-change", async move {
+    let ((sender, result), own) = (oneshot::channel(), queues.clone());
+    queues.env().spawn("share-state-change", async move {
         let _ = sender.send(carry_out(&own, &change, &decision).await.map(|it| (change, it)));
     });
     result.await.map_err(|_| GroupError::new(ErrorCode::NotCoordinator, "The broker stops."))?
 }
 
-pub(super) async fn carry_out<E: Env>(
-    broker: &Arc<Broker<E>>,
+pub(crate) async fn carry_out<E: Env>(
+    queues: &Arc<Queues<E>>,
     change: &StateChange,
     decision: &Decision<E>,
 ) -> Result<StateOutcome, GroupError> {
-    let (groups, mut outcome) = (broker.groups(), StateOutcome::default());
+    let (groups, mut outcome) = (queues.coordinators.groups(), StateOutcome::default());
     let deleted = change.delete.iter().flat_map(|(&id, &count)| (0..count).map(move |i| (id, i)));
     let deleted: Vec<TopicIdPartition> = deleted.collect();
     let committed = groups.committed(decision).await;
     if committed.is_ok() {
-        delete(broker, &change.group_id, deleted, &mut outcome).await;
-        initialize(broker, change, &mut outcome).await;
+        delete(queues, &change.group_id, deleted, &mut outcome).await;
+        initialize(queues, change, &mut outcome).await;
     } else {
         let all = deleted.iter().chain(change.initialize.keys());
         outcome.errors.extend(all.map(|&it| (it, ErrorCode::CoordinatorNotAvailable)));
@@ -94,20 +95,20 @@ pub(super) async fn carry_out<E: Env>(
 }
 
 async fn delete<E: Env>(
-    broker: &Arc<Broker<E>>,
+    queues: &Arc<Queues<E>>,
     group: &Text,
     partitions: Vec<TopicIdPartition>,
     outcome: &mut StateOutcome,
 ) {
     let keys = partitions.iter().map(|it| key(group, *it)).collect();
-    let results = share_state::delete(broker.coordinators(), keys).await;
+    let results = share_state::delete(&queues.coordinators, keys).await;
     // A topic that the share coordinator does not know may be new. If it was deleted, the next attempt leaves it out.
     let failed = partitions.into_iter().zip(results).filter(|(_, result)| result.is_err());
     outcome.errors.extend(failed.map(|(it, _)| (it, ErrorCode::CoordinatorNotAvailable)));
 }
 
 async fn initialize<E: Env>(
-    broker: &Arc<Broker<E>>,
+    queues: &Arc<Queues<E>>,
     change: &StateChange,
     outcome: &mut StateOutcome,
 ) {
@@ -116,7 +117,7 @@ async fn initialize<E: Env>(
         (key(group_id, partition), Initialize { state_epoch: *state_epoch, start_offset })
     };
     let items = initialize.iter().map(item).collect();
-    let results = share_state::initialize(broker.coordinators(), items).await;
+    let results = share_state::initialize(&queues.coordinators, items).await;
     let mut fenced = Vec::new();
     for (&partition, result) in initialize.keys().zip(results) {
         let Err(mut code) = result else { continue };
@@ -127,7 +128,7 @@ async fn initialize<E: Env>(
         }
         outcome.errors.insert(partition, code);
     }
-    let summaries = share_state::summarize(broker.coordinators(), fenced).await;
+    let summaries = share_state::summarize(&queues.coordinators, fenced).await;
     outcome.fenced_by = summaries.into_iter().flatten().map(|it| it.state_epoch).max();
 }
 
@@ -137,12 +138,12 @@ pub(crate) fn key(group: &Text, (topic, partition): TopicIdPartition) -> ShareKe
 
 /// Asks the share coordinators, and then the leaders of the partitions.
 pub(crate) async fn progress<E: Env>(
-    broker: &Arc<Broker<E>>,
+    queues: &Arc<Queues<E>>,
     keys: Vec<ShareKey>,
 ) -> BTreeMap<ShareKey, Result<Progress, ErrorCode>> {
-    let summaries = share_state::summarize(broker.coordinators(), keys.clone()).await;
+    let summaries = share_state::summarize(&queues.coordinators, keys.clone()).await;
     let partitions = keys.iter().map(|key| (key.topic, key.partition)).collect();
-    let ends = log_ends::of_leaders(broker, partitions).await;
+    let ends = log_ends::of_leaders(queues, partitions).await;
     let all = keys.into_iter().zip(summaries).map(|(key, summary)| {
         let progress = summary.and_then(|it| {
             let (start_offset, complete) = (it.start_offset, i64::from(it.delivery_complete_count));

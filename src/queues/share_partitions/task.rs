@@ -8,7 +8,6 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use super::{GroupOptions, Inactive, SharePartition, dead_letters, probes};
-use crate::broker::Broker;
 use crate::config::share::OffsetReset;
 use crate::coordination::share_state::calls::{Read, Write};
 use crate::coordination::share_state::{read, write};
@@ -22,7 +21,10 @@ use crate::env::probe::ShareEvent;
 use crate::partition::Partition;
 use crate::partition::list_offsets::ListOffsetsParams;
 use crate::protocol::error::ErrorCode;
+use crate::queues::Queues;
 use crate::types::retry_warning::RetryWarning;
+
+const LOG_TARGET: &str = "ottla::broker::share_partitions::task";
 
 /// How often the task asks whether its state was reset, and logs what was dropped.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -30,14 +32,14 @@ const RETRY: Duration = Duration::from_millis(100);
 const LETTER_RETRY: Duration = Duration::from_secs(1);
 
 pub(super) struct Task<E: Env> {
-    pub broker: Arc<Broker<E>>,
+    pub queues: Arc<Queues<E>>,
     pub share: Arc<SharePartition>,
     pub topic: String,
 }
 
-pub(super) async fn run<E: Env>(broker: Arc<Broker<E>>, share: Arc<SharePartition>, load: Arc<()>) {
-    let topic = broker.image().topic_by_id(share.key.topic).map(|it| it.name.to_string());
-    let task = Task { broker, share, topic: topic.unwrap_or_default() };
+pub(super) async fn run<E: Env>(queues: Arc<Queues<E>>, share: Arc<SharePartition>, load: Arc<()>) {
+    let topic = queues.cluster.image().topic_by_id(share.key.topic).map(|it| it.name.to_string());
+    let task = Task { queues, share, topic: topic.unwrap_or_default() };
     let serving = async {
         let epochs = Box::pin(task.load()).await?;
         drop(load);
@@ -52,25 +54,28 @@ pub(super) async fn run<E: Env>(broker: Arc<Broker<E>>, share: Arc<SharePartitio
         ended = serving => ended,
         ended = task.check() => ended,
     };
-    task.broker.share_partitions().remove(&task.share, why);
+    task.queues.share_partitions().remove(&task.share, why);
     task.log_dropped();
 }
 
 impl<E: Env> Task<E> {
     pub fn partition(&self) -> Result<Arc<Partition<E>>, ErrorCode> {
-        let image = self.broker.image();
+        let image = self.queues.cluster.image();
         let topic = image.topic_by_id(self.share.key.topic).ok_or(ErrorCode::UnknownTopicId)?;
-        self.broker.partition(topic, self.share.key.partition).map_err(|it| ErrorCode::from(&it))
+        self.queues
+            .storage
+            .partition(topic, self.share.key.partition)
+            .map_err(|it| ErrorCode::from(&it))
     }
 
     fn options(&self) -> GroupOptions {
-        GroupOptions::of(&self.broker, &self.share.key.group)
+        GroupOptions::of(&self.queues, &self.share.key.group)
     }
 
     async fn load(&self) -> Result<Epochs, Inactive> {
         let (key, leader) = (&self.share.key, self.share.epoch.0);
         let reading =
-            || read(self.broker.coordinators(), (key.clone(), Read { leader_epoch: leader }));
+            || read(&self.queues.coordinators, (key.clone(), Read { leader_epoch: leader }));
         let (state, mut stored) = self.retry("read its state", reading).await?;
         let epochs = Epochs { state, leader };
         if stored.start() < 0 {
@@ -81,7 +86,7 @@ impl<E: Env> Task<E> {
         }
         self.share.set_window(Ok(Window::load(&stored, &self.options().rules)));
         let loaded = || ShareEvent::Loaded { state_epoch: state, state: probes::state(&stored) };
-        self.share.report(self.broker.env(), loaded);
+        self.share.report(self.queues.env(), loaded);
         Ok(epochs)
     }
 
@@ -93,14 +98,14 @@ impl<E: Env> Task<E> {
             read_committed: false,
         };
         let partition = self.partition()?;
-        let tiering = self.broker.tiering();
+        let tiering = &self.queues.tiering;
         let latest = partition.latest_offset(params);
         let found = match self.options().config.offset_reset {
             OffsetReset::Earliest => tiering.earliest_offset(&partition, params).await,
             OffsetReset::Latest => latest,
             OffsetReset::ByDuration(age) => {
                 let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-                let since_ms = self.broker.env().clock().wall_ms().saturating_sub(age_ms).max(0);
+                let since_ms = self.queues.env().clock().wall_ms().saturating_sub(age_ms).max(0);
                 tiering
                     .offset_by_time(&partition, Some(since_ms), params, tiering.search_deadline())
                     .await
@@ -121,14 +126,14 @@ impl<E: Env> Task<E> {
             };
             self.write(epochs, &changes).await?;
             let written = || ShareEvent::Written { state: probes::state(&changes) };
-            self.share.report(self.broker.env(), written);
+            self.share.report(self.queues.env(), written);
             self.share.change(&self.options().rules, Window::on_written)?;
         }
     }
 
     async fn write(&self, epochs: Epochs, changes: &StoredState) -> Result<(), Inactive> {
         let item = || (self.share.key.clone(), Write { epochs, changes: changes.clone() });
-        self.retry("write its state", || write(self.broker.coordinators(), item())).await
+        self.retry("write its state", || write(&self.queues.coordinators, item())).await
     }
 
     /// Gives up only if the window can never be used again.
@@ -137,7 +142,7 @@ impl<E: Env> Task<E> {
         what: &str,
         attempt: impl Fn() -> F,
     ) -> Result<T, Inactive> {
-        let (clock, mut warning) = (self.broker.env().clock(), RetryWarning::default());
+        let (clock, mut warning) = (self.queues.env().clock(), RetryWarning::default());
         loop {
             let code = match attempt().await {
                 Ok(output) => return Ok(output),
@@ -149,7 +154,14 @@ impl<E: Env> Task<E> {
             self.check_leader()?;
             if warning.on_failure(clock.now()).is_some() {
                 let (ShareKey { group, partition, .. }, topic) = (&self.share.key, &self.topic);
-                warn!(%group, topic, partition, %code, "a share group waits: it cannot {what}");
+                warn!(
+                    target: LOG_TARGET,
+                    %group,
+                    topic,
+                    partition,
+                    %code,
+                    "a share group waits: it cannot {what}"
+                );
             }
             clock.sleep(RETRY).await;
         }
@@ -157,7 +169,7 @@ impl<E: Env> Task<E> {
 
     async fn write_letters(&self) -> Result<Infallible, Inactive> {
         let (ShareKey { group, partition, .. }, topic) = (&self.share.key, &self.topic);
-        let (clock, mut warning) = (self.broker.env().clock(), RetryWarning::default());
+        let (clock, mut warning) = (self.queues.env().clock(), RetryWarning::default());
         loop {
             let due = self.share.view(|window| Vec::from_iter(window.due_letters()))?;
             let Some(offset) = due.first().map(|it| it.offsets.start) else {
@@ -171,12 +183,19 @@ impl<E: Env> Task<E> {
                         |it: &mut Window| done.iter().for_each(|x| it.on_letters_written(x));
                     self.share.change(&rules, archive)?;
                     if warning.on_success() {
-                        info!(%group, topic, partition, "no record waits for its dead letter");
+                        info!(
+                            target: LOG_TARGET,
+                            %group,
+                            topic,
+                            partition,
+                            "no record waits for its dead letter"
+                        );
                     }
                 }
                 Err(error) => {
                     if warning.on_failure(clock.now()).is_some() {
                         warn!(
+                            target: LOG_TARGET,
                             %group, topic, partition, offset, to = config.dead_letter_topic, %error,
                             "a record waits for its dead letter"
                         );
@@ -189,7 +208,7 @@ impl<E: Env> Task<E> {
 
     /// Ends the locks that run out, and returns when the share partition is of no more use.
     async fn check(&self) -> Result<Infallible, Inactive> {
-        let clock = self.broker.env().clock();
+        let clock = self.queues.env().clock();
         let mut interval_end = clock.now().after(CHECK_INTERVAL);
         loop {
             self.check_leader()?;
@@ -217,15 +236,15 @@ impl<E: Env> Task<E> {
     }
 
     fn check_leader(&self) -> Result<(), Inactive> {
-        let (image, key) = (self.broker.image(), &self.share.key);
+        let (image, key) = (self.queues.cluster.image(), &self.share.key);
         let epoch = image.partition(key.topic, key.partition).map(|it| it.leader_epoch);
-        let leads = epoch == Some(self.share.epoch) && !self.broker.storage.is_stopping();
+        let leads = epoch == Some(self.share.epoch) && !self.queues.storage.is_stopping();
         if leads { Ok(()) } else { Err(Inactive::NotLeader) }
     }
 
     /// No session can begin meanwhile, so no lock is lost.
     fn remove_if_unused(&self) -> Result<(), Inactive> {
-        let shares = self.broker.share_partitions();
+        let shares = self.queues.share_partitions();
         let sessions = shares.sessions();
         if sessions.has_group(&self.share.key.group) || self.share.view(Window::is_idle) != Ok(true)
         {
@@ -240,6 +259,7 @@ impl<E: Env> Task<E> {
         let records = std::mem::take(&mut self.share.lock().dropped);
         if records > 0 {
             warn!(
+                target: LOG_TARGET,
                 %group, topic, partition, records,
                 "records were given up without a dead letter; set errors.deadletterqueue.topic.name \
                 for the group to keep such records"
