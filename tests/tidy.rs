@@ -741,7 +741,7 @@ fn foreign(line: &str) -> String {
 }
 
 fn all_sources() -> impl Iterator<Item = Source> {
-    ["src", "sim/src", "tests", "examples", "fuzz", "ci"].into_iter().flat_map(sources)
+    ["src", "sim/src", "sim/weaver", "tests", "examples", "fuzz", "ci"].into_iter().flat_map(sources)
 }
 
 fn sources(root: &str) -> impl Iterator<Item = Source> {

@@ -14,8 +14,9 @@
 //!     Explore: --groups classic=2    instead of `Catches`: the search of this scope must find a violation
 //!     Harmless: yes                  instead of `Catches`: all seeds must stay green
 //!
-//! Pure: `workshop` builds what is decided here, `trial` runs it, `table` tells what came of it.
+//! Pure: `sim/weaver` builds what is decided here, `trial` runs it, `table` tells what came of it.
 
+use ottla_weaver::patch::header;
 use serde::Serialize;
 
 use crate::check::Invariant;
@@ -23,14 +24,11 @@ use crate::plan::Plan;
 use crate::run::{Failure, Kind};
 
 pub mod command;
-mod compiler;
 mod generated;
 mod kept;
 mod planted;
 mod table;
 mod trial;
-mod weave;
-mod workshop;
 
 const SEEDS_MAX: u64 = 1000;
 const SECONDS: u64 = 60;
@@ -237,12 +235,6 @@ pub fn share_of<T>(all: Vec<T>, share: Share) -> Vec<T> {
     all.into_iter().enumerate().filter(|(at, _)| mine(at)).map(|(_, each)| each).collect()
 }
 
-/// What stands before the diff.
-fn header(patch: &str) -> impl Iterator<Item = &str> {
-    let is_diff = |line: &&str| line.starts_with("diff ") || line.starts_with("--- ");
-    patch.lines().take_while(move |line| !is_diff(line))
-}
-
 fn invariants(list: &str) -> Result<Vec<Invariant>, String> {
     list.split([',', ' ']).filter(|name| !name.is_empty()).map(str::parse).collect()
 }
@@ -363,7 +355,7 @@ mod tests {
     #[allow(clippy::disallowed_methods)]
     fn every_patch_says_what_must_catch_it_and_no_known_defect_is_left_out() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("mutants");
-        let all = workshop::read_all(&dir).unwrap();
+        let all = command::read_all(&dir).unwrap();
         let ids: BTreeSet<u32> = all.iter().filter_map(|mutant| mutant.issue_id).collect();
         let known = [
             1, 2, 5, 6, 7, 8, 10, 12, 13, 16, 18, 19, 20, 22, 28, 30, 31, 32, 33, 34, 36, 38, 48,

@@ -9,13 +9,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use clap::Args;
+use ottla_weaver::patch::{PATCHES_DIR, Patch};
+use ottla_weaver::workshop::Workshop;
 use serde::Serialize;
 
 use super::generated::{Generated, Sample};
-use super::planted::Planted;
+use super::planted::{Planted, open_workshop};
 use super::table::{Row, Summary};
 use super::trial::{self, Alarm, Effort, Trial};
-use super::workshop::{PATCHES_DIR, Workshop, read_all, read_bare};
 use super::{Mutant, Outcome, Share, Verdict, kept, list, share_of};
 use crate::commands::process::Program;
 use crate::plan::Plan;
@@ -105,7 +106,7 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
         return printed.inspect_err(|error| eprintln!("{error}")).map_or(MISUSED, |()| 0);
     }
     let first_seed = arguments.seed.unwrap_or(first_seed);
-    let (mutants, workshop) = match chosen(arguments).and_then(|all| Ok((all, Workshop::open()?))) {
+    let (mutants, workshop) = match chosen(arguments).and_then(|all| Ok((all, open_workshop()?))) {
         Ok(ready) => ready,
         Err(error) => {
             eprintln!("{error}");
@@ -124,8 +125,13 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
         return if planted.is_some() { 0 } else { Kind::Harness as i32 };
     }
     if planted.is_none() && arguments.patch.is_none() {
-        let built = Planted::build(&workshop, &Sample::default());
-        planted = built.inspect_err(|error| eprintln!("{error}")).ok();
+        match Planted::current(&workshop) {
+            Ok(built) => planted = Some(built),
+            Err(error) => {
+                eprintln!("{error}");
+                return Kind::Harness as i32;
+            }
+        }
     }
     println!("{} mutants, searches begin with seed {first_seed}", mutants.len());
     let rows = try_all(&mutants, planted.as_ref(), &workshop, arguments, first_seed);
@@ -147,7 +153,9 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
 /// A change that nobody noticed is no failure: somebody has to look at it first.
 fn run_generated(arguments: &Arguments, workshop: &Workshop, seed: u64) -> Result<Planted, String> {
     let sample = Sample::draw(&arguments.generated, seed)?;
-    let built = Planted::build(workshop, &sample)?;
+    // The ordinary tests are built from the copy later, so it must stay as it is until then.
+    let _lock = workshop.lock()?;
+    let built = Planted::with_sample(workshop, &sample)?;
     let summary = sample.judge(&built, workshop, &arguments.generated, (seed, arguments.jobs))?;
     println!("\n{}", summary.text());
     if let Some(path) = &arguments.json {
@@ -163,7 +171,8 @@ fn chosen(arguments: &Arguments) -> Result<Vec<Mutant>, String> {
             .to_owned());
     }
     if let Some(path) = &arguments.patch {
-        return Ok(vec![read_bare(path)?]);
+        let patch = Patch::read(path)?;
+        return Ok(vec![Mutant::bare(&patch.name, &patch.text)]);
     }
     let mut all = read_all(Path::new(PATCHES_DIR))?;
     if let Some(stranger) =
@@ -181,7 +190,15 @@ fn chosen(arguments: &Arguments) -> Result<Vec<Mutant>, String> {
     })
 }
 
-/// Those that are built together run at the same time; then come the others, one after another.
+/// All mutants of `dir`, in the order of their names.
+pub(super) fn read_all(dir: &Path) -> Result<Vec<Mutant>, String> {
+    let parse = |Patch { name, text }: &Patch| {
+        Mutant::parse(name, text).map_err(|why| format!("{}/{name}.patch: {why}", dir.display()))
+    };
+    Patch::read_all(dir)?.iter().map(parse).collect()
+}
+
+/// The planted bugs run at the same time. A patch from elsewhere is built and run alone.
 fn try_all(
     mutants: &[Mutant],
     planted: Option<&Planted>,

@@ -13,14 +13,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
+use ottla_weaver::sites::{self, Change};
+use ottla_weaver::weave::{self, Numbered, Woven};
+use ottla_weaver::workshop::Workshop;
 
 use self::equivalent::Equivalents;
 use self::pool::Pool;
 use self::report::{Judged, Summary};
-use self::sites::Change;
 use super::planted::Planted;
-use super::weave::{self, Numbered, Woven};
-use super::workshop::Workshop;
 use crate::prng::{Prng, Subsystem};
 
 mod cargo_test;
@@ -29,7 +29,6 @@ mod pool;
 mod reached;
 mod report;
 mod simulated;
-pub mod sites;
 
 /// The layers whose behaviour the simulator sees.
 const LAYERS: [&str; 12] = [

@@ -7,12 +7,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use ottla_weaver::weave::{REACHED_VARIABLE, VARIABLE};
+use ottla_weaver::workshop::Workshop;
+
 use super::pool::Pool;
 use super::reached::Reached;
 use super::report::Noticed;
 use super::simulated::{for_each, time_limit};
-use crate::mutants::weave::{REACHED_VARIABLE, VARIABLE};
-use crate::mutants::workshop::Workshop;
 
 const UNCHANGED_TEST_MAX: Duration = Duration::from_secs(120);
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::sites::Change;
+use ottla_weaver::sites::Change;
 
 const FILE: &str = "sim/mutants/equivalent.txt";
 
@@ -55,7 +55,8 @@ fn short(code: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sites::find;
+    use ottla_weaver::sites::find;
+
     use super::*;
 
     #[test]

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use ottla_weaver::sites::Rule;
+use ottla_weaver::weave::Numbered;
 use serde::{Deserialize, Serialize};
 
 use super::equivalent::{Equivalents, key};
-use super::sites::Rule;
-use crate::mutants::weave::Numbered;
 
 /// Who noticed a change.
 #[derive(Clone, Debug, Serialize, Deserialize)]

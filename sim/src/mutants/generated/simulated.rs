@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ottla_weaver::weave::{REACHED_VARIABLE, VARIABLE};
+
 use super::pool::Pool;
 use super::reached::Reached;
 use super::report::Noticed;
 use crate::commands::process::{self, Program};
-use crate::mutants::weave::{REACHED_VARIABLE, VARIABLE};
 use crate::mutants::{Mutant, Verdict};
 use crate::plan::Plan;
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::generated::sites::Change;
+use crate::sites::Change;
 
 /// Names the change that is in force; none when it is not set.
 pub const VARIABLE: &str = "OTTLA_MUTANT";
@@ -104,8 +104,8 @@ pub fn blamed(
 
 #[cfg(test)]
 mod tests {
-    use super::super::generated::sites::find;
     use super::*;
+    use crate::sites::find;
 
     const SOURCE: &str = "fn f(a: u32) -> bool { go(); a < 7 }";
 

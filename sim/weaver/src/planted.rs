@@ -1,0 +1,282 @@
+//! Planted bugs are built together. A patch changes only the insides of functions, so a copy of the
+//! source can hold both versions of each, and a number in the environment says which is in force.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use syn::spanned::Spanned;
+use syn::visit::{self, Visit};
+use syn::{Block, Signature};
+
+use crate::at_path;
+use crate::patch::{PATCHES_DIR, Patch};
+use crate::weave::{SWITCH, Woven, blamed, weave};
+use crate::workshop::{Build, Goal, Workshop};
+
+/// Lower numbers are for generated changes.
+const FIRST_NUMBER: u32 = 60_001;
+
+/// Each time the compiler refuses, one change at least is taken out; more rounds than this mean
+/// that something else is wrong.
+const ROUNDS_MAX: usize = 20;
+
+const LIBRARY_ROOT: &str = "src/lib.rs";
+
+/// Woven files by their paths below the repository.
+type Files = BTreeMap<String, Woven>;
+
+/// The number that turns each bug on, by its name. `patches` are all that there are.
+pub fn numbers(patches: &[Patch]) -> BTreeMap<String, u32> {
+    patches.iter().map(|patch| patch.name.clone()).zip(FIRST_NUMBER..).collect()
+}
+
+/// All planted bugs, ready to be woven.
+pub struct Bugs {
+    pub numbers: BTreeMap<String, u32>,
+    files: BTreeMap<String, PatchedFile>,
+}
+
+impl Bugs {
+    /// The error names every patch that cannot be woven.
+    pub fn read(workshop: &Workshop) -> Result<Bugs, String> {
+        let patches = workshop.patches()?;
+        let mut bugs = Bugs { numbers: numbers(&patches), files: BTreeMap::new() };
+
+        let mut errors = vec![];
+        for patch in &patches {
+            if let Err(why) = bugs.add(workshop, patch) {
+                errors.push(format!("{PATCHES_DIR}/{}.patch cannot be woven: {why}", patch.name));
+            }
+        }
+        if errors.is_empty() { Ok(bugs) } else { Err(errors.join("\n")) }
+    }
+
+    /// Weaves the bugs into the copy, and compiles it.
+    pub fn compile(&self, workshop: &Workshop, goal: Goal) -> Result<(), String> {
+        self.compile_with(workshop, goal, &|_| Files::new()).map(drop)
+    }
+
+    /// The same with generated changes. `generated` makes their files, without the changes that the
+    /// compiler has refused so far. Returns all that were refused.
+    pub fn compile_with(
+        &self,
+        workshop: &Workshop,
+        goal: Goal,
+        generated: &dyn Fn(&BTreeSet<u32>) -> Files,
+    ) -> Result<BTreeSet<u32>, String> {
+        let mut refused = BTreeSet::new();
+        for _ in 0..ROUNDS_MAX {
+            let woven = self.weave(workshop, generated(&refused))?;
+            workshop.restore(&woven)?;
+            let Build::Refused { places, text } = workshop.compile(goal)? else {
+                return Ok(refused);
+            };
+
+            // An error in a generated change may point at a planted bug beside it, so those go first.
+            let mut blamed = blamed(&woven, &places);
+            let blamed_bugs = blamed.split_off(&FIRST_NUMBER);
+            if blamed.is_empty() {
+                return Err(self.refusal(&blamed_bugs, &text));
+            }
+            refused.extend(blamed);
+        }
+        Err(format!("the compiler still refuses after {ROUNDS_MAX} rounds"))
+    }
+
+    fn add(&mut self, workshop: &Workshop, patch: &Patch) -> Result<(), String> {
+        for (path, text) in workshop.patched(&patch.text)? {
+            if !self.files.contains_key(&path) {
+                let original = Functions::of(workshop.read_text(&path)?).map_err(at_path(&path))?;
+                self.files.insert(path.clone(), PatchedFile { original, versions: vec![] });
+            }
+            let file = self.files.get_mut(&path).expect("it was inserted above");
+
+            let functions = Functions::of(text).map_err(at_path(&path))?;
+            if !file.original.has_other_insides(&functions) {
+                return Err(format!(
+                    "it changes {path} outside the bodies of functions, or in a const fn"
+                ));
+            }
+            file.versions.push(Version { number: self.numbers[&patch.name], functions });
+        }
+        Ok(())
+    }
+
+    /// Adds the bugs and the switch to the files with generated changes.
+    fn weave(&self, workshop: &Workshop, mut woven: Files) -> Result<Files, String> {
+        for (path, PatchedFile { original, versions }) in &self.files {
+            let base = woven.remove(path).unwrap_or_else(|| weave(&original.source, &[]));
+            woven.insert(path.clone(), original.woven(versions, &base));
+        }
+
+        let root = weave(&workshop.read_text(LIBRARY_ROOT)?, &[]);
+        woven.entry(LIBRARY_ROOT.to_string()).or_insert(root).text += "\npub mod mutant;\n";
+        woven.insert("src/mutant.rs".to_string(), weave(SWITCH, &[]));
+        Ok(woven)
+    }
+
+    fn refusal(&self, blamed: &BTreeSet<u32>, complaint: &str) -> String {
+        let mut message = "the woven copy does not compile:\n".to_string();
+        for (name, _) in self.numbers.iter().filter(|(_, number)| blamed.contains(number)) {
+            message += &format!("the compiler refuses {PATCHES_DIR}/{name}.patch\n");
+        }
+        message + complaint
+    }
+}
+
+struct PatchedFile {
+    original: Functions,
+    versions: Vec<Version>,
+}
+
+/// A whole file as a patch makes it.
+struct Version {
+    number: u32,
+    functions: Functions,
+}
+
+/// A file, and where the bodies of its functions are. Those inside of functions do not count.
+struct Functions {
+    source: String,
+    bodies: Vec<Range<usize>>,
+}
+
+impl Functions {
+    fn of(source: String) -> Result<Functions, syn::Error> {
+        let mut finder = Finder(vec![]);
+        finder.visit_file(&syn::parse_file(&source)?);
+        Ok(Functions { source, bodies: finder.0 })
+    }
+
+    fn texts(&self) -> impl Iterator<Item = &str> {
+        self.bodies.iter().map(|at| &self.source[at.clone()])
+    }
+
+    /// What stands between the bodies.
+    fn outside(&self) -> Vec<&str> {
+        let starts = std::iter::once(0).chain(self.bodies.iter().map(|at| at.end));
+        let ends = self.bodies.iter().map(|at| at.start).chain([self.source.len()]);
+        starts.zip(ends).map(|(start, end)| &self.source[start..end]).collect()
+    }
+
+    /// Whether `other` is this file with other bodies of functions.
+    fn has_other_insides(&self, other: &Functions) -> bool {
+        other.outside() == self.outside()
+    }
+
+    /// The file with all versions of each body. Where no version is in force, that of `base` runs: it is this
+    /// file with generated changes.
+    fn woven(&self, versions: &[Version], base: &Woven) -> Woven {
+        let bodies_in_base = match base.places.is_empty() {
+            true => self.bodies.clone(),
+            false => Functions::of(base.text.clone()).expect("it is code").bodies,
+        };
+        let (mut woven, mut copied) = (Woven::default(), 0);
+        for (at, (body, in_base)) in self.texts().zip(bodies_in_base).enumerate() {
+            let others = versions.iter().filter_map(|Version { number, functions }| {
+                let other = functions.texts().nth(at)?;
+                (other != body).then_some((*number, other))
+            });
+            let others: Vec<(u32, &str)> = others.collect();
+            if others.is_empty() {
+                continue;
+            }
+            woven.extend(base, copied..in_base.start);
+            woven.text += "{ ";
+            for (number, other) in others {
+                woven.push(number, &format!("if crate::mutant::is({number}) {other}"));
+                woven.text += " else ";
+            }
+            copied = in_base.end;
+            woven.extend(base, in_base);
+            woven.text += " }";
+        }
+        woven.extend(base, copied..base.text.len());
+        woven
+    }
+}
+
+struct Finder(Vec<Range<usize>>);
+
+impl Finder {
+    fn function(&mut self, signature: &Signature, block: &Block) {
+        // The environment cannot be asked while the compiler works.
+        if signature.constness.is_none() {
+            self.0.push(block.span().byte_range());
+        }
+    }
+}
+
+impl<'ast> Visit<'ast> for Finder {
+    fn visit_item_fn(&mut self, item: &'ast syn::ItemFn) {
+        self.function(&item.sig, &item.block);
+    }
+
+    fn visit_impl_item_fn(&mut self, item: &'ast syn::ImplItemFn) {
+        self.function(&item.sig, &item.block);
+    }
+
+    fn visit_trait_item_fn(&mut self, item: &'ast syn::TraitItemFn) {
+        match &item.default {
+            Some(block) => self.function(&item.sig, block),
+            None => visit::visit_trait_item_fn(self, item),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sites::find;
+    use crate::weave::choose;
+
+    const SOURCE: &str = "const A: u8 = 1;\nfn f() -> u8 { A }\nfn g() { f(); }\n";
+
+    fn version(number: u32, from: &str, to: &str) -> Version {
+        Version { number, functions: Functions::of(SOURCE.replace(from, to)).unwrap() }
+    }
+
+    #[test]
+    fn all_versions_of_a_function_stand_side_by_side() {
+        let source = Functions::of(SOURCE.to_string()).unwrap();
+        let (a, b) = (version(1, "{ A }", "{ 7 }"), version(2, "{ A }", "{ 8 }"));
+        let c = version(3, "f(); }", "}");
+        let woven = source.woven(&[a, b, c], &weave(SOURCE, &[]));
+        let expected = "fn f() -> u8 { if crate::mutant::is(1) { 7 } else if crate::mutant::is(2) { 8 } else { A } }";
+        assert!(woven.text.contains(expected), "{}", woven.text);
+        assert!(woven.text.contains("fn g() { if crate::mutant::is(3) { } else { f(); } }"));
+        syn::parse_file(&woven.text).unwrap();
+        for (number, place) in &woven.places {
+            assert!(
+                woven.text[place.clone()].starts_with(&format!("if crate::mutant::is({number})"))
+            );
+        }
+        assert_eq!(source.woven(&[], &weave(SOURCE, &[])).text, SOURCE);
+    }
+
+    #[test]
+    fn generated_changes_stay_in_the_version_without_a_planted_bug() {
+        let changes = find(SOURCE).unwrap().into_iter().map(|change| (String::new(), change));
+        let changes = choose(changes, 100);
+        let base = weave(SOURCE, &changes.iter().collect::<Vec<_>>());
+        let bug = version(FIRST_NUMBER, "{ A }", "{ 7 }");
+        let woven = Functions::of(SOURCE.to_string()).unwrap().woven(&[bug], &base);
+        syn::parse_file(&woven.text).unwrap();
+        assert_eq!((woven.places.len(), changes.len() > 1), (changes.len() + 1, true));
+        for (number, place) in &base.places {
+            let (_, moved) = woven.places.iter().find(|(it, _)| it == number).unwrap();
+            assert_eq!(woven.text[moved.clone()], base.text[place.clone()]);
+        }
+    }
+
+    #[test]
+    fn what_changes_more_than_insides_cannot_be_woven() {
+        let source = Functions::of(SOURCE.to_string()).unwrap();
+        assert!(source.has_other_insides(&version(1, "f();", "f(); f();").functions));
+        for (from, to) in
+            [("u8 = 1", "u8 = 2"), ("fn g()", "fn g(_: u8)"), ("fn g", "fn h() {} fn g")]
+        {
+            assert!(!source.has_other_insides(&version(1, from, to).functions), "{to}");
+        }
+    }
+}
