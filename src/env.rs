@@ -17,6 +17,8 @@ use self::net::{Conn, Net};
 
 pub mod clock;
 pub mod disk;
+#[doc(hidden)]
+pub mod erased;
 pub mod kerberos;
 pub mod loggers;
 #[cfg(any(test, fuzzing))]
@@ -142,7 +144,7 @@ pub trait Env: Clone + Send + Sync + 'static {
     /// response in several parts is sent in large packets.
     fn expect_more(&self, _to: &mut WriterOf<Self>, _more: bool) {}
 
-    /// Reports an event to the simulator. In production this compiles to nothing.
+    /// Reports an event to the simulator. In production the event is not made.
     #[inline(always)]
     fn probe(&self, _event: impl FnOnce() -> probe::Event) {}
 }

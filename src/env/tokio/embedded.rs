@@ -3,8 +3,6 @@
 //! The binary relies on its process: the exit ends all threads, and a panic ends the process. This does both for
 //! one node, and leaves the limits of the process as they are.
 
-#![allow(dead_code, reason = "`embed` uses it, and some builds leave `embed` out")]
-
 use std::io;
 
 use rustix::process::{Resource, getrlimit};
