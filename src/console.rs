@@ -5,7 +5,6 @@
 //! **Invariant.** No handler runs before `guard` and `sessions` have passed its request.
 
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -22,6 +21,7 @@ use self::sessions::{Proof, Sessions, User};
 use crate::api::console::{Call, Reply};
 use crate::client::CallError;
 use crate::client::envelope::Caller;
+use crate::env::erased::Boxed;
 use crate::http::message::{self, Body, Request, Response};
 use crate::security::principal::Principal;
 
@@ -49,8 +49,6 @@ const FILES: [(&str, &str, &str); 4] = [
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'";
-
-pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The node of a console.
 pub(crate) trait Backend: Send + Sync {

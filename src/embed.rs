@@ -1,13 +1,9 @@
-//! A broker inside another program: the one place where the library is compiled for the real world.
-//!
-//! `server::node::run` is generic, so each crate that calls it generates the code of the whole broker again.
-//! The binary, the tests and `Node` call `run_node` instead.
+//! A broker inside another program.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::pin::Pin;
-
 use crate::config::builder::StartupConfig;
+use crate::env::erased::Boxed;
 use crate::env::tokio::TokioEnv;
 use crate::server::monitor::Supervisor;
 use crate::server::node::{Ready, RunError, run_supervised};
@@ -18,8 +14,6 @@ pub(crate) mod node;
 mod process;
 mod resources;
 mod settings;
-
-type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// `server::node::run` for `TokioEnv`, compiled once.
 pub fn run_node<'a>(

@@ -82,17 +82,13 @@ pub mod storage;
 mod tiers;
 pub mod types;
 
-// It generates the code of the whole broker for `TokioEnv`. These builds have an `Env` of their own.
-#[cfg(not(any(test, madsim, fuzzing)))]
 #[deny(missing_docs)]
 mod embed;
 
-#[cfg(not(any(test, madsim, fuzzing)))]
 pub use embed::{
     cluster::{Cluster, ClusterBuilder},
     error::Error,
     node::{Node, NodeBuilder},
 };
-#[cfg(not(any(test, madsim, fuzzing)))]
 #[doc(hidden)]
 pub use embed::{run_node, run_supervised_node};

@@ -202,9 +202,6 @@ const BANNED_IN_PURE: &[(&str, &str)] = &[
     ("tracing", "effects, which the driver may log"),
 ];
 
-/// The crate root leaves `embed` out of some builds with this line. No other code may ask which build it is in.
-const WITHOUT_EMBED: &str = "#[cfg(not(any(test, madsim, fuzzing)))]";
-
 /// Only `env/tokio`, `embed` and the binary touch the real world.
 const BANNED: &[(&str, &str)] = &[
     ("std::fs", "env::disk"),
@@ -404,8 +401,7 @@ fn the_parts_of_the_broker_log_under_its_name() {
 #[test]
 fn the_world_is_reached_through_env() {
     for source in sources("src").filter(|source| !source.may_touch_the_world()) {
-        let is_exempt = |line: &String| source.is_crate_root() && line == WITHOUT_EMBED;
-        for line in source.code().filter(|line| !is_exempt(line)).map(|line| foreign(&line)) {
+        for line in source.code().map(|line| foreign(&line)) {
             for (banned, instead) in BANNED {
                 assert!(
                     !has_word(&line, banned),
@@ -532,17 +528,6 @@ fn there_is_one_path_to_each_thing() {
             let is_export = is_export && !(source.is_crate_root() && line.contains(" embed::"));
             assert!(!(is_export && line.contains("::")), "{name}: no re-exports: {line}");
         }
-    }
-}
-
-/// Each crate that calls the generic entry generates the code of the whole broker again.
-#[test]
-fn the_binary_and_the_tests_share_one_compiled_broker() {
-    // One runs a node on a disk that fails, the other is only type-checked.
-    let exempt = ["tests/single_broker/harness/node.rs", "tests/compat/node.rs", "tests/tidy.rs"];
-    for source in sources("src/cli").chain(sources("tests")).chain(sources("examples")) {
-        let (name, calls) = (source.name(), source.text.contains("node::run("));
-        assert!(!calls || exempt.contains(&name.as_str()), "{name}: call ottla::run_node");
     }
 }
 

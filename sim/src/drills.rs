@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ottla::client::{Client, ClientOptions};
+use ottla::env::erased::DynEnv;
 use ottla::metadata::topic::PartitionRegistration;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::alter_replica_log_dirs_request::{
@@ -33,7 +34,6 @@ use crate::check::state::StateChecker;
 use crate::check::state::replication::{id_of, node_of};
 use crate::check::{Invariant, Violation};
 use crate::disk::DiskLatency;
-use crate::env::SimEnv;
 use crate::net::address_of;
 use crate::net::link::{Link, LinkFault};
 use crate::operator::{Operator, Restart};
@@ -117,7 +117,7 @@ pub struct Cluster {
 }
 
 struct Drills {
-    env: SimEnv,
+    env: DynEnv,
     world: World,
     plan: Arc<Plan>,
     checker: Arc<StateChecker>,
@@ -129,7 +129,7 @@ struct Drills {
 }
 
 /// The program of a client. It raises what it finds.
-pub async fn run(env: SimEnv, Cluster { world, plan, checker, operator, tally }: Cluster) {
+pub async fn run(env: DynEnv, Cluster { world, plan, checker, operator, tally }: Cluster) {
     let mut prng = Prng::stream(plan.seed, Subsystem::Workload, u64::MAX, 1);
     operator.forget_repairs();
     // A connection keeps the window that it was made with.
@@ -291,7 +291,7 @@ impl Drills {
         self.partition().leader.map(node_of)
     }
 
-    fn client(&self, node: usize) -> Client<SimEnv> {
+    fn client(&self, node: usize) -> Client<DynEnv> {
         let bootstrap = vec![(address_of(node).to_string(), BROKER_PORT)];
         Client::new(self.env.clone(), ClientOptions { bootstrap, ..ClientOptions::default() })
     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use ottla::client::{CallError, Client, ClientOptions};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
+use ottla::env::erased::DynEnv;
 use ottla::metadata::record::MetadataVersion;
 use ottla::metadata::topic::PartitionRegistration;
 use ottla::protocol::error::ErrorCode;
@@ -31,7 +32,6 @@ use crate::check::state::image::segment_path;
 use crate::check::state::replication::{id_of, node_of};
 use crate::check::state::{StateChecker, log_dir};
 use crate::check::{Invariant, Violation};
-use crate::env::SimEnv;
 use crate::nemesis::Nemesis;
 use crate::net::address_of;
 use crate::net::link::LinkFault;
@@ -76,7 +76,7 @@ pub struct Scene {
 }
 
 struct Prober {
-    env: SimEnv,
+    env: DynEnv,
     scene: Scene,
     /// The nodes that the client asks, in turn.
     nodes: Vec<usize>,
@@ -95,7 +95,7 @@ pub fn planned(plan: &Plan) -> Option<(&PlannedFault, Lasting)> {
 }
 
 /// The program of a client. It raises what it finds, and leaves the fault to the next healing.
-pub async fn run(env: SimEnv, scene: Scene) {
+pub async fn run(env: DynEnv, scene: Scene) {
     let Scene { world, plan, nemesis, .. } = scene.clone();
     let Some((planned, kind)) = planned(&plan).filter(|_| plan.can_spare_any_node()) else {
         return;
@@ -378,7 +378,7 @@ impl Prober {
         image.topic(topic).and_then(|topic| topic.partition(index)).cloned().unwrap_or_default()
     }
 
-    fn client(&self, node: usize) -> Client<SimEnv> {
+    fn client(&self, node: usize) -> Client<DynEnv> {
         let bootstrap = vec![(address_of(node).to_string(), BROKER_PORT)];
         let options =
             ClientOptions { bootstrap, request_timeout_ms: REQUEST_MS_MAX, ..Default::default() };

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use ottla::env::erased::DynEnv;
 use ottla::remote::bucket::{Bucket, RemoteError};
 use ottla::remote::point::RestorePoint;
 use ottla::remote::point_reader::PointReader;
@@ -180,13 +181,14 @@ fn second_plan(first: &Plan, restore: &RestorePlan) -> Plan {
     plan
 }
 
-fn source(env: &SimEnv, plan: &Plan) -> Result<Bucket<SimEnv>, String> {
-    Bucket::open(env, STORE_URL, &broker::settings(plan, 0)?.config).map_err(|it| it.to_string())
+fn source(env: &SimEnv, plan: &Plan) -> Result<Bucket<DynEnv>, String> {
+    let env = DynEnv::new(env.clone());
+    Bucket::open(&env, STORE_URL, &broker::settings(plan, 0)?.config).map_err(|it| it.to_string())
 }
 
 /// Reads the oldest point, the newest, and a random complete one, which it returns.
 async fn verify_and_choose(
-    bucket: &Bucket<SimEnv>,
+    bucket: &Bucket<DynEnv>,
     checker: &StateChecker,
 ) -> Result<Option<RestorePoint>, RemoteError> {
     let (catalog, _) = bucket.catalog().await?;

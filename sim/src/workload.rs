@@ -13,6 +13,7 @@ use std::time::Duration;
 use ottla::client::{CallError, Client, ClientOptions, Topic};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
+use ottla::env::erased::DynEnv;
 use ottla::metadata::image::MetadataImage;
 use ottla::protocol::api::ApiKey;
 use ottla::protocol::error::ErrorCode;
@@ -157,7 +158,7 @@ pub fn roles(plan: &Plan) -> Vec<Role> {
 }
 
 /// Runs a client to its end. [`Workload::on_start`] comes first.
-pub async fn run_client<E: Env>(env: E, workload: Arc<Workload>, role: Role) {
+pub async fn run_client(env: DynEnv, workload: Arc<Workload>, role: Role) {
     let name = role.to_string();
     match role {
         Role::Preparer => prepare::run(&env, &workload, &name).await,

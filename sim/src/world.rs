@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use madsim::runtime::{Handle, NodeHandle};
+use ottla::env::erased::DynEnv;
 use ottla::env::probe::Event;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -87,10 +88,10 @@ pub struct Hardware {
 }
 
 pub fn client_program<F: Future<Output = ()> + Send + 'static>(
-    client: impl Fn(SimEnv) -> F + Send + Sync + 'static,
+    client: impl Fn(DynEnv) -> F + Send + Sync + 'static,
 ) -> Program {
     Arc::new(move |env| -> Running {
-        let running = client(env);
+        let running = client(DynEnv::new(env));
         Box::pin(async move {
             running.await;
             Ok(())

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use ottla::client::offsets::Position;
 use ottla::config::builder::StartupConfig;
 use ottla::config::store::StoreUrl;
+use ottla::env::erased::DynEnv;
 use ottla::env::store::StoreError;
 use ottla::env::tokio::TokioEnv;
 use ottla::remote::bucket::{Bucket, RemoteCause, RemoteError};
@@ -103,9 +104,9 @@ impl Source {
         &self,
         env: &TokioEnv,
         start: &StartupConfig,
-    ) -> Result<(Bucket<TokioEnv>, Catalog, RestorePoint), Failure> {
+    ) -> Result<(Bucket<DynEnv>, Catalog, RestorePoint), Failure> {
         let url = &self.from.0;
-        let bucket = Bucket::open(env, url, &start.config)
+        let bucket = Bucket::open(&DynEnv::new(env.clone()), url, &start.config)
             .map_err(|it| Failure::Config(vec![it.to_string()]))?;
         let (catalog, _) = bucket.catalog().await?;
         if catalog.last().is_none() {
@@ -136,7 +137,7 @@ impl Source {
         env: &TokioEnv,
         start: &StartupConfig,
         topic: Option<&str>,
-    ) -> Result<PointReader<TokioEnv>, Failure> {
+    ) -> Result<PointReader<DynEnv>, Failure> {
         let (bucket, catalog, mut point) = self.find(env, start).await?;
         if let Some(topic) = topic.filter(|_| self.at.is_none() && self.point.is_none()) {
             point = last_with_topic(&bucket, catalog, point, topic).await?;
@@ -170,7 +171,7 @@ impl Source {
 
 /// Points share their metadata until it changes, so this reads few of them.
 async fn last_with_topic(
-    bucket: &Bucket<TokioEnv>,
+    bucket: &Bucket<DynEnv>,
     catalog: Catalog,
     mut point: RestorePoint,
     topic: &str,
@@ -204,7 +205,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
 }
 
 async fn list(
-    (bucket, catalog, last): (Bucket<TokioEnv>, Catalog, RestorePoint),
+    (bucket, catalog, last): (Bucket<DynEnv>, Catalog, RestorePoint),
     limit: usize,
     mut output: Printer,
 ) -> Result<(), Failure> {
@@ -228,7 +229,7 @@ async fn list(
     output.text(&format!("{}; the oldest is {}", plural(count, "restore point"), name_of(oldest)))
 }
 
-async fn verify(reader: &PointReader<TokioEnv>, mut output: Printer) -> Result<(), Failure> {
+async fn verify(reader: &PointReader<DynEnv>, mut output: Printer) -> Result<(), Failure> {
     let (bar, id) = (progress::bytes(0).with_message("verifying"), reader.point.id);
     let errors: Vec<RemoteError> = match reader.logs(&|_| true).await {
         Err(error) if error.is_damage() => vec![error],

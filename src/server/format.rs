@@ -10,6 +10,7 @@ use crate::controller::driver;
 use crate::directory::error::DirectoryError;
 use crate::directory::startup;
 use crate::env::Env;
+use crate::env::erased::{Boxed, DynEnv};
 use crate::metadata::image::Endpoint;
 use crate::protocol::messages::MetadataRecord;
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
@@ -50,6 +51,25 @@ pub async fn format<E: Env>(
 /// As `format`, with further records for a new cluster, such as its first users.
 pub async fn format_with<E: Env>(
     env: &E,
+    start: &StartupConfig,
+    first: &FirstVoters,
+    records: &[MetadataRecord],
+) -> Result<Vec<PathBuf>, RunError> {
+    format_erased(&DynEnv::new(env.clone()), start, first, records).await
+}
+
+#[inline(never)]
+fn format_erased<'a>(
+    env: &'a DynEnv,
+    start: &'a StartupConfig,
+    first: &'a FirstVoters,
+    records: &'a [MetadataRecord],
+) -> Boxed<'a, Result<Vec<PathBuf>, RunError>> {
+    Box::pin(format_directories(env, start, first, records))
+}
+
+async fn format_directories(
+    env: &DynEnv,
     start: &StartupConfig,
     first: &FirstVoters,
     records: &[MetadataRecord],

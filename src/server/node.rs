@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use super::health::Stage;
@@ -33,6 +34,7 @@ use crate::directory::flusher::DirectoryOffline;
 use crate::directory::startup::LogDirectories;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::erased::{Boxed, DynEnv};
 use crate::log::LogConfig;
 use crate::metadata::image::{Endpoint, MetadataImage};
 use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
@@ -117,54 +119,112 @@ pub async fn run<E: Env>(
 }
 
 /// As `run`, for a program that looks after the node while it runs.
+///
+/// Only this function is generated in the caller's crate. `on_ready` and `stop` stay in it, because they need not be
+/// `Send`.
 pub async fn run_supervised<E: Env>(
     env: E,
     start: StartupConfig,
-    mut supervisor: Supervisor,
+    supervisor: Supervisor,
     on_ready: impl FnOnce(Ready),
     stop: impl Future<Output = ()>,
 ) -> Result<(), RunError> {
-    let reloads = supervisor.reloads.take();
-    let monitor = Monitor::new(&env, supervisor);
     let mut stop = std::pin::pin!(stop);
-    let started = tokio::select! {
+    let mut running = tokio::select! {
         biased;
         () = &mut stop => {
             info!("stopped before it was ready; recovery follows at the next start");
             return Ok(());
         }
-        started = start_up(&env, start, &monitor) => started?,
+        running = Running::start(DynEnv::new(env), start, supervisor) => running?,
     };
-    monitor.on_ready(&started.broker, &started.server.shared.logins, &started.ready);
-    on_ready(started.ready.clone());
-    if let Some(address) = started.ready.advertised.first()
-        && let Some(advice) = features::upgrade_advice(&started.broker.image(), address)
-    {
-        info!("{advice}");
-    }
-    if let Some(mut reloads) = reloads {
-        let broker = started.broker.clone();
-        started.broker.track_task(env.spawn("reload", async move {
-            while let Some(layers) = reloads.recv().await {
-                crate::broker::reload::reload(&broker, layers.as_ref()).await;
-            }
-        }));
-    }
-    let failed = tokio::select! {
+
+    on_ready(running.node.ready.clone());
+    running.on_announced();
+
+    let failure = tokio::select! {
         biased;
         () = stop => None,
-        offline = failed(&started.metadata) => Some(RunError::Offline(offline)),
-        replaced = registration::replaced(&started.broker) => Some(replaced.into()),
+        failure = running.failure() => Some(failure),
     };
-    info!("stopping");
-    monitor.set_stage(Stage::Stopping);
-    let mismatch = started.quorum.mismatch();
-    started.stop(failed.is_none()).await;
-    info!("stopped");
-    match (failed, mismatch) {
-        (None, _) => Ok(()),
-        (Some(_), Some(mismatch)) => Err(RunError::Controller(QuorumError::from(mismatch).into())),
-        (Some(error), None) => Err(error),
+    running.stop(failure).await
+}
+
+/// A node with its monitor. Its methods are neither generic, `async` nor inlined: any of these would have the caller's
+/// crate generate the code of the whole broker again.
+struct Running {
+    node: Node<DynEnv>,
+    monitor: Monitor<DynEnv>,
+    reloads: Option<mpsc::Receiver<Option<Layers>>>,
+}
+
+impl Running {
+    #[inline(never)]
+    fn start(
+        env: DynEnv,
+        start: StartupConfig,
+        mut supervisor: Supervisor,
+    ) -> Boxed<'static, Result<Running, RunError>> {
+        Box::pin(async move {
+            let reloads = supervisor.reloads.take();
+            let monitor = Monitor::new(&env, supervisor);
+
+            let node = start_up(&env, start, &monitor).await?;
+            monitor.on_ready(&node.broker, &node.server.shared.logins, &node.ready);
+            Ok(Running { node, monitor, reloads })
+        })
+    }
+
+    /// Begins what may write to the log, once the program has printed its banner.
+    #[inline(never)]
+    fn on_announced(&mut self) {
+        let broker = &self.node.broker;
+        if let Some(address) = self.node.ready.advertised.first()
+            && let Some(advice) = features::upgrade_advice(&broker.image(), address)
+        {
+            info!("{advice}");
+        }
+
+        if let Some(mut reloads) = self.reloads.take() {
+            let reloaded = broker.clone();
+            broker.track_task(broker.env().spawn("reload", async move {
+                while let Some(layers) = reloads.recv().await {
+                    crate::broker::reload::reload(&reloaded, layers.as_ref()).await;
+                }
+            }));
+        }
+    }
+
+    /// Returns when the node cannot continue.
+    #[inline(never)]
+    fn failure(&self) -> Boxed<'_, RunError> {
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                offline = failed(&self.node.metadata) => RunError::Offline(offline),
+                replaced = registration::replaced(&self.node.broker) => replaced.into(),
+            }
+        })
+    }
+
+    #[inline(never)]
+    fn stop(self, failure: Option<RunError>) -> Boxed<'static, Result<(), RunError>> {
+        Box::pin(async move {
+            info!("stopping");
+            self.monitor.set_stage(Stage::Stopping);
+            let mismatch = self.node.quorum.mismatch();
+
+            self.node.stop(failure.is_none()).await;
+            info!("stopped");
+
+            match (failure, mismatch) {
+                (None, _) => Ok(()),
+                (Some(_), Some(mismatch)) => {
+                    Err(RunError::Controller(QuorumError::from(mismatch).into()))
+                }
+                (Some(error), None) => Err(error),
+            }
+        })
     }
 }
 

@@ -8,6 +8,7 @@ use crate::config::builder::{ExpectedCluster, StartupConfig};
 use crate::controller::driver;
 use crate::directory::startup::{self, LogDirectories};
 use crate::env::Env;
+use crate::env::erased::{Boxed, DynEnv};
 use crate::quorum::driver::error::QuorumError;
 use crate::quorum::driver::recover::{StoppedReplica, StoredQuorum};
 use crate::types::{NodeId, Offset};
@@ -46,6 +47,23 @@ pub async fn recover_quorum<E: Env>(
     start: &StartupConfig,
     dry_run: bool,
 ) -> Result<StoredQuorum, RecoverError> {
+    recover_erased(&DynEnv::new(env.clone()), start, dry_run).await
+}
+
+#[inline(never)]
+fn recover_erased<'a>(
+    env: &'a DynEnv,
+    start: &'a StartupConfig,
+    dry_run: bool,
+) -> Boxed<'a, Result<StoredQuorum, RecoverError>> {
+    Box::pin(recover(env, start, dry_run))
+}
+
+async fn recover(
+    env: &DynEnv,
+    start: &StartupConfig,
+    dry_run: bool,
+) -> Result<StoredQuorum, RecoverError> {
     let StartupConfig { layers, config, listeners, membership, .. } = start;
     let path = Path::new(config.metadata_dir());
     // Opening would create directories.
@@ -59,7 +77,7 @@ pub async fn recover_quorum<E: Env>(
     let security = NodeSecurity::open(env, start).await.map_err(RunError::from)?.to_controllers;
     let disks = LogDirectories::open(env, config, &ExpectedCluster::Formatted).await;
     let disks = disks.map_err(RunError::from)?;
-    let endpoints = node::advertised::<E>(listeners, &listeners.advertised_controllers, &[]);
+    let endpoints = node::advertised::<DynEnv>(listeners, &listeners.advertised_controllers, &[]);
     let own = (&endpoints[..], listeners.is_controller_guessed());
     let options = node::controller_options(layers, config, &disks, membership, own);
     let options = driver::Options { security, ..options };

@@ -18,6 +18,7 @@ use crate::directory::error::UNFINISHED_RESTORE;
 use crate::directory::startup;
 use crate::env::Env;
 use crate::env::disk::Disk;
+use crate::env::erased::{Boxed, DynEnv};
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::identity::{IDENTITY_KEY, StoreIdentity};
 use crate::remote::parallel::try_at_once;
@@ -64,8 +65,18 @@ pub struct Restored {
 /// Gets the bytes that were just downloaded, and about how many there are in all.
 pub type OnProgress<'a> = &'a (dyn Fn(u64, u64) + Sync);
 
-pub async fn restore<E: Env>(
-    reader: &PointReader<E>,
+#[inline(never)]
+pub fn restore<'a>(
+    reader: &'a PointReader<DynEnv>,
+    node: (&'a StartupConfig, &'a FirstVoters),
+    options: &'a RestoreOptions,
+    on_progress: OnProgress<'a>,
+) -> Boxed<'a, Result<Restored, RestoreError>> {
+    Box::pin(write_directories(reader, node, options, on_progress))
+}
+
+async fn write_directories(
+    reader: &PointReader<DynEnv>,
     (start, voters): (&StartupConfig, &FirstVoters),
     options: &RestoreOptions,
     on_progress: OnProgress<'_>,

@@ -14,6 +14,7 @@ use crate::broker::Broker;
 use crate::config::builder::ConfigBuilder;
 use crate::config::layers::Origin;
 use crate::env::Env;
+use crate::env::erased::DynEnv;
 use crate::env::memory::clock::ManualClock;
 use crate::env::memory::net::{MemoryReader, MemoryWriter, PIPE_BYTES};
 use crate::env::memory::tests::settle;
@@ -43,7 +44,7 @@ struct World {
     env: MemoryEnv,
     held: ManualClock,
     address: SocketAddr,
-    broker: Arc<Broker<MemoryEnv>>,
+    broker: Arc<Broker<DynEnv>>,
 }
 
 struct Peer {
@@ -69,8 +70,9 @@ impl World {
             settings.set(name, value, Origin::CommandLine);
         }
         let start = settings.build("localhost", true).unwrap();
-        let monitor = super::monitor::Monitor::new(&env, Default::default());
-        let node = node::start_up(&env, start, &monitor).await.unwrap();
+        let erased = DynEnv::new(env.clone());
+        let monitor = super::monitor::Monitor::new(&erased, Default::default());
+        let node = node::start_up(&erased, start, &monitor).await.unwrap();
         let (address, broker) = (node.ready.bound[0].1, node.broker.clone());
         env.spawn("node", async move {
             let _serving = node;

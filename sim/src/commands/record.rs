@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use ottla::env::Env;
 use ottla::env::clock::Clock;
+use ottla::env::erased::DynEnv;
 use ottla::env::tokio::TokioEnv;
 
 use crate::check::Violation;
@@ -210,7 +211,7 @@ async fn run_workload(
 
 fn start_client(env: &TokioEnv, workload: &Arc<Workload>, role: Role) {
     workload.on_start(role);
-    env.spawn("client", workload::run_client(env.clone(), workload.clone(), role));
+    env.spawn("client", workload::run_client(DynEnv::new(env.clone()), workload.clone(), role));
 }
 
 async fn kill(env: &TokioEnv, arguments: &Arguments) -> io::Result<()> {

@@ -1,5 +1,6 @@
 //! A drill of a backup from which something else deletes objects.
 
+use ottla::env::erased::DynEnv;
 use ottla::remote::bucket::{Bucket, RemoteError};
 use ottla::remote::catalog::CATALOG_KEY;
 use ottla::remote::format::{MANIFEST, folder_of};
@@ -8,7 +9,6 @@ use ottla::types::{Offset, TopicIdPartition};
 
 use super::{Drills, Outcome, PATIENCE_MS, expect, text};
 use crate::broker;
-use crate::env::SimEnv;
 use crate::plan::store::STORE_URL;
 use crate::store::Objects;
 
@@ -70,7 +70,7 @@ impl Drills {
     }
 }
 
-async fn newest(bucket: &Bucket<SimEnv>, id: TopicIdPartition) -> Result<Backed, RemoteError> {
+async fn newest(bucket: &Bucket<DynEnv>, id: TopicIdPartition) -> Result<Backed, RemoteError> {
     let point = bucket.point(bucket.catalog().await?.0.last().unwrap_or(0)).await?;
     if point.stale.contains(&id) {
         return Ok(Backed::Stale);

@@ -7,6 +7,7 @@ use ottla::client::connection::Connection;
 use ottla::client::fetch::{FetchOptions, FetchTarget};
 use ottla::client::fetch_session::request_without_session;
 use ottla::env::Env;
+use ottla::env::erased::DynEnv;
 use ottla::env::net::{Conn, Net};
 use ottla::metadata::image::ConfigResource;
 use ottla::protocol::error::ErrorCode::{
@@ -25,7 +26,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::admin::describe;
 use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, text};
-use crate::env::SimEnv;
 use crate::net::address_of;
 use crate::workload::BROKER_PORT;
 
@@ -171,7 +171,7 @@ impl Drills {
         self.restart_with(&[]).await
     }
 
-    pub(super) async fn connect(&self) -> Outcome<Connection<SimEnv>> {
+    pub(super) async fn connect(&self) -> Outcome<Connection<DynEnv>> {
         let address = [(address_of(0).to_string(), BROKER_PORT)];
         Connection::connect(&self.env, &address, &ClientOptions::default()).await.map_err(text)
     }

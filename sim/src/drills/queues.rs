@@ -1,6 +1,7 @@
 //! A drill with a share group: the moments at which a queue may skip records, stall, or tell a wrong lag.
 
 use ottla::client::{Client, check_error_code};
+use ottla::env::erased::DynEnv;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
 use ottla::protocol::messages::share_group_describe_request::ShareGroupDescribeRequest;
@@ -14,7 +15,6 @@ use ottla::types::TopicId;
 use super::groups::SMALL_OFFSETS_TOPIC;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, expect_code, text};
 use crate::check::queues::{ACCEPT, RELEASE};
-use crate::env::SimEnv;
 use crate::workload::queue::requests::Group;
 use crate::world::Kill;
 
@@ -24,7 +24,7 @@ const WAIT_MS: i32 = 4 * PROMPT_MS as i32;
 
 /// A share session. Its member need not be in the group.
 struct Session {
-    client: Client<SimEnv>,
+    client: Client<DynEnv>,
     member: &'static str,
     topic_id: TopicId,
     epoch: i32,

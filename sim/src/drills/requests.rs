@@ -5,6 +5,7 @@ use ottla::client::fetch::FetchOptions;
 use ottla::client::group::Committer;
 use ottla::client::{Client, Topic};
 use ottla::env::Env;
+use ottla::env::erased::DynEnv;
 use ottla::env::net::{Conn, Net};
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::frame::{decode_response, encode_request};
@@ -27,7 +28,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text};
 use crate::check::state::replication::node_of;
-use crate::env::SimEnv;
 use crate::net::address_of;
 use crate::net::link::LinkFault;
 use crate::plan::{DATA_DIR, SECOND_DIR};
@@ -296,7 +296,7 @@ impl Drills {
     }
 
     /// Creates the topic on the node, and returns a client that knows it.
-    async fn open(&self, node: usize) -> Outcome<(Client<SimEnv>, Topic)> {
+    async fn open(&self, node: usize) -> Outcome<(Client<DynEnv>, Topic)> {
         self.create(&[node], &[]).await?;
         let mut client = self.client(node);
         let topic = client.topic(&self.topic).await.map_err(text)?;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ottla::client::fetch::{EARLIEST_LOCAL, FetchOptions};
 use ottla::client::{CallError, Client, Topic};
 use ottla::config::store::TIERED;
+use ottla::env::erased::DynEnv;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::records::build::Producer;
 use ottla::remote::format::{MANIFEST, folder_of};
@@ -20,7 +21,6 @@ use super::batch;
 use super::expect;
 use super::text;
 use crate::check::state::replication::id_of;
-use crate::env::SimEnv;
 use crate::net::link::LinkFault;
 use crate::plan::store::STORE_URL;
 use crate::store::{Objects, StoreFault, StoreFaultKind};
@@ -219,7 +219,7 @@ impl Drills {
         Ok(self.leader().unwrap_or(node))
     }
 
-    async fn client_of_topic(&self, node: usize) -> Outcome<(Client<SimEnv>, Topic)> {
+    async fn client_of_topic(&self, node: usize) -> Outcome<(Client<DynEnv>, Topic)> {
         let mut client = self.client(node);
         let topic = client.topic(&self.topic).await.map_err(text)?;
         Ok((client, topic))

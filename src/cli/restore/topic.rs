@@ -7,6 +7,7 @@ use ottla::client::producer::batch::Outcome;
 use ottla::client::producer::{Producer, ProducerOptions};
 use ottla::client::{CallError, Client, Topic};
 use ottla::config::store::TIERED;
+use ottla::env::erased::DynEnv;
 use ottla::env::tokio::TokioEnv;
 use ottla::metadata::image::ConfigResource;
 use ottla::protocol::error::ErrorCode;
@@ -37,7 +38,7 @@ const OPTIONS: [(&str, &str); 3] = [
 
 pub async fn restore(
     session: Session,
-    reader: &PointReader<TokioEnv>,
+    reader: &PointReader<DynEnv>,
     (old, new): (&str, &str),
 ) -> Result<(), Failure> {
     let (Session { mut client, mut output, timeout, .. }, what) =
