@@ -8,10 +8,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use self::any_request::{AnyRequest, AnyResponse};
 use self::connection::Connection;
 use self::pool::Address;
 use self::security::ClientSecurity;
 use crate::env::Env;
+use crate::env::erased::Boxed;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
@@ -23,6 +25,7 @@ use crate::types::{LeaderEpoch, NodeId, TopicId};
 
 pub mod aborted;
 pub mod admin;
+pub(crate) mod any_request;
 pub mod connection;
 pub mod consumer;
 pub mod envelope;
@@ -242,7 +245,7 @@ impl<E: Env> Client<E> {
         request: &R,
     ) -> Result<R::Response, CallError> {
         let limit = self.options.request_timeout();
-        self.call_within(node, request, limit).await
+        Ok(self.call_any(node, request, limit).await?.into_body::<R>())
     }
 
     /// As `call`, with another time limit, for requests that wait in the broker.
@@ -252,15 +255,27 @@ impl<E: Env> Client<E> {
         request: &R,
         limit: Duration,
     ) -> Result<R::Response, CallError> {
-        let mut connection = self.take_connection(node).await?;
-        let watch = self.watch(node, R::API);
-        let answer = tokio::select! {
-            biased;
-            answer = connection.call(request, limit) => answer?,
-            error = watch.silence() => return Err(error),
-        };
-        self.put_back(node, connection);
-        Ok(answer)
+        Ok(self.call_any(node, request, limit).await?.into_body::<R>())
+    }
+
+    fn call_any<'a>(
+        &'a mut self,
+        node: Option<NodeId>,
+        request: &'a dyn AnyRequest,
+        limit: Duration,
+    ) -> Boxed<'a, Result<AnyResponse, CallError>> {
+        Box::pin(async move {
+            let mut connection = self.take_connection(node).await?;
+            let watch = self.watch(node, request.api());
+            let answer = tokio::select! {
+                biased;
+                answer = connection.call_any(request, limit) => answer?,
+                error = watch.silence() => return Err(error),
+            };
+
+            self.put_back(node, connection);
+            Ok(answer)
+        })
     }
 
     /// The brokers that are known so far, and where they listen.

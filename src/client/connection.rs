@@ -12,19 +12,19 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::any_request::{AnyRequest, AnyResponse};
 use super::login::Login;
 use super::security::ClientSecurity;
 use super::{CallError, ClientOptions, check_error_code};
 use crate::env::clock::Clock;
+use crate::env::erased::Boxed;
 use crate::env::net::{Conn, Net};
 use crate::env::{ConnOf, Env, ReaderOf, WriterOf};
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::{correlation_id, decode_response, encode_request};
+use crate::protocol::frame::{correlation_id, decode_response};
 use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
 use crate::protocol::messages::api_versions_response::ApiVersionsResponse;
-use crate::protocol::messages::response_header::ResponseHeader;
-use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{Request, Text};
 use crate::types::Instant;
 use crate::types::NodeId;
@@ -83,6 +83,16 @@ pub struct InFlightRequest<R> {
     correlation_id: i32,
     version: i16,
     request: PhantomData<R>,
+}
+
+impl InFlightRequest<()> {
+    fn typed<R>(self) -> InFlightRequest<R> {
+        InFlightRequest {
+            correlation_id: self.correlation_id,
+            version: self.version,
+            request: PhantomData,
+        }
+    }
 }
 
 impl<E: Env> Connection<E> {
@@ -242,7 +252,7 @@ impl<E: Env> Connection<E> {
         request: &R,
     ) -> Result<R::Response, CallError> {
         let sent = self.send_version(request, self.version(R::API)?).await?;
-        self.receive(sent).await
+        self.receive::<R>(sent.typed()).await
     }
 
     /// A broker that does not know the version responds in version 0, so both versions are tried.
@@ -324,20 +334,29 @@ impl<E: Env> Connection<E> {
         request: &R,
         limit: Duration,
     ) -> Result<R::Response, CallError> {
-        let clock = self.env.clock().clone();
-        let timed_out = CallError::TimedOut { api: R::API, limit };
-        let exchange = async { Ok(self.exchange(request).await?.1) };
-        clock.timeout(limit, exchange).await.unwrap_or(Err(timed_out))
+        Ok(self.call_any(request, limit).await?.into_body::<R>())
     }
 
-    /// As `call`, with the header of the response, and without a time limit.
-    pub(super) async fn exchange<R: Request>(
+    pub(super) fn call_any<'a>(
+        &'a mut self,
+        request: &'a dyn AnyRequest,
+        limit: Duration,
+    ) -> Boxed<'a, Result<AnyResponse, CallError>> {
+        Box::pin(async move {
+            let clock = self.env.clock().clone();
+            let timed_out = CallError::TimedOut { api: request.api(), limit };
+            clock.timeout(limit, self.exchange(request)).await.unwrap_or(Err(timed_out))
+        })
+    }
+
+    /// As `call_any`, without a time limit.
+    pub(super) async fn exchange(
         &mut self,
-        request: &R,
-    ) -> Result<(ResponseHeader, R::Response), CallError> {
-        let sent = self.send(request).await?;
+        request: &dyn AnyRequest,
+    ) -> Result<AnyResponse, CallError> {
+        let sent = self.send_any(request).await?;
         let frame = self.receive_frame(sent.correlation_id).await?;
-        Ok(decode_response::<R>(frame, sent.version)?)
+        Ok(request.decode_response(frame, sent.version)?)
     }
 
     /// The bytes that were sent and received since the last call.
@@ -347,7 +366,14 @@ impl<E: Env> Connection<E> {
 
     /// Sends without waiting for the response. The caller bounds the time.
     pub async fn send<R: Request>(&mut self, request: &R) -> Result<InFlightRequest<R>, CallError> {
-        let version = self.version(R::API)?;
+        Ok(self.send_any(request).await?.typed())
+    }
+
+    async fn send_any(
+        &mut self,
+        request: &dyn AnyRequest,
+    ) -> Result<InFlightRequest<()>, CallError> {
+        let version = self.version(request.api())?;
         let is_idle = self.next_response_id == self.next_correlation_id;
         if let Some(due) =
             self.session.take_if(|it| is_idle && self.env.clock().now() >= it.renew_at)
@@ -365,17 +391,17 @@ impl<E: Env> Connection<E> {
         Ok(())
     }
 
-    async fn send_version<R: Request>(
+    async fn send_version(
         &mut self,
-        request: &R,
+        request: &dyn AnyRequest,
         version: i16,
-    ) -> Result<InFlightRequest<R>, CallError> {
-        let mut writer = Writer::new();
-        let (correlation_id, client_id) = (self.next_correlation_id, Some(self.client_id.clone()));
-        let frame = encode_request(&mut writer, version, correlation_id, client_id, request)?;
-        self.next_correlation_id = self.next_correlation_id.wrapping_add(1);
-        self.sent_bytes += frame.len;
-        self.writer.write_all(&frame.to_bytes()).await?;
+    ) -> Result<InFlightRequest<()>, CallError> {
+        let correlation_id = self.next_correlation_id;
+        let frame = request.to_frame(version, correlation_id, Some(self.client_id.clone()))?;
+        self.next_correlation_id = correlation_id.wrapping_add(1);
+        self.sent_bytes += frame.len() as u64;
+
+        self.writer.write_all(&frame).await?;
         self.writer.flush().await?;
         Ok(InFlightRequest { correlation_id, version, request: PhantomData })
     }

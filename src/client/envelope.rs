@@ -6,16 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::any_request::{AnyRequest, AnyResponse};
 use super::pool::{ConnectionPool, Peer};
 use super::{CallError, check_error_code};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::protocol::error::ErrorCode;
-use crate::protocol::frame::{decode_response, encode_request};
 use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
 use crate::protocol::messages::default_principal_data::DefaultPrincipalData;
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
-use crate::protocol::messages::response_header::ResponseHeader;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{Message, Request, Text};
@@ -76,9 +75,16 @@ impl Caller {
         request: &R,
         version: i16,
     ) -> Result<EnvelopeRequest, CallError> {
-        let frame =
-            encode_request(&mut Writer::new(), version, 0, self.client_id.clone(), request)?;
-        self.envelope_of(frame.to_bytes().slice(LENGTH_BYTES..))
+        self.envelope_of(self.encode(request, version)?)
+    }
+
+    /// A request of this caller, without its length.
+    pub(crate) fn encode(
+        &self,
+        request: &dyn AnyRequest,
+        version: i16,
+    ) -> Result<Bytes, CallError> {
+        Ok(request.to_frame(version, 0, self.client_id.clone())?.slice(LENGTH_BYTES..))
     }
 
     pub(crate) fn envelope_of(&self, request_data: Bytes) -> Result<EnvelopeRequest, CallError> {
@@ -114,12 +120,12 @@ fn decode_principal(bytes: &Bytes) -> Option<DefaultPrincipalData> {
 
 /// Returns the response inside the envelope. An error of the envelope itself, such as NOT_CONTROLLER, is a
 /// `CallError::ErrorResponse`.
-pub(crate) async fn forward<E: Env, R: Request>(
+pub(crate) async fn forward<E: Env>(
     (env, pool): (&E, &ConnectionPool<E>),
     to: &Peer,
-    (caller, request, version_max): (&Caller, &R, i16),
+    (caller, request, version_max): (&Caller, &dyn AnyRequest, i16),
     limit: Duration,
-) -> Result<(ResponseHeader, R::Response), CallError> {
+) -> Result<AnyResponse, CallError> {
     let exchange = async {
         // The newest version, because only its response header can say where the decision ends in the log.
         let versions = ApiVersionsRequest {
@@ -127,17 +133,17 @@ pub(crate) async fn forward<E: Env, R: Request>(
             client_software_version: Text::from(env!("CARGO_PKG_VERSION")),
             ..ApiVersionsRequest::default()
         };
-        let (_, served) = pool.call_node(to, R::NAME, &versions, limit).await?;
-        let served = served.api_keys.iter().find(|api| api.api_key == R::KEY);
-        let newest = served.ok_or(CallError::Unsupported { api: R::API })?.max_version;
-        let version = newest.min(*R::API.stable_versions().end()).min(version_max);
-        let envelope = caller.envelope(request, version)?;
-        let (_, response) = pool.call_node(to, R::NAME, &envelope, limit).await?;
+        let (_, served) = pool.call_node(to, request.name(), &versions, limit).await?;
+        let served = served.api_keys.iter().find(|api| api.api_key == request.api().code());
+        let newest = served.ok_or(CallError::Unsupported { api: request.api() })?.max_version;
+        let version = newest.min(*request.api().stable_versions().end()).min(version_max);
+        let envelope = caller.envelope_of(caller.encode(request, version)?)?;
+        let (_, response) = pool.call_node(to, request.name(), &envelope, limit).await?;
         check_error_code(response.error_code)?;
         let inner = response.response_data.ok_or(CallError::IncompleteResponse)?;
-        Ok(decode_response::<R>(inner, version)?)
+        Ok(request.decode_response(inner, version)?)
     };
-    let timed_out = CallError::TimedOut { api: R::API, limit };
+    let timed_out = CallError::TimedOut { api: request.api(), limit };
     env.clock().timeout(limit, exchange).await.unwrap_or(Err(timed_out))
 }
 

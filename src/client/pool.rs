@@ -17,11 +17,13 @@ use std::{fmt, io};
 
 use tokio::sync::Notify;
 
+use super::any_request::{AnyRequest, AnyResponse};
 use super::connection::{Connection, Identity};
 use super::security::ClientSecurity;
 use super::{CallError, ClientOptions};
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::erased::Boxed;
 use crate::metrics::Counter;
 use crate::protocol::api::ApiKey;
 use crate::protocol::messages::response_header::ResponseHeader;
@@ -185,6 +187,29 @@ impl<E: Env> ConnectionPool<E> {
         request: &R,
         limit: Duration,
     ) -> Result<(ResponseHeader, R::Response), CallError> {
+        let response = self.call_any(to, purpose, lane, request, limit).await?;
+        Ok((response.header.clone(), response.into_body::<R>()))
+    }
+
+    pub(crate) fn call_any<'a>(
+        &'a self,
+        to: &'a Peer,
+        purpose: &'static str,
+        lane: u32,
+        request: &'a dyn AnyRequest,
+        limit: Duration,
+    ) -> Boxed<'a, Result<AnyResponse, CallError>> {
+        Box::pin(self.exchange(to, purpose, lane, request, limit))
+    }
+
+    async fn exchange(
+        &self,
+        to: &Peer,
+        purpose: &'static str,
+        lane: u32,
+        request: &dyn AnyRequest,
+        limit: Duration,
+    ) -> Result<AnyResponse, CallError> {
         let clock = self.shared.env.clock();
         let slot = self.slot(to, purpose, lane);
         let exchange = async {
@@ -198,9 +223,9 @@ impl<E: Env> ConnectionPool<E> {
                 // Boxed, because it is rare, and larger than all the rest of a call.
                 old => Box::pin(self.renew(to, old)).await?,
             };
-            if R::API == ApiKey::Envelope {
+            if request.api() == ApiKey::Envelope {
                 // Brokers serve it to each other without advertising it.
-                pooled.connection.assume_served(R::API, 0);
+                pooled.connection.assume_served(request.api(), 0);
             }
             self.traffic().requests.add(1);
             let answer = pooled.connection.exchange(request).await?;
@@ -208,7 +233,7 @@ impl<E: Env> ConnectionPool<E> {
             *place = Some(pooled);
             Ok(answer)
         };
-        let timed_out = CallError::TimedOut { api: R::API, limit };
+        let timed_out = CallError::TimedOut { api: request.api(), limit };
         tokio::select! {
             biased;
             answer = clock.timeout(limit, exchange) => answer.unwrap_or(Err(timed_out)),

@@ -12,15 +12,14 @@ use super::{Backend, Boxed};
 use crate::api::console::{Answer, CLIENT_ID, Call};
 use crate::api::table::Api;
 use crate::client::CallError;
-use crate::client::envelope::{Caller, LENGTH_BYTES};
+use crate::client::any_request::{AnyRequest, AnyResponse};
+use crate::client::envelope::Caller;
 use crate::protocol::api::ApiKey;
-use crate::protocol::frame::{decode_response, encode_request};
 use crate::protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{Request, Text};
 use crate::security::principal::Principal;
 
@@ -102,35 +101,36 @@ impl Cluster {
 
     /// Sends a request that only reads, to `node` or to any broker.
     pub async fn call<R: Request>(&self, node: Option<i32>, request: &R) -> Outcome<R::Response> {
-        self.call_within(node, request, READ_TIME_MAX).await
+        Ok(self.call_any(node, request, READ_TIME_MAX).await?.into_body::<R>())
     }
 
     pub async fn change<R: Request>(&self, node: Option<i32>, request: &R) -> Outcome<R::Response> {
         let limit = Duration::from_millis(CHANGE_MS as u64) + READ_TIME_MAX;
-        self.call_within(node, request, limit).await
+        Ok(self.call_any(node, request, limit).await?.into_body::<R>())
     }
 
-    async fn call_within<R: Request>(
-        &self,
+    fn call_any<'a>(
+        &'a self,
         node: Option<i32>,
-        request: &R,
+        request: &'a dyn AnyRequest,
         limit: Duration,
-    ) -> Outcome<R::Response> {
-        let version = match R::API {
+    ) -> Boxed<'a, Outcome<AnyResponse>> {
+        let version = match request.api() {
             // The last versions that name topics.
             ApiKey::Produce => 12,
             ApiKey::OffsetCommit | ApiKey::OffsetFetch => 9,
             api => *Api::find(api.code()).expect("a console sends what is served").versions.end(),
         };
-        let failed = |error: CallError| Problem::of_call(node, error);
-        let frame =
-            encode_request(&mut Writer::new(), version, 0, self.caller.client_id.clone(), request);
-        let frame =
-            frame.map_err(|error| failed(error.into()))?.to_bytes()[LENGTH_BYTES..].to_vec();
-        let Answer::Kafka(frame) = self.send_within(node, Call::Kafka(frame), limit).await? else {
-            return Err(failed(CallError::IncompleteResponse));
-        };
-        Ok(decode_response::<R>(frame.into(), version).map_err(|error| failed(error.into()))?.1)
+
+        Box::pin(async move {
+            let failed = |error: CallError| Problem::of_call(node, error);
+            let call = Call::Kafka(self.caller.encode(request, version).map_err(failed)?.to_vec());
+
+            let Answer::Kafka(frame) = self.send_within(node, call, limit).await? else {
+                return Err(failed(CallError::IncompleteResponse));
+            };
+            request.decode_response(frame.into(), version).map_err(|error| failed(error.into()))
+        })
     }
 
     /// Sends each request to its broker, all at once. Brokers that do not answer are left out, and in `warnings`.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 use crate::client::CallError;
+use crate::client::any_request::{AnyRequest, AnyResponse};
 use crate::client::envelope::{self, Caller};
 use crate::client::pool::Peer;
 use crate::controller::heartbeat_connections::HeartbeatConnections;
@@ -178,24 +179,57 @@ impl<E: Env> ControllerHandle<E> {
         deadline: Instant,
         attempt_max: &mut Duration,
     ) -> Committed<R> {
+        // The controller judges a bare request by the principal of this node, which only it knows.
+        let is_bare =
+            R::ERROR_CODE.is_some() || (requester.is_none() && self.authorizer.is_enabled());
+        // Only by its version does the controller learn that a client knows no error for a quota.
+        let is_old =
+            !is_bare && requester.is_some_and(|client| client.over_quota == OverQuota::Pause);
+        let older = if is_old { request.downgraded() } else { None };
+        let version_max = match R::THROTTLED_SINCE {
+            Some(since) if is_old => since - 1,
+            _ => i16::MAX,
+        };
+        let forwarded = Forwarded {
+            request: older.as_ref().unwrap_or(request),
+            wrapping: if is_bare {
+                Wrapping::Bare
+            } else {
+                Wrapping::Envelope { requester, version_max }
+            },
+            is_refusal_final: R::ERROR_CODE.is_none(),
+        };
+
+        let response = self.send_to_leader(forwarded, deadline, attempt_max).await?;
+        let metadata_end = response.header.metadata_end;
+        let response = response.into_body::<R>();
+
+        match undecided(request, &response, metadata_end) {
+            Some(error) => Err(error),
+            None => Ok((response, Offset(metadata_end.max(0)))),
+        }
+    }
+
+    async fn send_to_leader(
+        &self,
+        forwarded: Forwarded<'_>,
+        deadline: Instant,
+        attempt_max: &mut Duration,
+    ) -> Result<AnyResponse, ControllerError> {
+        let Forwarded { request, wrapping, is_refusal_final } = forwarded;
         let (leader, address) = self.quorum.other_leader().ok_or(ControllerError::NotController)?;
         let peer = Peer { id: leader, address: address.ok_or(ControllerError::NotController)? };
         let remaining = deadline.since(self.env.clock().now());
         let limit = remaining.min(*attempt_max);
+
         let pool = self.quorum.pool();
         let call = async {
-            // The controller judges a bare request by the principal of this node, which only it knows.
-            if R::ERROR_CODE.is_some() || (requester.is_none() && self.authorizer.is_enabled()) {
-                return pool.call_node(&peer, R::NAME, request, limit).await;
-            }
+            let Wrapping::Envelope { requester, version_max } = wrapping else {
+                return pool.call_any(&peer, request.name(), 0, request, limit).await;
+            };
             let this_node = Caller::this_node();
-            let caller = requester.map_or(&this_node, |it| &it.caller);
-            // Only by its version does the controller learn that a client knows no error for a quota.
-            let is_old = requester.is_some_and(|it| it.over_quota == OverQuota::Pause);
-            let version_max = R::THROTTLED_SINCE.filter(|_| is_old).map_or(i16::MAX, |it| it - 1);
-            let older = is_old.then(|| request.downgraded()).flatten();
-            let sealed = (caller, older.as_ref().unwrap_or(request), version_max);
-            envelope::forward((&self.env, pool), &peer, sealed, limit).await
+            let caller = requester.map_or(&this_node, |client| &client.caller);
+            envelope::forward((&self.env, pool), &peer, (caller, request, version_max), limit).await
         };
         let answer = tokio::select! {
             biased;
@@ -204,29 +238,35 @@ impl<E: Env> ControllerHandle<E> {
                 return Err(ControllerError::NotController);
             }
         };
-        match answer {
-            Ok((header, response)) => match undecided(request, &response, header.metadata_end) {
-                Some(error) => Err(error),
-                None => Ok((response, Offset(header.metadata_end.max(0)))),
-            },
-            Err(CallError::ErrorResponse { code })
-                if R::ERROR_CODE.is_none() && is_refusal(code) =>
-            {
-                Err(ControllerError::Refused { code })
+
+        answer.map_err(|error| match error {
+            CallError::ErrorResponse { code } if is_refusal_final && is_refusal(code) => {
+                ControllerError::Refused { code }
             }
-            Err(CallError::Unsupported { .. } | CallError::Encode(_))
-                if R::ERROR_CODE.is_none() =>
-            {
-                Err(ControllerError::Refused { code: ErrorCode::UnsupportedVersion })
+            CallError::Unsupported { .. } | CallError::Encode(_) if is_refusal_final => {
+                ControllerError::Refused { code: ErrorCode::UnsupportedVersion }
             }
-            Err(CallError::TimedOut { .. }) if limit < remaining => {
+            CallError::TimedOut { .. } if limit < remaining => {
                 *attempt_max *= 2;
-                Err(ControllerError::NotController)
+                ControllerError::NotController
             }
-            Err(CallError::TimedOut { api, .. }) => Err(ControllerError::TimedOut { api }),
-            Err(_) => Err(ControllerError::NotController),
-        }
+            CallError::TimedOut { api, .. } => ControllerError::TimedOut { api },
+            _ => ControllerError::NotController,
+        })
     }
+}
+
+/// A request on its way to the controller of another node.
+struct Forwarded<'a> {
+    request: &'a dyn AnyRequest,
+    wrapping: Wrapping<'a>,
+    /// Otherwise the request is retried, as those between nodes are.
+    is_refusal_final: bool,
+}
+
+enum Wrapping<'a> {
+    Bare,
+    Envelope { requester: Option<&'a Requester>, version_max: i16 },
 }
 
 /// Whether a controller would answer the same to the envelope again.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::info;
 
+use crate::client::any_request::AnyResponse;
 use crate::client::envelope::{self, Caller};
 use crate::client::pool::Peer;
 use crate::env::Env;
@@ -66,8 +67,8 @@ impl<E: Env> Quorum<E> {
                     .await
                     .ok()
             };
-            match answer.await {
-                Some((_, response)) if error_code(&response) != NOT_LEADER => {
+            match answer.await.map(AnyResponse::into_body::<R>) {
+                Some(response) if error_code(&response) != NOT_LEADER => {
                     return Some(response);
                 }
                 _ => clock.sleep(RETRY_BACKOFF).await,
