@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::time::Duration;
 
 use super::client_properties;
@@ -16,6 +17,7 @@ use ottla::config::listener::parse_address;
 use ottla::config::unit::duration;
 use ottla::env::tokio::TokioEnv;
 use ottla::protocol::wire::Request;
+use tokio::runtime::Runtime;
 
 use super::escape::quoted;
 use super::failure::Failure;
@@ -168,6 +170,14 @@ pub fn run(
     flags: &Flags,
     command: impl AsyncFnOnce(Session) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
+    let (runtime, session) = open(flags)?;
+
+    // Boxed, so that the code of the runtime is not generated for each command.
+    let running: Pin<Box<dyn Future<Output = _>>> = Box::pin(command(session));
+    runtime.block_on(running)
+}
+
+fn open(flags: &Flags) -> Result<(Runtime, Session), Failure> {
     let runtime = TokioEnv::runtime()
         .map_err(|error| Failure::Other(format!("the runtime does not start: {error}")))?;
     let env = TokioEnv::new(runtime.handle().clone());
@@ -180,7 +190,7 @@ pub fn run(
     session.is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     let stdin = io::stdin().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).metadata());
     session.input_is_file = stdin.is_ok_and(|metadata| metadata.is_file());
-    runtime.block_on(command(session))
+    Ok((runtime, session))
 }
 
 #[cfg(test)]

@@ -29,7 +29,8 @@ mod tests;
 /// A future whose code is generated where it is boxed, and not where it is awaited.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-type AnyValue = Box<dyn Any + Send>;
+pub(super) type AnyValue = Box<dyn Any + Send>;
+pub(super) type AnyWork = Box<dyn FnOnce() -> AnyValue + Send>;
 
 /// Keeps the methods of a trait apart from those of its twin.
 struct Erased<T>(T);
@@ -162,7 +163,7 @@ impl Env for DynEnv {
     }
 }
 
-async fn downcast_result<R: 'static>(work: Boxed<'_, AnyValue>) -> R {
+pub(super) async fn downcast_result<R: 'static>(work: impl Future<Output = AnyValue>) -> R {
     *work.await.downcast().expect("the work returns this type")
 }
 
@@ -178,7 +179,7 @@ trait EnvObject: Send + Sync {
     fn yield_now(&self) -> Boxed<'_, ()>;
     fn yield_core(&self);
     fn spawn(&self, name: &'static str, task: Boxed<'static, ()>) -> DynTask;
-    fn offload(&self, work: Box<dyn FnOnce() -> AnyValue + Send>) -> Boxed<'_, AnyValue>;
+    fn offload(&self, work: AnyWork) -> Boxed<'_, AnyValue>;
     fn send_file<'a>(
         &'a self,
         to: &'a mut DynWriter,
@@ -235,7 +236,7 @@ impl<E: Env> EnvObject for Erased<E> {
         DynTask(Box::new(self.0.spawn(name, task)))
     }
 
-    fn offload(&self, work: Box<dyn FnOnce() -> AnyValue + Send>) -> Boxed<'_, AnyValue> {
+    fn offload(&self, work: AnyWork) -> Boxed<'_, AnyValue> {
         Box::pin(self.0.offload(work))
     }
 

@@ -18,6 +18,7 @@ use self::disk::{TokioDisk, TokioFile};
 use self::halves::TokioWriter;
 use self::net::TokioNet;
 use self::spare_worker::SpareWorker;
+use super::erased::{AnyValue, AnyWork, downcast_result};
 use super::store::{Store, StoreError, StoreOptions};
 use super::{Env, Task};
 
@@ -312,6 +313,12 @@ fn offload<R: Send + 'static>(
     threads: &Handle,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> impl Future<Output = R> + Send {
+    // Boxed, so that tokio's code for a task is generated once, and not for each kind of work.
+    let work: AnyWork = Box::new(move || Box::new(work()));
+    downcast_result(offload_any(threads, work))
+}
+
+fn offload_any(threads: &Handle, work: AnyWork) -> impl Future<Output = AnyValue> + Send + use<> {
     let running = threads.spawn_blocking(work);
     async move {
         match running.await {
