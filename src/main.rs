@@ -29,5 +29,19 @@ fn main() -> ExitCode {
         mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
         mi_option_set(ARENA_PURGE_MULT, 1);
     }
+
+    if cfg!(panic = "unwind") {
+        abort_on_panic();
+    }
     cli::run()
+}
+
+/// As the release profile does. Otherwise a panic would end only its task, and the broker would go on with a broken
+/// invariant.
+fn abort_on_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        std::process::abort();
+    }));
 }
