@@ -20,6 +20,8 @@ fn main() {
     println!("cargo::rerun-if-changed=src/protocol/schema.rs");
     println!("cargo::rerun-if-changed={TABLES}");
 
+    println!("cargo::rustc-env=BUILD_OPT_LEVEL={}", env::var("OPT_LEVEL").expect("cargo sets it"));
+
     let mut files = vec![];
     for entry in fs::read_dir(TABLES).expect("the tables are part of the source") {
         let path = entry.expect("the directory is readable").path();

@@ -4,6 +4,8 @@
 use ottla::server::monitor::HttpAddress;
 use ottla::server::node::Ready;
 
+use super::version::build_warning;
+
 /// Where the commands look for a broker by themselves.
 const DEFAULT_ADDRESS: &str = "localhost:9092";
 
@@ -19,13 +21,19 @@ pub fn banner(
     let first = ready.advertised.first().map_or(DEFAULT_ADDRESS, String::as_str);
     let broker = if first == DEFAULT_ADDRESS { String::new() } else { format!(" -b {first}") };
     let http = http.map_or(String::new(), |http| format!("  web    {}\n", http.url()));
+    let build = build_line();
     format!(
-        "ottla {version}  node {node}  cluster {}  data {} ({state})\n  kafka  {}\n{http}  \
+        "ottla {version}  node {node}  cluster {}  data {} ({state})\n  kafka  {}\n{http}{build}  \
          try    echo hello | ottla produce greetings{broker}; ottla consume greetings{broker}",
         ready.cluster_id,
         data_dirs.join(","),
         ready.advertised.join("  "),
     )
+}
+
+/// Empty for an optimized binary.
+pub fn build_line() -> String {
+    build_warning().map_or(String::new(), |warning| format!("  build  {warning}\n"))
 }
 
 #[cfg(test)]
@@ -41,14 +49,15 @@ mod tests {
             advertised: vec!["localhost:9092".to_owned()],
         };
         let text = banner(&ready, None, 1, &["./data".to_owned()]);
-        let lines: Vec<_> = text.lines().collect();
+        assert_eq!(text.contains("\n  build  unoptimized"), env!("BUILD_OPT_LEVEL") == "0");
+        let lines: Vec<_> = text.lines().filter(|line| !line.starts_with("  build")).collect();
         assert!(lines[0].ends_with("node 1  cluster Qz3abcdefghijklmnopqrs  data ./data (fresh)"));
         let hint = "  try    echo hello | ottla produce greetings; ottla consume greetings";
         assert_eq!(lines[1..], ["  kafka  localhost:9092", hint]);
         ready.advertised = vec!["localhost:1".to_owned()];
         let http = HttpAddress { bound: "127.0.0.1:2".parse().unwrap(), is_tls: false };
         let text = banner(&ready, Some(&http), 1, &[]);
-        assert!(text.contains("\n  web    http://127.0.0.1:2\n  try "), "{text}");
+        assert!(text.contains("\n  web    http://127.0.0.1:2\n"), "{text}");
         assert!(text.ends_with("ottla consume greetings -b localhost:1"));
     }
 }

@@ -76,6 +76,10 @@ struct Row {
 }
 
 pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failure> {
+    if let Some(warning) = super::version::build_warning() {
+        super::output::warn(&format!("these figures mean little: this build is {warning}"));
+    }
+
     let name = format!("ottla-bench-{}", rand::random::<u32>());
     let what = format!("topic '{name}' not created");
     let topic = CreatableTopic {

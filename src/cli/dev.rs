@@ -141,6 +141,7 @@ fn announce(layout: &Layout, processes: &[Process], bootstrap: &str) -> Result<(
         text +=
             &format!("  log in with --command-config {}\n", dir.join("admin.properties").display());
     }
+    text += &super::banner::build_line();
     text += "  Ctrl-C stops them all. Their addresses, for clients:";
     output::print_line(&text);
     // Standard error has a thread of its own, and the addresses must follow their heading.

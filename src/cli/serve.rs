@@ -111,6 +111,7 @@ fn announce(
         data = data_dirs.join(","),
         listeners = ready.advertised.join(","),
         http = http.map(HttpAddress::url),
+        build = super::version::build_warning(),
         "ready"
     );
 }

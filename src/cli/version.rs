@@ -8,6 +8,13 @@ const DIGITS: usize = 12;
 // The build script has written the expression (`version/locate.rs`). Only the digits get into the binary.
 const COMMIT: Option<[u8; DIGITS]> = last_commit(include!(concat!(env!("OUT_DIR"), "/reflog.rs")));
 
+/// What to tell the user of a binary that was built without optimization.
+pub fn build_warning() -> Option<&'static str> {
+    (env!("BUILD_OPT_LEVEL") == "0").then_some(
+        "unoptimized, and many times slower than that of `cargo install --path . --locked`",
+    )
+}
+
 /// Such as `0.2.0 (1a2b3c4d5e6f)`.
 pub fn text() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
