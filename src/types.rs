@@ -8,6 +8,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub mod address;
+#[doc(hidden)]
+pub mod cold;
 pub mod date;
 pub mod partition_map;
 pub(crate) mod rate_limit;

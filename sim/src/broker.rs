@@ -9,6 +9,7 @@ use ottla::server::format::{self, FirstVoters};
 use ottla::server::node;
 use ottla::server::recover_quorum::recover_quorum;
 use ottla::types::DirectoryId;
+use ottla::types::cold::ColdCollect;
 
 use crate::env::SimEnv;
 use crate::net::address_of;
@@ -49,7 +50,7 @@ pub async fn run(env: SimEnv, plan: &Plan, host: usize, is_replaced: bool) -> Re
     }
     let first_epochs =
         plan.transactors.iter().map(|it| (transactional_id(plan, it), it.first_epoch));
-    let env = env.with_first_epochs(first_epochs.collect());
+    let env = env.with_first_epochs(first_epochs.cold_collect());
     if plan.options_of(host).contains_key(RECOVER_QUORUM_FLAG) {
         Box::pin(recover_quorum(&env, &start, false)).await.map_err(|error| error.to_string())?;
     }

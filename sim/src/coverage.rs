@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Answer, Entry, HistoryEvent, Operation};
+use ottla::types::cold::ColdCollect;
 
 /// All that should come about in some run of a batch.
 const NAMES: [&str; 66] = [
@@ -80,7 +81,7 @@ const MESSAGE_TOO_LARGE: i16 = 10;
 /// How often each came about, also those that did not.
 pub fn count(entries: &[Entry]) -> BTreeMap<String, u64> {
     let mut coverage: BTreeMap<String, u64> =
-        NAMES.iter().map(|name| (name.to_string(), 0)).collect();
+        NAMES.iter().map(|name| (name.to_string(), 0)).cold_collect();
     let mut teller = CoverageCounter::default();
     for entry in entries {
         for name in teller.names_of(entry) {

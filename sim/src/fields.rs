@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use self::schema::{Api, Message};
+use ottla::types::cold::ColdCollect;
 
 pub mod command;
 #[allow(dead_code)]
@@ -109,14 +110,16 @@ impl Tables {
         }
         let files = files!["admin" "client" "controller" "group" "security" "share" "transaction"];
         let (apis, messages) = schema::parse(&files);
-        let apis = apis.into_iter().map(|api| (api.key, api)).collect();
+        let apis = apis.into_iter().map(|api| (api.key, api)).cold_collect();
         let half = |message: &Message| match message.kind {
             schema::Kind::Request => Some((message.key, true)),
             schema::Kind::Response => Some((message.key, false)),
             _ => None,
         };
-        let messages =
-            messages.into_iter().filter_map(|message| Some((half(&message)?, message))).collect();
+        let messages = messages
+            .into_iter()
+            .filter_map(|message| Some((half(&message)?, message)))
+            .cold_collect();
         Tables { apis, messages }
     }
 }

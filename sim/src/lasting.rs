@@ -27,6 +27,7 @@ use ottla::protocol::messages::produce_request::{
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use ottla::protocol::wire::{Records, Text};
 use ottla::types::Offset;
+use ottla::types::cold::{ColdCollect, ColdSort};
 
 use crate::check::state::image::segment_path;
 use crate::check::state::replication::{id_of, node_of};
@@ -100,7 +101,7 @@ pub async fn run(env: DynEnv, scene: Scene) {
     let Some((planned, kind)) = planned(&plan).filter(|_| plan.can_spare_any_node()) else {
         return;
     };
-    nemesis.heal(&(0..3).collect());
+    nemesis.heal(&(0..3).cold_collect());
     world.sleep(CALM).await;
     let (nodes, invariant) = (vec![0, 1, 2], Invariant::ServesOnceHealed);
     let mut prober = Prober { env, scene, nodes, full: None, limit: RECOVERY_MAX, invariant };
@@ -237,7 +238,7 @@ impl Prober {
             times.push(world.now() - begun);
             world.sleep(RETRY).await;
         }
-        times.sort();
+        times.cold_sort();
         if times[times.len() / 2] > WRITE_MAX {
             Violation::new(
                 self.invariant,

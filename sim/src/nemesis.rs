@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ottla::types::Offset;
+use ottla::types::cold::ColdCollect;
 
 use crate::budget::{Budget, Copies, Partition};
 use crate::check::damage::recovery_point;
@@ -412,7 +413,7 @@ impl Nemesis {
         let words = format!("heal {core:?}; the moments of {missed} faults never came");
         self.world.record("nemesis", words);
         let nodes = 0..self.plan.nodes.len();
-        let left: BTreeSet<usize> = nodes.filter(|node| !core.contains(node)).collect();
+        let left: BTreeSet<usize> = nodes.filter(|node| !core.contains(node)).cold_collect();
         self.world.network.heal(&left);
         self.cut_off(&left);
         for (node, planned) in self.plan.nodes.iter().enumerate() {
@@ -431,8 +432,8 @@ impl Nemesis {
     /// serve it.
     pub fn core(&self) -> BTreeSet<usize> {
         match self.plan.core.is_empty() {
-            true => (0..self.plan.nodes.len()).collect(),
-            false => self.checker.core_with(self.plan.core.iter().copied().collect()),
+            true => (0..self.plan.nodes.len()).cold_collect(),
+            false => self.checker.core_with(self.plan.core.iter().copied().cold_collect()),
         }
     }
 }

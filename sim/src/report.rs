@@ -14,6 +14,7 @@ use crate::plan::clients::TopicPlan;
 use crate::plan::fault::Class;
 use crate::run::{Kind, Report};
 use crate::trace;
+use ottla::types::cold::ColdCollect;
 
 pub mod clients;
 pub mod events;
@@ -122,7 +123,7 @@ pub fn page(source: &Source) -> String {
         nodes: nodes::nodes(source, &places),
         series: series::series(source),
         operations: clients::OUTCOMES.map(|outcome| outcome.name()),
-        operation_words: clients::OUTCOMES.iter().map(|o| (o.name(), o.words())).collect(),
+        operation_words: clients::OUTCOMES.iter().map(|o| (o.name(), o.words())).cold_collect(),
         clients,
         events: columns,
         marked: events::marked(source),

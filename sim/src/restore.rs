@@ -11,6 +11,7 @@ use ottla::remote::point::RestorePoint;
 use ottla::remote::point_reader::PointReader;
 use ottla::server::format::FirstVoters;
 use ottla::server::restore::layout::RestoreOptions;
+use ottla::types::cold::{ColdCollect, ColdFromIter};
 
 use crate::broker;
 use crate::budget::Budget;
@@ -196,7 +197,7 @@ async fn verify_and_choose(
         (catalog.first..catalog.end).filter(|it| checker.instant_of(*it).is_some()).collect();
     let (number, mut chosen) =
         (complete.get(bucket.env.random_u64() as usize % complete.len().max(1)).copied(), None);
-    for at in BTreeSet::from_iter(
+    for at in BTreeSet::cold_from_iter(
         catalog.last().into_iter().flat_map(|last| [catalog.first, last]).chain(number),
     ) {
         let reader = PointReader::open(bucket, bucket.point(at).await?).await?;
@@ -221,7 +222,7 @@ async fn restore_and_serve(
     let reader =
         PointReader::open(&source(&env, &plan)?, point).await.map_err(|it| it.to_string())?;
     let options = RestoreOptions {
-        brokers: plan.brokers().map(id_of).collect(),
+        brokers: plan.brokers().map(id_of).cold_collect(),
         downloads: false,
         topic: None,
     };

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use madsim::runtime::Runtime;
 use ottla::env::probe::Event;
+use ottla::types::cold::ColdCollect;
 use serde::{Deserialize, Serialize};
 
 use crate::broker;
@@ -251,7 +252,7 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     *remains.nemesis.lock().unwrap() = Some(nemesis.clone());
     nemesis.run().await;
     run_lasting_fault(&world, &plan, &checker, &nemesis, &operator).await?;
-    let nodes: BTreeSet<usize> = (0..plan.nodes.len()).collect();
+    let nodes: BTreeSet<usize> = (0..plan.nodes.len()).cold_collect();
     if !recover(&world, &nodes, &nemesis, &operator, &budget, &checker, &workload).await? {
         return Ok(Summary::default());
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ottla::env::store::{ListedPage, ObjectVersion, PutCondition, Store, StoreCall, StoreError};
+use ottla::types::cold::ColdCollect;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -132,7 +133,7 @@ impl StoreState {
         let prefix = format!("{folder}/");
         let below = self.objects.range::<str, _>((Bound::Included(&*prefix), Bound::Unbounded));
         let names = below.map_while(|(url, _)| url.strip_prefix(&prefix)?.split('/').next());
-        names.collect::<BTreeSet<_>>().into_iter().map(str::to_string).collect()
+        names.cold_collect::<BTreeSet<_>>().into_iter().map(str::to_string).collect()
     }
 }
 

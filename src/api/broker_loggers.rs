@@ -9,6 +9,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use crate::protocol::messages::incremental_alter_configs_request::AlterableConfig;
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 
 const DYNAMIC_BROKER_LOGGER_CONFIG: i8 = 6;
 const ROOT: &str = "root";
@@ -63,7 +64,7 @@ pub(super) fn alter(
         let message = "There are no loggers: the program that embeds this node sets the levels.";
         return Err((ErrorCode::InvalidConfig, message.to_owned()));
     };
-    if configs.iter().map(|it| &it.name).collect::<BTreeSet<_>>().len() < configs.len() {
+    if configs.iter().map(|it| &it.name).cold_collect::<BTreeSet<_>>().len() < configs.len() {
         return Err((ErrorCode::InvalidRequest, "Error due to duplicate config keys".to_owned()));
     }
     let changes = configs.iter().map(change).collect::<Result<Vec<_>, _>>()?;

@@ -15,13 +15,14 @@ use crate::protocol::messages::delete_groups_response::{
 use crate::protocol::wire::Text;
 use crate::queues::share_groups::change_state;
 use crate::security::acl::Operation;
+use crate::types::cold::ColdCollect;
 
 pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
     request: DeleteGroupsRequest,
     access: Access,
 ) -> DeleteGroupsResponse {
-    let ids: BTreeSet<_> = request.groups_names.iter().collect();
+    let ids: BTreeSet<_> = request.groups_names.iter().cold_collect();
     let coordinator = ctx.broker.groups();
     let (mut prepared, mut is_stuck) = (Vec::with_capacity(ids.len()), false);
     for &id in &ids {

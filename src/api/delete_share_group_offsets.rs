@@ -15,6 +15,7 @@ use crate::protocol::messages::delete_share_group_offsets_response::{
 };
 use crate::queues::share_groups::change_state;
 use crate::security::acl::Operation;
+use crate::types::cold::ColdCollect;
 
 pub async fn handle<E: Env>(ctx: RequestContext<E>, request: Request, access: Access) -> Response {
     delete(&ctx, &request, &access).await.unwrap_or_else(|error| {
@@ -33,7 +34,7 @@ async fn delete<E: Env>(
     access.check_group(Operation::Delete, id).and(check_id(id))?;
     let find = |name| TopicRef::Name(name).find(&image, access, Operation::Read).map(|it| it.id);
     let found: Vec<_> = request.topics.iter().map(|it| find(&it.topic_name)).collect();
-    let topics = found.iter().flatten().copied().collect();
+    let topics = found.iter().flatten().copied().cold_collect();
     let changed = change_state(ctx.broker.queues(), id, |it, ctx| {
         it.begin_share_deletion(id, Some(&topics), ctx)
     });

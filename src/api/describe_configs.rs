@@ -27,6 +27,7 @@ use crate::protocol::messages::describe_configs_response::{
 };
 use crate::protocol::wire::Text;
 use crate::security::acl::Operation;
+use crate::types::cold::ColdCollect;
 
 pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
@@ -53,7 +54,7 @@ pub async fn handle<E: Env>(
         match allowed.and_then(|()| describe(&ctx, &image, resource)) {
             Ok(configs) => {
                 let keys = resource.configuration_keys.iter().flatten();
-                let keys: BTreeSet<&Text> = keys.collect();
+                let keys: BTreeSet<&Text> = keys.cold_collect();
                 let requested = |config: &&mut DescribeConfigsResourceResult| {
                     keys.is_empty() || keys.contains(&config.name)
                 };
@@ -139,7 +140,7 @@ fn check_broker_name<E: Env>(
 fn stored(image: &MetadataImage, resource: &DescribeConfigsResource) -> BTreeMap<String, String> {
     let resource = ConfigResource::new(resource.resource_type, &resource.resource_name);
     let overrides = image.config(&resource).iter();
-    overrides.map(|(name, value)| (name.to_string(), value.to_string())).collect()
+    overrides.map(|(name, value)| (name.to_string(), value.to_string())).cold_collect()
 }
 
 fn response_configs(entries: Vec<ConfigEntry>) -> Vec<DescribeConfigsResourceResult> {

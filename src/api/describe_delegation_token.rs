@@ -13,6 +13,7 @@ use crate::protocol::wire::Text;
 use crate::security::acl::{Operation, ResourceType};
 use crate::security::principal::Principal;
 use crate::security::sasl::delegation::{self, TokenSettings};
+use crate::types::cold::ColdCollect;
 
 pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
@@ -35,7 +36,7 @@ pub async fn handle<E: Env>(
         let owners = request.owners.as_ref().map(|owners| {
             let named =
                 owners.iter().map(|it| Principal::new(&it.principal_type, &it.principal_name));
-            named.collect::<std::collections::BTreeSet<_>>()
+            named.cold_collect::<std::collections::BTreeSet<_>>()
         });
         let is_requested = |token: &DelegationTokenRecord| {
             let mut named = token.renewers.iter().chain([&token.owner, &token.requester]);

@@ -21,6 +21,7 @@ use crate::protocol::messages::describe_topic_partitions_response::{
 use crate::protocol::wire::Text;
 use crate::security::acl::{Operation, ResourceType};
 use crate::types::NodeId;
+use crate::types::cold::ColdCollect;
 
 pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
@@ -28,7 +29,7 @@ pub async fn handle<E: Env>(
     access: Access,
 ) -> DescribeTopicPartitionsResponse {
     let image = ctx.broker.image();
-    let requested: BTreeSet<&str> = request.topics.iter().map(|topic| &*topic.name).collect();
+    let requested: BTreeSet<&str> = request.topics.iter().map(|topic| &*topic.name).cold_collect();
     let (mut from, mut index) = ("", 0);
     if let Some(cursor) = &request.cursor {
         let known = requested.is_empty() || requested.contains(&*cursor.topic_name);

@@ -11,6 +11,7 @@ use crate::protocol::messages::describe_user_scram_credentials_response::{
 };
 use crate::protocol::wire::Text;
 use crate::security::sasl::scram::Hash;
+use crate::types::cold::ColdCollect;
 
 pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
@@ -23,7 +24,7 @@ pub async fn handle<E: Env>(
         users.entry(&user.name).and_modify(|is_repeated| *is_repeated = true).or_default();
     }
     if users.is_empty() {
-        users = image.credentials.scram.keys().map(|(user, _)| (&**user, false)).collect();
+        users = image.credentials.scram.keys().map(|(user, _)| (&**user, false)).cold_collect();
     }
     let results = users.into_iter().map(|(user, is_repeated)| {
         let records =

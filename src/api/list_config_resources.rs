@@ -15,6 +15,7 @@ use crate::protocol::messages::list_config_resources_response::{
     self, ListConfigResourcesResponse,
 };
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 
 const ALL: [i8; 5] = [
     ConfigResource::TOPIC,
@@ -31,7 +32,7 @@ pub async fn handle<E: Env>(
     let requested: BTreeSet<i8> = match ctx.version {
         0 => BTreeSet::from([ConfigResource::CLIENT_METRICS]),
         _ if request.resource_types.is_empty() => BTreeSet::from(ALL),
-        _ => request.resource_types.iter().copied().collect(),
+        _ => request.resource_types.iter().copied().cold_collect(),
     };
     if requested.iter().any(|kind| !ALL.contains(kind)) {
         let error_code = ErrorCode::UnsupportedVersion.code();

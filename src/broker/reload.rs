@@ -16,6 +16,7 @@ use crate::env::Env;
 use crate::metadata::delta::MetadataDelta;
 use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::storage::topic_configs::owned;
+use crate::types::cold::ColdCollect;
 
 /// The controller has its own copy of these, and the nodes must agree on them.
 const OF_CONTROLLER: [&str; 5] = [
@@ -63,8 +64,8 @@ pub(super) fn apply_broker_config<E: Env>(
         return;
     }
     let mut layers = broker.settings().layers.clone();
-    layers.set_cluster(image.config(&ours[1]).iter().map(owned).collect());
-    layers.set_broker(image.config(&ours[0]).iter().map(owned).collect());
+    layers.set_cluster(image.config(&ours[1]).iter().map(owned).cold_collect());
+    layers.set_broker(image.config(&ours[0]).iter().map(owned).cold_collect());
     let resolved = BrokerConfig::resolve(&layers)
         .and_then(|config| Ok((config, ReplicationQuotas::resolve(&layers)?)));
     match resolved {
@@ -88,7 +89,7 @@ pub(super) fn apply_broker_config<E: Env>(
 fn take_changes(layers: &mut Layers, new: &Layers) -> usize {
     let names = layers.startup_settings().keys().chain(new.startup_settings().keys());
     let mut changed = 0;
-    for name in names.cloned().collect::<BTreeSet<String>>() {
+    for name in names.cloned().cold_collect::<BTreeSet<String>>() {
         let [from, to] = [&*layers, new].map(|it| it.startup(&name).map(|set| set.value.as_str()));
         let Some(option) = ResourceType::Broker.option(&name).filter(|_| from != to) else {
             continue;

@@ -11,6 +11,7 @@ use ottla::security::acl::{
 };
 use ottla::security::principal::Principal;
 use ottla::types::Uuid;
+use ottla::types::cold::ColdSort;
 use serde::Serialize;
 
 use super::escape::quoted;
@@ -190,7 +191,7 @@ impl Selection {
             found.extend(requests::describe(session, &filter).await?);
         }
         found.retain(|acl| self.operation.is_empty() || self.operation.contains(&acl.operation()));
-        found.sort_by(|a, b| {
+        found.cold_sort_by(|a, b| {
             (a.principal(), a.resource_type(), a).cmp(&(b.principal(), b.resource_type(), b))
         });
         found.dedup();

@@ -11,6 +11,7 @@ use ottla::protocol::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdCollect;
 use serde::Serialize;
 
 use self::file::Wanted;
@@ -79,7 +80,7 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
     let (wanted, what) = (file::read(&arguments.file)?, "nothing applied");
     let all = partitions::selected(&mut session.client, &[], what).await?;
     let existing: BTreeMap<&str, &[Partition]> =
-        all.chunk_by(|a, b| a.topic == b.topic).map(|it| (it[0].topic.as_str(), it)).collect();
+        all.chunk_by(|a, b| a.topic == b.topic).map(|it| (it[0].topic.as_str(), it)).cold_collect();
     let names = wanted.keys().map(String::as_str).filter(|name| existing.contains_key(name));
     let options = batch::topic_options(&mut session.client, names, None).await?;
     let mut steps = Vec::new();

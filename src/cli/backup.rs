@@ -13,6 +13,7 @@ use ottla::remote::bucket::{Bucket, RemoteCause, RemoteError};
 use ottla::remote::catalog::Catalog;
 use ottla::remote::point::{PointId, RestorePoint};
 use ottla::remote::point_reader::PointReader;
+use ottla::types::cold::ColdSort;
 use ottla::types::date;
 use serde_json::json;
 
@@ -242,7 +243,7 @@ async fn verify(reader: &PointReader<DynEnv>, mut output: Printer) -> Result<(),
     let (bytes, topics) = (bar.position(), reader.image.topics.len());
     drop(bar);
     let mut lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    lines.sort();
+    lines.cold_sort();
     lines.dedup();
     if output.json {
         output.object(&json!({"ok": lines.is_empty(), "point": id.number, "time_ms": id.time_ms, "topics": topics, "bytes": bytes, "problems": lines}))?;

@@ -16,6 +16,7 @@ use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
 use ottla::protocol::messages::list_groups_request::ListGroupsRequest;
 use ottla::protocol::messages::metadata_request::MetadataRequest;
 use ottla::protocol::wire::Text;
+use ottla::types::cold::{ColdCollect, ColdSort};
 use ottla::types::{NodeId, Offset};
 use serde::Serialize;
 
@@ -171,7 +172,7 @@ async fn list_groups(client: &mut Client<TokioEnv>) -> Result<(Vec<ListedGroup>,
             may_pass |= listed.as_ref().is_err_and(CallError::is_transient);
             tally.add(listed.map_err(failed(&format!("groups of broker {node} cannot be listed"))));
         }
-        groups.sort_by(|a: &ListedGroup, b| a.group.cmp(&b.group));
+        groups.cold_sort_by(|a: &ListedGroup, b| a.group.cmp(&b.group));
         last = Some((groups, tally));
         let code = ErrorCode::CoordinatorNotAvailable;
         if may_pass { Err(CallError::ErrorResponse { code }) } else { Ok(()) }
@@ -312,7 +313,7 @@ impl Seek {
                 let starts = same
                     .iter()
                     .map(|((_, i), it)| (*i as u32, Offset(it.start_offset.unwrap_or(-1))))
-                    .collect();
+                    .cold_collect();
                 all.push((client.retry(async |client| client.topic(name).await).await?, starts));
             }
         }

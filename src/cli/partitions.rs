@@ -8,6 +8,7 @@ use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use ottla::protocol::messages::metadata_response::MetadataResponseTopic;
 use ottla::protocol::wire::{EncodeError, Text};
 use ottla::types::address::format_address;
+use ottla::types::cold::{ColdCollect, ColdSort};
 
 use super::escape::quoted;
 use super::failure::Failure;
@@ -85,7 +86,7 @@ pub async fn brokers(
         is_fenced: broker.is_fenced,
     });
     let mut brokers: Vec<_> = brokers.collect();
-    brokers.sort_by_key(|broker| broker.id);
+    brokers.cold_sort_by_key(|broker| broker.id);
     Ok((cluster.cluster_id.as_str().to_owned(), brokers))
 }
 
@@ -106,7 +107,7 @@ pub fn of_topics(topics: &[MetadataResponseTopic]) -> Vec<Partition> {
             isr: partition.isr_nodes.clone(),
         }));
     }
-    all.sort_by(|a, b| (&a.topic, a.index).cmp(&(&b.topic, b.index)));
+    all.cold_sort_by(|a, b| (&a.topic, a.index).cmp(&(&b.topic, b.index)));
     all
 }
 
@@ -116,7 +117,7 @@ pub async fn selected(
     selections: &[Selection],
     what: &str,
 ) -> Result<Vec<Partition>, Failure> {
-    let names: BTreeSet<String> = selections.iter().map(|it| it.topic.clone()).collect();
+    let names: BTreeSet<String> = selections.iter().map(|it| it.topic.clone()).cold_collect();
     let names: Vec<String> = names.into_iter().collect();
     let names = (!names.is_empty()).then_some(&names[..]);
     let topics = client.retry(async |client| client.describe_topics(names).await).await;

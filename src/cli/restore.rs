@@ -12,6 +12,7 @@ use ottla::server::format::FirstVoters;
 use ottla::server::restore::layout::RestoreOptions;
 use ottla::server::restore::{RestoreError, Restored, restore};
 use ottla::types::NodeId;
+use ottla::types::cold::ColdCollect;
 use serde_json::json;
 
 use super::backup::{Source, name_of};
@@ -148,7 +149,7 @@ fn brokers(
             "name all brokers of the new cluster with --broker-ids, on each node; node {node} is {role}"
         )));
     }
-    Ok(ids.into_iter().map(NodeId).collect())
+    Ok(ids.into_iter().map(NodeId).cold_collect())
 }
 
 impl From<RestoreError> for Failure {

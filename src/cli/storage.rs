@@ -19,6 +19,7 @@ use ottla::security::sasl::scram_argument;
 use ottla::server::format::{self, FirstVoters};
 use ottla::server::recover_quorum::{RecoverError, recover_quorum};
 use ottla::types::Uuid;
+use ottla::types::cold::ColdSort;
 
 use super::failure::Failure;
 use super::{load, output, serve};
@@ -244,7 +245,7 @@ pub fn first_voters(arguments: &Voters, start: &StartupConfig) -> Result<FirstVo
 /// The words are those of Kafka's tool, because scripts search for them.
 fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
     let mut paths = startup::paths(&start.config);
-    paths.sort();
+    paths.cold_sort();
     let (mut found, mut problems) = (Vec::new(), Vec::new());
     let mut first: Option<MetaProperties> = None;
     let mut output = Printer::new(json, Box::new(io::stdout()));

@@ -10,6 +10,7 @@ use ottla::client::{CallError, Client};
 use ottla::env::tokio::TokioEnv;
 use ottla::protocol::messages::describe_quorum_response::ReplicaState;
 use ottla::protocol::messages::metadata_request::MetadataRequest;
+use ottla::types::cold::ColdCollect;
 use tokio::time::{Instant, sleep};
 
 use super::fanout::Fanout;
@@ -51,7 +52,7 @@ impl Survey {
         let probes = partitions::active(&brokers).map(|node| (node, probe.clone()));
         let responses = fanout.call(client, probes, timeout.min(PROBE_TIMEOUT)).await;
         let errors = responses.into_iter().filter_map(|(node, it)| Some((node, it.err()?)));
-        let unreachable = errors.map(|(node, error)| (node, error.to_string())).collect();
+        let unreachable = errors.map(|(node, error)| (node, error.to_string())).cold_collect();
         let live_voters = BTreeSet::new();
         let mut survey =
             Survey { cluster_id, brokers, unreachable, quorum, undisclosed, live_voters };
@@ -67,7 +68,7 @@ impl Survey {
             self.fetched_ms_ago(voter).is_some_and(|ms| ms <= FETCH_INTERVAL_MAX.as_millis() as i64)
         };
         let live = first.iter().filter(|it| self.is_up(it.replica_id) && is_recent(it));
-        self.live_voters = live.map(|voter| voter.replica_id).chain([leader]).collect();
+        self.live_voters = live.map(|voter| voter.replica_id).chain([leader]).cold_collect();
         let deadline = Instant::now() + FETCH_INTERVAL_MAX;
         while Instant::now() < deadline {
             let is_settled = |id: i32| {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use ottla::config::unit::duration;
+use ottla::types::cold::{ColdCollect, ColdSort};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
@@ -114,9 +115,12 @@ async fn look(session: &mut Session, fanout: &mut Fanout) -> Result<(Look, Scree
     let groups =
         groups.into_iter().map(|it| Group { lag: it.total(), group: it.name, state: it.state });
     let mut groups: Vec<Group> = groups.collect();
-    groups.sort_by_key(|group| Reverse(group.lag.unwrap_or(i64::MAX)));
+    groups.cold_sort_by_key(|group| Reverse(group.lag.unwrap_or(i64::MAX)));
     let summary = health::summary(&survey, all.len());
-    Ok((Look { at, logs: logs.collect() }, Screen { summary, problems, topics: vec![], groups }))
+    Ok((
+        Look { at, logs: logs.cold_collect() },
+        Screen { summary, problems, topics: vec![], groups },
+    ))
 }
 
 /// The busiest first.
@@ -138,7 +142,9 @@ fn topics(before: &Look, now: &Look) -> Vec<Topic> {
         topic.records_per_second = rate(topic.records_per_second);
         topic.per_second_bytes = rate(topic.per_second_bytes);
     }
-    topics.sort_by_key(|it| Reverse((it.per_second_bytes, it.records_per_second, it.size_bytes)));
+    topics.cold_sort_by_key(|it| {
+        Reverse((it.per_second_bytes, it.records_per_second, it.size_bytes))
+    });
     topics
 }
 

@@ -14,6 +14,7 @@ use ottla::protocol::messages::metadata_response::{
     MetadataResponsePartition, MetadataResponseTopic,
 };
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdSort;
 use serde::Serialize;
 
 use super::config::{self, Changes, Resource};
@@ -276,7 +277,7 @@ async fn list(mut session: Session, internal: bool) -> Result<(), Failure> {
             }
         })
         .collect();
-    rows.sort_by(|a, b| a.topic.cmp(&b.topic));
+    rows.cold_sort_by(|a, b| a.topic.cmp(&b.topic));
     let columns = ["topic", "partitions", "replication_factor", "under_replicated", "unavailable"];
     session.output.rows(&columns, &rows)
 }
@@ -313,7 +314,7 @@ impl Describe {
         let names = (!self.names.is_empty()).then_some(&self.names[..]);
         let found = session.client.describe_with_ranges(names).await;
         let (mut found, ranges) = found.map_err(failed("topics cannot be described"))?;
-        found.sort_by_key(name_of);
+        found.cold_sort_by_key(name_of);
         // A search for trouble must not hide it: a rolling restart waits for these topics, too.
         let shows_internal =
             names.is_some() || self.internal || self.under_replicated || self.unavailable;
@@ -376,7 +377,7 @@ impl Describe {
             }
         });
         let mut rows: Vec<_> = rows.collect();
-        rows.sort_by_key(|row| row.partition);
+        rows.cold_sort_by_key(|row| row.partition);
         rows
     }
 }

@@ -13,6 +13,7 @@ use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
 use ottla::protocol::messages::list_transactions_request::ListTransactionsRequest;
 use ottla::protocol::wire::Text;
 use ottla::types::NodeId;
+use ottla::types::cold::ColdSort;
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -184,7 +185,7 @@ async fn list(
                 coordinator,
             }));
         }
-        rows.sort_by(|a, b| a.transactional_id.cmp(&b.transactional_id));
+        rows.cold_sort_by(|a, b| a.transactional_id.cmp(&b.transactional_id));
         Ok(rows)
     });
     listed.await

@@ -13,6 +13,7 @@ use ottla::protocol::messages::describe_user_scram_credentials_request::{
 use ottla::protocol::wire::Text;
 use ottla::security::sasl::scram::{self, Hash};
 use ottla::security::secret::Secret;
+use ottla::types::cold::ColdSort;
 use serde::Serialize;
 
 use super::escape::quoted;
@@ -266,6 +267,6 @@ async fn describe(session: &mut Session, name: Option<&str>) -> Result<Vec<Crede
             iterations: info.iterations,
         }));
     }
-    found.sort_by(|a, b| (&a.user, a.mechanism).cmp(&(&b.user, b.mechanism)));
+    found.cold_sort_by(|a, b| (&a.user, a.mechanism).cmp(&(&b.user, b.mechanism)));
     Ok(found)
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use crate::protocol::messages::fetch_response::AbortedTransaction;
 use crate::protocol::records::batch::BatchHeader;
+use crate::types::cold::ColdSort;
 use crate::types::{Offset, ProducerId};
 
 /// The aborted transactions in one response.
@@ -20,7 +21,7 @@ impl AbortedTransactions {
         let ahead = aborted.iter();
         let mut ahead: Vec<_> =
             ahead.map(|it| (Offset(it.first_offset), ProducerId(it.producer_id))).collect();
-        ahead.sort();
+        ahead.cold_sort();
         AbortedTransactions { ahead: ahead.into(), open: BTreeSet::new() }
     }
 

@@ -23,6 +23,7 @@ use crate::protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 use crate::types::{Offset, TopicId};
 
 /// Resource types in requests about options.
@@ -145,7 +146,7 @@ impl<E: Env> Client<E> {
             let value = config.value.as_ref().map_or("", |value| value.as_str());
             (config.name.as_str().to_string(), value.to_string())
         });
-        Ok(pair.collect())
+        Ok(pair.cold_collect())
     }
 
     /// Deletes the records below `before`, or all committed records without it. Returns the first remaining

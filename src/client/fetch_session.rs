@@ -11,6 +11,7 @@ use crate::protocol::messages::fetch_request::{
     FetchPartition, FetchRequest, FetchTopic, ForgottenTopic,
 };
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 use crate::types::{LeaderEpoch, Offset, TopicId};
 
 const NO_SESSION: i32 = 0;
@@ -49,7 +50,7 @@ impl FetchSession {
     /// Builds the request for `wanted`: in the current session, or one that opens a session.
     pub fn request(&mut self, wanted: &[FetchTarget], options: &FetchOptions) -> FetchRequest {
         self.requested_partitions =
-            wanted.iter().map(|wanted| (wanted.key(), position(wanted))).collect();
+            wanted.iter().map(|wanted| (wanted.key(), position(wanted))).cold_collect();
         self.names.extend(wanted.iter().map(|wanted| (wanted.topic_id, wanted.name.clone())));
         let is_full = self.epoch == FULL;
         let news = |wanted: &&FetchTarget| {

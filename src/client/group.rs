@@ -14,6 +14,7 @@ use crate::protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdSort;
 use crate::types::{NodeId, TopicId};
 
 pub mod assignor;
@@ -91,7 +92,7 @@ impl<E: Env> Client<E> {
             };
             all.extend(described.map(|topic| (topic, offsets)));
         }
-        all.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+        all.cold_sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         Ok(all)
     }
 

@@ -21,6 +21,7 @@ use crate::protocol::messages::share_fetch_response::{PartitionData, ShareFetchR
 use crate::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::{Records, Text};
+use crate::types::cold::ColdSort;
 use crate::types::{Instant, NodeId, TopicId, TopicIdPartition, Uuid};
 
 mod session;
@@ -184,7 +185,7 @@ impl<E: Env> ShareConsumer<E> {
         self.start_fetches(count_max);
         // The leaders take turns.
         let mut sessions = Vec::from_iter(&mut self.sessions);
-        sessions.sort_by_key(|(leader, _)| **leader <= self.last_leader);
+        sessions.cold_sort_by_key(|(leader, _)| **leader <= self.last_leader);
         let next = poll_fn(|cx| {
             let mut polled = sessions.iter_mut().map(|(id, it)| it.poll(cx).map(|got| (**id, got)));
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)

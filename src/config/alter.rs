@@ -19,6 +19,7 @@ use super::stored::{
 use super::tls::is_tls_key;
 use super::topic::{TOPIC_OPTIONS, inherited};
 use super::unsupported;
+use crate::types::cold::ColdCollect;
 
 /// The types of resources that have options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -159,7 +160,7 @@ pub fn check(
                 .keys()
                 .chain(changes.keys())
                 .filter_map(|name| Some((name.clone(), after(name)?.to_owned())));
-            super::store::check_tiers(held, &all.collect(), layers).map_err(InvalidConfig)
+            super::store::check_tiers(held, &all.cold_collect(), layers).map_err(InvalidConfig)
         }
         ResourceType::Broker => check_connections(changes, after),
         ResourceType::ClientMetrics | ResourceType::Group => Ok(()),

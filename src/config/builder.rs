@@ -20,6 +20,7 @@ use super::toml_text::{self, TomlError};
 use super::unit::Unit;
 use super::variable::{Lookup, VariableError, expand_with, is_provider_key};
 use super::{environment, security, single_node, spelling, suggest, unsupported};
+use crate::types::cold::{ColdCollect, ColdSort};
 
 #[derive(Clone, Debug, Default)]
 pub struct ConfigBuilder {
@@ -136,9 +137,9 @@ impl ConfigBuilder {
     ) -> Result<Vec<String>, StartupConfigError> {
         let mut entries = entries(path, &encoding::without_invisible(text), format)?;
         // If a key is there in two spellings, Kafka's counts.
-        entries.sort_by_key(|(key, _)| spelling::name(key) == *key);
+        entries.cold_sort_by_key(|(key, _)| spelling::name(key) == *key);
         let named = entries.into_iter().map(|(key, setting)| (spelling::name(&key), setting));
-        let settings: BTreeMap<String, Setting> = named.collect();
+        let settings: BTreeMap<String, Setting> = named.cold_collect();
         let names: Vec<String> = settings.keys().cloned().collect();
         let known = names.iter().filter(|name| is_known(name)).count();
         let of_confluent = names.iter().filter(|name| name.starts_with("confluent.")).count();
@@ -203,7 +204,7 @@ impl ConfigBuilder {
                 Some((environment::rank(&variable), name, variable, value))
             })
             .collect();
-        named.sort();
+        named.cold_sort();
         let mut derived = Vec::new();
         let mut given = BTreeSet::new();
         for (_, name, variable, value) in named {

@@ -13,6 +13,7 @@ use super::layers::{Layers, Source};
 use super::option::{Kind, Opt, find};
 use super::per_listener;
 use super::topic::{TOPIC_OPTIONS, fallbacks, inherited};
+use crate::types::cold::ColdSort;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConfigEntry {
@@ -68,7 +69,7 @@ pub fn describe_broker(layers: &Layers) -> Vec<ConfigEntry> {
             None => unknown_entry(name, synonyms),
         }
     }));
-    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    entries.cold_sort_by(|a, b| a.name.cmp(&b.name));
     entries
 }
 
@@ -125,7 +126,7 @@ pub fn describe_topic(overrides: &BTreeMap<String, String>, layers: &Layers) -> 
             None => unknown_entry(name, synonyms),
         });
     }
-    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    entries.cold_sort_by(|a, b| a.name.cmp(&b.name));
     entries
 }
 

@@ -12,6 +12,7 @@ use super::stored::{STORED_BY_BROKERS, STORED_BY_GROUPS, STORED_BY_TOPICS, Store
 use super::topic::TOPIC_OPTIONS;
 use super::unsupported::{UNSUPPORTED_KEYS, UnsupportedKey, WhenSet};
 use super::variable::is_provider_key;
+use crate::types::cold::{ColdCollect, ColdSort};
 
 const HEAD: &str = "\
 # Configuration
@@ -203,7 +204,7 @@ pub fn explain(name: &str) -> Vec<Explanation> {
         let facts =
             facts.into_iter().chain(inherited).map(|(fact, it)| (fact, it.replace('`', "")));
         let (name, text) = (name.to_owned(), option.doc_text().to_owned());
-        Explanation { name, scope, text, facts: facts.collect() }
+        Explanation { name, scope, text, facts: facts.cold_collect() }
     });
     let mut explained: Vec<Explanation> = explained.collect();
     let stored =
@@ -222,7 +223,7 @@ fn table(page: &mut String, options: &[Opt], last: impl Fn(&Opt) -> String) {
     row(page, &["key", "type", "allowed", "default", last_title, "what it does"]);
     page.push_str("|---|---|---|---|---|---|\n");
     let mut sorted: Vec<_> = options.iter().collect();
-    sorted.sort_by_key(|option| option.name);
+    sorted.cold_sort_by_key(|option| option.name);
     for option in sorted {
         let cells = [
             format!("`{}`", option.name),

@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::broker::BrokerConfig;
 use super::quorum::voter_address;
+use crate::types::cold::ColdCollect;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
@@ -193,8 +194,11 @@ impl Listeners {
     /// Reads the listeners of a configuration. `machine` is the host name to advertise for listeners on all
     /// addresses.
     pub fn of(config: &BrokerConfig, machine: &str) -> Result<Listeners, ListenerError> {
-        let controller_names: BTreeSet<String> =
-            config.controller_listener_names.iter().map(|name| name.to_ascii_uppercase()).collect();
+        let controller_names: BTreeSet<String> = config
+            .controller_listener_names
+            .iter()
+            .map(|name| name.to_ascii_uppercase())
+            .cold_collect();
         let all = endpoints("listeners", &config.listeners)?;
         check_ports(&all)?;
         let inter_broker = config.inter_broker_listener_name.as_ref();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::option::{Kind, OptionValue, split_list};
+use crate::types::cold::ColdCollect;
 
 macro_rules! parsed {
     ($($type:ty => $kind:ident),+) => {
@@ -226,7 +227,9 @@ impl OptionValue for ThrottledReplicas {
             let (partition, broker) = item.split_once(':')?;
             Some((partition.parse().ok()?, broker.parse().ok()?))
         };
-        Some(ThrottledReplicas::Some(split_list(text).into_iter().filter_map(replica).collect()))
+        Some(ThrottledReplicas::Some(
+            split_list(text).into_iter().filter_map(replica).cold_collect(),
+        ))
     }
 }
 

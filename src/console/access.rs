@@ -22,6 +22,7 @@ use crate::protocol::messages::describe_user_scram_credentials_request::Describe
 use crate::protocol::wire::Text;
 use crate::security::acl::{Operation, PatternType, Permission, ResourceType};
 use crate::security::sasl::scram::{Hash, ITERATIONS};
+use crate::types::cold::{ColdCollect, ColdFromIter, ColdSort};
 
 const HASHES: [Hash; 2] = [Hash::Sha256, Hash::Sha512];
 
@@ -61,7 +62,7 @@ async fn accounts(cluster: &Cluster) -> Outcome<BTreeMap<Text, Vec<i8>>> {
     let results = response.results.into_iter();
     Ok(results
         .map(|it| (it.user, it.credential_infos.iter().map(|it| it.mechanism).collect()))
-        .collect())
+        .cold_collect())
 }
 
 pub(super) async fn users(cluster: &Cluster, paging: Paging) -> Outcome<Value> {
@@ -138,7 +139,7 @@ pub(super) async fn acls(cluster: &Cluster, paging: Paging) -> Outcome<Value> {
             .filter(|it| paging.matches(&it.principal) || paging.matches(&resource.resource_name));
         all.extend(shown.map(|it| (resource, it)));
     }
-    all.sort_by_key(|(resource, it)| {
+    all.cold_sort_by_key(|(resource, it)| {
         (&it.principal, resource.resource_type, &resource.resource_name, it.operation)
     });
     Ok(paging.cut(all).to_json(&[], |(resource, it)| {
@@ -218,7 +219,7 @@ pub(super) async fn quotas(cluster: &Cluster, paging: Paging) -> Outcome<Value> 
             .entity
             .iter()
             .map(|it| (it.entity_type.to_string(), it.entity_name.as_ref().map(Text::to_string)));
-        let entity = BTreeMap::from_iter(parts);
+        let entity = BTreeMap::cold_from_iter(parts);
         if entity.values().any(|name| paging.matches(name.as_deref().unwrap_or_default())) {
             let values = entry.values.iter();
             all.extend(values.map(|it| Quota {
@@ -228,7 +229,7 @@ pub(super) async fn quotas(cluster: &Cluster, paging: Paging) -> Outcome<Value> 
             }));
         }
     }
-    all.sort_by(|one, other| (&one.entity, &one.key).cmp(&(&other.entity, &other.key)));
+    all.cold_sort_by(|one, other| (&one.entity, &one.key).cmp(&(&other.entity, &other.key)));
     Ok(paging.cut(all).to_json(&[], |quota| json!(quota)))
 }
 

@@ -25,6 +25,7 @@ use crate::protocol::messages::list_partition_reassignments_request::ListPartiti
 use crate::protocol::messages::metadata_response::MetadataResponsePartition;
 use crate::protocol::wire::Text;
 use crate::types::address::format_address;
+use crate::types::cold::{ColdCollect, ColdFromIter, ColdSort};
 
 /// A voter that has not fetched for so long counts as down.
 const VOTER_SILENCE_MS_MAX: i64 = 5000;
@@ -37,7 +38,7 @@ async fn registered(cluster: &Cluster) -> Outcome<Vec<DescribeClusterBroker>> {
     let request = DescribeClusterRequest { include_fenced_brokers: true, ..Default::default() };
     let mut response = cluster.call(None, &request).await?;
     check(response.error_code, response.error_message.as_ref())?;
-    response.brokers.sort_unstable_by_key(|it| it.broker_id);
+    response.brokers.cold_sort_by_key(|it| it.broker_id);
     Ok(response.brokers)
 }
 
@@ -145,7 +146,12 @@ async fn directories(
     let request = DescribeLogDirsRequest { topics: Some(topics.into_iter().map(topic).collect()) };
     let brokers = brokers.take(if cluster.may_describe() { usize::MAX } else { 0 });
     let requests = Vec::from_iter(brokers.map(|node| (node, request.clone())));
-    cluster.call_each(requests).await.into_iter().map(|(node, it)| (node, it.results)).collect()
+    cluster
+        .call_each(requests)
+        .await
+        .into_iter()
+        .map(|(node, it)| (node, it.results))
+        .cold_collect()
 }
 
 /// The bytes of each replica, by place and broker.
@@ -200,7 +206,7 @@ pub(super) async fn reassignments(cluster: &Cluster, paging: Paging) -> Outcome<
     let all = topics.flat_map(|topic| {
         topic.partitions.iter().map(|it| ((topic.name.clone(), it.partition_index), it))
     });
-    let page = paging.cut(Vec::from_iter(BTreeMap::from_iter(all)));
+    let page = paging.cut(Vec::from_iter(BTreeMap::cold_from_iter(all)));
     let sizes = sizes(cluster, &Vec::from_iter(page.items.iter().map(|it| it.0.clone()))).await?;
     Ok(page.to_json(&cluster.warnings(), |(place, it)| {
         let size_on =

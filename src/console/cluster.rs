@@ -22,6 +22,7 @@ use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataReque
 use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
 use crate::protocol::wire::{Request, Text};
 use crate::security::principal::Principal;
+use crate::types::cold::ColdSort;
 
 /// A page does without a broker that takes longer.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
@@ -154,11 +155,11 @@ impl Cluster {
         let request =
             MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
         let mut response = self.call(None, &request).await?;
-        response.topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        response.topics.cold_sort_by(|one, other| one.name.cmp(&other.name));
         response
             .topics
             .iter_mut()
-            .for_each(|it| it.partitions.sort_unstable_by_key(|it| it.partition_index));
+            .for_each(|it| it.partitions.cold_sort_by_key(|it| it.partition_index));
         Ok(response)
     }
 

@@ -29,6 +29,7 @@ use crate::protocol::messages::offset_fetch_request::{
 };
 use crate::protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
 use crate::protocol::wire::Text;
+use crate::types::cold::{ColdCollect, ColdFromIter};
 
 mod kinds;
 
@@ -76,7 +77,7 @@ fn offsets_of(group: &OffsetFetchResponseGroup) -> Outcome<Offsets> {
 }
 
 async fn leaders(cluster: &Cluster, places: BTreeSet<&Place>) -> Outcome<Leaders> {
-    let topics = BTreeSet::from_iter(places.iter().map(|(topic, _)| topic.clone()));
+    let topics = BTreeSet::cold_from_iter(places.iter().map(|(topic, _)| topic.clone()));
     let mut leaders = leaders_of(&cluster.metadata(Some(Vec::from_iter(topics))).await?.topics);
     leaders.retain(|place, _| places.contains(place));
     Ok(leaders)
@@ -104,10 +105,11 @@ pub(super) async fn list(cluster: &Cluster, paging: Paging) -> Outcome<Value> {
         by_coordinator.into_iter().map(|(node, groups)| (node, offsets_request(groups))),
     );
     let fetched = cluster.call_each(requests).await.into_iter().flat_map(|(_, it)| it.groups);
-    let committed = BTreeMap::from_iter(
+    let committed = BTreeMap::cold_from_iter(
         fetched.filter_map(|it| Some((it.group_id.clone(), offsets_of(&it).ok()?))),
     );
-    let leaders = leaders(cluster, committed.values().flat_map(Offsets::keys).collect()).await?;
+    let leaders =
+        leaders(cluster, committed.values().flat_map(Offsets::keys).cold_collect()).await?;
     let bounds = resolve(cluster, &leaders, Position::Start, false).await;
     let shares = page.items.iter().filter(|(_, it)| it.group_type.eq_ignore_ascii_case(SHARE));
     let shares = shares.map(|(node, it)| (*node, it.group_id.clone())).collect();
@@ -117,10 +119,10 @@ pub(super) async fn list(cluster: &Cluster, paging: Paging) -> Outcome<Value> {
         let offsets = committed.get(&group.group_id);
         let lag = |(place, offset): (&Place, &i64)| Some((bounds.get(place)?.1 - offset).max(0));
         let lags: BTreeMap<&Place, Option<i64>> = match shares.get(&group.group_id) {
-            Some(share) => share.iter().map(|(place, it)| (place, it.lag)).collect(),
-            None => offsets.into_iter().flatten().map(|it| (it.0, lag(it))).collect(),
+            Some(share) => share.iter().map(|(place, it)| (place, it.lag)).cold_collect(),
+            None => offsets.into_iter().flatten().map(|it| (it.0, lag(it))).cold_collect(),
         };
-        let topics = BTreeSet::from_iter(lags.keys().map(|(topic, _)| &**topic));
+        let topics = BTreeSet::cold_from_iter(lags.keys().map(|(topic, _)| &**topic));
         json!({
             "name": &*group.group_id,
             "kind": group.group_type.to_lowercase(),
@@ -154,7 +156,7 @@ async fn find(cluster: &Cluster, name: &str) -> Outcome<Group> {
                 .topic_partitions
                 .into_iter()
                 .map(|it| (it.topic_name, it.partitions))
-                .collect(),
+                .cold_collect(),
         });
         return Ok(Group {
             coordinator,
@@ -177,7 +179,7 @@ async fn find(cluster: &Cluster, name: &str) -> Outcome<Group> {
         let topic = |(name, indexes): (String, Vec<u32>)| {
             (name.into(), indexes.iter().map(|it| *it as i32).collect())
         };
-        let assignment = assignment.into_iter().flatten().map(topic).collect();
+        let assignment = assignment.into_iter().flatten().map(topic).cold_collect();
         Member {
             id: it.member_id,
             instance_id: it.group_instance_id,
@@ -201,7 +203,7 @@ async fn committed(
         let share =
             found.ok_or_else(|| Problem::of_code(ErrorCode::CoordinatorNotAvailable, None))?;
         let starts = share.iter().filter_map(|(place, it)| Some((place.clone(), it.start_offset?)));
-        return Ok((starts.collect(), share));
+        return Ok((starts.cold_collect(), share));
     }
     let response =
         cluster.call(Some(group.coordinator), &offsets_request([Text::new(name)])).await?;
@@ -241,7 +243,7 @@ pub(super) async fn describe(
         }
     }
     let leaders =
-        leaders(cluster, committed.keys().chain(share.keys()).chain(owners.keys()).collect())
+        leaders(cluster, committed.keys().chain(share.keys()).chain(owners.keys()).cold_collect())
             .await?;
     let bounds = resolve(cluster, &leaders, Position::Start, false).await;
     let lag = |place: &Place| {
@@ -276,7 +278,7 @@ pub(super) async fn describe(
         "coordinator": group.coordinator,
         "members": group.members.len(),
         "lag": leaders.keys().map(lag).sum::<Option<i64>>(),
-        "topics": BTreeSet::from_iter(leaders.keys().map(|(topic, _)| &**topic)),
+        "topics": BTreeSet::cold_from_iter(leaders.keys().map(|(topic, _)| &**topic)),
         "partitions": partitions,
     }))
 }
@@ -317,7 +319,7 @@ pub(super) async fn reset(cluster: &Cluster, reset: Reset, commits: bool) -> Out
     let (committed, share) = committed(cluster, &group, &reset.group).await?;
     let leaders = match &reset.topic {
         Some(topic) => leaders_of(&[cluster.topic(topic).await?]),
-        None => leaders(cluster, committed.keys().chain(share.keys()).collect()).await?,
+        None => leaders(cluster, committed.keys().chain(share.keys()).cold_collect()).await?,
     };
     let targets = resolve(cluster, &leaders, to, false).await;
     if let Some((topic, index)) = leaders.keys().find(|place| !targets.contains_key(place)) {

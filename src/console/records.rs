@@ -21,6 +21,7 @@ use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::protocol::records::record::Header;
 use crate::protocol::wire::{Records, Text};
 use crate::types::Offset;
+use crate::types::cold::ColdCollect;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -70,7 +71,7 @@ pub(super) async fn resolve(
         };
         Some((place, (offset.clamp(first, end), end)))
     });
-    resolved.collect()
+    resolved.cold_collect()
 }
 
 /// The text of a field, if it is UTF-8. A character that was cut is left out.

@@ -21,6 +21,7 @@ use crate::client::offsets::Position;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
 use crate::search::Query;
+use crate::types::cold::ColdSort;
 
 /// The steps that run at once. Another one waits for `QUEUE_TIME_MAX`.
 pub(super) const SEARCHES_MAX: usize = 8;
@@ -107,7 +108,7 @@ pub(super) async fn serve(
         && search.records.is_empty()
         && cluster.backend.now_ms() < ends_ms
     {}
-    search.records.sort_by_key(|it| (it.timestamp_ms, it.partition, it.offset));
+    search.records.cold_sort_by_key(|it| (it.timestamp_ms, it.partition, it.offset));
     let ranges = search.cursor.ranges.iter();
     let remaining =
         ranges.filter_map(|it| it.end?.checked_sub(it.offset)).fold(0, i64::saturating_add);
@@ -237,7 +238,7 @@ impl Search {
             (self.advanced, range.offset) = (self.advanced.saturating_add(passed), offset);
         }
         self.cursor.ranges.retain(|range| !range.is_done());
-        self.cursor.ranges.sort_by_key(|range| reached.contains_key(&range.partition));
+        self.cursor.ranges.cold_sort_by_key(|range| reached.contains_key(&range.partition));
         Ok(!reached.is_empty() && !self.is_done())
     }
 

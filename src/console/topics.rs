@@ -26,6 +26,7 @@ use crate::protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 use crate::protocol::wire::Text;
+use crate::types::cold::{ColdCollect, ColdSort};
 
 /// The codes of Kafka's requests for options.
 const TOPIC_RESOURCE: i8 = 2;
@@ -54,7 +55,7 @@ pub(super) enum Change {
 pub(super) async fn list(cluster: &Cluster, paging: Paging) -> Outcome<Value> {
     let mut topics = cluster.metadata(None).await?.topics;
     topics.retain(|topic| paging.matches(topic.name.as_deref().unwrap_or_default()));
-    topics.sort_by_key(|topic| topic.is_internal);
+    topics.cold_sort_by_key(|topic| topic.is_internal);
     let page = paging.cut(topics);
     let mut bytes = BTreeMap::<Text, i64>::new();
     for ((topic, _), sizes) in
@@ -84,7 +85,7 @@ pub(super) async fn describe(
     let page = paging.cut(cluster.topic(&name).await?.partitions);
     let place = |index: i32| (Text::new(&name), index);
     let leaders: Leaders =
-        page.items.iter().map(|it| (place(it.partition_index), it.leader_id)).collect();
+        page.items.iter().map(|it| (place(it.partition_index), it.leader_id)).cold_collect();
     let places = Vec::from_iter(leaders.keys().cloned());
     let (starts, ends, sizes) = tokio::join!(
         cluster.offsets(&leaders, EARLIEST, false),
@@ -113,7 +114,7 @@ pub(super) async fn options(cluster: &Cluster, Named { name }: Named) -> Outcome
     let request = DescribeConfigsRequest { resources, ..Default::default() };
     let mut result = only(cluster.call(None, &request).await?.results)?;
     check(result.error_code, result.error_message.as_ref())?;
-    result.configs.sort_by_key(|it| (it.config_source != SET_ON_TOPIC, it.name.clone()));
+    result.configs.cold_sort_by_key(|it| (it.config_source != SET_ON_TOPIC, it.name.clone()));
     let options = result.configs.iter().map(|it| {
         json!({
             "name": &*it.name,

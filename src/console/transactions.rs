@@ -20,6 +20,7 @@ use crate::protocol::messages::describe_transactions_response::TransactionState 
 use crate::protocol::messages::list_transactions_request::ListTransactionsRequest;
 use crate::protocol::messages::list_transactions_response::TransactionState as Listed;
 use crate::protocol::wire::Text;
+use crate::types::cold::{ColdCollect, ColdFromIter, ColdSort};
 
 /// A transaction that has written more recently may only be ending.
 const IDLE_MS_MIN: i64 = 5000;
@@ -54,7 +55,8 @@ pub(super) async fn list(cluster: &Cluster, paging: Paging) -> Outcome<Value> {
         warnings.push("hanging transactions are not shown: that needs all coordinators, and Describe on all ids".into());
     }
     listed.retain(|(_, it)| paging.matches(&it.transactional_id));
-    listed.sort_by_key(|(_, it)| (!is_open(&it.transaction_state), it.transactional_id.clone()));
+    listed
+        .cold_sort_by_key(|(_, it)| (!is_open(&it.transaction_state), it.transactional_id.clone()));
     rows.extend(listed.into_iter().map(|(node, it)| Row::Known(node, it)));
     let page = paging.cut(rows);
     let known = page
@@ -104,7 +106,7 @@ async fn open_in(cluster: &Cluster, leaders: &Leaders) -> Vec<(Place, ProducerSt
         .iter()
         .filter(|it| is_held(it.0))
         .map(|(place, leader)| (place.clone(), *leader))
-        .collect();
+        .cold_collect();
     let requests = by_leader(&held).into_iter().map(|(leader, topics)| {
         let topics = topics
             .into_iter()
@@ -135,7 +137,7 @@ async fn describe(cluster: &Cluster, listed: Vec<(i32, &Listed)>) -> BTreeMap<Te
     }
     let states =
         cluster.call_each(requests).await.into_iter().flat_map(|(_, it)| it.transaction_states);
-    states.map(|it| (it.transactional_id.clone(), it)).collect()
+    states.map(|it| (it.transactional_id.clone(), it)).cold_collect()
 }
 
 /// Those of `open` that no coordinator has, and that are still open after the coordinators were asked.
@@ -145,7 +147,7 @@ async fn hanging(
     mut open: Vec<(Place, ProducerState)>,
     listed: &[(i32, Listed)],
 ) -> Vec<Row> {
-    let producers = BTreeSet::from_iter(open.iter().map(|(_, it)| it.producer_id));
+    let producers = BTreeSet::cold_from_iter(open.iter().map(|(_, it)| it.producer_id));
     let owners = listed.iter().filter(|(_, it)| producers.contains(&it.producer_id));
     for state in describe(cluster, owners.map(|(node, it)| (*node, it)).collect()).await.values() {
         let has = |(topic, index): &Place| {
@@ -155,9 +157,11 @@ async fn hanging(
             state.error_code == 0 && !(it.producer_id == state.producer_id && has(place))
         });
     }
-    let still =
-        open_in(cluster, &open.iter().map(|(place, _)| (place.clone(), leaders[place])).collect())
-            .await;
+    let still = open_in(
+        cluster,
+        &open.iter().map(|(place, _)| (place.clone(), leaders[place])).cold_collect(),
+    )
+    .await;
     open.retain(|it| still.contains(it) && cluster.warnings().is_empty());
     open.into_iter().map(|(place, it)| Row::Hanging(place, it)).collect()
 }

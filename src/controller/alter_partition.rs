@@ -29,6 +29,7 @@ use crate::protocol::messages::alter_partition_response::{
     AlterPartitionResponse, PartitionData, TopicData,
 };
 use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
+use crate::types::cold::ColdCollect;
 use crate::types::{LeaderEpoch, NodeId};
 
 #[cfg(test)]
@@ -158,7 +159,7 @@ fn check(
     }
     let members = members(proposal);
     let isr: Vec<NodeId> = members.iter().map(|member| NodeId(member.broker_id)).collect();
-    let is_distinct = isr.iter().collect::<BTreeSet<_>>().len() == isr.len();
+    let is_distinct = isr.iter().cold_collect::<BTreeSet<_>>().len() == isr.len();
     let is_replica = |member: &NodeId| partition.replicas.contains(member);
     if !is_distinct || !isr.iter().all(is_replica) || !isr.contains(&sender) {
         return Err(ErrorCode::InvalidRequest);

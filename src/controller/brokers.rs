@@ -38,6 +38,7 @@ use crate::protocol::messages::unregister_broker_response::UnregisterBrokerRespo
 use crate::protocol::messages::unregister_controller_record::UnregisterControllerRecord;
 use crate::protocol::messages::unregister_controller_request::UnregisterControllerRequest;
 use crate::protocol::messages::unregister_controller_response::UnregisterControllerResponse;
+use crate::types::cold::ColdCollect;
 use crate::types::{BrokerEpoch, DirectoryId, NodeId};
 
 #[cfg(test)]
@@ -100,7 +101,7 @@ impl ControllerRequest for BrokerRegistrationRequest {
             epoch,
             incarnation: self.incarnation_id,
             endpoints: endpoints(self),
-            features: self.features.iter().map(supported_range).collect(),
+            features: self.features.iter().map(supported_range).cold_collect(),
             rack: self.rack.as_deref().map(Arc::from),
             fenced: known.is_none_or(|known| known.fenced),
             in_controlled_shutdown: known.is_some_and(|known| known.in_controlled_shutdown),
@@ -201,7 +202,7 @@ fn check(
             return Err(RegistrationError::Duplicate { id, addresses: older.addresses() });
         }
     }
-    features::check(image, &request.features.iter().map(supported_range).collect())?;
+    features::check(image, &request.features.iter().map(supported_range).cold_collect())?;
     if request.log_dirs.is_empty() && MetadataVersion::of(image).has_directories() {
         return Err(RegistrationError::NoDirectory);
     }
@@ -242,7 +243,7 @@ impl ControllerRequest for ControllerRegistrationRequest {
             incarnation: self.incarnation_id,
             zk_migration_ready: self.zk_migration_ready,
             endpoints: endpoints.collect(),
-            features: features.collect(),
+            features: features.cold_collect(),
         };
         let is_recorded = MetadataVersion::of(context.image).has_controller_registration();
         let record = is_recorded.then(|| controller_record(&controller).into());

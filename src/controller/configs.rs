@@ -41,6 +41,7 @@ use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
 use crate::protocol::wire::{STRING_BYTES_MAX, Text};
 use crate::security::acl::Operation;
 use crate::types::NodeId;
+use crate::types::cold::ColdCollect;
 
 #[cfg(test)]
 mod tests;
@@ -145,7 +146,7 @@ fn restored_candidates(image: &MetadataImage, records: &[MetadataRecord]) -> Vec
             MetadataRecord::ClearElr(clear) => Some(clear.topic_name.as_str()),
             _ => None,
         })
-        .collect();
+        .cold_collect();
     let ids = |nodes: &[NodeId]| Some(nodes.iter().map(|node| node.0).collect());
     let mut restored = Vec::new();
     for topic in
@@ -285,7 +286,7 @@ fn alter_one(
 
 fn repeated<'a>(keys: impl Iterator<Item = (i8, &'a str)>) -> BTreeSet<(i8, &'a str)> {
     let mut seen = BTreeSet::new();
-    keys.filter(|key| !seen.insert(*key)).collect()
+    keys.filter(|key| !seen.insert(*key)).cold_collect()
 }
 
 fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, ApiError> {
@@ -348,7 +349,7 @@ fn changes(
     if requested.iter().any(|config| !(SET..=SUBTRACT).contains(&config.config_operation)) {
         return Err(ApiError { code: ErrorCode::UnknownServerError, message: None });
     }
-    let names: BTreeSet<&str> = requested.iter().map(|config| config.name.as_str()).collect();
+    let names: BTreeSet<&str> = requested.iter().map(|config| config.name.as_str()).cold_collect();
     if names.len() < requested.len() {
         return refuse(ErrorCode::InvalidRequest, "Error due to duplicate config keys");
     }

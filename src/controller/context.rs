@@ -11,6 +11,7 @@ use crate::controller::sessions::Sessions;
 use crate::metadata::authorizer::Access;
 use crate::metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
 use crate::quorum::raft::voter_changes::KRaftVersion;
+use crate::types::cold::ColdCollect;
 use crate::types::{Instant, NodeId, Offset};
 
 /// The input of `ControllerRequest::decide`.
@@ -79,7 +80,7 @@ impl Settings {
 }
 
 pub fn owned_overrides(overrides: &ConfigOverrides) -> BTreeMap<String, String> {
-    overrides.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
+    overrides.iter().map(|(name, value)| (name.to_string(), value.to_string())).cold_collect()
 }
 
 /// A random number generator. The same seed gives the same placement of replicas.

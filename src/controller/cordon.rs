@@ -10,10 +10,11 @@ use crate::controller::context::Context;
 use crate::metadata::image::BrokerRegistration;
 use crate::protocol::error::ErrorCode;
 use crate::types::NodeId;
+use crate::types::cold::ColdCollect;
 
 pub(super) fn cordoned_brokers(context: &Context<'_>) -> BTreeSet<NodeId> {
     let brokers = context.image.brokers.values();
-    brokers.filter(|broker| is_cordoned(context, broker)).map(|broker| broker.id).collect()
+    brokers.filter(|broker| is_cordoned(context, broker)).map(|broker| broker.id).cold_collect()
 }
 
 fn is_cordoned(context: &Context<'_>, broker: &BrokerRegistration) -> bool {

@@ -8,6 +8,7 @@ use crate::metadata::image::{FeatureRange, MetadataImage};
 use crate::metadata::record::METADATA_VERSION;
 use crate::protocol::messages::{broker_registration_request, controller_registration_request};
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 
 pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
 pub const KRAFT_VERSION: &str = "kraft.version";
@@ -49,7 +50,7 @@ impl Feature {
 }
 
 pub fn supported() -> BTreeMap<Arc<str>, FeatureRange> {
-    FEATURES.iter().map(|feature| (feature.name.into(), feature.range)).collect()
+    FEATURES.iter().map(|feature| (feature.name.into(), feature.range)).cold_collect()
 }
 
 /// The supported ranges, for BrokerRegistration.

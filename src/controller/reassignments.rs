@@ -35,6 +35,7 @@ use crate::protocol::messages::list_partition_reassignments_response::{
 };
 use crate::protocol::wire::Text;
 use crate::types::NodeId;
+use crate::types::cold::ColdCollect;
 
 #[cfg(test)]
 mod tests;
@@ -178,7 +179,7 @@ fn reassigned(
     let wanted = check_replicas(image, broker_ids, None)?;
     let without = |from: &[NodeId], others: &[NodeId]| -> Vec<NodeId> {
         let rest: BTreeSet<NodeId> =
-            from.iter().copied().filter(|id| !others.contains(id)).collect();
+            from.iter().copied().filter(|id| !others.contains(id)).cold_collect();
         rest.into_iter().collect()
     };
     // Replicas that an unfinished earlier move was adding are removed at once, unless no other replica is

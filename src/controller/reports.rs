@@ -10,6 +10,7 @@ use crate::metadata::image::BrokerRegistration;
 use crate::metadata::topic::PartitionRegistration;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::types::DirectoryId;
+use crate::types::cold::ColdCollect;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BrokerReport {
@@ -25,7 +26,8 @@ impl BrokerReport {
     pub(super) fn of(request: &BrokerHeartbeatRequest) -> BrokerReport {
         let directories = request.suspect_log_dirs.as_ref().map(|suspect| {
             let impaired = request.impaired_log_dirs.iter().map(|id| (*id, Health::Impaired));
-            let mut all: BTreeMap<_, _> = suspect.iter().map(|id| (*id, Health::Suspect)).collect();
+            let mut all: BTreeMap<_, _> =
+                suspect.iter().map(|id| (*id, Health::Suspect)).cold_collect();
             all.extend(impaired);
             all
         });

@@ -20,6 +20,7 @@ use crate::protocol::messages::alter_user_scram_credentials_response::{
 use crate::protocol::messages::remove_user_scram_credential_record::RemoveUserScramCredentialRecord;
 use crate::protocol::wire::Text;
 use crate::security::sasl::scram::{self, Hash, ITERATIONS};
+use crate::types::cold::ColdCollect;
 
 /// Of a name, and of a salt. Both are in a message that a client gets before it has logged in.
 const FIELD_BYTES_MAX: usize = 4 << 10;
@@ -107,7 +108,7 @@ fn same_error_for_all(
         .iter()
         .map(|it| &it.name)
         .chain(request.upsertions.iter().map(|it| &it.name));
-    let users: std::collections::BTreeSet<&Text> = users.collect();
+    let users: std::collections::BTreeSet<&Text> = users.cold_collect();
     let results = users.into_iter().map(|user| result(user, Some(error))).collect();
     AlterUserScramCredentialsResponse { throttle_time_ms: 0, results }
 }

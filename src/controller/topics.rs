@@ -43,6 +43,7 @@ use crate::protocol::messages::topic_record::TopicRecord;
 use crate::protocol::wire::Text;
 use crate::security::acl::Operation;
 use crate::types::TopicId;
+use crate::types::cold::{ColdCollect, ColdSort};
 
 #[cfg(test)]
 mod tests;
@@ -246,7 +247,7 @@ fn check_configs(
         return Err(invalid(message));
     }
     let changes: Changes =
-        overrides.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
+        overrides.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).cold_collect();
     alter::check(ResourceType::Topic, &changes, &BTreeMap::new(), layers)?;
     Ok(overrides)
 }
@@ -328,7 +329,7 @@ fn effective_configs(
 ) -> Vec<CreatableTopicConfigs> {
     let stored = STORED_BY_TOPICS.iter().map(|stored| &stored.option);
     let mut options: Vec<&'static Opt> = TOPIC_OPTIONS.iter().chain(stored).collect();
-    options.sort_by_key(|option| option.name);
+    options.cold_sort_by_key(|option| option.name);
     let entry = |option: &'static Opt| {
         let (source, value) = match overrides.get(option.name) {
             Some(value) => (Source::Topic, Some(value.clone())),
@@ -394,7 +395,7 @@ impl ControllerRequest for DeleteTopicsRequest {
             }
         }
         let names = named.keys().filter_map(|name| context.image.topic(name));
-        let named_ids: BTreeSet<TopicId> = names.map(|topic| topic.id).collect();
+        let named_ids: BTreeSet<TopicId> = names.map(|topic| topic.id).cold_collect();
         let mut answered = BTreeSet::new();
         for topic in &self.topics {
             let key = (topic.name.clone().map(|name| name.to_string()), topic.topic_id);

@@ -24,6 +24,7 @@ use crate::protocol::messages::update_features_response::{
     UpdatableFeatureResult, UpdateFeaturesResponse,
 };
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 
 #[cfg(test)]
 mod tests;
@@ -217,7 +218,7 @@ fn one_min_insync_replicas(context: &Context<'_>) -> Vec<MetadataRecord> {
         MetadataRecord::from(record)
     };
     let all = ConfigResource::all_brokers();
-    let configured: BTreeMap<_, _> = context.image.configs.iter().collect();
+    let configured: BTreeMap<_, _> = context.image.configs.iter().cold_collect();
     let is_set = |resource: &ConfigResource| {
         configured.get(resource).is_some_and(|it| it.contains_key(MIN_INSYNC_REPLICAS))
     };

@@ -34,6 +34,7 @@ use crate::protocol::messages::write_txn_markers_response::{
     WritableTxnMarkerResult, WriteTxnMarkersResponse,
 };
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, NodeId, Offset};
 
@@ -404,7 +405,7 @@ fn codes_by_partition(result: &WritableTxnMarkerResult) -> BTreeMap<(Text, i32),
             ((topic.name.clone(), partition.partition_index), code)
         })
     });
-    partitions.collect()
+    partitions.cold_collect()
 }
 
 /// Whether the partition has the marker. All other errors are temporary, except that a later coordinator

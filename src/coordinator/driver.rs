@@ -28,6 +28,7 @@ use crate::log::txn_marker::TxnMarker;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use crate::protocol::records::compression::Compression;
+use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, LeaderEpoch, Offset, VerificationGuard};
 
@@ -303,7 +304,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
     /// The partitions that this node coordinates, with their leader epochs.
     pub fn led(&self) -> BTreeMap<i32, LeaderEpoch> {
         let shards = self.read_shards();
-        shards.iter().map(|(&partition, led)| (partition, led.log.epoch())).collect()
+        shards.iter().map(|(&partition, led)| (partition, led.log.epoch())).cold_collect()
     }
 
     async fn replay(&self, log: &L) -> Result<(Shard<S>, Offset), ReplayFailure> {

@@ -22,6 +22,7 @@ use crate::coordinator::runtime::{
 };
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 use crate::types::{Instant, Offset};
 
 pub mod admin;
@@ -174,7 +175,7 @@ impl Transactions {
             let known = before.get(id).filter(|(started_ms, _)| *started_ms == it.started_ms);
             (id.clone(), known.copied().unwrap_or((it.started_ms, now)))
         });
-        self.open_since = noticed.collect();
+        self.open_since = noticed.cold_collect();
     }
 
     /// Whether a transaction takes too long, by either clock.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::log::checkpoint_file::FormatError;
+use crate::types::cold::ColdCollect;
 use crate::types::{DirectoryId, NodeId};
 
 pub const FILE_NAME: &str = "meta.properties";
@@ -58,7 +59,7 @@ impl MetaProperties {
             None => None,
             Some((line, text)) => Some(directory_id(line, &text)?),
         };
-        let others = found.into_iter().map(|(key, (_, value))| (key, value)).collect();
+        let others = found.into_iter().map(|(key, (_, value))| (key, value)).cold_collect();
         Ok(MetaProperties { cluster_id, node_id, directory_id, others })
     }
 

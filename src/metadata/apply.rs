@@ -26,6 +26,7 @@ use crate::protocol::messages::register_broker_record::RegisterBrokerRecord;
 use crate::protocol::messages::register_controller_record::RegisterControllerRecord;
 use crate::protocol::messages::topic_record::TopicRecord;
 use crate::protocol::wire::EncodeError;
+use crate::types::cold::ColdCollect;
 use crate::types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, TopicId};
 
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -124,7 +125,7 @@ impl MetadataImage {
             epoch: BrokerEpoch(m.broker_epoch),
             incarnation: m.incarnation_id,
             endpoints: endpoints.collect(),
-            features: features.collect(),
+            features: features.cold_collect(),
             rack: m.rack.as_deref().map(Arc::from),
             fenced: m.fenced,
             in_controlled_shutdown: m.in_controlled_shutdown,
@@ -181,7 +182,7 @@ impl MetadataImage {
             incarnation: m.incarnation_id,
             zk_migration_ready: m.zk_migration_ready,
             endpoints: endpoints.collect(),
-            features: features.collect(),
+            features: features.cold_collect(),
         };
         self.controllers.insert(controller.id, Arc::new(controller));
     }

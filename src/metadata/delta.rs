@@ -10,6 +10,7 @@ use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::metadata::map::MapChange;
 use crate::metadata::topic::{PartitionRegistration, Topic};
 use crate::types::NodeId;
+use crate::types::cold::ColdCollect;
 
 /// A topic that was deleted and created again under its name is both removed and added.
 #[derive(Clone, Debug, Default)]
@@ -86,5 +87,5 @@ fn changed_keys<K: Ord + Clone, V: PartialEq>(
 ) -> BTreeSet<K> {
     let changed = new.iter().filter(|(key, value)| old.get(key) != Some(value));
     let removed = old.keys().filter(|key| !new.contains_key(key));
-    changed.map(|(key, _)| key).chain(removed).cloned().collect()
+    changed.map(|(key, _)| key).chain(removed).cloned().cold_collect()
 }

@@ -11,6 +11,7 @@ use crate::metadata::delta::{MetadataDelta, PartitionChange};
 use crate::metadata::image::{BrokerRegistration, ConfigResource, MetadataImage};
 use crate::metadata::topic::{PartitionRegistration, Topic};
 use crate::types::NodeId;
+use crate::types::cold::ColdCollect;
 
 #[cfg(test)]
 mod tests;
@@ -183,7 +184,7 @@ impl Images<'_> {
 
     fn feature_events(self, events: &mut Vec<Event>) {
         let Images { old, new } = self;
-        for name in old.features.keys().chain(new.features.keys()).collect::<BTreeSet<_>>() {
+        for name in old.features.keys().chain(new.features.keys()).cold_collect::<BTreeSet<_>>() {
             let (from, to) = (old.feature(name), new.feature(name));
             if from != to {
                 events.push(
@@ -204,7 +205,7 @@ impl Images<'_> {
             _ => format!("subscription {}", shortened(name)),
         };
         let (old, new) = (self.old.config(resource), self.new.config(resource));
-        for key in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+        for key in old.keys().chain(new.keys()).cold_collect::<BTreeSet<_>>() {
             // The value of an unknown key may be a secret.
             let option = resource.owner().and_then(|owner| owner.option(key));
             let shown = |value: Option<&Arc<str>>| match value {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use crate::metadata::map::CowMap;
 use crate::protocol::messages::client_quota_record::{ClientQuotaRecord, EntityData};
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 
 pub const USER: &str = "user";
 pub const CLIENT_ID: &str = "client-id";
@@ -79,7 +80,7 @@ impl QuotaEntity {
     /// If a type is there twice, its last name counts.
     pub fn new<'a>(parts: impl IntoIterator<Item = (&'a str, Option<&'a str>)>) -> QuotaEntity {
         let part = |(kind, name): (&str, Option<&str>)| (kind.into(), name.map(Arc::from));
-        QuotaEntity(parts.into_iter().map(part).collect())
+        QuotaEntity(parts.into_iter().map(part).cold_collect())
     }
 
     pub(crate) fn of_record(record: &ClientQuotaRecord) -> QuotaEntity {

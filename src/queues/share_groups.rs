@@ -18,6 +18,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
 use crate::queues::{Queues, log_ends};
 use crate::types::TopicIdPartition;
+use crate::types::cold::ColdCollect;
 
 /// An operator's request waits so long for an earlier change of its group. Then the client repeats it.
 const BUSY_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -142,7 +143,7 @@ pub(crate) async fn progress<E: Env>(
     keys: Vec<ShareKey>,
 ) -> BTreeMap<ShareKey, Result<Progress, ErrorCode>> {
     let summaries = share_state::summarize(&queues.coordinators, keys.clone()).await;
-    let partitions = keys.iter().map(|key| (key.topic, key.partition)).collect();
+    let partitions = keys.iter().map(|key| (key.topic, key.partition)).cold_collect();
     let ends = log_ends::of_leaders(queues, partitions).await;
     let all = keys.into_iter().zip(summaries).map(|(key, summary)| {
         let progress = summary.and_then(|it| {
@@ -157,5 +158,5 @@ pub(crate) async fn progress<E: Env>(
         });
         (key, progress)
     });
-    all.collect()
+    all.cold_collect()
 }

@@ -24,6 +24,7 @@ use crate::quorum::raft::messages::{
 use crate::quorum::snapshot::SnapshotId;
 use crate::quorum::state::QuorumState;
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
+use crate::types::cold::ColdSort;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 mod ballot;
@@ -477,7 +478,7 @@ impl Raft {
         let Role::Leader { progress, .. } = &self.role else { return };
         let mut successors: Vec<ReplicaKey> = self.others().collect();
         let log_end = |voter: &ReplicaKey| progress.find(*voter).map(|replica| replica.end);
-        successors.sort_by_key(|voter| std::cmp::Reverse(log_end(voter)));
+        successors.cold_sort_by_key(|voter| std::cmp::Reverse(log_end(voter)));
         self.role = Role::Resigned { elect_at };
         self.leader = None;
         effects.push(Effect::StopLeading);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use crate::types::cold::ColdCollect;
 use crate::types::{DirectoryId, NodeId};
 
 /// A replica. `directory` is `None` if it was never recorded (kraft.version 0).
@@ -100,7 +101,7 @@ impl VoterSet {
 
 impl FromIterator<Voter> for VoterSet {
     fn from_iter<I: IntoIterator<Item = Voter>>(voters: I) -> VoterSet {
-        VoterSet(voters.into_iter().map(|voter| (voter.key.id, voter)).collect())
+        VoterSet(voters.into_iter().map(|voter| (voter.key.id, voter)).cold_collect())
     }
 }
 

@@ -11,6 +11,7 @@ use super::identity::{IDENTITY_KEY, StoreIdentity};
 use super::point::RestorePoint;
 use crate::env::Env;
 use crate::env::store::ObjectVersion;
+use crate::types::cold::ColdCollect;
 
 pub const CATALOG_KEY: &str = "backup";
 
@@ -62,7 +63,7 @@ impl<E: Env> Bucket<E> {
     /// The newest points that follow each other without a gap.
     async fn rebuild_catalog(&self) -> Result<Catalog, RemoteError> {
         let listed: BTreeSet<u32> =
-            self.list_all(POINTS).await?.iter().filter_map(|name| name.parse().ok()).collect();
+            self.list_all(POINTS).await?.iter().filter_map(|name| name.parse().ok()).cold_collect();
         // Point 0 is stored before the first catalog.
         let Some(&last) = listed.last().filter(|it| **it > 0) else {
             return Ok(Catalog::default());

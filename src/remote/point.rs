@@ -17,6 +17,7 @@ use crate::metadata::image::{MetadataImage, Provenance};
 use crate::metadata::image_writer;
 use crate::metadata::record::{self, MetadataVersion};
 use crate::metadata::replay::Replay;
+use crate::types::cold::ColdCollect;
 use crate::types::{LeaderEpoch, Offset, TopicIdPartition};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -103,7 +104,7 @@ impl RestorePoint {
         reports: Vec<(TopicIdPartition, PartitionPoint)>,
     ) -> RestorePoint {
         let mut reports: BTreeMap<_, _> =
-            reports.into_iter().map(|(id, it)| ((id, it.cut.leader_epoch), it)).collect();
+            reports.into_iter().map(|(id, it)| ((id, it.cut.leader_epoch), it)).cold_collect();
         let mut point = RestorePoint {
             id,
             metadata,

@@ -15,6 +15,7 @@ use super::point::{CutOffsets, RestorePoint, StoredMetadata};
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::records::batch::Batch;
+use crate::types::cold::ColdCollect;
 use crate::types::{Offset, TopicIdPartition};
 
 const POINTS_AT_ONCE: usize = 16;
@@ -150,7 +151,7 @@ impl<E: Env> PointReader<E> {
             },
         );
         *self.shared_packs.lock().expect("nothing panics while it holds them") =
-            shared.map(|it| (it.0, Arc::default())).collect();
+            shared.map(|it| (it.0, Arc::default())).cold_collect();
     }
 
     async fn read_pack(&self, run: Vec<RemoteBlock>) -> Result<Bytes, RemoteError> {

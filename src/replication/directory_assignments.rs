@@ -25,6 +25,7 @@ use crate::protocol::messages::assign_replicas_to_dirs_request::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };
 use crate::replication::damaged_replicas::{ReplicaRepair, is_replaceable};
+use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{DirectoryId, NodeId, TopicId, Uuid};
 
@@ -103,7 +104,7 @@ impl<E: Env> ReplicaRepair<E> {
     fn unknown_directories(&self, had_elr: bool) -> (Assignments, bool) {
         let image = self.cluster.image();
         let own: BTreeSet<DirectoryId> =
-            self.storage.directories.iter().map(|it| it.files.id()).collect();
+            self.storage.directories.iter().map(|it| it.files.id()).cold_collect();
         let (mut assignments, mut count, mut is_waiting) = (Assignments::new(), 0, false);
         for ((id, index), actual) in self.storage.partitions.directories() {
             let topic = image.topic_by_id(id);

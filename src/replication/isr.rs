@@ -20,6 +20,7 @@ use crate::protocol::messages::alter_partition_request::{
 };
 use crate::protocol::messages::alter_partition_response::{self, AlterPartitionResponse};
 use crate::storage::Storage;
+use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{LeaderEpoch, NodeId, TopicIdPartition};
 
@@ -47,7 +48,7 @@ impl<E: Env> IsrUpdates<E> {
                     let proposal = partition.isr_proposal()?;
                     Some(((partition.topic_id, partition.index), (partition, proposal)))
                 })
-                .collect();
+                .cold_collect();
             match proposals.is_empty() {
                 true => _ = warning.on_success(),
                 false => self.alter(proposals, &mut warning).await,

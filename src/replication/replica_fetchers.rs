@@ -39,6 +39,7 @@ use crate::protocol::wire::{Records, Request};
 use crate::replication::corrupt_batches::CorruptBatches;
 use crate::storage::Storage;
 use crate::storage::throttle::ReplicationThrottle;
+use crate::types::cold::ColdCollect;
 use crate::types::partition_map::PartitionMap;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{NodeId, Offset, TopicIdPartition};
@@ -112,7 +113,7 @@ impl<E: Env> Followed<E> {
     fn take_active(&self, is_new_session: bool) -> BTreeSet<TopicIdPartition> {
         let mut partitions = self.partitions();
         let active = std::mem::take(&mut partitions.active);
-        if is_new_session { partitions.all.keys().collect() } else { active }
+        if is_new_session { partitions.all.keys().cold_collect() } else { active }
     }
 }
 

@@ -33,6 +33,7 @@ use crate::partition::cleaning::DirtyLog;
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
 use crate::storage::{Change, Storage};
+use crate::types::cold::ColdSort;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, TopicIdPartition};
 
@@ -107,7 +108,7 @@ impl<E: Env> Storage<E> {
                     ));
                 }
             }
-            round.sort_by(|one, other| one.0.cmp(&other.0).then(other.1.total_cmp(&one.1)));
+            round.cold_sort_by(|one, other| one.0.cmp(&other.0).then(other.1.total_cmp(&one.1)));
             let round: Vec<_> = round.into_iter().map(|(_, _, hosted)| hosted).collect();
             has_cleaned = !round.is_empty() && {
                 // The limits of the cleaner are for all directories together, but none waits for a slow one.

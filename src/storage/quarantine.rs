@@ -24,6 +24,7 @@ use crate::storage::open::LogToOpen;
 use crate::storage::replicas::HostedPartition;
 use crate::storage::state::ReplicaEvent;
 use crate::storage::{Change, Storage};
+use crate::types::cold::ColdCollect;
 
 impl<E: Env> Storage<E> {
     /// Renames the logs that belong to no topic. Their checkpoint entries are removed first.
@@ -37,7 +38,7 @@ impl<E: Env> Storage<E> {
         for directory in &self.directories {
             let inside =
                 located_logs.iter().filter(|(_, it)| Arc::ptr_eq(&it.directory, directory));
-            let strays = inside.map(|((name, _), _)| name).collect();
+            let strays = inside.map(|((name, _), _)| name).cold_collect();
             self.set_aside_strays(directory, &strays, image).await;
         }
     }

@@ -8,6 +8,7 @@ use tracing::warn;
 use crate::config::settings::Settings;
 use crate::config::topic::TopicConfig;
 use crate::metadata::image::{ConfigResource, MetadataImage};
+use crate::types::cold::ColdCollect;
 
 /// The options of the topics of one image: looked up once for all partitions of a topic.
 pub(super) struct TopicConfigs<'a> {
@@ -30,7 +31,7 @@ impl TopicConfigs<'_> {
 /// The options of a topic. If a data directory from elsewhere has invalid ones, this logs a warning and
 /// uses the broker's options.
 fn topic_config(settings: &Settings, image: &MetadataImage, topic: &str) -> Arc<TopicConfig> {
-    let overrides = image.config(&ConfigResource::topic(topic)).iter().map(owned).collect();
+    let overrides = image.config(&ConfigResource::topic(topic)).iter().map(owned).cold_collect();
     let resolved = TopicConfig::resolve(&overrides, &settings.layers).or_else(|error| {
         warn!(topic, %error, "topic options ignored");
         TopicConfig::resolve(&BTreeMap::new(), &settings.layers)

@@ -26,6 +26,7 @@ use crate::remote::format::{ObjectId, PACKS, Stored, point_key};
 use crate::remote::parallel::try_at_once;
 use crate::remote::point::{PointId, RestorePoint, StoredMetadata};
 use crate::tiers::tiering::{TierError, Tiering};
+use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{NodeId, TopicIdPartition};
 
@@ -248,7 +249,7 @@ impl<E: Env> Backup<E> {
             )
         };
         let Ok(replies) = try_at_once(usize::MAX, &calls, call).await;
-        replies.into_iter().flatten().collect()
+        replies.into_iter().flatten().cold_collect()
     }
 
     async fn store_metadata(

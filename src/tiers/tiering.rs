@@ -27,6 +27,7 @@ use crate::storage::throttle::ReplicationThrottle;
 use crate::tiers::tiering::cache::DownloadCache;
 use crate::tiers::tiering::garbage::Sweep;
 use crate::tiers::tiering::leader::LedManifest;
+use crate::types::cold::ColdCollect;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 
 mod attach;
@@ -168,7 +169,7 @@ impl<E: Env> Tiering<E> {
     fn find_work(&self) -> Vec<Arc<LedManifest<E>>> {
         let (sweep, has_backup, now) = (self.state().sweep.clone(), self.has_backup(), self.now());
         let (all, mut due) = (self.led_partitions(), Vec::new());
-        let ids: BTreeSet<_> = all.iter().map(|(it, _)| (it.topic_id, it.index)).collect();
+        let ids: BTreeSet<_> = all.iter().map(|(it, _)| (it.topic_id, it.index)).cold_collect();
         self.state().led.retain(|id, led| {
             ids.contains(id)
                 || led.partition.disk().is_blocked()

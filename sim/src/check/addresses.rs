@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ottla::env::probe::Event;
 use ottla::types::BrokerEpoch;
+use ottla::types::cold::ColdCollect;
 
 use super::Invariant::HealthyBrokerKept;
 use super::Violation;
@@ -36,7 +37,7 @@ impl AddressChecker {
             return;
         }
         let image = checker.image();
-        let active = image.brokers_alive().map(|it| (node_of(it.id), it.epoch)).collect();
+        let active = image.brokers_alive().map(|it| (node_of(it.id), it.epoch)).cold_collect();
         let before = std::mem::replace(&mut *self.active.lock().unwrap(), active);
         for (node, epoch) in before.into_iter().filter(|(node, _)| world.intends_to_serve(*node)) {
             let what = match image.broker(id_of(node)) {

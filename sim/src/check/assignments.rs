@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ottla::types::TopicIdPartition;
+use ottla::types::cold::ColdCollect;
 
 use super::{Invariant, Violation};
 
@@ -48,7 +49,7 @@ impl AssignmentChecker {
         holder.until = sent + session * 9 / 10;
         let Some(assigned) = assigned else { return Ok(()) };
         let new: BTreeSet<TopicIdPartition> =
-            assigned.difference(&holder.partitions).copied().collect();
+            assigned.difference(&holder.partitions).copied().cold_collect();
         // It has what it is to give up until it says that it did.
         holder.partitions.extend(&new);
         for (other, holder) in &self.holders {

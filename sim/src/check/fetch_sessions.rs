@@ -9,6 +9,7 @@ use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::fetch_request::FetchRequest;
 use ottla::protocol::messages::fetch_response::{FetchResponse, PartitionData};
 use ottla::protocol::wire::Records;
+use ottla::types::cold::ColdCollect;
 use ottla::types::{TopicId, TopicIdPartition};
 
 use super::{Invariant, Violation};
@@ -50,7 +51,7 @@ impl SessionChecker {
             before.clear();
         }
         let mut members: BTreeMap<TopicIdPartition, Option<PartitionState>> =
-            before.iter().map(|(place, told)| (*place, Some(*told))).collect();
+            before.iter().map(|(place, told)| (*place, Some(*told))).cold_collect();
         for topic in &request.forgotten_topics_data {
             for partition in &topic.partitions {
                 members.remove(&(topic.topic_id, *partition));

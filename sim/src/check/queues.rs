@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use ottla::env::probe::{ShareEvent, ShareState};
 use ottla::types::Instant;
+use ottla::types::cold::ColdCollect;
 
 use super::Invariant::{
     AcknowledgementsAtomic, CompletedNeverDelivered, DeadLettersComplete, DeliveryCountsRise,
@@ -207,7 +208,7 @@ impl QueueModel {
         }
         generation.passed.end = generation.passed.end.max(state.start);
         generation.stored.insert(epoch, stored.clone());
-        let counts = stored.outcomes.iter().map(|(offset, it)| (*offset, it.0)).collect();
+        let counts = stored.outcomes.iter().map(|(offset, it)| (*offset, it.0)).cold_collect();
         self.loads.insert(epoch, Load { state_epoch, stored, counts, ..Load::default() });
         Ok(())
     }

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use ottla::env::probe::Event;
 use ottla::metadata::image::MetadataImage;
+use ottla::types::cold::ColdCollect;
 use ottla::types::{Offset, TopicId, TopicIdPartition};
 
 use self::committed_log::CommittedLog;
@@ -139,7 +140,7 @@ impl StateChecker {
         let state = State {
             metadata: Metadata::with_isr_min(isr_min),
             relaxed_node: plan.relaxed_node(),
-            voters: plan.controllers().collect(),
+            voters: plan.controllers().cold_collect(),
             nodes: plan.nodes.len(),
             compacted: CompactedLogs::of(plan),
             stored: plan.store.as_ref().map(|_| StoredLogs::default()),
@@ -234,7 +235,7 @@ impl StateChecker {
             let all = || logs.iter().filter(|(other, state)| is_same(other) && is_kept(state));
             let durable_end = all().map(|(_, state)| state.replica.durable_end).max()?;
             let holders = all().filter(|(_, state)| state.replica.durable_end == durable_end);
-            Some((name(state)?, holders.map(|(log, _)| log.node).collect()))
+            Some((name(state)?, holders.map(|(log, _)| log.node).cold_collect()))
         });
         copies.collect()
     }
@@ -260,7 +261,7 @@ impl StateChecker {
         };
         let count =
             |it: &Milestone| (it.name(), state.reached.get(it).copied().unwrap_or_default());
-        possible.iter().map(count).collect()
+        possible.iter().map(count).cold_collect()
     }
 
     /// Whether the leader of the quorum counts on this node.
@@ -410,7 +411,8 @@ impl State {
             Event::DecisionAnswered { end } => self.metadata.on_decision_answered(*end),
             Event::VotersInForce { at, log_end, leads, voters } => {
                 let committed_end = self.metadata_log_end();
-                let change = VotersInForce { at: *at, voters: voters.iter().copied().collect() };
+                let change =
+                    VotersInForce { at: *at, voters: voters.iter().copied().cold_collect() };
                 let count = self.quorum.voters_of(node).map(|before| before.len());
                 if *leads && count.is_some_and(|count| count != voters.len()) {
                     self.on_reached(Milestone::VotersChanged);

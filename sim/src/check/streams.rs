@@ -8,6 +8,7 @@ use std::time::Duration;
 use ottla::coordinator::group::streams::task::{Role, Task, TaskSet, task_set};
 use ottla::protocol::messages::streams_group_describe_response::{Assignment, DescribedGroup};
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdFromIter;
 
 use super::{Invariant, Violation};
 use crate::plan::consumer_members::SESSION_MS;
@@ -129,7 +130,7 @@ pub fn check_description(
             }
         }
     }
-    let processes = BTreeSet::from_iter(group.members.iter().map(|it| &it.process_id)).len();
+    let processes = BTreeSet::cold_from_iter(group.members.iter().map(|it| &it.process_id)).len();
     let wanted = tasks
         .iter()
         .map(|(task, &standbys)| (task.clone(), [1, standbys.min(processes.saturating_sub(1)), 0]));

@@ -10,6 +10,7 @@ use clap::Args;
 
 use crate::plan::Plan;
 use crate::run::Report;
+use ottla::types::cold::ColdSort;
 
 /// Between two lines of progress where nobody looks on.
 const LINE_EVERY: Duration = Duration::from_secs(10);
@@ -79,7 +80,7 @@ impl Batch {
         let took = progress.begun.elapsed();
         progress.end_line();
         let mut reports = progress.reports;
-        reports.sort_by_key(|report| report.seed);
+        reports.cold_sort_by_key(|report| report.seed);
         Batch { first_seed, reports, took, speeds: progress.speeds }
     }
 

@@ -17,6 +17,7 @@ use super::{artifacts, process, run};
 use crate::check::Invariant;
 use crate::plan::Plan;
 use crate::run::{Kind, Report};
+use ottla::types::cold::ColdSort;
 
 #[derive(Args)]
 pub struct Arguments {
@@ -94,7 +95,7 @@ fn cases(dir: &Path) -> Result<Vec<Kept>, String> {
         .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>, _>>())
         .map_err(cannot)?;
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "json"));
-    paths.sort();
+    paths.cold_sort();
     let cases = paths.into_iter().map(|path| {
         let (case, plan) = fs::read_to_string(&path)
             .map_err(|error| error.to_string())

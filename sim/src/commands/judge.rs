@@ -10,6 +10,7 @@ use crate::check::Violation;
 use crate::check::history::{self as checkers, Conditions, Excuse};
 use crate::history;
 use crate::run::Kind;
+use ottla::types::cold::ColdCollect;
 
 #[derive(Args, Clone)]
 pub struct Arguments {
@@ -38,7 +39,7 @@ pub fn judge(arguments: &Arguments) -> i32 {
         power_failed: arguments.power_failed,
         clock_jumped: arguments.clock_jumped,
         leaders_change: arguments.leaders_change,
-        excuses: arguments.excuse.iter().copied().collect(),
+        excuses: arguments.excuse.iter().copied().cold_collect(),
     };
     let entries = fs::read_to_string(&arguments.history)
         .and_then(|text| history::parse(&text).map_err(io::Error::from));

@@ -13,6 +13,7 @@ use crate::drills::tally::Tally;
 use crate::plan::fault::Class;
 use crate::run::{Kind, Report};
 use crate::triggers::Milestone;
+use ottla::types::cold::ColdCollect;
 
 /// Fewer seeds may well leave something out.
 const SEEDS_THAT_REACH_ALL: usize = 300;
@@ -112,7 +113,7 @@ pub fn never_reached(reports: &[Report]) -> Vec<String> {
     // A batch of single nodes has no faults of addresses.
     let expected = Class::ALL.iter().filter(|class| **class != Class::Addresses);
     let mut reached: BTreeMap<String, u64> =
-        expected.map(|class| (format!("{class:?}"), 0)).collect();
+        expected.map(|class| (format!("{class:?}"), 0)).cold_collect();
     for report in reports {
         let faults = report.faults.iter().map(|(class, count)| (format!("{class:?}"), count));
         let coverage = report.coverage.iter().map(|(name, count)| (name.clone(), count));

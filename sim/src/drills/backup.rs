@@ -5,6 +5,7 @@ use ottla::remote::bucket::{Bucket, RemoteError};
 use ottla::remote::catalog::CATALOG_KEY;
 use ottla::remote::format::{MANIFEST, folder_of};
 use ottla::remote::point_reader::PointReader;
+use ottla::types::cold::ColdCollect;
 use ottla::types::{Offset, TopicIdPartition};
 
 use super::{Drills, Outcome, PATIENCE_MS, expect, text};
@@ -49,7 +50,7 @@ impl Drills {
             all.extract_if(.., |url, _| {
                 url.starts_with(&folder) && url.ends_with(MANIFEST) == hits_manifest
             })
-            .collect()
+            .cold_collect()
         });
         if is_tiered || hits_manifest {
             within!(self, AUDIT_MS, newest(&bucket, id).await == Ok(Backed::Stale));

@@ -4,6 +4,7 @@ use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use ottla::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdSort;
 
 use super::{Drills, Outcome, PATIENCE_MS, expect, expect_code};
 use crate::broker::{CLUSTER_ID, CLUSTER_ID_FLAG, RECOVER_QUORUM_FLAG};
@@ -113,7 +114,7 @@ impl Drills {
         self.sleep(20_000).await;
         within!(self, PATIENCE_MS, self.checker.voters() == controllers);
         let leader = self.controller();
-        controllers.sort_by_key(|node| *node != leader);
+        controllers.cold_sort_by_key(|node| *node != leader);
         Ok(controllers)
     }
 

@@ -13,6 +13,7 @@ use ottla::protocol::messages::create_topics_request::CreatableTopic;
 use ottla::protocol::messages::produce_request::ProduceRequest;
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use ottla::types::Offset;
+use ottla::types::cold::ColdCollect;
 
 use super::options::{DELETE, SET};
 use super::{
@@ -43,12 +44,13 @@ impl Drills {
             expect_code("CreateTopics", self.try_create(node, topic).await?, code)?;
         }
         let rack = |node: usize| &self.plan.nodes[node].rack;
-        let racks = self.plan.brokers().map(rack).collect::<BTreeSet<_>>().len();
+        let racks = self.plan.brokers().map(rack).cold_collect::<BTreeSet<_>>().len();
         let image = self.checker.image();
         let partitions = &image.topic(&self.topic).ok_or("no topic")?.partitions;
         for partition in partitions.values() {
-            let nodes: BTreeSet<usize> = partition.replicas.iter().map(|id| node_of(*id)).collect();
-            let used = nodes.iter().map(|node| rack(*node)).collect::<BTreeSet<_>>().len();
+            let nodes: BTreeSet<usize> =
+                partition.replicas.iter().map(|id| node_of(*id)).cold_collect();
+            let used = nodes.iter().map(|node| rack(*node)).cold_collect::<BTreeSet<_>>().len();
             expect("brokers and racks", (nodes.len(), used), (2, racks.min(2)))?;
             expect("in-sync set", &partition.isr, &partition.replicas)?;
         }

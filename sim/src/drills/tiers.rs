@@ -10,6 +10,7 @@ use ottla::env::erased::DynEnv;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::records::build::Producer;
 use ottla::remote::format::{MANIFEST, folder_of};
+use ottla::types::cold::ColdCollect;
 use ottla::types::{LeaderEpoch, Offset, ProducerId};
 
 use super::Drills;
@@ -97,7 +98,7 @@ impl Drills {
                 .extract_if(.., |url, _| {
                     url.starts_with(&folder) && url.ends_with(MANIFEST) == hits_manifest
                 })
-                .collect();
+                .cold_collect();
             // In records this is the offset of the first batch, which its own checksum omits.
             let flipped = |bytes: &Bytes| {
                 bytes.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == 15)).collect()

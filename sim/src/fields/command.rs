@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
 use ottla::api::table::APIS;
+use ottla::types::cold::{ColdCollect, ColdSort};
 
 use super::table::{Reasons, Said, markdown, measured, rows};
 use super::{Seen, Tables, Watch};
@@ -86,7 +87,7 @@ pub fn run(arguments: &Arguments) -> i32 {
         println!("{field}: {}", noticed.as_deref().unwrap_or("NOBODY"));
         Some(((*field).clone(), noticed?))
     });
-    let checkers: BTreeMap<String, String> = noticed.into_iter().flatten().collect();
+    let checkers: BTreeMap<String, String> = noticed.into_iter().flatten().cold_collect();
     let served: Vec<_> = APIS.iter().map(|api| (api.key.code(), api.versions.clone())).collect();
     let mut rows = rows(&Tables::read(), &served, &seen, &checkers, &reasons);
     for row in &mut rows {
@@ -151,6 +152,6 @@ fn over<T: Sync, R: Send>(jobs: u64, all: &[T], each: impl Fn(&T) -> R + Sync) -
         }
     });
     let mut done = done.into_inner().expect("nobody panicked with it");
-    done.sort_by_key(|(at, _)| *at);
+    done.cold_sort_by_key(|(at, _)| *at);
     done.into_iter().map(|(_, result)| result).collect()
 }

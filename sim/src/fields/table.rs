@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::schema::{Field, Message, OPEN, Type};
 use super::{Seen, Tables};
+use ottla::types::cold::ColdCollect;
 
 /// In the list, beside a field that needs somebody or a reason.
 const NOBODY: &str = "**nobody**";
@@ -133,7 +134,7 @@ pub fn measured(list: &str) -> BTreeMap<(String, bool), Said> {
         };
         Some(((format!("{api}.{name}"), half == "request"), said))
     });
-    rows.collect()
+    rows.cold_collect()
 }
 
 pub fn markdown(rows: &[Row]) -> String {

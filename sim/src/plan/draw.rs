@@ -15,6 +15,7 @@ use crate::net::link::Link;
 use crate::plan::drills::DRILLS_PER_RUN;
 use crate::prng::{Prng, Subsystem};
 use crate::world::{Hardware, Kill};
+use ottla::types::cold::ColdCollect;
 
 mod addresses;
 mod cleanup;
@@ -445,9 +446,9 @@ fn node(prng: &mut Prng) -> (NodePlan, BTreeMap<String, String>) {
         ("log.message.timestamp.after.max.ms", i64::MAX.to_string()),
     ];
     let owned = |(name, value): (&str, String)| (name.to_string(), value);
-    let options = own.into_iter().map(owned).collect();
+    let options = own.into_iter().map(owned).cold_collect();
     let node = NodePlan { roles: NodeRole::both(), rack: None, hardware, latency, options };
-    (node, common.into_iter().map(owned).collect())
+    (node, common.into_iter().map(owned).cold_collect())
 }
 
 fn last_power_loss(prng: &mut Prng) -> LastKill {

@@ -9,6 +9,7 @@ use super::Plan;
 use super::drills::Drill;
 use super::fault::Fault;
 use crate::prng::Prng;
+use ottla::types::cold::{ColdCollect, ColdSort};
 
 pub const TOPIC: &str = "jobs";
 pub const LETTERS_TOPIC: &str = "dlq.jobs";
@@ -111,7 +112,7 @@ impl Plan {
             self.add_queue(prng);
             if Drill::QueueTraps.fits(self) && prng.happens(0.5) {
                 self.drills.push(Drill::QueueTraps);
-                self.drills.sort();
+                self.drills.cold_sort();
             }
         }
     }
@@ -157,7 +158,10 @@ impl Plan {
         }
         self.queue = Some(QueuePlan {
             partitions,
-            configs: configs.into_iter().map(|it| (it.0.to_string(), it.1.to_string())).collect(),
+            configs: configs
+                .into_iter()
+                .map(|it| (it.0.to_string(), it.1.to_string()))
+                .cold_collect(),
             offset_reset: prng.pick(&["earliest", "latest", "by_duration:PT5S"]).to_string(),
             read_committed: prng.happens(0.5),
             has_dead_letters: prng.happens(0.7),

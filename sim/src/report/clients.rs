@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::{Source, thousands};
 use crate::history::{Entry, HistoryEvent};
+use ottla::types::cold::ColdSort;
 
 /// More operations than these make the page slow.
 const OPERATIONS_MAX: usize = 60_000;
@@ -128,7 +129,7 @@ pub fn clients(source: &Source) -> (Vec<Client>, Option<String>) {
         for (from, words) in begun.into_values() {
             client.add(from, end, Outcome::Unknown, format!("{words}: no answer"), evidence);
         }
-        client.operations.sort();
+        client.operations.cold_sort();
         client
     };
     let mut clients: Vec<Client> = clients.into_values().map(close).collect();

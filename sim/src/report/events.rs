@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ottla::env::probe::Event;
+use ottla::types::cold::ColdCollect;
 use serde::Serialize;
 
 use super::{Source, micros, thousands};
@@ -112,7 +113,7 @@ pub fn columns(source: &Source, places: &[String]) -> (Columns, Option<String>) 
     let seldom = trace[..gapless].iter().filter(|entry| Kind::of(entry).is_seldom()).count();
     let room = SHOWN_MAX.saturating_sub(LAST_SHOWN + seldom).max(1);
     let every = gapless.saturating_sub(seldom).div_ceil(room).max(1);
-    let numbers: BTreeMap<&str, usize> = places.iter().map(String::as_str).zip(0..).collect();
+    let numbers: BTreeMap<&str, usize> = places.iter().map(String::as_str).zip(0..).cold_collect();
     let hosts = hosts(trace);
     let mut columns = Columns::default();
     for (index, entry) in trace.iter().enumerate() {

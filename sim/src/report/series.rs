@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ottla::env::probe::Event;
+use ottla::types::cold::ColdSort;
 use ottla::types::{Offset, TopicId, TopicIdPartition};
 use serde::Serialize;
 
@@ -58,7 +59,7 @@ pub fn series(source: &Source) -> Vec<Series> {
     let moved =
         |lines: &[Points; 3]| lines.iter().flatten().any(|(_, value)| value.is_some_and(|v| v > 0));
     let mut busiest: Vec<_> = logs.into_iter().filter(|(_, lines)| moved(lines)).collect();
-    busiest.sort_by_key(|(_, lines)| std::cmp::Reverse(lines[0].len()));
+    busiest.cold_sort_by_key(|(_, lines)| std::cmp::Reverse(lines[0].len()));
     busiest.truncate(SERIES_MAX);
     let mut series: Vec<Series> = busiest
         .into_iter()
@@ -68,7 +69,7 @@ pub fn series(source: &Source) -> Vec<Series> {
             lines: LINES.into_iter().zip(lines).map(|(name, points)| line(name, points)).collect(),
         })
         .collect();
-    series.sort_by(|a, b| (&a.node, &a.name).cmp(&(&b.node, &b.name)));
+    series.cold_sort_by(|a, b| (&a.node, &a.name).cmp(&(&b.node, &b.name)));
     series
 }
 

@@ -18,6 +18,7 @@ use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use ottla::protocol::records::batch::Batch;
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdCollect;
 use ottla::types::{NodeId, Offset, TopicId};
 
 use super::model::is_calm;
@@ -240,7 +241,7 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
         request.rack_id = self.ours.rack.as_deref().map(Text::new).unwrap_or_default();
         // In a cluster the broker may not have heard of the deletion.
         let heard_of = self.deleted.iter().filter(|_| self.workload.plan.nodes.len() == 1);
-        let gone = heard_of.map(|wanted| wanted.topic_id).collect();
+        let gone = heard_of.map(|wanted| wanted.topic_id).cold_collect();
         let (starts, asked) = (self.workload.starts(), self.workload.now());
         let answer = self.client.fetch_in_session(session, node, &request).await?;
         let took = Duration::from_nanos(self.workload.now() - asked);

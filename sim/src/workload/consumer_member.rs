@@ -17,6 +17,7 @@ use ottla::protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use ottla::protocol::wire::{Request, Text};
+use ottla::types::cold::ColdCollect;
 use ottla::types::{NodeId, TopicIdPartition};
 
 use super::{RETRY, Workload};
@@ -291,7 +292,7 @@ impl<'a, E: Env> Member<'a, E> {
             let each = topics.flat_map(|topic| {
                 topic.partitions.into_iter().map(move |partition| (topic.topic_id, partition))
             });
-            each.collect::<BTreeSet<TopicIdPartition>>()
+            each.cold_collect::<BTreeSet<TopicIdPartition>>()
         });
         if let Some(assigned) = &assigned {
             self.workload.note(self.name, format!("has {assigned:?} in {}", response.member_epoch));

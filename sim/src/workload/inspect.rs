@@ -28,6 +28,7 @@ use ottla::protocol::messages::list_config_resources_request::ListConfigResource
 use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use ottla::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdCollect;
 use ottla::types::{DirectoryId, NodeId, TopicId};
 
 use super::{BROKER_PORT, Workload};
@@ -115,7 +116,7 @@ fn draw_versions(prng: &mut Prng) -> BTreeMap<ApiKey, i16> {
         };
         (api.key, version)
     });
-    drawn.collect()
+    drawn.cold_collect()
 }
 
 enum InspectError {
@@ -244,7 +245,7 @@ impl<E: Env> Inspector<'_, E> {
         replicas: &[i32],
         isr: &[i32],
     ) -> Result<(), InspectError> {
-        let sorted = |ids: &[i32]| ids.iter().copied().collect::<BTreeSet<i32>>();
+        let sorted = |ids: &[i32]| ids.iter().copied().cold_collect::<BTreeSet<i32>>();
         expect_equal("leader", replicas.contains(&leader), true)?;
         expect_equal("replicas", sorted(&self.brokers()).is_superset(&sorted(replicas)), true)?;
         expect_equal("in-sync replicas", sorted(isr), sorted(replicas))
@@ -367,7 +368,7 @@ impl<E: Env> Inspector<'_, E> {
                 (key, partition.leader_epoch)
             })
         });
-        expect_equal("partitions, page after page", got, known.collect())
+        expect_equal("partitions, page after page", got, known.cold_collect())
     }
 
     async fn cluster(&mut self, metadata: &MetadataResponse) -> Result<(), InspectError> {
@@ -469,7 +470,7 @@ impl<E: Env> Inspector<'_, E> {
             let here = here.filter(|each| each.replica_nodes.contains(&id_of(node)));
             here.map(move |each| (name.clone(), each.partition_index))
         });
-        let known: BTreeSet<(Text, i32)> = known.collect();
+        let known: BTreeSet<(Text, i32)> = known.cold_collect();
         expect_equal("logs in all directories", got.is_superset(&known), true)
     }
 
@@ -504,9 +505,9 @@ impl<E: Env> Inspector<'_, E> {
         let voters = &quorum.current_voters;
         expect_equal("voters", &voters.iter().map(|it| it.replica_id).collect(), &known)?;
         let observers = current_observers(&quorum.observers, voters);
-        let ids: BTreeSet<_> = observers.iter().map(|observer| observer.replica_id).collect();
+        let ids: BTreeSet<_> = observers.iter().map(|observer| observer.replica_id).cold_collect();
         let others = self.brokers().into_iter().filter(|broker| !known.contains(broker));
-        expect_equal("observers", ids, others.collect())?;
+        expect_equal("observers", ids, others.cold_collect())?;
         let is_leader = |it: &&ReplicaState| it.replica_id == quorum.leader_id;
         let leader = quorum.current_voters.iter().find(is_leader).expect("it was found above");
         for replica in quorum.current_voters.iter().chain(observers) {
@@ -581,8 +582,9 @@ impl<E: Env> Inspector<'_, E> {
             .flat_map(|broker| [BROKER, BROKER_LOGGER].map(|kind| (kind, broker.to_string())));
         let has_group = request.resource_types.is_empty() && self.workload.plan.queue.is_some();
         let of_group = has_group.then(|| (ConfigResource::GROUP, queue::GROUP.to_string()));
-        let known: BTreeSet<(i8, String)> = of_topics.chain(of_brokers).chain(of_group).collect();
-        expect_equal("resources with a configuration", got.collect::<BTreeSet<_>>(), known)
+        let known: BTreeSet<(i8, String)> =
+            of_topics.chain(of_brokers).chain(of_group).cold_collect();
+        expect_equal("resources with a configuration", got.cold_collect::<BTreeSet<_>>(), known)
     }
 }
 

@@ -19,6 +19,7 @@ use ottla::protocol::messages::list_partition_reassignments_request::ListPartiti
 use ottla::protocol::messages::list_partition_reassignments_response::OngoingPartitionReassignment;
 use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdCollect;
 
 use super::transact::{copies, originals};
 use super::{Role, Workload};
@@ -206,7 +207,7 @@ impl<E: Env> Mover<'_, E> {
 
 /// The replicas are those of the target and those that go.
 fn fits(listed: &OngoingPartitionReassignment, target: &[i32]) -> bool {
-    let set = |ids: &[i32]| ids.iter().copied().collect::<BTreeSet<i32>>();
+    let set = |ids: &[i32]| ids.iter().copied().cold_collect::<BTreeSet<i32>>();
     let (replicas, target) = (set(&listed.replicas), set(target));
     let (adding, removing) = (set(&listed.adding_replicas), set(&listed.removing_replicas));
     let stays_in_doubt = adding.is_empty() && removing.is_empty();

@@ -12,6 +12,7 @@ use ottla::env::clock::Clock;
 use ottla::env::probe::Event;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::records::record::Record;
+use ottla::types::cold::{ColdCollect, ColdFromIter};
 use ottla::types::{Offset, TopicIdPartition};
 
 use self::requests::Group;
@@ -282,7 +283,7 @@ impl<E: Env> Operator<'_, E> {
                 records
                     .retain(|_, it| it.value.as_ref().is_none_or(|it| !unconfirmed.contains(it)));
             }
-            let (records, letters) = (records.into_keys().collect(), Some(&letters));
+            let (records, letters) = (records.into_keys().cold_collect(), Some(&letters));
             let letters = letters.filter(|_| self.plan.has_dead_letters);
             let check = |it: &mut QueueModel| it.check_log(&records, letters, self.limit_min);
             self.workload.check_queue((jobs.id, index as i32), check);
@@ -323,7 +324,8 @@ impl<E: Env> Operator<'_, E> {
         let start = queue.log_starts.get(&(topic.id, index as i32)).copied().unwrap_or(0);
         let policy = self.plan.configs.get("cleanup.policy").filter(|_| topic.name == TOPIC);
         if policy.is_some_and(|it| it.contains("compact")) {
-            let latest = BTreeMap::from_iter(records.iter().map(|(at, it)| (it.key.clone(), *at)));
+            let latest =
+                BTreeMap::cold_from_iter(records.iter().map(|(at, it)| (it.key.clone(), *at)));
             let may_be_aborted =
                 |it: &Record| it.value.iter().any(|it| queue.unconfirmed.contains(it));
             records.retain(|at, it| latest[&it.key] == *at && !may_be_aborted(it));

@@ -24,6 +24,7 @@ use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{Records, Text};
 use crate::search::{Candidate, Query, Verdict};
+use crate::types::cold::ColdCollect;
 
 /// The last version that names topics.
 const FETCH_VERSION: i16 = 12;
@@ -179,7 +180,7 @@ fn scan(
         Err(error) => return Scanned { failure: Some(error.to_string()), ..Scanned::default() },
     };
     let ranges: BTreeMap<i32, Range> =
-        request.ranges.iter().map(|it| (it.partition, *it)).collect();
+        request.ranges.iter().map(|it| (it.partition, *it)).cold_collect();
     let with_records = partitions.iter().filter(|it| !records_of(it).is_empty()).count();
     let share = request.records_max.div_ceil(with_records.max(1));
     let out = Scanned::default();

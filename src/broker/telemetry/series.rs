@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::otlp::{self, Malformed, Point};
 use super::subscriptions::{Subscription, TelemetryClient};
 use crate::metrics::exposition::{Labels, valid_name};
+use crate::types::cold::ColdCollect;
 
 /// The standard metrics of clients have this prefix, and keep their names.
 const STANDARD_PREFIX: &str = "org_apache_kafka_";
@@ -72,7 +73,7 @@ impl Series {
         // Of two labels with the same name the later one counts.
         let pushed = point.resource.iter().chain(point.attributes).map(|(key, it)| (*key, &**it));
         let pairs = pushed.chain(own.iter().copied()).map(|(key, value)| (valid_name(key), value));
-        let pairs: BTreeMap<String, &str> = pairs.collect();
+        let pairs: BTreeMap<String, &str> = pairs.cold_collect();
         let mut labels = Labels::new();
         self.bytes += SERIES_BYTES + name.len();
         // Names that begin with two underscores are Prometheus' own.

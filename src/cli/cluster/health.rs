@@ -8,6 +8,7 @@ use ottla::client::{CallError, Client};
 use ottla::config::unit::duration;
 use ottla::env::tokio::TokioEnv;
 use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla::types::cold::ColdCollect;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -106,7 +107,7 @@ impl CanStop {
             let line = format!("the cluster has no node {node}: see `ottla cluster describe`");
             return Err(Failure::Request { code: NOT_FOUND, line });
         }
-        let topics: BTreeSet<&str> = hosted.iter().map(|it| it.topic.as_str()).collect();
+        let topics: BTreeSet<&str> = hosted.iter().map(|it| it.topic.as_str()).cold_collect();
         let options = batch::topic_options(client, topics, Some(&[MIN_ISR])).await?;
         let min_isr = |topic: &str| {
             let value = options.get(topic).and_then(|options| options.get(MIN_ISR));

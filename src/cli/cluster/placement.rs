@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use ottla::protocol::error::ErrorCode;
+use ottla::types::cold::{ColdCollect, ColdFromIter};
 
 use super::plan::{self, Goal, Placement, TooFewBrokers};
 use super::reassignments::{self, Move, Pace};
@@ -89,7 +90,7 @@ impl Layout {
 
     /// Replicas may go to the brokers that are up and not cordoned.
     fn goal(&self, drained: &[i32]) -> Goal {
-        let mut goal = Goal { drained: drained.iter().copied().collect(), ..Goal::default() };
+        let mut goal = Goal { drained: drained.iter().copied().cold_collect(), ..Goal::default() };
         for broker in &self.survey.brokers {
             let id = broker.id;
             let takes =
@@ -155,7 +156,7 @@ async fn ids(
     topics: &[Selection],
 ) -> Result<BTreeSet<partitions::PartitionId>, Failure> {
     let selected = partitions::selected(&mut session.client, topics, WHAT).await?;
-    Ok(selected.iter().map(Partition::id).collect())
+    Ok(selected.iter().map(Partition::id).cold_collect())
 }
 
 impl Balance {
@@ -208,7 +209,7 @@ impl Reassign {
                 let goal = Goal { replication_factor: Some(count.into()), ..layout.goal(&[]) };
                 layout.plan(&goal, is_selected)?
             }
-            None if BTreeSet::from_iter(&self.replicas).len() < self.replicas.len() => {
+            None if BTreeSet::cold_from_iter(&self.replicas).len() < self.replicas.len() => {
                 return Err(Failure::Usage(format!("{WHAT}: --replicas names a broker twice")));
             }
             None => {

@@ -7,6 +7,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla::types::cold::{ColdCollect, ColdSort};
+
 /// An empty replica weighs this much at least, so that empty partitions are spread, too.
 const WEIGHT_MIN: u64 = 1024;
 /// Brokers whose loads differ by less than the mean divided by this are even.
@@ -45,7 +47,7 @@ pub fn plan(partitions: &[Placement], goal: &Goal) -> Result<Vec<Vec<i32>>, TooF
     // The small ones come last, and fill the gaps.
     let mut order: Vec<usize> = (0..partitions.len()).collect();
     order.retain(|&at| partitions[at].may_change);
-    order.sort_by_key(|&at| Reverse(partitions[at].bytes));
+    order.cold_sort_by_key(|&at| Reverse(partitions[at].bytes));
     for &at in &order {
         planner.replace_and_resize(at)?;
     }
@@ -86,7 +88,7 @@ impl<'a> Planner<'a> {
             goal,
             replicas: partitions.iter().map(|partition| partition.replicas.clone()).collect(),
             weights: partitions.iter().map(|partition| partition.bytes + base).collect(),
-            loads: goal.targets.keys().map(|&id| (id, 0)).collect(),
+            loads: goal.targets.keys().map(|&id| (id, 0)).cold_collect(),
             movable: BTreeMap::new(),
         };
         for (at, partition) in partitions.iter().enumerate() {
@@ -212,7 +214,7 @@ impl<'a> Planner<'a> {
     /// By number, and among brokers with the same number by the bytes that they lead.
     fn even_out_leaders(&mut self, order: &[usize]) {
         let mut led: BTreeMap<i32, (usize, u64)> =
-            self.loads.keys().map(|&id| (id, (0, 0))).collect();
+            self.loads.keys().map(|&id| (id, (0, 0))).cold_collect();
         for (replicas, weight) in self.replicas.iter().zip(&self.weights) {
             let Some(leader) = replicas.first() else { continue };
             led.entry(*leader).and_modify(|led| *led = (led.0 + 1, led.1 + weight));

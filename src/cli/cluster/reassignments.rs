@@ -11,6 +11,7 @@ use ottla::protocol::messages::alter_partition_reassignments_request::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use ottla::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+use ottla::types::cold::{ColdCollect, ColdSort};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -141,7 +142,7 @@ pub async fn under_way(session: &mut Session) -> Result<Vec<Move>, Failure> {
             Move { topic, partition: it.partition_index, from, to, to_copy_bytes: 0 }
         }));
     }
-    changes.sort_by_key(Move::id);
+    changes.cold_sort_by_key(Move::id);
     Ok(changes)
 }
 
@@ -206,7 +207,7 @@ async fn measure(
 
 /// Waits until `moves` have ended, and lets their preferred replicas lead.
 async fn follow(session: &mut Session, changes: &[Move]) -> Result<(), Failure> {
-    let ids: BTreeSet<PartitionId> = changes.iter().map(Move::id).collect();
+    let ids: BTreeSet<PartitionId> = changes.iter().map(Move::id).cold_collect();
     let total = changes.iter().map(|it| it.to_copy_bytes).sum();
     let (bar, fanout) = (progress::bytes(total), &mut Fanout::default());
     loop {

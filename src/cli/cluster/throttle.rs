@@ -8,6 +8,7 @@ use crate::cli::failure::Failure;
 use crate::cli::partitions;
 use crate::cli::refusal::failed;
 use crate::cli::session::Session;
+use ottla::types::cold::ColdCollect;
 
 /// Of leaders, and of followers.
 const RATES: [&str; 2] =
@@ -16,7 +17,7 @@ pub const REPLICAS: [&str; 2] =
     ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
 
 fn changes(keys: [&str; 2], values: [Option<String>; 2]) -> Changes {
-    Changes(keys.map(str::to_owned).into_iter().zip(values).collect())
+    Changes(keys.map(str::to_owned).into_iter().zip(values).cold_collect())
 }
 
 pub async fn set(session: &mut Session, planned: &[Move], rate: i64) -> Result<(), Failure> {

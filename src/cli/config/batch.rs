@@ -12,6 +12,7 @@ use ottla::protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, IncrementalAlterConfigsRequest,
 };
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdCollect;
 
 use super::{Changes, OF_TOPIC, TOPIC};
 use crate::cli::failure::Failure;
@@ -60,7 +61,7 @@ pub async fn topic_options(
                 let is_set = config.config_source == OF_TOPIC;
                 (config.name.as_str().to_owned(), TopicOption { value, is_set })
             });
-            found.insert(name, options.collect());
+            found.insert(name, options.cold_collect());
         }
     }
     Ok(found)

@@ -14,6 +14,7 @@ use crate::cli::security::{self, Setup};
 use ottla::config::environment::option_name;
 use ottla::directory::meta_properties::{self, MetaProperties};
 use ottla::types::Uuid;
+use ottla::types::cold::ColdCollect;
 
 use super::Arguments;
 use crate::cli::failure::Failure;
@@ -189,7 +190,7 @@ impl Layout {
 /// Variables that would give all nodes the same address or directory.
 pub fn foreign_variables() -> Vec<String> {
     let own = ["process.roles", "node.id", "listeners", "advertised.listeners", "log.dirs"];
-    let own: BTreeSet<&str> = own.into_iter().chain(["controller.quorum.voters"]).collect();
+    let own: BTreeSet<&str> = own.into_iter().chain(["controller.quorum.voters"]).cold_collect();
     let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let is_foreign = |name: &String| {
         ["OTTLA_LISTEN", "OTTLA_DATA_DIR", "CLUSTER_ID"].contains(&name.as_str())

@@ -15,6 +15,7 @@ use ottla::protocol::messages::streams_group_describe_request::StreamsGroupDescr
 use ottla::protocol::messages::streams_group_describe_response::TaskIds;
 use ottla::protocol::wire::Text;
 use ottla::types::NodeId;
+use ottla::types::cold::ColdCollect;
 use serde::{Serialize, Serializer};
 
 pub const CLASSIC: &str = "classic";
@@ -113,7 +114,7 @@ async fn of_consumer_protocol(
             instance: member.instance_id.as_ref().map(text),
             client: text(&member.client_id),
             host: host(&member.client_host),
-            partitions: topics.collect(),
+            partitions: topics.cold_collect(),
             tasks: None,
         }
     });
@@ -187,7 +188,7 @@ async fn of_share_protocol(
             instance: None,
             client: text(&member.client_id),
             host: host(&member.client_host),
-            partitions: topics.map(|it| assigned((&it.topic_name, &it.partitions))).collect(),
+            partitions: topics.map(|it| assigned((&it.topic_name, &it.partitions))).cold_collect(),
             tasks: None,
         }
     });
@@ -224,7 +225,7 @@ async fn of_streams_protocol(
         instance: member.instance_id.as_ref().map(text),
         client: text(&member.client_id),
         host: host(&member.client_host),
-        partitions: inputs.partitions(member, &topics).iter().map(assigned).collect(),
+        partitions: inputs.partitions(member, &topics).iter().map(assigned).cold_collect(),
         tasks: Some(Tasks {
             process: text(&member.process_id),
             active: task_names(&member.assignment.active_tasks),

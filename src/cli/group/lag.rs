@@ -10,6 +10,7 @@ use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::env::tokio::TokioEnv;
 use ottla::protocol::error::ErrorCode;
+use ottla::types::cold::ColdCollect;
 use serde::Serialize;
 
 use super::description::{SHARE, describe_group};
@@ -153,7 +154,7 @@ async fn measure(client: &mut Client<TokioEnv>, name: &str) -> Result<GroupLag, 
             share_lags.insert(key, it.lag);
         }
     }
-    let topics: BTreeSet<&String> = found.keys().map(|(topic, _)| topic).collect();
+    let topics: BTreeSet<&String> = found.keys().map(|(topic, _)| topic).cold_collect();
     let topics: Vec<String> = topics.into_iter().cloned().collect();
     let (_, ranges) = client.describe_with_ranges(Some(&topics)).await?;
     let rows = found.into_iter().map(|(key, (committed, member))| {

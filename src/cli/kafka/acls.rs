@@ -9,6 +9,7 @@ use ottla::protocol::messages::delete_acls_request::{DeleteAclsFilter, DeleteAcl
 use ottla::protocol::messages::describe_acls_request::DescribeAclsRequest;
 use ottla::protocol::messages::describe_acls_response::DescribeAclsResponse;
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdCollect;
 
 use self::names::{ANY, Entry, Pattern};
 use super::connection::{AdminFlags, Brokers, change, read, wait_for_brokers};
@@ -133,7 +134,7 @@ impl Arguments {
         });
         // The cluster has one name, so it has no prefixed ACLs.
         let has_cluster = self.idempotent || self.cluster.is_some();
-        named.chain(has_cluster.then(Pattern::cluster)).collect()
+        named.chain(has_cluster.then(Pattern::cluster)).cold_collect()
     }
 
     /// What to add or remove. A pattern without entries stands for all of its entries.
@@ -161,7 +162,7 @@ impl Arguments {
             let allowed =
                 entries(&self.allow_principal, &self.allow_host, &operations, names::ALLOW);
             let denied = entries(&self.deny_principal, &self.deny_host, &operations, names::DENY);
-            acls.insert(pattern, allowed.into_iter().chain(denied).collect());
+            acls.insert(pattern, allowed.into_iter().chain(denied).cold_collect());
         }
         match acls.is_empty() {
             true => fail("name a resource: --topic, --group, --cluster, --transactional-id, ..."),
@@ -283,7 +284,9 @@ async fn wait_for_acls(
     shows_change: impl Fn(BTreeSet<Entry>) -> bool,
 ) {
     wait_for_brokers(client, &filter(Some(pattern)), |response| {
-        acls_of(response).ok().is_none_or(|it| shows_change(it.into_values().flatten().collect()))
+        acls_of(response)
+            .ok()
+            .is_none_or(|it| shows_change(it.into_values().flatten().cold_collect()))
     })
     .await;
 }

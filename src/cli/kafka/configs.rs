@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, ArgGroup, ArgMatches, Args, ValueEnum};
 use ottla::types::NodeId;
+use ottla::types::cold::ColdCollect;
 
 use super::connection::{AdminFlags, Brokers};
 use super::error::{Error, fail};
@@ -232,7 +233,7 @@ impl Arguments {
         let named = places("entity_name").zip(self.entity_name.iter().cloned().map(Name::Is));
         let defaults =
             places("entity_default").zip(self.entity_default.iter().map(|_| Name::Default));
-        let names: BTreeMap<usize, Name> = named.chain(defaults).collect();
+        let names: BTreeMap<usize, Name> = named.chain(defaults).cold_collect();
         if names.len() > self.entity_type.len() {
             return fail("each --entity-name and --entity-default needs an --entity-type");
         }
@@ -253,7 +254,8 @@ impl Arguments {
         if let Some(key) = added.keys().find(|key| !key.chars().all(is_valid)) {
             return fail(format!("Invalid character found for config key: {}", plain(key)));
         }
-        let mut changes: Changes = added.into_iter().map(|(key, it)| (key, Some(it))).collect();
+        let mut changes: Changes =
+            added.into_iter().map(|(key, it)| (key, Some(it))).cold_collect();
         for key in &self.delete_config {
             if let Some(Some(_)) = changes.insert(key.trim().to_owned(), None) {
                 return fail(format!("{} is both added and deleted", quoted(key)));

@@ -12,6 +12,7 @@ use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use ottla::protocol::wire::{Request, Text};
 use ottla::types::NodeId;
 use ottla::types::address::format_address;
+use ottla::types::cold::ColdCollect;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{Error, fail};
@@ -82,7 +83,7 @@ impl Connection {
             return fail("--bootstrap-server must be specified");
         };
         let is_of_session = |key: &String| SESSION_KEYS.iter().any(|start| key.starts_with(start));
-        let of_session = properties.0.extract_if(.., |key, _| is_of_session(key)).collect();
+        let of_session = properties.0.extract_if(.., |key, _| is_of_session(key)).cold_collect();
         let request_timeout_ms = properties.take_number("request.timeout.ms")?;
         let wait_ms = properties.take_number("default.api.timeout.ms")?;
         Ok(Connection {

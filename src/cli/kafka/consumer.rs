@@ -15,6 +15,7 @@ use ottla::client::{CallError, Topic, read_topic};
 use ottla::env::tokio::TokioEnv;
 use ottla::protocol::error::ErrorCode;
 use ottla::types::Offset;
+use ottla::types::cold::ColdCollect;
 use regex::Regex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -336,7 +337,8 @@ impl Reader {
     /// Follows new and deleted topics, and new partitions.
     async fn refresh(&mut self) -> Result<(), CallError> {
         let topics = self.settings.topics.find(self.source.consumer().client()).await?;
-        let counts = topics.iter().map(|topic| (topic.name.clone(), topic.leaders.len())).collect();
+        let counts =
+            topics.iter().map(|topic| (topic.name.clone(), topic.leaders.len())).cold_collect();
         let is_first = self.known.is_none();
         let pause = if topics.is_empty() { POLL_MAX } else { REFRESH_INTERVAL };
         if self.known.as_ref() != Some(&counts) {
@@ -429,12 +431,12 @@ async fn assign(
     for topic in topics {
         let all = 0..topic.leaders.len() as u32;
         let wanted: BTreeSet<u32> =
-            all.filter(|&it| settings.partition.is_none_or(|only| only == it)).collect();
+            all.filter(|&it| settings.partition.is_none_or(|only| only == it)).cold_collect();
         if let (Some(partition), true) = (settings.partition, wanted.is_empty()) {
             output::warn(&format!("{}-{partition} does not exist yet; waiting for it", topic.name));
         }
         let kept = wanted.iter().filter_map(|&it| Some((it, *positions.get(&(topic.id, it))?)));
-        let mut offsets: PartitionOffsets = kept.collect();
+        let mut offsets: PartitionOffsets = kept.cold_collect();
         let new: Vec<u32> =
             wanted.into_iter().filter(|index| !offsets.contains_key(index)).collect();
         let client = consumer.client();

@@ -13,6 +13,7 @@ use ottla::protocol::messages::offset_delete_request::{
 };
 use ottla::protocol::wire::Text;
 use ottla::types::NodeId;
+use ottla::types::cold::ColdCollect;
 use regex::Regex;
 
 use self::describe::View;
@@ -210,7 +211,7 @@ impl Arguments {
 
     /// Sorted by name.
     async fn groups(&self, client: &mut Brokers) -> Result<Vec<String>, Error> {
-        let mut names: BTreeSet<String> = self.group.iter().cloned().collect();
+        let mut names: BTreeSet<String> = self.group.iter().cloned().cold_collect();
         if self.all_groups {
             names.extend(
                 list_consumer_groups(client).await?.iter().map(|it| it.group_id.to_string()),
@@ -335,7 +336,8 @@ async fn delete_offsets(
     for topic in &request.topics {
         let answers =
             answered.iter().filter(|it| it.name == topic.name).flat_map(|it| &it.partitions);
-        let codes: BTreeMap<_, _> = answers.map(|it| (it.partition_index, it.error_code)).collect();
+        let codes: BTreeMap<_, _> =
+            answers.map(|it| (it.partition_index, it.error_code)).cold_collect();
         for index in topic.partitions.iter().map(|partition| partition.partition_index) {
             let code = codes.get(&index).copied().unwrap_or(group_code);
             errors.insert((topic.name.to_string(), Some(index)), check(code, None).err());

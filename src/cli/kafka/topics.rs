@@ -15,6 +15,7 @@ use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataReque
 use ottla::protocol::messages::metadata_response::MetadataResponseTopic;
 use ottla::protocol::wire::Text;
 use ottla::types::TopicId;
+use ottla::types::cold::{ColdCollect, ColdSort};
 
 use self::describe::Filters;
 use super::connection::{AdminFlags, Brokers, change, wait_for_brokers};
@@ -98,7 +99,7 @@ fn assignment(text: &str) -> Result<Assignment, String> {
     let replicas = |list: &str| list.split(':').map(broker).collect::<Result<Vec<i32>, _>>();
     let all = text.split(',').map(replicas).collect::<Result<Vec<_>, _>>()?;
     for (partition, replicas) in all.iter().enumerate() {
-        if replicas.iter().collect::<BTreeSet<_>>().len() != replicas.len() {
+        if replicas.iter().cold_collect::<BTreeSet<_>>().len() != replicas.len() {
             return Err(format!("partition {partition} names a broker twice"));
         }
         if replicas.len() != all[0].len() {
@@ -177,7 +178,7 @@ impl Arguments {
             };
             is_named && !(self.exclude_internal && topic.is_internal)
         });
-        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        topics.cold_sort_by(|a, b| a.name.cmp(&b.name));
         Ok(topics)
     }
 
@@ -190,7 +191,7 @@ impl Arguments {
             CreatableReplicaAssignment { partition_index, broker_ids: replicas.clone() }
         });
         // The last value of a key counts.
-        let configs: BTreeMap<String, String> = self.config.iter().cloned().collect();
+        let configs: BTreeMap<String, String> = self.config.iter().cloned().cold_collect();
         let configs = configs.into_iter().map(|(name, value)| CreatableTopicConfig {
             name: name.into(),
             value: Some(value.into()),

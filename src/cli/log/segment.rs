@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use ottla::directory::name::{LogState, TopicPartition};
 use ottla::protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
+use ottla::types::cold::ColdSort;
 
 use super::unreadable;
 use crate::cli::failure::Failure;
@@ -75,7 +76,7 @@ fn below(path: &Path) -> io::Result<Vec<Log>> {
 fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths =
         fs::read_dir(directory)?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
-    paths.sort();
+    paths.cold_sort();
     Ok(paths)
 }
 

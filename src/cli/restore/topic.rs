@@ -14,6 +14,7 @@ use ottla::protocol::error::ErrorCode;
 use ottla::protocol::records::batch::Batch;
 use ottla::protocol::records::build::NewRecord;
 use ottla::remote::point_reader::PointReader;
+use ottla::types::cold::ColdCollect;
 use serde_json::json;
 
 use crate::cli::backup::name_of;
@@ -51,7 +52,7 @@ pub async fn restore(
         .iter()
         .map(|(name, value)| (&**name, &**value));
     let options: BTreeMap<_, _> =
-        overrides.filter(|it| !it.0.ends_with(".throttled.replicas")).chain(OPTIONS).collect();
+        overrides.filter(|it| !it.0.ends_with(".throttled.replicas")).chain(OPTIONS).cold_collect();
     create(&mut client, (new, stored.partition_count()), options.clone())
         .await
         .map_err(failed(what))?;

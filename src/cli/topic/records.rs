@@ -9,6 +9,7 @@ use ottla::client::Topic;
 use ottla::client::offsets::{Isolation, PartitionOffsets, Position};
 use ottla::protocol::messages::metadata_response::MetadataResponseTopic;
 use ottla::types::Offset;
+use ottla::types::cold::ColdSort;
 use serde::Serialize;
 
 use crate::cli::config::batch;
@@ -158,7 +159,7 @@ impl Sizes {
             row.all_replicas_bytes += dirs.sizes.get(&it.id()).map_or(0, |it| it.values().sum());
         }
         let mut rows: Vec<_> = sizes.into_values().collect();
-        rows.sort_by_key(|row| Reverse(row.all_replicas_bytes));
+        rows.cold_sort_by_key(|row| Reverse(row.all_replicas_bytes));
         let mut columns = vec!["topic", "partition", "size_bytes", "all_replicas_bytes"];
         columns.retain(|column| self.partitions || *column != "partition");
         session.output.rows(&columns, &rows)?;

@@ -11,6 +11,7 @@ use crate::protocol::messages::consumer_protocol_subscription::ConsumerProtocolS
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{DecodeError, EncodeError, Message, Text};
+use crate::types::cold::{ColdCollect, ColdSort};
 
 /// The name of this assignor in JoinGroup.
 pub const RANGE: &str = "range";
@@ -31,7 +32,7 @@ pub fn encode_subscription(topics: &[String]) -> Result<Bytes, EncodeError> {
 
 pub fn decode_subscription(bytes: &Bytes) -> Result<BTreeSet<String>, DecodeError> {
     let subscription: ConsumerProtocolSubscription = decode(bytes)?;
-    Ok(subscription.topics.iter().map(|name| name.as_str().to_owned()).collect())
+    Ok(subscription.topics.iter().map(|name| name.as_str().to_owned()).cold_collect())
 }
 
 pub fn encode_assignment(assignment: &Assignment) -> Result<Bytes, EncodeError> {
@@ -54,7 +55,7 @@ pub fn decode_assignment(bytes: &Bytes) -> Result<Assignment, DecodeError> {
         let partitions = topic.partitions.iter().map(|&partition| partition as u32);
         (topic.topic.as_str().to_owned(), partitions.collect())
     };
-    Ok(assignment.assigned_partitions.iter().map(topic).collect())
+    Ok(assignment.assigned_partitions.iter().map(topic).cold_collect())
 }
 
 fn encode<M: Message>(message: &M) -> Result<Bytes, EncodeError> {
@@ -78,13 +79,14 @@ pub fn assign_ranges(
     partition_counts: &BTreeMap<String, u32>,
 ) -> BTreeMap<Text, Assignment> {
     let mut all: BTreeMap<Text, Assignment> =
-        members.iter().map(|member| (member.member_id.clone(), Assignment::new())).collect();
+        members.iter().map(|member| (member.member_id.clone(), Assignment::new())).cold_collect();
     for (topic, &count) in partition_counts {
         let mut subscribers: Vec<&Subscriber> =
             members.iter().filter(|member| member.topics.contains(topic)).collect();
         // Static members come first. They are sorted by instance id, so that they keep their partitions
         // after a restart.
-        subscribers.sort_by_key(|it| (it.instance_id.is_none(), &it.instance_id, &it.member_id));
+        subscribers
+            .cold_sort_by_key(|it| (it.instance_id.is_none(), &it.instance_id, &it.member_id));
         let (count_each, mut more) = match subscribers.len() as u32 {
             0 => continue,
             len => (count / len, count % len),

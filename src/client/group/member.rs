@@ -26,6 +26,7 @@ use crate::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberId
 use crate::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
 use crate::protocol::wire::Text;
 use crate::types::Instant;
+use crate::types::cold::ColdCollect;
 
 const PROTOCOL_TYPE: &str = "consumer";
 const SESSION_TIMEOUT_MS: i32 = 10_000;
@@ -322,7 +323,7 @@ async fn share_out<E: Env>(
             topics: decode_subscription(&member.metadata)?,
         });
     }
-    let names: BTreeSet<&String> = members.iter().flat_map(|member| &member.topics).collect();
+    let names: BTreeSet<&String> = members.iter().flat_map(|member| &member.topics).cold_collect();
     let names: Vec<String> = names.into_iter().cloned().collect();
     let mut partition_counts = BTreeMap::new();
     for topic in client.describe_topics(Some(&names)).await? {

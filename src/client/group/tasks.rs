@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::protocol::messages::metadata_response::MetadataResponseTopic;
 use crate::protocol::messages::streams_group_describe_response::{DescribedGroup, Member};
 use crate::protocol::wire::Text;
+use crate::types::cold::{ColdCollect, ColdFromIter};
 
 /// The source and repartition topics of each subtopology.
 pub struct Inputs<'a>(BTreeMap<&'a Text, Vec<&'a Text>>);
@@ -16,11 +17,11 @@ impl Inputs<'_> {
             let internal = it.repartition_source_topics.iter().map(|topic| &topic.name);
             (&it.subtopology_id, it.source_topics.iter().chain(internal).collect())
         });
-        Inputs(inputs.collect())
+        Inputs(inputs.cold_collect())
     }
 
     pub fn topics(&self) -> Vec<Text> {
-        BTreeSet::from_iter(self.0.values().flatten().copied()).into_iter().cloned().collect()
+        BTreeSet::cold_from_iter(self.0.values().flatten().copied()).into_iter().cloned().collect()
     }
 
     /// Those of the member's active tasks. One of the `topics` may have fewer partitions than there are tasks.

@@ -13,6 +13,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::share_group_describe_request::ShareGroupDescribeRequest;
 use crate::protocol::messages::streams_group_describe_request::StreamsGroupDescribeRequest;
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 
 pub(super) const SHARE: &str = "share";
 
@@ -31,7 +32,7 @@ pub(super) async fn find(cluster: &Cluster, coordinator: i32, name: &str) -> Out
     if is_found(group.error_code)? {
         let members = group.members.into_iter().map(|it| {
             let topics = it.assignment.topic_partitions.into_iter();
-            let assignment = topics.map(|it| (it.topic_name, it.partitions)).collect();
+            let assignment = topics.map(|it| (it.topic_name, it.partitions)).cold_collect();
             Member {
                 id: it.member_id,
                 instance_id: None,
@@ -80,7 +81,7 @@ pub(super) async fn share_offsets(
     let requests =
         Vec::from_iter(by_coordinator.into_iter().map(|(node, ids)| (node, describe_request(ids))));
     let groups = cluster.call_each(requests).await.into_iter().flat_map(|(_, it)| it.groups);
-    groups.filter_map(|it| Some((it.group_id.clone(), read_offsets(&it).ok()?))).collect()
+    groups.filter_map(|it| Some((it.group_id.clone(), read_offsets(&it).ok()?))).cold_collect()
 }
 
 pub(super) async fn reset_share(

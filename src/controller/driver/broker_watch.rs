@@ -25,6 +25,7 @@ use crate::env::net::Net;
 use crate::env::{Env, Task};
 use crate::metadata::image::{Endpoint, MetadataImage};
 use crate::types::address::format_address;
+use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{BrokerEpoch, NodeId};
 
@@ -116,8 +117,13 @@ impl<E: Env> BrokerWatch<E> {
                     prober: self.prober.clone(),
                     process: (broker.id, broker.epoch),
                     only_connects,
-                    endpoints: probed.map(|it| (it.host.to_string(), it.port)).collect(),
-                    seen_at: self.former_leaders.get(&broker.id).into_iter().cloned().collect(),
+                    endpoints: probed.map(|it| (it.host.to_string(), it.port)).cold_collect(),
+                    seen_at: self
+                        .former_leaders
+                        .get(&broker.id)
+                        .into_iter()
+                        .cloned()
+                        .cold_collect(),
                 };
                 (broker.epoch, self.prober.env.spawn("watch-broker", watching.run()))
             });

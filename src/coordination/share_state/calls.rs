@@ -22,6 +22,7 @@ use crate::protocol::messages::{
     write_share_group_state_response as write_response,
 };
 use crate::protocol::wire::{Request, Text};
+use crate::types::cold::ColdSort;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Read {
@@ -239,7 +240,7 @@ impl<C: StateCall> BatchedCall for Batched<C> {
     }
 
     fn request(mut items: Vec<(ShareKey, C)>) -> C::Request {
-        items.sort_by(|a, b| a.0.cmp(&b.0));
+        items.cold_sort_by(|a, b| a.0.cmp(&b.0));
         C::request(&items)
     }
 

@@ -14,6 +14,7 @@ use crate::coordinator::group::{Group, GroupContext, GroupTimer, Groups};
 use crate::coordinator::runtime::WriteError;
 use crate::protocol::wire::Text;
 use crate::types::Offset;
+use crate::types::cold::ColdCollect;
 
 const DELETION_RETRY_MS: u64 = 5000;
 
@@ -73,7 +74,7 @@ impl Groups {
         let found = self.groups.iter().filter_map(|(id, group)| {
             let all = group.pending.all().chain([&group.offsets]);
             let deleted: BTreeSet<(Text, i32)> =
-                all.flat_map(|offsets| of_topics(offsets, &self.deleted_topics)).collect();
+                all.flat_map(|offsets| of_topics(offsets, &self.deleted_topics)).cold_collect();
             (!deleted.is_empty()).then(|| (id.clone(), Vec::from_iter(deleted)))
         });
         let mut is_complete = true;

@@ -10,6 +10,7 @@ use crate::protocol::messages::group_metadata_value::MemberMetadata;
 use crate::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
 use crate::protocol::messages::join_group_response::JoinGroupResponseMember;
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 
 #[derive(Clone, Debug)]
 pub struct Member {
@@ -37,9 +38,10 @@ pub fn have_common_protocol<'a>(
     requested: &'a [JoinGroupRequestProtocol],
     members: impl Iterator<Item = impl Iterator<Item = &'a Text>>,
 ) -> bool {
-    let mut common: BTreeSet<&Text> = requested.iter().map(|protocol| &protocol.name).collect();
+    let mut common: BTreeSet<&Text> =
+        requested.iter().map(|protocol| &protocol.name).cold_collect();
     for supported in members {
-        common = supported.filter(|name| common.contains(name)).collect();
+        common = supported.filter(|name| common.contains(name)).cold_collect();
     }
     !common.is_empty()
 }

@@ -12,6 +12,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::offset_commit_request::OffsetCommitRequest;
 use crate::protocol::messages::offset_commit_value::OffsetCommitValue;
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 use crate::types::{Offset, TopicId};
 
 /// The most bytes that the id of a group may take in the keys of one commit.
@@ -310,7 +311,7 @@ impl Group {
     /// The partitions with offsets, also those in open transactions.
     pub(super) fn partitions(&self) -> BTreeSet<(Text, i32)> {
         let offsets = self.offsets.iter().map(|(topic, partition, _)| (topic.clone(), partition));
-        offsets.chain(self.pending.partitions()).collect()
+        offsets.chain(self.pending.partitions()).cold_collect()
     }
 }
 

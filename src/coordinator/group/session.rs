@@ -17,6 +17,7 @@ use crate::protocol::messages::leave_group_response::MemberResponse;
 use crate::protocol::messages::sync_group_request::SyncGroupRequest;
 use crate::protocol::messages::sync_group_response::SyncGroupResponse;
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 
 impl ClassicGroup {
     pub fn on_sync(
@@ -66,7 +67,7 @@ impl ClassicGroup {
     fn assign(&mut self, request: &SyncGroupRequest, ctx: &mut GroupContext<'_>) {
         let assignments = request.assignments.iter();
         let mut assignments: BTreeMap<&Text, &Bytes> =
-            assignments.map(|it| (&it.member_id, &it.assignment)).collect();
+            assignments.map(|it| (&it.member_id, &it.assignment)).cold_collect();
         for (id, member) in &mut self.members {
             let assignment = assignments.remove(id);
             member.assignment = assignment.map_or_else(Bytes::new, |it| Bytes::copy_from_slice(it));

@@ -9,6 +9,7 @@ use crate::coordinator::group::offsets::CommittedOffset;
 use crate::coordinator::group::{Group, GroupContext, Groups};
 use crate::protocol::wire::Text;
 use crate::types::Offset;
+use crate::types::cold::ColdCollect;
 
 /// In the order of the log.
 #[derive(Clone, Debug, Default)]
@@ -100,8 +101,8 @@ impl<'a> VisibleOffsets<'a> {
     pub fn by_topic(&self) -> BTreeMap<&'a Text, BTreeMap<i32, &'a CommittedOffset>> {
         let topics = self.group.into_iter().flat_map(|group| group.offsets.topics());
         let mut all: BTreeMap<_, BTreeMap<_, _>> = topics
-            .map(|(topic, it)| (topic, it.iter().map(|(&i, it)| (i, it)).collect()))
-            .collect();
+            .map(|(topic, it)| (topic, it.iter().map(|(&i, it)| (i, it)).cold_collect()))
+            .cold_collect();
         for &(Change { topic, partition, before, .. }, _) in
             self.replaced.values().flat_map(BTreeMap::values)
         {

@@ -16,6 +16,7 @@ use crate::protocol::messages::share_update_value::ShareUpdateValue;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{EncodeError, Message};
+use crate::types::cold::ColdSort;
 
 const SNAPSHOT: i16 = 0;
 const UPDATE: i16 = 1;
@@ -64,7 +65,7 @@ pub(crate) fn to_batches<B: StateBatch>(state: &StoredState) -> Vec<B> {
 pub(crate) fn from_batches(start: i64, complete: i32, batches: &[impl StateBatch]) -> StoredState {
     let mut ranges = Vec::from_iter(batches.iter().map(StateBatch::range));
     // In this order each range replaces all that it covers, so ranges that overlap cost no quadratic time.
-    ranges.sort_by_key(|(_, outcome)| *outcome);
+    ranges.cold_sort_by_key(|(_, outcome)| *outcome);
     let mut state = StoredState::new(start, complete);
     ranges.into_iter().for_each(|(offsets, outcome)| state.add(offsets, outcome));
     state

@@ -15,6 +15,7 @@ use crate::protocol::messages::transaction_log_value::{PartitionsSchema, Transac
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{EncodeError, Message, Text};
+use crate::types::cold::ColdCollect;
 use crate::types::{ProducerId, ProducerIdAndEpoch};
 
 const KEY_VERSION: i16 = 0;
@@ -41,8 +42,8 @@ pub fn decode(record: Record) -> Result<(Text, Option<Transaction>), ReplayError
     };
     let partitions = value.transaction_partitions.into_iter().flatten();
     let partitions = partitions
-        .map(|topic| (topic.topic.detach(), topic.partition_ids.into_iter().collect()))
-        .collect::<TopicPartitions>();
+        .map(|topic| (topic.topic.detach(), topic.partition_ids.into_iter().cold_collect()))
+        .cold_collect::<TopicPartitions>();
     let id = |id: i64| (id != NO_PRODUCER).then_some(ProducerId(id));
     let transaction = Transaction {
         state,

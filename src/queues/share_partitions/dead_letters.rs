@@ -33,6 +33,7 @@ use crate::protocol::records::record::{Header, Record};
 use crate::protocol::wire::{Records, Text};
 use crate::queues::Queues;
 use crate::types::Offset;
+use crate::types::cold::ColdCollect;
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Of one batch of letters, and of the records that are read for it.
@@ -126,7 +127,7 @@ async fn prepare_topic<E: Env>(queues: &Queues<E>, name: &str) -> Result<usize, 
     }
     let image = queues.cluster.image();
     let own = image.config(&ConfigResource::topic(name)).iter();
-    let own = own.map(|(key, value)| (key.to_string(), value.to_string())).collect();
+    let own = own.map(|(key, value)| (key.to_string(), value.to_string())).cold_collect();
     let config = TopicConfig::resolve(&own, &settings.layers);
     let config = config.ok().filter(|it| it.errors_deadletterqueue_group_enable);
     config.map(|it| it.max_message_bytes as usize).ok_or(LetterError::NotEnabled)

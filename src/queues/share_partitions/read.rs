@@ -23,6 +23,7 @@ use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use crate::tiers::tiering::Tiering;
 use crate::tiers::tiering::read::RemoteRecords;
 use crate::types::Offset;
+use crate::types::cold::ColdFromIter;
 use bytes::Bytes;
 
 const LOG_TARGET: &str = "ottla::broker::share_partitions::read";
@@ -211,7 +212,7 @@ async fn scan<E: Env>(
     let (mut batches, mut positions) = (Vec::<LogBatch>::new(), vec![at]);
     let Some(source) = source else { return Ok((batches, positions)) };
     let aborted = aborted.iter().map(|it| ((it.producer, it.last), it.first));
-    let aborted = BTreeMap::from_iter(aborted);
+    let aborted = BTreeMap::cold_from_iter(aborted);
     let mut scanner = None;
     let mut next = wanted.start;
     while next < wanted.end && at + HEADER_BYTES as u64 <= end {

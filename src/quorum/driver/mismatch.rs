@@ -16,6 +16,7 @@ use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
 use crate::quorum::control::LogId;
 use crate::quorum::driver::{Quorum, Replica, Shared};
 use crate::quorum::raft::fetch::CommittedDiverges;
+use crate::types::cold::ColdCollect;
 use crate::types::{Instant, NodeId, Offset};
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -76,7 +77,7 @@ impl Refusals {
         let refusing: Vec<_> = self.peers.iter().filter(|(id, _)| voters.contains(id)).collect();
         let needed = if is_empty { voters.len().div_ceil(2) } else { voters.len() / 2 + 1 };
         let clusters = refusing.iter().map(|(_, (cluster, _))| cluster.as_str());
-        (refusing.len() >= needed.max(1)).then(|| clusters.collect())
+        (refusing.len() >= needed.max(1)).then(|| clusters.cold_collect())
     }
 }
 
@@ -154,7 +155,8 @@ impl<E: Env> Shared<E> {
     }
 
     fn mismatch_with_majority(&self, replica: &Replica<E>) -> Option<Mismatch> {
-        let mut voters: BTreeSet<NodeId> = replica.raft.voters().keys().map(|key| key.id).collect();
+        let mut voters: BTreeSet<NodeId> =
+            replica.raft.voters().keys().map(|key| key.id).cold_collect();
         if voters.is_empty() {
             voters.extend((0..self.options.raft.bootstrap_servers).map(|nth| NodeId(-2 - nth)));
         }

@@ -7,6 +7,7 @@ use crate::quorum::progress::Progress;
 use crate::quorum::raft::messages::{Request, RequestError, ResponseBody, VoteRequest};
 use crate::quorum::raft::{Effect, Raft, Role, VoteTally};
 use crate::quorum::voters::ReplicaKey;
+use crate::types::cold::ColdCollect;
 use crate::types::{Instant, NodeId};
 
 const BACKOFF_BASE_MS: u64 = 100;
@@ -155,7 +156,7 @@ impl Raft {
 
     /// Every voter votes for itself.
     fn new_tally(&self) -> VoteTally {
-        let granted = self.is_voter().then_some(self.me.id).into_iter().collect();
+        let granted = self.is_voter().then_some(self.me.id).into_iter().cold_collect();
         VoteTally { granted, ..VoteTally::default() }
     }
 

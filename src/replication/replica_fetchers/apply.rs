@@ -27,6 +27,7 @@ use crate::protocol::messages::list_offsets_request::{
 };
 use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 use crate::types::{Offset, TopicIdPartition};
 
 const LOG_TARGET: &str = "ottla::broker::replica_fetchers::apply";
@@ -48,7 +49,7 @@ impl<E: Env> ReplicaFetchers<E> {
             let id = topic.topic_id;
             topic.partitions.into_iter().map(move |data| ((id, data.partition_index), data))
         });
-        let mut answered: BTreeMap<TopicIdPartition, PartitionData> = answered.collect();
+        let mut answered: BTreeMap<TopicIdPartition, PartitionData> = answered.cold_collect();
         let mut results = Vec::with_capacity(fetching.len());
         for (&id, (partition, fetch)) in fetching {
             let read = match answered.remove(&id) {

@@ -10,6 +10,7 @@ use super::{Mechanism, SettingError};
 use crate::config::layers::Layers;
 use crate::env::kerberos::Identity;
 use crate::security::secret::Secret;
+use crate::types::cold::ColdCollect;
 
 const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
 const LOGIN_HANDLERS: [&str; 2] = [
@@ -161,7 +162,9 @@ impl TokenSource {
             client_id: id.unwrap_or_default().to_owned(),
             client_secret: Secret::new(secret.unwrap_or_default()),
             scope: value(&["sasl.oauthbearer.scope"], "scope").map(str::to_owned),
-            extensions: extensions.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+            extensions: extensions
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .cold_collect(),
             https,
         })
     }

@@ -13,6 +13,7 @@ use crate::config::layers::Layers;
 use crate::config::option::split_list;
 use crate::env::kerberos::Identity;
 use crate::security::secret::Secret;
+use crate::types::cold::ColdCollect;
 
 const MECHANISMS: &str = "sasl.enabled.mechanisms";
 pub(crate) const KEY_SET_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
@@ -170,7 +171,7 @@ fn bearer(lookup: Lookup<'_>, module: Option<&Module>) -> Result<BearerSettings,
 
 pub(super) fn https_options(module: Option<&Module>) -> BTreeMap<String, String> {
     let options = module.into_iter().flat_map(|module| module.prefixed("ssl."));
-    options.map(|(key, value)| (format!("ssl.{key}"), value.to_owned())).collect()
+    options.map(|(key, value)| (format!("ssl.{key}"), value.to_owned())).cold_collect()
 }
 
 pub(super) fn identity(module: &Module) -> Identity {

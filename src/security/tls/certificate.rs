@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 use super::der::{self, BIT_STRING, INTEGER, OCTET_STRING, SECOND, SEQUENCE, wrap};
 use super::name::rfc2253;
 use super::store::Store;
+use crate::types::cold::ColdCollect;
 
 const CHAIN_LEN_MAX: usize = 10;
 
@@ -60,7 +61,7 @@ impl<'a> Certificate<'a> {
             }
             _ => None,
         };
-        self.alternative_names().into_iter().filter_map(host).collect()
+        self.alternative_names().into_iter().filter_map(host).cold_collect()
     }
 }
 

@@ -11,6 +11,7 @@ use super::rules::MappingRules;
 use crate::config::layers::Layers;
 use crate::config::option::split_list;
 use crate::security::secret::Secret;
+use crate::types::cold::ColdSort;
 
 /// Where systems keep the authorities that they trust.
 const SYSTEM_AUTHORITIES: [&str; 4] = [
@@ -185,7 +186,7 @@ fn suites(
         suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
     };
     let mut all = ALL_CIPHER_SUITES.to_vec();
-    all.sort_by_key(|suite| !name(suite).contains("AES_128"));
+    all.cold_sort_by_key(|suite| !name(suite).contains("AES_128"));
     let Some(names) = names else { return Ok(all) };
     let (mut found, mut unknown) = (Vec::new(), Vec::new());
     for wanted in split_list(names) {

@@ -11,6 +11,7 @@ use zeroize::Zeroizing;
 use super::der::{self, FIRST, INTEGER, OCTET_STRING, OID, SEQUENCE, wrap};
 use super::{jks, pem};
 use crate::config::encoding;
+use crate::types::cold::ColdSort;
 
 const JCEKS_MAGIC: [u8; 4] = [0xce; 4];
 /// 1.2.840.113549.1.7.1 and 1.2.840.113549.1.12.10.1.2.
@@ -139,7 +140,7 @@ fn read_pkcs12(bytes: &[u8], passwords: Passwords<'_>) -> Result<Store, StoreErr
         _ => StoreError::Corrupt("PKCS12"),
     })?;
     let mut store = Store::default();
-    archive.certs.sort_by_key(|bag| bag.local_key_id.is_none());
+    archive.certs.cold_sort_by_key(|bag| bag.local_key_id.is_none());
     for bag in &archive.certs {
         // A truststore that openssl has made lacks Java's mark.
         let is_trusted = bag.trusted || bag.local_key_id.is_some() || archive.keys.is_empty();

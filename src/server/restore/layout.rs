@@ -14,6 +14,7 @@ use crate::metadata::topic::{DIRECTORY_UNASSIGNED, PartitionRegistration, Topic}
 use crate::protocol::messages::MetadataRecord;
 use crate::remote::point::RestorePoint;
 use crate::remote::point_reader::StoredLog;
+use crate::types::cold::ColdCollect;
 use crate::types::{BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId, Uuid};
 
 /// Clients may know epochs and producer ids from after the restore point.
@@ -62,7 +63,7 @@ impl RestoreLayout {
             SipHasher::new_with_keys(key, 0).hash(&inputs).h1
         });
         let image = MetadataImage {
-            brokers: brokers.iter().map(|&id| (id, Arc::new(awaited_broker(id)))).collect(),
+            brokers: brokers.iter().map(|&id| (id, Arc::new(awaited_broker(id)))).cold_collect(),
             controllers: BTreeMap::new(),
             topics: Default::default(),
             configs: Default::default(),

@@ -28,6 +28,7 @@ use crate::remote::format::{ObjectError, folder_of, manifest_key};
 use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::remote::point_reader::{PointReader, StoredLog};
 use crate::server::restore::layout::RestoreLayout;
+use crate::types::cold::ColdCollect;
 use crate::types::{LeaderEpoch, Offset};
 
 pub(super) struct LogWriter<'a, E: Env> {
@@ -57,7 +58,7 @@ impl<E: Env> LogWriter<'_, E> {
             .config(&ConfigResource::topic(&topic.name))
             .iter()
             .map(crate::storage::topic_configs::owned)
-            .collect();
+            .cold_collect();
         let mut config = log_config(
             &TopicConfig::resolve(&overrides, &self.start.layers).unwrap_or_default(),
             i64::MAX,

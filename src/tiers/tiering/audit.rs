@@ -14,6 +14,7 @@ use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::TopicIdPartition;
+use crate::types::cold::ColdCollect;
 
 const LOG_TARGET: &str = "ottla::broker::tiering::audit";
 
@@ -24,7 +25,7 @@ pub(super) fn live_objects(manifest: &Manifest) -> BTreeSet<ObjectId> {
         .iter()
         .filter(|it| it.source.is_none())
         .flat_map(RemoteSegment::objects)
-        .collect()
+        .cold_collect()
 }
 
 impl<E: Env> Tiering<E> {

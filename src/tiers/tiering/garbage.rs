@@ -16,6 +16,7 @@ use crate::remote::manifest::Manifest;
 use crate::tiers::tiering::audit::live_objects;
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::{TierError, Tiering};
+use crate::types::cold::ColdCollect;
 use crate::types::{TopicId, TopicIdPartition};
 
 /// A write may land long after it was given up, and a listing may miss an object. So one sweep in this many lists
@@ -103,15 +104,19 @@ impl<E: Env> Tiering<E> {
     }
 
     async fn sweep(&self, bucket: &Bucket<E>) -> Result<(), TierError> {
-        let topics: BTreeSet<_> =
-            bucket.list_all(TOPICS).await?.iter().filter_map(|it| TopicId::parse(it)).collect();
+        let topics: BTreeSet<_> = bucket
+            .list_all(TOPICS)
+            .await?
+            .iter()
+            .filter_map(|it| TopicId::parse(it))
+            .cold_collect();
         let (catalog, _) = bucket.own_catalog().await?;
         let (mut revisions, mut first_needed) =
             (self.has_backup().then(BTreeMap::new), catalog.first);
         if catalog.last().is_some() {
             let oldest = bucket.point(catalog.first).await?;
             revisions =
-                Some(oldest.partitions.iter().map(|(id, it)| (*id, it.revisions.0)).collect());
+                Some(oldest.partitions.iter().map(|(id, it)| (*id, it.revisions.0)).cold_collect());
             first_needed = oldest.first_needed();
         }
         let number = self.state().sweep.number + 1;

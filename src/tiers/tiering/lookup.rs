@@ -17,6 +17,7 @@ use crate::protocol::records::batch::Batch;
 use crate::remote::format::folder_of;
 use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::tiers::tiering::{TierError, Tiering};
+use crate::types::cold::ColdSort;
 use crate::types::{Instant, LeaderEpoch, Offset};
 
 type Listed = Result<Option<ListedOffset>, ListOffsetsError>;
@@ -119,7 +120,7 @@ impl<E: Env> Tiering<E> {
         let mut segments: Vec<_> =
             remote.filter(|it| it.largest_timestamp_ms >= least_ms).collect();
         if time_ms.is_none() {
-            segments.sort_by_key(|it| Reverse(it.largest_timestamp_ms));
+            segments.cold_sort_by_key(|it| Reverse(it.largest_timestamp_ms));
         }
         let search = async {
             let _turn = self.lookups.acquire().await;

@@ -11,6 +11,7 @@ use super::{Conditions, Excuse, Summary};
 use crate::check::Invariant::AdminLinearizable;
 use crate::check::Violation;
 use crate::history::{Answer, HistoryEvent, Operation, topic_name};
+use ottla::types::cold::ColdSort;
 
 /// Beginnings of orders that are tried for a name before its requests count as undecided.
 const ORDERS_MAX: usize = 200_000;
@@ -126,7 +127,7 @@ fn requests<'a>(tables: &HistoryIndex<'a>, rules: &Conditions) -> Requests<'a> {
         requests.push(TimedCall { started: began, ended, call });
     }
     for spans in requests.values_mut() {
-        spans.sort_by_key(|span| span.started);
+        spans.cold_sort_by_key(|span| span.started);
     }
     requests
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::check::Invariant::AcknowledgedNeverLost;
 use crate::check::Violation;
 use crate::history::{self, Entry, Expected, HistoryEvent, Sequence};
+use ottla::types::cold::ColdCollect;
 
 /// A place is an index into the history; the entries stand in the order of real time.
 pub struct HistoryIndex<'a> {
@@ -117,7 +118,7 @@ impl<'a> HistoryIndex<'a> {
                 self.add_to_log(place, topic, *partition).bounds = Some((*start, *end));
             }
             HistoryEvent::Standing { topics } => {
-                self.existing_topics = Some(topics.iter().map(String::as_str).collect());
+                self.existing_topics = Some(topics.iter().map(String::as_str).cold_collect());
             }
             _ => {}
         }

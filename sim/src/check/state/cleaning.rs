@@ -11,6 +11,7 @@ use ottla::env::probe::CleaningRules;
 use ottla::log::txn_index;
 use ottla::protocol::records::batch;
 use ottla::protocol::records::record::Record;
+use ottla::types::cold::ColdCollect;
 use ottla::types::{Offset, ProducerId};
 
 use super::batches::Batches;
@@ -52,7 +53,7 @@ impl State {
         let is_old = |batch: &&Batch| cleaned.old.contains(&batch.segment);
         let is_kept = |batch: &&Batch| cleaned.batches.iter().any(|after| after.base == batch.base);
         let removed = batches.iter().filter(is_old).filter(|batch| !is_kept(batch));
-        sequences.on_removed(log, &removed.map(|batch| batch.base).collect())?;
+        sequences.on_removed(log, &removed.map(|batch| batch.base).cold_collect())?;
         let committed_log = committed_logs.entry((log.topic, log.partition)).or_default();
         committed_log.on_cleaned(batches.iter().filter(is_old), &cleaned.batches);
         batches.on_cleaned(cleaned);
@@ -173,7 +174,7 @@ impl Latest<'_> {
                 format!("{log}: the beginning of an epoch is removed: {first:?}"),
             );
         }
-        let known: BTreeSet<Offset> = old.iter().map(|whole| whole.known.base).collect();
+        let known: BTreeSet<Offset> = old.iter().map(|whole| whole.known.base).cold_collect();
         if let Some(invented) = new.iter().find(|whole| !known.contains(&whole.known.base)) {
             return lacks(format!(
                 "no batch was at the offset of the cleaned {:?}",
@@ -186,7 +187,7 @@ impl Latest<'_> {
                 self.check_batch(whole, after).or_else(lacks)?;
             }
             let kept: BTreeMap<Offset, Record> =
-                after.into_iter().flat_map(Whole::by_offset).collect();
+                after.into_iter().flat_map(Whole::by_offset).cold_collect();
             for (offset, record) in whole.by_offset() {
                 if !kept.contains_key(&offset) && !self.may_go(whole, offset, &record) {
                     let rules = self.rules;
@@ -207,7 +208,7 @@ impl Latest<'_> {
         if fields(&before.known) != fields(&after.known) {
             return Err(format!("{:?} became {:?}", before.known, after.known));
         }
-        let records: BTreeMap<Offset, Record> = before.by_offset().collect();
+        let records: BTreeMap<Offset, Record> = before.by_offset().cold_collect();
         for (offset, record) in after.by_offset() {
             let is_same = records.get(&offset).is_some_and(|known| {
                 (&known.key, &known.value, &known.headers)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use ottla::env::probe::{Cause, Event};
 use ottla::log::txn_index;
 use ottla::metadata::image::MetadataImage;
+use ottla::types::cold::ColdCollect;
 use ottla::types::{LeaderEpoch, Offset, TopicId};
 
 use super::background::cleaned_end;
@@ -73,7 +74,7 @@ impl CompactedLogs {
             (options.get("log.cleaner.enable")? == "true").then_some((node, cleaner))
         };
         CompactedLogs {
-            cleaners: plan.brokers().filter_map(cleaner).collect(),
+            cleaners: plan.brokers().filter_map(cleaner).cold_collect(),
             ..Default::default()
         }
     }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use ottla::log::txn_index::{self, AbortedTxn};
 use ottla::protocol::records::batch::Batch;
 use ottla::protocol::records::record::Record;
+use ottla::types::cold::ColdCollect;
 use ottla::types::{Offset, ProducerId};
 
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
@@ -131,7 +132,7 @@ impl Contents {
         }
         let span = span.start..span.end.min(self.end);
         let markers = batches.iter().filter(|batch| txn_index::marker(batch).is_some());
-        let markers: BTreeSet<Offset> = markers.map(|batch| batch.base_offset()).collect();
+        let markers: BTreeSet<Offset> = markers.map(|batch| batch.base_offset()).cold_collect();
         let mut found: BTreeMap<Bytes, Latest> = BTreeMap::new();
         for batch in batches.iter().filter(|it| !it.is_control() && it.record_count() > 0) {
             if batch.base_offset() < span.end

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ottla::env::probe::{BatchSequence, ProducerBatch, ProducerState, ProducerStates};
 use ottla::protocol::records::batch::sequence_plus;
+use ottla::types::cold::ColdCollect;
 use ottla::types::{Offset, ProducerId};
 
 use super::batches::Batches;
@@ -176,7 +177,7 @@ impl ExpectedProducers {
         }
         self.expired_at_ms = self.expired_at_ms.max(told.expired_at_ms);
         let by_id: BTreeMap<ProducerId, &ProducerState> =
-            told.known.iter().map(|p| (p.id, p)).collect();
+            told.known.iter().map(|p| (p.id, p)).cold_collect();
         for (id, known) in self.by_id.iter_mut().filter(|(_, known)| !known.forgotten) {
             match by_id.get(id) {
                 Some(told) if known.matches(told) && known.batches == told.batches => {}
@@ -221,7 +222,7 @@ impl ExpectedProducers {
             }
         }
         let by_id: BTreeMap<ProducerId, &ProducerState> =
-            told.known.iter().map(|p| (p.id, p)).collect();
+            told.known.iter().map(|p| (p.id, p)).cold_collect();
         let is_cleaned = |batch: &ProducerBatch| batches.is_cleaned(batch.base);
         for (id, known) in &mut self.by_id {
             if let Some(told) = by_id.get(id) {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use ottla::quorum::state::{FILE_NAME, QuorumState};
+use ottla::types::cold::ColdCollect;
 use ottla::types::{DirectoryId, LeaderEpoch, NodeId, Offset};
 
 use super::image::View;
@@ -74,7 +75,7 @@ impl Quorum {
     /// The nodes that this one holds for the voters.
     pub fn voters_of(&self, node: usize) -> Option<BTreeSet<usize>> {
         let voters = &self.voters.get(&node)?.voters;
-        Some(voters.iter().map(|(id, _)| id.0 as usize - 1).collect())
+        Some(voters.iter().map(|(id, _)| id.0 as usize - 1).cold_collect())
     }
 
     pub fn latest_voters(&self) -> Option<Vec<usize>> {

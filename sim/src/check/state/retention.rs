@@ -6,6 +6,7 @@ use std::path::Path;
 
 use ottla::env::probe::RetentionRules;
 use ottla::types::Offset;
+use ottla::types::cold::ColdCollect;
 
 use super::batches::Batches;
 use super::image::{View, segment_path, segments};
@@ -117,7 +118,7 @@ fn measure_segments(batches: &Batches, volume: &Volume, dir: &Path) -> Segments 
             let (bytes, batch_bytes) = (bytes(*base), 0);
             (*base, Segment { end, bytes, batch_bytes, largest_timestamp_ms: None })
         })
-        .collect();
+        .cold_collect();
     for batch in batches.iter() {
         if let Some(segment) = measured.get_mut(&batch.segment) {
             segment.batch_bytes += batch.size;

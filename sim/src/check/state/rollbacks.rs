@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use ottla::types::cold::ColdCollect;
 use ottla::types::{Offset, TopicId};
 
 use super::replication::id_of;
@@ -19,7 +20,7 @@ impl StateChecker {
     pub fn logs_of(&self, node: usize) -> Option<NodeLogs> {
         let state = self.state.lock().unwrap();
         let logs = state.logs.iter().filter(|(log, _)| log.node == node);
-        let logs: BTreeMap<Log, LogState> = logs.map(|(log, it)| (*log, it.clone())).collect();
+        let logs: BTreeMap<Log, LogState> = logs.map(|(log, it)| (*log, it.clone())).cold_collect();
         logs.keys().any(|log| log.topic != TopicId::METADATA).then_some(NodeLogs(logs))
     }
 

@@ -8,6 +8,7 @@ use crate::plan::fault::{Class, Fault, PlannedFault, ReplicatedLog, Roles};
 use crate::plan::{BROKER_PORT, CONTROLLER_PORT, NodeRole, Plan};
 use crate::prng::Prng;
 use crate::world::Kill;
+use ottla::types::cold::ColdSort;
 
 /// The share of the plans with a reliable network and fixed voters that have these faults alone.
 const ALONE: f64 = 0.35;
@@ -58,7 +59,7 @@ pub fn add(prng: &mut Prng, plan: &mut Plan) {
         }
         at_ms += lasts_ms.unwrap_or(0) + prng.between(6000..12_000);
     }
-    plan.faults.sort_by_key(|planned| planned.at_ms);
+    plan.faults.cold_sort_by_key(|planned| planned.at_ms);
 }
 
 /// Faults that belong together, each with its delay.

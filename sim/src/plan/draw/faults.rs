@@ -16,6 +16,7 @@ use crate::plan::{CONTROLLER_PORT, EARLY_SNAPSHOTS, Plan};
 use crate::prng::Prng;
 use crate::triggers::{Milestone, Window};
 use crate::world::Kill;
+use ottla::types::cold::ColdSort;
 
 /// Runs without any fault, and runs with one class alone.
 const NO_FAULTS: f64 = 0.1;
@@ -76,7 +77,7 @@ pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
     if prng.happens(IN_WAVES) {
         into_waves(&mut faults, prng.between(WAVE_MS));
     }
-    faults.sort_by_key(|planned| planned.at_ms);
+    faults.cold_sort_by_key(|planned| planned.at_ms);
     for (id, planned) in (1..).zip(&mut faults) {
         planned.id = id;
     }
@@ -137,7 +138,7 @@ fn add(plan: &mut Plan, faults: Vec<PlannedFault>) {
     let ids = plan.faults.iter().map(|planned| planned.id).max().unwrap_or(0) + 1..;
     let added = ids.zip(faults).map(|(id, planned)| PlannedFault { id, ..planned });
     plan.faults.extend(added);
-    plan.faults.sort_by_key(|planned| planned.at_ms);
+    plan.faults.cold_sort_by_key(|planned| planned.at_ms);
 }
 
 /// Frequent and long faults add up: without a pause a cluster may serve nobody for the rest of the run, and

@@ -10,6 +10,7 @@ use crate::plan::fault::{Class, Fault, PlannedFault, ReplicatedLog, Roles, Trigg
 use crate::plan::{CONTROLLER_PORT, Move, NodeRole, Plan, PlannedMove, VoterChange};
 use crate::prng::Prng;
 use crate::triggers::{Milestone, Window};
+use ottla::types::cold::ColdSort;
 
 /// By then the cluster has formed, and its first topic has records below the recovery point.
 const BEGIN_MS: u64 = 5000;
@@ -53,8 +54,8 @@ impl<'a> Script<'a> {
     }
 
     pub fn finish(self) {
-        self.plan.moves.sort_by_key(|planned| planned.at_ms);
-        self.plan.faults.sort_by_key(|planned| planned.at_ms);
+        self.plan.moves.cold_sort_by_key(|planned| planned.at_ms);
+        self.plan.faults.cold_sort_by_key(|planned| planned.at_ms);
         (1..).zip(&mut self.plan.faults).for_each(|(id, planned)| planned.id = id);
     }
 

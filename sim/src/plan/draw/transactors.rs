@@ -9,6 +9,7 @@ use crate::plan::clients::{
 };
 use crate::plan::consumer_members::SESSION_MS;
 use crate::prng::Prng;
+use ottla::types::cold::ColdCollect;
 
 /// Runs with transactions.
 const SHARE: f64 = 0.35;
@@ -141,7 +142,7 @@ impl Plan {
             };
             let drawn =
                 versions.into_iter().map(|(api, all)| (api.into(), prng.between(all) as i16));
-            transactor.versions_max = drawn.collect();
+            transactor.versions_max = drawn.cold_collect();
         }
     }
 

@@ -5,6 +5,7 @@ use super::faults;
 use crate::plan::Plan;
 use crate::plan::fault::{Class, Fault, PlannedFault, Rollback};
 use crate::prng::Prng;
+use ottla::types::cold::ColdSort;
 
 const CLUSTERS_WITH_UNRELIABLE_NODE: f64 = 0.25;
 const MIN_ISR: &str = "min.insync.replicas";
@@ -41,7 +42,7 @@ impl Plan {
             }
             at_ms += after_ms + prng.between(5000..60_000);
         }
-        self.faults.sort_by_key(|planned| planned.at_ms);
+        self.faults.cold_sort_by_key(|planned| planned.at_ms);
     }
 
     /// Removes what would make a second replica unreliable, or asks more of the first than its records.

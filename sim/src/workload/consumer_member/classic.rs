@@ -18,6 +18,7 @@ use ottla::protocol::messages::join_group_response::{JoinGroupResponse, JoinGrou
 use ottla::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
 use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdCollect;
 
 use super::{GROUP, Member};
 use crate::plan::consumer_members::SESSION_MS;
@@ -71,7 +72,7 @@ impl<E: Env> Member<'_, E> {
         self.on_error(ApiKey::SyncGroup, synced.error_code)?;
         let assigned: Assignment = decode_assignment(&synced.assignment)?;
         let partitions = assigned.get(&topic.name).into_iter().flatten();
-        let assigned = partitions.map(|&partition| (topic.id, partition as i32)).collect();
+        let assigned = partitions.map(|&partition| (topic.id, partition as i32)).cold_collect();
         self.epoch = Some(joined.generation_id);
         self.workload.note(self.name, format!("has {assigned:?} in {}", joined.generation_id));
         self.on_assigned(Some(assigned), sent, REBALANCE_MS as u64);

@@ -8,6 +8,7 @@ use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
 use ottla::protocol::messages::consumer_group_describe_response::DescribedGroup;
 use ottla::types::TopicIdPartition;
+use ottla::types::cold::ColdCollect;
 
 use super::{GROUP, Member, PREFIXES};
 use crate::check::Invariant;
@@ -53,7 +54,7 @@ impl<E: Env> Member<'_, E> {
         let assigned = group.members.iter().flat_map(|it| &it.assignment.topic_partitions);
         let assigned: BTreeSet<TopicIdPartition> = assigned
             .flat_map(|it| it.partitions.iter().map(|&index| (it.topic_id, index)))
-            .collect();
+            .cold_collect();
         let mut topics = self.client.topics().await?;
         topics.retain(|topic| {
             PREFIXES.iter().any(|prefix| topic.name.starts_with(prefix))

@@ -31,6 +31,7 @@ use ottla::protocol::messages::produce_request::{
 use ottla::protocol::messages::produce_response::PartitionProduceResponse;
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use ottla::protocol::wire::{Records, Text};
+use ottla::types::cold::{ColdFromIter, ColdSort};
 use ottla::types::{NodeId, TopicId};
 
 use super::{BROKER, BROKER_PORT, InspectError, Inspector, TOPIC, address_of, expect_equal, id_of};
@@ -233,9 +234,9 @@ impl<E: Env> Inspector<'_, E> {
         let known = created.configs.iter().flatten();
         let known =
             known.map(|it| (&it.name, &it.value, it.config_source, it.read_only, it.is_sensitive));
-        let (configs, known) = (BTreeSet::from_iter(configs), BTreeSet::from_iter(known));
+        let (configs, known) = (BTreeSet::cold_from_iter(configs), BTreeSet::cold_from_iter(known));
         // Options without an effect are listed in the first answer only.
-        let (configs, known) = (BTreeSet::from_iter(configs), BTreeSet::from_iter(known));
+        let (configs, known) = (BTreeSet::cold_from_iter(configs), BTreeSet::cold_from_iter(known));
         let others = configs.difference(&known).collect::<Vec<_>>();
         expect_equal("configuration of a new topic", others, vec![])?;
         let flags = described.configs.iter().map(|it| (it.read_only, it.is_sensitive));
@@ -256,7 +257,7 @@ impl<E: Env> Inspector<'_, E> {
         topic_id: TopicId,
     ) -> Result<(), InspectError> {
         let mut brokers = self.brokers();
-        brokers.sort_by_key(|broker| *broker != leader.0);
+        brokers.cold_sort_by_key(|broker| *broker != leader.0);
         for broker in brokers.into_iter().take(2) {
             let mut batch = BatchBuilder::new(BatchOptions::default());
             for key in [Some(Bytes::from_static(b"key")), None] {

@@ -8,6 +8,7 @@ use ottla::protocol::messages::{
     describe_share_group_offsets_request as describe, incremental_alter_configs_request as configs,
 };
 use ottla::protocol::wire::{Request, Text};
+use ottla::types::cold::ColdSort;
 
 use super::check_codes;
 
@@ -81,7 +82,7 @@ impl<E: Env> Group<'_, E> {
         let topics = groups.into_iter().flat_map(|it| it.topics);
         let mut partitions = Vec::from_iter(topics.flat_map(|it| it.partitions));
         check_codes(partitions.iter().map(|it| it.error_code))?;
-        partitions.sort_by_key(|it| it.partition_index);
+        partitions.cold_sort_by_key(|it| it.partition_index);
         Ok(partitions.iter().map(|it| (it.start_offset, it.lag)).collect())
     }
 }

@@ -15,6 +15,7 @@ use ottla::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbea
 use ottla::protocol::messages::{share_acknowledge_request as ack, share_fetch_request as fetch};
 use ottla::protocol::records::batch::Batch;
 use ottla::protocol::wire::{Records, Text};
+use ottla::types::cold::ColdCollect;
 use ottla::types::{Instant, NodeId};
 
 use super::requests::Group;
@@ -139,7 +140,7 @@ impl<E: Env> Worker<'_, E> {
         self.member_epoch = response.member_epoch.max(0);
         if let Some(assignment) = response.assignment.filter(|_| !must_leave) {
             self.assigned =
-                assignment.topic_partitions.into_iter().flat_map(|it| it.partitions).collect();
+                assignment.topic_partitions.into_iter().flat_map(|it| it.partitions).cold_collect();
         }
         Ok(())
     }
@@ -175,7 +176,7 @@ impl<E: Env> Worker<'_, E> {
                 Some(Oddity::CloseSession) => session.epoch = -1,
                 Some(Oddity::ReplaceSession) => session.epoch = 0,
                 Some(Oddity::WrongSessionEpoch) => session.epoch += 7,
-                Some(Oddity::ForgetPartition) => wanted = wanted.into_iter().skip(1).collect(),
+                Some(Oddity::ForgetPartition) => wanted = wanted.into_iter().skip(1).cold_collect(),
                 _ => {}
             }
             let answers = session.answers(poll);
@@ -219,7 +220,10 @@ impl<E: Env> Worker<'_, E> {
         let response = session.client.call(session.leader, &request).await?;
         check_error_code(response.error_code)?;
         let results = response.responses.iter().flat_map(|it| &it.partitions);
-        self.on_results(answers, &results.map(|it| (it.partition_index, it.error_code)).collect());
+        self.on_results(
+            answers,
+            &results.map(|it| (it.partition_index, it.error_code)).cold_collect(),
+        );
         Ok(())
     }
 
@@ -265,7 +269,7 @@ impl<E: Env> Worker<'_, E> {
         let all = Vec::from_iter(response.responses.into_iter().flat_map(|it| it.partitions));
         self.on_results(
             answers,
-            &all.iter().map(|it| (it.partition_index, it.acknowledge_error_code)).collect(),
+            &all.iter().map(|it| (it.partition_index, it.acknowledge_error_code)).cold_collect(),
         );
         let mut room = if poll.is_exact || is_renew_ack { request.max_records } else { i32::MAX };
         for data in all.iter().filter(|it| !it.acquired_records.is_empty()) {

@@ -11,6 +11,7 @@ use ottla::env::Env;
 use ottla::metadata::image::MetadataImage;
 use ottla::protocol::messages::streams_group_describe_response::{DescribedGroup, Member};
 use ottla::types::Offset;
+use ottla::types::cold::ColdCollect;
 
 use crate::check::Invariant;
 use crate::workload::Workload;
@@ -58,7 +59,7 @@ pub async fn check<E: Env>(
 
 /// The cleaner has come as far as `end`.
 fn replay(log: &[Record], end: usize, drops_tombstones: bool) -> Groups {
-    let latest: BTreeMap<_, _> = log[..end].iter().map(|it| &it.key).zip(0..).collect();
+    let latest: BTreeMap<_, _> = log[..end].iter().map(|it| &it.key).zip(0..).cold_collect();
     let mut groups = Groups::default();
     for (at, record) in log.iter().enumerate() {
         if at >= end || latest[&record.key] == at && (record.value.is_some() || !drops_tombstones) {

@@ -14,6 +14,7 @@ use ottla::protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
 use ottla::protocol::wire::{Request, Text};
+use ottla::types::cold::ColdCollect;
 
 use super::membership::Membership;
 use super::producer::{Recipient, TransactionalProducer, Written};
@@ -204,5 +205,5 @@ pub async fn committed_offsets<E: Env>(
     let partitions = partitions.flat_map(|topic| &topic.partitions);
     // -1: nothing was committed.
     let offsets = partitions.map(|it| (it.partition_index as u32, it.committed_offset.max(0)));
-    Ok(offsets.collect())
+    Ok(offsets.cold_collect())
 }

@@ -16,6 +16,7 @@ use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
 use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
 use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdCollect;
 
 use super::PARTITIONS;
 use super::producer::{Recipient, TransactionalProducer};
@@ -36,7 +37,7 @@ pub struct Membership<'a> {
 
 impl<'a> Membership<'a> {
     pub fn new(protocol: Option<GroupProtocol>, group: &'a str, topic: &'a str) -> Membership<'a> {
-        let partitions = (0..PARTITIONS).filter(|_| protocol.is_none()).collect();
+        let partitions = (0..PARTITIONS).filter(|_| protocol.is_none()).cold_collect();
         Membership { protocol, group, topic, committer: Committer::administrator(), partitions }
     }
 
@@ -123,7 +124,7 @@ impl<'a> Membership<'a> {
         let synced = producer.ask(to, &request, 1, |it| it.error_code).await?;
         let assigned =
             decode_assignment(&synced.assignment).map_err(|_| ErrorCode::CorruptMessage)?;
-        self.partitions = assigned.into_values().flatten().collect();
+        self.partitions = assigned.into_values().flatten().cold_collect();
         Ok(())
     }
 
@@ -148,7 +149,7 @@ impl<'a> Membership<'a> {
         self.committer =
             Committer { member_id: Text::new(name), generation: response.member_epoch };
         let topics = response.assignment.into_iter().flat_map(|it| it.topic_partitions);
-        self.partitions = topics.flat_map(|it| it.partitions).map(|it| it as u32).collect();
+        self.partitions = topics.flat_map(|it| it.partitions).map(|it| it as u32).cold_collect();
         Ok(())
     }
 }

@@ -30,6 +30,7 @@ use ottla::protocol::messages::txn_offset_commit_request::{
 };
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use ottla::protocol::wire::{Records, Request, Text};
+use ottla::types::cold::ColdCollect;
 use ottla::types::{LeaderEpoch, NodeId, ProducerId};
 
 use super::super::{RETRY, Workload};
@@ -579,6 +580,6 @@ fn client<E: Env>(
     let older = OLDER.into_iter().filter(|_| version < EPOCHS_RAISED_SINCE);
     let planned = |key: ApiKey| Some((key, *planned.get(&key.to_string())?));
     let planned = APIS.iter().filter_map(|api| planned(api.key));
-    let versions_max = older.chain([ADD_PARTITIONS]).chain(planned).collect();
+    let versions_max = older.chain([ADD_PARTITIONS]).chain(planned).cold_collect();
     workload.client_with(env, name, ClientOptions { versions_max, ..ClientOptions::default() })
 }

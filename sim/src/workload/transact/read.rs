@@ -13,6 +13,7 @@ use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::protocol::records::batch::Batch;
 use ottla::types::Offset;
+use ottla::types::cold::ColdCollect;
 
 use super::balances::BalanceReader;
 use super::producer::TransactionalProducer;
@@ -57,18 +58,18 @@ pub struct TopicReader<'a> {
 
 impl<'a> TopicReader<'a> {
     pub fn new(workload: &'a Workload, name: &'a str, topic: &'a str) -> TopicReader<'a> {
-        let next = (0..PARTITIONS).map(|partition| (partition, Offset(0))).collect();
+        let next = (0..PARTITIONS).map(|partition| (partition, Offset(0))).cold_collect();
         TopicReader { workload, name, topic, next, is_last: false }
     }
 
     pub fn seek(&mut self, offsets: &BTreeMap<u32, i64>) {
         self.next =
-            offsets.iter().map(|(partition, offset)| (*partition, Offset(*offset))).collect();
+            offsets.iter().map(|(partition, offset)| (*partition, Offset(*offset))).cold_collect();
     }
 
     /// Of the next record of each partition.
     pub fn positions(&self) -> BTreeMap<u32, i64> {
-        self.next.iter().map(|(partition, offset)| (*partition, offset.0)).collect()
+        self.next.iter().map(|(partition, offset)| (*partition, offset.0)).cold_collect()
     }
 
     /// Asks each partition once.

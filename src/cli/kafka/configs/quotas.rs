@@ -10,6 +10,7 @@ use ottla::protocol::messages::describe_client_quotas_response::{
     DescribeClientQuotasResponse, ValueData,
 };
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdSort;
 
 use super::{Changes, Entity, Kind, Name};
 use crate::cli::escape::quoted;
@@ -66,7 +67,7 @@ pub async fn describe(client: &mut Brokers, entities: &[Entity]) -> Result<(), E
         let values = entry.values.iter().map(|it| format!("{}={}", it.key, java::float(it.value)));
         lines.push(format!("Quota configs for {entity} are {}", join(values, ", ")));
     }
-    lines.sort();
+    lines.cold_sort();
     lines.iter().try_for_each(|line| print_line(line))
 }
 

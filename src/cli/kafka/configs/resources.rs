@@ -13,6 +13,7 @@ use ottla::protocol::messages::incremental_alter_configs_request::{
 use ottla::protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
 use ottla::protocol::wire::Text;
 use ottla::types::NodeId;
+use ottla::types::cold::ColdSort;
 
 use super::{Changes, Entity, Kind, Name};
 use crate::cli::kafka::connection::{Brokers, change, read, wait_for_brokers};
@@ -80,7 +81,7 @@ impl Resource {
             check(result.error_code, result.error_message.as_ref())?;
             configs.extend(result.configs);
         }
-        configs.sort_by(|a, b| a.name.cmp(&b.name));
+        configs.cold_sort_by(|a, b| a.name.cmp(&b.name));
         Ok(configs)
     }
 

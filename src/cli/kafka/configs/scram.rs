@@ -11,6 +11,7 @@ use ottla::protocol::messages::describe_user_scram_credentials_request::{
     DescribeUserScramCredentialsRequest, UserName,
 };
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdSort;
 use ring::pbkdf2::{self, PBKDF2_HMAC_SHA256, PBKDF2_HMAC_SHA512};
 use ring::rand::{SecureRandom, SystemRandom};
 
@@ -56,7 +57,7 @@ pub async fn describe(client: &mut Brokers, entities: &[Entity]) -> Result<(), E
     let mut response = read(client, None, &request).await?;
     check(response.error_code, response.error_message.as_ref())?;
     response.results.retain(|user| user.error_code != ErrorCode::ResourceNotFound.code());
-    response.results.sort_by(|a, b| a.user.cmp(&b.user));
+    response.results.cold_sort_by(|a, b| a.user.cmp(&b.user));
     for result in response.results {
         check(result.error_code, result.error_message.as_ref())?;
         let credentials = result.credential_infos.iter().map(|info| {

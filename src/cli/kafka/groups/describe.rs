@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ottla::client::group::Assignment;
+use ottla::types::cold::{ColdCollect, ColdSort};
 
 use super::fetch::{self, Commit, Group, Key, Member};
 use super::table::{Table, or_dash};
@@ -65,16 +66,16 @@ async fn offsets(
     is_verbose: bool,
 ) -> Result<Option<String>, Error> {
     let mut members: Vec<&Member> = group.members.iter().collect();
-    members.sort_by_key(|member| Reverse(member.partitions().count()));
+    members.cold_sort_by_key(|member| Reverse(member.partitions().count()));
     let assigned =
         members.into_iter().flat_map(|it| it.partitions().map(move |key| (key, Some(it))));
     let mut rows: Vec<(Key, Option<&Member>)> = assigned.collect();
-    let owned: BTreeSet<Key> = rows.iter().map(|(key, _)| key.clone()).collect();
+    let owned: BTreeSet<Key> = rows.iter().map(|(key, _)| key.clone()).cold_collect();
     rows.extend(commits.keys().filter(|key| !owned.contains(key)).map(|key| (key.clone(), None)));
     if rows.is_empty() {
         return Ok(None);
     }
-    let topics: BTreeSet<String> = rows.iter().map(|(key, _)| key.0.clone()).collect();
+    let topics: BTreeSet<String> = rows.iter().map(|(key, _)| key.0.clone()).cold_collect();
     let (_, ranges) = client.describe_with_ranges(Some(&Vec::from_iter(topics))).await?;
     if let Some(error) = &ranges.error {
         output::warn(&format!("some log end offsets are unknown: {error}"));
@@ -129,7 +130,7 @@ fn members(group: &Group, is_verbose: bool) -> String {
 fn assignment(assignment: &Assignment) -> String {
     let topics =
         assignment.iter().map(|(topic, indexes)| format!("{topic}:{}", join(indexes, ",")));
-    or_dash(Some(join(topics.collect::<BTreeSet<_>>(), ";")))
+    or_dash(Some(join(topics.cold_collect::<BTreeSet<_>>(), ";")))
 }
 
 fn state(client: &Brokers, group: &Group, is_verbose: bool) -> String {

@@ -14,6 +14,7 @@ use ottla::protocol::messages::offset_fetch_request::{
 };
 use ottla::protocol::messages::{consumer_group_describe_response, describe_groups_response};
 use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdCollect;
 use ottla::types::{NodeId, TopicId};
 
 use crate::cli::kafka::connection::Brokers;
@@ -98,7 +99,7 @@ fn of_consumer_protocol(
         let topics = assigned.topic_partitions.into_iter().map(|topic| {
             (topic.topic_name.to_string(), topic.partitions.iter().map(|it| *it as u32).collect())
         });
-        sorted(topics.collect())
+        sorted(topics.cold_collect())
     };
     let members = group.members.into_iter().map(|member| Member {
         id: member.member_id,
@@ -159,7 +160,7 @@ fn sorted(mut assignment: Assignment) -> Assignment {
 pub async fn topic_names(client: &mut Brokers) -> Result<BTreeMap<TopicId, Text>, Error> {
     let topics = client.retry(async |client| client.describe_topics(None).await).await?;
     let named = |topic: MetadataResponseTopic| Some((topic.topic_id, topic.name?));
-    Ok(topics.into_iter().filter_map(named).collect())
+    Ok(topics.into_iter().filter_map(named).cold_collect())
 }
 
 pub async fn commits(

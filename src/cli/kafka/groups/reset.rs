@@ -9,6 +9,7 @@ use ottla::client::offsets::{Isolation, PartitionOffsets, Position};
 use ottla::client::{Topic, read_topic};
 use ottla::protocol::error::ErrorCode;
 use ottla::types::Offset;
+use ottla::types::cold::{ColdCollect, ColdSort};
 
 use super::fetch::{self, Commit, Key};
 use super::table::Table;
@@ -197,10 +198,10 @@ impl Plan {
             if !file.contains_key(group) {
                 print_error(&format!("No reset plan for group {} found", plain(group)))?;
             }
-            return Ok(file.get(group).into_iter().flat_map(Offsets::keys).cloned().collect());
+            return Ok(file.get(group).into_iter().flat_map(Offsets::keys).cloned().cold_collect());
         }
         if self.selections.is_empty() {
-            return Ok(commits.keys().cloned().collect());
+            return Ok(commits.keys().cloned().cold_collect());
         }
         let mut keys = BTreeSet::new();
         for Selection { topic, partitions } in &self.selections {
@@ -218,10 +219,11 @@ impl Plan {
         commits: &BTreeMap<Key, Commit>,
     ) -> Result<Vec<(Topic, PartitionOffsets)>, Error> {
         let keys = self.keys(client, group, commits).await?;
-        let names = Vec::from_iter(keys.iter().map(|key| key.0.clone()).collect::<BTreeSet<_>>());
+        let names =
+            Vec::from_iter(keys.iter().map(|key| key.0.clone()).cold_collect::<BTreeSet<_>>());
         let (described, ranges) = client.describe_with_ranges(Some(&names)).await?;
         let mut topics = described.iter().map(read_topic).collect::<Result<Vec<_>, _>>()?;
-        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        topics.cold_sort_by(|a, b| a.name.cmp(&b.name));
         let mut all = Vec::new();
         for topic in topics {
             let indexes: Vec<u32> =

@@ -17,6 +17,7 @@ use ottla::protocol::messages::list_partition_reassignments_response::OngoingPar
 use ottla::protocol::messages::metadata_response::MetadataResponseTopic;
 use ottla::protocol::wire::Text;
 use ottla::types::NodeId;
+use ottla::types::cold::ColdSort;
 use tokio::time::{Duration, timeout};
 
 use crate::cli::kafka::connection::{Brokers, read};
@@ -65,7 +66,7 @@ impl Filters {
         let reassignments = reassignments(client).await?;
         for (topic, name) in topics.iter().zip(&names) {
             let mut partitions = partitions.remove(name).unwrap_or_else(|| without_elr(topic));
-            partitions.sort_by_key(|partition| partition.partition_index);
+            partitions.cold_sort_by_key(|partition| partition.partition_index);
             let configs = configs.remove(name).unwrap_or(Ok(Vec::new()))?;
             let reassignment = |partition: &Partition| {
                 reassignments.get(&(name.clone(), partition.partition_index))

@@ -15,6 +15,7 @@ use crate::coordinator::runtime::{Record, WriteError};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::{EncodeError, Text};
+use crate::types::cold::ColdCollect;
 
 pub struct Draft<'a, P: Protocol> {
     group: &'a mut AssignedGroup<P>,
@@ -124,7 +125,8 @@ impl<P: Protocol> Draft<'_, P> {
         let target = target.filter(|unit| self.kind.is_wanted(member, unit, &self.image));
         let is_free = |unit: &P::Unit| P::is_free(self.group, id, unit);
         let current = &member.current;
-        let next = current.next(self.assignment_epoch, &target.cloned().collect(), owned, is_free);
+        let next =
+            current.next(self.assignment_epoch, &target.cloned().cold_collect(), owned, is_free);
         if next != *current {
             let may_hold = |unit| current.held_since(unit).is_some() || is_free(unit);
             assert!(next.held().all(may_hold), "a member gets nothing that another one holds");

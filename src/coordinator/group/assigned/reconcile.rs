@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::types::cold::ColdCollect;
 use crate::types::{TopicId, TopicIdPartition};
 
 pub type PartitionSet = BTreeSet<TopicIdPartition>;
@@ -135,7 +136,7 @@ impl<U: Clone + Ord> CurrentAssignment<U> {
             epoch,
             previous_epoch: 0,
             state: MemberState::Stable,
-            assigned: self.assigned.keys().map(|it| (it.clone(), 0)).collect(),
+            assigned: self.assigned.keys().map(|it| (it.clone(), 0)).cold_collect(),
             revoking: Assigned::new(),
         }
     }
@@ -157,7 +158,9 @@ pub fn partition_set<'a>(
     topics: impl IntoIterator<Item = (TopicId, &'a Vec<i32>)>,
 ) -> BTreeSet<TopicIdPartition> {
     let topics = topics.into_iter();
-    topics.flat_map(|(topic, partitions)| partitions.iter().map(move |&i| (topic, i))).collect()
+    topics
+        .flat_map(|(topic, partitions)| partitions.iter().map(move |&i| (topic, i)))
+        .cold_collect()
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@ use crate::protocol::messages::sync_group_response::SyncGroupResponse;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{Message, Text};
+use crate::types::cold::ColdCollect;
 
 /// The newest format of subscriptions and assignments that we know. Newer ones begin like it.
 const FORMAT_MAX: i16 = 3;
@@ -318,7 +319,7 @@ fn owned_partitions(
         let topic = image.topic_ids.get(&*owned.topic).copied()?;
         Some(owned.partitions.iter().map(move |&index| (topic, index)))
     });
-    topics.flatten().collect()
+    topics.flatten().cold_collect()
 }
 
 fn about(

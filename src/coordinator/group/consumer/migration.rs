@@ -33,6 +33,7 @@ use crate::protocol::messages::consumer_protocol_assignment::ConsumerProtocolAss
 use crate::protocol::messages::group_metadata_value::{GroupMetadataValue, MemberMetadata};
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::{Message, Text};
+use crate::types::cold::ColdCollect;
 
 impl Groups {
     /// A heartbeat of the newer protocol.
@@ -189,7 +190,7 @@ fn upgraded(
         let current = CurrentAssignment {
             epoch,
             previous_epoch: epoch,
-            assigned: target.map(|partition| (*partition, epoch)).collect(),
+            assigned: target.map(|partition| (*partition, epoch)).cold_collect(),
             ..CurrentAssignment::default()
         };
         draft.apply(ConsumerRecord::Current(id.clone(), Some(current)));
@@ -244,7 +245,7 @@ fn read_assignment(
         let topic = image.topic_ids.get(&*assigned.topic).copied()?;
         Some(assigned.partitions.into_iter().map(move |index| (topic, index)))
     });
-    Ok(topics.flatten().collect())
+    Ok(topics.flatten().cold_collect())
 }
 
 impl ConsumerGroup {

@@ -25,6 +25,7 @@ use crate::protocol::messages::consumer_group_target_assignment_metadata_key::Co
 use crate::protocol::messages::consumer_group_target_assignment_metadata_value::ConsumerGroupTargetAssignmentMetadataValue as TargetEpochValue;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::{EncodeError, Message, Text};
+use crate::types::cold::ColdCollect;
 
 pub type ConsumerRecord = Change<Consumers>;
 
@@ -102,7 +103,7 @@ pub(super) fn encode(change: &ConsumerRecord, group_id: Text) -> Result<Record, 
 
 fn target_of(value: TargetValue) -> PartitionSet {
     let topics = value.topic_partitions.into_iter();
-    topics.flat_map(|it| it.partitions.into_iter().map(move |i| (it.topic_id, i))).collect()
+    topics.flat_map(|it| it.partitions.into_iter().map(move |i| (it.topic_id, i))).cold_collect()
 }
 
 fn target_value(target: &PartitionSet) -> TargetValue {
@@ -121,7 +122,7 @@ fn current_of(value: CurrentValue) -> CurrentAssignment {
             // Older versions say nothing of it.
             partitions.map(move |(n, i)| ((topic_id, i), since.get(n).copied().unwrap_or(epoch)))
         });
-        partitions.collect()
+        partitions.cold_collect()
     };
     CurrentAssignment {
         epoch,

@@ -31,6 +31,7 @@ use crate::protocol::messages::share_group_target_assignment_metadata_key::Share
 use crate::protocol::messages::share_group_target_assignment_metadata_value::ShareGroupTargetAssignmentMetadataValue as TargetEpochValue;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::{EncodeError, Message, Text};
+use crate::types::cold::ColdCollect;
 
 pub const TYPES: [i16; 6] = [
     EpochKey::KEY,
@@ -123,7 +124,10 @@ fn current_of(value: CurrentValue) -> CurrentAssignment {
     CurrentAssignment {
         epoch: value.member_epoch,
         previous_epoch: value.previous_member_epoch,
-        assigned: partition_set(topics).into_iter().map(|it| (it, value.member_epoch)).collect(),
+        assigned: partition_set(topics)
+            .into_iter()
+            .map(|it| (it, value.member_epoch))
+            .cold_collect(),
         ..CurrentAssignment::default()
     }
 }

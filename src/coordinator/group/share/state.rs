@@ -16,6 +16,7 @@ use crate::coordinator::runtime::WriteError;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 use crate::types::{TopicId, TopicIdPartition};
 
 const RETRY_MS: u64 = 1000;
@@ -102,7 +103,7 @@ impl StateTopics {
         let wanted = self.0.iter().filter(|(id, topic)| is_wanted(id, topic));
         wanted
             .map(|(&id, _)| (id, image.topic_by_id(id).map_or(0, |it| it.partition_count())))
-            .collect()
+            .cold_collect()
     }
 }
 

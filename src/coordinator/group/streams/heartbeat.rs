@@ -26,6 +26,7 @@ use crate::protocol::messages::streams_group_member_metadata_value::{
     Endpoint, KeyValue, StreamsGroupMemberMetadataValue as Metadata,
 };
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 
 /// From this version on, a client can describe its topology, and knows the status for missing tags.
 const DESCRIPTIONS_SINCE: i16 = 1;
@@ -98,7 +99,7 @@ impl<'a> Heartbeat<'a> {
             .map(|it| Endpoint { host: it.host.detach(), port: it.port });
         let tags = request.client_tags.as_ref().map(|tags| {
             let sorted: BTreeMap<_, _> =
-                tags.iter().map(|it| (it.key.detach(), it.value.detach())).collect();
+                tags.iter().map(|it| (it.key.detach(), it.value.detach())).cold_collect();
             sorted.into_iter().map(|(key, value)| KeyValue { key, value }).collect()
         });
         Metadata {

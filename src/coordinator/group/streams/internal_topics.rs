@@ -9,6 +9,7 @@ use crate::coordinator::group::streams::topology::internal_topics;
 use crate::coordinator::group::{GroupContext, Groups};
 use crate::protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use crate::types::Instant;
+use crate::types::cold::ColdCollect;
 
 const RETRY_MS: u64 = 1000;
 
@@ -38,8 +39,10 @@ impl Groups {
         }
         creation.is_running = true;
         let all = topology.subtopologies().iter().flat_map(internal_topics);
-        let missing: BTreeMap<_, _> =
-            all.filter(|it| layout.missing.contains(&it.name)).map(|it| (&it.name, it)).collect();
+        let missing: BTreeMap<_, _> = all
+            .filter(|it| layout.missing.contains(&it.name))
+            .map(|it| (&it.name, it))
+            .cold_collect();
         let creatable = missing.into_values().map(|topic| {
             let options = topic.topic_configs.iter().cloned();
             let configs =

@@ -7,6 +7,7 @@ use crate::coordinator::group::streams::topology::{Topology, inputs, internal_to
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::streams_group_heartbeat_response::Status;
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdCollect;
 
 /// Of all subtopologies together. It bounds the tasks, which must fit into the record of a single member.
 const INPUT_PARTITIONS_MAX: i64 = 100_000;
@@ -37,7 +38,8 @@ impl Layout {
     fn compute(&mut self, topology: &Topology, image: &MetadataImage) -> Result<(), Status> {
         let all = topology.subtopologies();
         let sources = all.iter().flat_map(|it| &it.source_topics);
-        let missing: BTreeSet<&Text> = sources.filter(|it| image.topic(it).is_none()).collect();
+        let missing: BTreeSet<&Text> =
+            sources.filter(|it| image.topic(it).is_none()).cold_collect();
         if !missing.is_empty() {
             let detail = format!("Source topics {} are missing.", some_of(missing));
             return Err(status(StatusCode::MissingSourceTopics, detail));
@@ -46,7 +48,7 @@ impl Layout {
         let fixed = topology.fixed_counts();
         for it in all {
             for group in &it.copartition_groups {
-                self.copartition(&members(it, group).flatten().collect(), &fixed, image)?;
+                self.copartition(&members(it, group).flatten().cold_collect(), &fixed, image)?;
             }
         }
         let total: i64 =
@@ -70,7 +72,7 @@ impl Layout {
                 )));
             }
         }
-        self.missing = names().filter(|name| image.topic(name).is_none()).cloned().collect();
+        self.missing = names().filter(|name| image.topic(name).is_none()).cloned().cold_collect();
         if self.missing.is_empty() {
             return Ok(());
         }

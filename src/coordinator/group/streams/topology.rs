@@ -10,6 +10,7 @@ use crate::protocol::messages::streams_group_topology_value::{
     CopartitionGroup, StreamsGroupTopologyValue, Subtopology, TopicConfig, TopicInfo,
 };
 use crate::protocol::wire::Text;
+use crate::types::cold::{ColdCollect, ColdSort};
 
 /// Of the memory that one topology takes. It also bounds the time for which it occupies its coordinator.
 const BYTES_MAX: usize = 16 << 20;
@@ -25,7 +26,7 @@ pub struct Topology {
 
 impl Topology {
     pub(super) fn new(mut value: StreamsGroupTopologyValue) -> Topology {
-        value.subtopologies.sort_by(|a, b| a.subtopology_id.cmp(&b.subtopology_id));
+        value.subtopologies.cold_sort_by(|a, b| a.subtopology_id.cmp(&b.subtopology_id));
         let mut readers: BTreeMap<Text, Vec<usize>> = BTreeMap::new();
         for (index, subtopology) in value.subtopologies.iter().enumerate() {
             inputs(subtopology).for_each(|it| readers.entry(it.clone()).or_default().push(index));
@@ -119,7 +120,7 @@ impl Topology {
 
     /// All topics that it names.
     pub fn topics(&self) -> BTreeSet<&Text> {
-        self.subtopologies().iter().flat_map(topics).collect()
+        self.subtopologies().iter().flat_map(topics).cold_collect()
     }
 
     /// A repartition topic without a number of partitions gets the largest one that leads to it. The largest numbers
@@ -133,7 +134,7 @@ impl Topology {
         let sources = all.iter().flat_map(|it| &it.source_topics).map(|it| (of_source(it), it));
         let known = sources.chain(counts.iter().map(|(name, &count)| (count, name)));
         let known: BTreeSet<_> =
-            known.map(|(count, name)| (Reverse(count), name.clone())).collect();
+            known.map(|(count, name)| (Reverse(count), name.clone())).cold_collect();
         let mut is_visited = vec![false; all.len()];
         for (Reverse(count), origin) in &known {
             let mut pending = vec![origin];
@@ -154,7 +155,10 @@ impl Topology {
     /// The repartition topics whose number of partitions the application has chosen.
     pub(super) fn fixed_counts(&self) -> BTreeMap<Text, i32> {
         let topics = self.subtopologies().iter().flat_map(|it| &it.repartition_source_topics);
-        topics.filter(|it| it.partitions > 0).map(|it| (it.name.clone(), it.partitions)).collect()
+        topics
+            .filter(|it| it.partitions > 0)
+            .map(|it| (it.name.clone(), it.partitions))
+            .cold_collect()
     }
 }
 

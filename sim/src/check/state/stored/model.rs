@@ -8,6 +8,7 @@ use ottla::env::probe::{Event, ProducerStates, RetentionRules};
 use ottla::log::txn_index::{self, AbortedTxn};
 use ottla::protocol::records::batch::Batch;
 use ottla::types::Offset;
+use ottla::types::cold::ColdCollect;
 
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 
@@ -59,7 +60,7 @@ fn table<'a>(
             latest.extend(record.key.map(|key| (key, record.value.map(|_| offset))));
         }
     }
-    latest.into_values().flatten().filter(|it| *it >= start).collect()
+    latest.into_values().flatten().filter(|it| *it >= start).cold_collect()
 }
 
 impl LogModel {
@@ -199,7 +200,7 @@ impl LogModel {
         let last: BTreeMap<_, _> = self
             .within(self.deleted_end.max(self.forgotten_end)..end)
             .filter_map(|it| Some((it.producer_id()?, it)))
-            .collect();
+            .cold_collect();
         for (id, batch) in
             last.into_iter().filter(|(_, it)| !self.is_incomplete && !it.is_control())
         {
