@@ -15,6 +15,7 @@ from pathlib import Path
 import batches
 import wire
 from brokers import ROOT, Ottla
+from verdicts import check_alive
 
 PRODUCE, FETCH, CREATE, DELETE, ALTER = 9, 12, 5, 4, 1
 QUIET_SECONDS = 5
@@ -38,6 +39,7 @@ class Load:
             ours, theirs = multiprocessing.Pipe()
             process = multiprocessing.Process(target=repeat, args=(work, broker.address, self.stop, theirs), daemon=True)
             process.start()
+            theirs.close()
             self.running.append((work.__name__.split("_")[0], process, ours))
         time.sleep(QUIET_SECONDS)
 
@@ -109,7 +111,8 @@ def fetch_one(connection):
         "topics": [{"topic": "ordinary", "partitions": [partition]}],
     }
     connection.send("Fetch", FETCH, body)
-    connection.receive_frame()
+    # Decoding would add to the measured time. An error is far shorter than a batch.
+    assert len(connection.receive_frame()) > MB // 20, "the reader got no records"
 
 
 def produce(connection, topic, records, partition=0):
@@ -194,6 +197,8 @@ def main():
     parser.add_argument("--ms-max", type=float, help="what may be added to a p99")
     parser.add_argument("--dir", default=str(ROOT / "target/bench"), help="where the broker keeps its data")
     args = parser.parse_args()
+    if unknown := set(args.scenarios) - {scenario.__name__ for scenario in SCENARIOS}:
+        parser.error(f"no scenario is named {min(unknown)}")
     Path(args.dir).mkdir(parents=True, exist_ok=True)
     failed = False
     for scenario in SCENARIOS:
@@ -203,6 +208,7 @@ def main():
         try:
             broker.start()
             load = scenario(broker, args.scale)
+            check_alive(broker)
         finally:
             broker.discard()
         print(f"{scenario.__name__.replace('_', ' ')}: {load.seconds:.1f} s")

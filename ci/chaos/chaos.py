@@ -6,7 +6,6 @@ order. The simulator's clients work beside them, and its checkers judge their hi
 
 import argparse
 import contextlib
-import os
 import random
 import shutil
 import signal
@@ -16,11 +15,13 @@ import time
 from pathlib import Path
 
 from applications import BROKER_OPTIONS, Copier
-from brokers import ROOT
-from clusters import Cluster, ask, wait_for_each
-from writers import JavaWriter, Writer, check, wait_until_all_advance
+from binaries import SIMULATOR
+from clusters import Cluster, ask, is_in_sync, partitions
+from verdicts import Timing, check_alive, check_happened, check_no_crash
+from writers import JavaWriter, Writer, check
 
-SIMULATOR = os.environ.get("SIMULATOR", ROOT / "target/sim/sim/ottla-sim")
+# The last reader of the history expects a cluster without faults, so none begins in the last seconds of a round.
+CALM_SECONDS = 10
 # Addresses for documentation (RFC 5737), on a bridge that leads nowhere else.
 HOSTS = {node: f"192.0.2.{node}" for node in (1, 2, 3)}
 OPTIONS = BROKER_OPTIONS | {
@@ -111,7 +112,7 @@ def create_topic(cluster, name, partitions=1):
     return name
 
 
-def one_round(seed, seconds):
+def one_round(seed, seconds, copier_kinds, timing):
     directory = Path(tempfile.mkdtemp(prefix="chaos-"))
     print(f"ci/chaos/run --seed {seed} --seconds {seconds}   # logs and data of a failure stay in {directory}", flush=True)
     cluster = Cluster(directory, ["ottla"] * 3, options=OPTIONS, hosts=HOSTS)
@@ -121,7 +122,7 @@ def one_round(seed, seconds):
         run(f"mount -t tmpfs -o size=512m tmpfs {node.data}")
     try:
         cluster.start()
-        write_and_check(cluster, directory, seed, seconds)
+        write_and_check(cluster, directory, seed, seconds, copier_kinds, timing)
     except BaseException:
         # The disks end with this process.
         for node in cluster.nodes.values():
@@ -135,7 +136,7 @@ def one_round(seed, seconds):
     cluster.discard()
 
 
-def write_and_check(cluster, directory, seed, seconds):
+def write_and_check(cluster, directory, seed, seconds, copier_kinds, timing):
     chance = random.Random(seed)
     topic, original = create_topic(cluster, "numbers", 3), create_topic(cluster, "original")
     writers = [Writer(cluster, topic, f"writer-{partition}", partition, pause=0.01) for partition in range(3)]
@@ -143,39 +144,69 @@ def write_and_check(cluster, directory, seed, seconds):
     for writer in [*writers, source]:
         writer.start()
     in_java = JavaWriter(cluster, create_topic(cluster, "java", 3), directory, records_per_second=100)
-    copiers = [Copier(cluster, original, *kind, create_topic(cluster, f"copy-{kind[0]}")).start() for kind in Copier.KINDS]
+    copiers = [Copier(cluster, original, *kind, create_topic(cluster, f"copy-{kind[0]}")).start() for kind in copier_kinds]
+    # On a slow machine the faults could be over before a client has started.
+    timing.wait("Java writes", in_java.acknowledged)
+    for copier in copiers:
+        timing.wait(f"{copier.group} begins", copier.copied)
+
     history = directory / "history.jsonl"
     recording = f"record --groups --address {cluster.address} --seconds {seconds} --seed {seed} --to {history}"
     recorder = subprocess.Popen([SIMULATOR, *recording.split()])
 
-    faults, end = [], time.monotonic() + seconds
-    # The last reader of the history expects a cluster without faults.
-    while time.monotonic() < end - 10:
-        faults = faults or chance.sample(FAULTS, len(FAULTS))
-        fault, node, lasts = faults.pop(), chance.choice(list(HOSTS)), chance.uniform(0.5, 7)
-        assert cluster.runs(), f"a node has stopped by itself:\n{cluster.log_tail()}"
-        print(f"  {time.strftime('%T')} {fault.__name__}, node {node}, {lasts:.1f} s", flush=True)
-        fault(cluster, node, lambda: time.sleep(lasts))
-        assert fault in (kill, kill_all) or cluster.runs(), f"a node has stopped by itself:\n{cluster.log_tail()}"
-        cluster.start()
-        wait_until_all_advance(writers)
-        for copier in copiers:
-            copier.start()
+    struck = strike(cluster, writers, copiers, chance, seconds - CALM_SECONDS, timing)
 
-    assert recorder.wait() == 0
+    assert recorder.wait() == 0, "the simulator's clients found a violation, or did not finish"
     run(f"{SIMULATOR} judge {history} --leaders-change --excuse stale-metadata --excuse cut-off")
+
+    timing.wait("Java has written enough", lambda: len(in_java.acknowledged()) > JavaWriter.RECORDS_MIN)
     for writer in [*writers, source, in_java]:
         writer.finish()
-    cluster.wait_until_in_sync(topic)
+    for node in cluster.nodes.values():
+        timing.wait("all replicas are in sync", lambda: is_in_sync(partitions(node, topic).values()))
     check(cluster, topic, writers)
+    check(cluster, original, [source])
     in_java.check(cluster, 3)
+
     expected = [source.value(number) for number in range(source.sent)]
-    wait_for_each(copiers, lambda copier: expected[-1] in copier.copied())
     for copier in copiers:
+        timing.wait(f"{copier.group} has copied the last record", lambda: expected[-1] in copier.copied())
         assert copier.copied() == expected, copier
         copier.kill()
+
+    check_alive(cluster)
+    check_happened({"faults": struck} | {f"records of {writer.name}": writer.sent for writer in [*writers, source]})
     acknowledged = sum(writer.sent for writer in writers) + len(in_java.acknowledged())
     print(f"  {acknowledged} records are there once, and each client has copied {len(expected)} once", flush=True)
+
+
+def strike(cluster, writers, copiers, chance, seconds, timing):
+    """One fault after the other, each once the writers have got over the last. Returns how many there were."""
+    end = time.monotonic() + seconds
+    faults = []
+    struck = 0
+    while time.monotonic() < end:
+        faults = faults or chance.sample(FAULTS, len(FAULTS))
+        fault = faults.pop()
+        node = chance.choice(list(HOSTS))
+        lasts = chance.uniform(0.5, 7)
+
+        check_alive(cluster)
+        print(f"  {time.strftime('%T')} {fault.__name__}, node {node}, {lasts:.1f} s", flush=True)
+        fault(cluster, node, lambda: time.sleep(lasts))
+        struck += 1
+        if fault in (kill, kill_all):
+            check_no_crash(cluster)
+        else:
+            check_alive(cluster)
+
+        cluster.start()
+        wanted = {writer: len(writer.acknowledged) + 50 for writer in writers}
+        for writer, count in wanted.items():
+            timing.wait(f"{writer.name} goes on after {fault.__name__}", lambda: len(writer.acknowledged) >= count)
+        for copier in copiers:
+            copier.start()
+    return struck
 
 
 def main():
@@ -183,10 +214,19 @@ def main():
     parser.add_argument("--seed", type=int, default=random.randrange(2**32), help="decides the faults, not the timing")
     parser.add_argument("--seconds", type=int, default=60, help="of one round")
     parser.add_argument("--rounds", type=int, default=1, help="each with a new cluster and the next seed")
+    clients = [client for client, _ in Copier.KINDS]
+    parser.add_argument("--copiers", nargs="+", choices=clients, default=clients, help="only these copy in transactions")
+    parser.add_argument("--forgive-timing", action="store_true", help="print a recovery that was late, and do not fail")
     args = parser.parse_args()
+    if args.rounds < 1 or args.seconds <= CALM_SECONDS:
+        parser.error(f"no fault would strike: it takes a round of more than {CALM_SECONDS} seconds")
+
     make_network()
+    timing = Timing()
+    copier_kinds = [(client, assignor) for client, assignor in Copier.KINDS if client in args.copiers]
     for number in range(args.rounds):
-        one_round(args.seed + number, args.seconds)
+        one_round(args.seed + number, args.seconds, copier_kinds, timing)
+    raise SystemExit(timing.report(forgive=args.forgive_timing))
 
 
 if __name__ == "__main__":

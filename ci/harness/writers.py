@@ -120,6 +120,8 @@ def check(broker, topic, writers):
 class JavaWriter:
     """Kafka's verifiable producer: it counts, too, and prints what was acknowledged where."""
 
+    RECORDS_MIN = 500
+
     def __init__(self, broker, topic, directory, records_per_second=500):
         self.topic, self.printed = topic, directory / "verifiable-producer"
         options = directory / "producer.properties"
@@ -144,7 +146,7 @@ class JavaWriter:
 
     def check(self, broker, partitions):
         acknowledged = self.acknowledged()
-        assert len(acknowledged) > 500
+        assert len(acknowledged) > self.RECORDS_MIN
         for partition in range(partitions):
             records = read_all(broker, self.topic, partition)
             records = {(partition, offset): int(value) for offset, value in records.items()}

@@ -19,6 +19,7 @@ import batches
 import wire
 import zstandard
 from brokers import Ottla
+from verdicts import Timing, check_alive, check_happened
 
 MEMORY_MIB_MAX = 512
 SLOWER_MAX = 2
@@ -176,6 +177,9 @@ async def attack_until_told(port, connections, seed, names, told):
     while not told.poll():
         await asyncio.sleep(0.1)
     for task in tasks:
+        # A role ends only by a mistake in this program.
+        if task.done():
+            task.result()
         task.cancel()
     told.send(dict(counts))
 
@@ -244,20 +248,22 @@ def main():
     parser.add_argument("--jitter-ms", type=float, default=2, help="what the p99 may always be longer")
     names = [role.__name__ for role in ROLES]
     parser.add_argument("--roles", nargs="+", choices=names, default=names, help="only these, as many as among all")
+    parser.add_argument("--forgive-timing", action="store_true", help="print a p99 that is too long, and do not fail")
     options = parser.parse_args()
+    if options.seconds < 1 or options.connections < 1:
+        parser.error("--seconds and --connections must be at least 1")
     print(f"{options.connections} connections for {options.seconds} s, seed {options.seed}", flush=True)
     with tempfile.TemporaryDirectory() as directory:
         brokers = [Ottla(f"{directory}/{name}") for name in ("attacked", "quiet")]
         try:
-            failures = run(brokers, options)
+            timing = run(brokers, options)
             for broker in brokers:
+                check_alive(broker)
                 broker.stop()
         finally:
             for broker in brokers:
                 broker.discard()
-    for failure in failures:
-        print(f"FAILED: {failure}")
-    raise SystemExit(1 if failures else 0)
+    raise SystemExit(timing.report(forgive=options.forgive_timing))
 
 
 def run(brokers, options):
@@ -276,11 +282,14 @@ def run(brokers, options):
     arguments = (attacked.broker.port, options.connections, options.seed, options.roles, theirs)
     process = multiprocessing.get_context("spawn").Process(target=attacker, args=arguments, daemon=True)
     process.start()
+    # Or `recv` would wait for ever for a process that has died.
+    theirs.close()
     print(f"under attack by {ours.recv()}:", flush=True)
     memory = []
     disturbed, control = measure(producers, options.seconds, lambda: memory.append(attacked.broker.memory_mib()))
     ours.send("enough")
-    for role, count in sorted(ours.recv().items()):
+    connections = ours.recv()
+    for role, count in sorted(connections.items()):
         print(f"  {role.replace('_', ' ')}: {count} connections")
     process.join(10)
     process.kill()
@@ -289,13 +298,14 @@ def run(brokers, options):
     print("after:")
     measure(producers, 5)
 
-    failures = []
+    check_happened({f"connection that {role.replace('_', ' ')}": connections.get(role, 0) for role in options.roles})
+    assert max(memory) <= MEMORY_MIB_MAX, f"{max(memory):.0f} MiB in memory, {MEMORY_MIB_MAX} allowed"
+
+    timing = Timing()
     allowed = SLOWER_MAX * max(quiet, control) + options.jitter_ms / 1e3
     if disturbed > allowed:
-        failures.append(f"the producer's p99 is {disturbed * 1e3:.1f} ms, {allowed * 1e3:.1f} ms allowed")
-    if max(memory) > MEMORY_MIB_MAX:
-        failures.append(f"{max(memory):.0f} MiB in memory, {MEMORY_MIB_MAX} allowed")
-    return failures
+        timing.late.append(f"the producer's p99 is {disturbed * 1e3:.1f} ms, {allowed * 1e3:.1f} ms allowed")
+    return timing
 
 
 if __name__ == "__main__":

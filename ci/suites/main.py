@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 import brokers
 from clusters import Cluster
 from suites import FAILED, PASSED, SKIPPED, SUITES, WORK
+from verdicts import check_alive
 
 PAGE = brokers.ROOT / "docs/client-suites.md"
 MARKER = "<!-- Written by ci/suites/run --write, except for the reasons. -->"
@@ -95,7 +96,7 @@ def run(name, tests, kind, must_pass):
         for test in [test for test in tests if test in must_pass] * ATTEMPTS_ALONE:
             if results[test][0] == FAILED:
                 results[test] = attempt(test)
-        assert broker.runs(), f"the broker died:\n{broker.log_tail()}"
+        check_alive(broker)
         return results
     finally:
         broker.discard()
@@ -108,6 +109,8 @@ def main():
     counts, complaints = Counter(), []
     for name in names if args.number is None else [names[args.number % len(names)]]:
         rows, tests = read()[name], [test for test in SUITES[name].tests() if re.search(args.only, test)]
+        if gone := sorted(test for test in rows if re.search(args.only, test) and test not in tests):
+            complaints.append(f"{name} no longer has these tests of {PAGE.name}: {', '.join(gone)}")
         if args.number is not None:
             tests = share(rows, args.number // len(names))
         must_pass = {test for test, row in rows.items() if row[args.broker] == PASSED}
@@ -118,10 +121,14 @@ def main():
             row |= {args.broker: result} | ({"seconds": str(seconds)} if args.broker == "ottla" else {})
             if result != PASSED and test in must_pass:
                 complaints.append(f"no longer passes: ci/suites/run {name} --broker {args.broker} --only '{test}$'")
+            elif result == FAILED and rows.get(test, {}).get(args.broker) != FAILED and not args.write:
+                complaints.append(f"{name} {test}: it fails, and {PAGE.name} does not say so")
             elif row["ottla"] and row["kafka"] and row["ottla"] != row["kafka"] and not row["why"]:
                 complaints.append(f"{name} {test}: the brokers differ, and {PAGE.name} does not say why")
         if args.write:
             write(known)
+    if counts[PASSED] + counts[FAILED] == 0:
+        complaints.append("no test ran")
     print(*complaints, f"{counts[PASSED]} passed, {counts[FAILED]} failed, {counts[SKIPPED]} skipped", sep="\n")
     return bool(complaints)
 
