@@ -1,84 +1,15 @@
-"""One broker for the whole run, a topic of its own for each test, and toolchains that are either there or counted."""
+"""A topic of its own for each test, and toolchains that are either there or counted."""
 
 import os
 import shutil
 import subprocess
-import tempfile
 import uuid
 
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
-import brokers
 import go_programs
 import kafka_jars
-from clusters import Cluster
-
-
-def pytest_addoption(parser):
-    parser.addoption("--broker", choices=["ottla", "kafka"], default="ottla", help="the broker under test")
-    parser.addoption("--third", type=int, help="only every third file of tests; any number will do")
-
-
-def pytest_collection_modifyitems(config, items):
-    if (third := config.getoption("--third")) is not None:
-        files = sorted({item.path for item in items})[third % 3 :: 3]
-        config.hook.pytest_deselected(items=[item for item in items if item.path not in files])
-        items[:] = [item for item in items if item.path in files]
-
-
-def pytest_terminal_summary(terminalreporter):
-    skipped = terminalreporter.stats.get("skipped", [])
-    if skipped:
-        terminalreporter.section(f"{len(skipped)} TESTS DID NOT RUN", sep="!")
-        for reason in sorted({report.longrepr[2] for report in skipped}):
-            terminalreporter.line(reason)
-
-
-@pytest.hookimpl(trylast=True)
-def pytest_sessionfinish(session, exitstatus):
-    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
-    if os.environ.get("CI") == "true" and reporter.stats.get("skipped") and exitstatus == 0:
-        session.exitstatus = pytest.ExitCode.TESTS_FAILED
-
-
-@pytest.fixture(scope="session")
-def new_broker(request):
-    """Makes brokers, not yet started; those that still run at the end are killed."""
-    kind = request.config.getoption("--broker")
-    if kind == "kafka" and (reason := kafka_jars.missing()):
-        pytest.skip(reason)
-    made = []
-
-    def make(settings=None, kind=kind):
-        made.append(brokers.make(kind, tempfile.mkdtemp(prefix=f"{kind}-"), settings))
-        return made[-1]
-
-    yield make
-    for broker in made:
-        broker.discard()
-
-
-@pytest.fixture(scope="session")
-def broker(new_broker):
-    broker = new_broker().start()
-    yield broker
-    assert broker.process.poll() is None, f"the broker died:\n{broker.log_tail()}"
-    broker.stop()
-
-
-@pytest.fixture(scope="module")
-def new_cluster():
-    """Makes clusters of the given kinds of nodes, not yet started."""
-    made = []
-
-    def make(kinds, **options):
-        made.append(Cluster(tempfile.mkdtemp(prefix="cluster-"), kinds, **options))
-        return made[-1]
-
-    yield make
-    for cluster in made:
-        cluster.discard()
 
 
 @pytest.fixture
@@ -100,12 +31,6 @@ def create_topic(broker, partitions=1, name=None, replicas=1, **config):
     return name
 
 
-@pytest.fixture(scope="session")
-def java():
-    if reason := kafka_jars.missing():
-        pytest.skip(reason)
-
-
 @pytest.fixture
 def tool(broker, java):
     return lambda name, *arguments: run_tool(broker, name, *arguments)
@@ -118,7 +43,7 @@ def run_tool(broker, name, *arguments):
     return done.stdout
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture
 def kcat(broker):
     """Runs kcat against the broker, installing it first where that is possible."""
     if not shutil.which("kcat") and shutil.which("apt-get") and os.getuid() == 0:
@@ -134,7 +59,7 @@ def kcat(broker):
     return run
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture
 def franz(broker):
     """Runs the franz-go program against the broker."""
     if not shutil.which("go"):

@@ -7,8 +7,8 @@ import pytest
 
 from applications import BROKER_OPTIONS, Application, Copier
 from clusters import ask, leaders, wait_for_each
-from conftest import create_topic
-from test_groups import produce
+from .conftest import create_topic
+from .test_groups import produce
 from writers import Writer
 
 PARTITIONS = 4

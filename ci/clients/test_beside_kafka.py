@@ -4,7 +4,7 @@ import pytest
 from confluent_kafka import Consumer, Producer
 
 from clusters import elect_preferred, leaders, partitions, reassign, wait_until
-from conftest import create_topic
+from .conftest import create_topic
 from writers import Writer, check, read_all, wait_until_all_advance
 
 PARTITIONS = 2

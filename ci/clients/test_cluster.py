@@ -11,8 +11,8 @@ from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import kafka_jars
-from clusters import ask, leaders, partitions, reassign, wait_until
-from conftest import create_topic
+from clusters import Cluster, ask, leaders, partitions, reassign, wait_until
+from .conftest import create_topic
 from writers import JavaWriter, Writer, check, read_all, wait_until_all_advance
 
 PARTITIONS = 3
@@ -27,11 +27,8 @@ OPTIONS = {
 
 
 @pytest.fixture(scope="module")
-def three_nodes(request, new_cluster):
-    kind = request.config.getoption("--broker")
-    if kind == "kafka" and (reason := kafka_jars.missing()):
-        pytest.skip(reason)
-    return new_cluster([kind] * 3, options=OPTIONS)
+def three_nodes(broker_kind, keep_for_file, tmp_path_factory):
+    return keep_for_file(Cluster(tmp_path_factory.mktemp("cluster"), [broker_kind] * 3, options=OPTIONS))
 
 
 @pytest.fixture

@@ -3,9 +3,9 @@
 import batches
 import kafka_jars
 from clusters import ask, wait_until
-from conftest import create_topic, run_tool
-from test_transactions import read
-from test_way_back import made, started_on  # noqa: F401 (a fixture)
+from .conftest import create_topic, run_tool
+from .test_transactions import read
+from .test_way_back import made, started_on  # noqa: F401 (a fixture)
 
 TOPIC = "moved"
 # Of a consumer, to no topic.

@@ -3,7 +3,7 @@
 import random
 import time
 
-from conftest import create_topic
+from .conftest import create_topic
 from writers import Writer, check, wait_until_all_advance
 
 KILLS = 20

@@ -7,7 +7,7 @@ import pytest
 from kafka import KafkaProducer
 
 import kafka_jars
-from conftest import create_topic
+from .conftest import create_topic
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 PER_CODEC = 400

@@ -8,8 +8,8 @@ from kafka import KafkaProducer
 
 import kafka_jars
 import wire
-from conftest import create_topic
-from test_confluent import read
+from .conftest import create_topic
+from .test_confluent import read
 
 # Each of these writes its first values, pauses at `yield`, and writes the others in many small batches.
 

@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 from clusters import wait_until
-from conftest import create_topic
+from .conftest import create_topic
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ import time
 
 import pytest
 
+import binaries
 import brokers
 from applications import BROKER_OPTIONS
 
@@ -21,13 +22,9 @@ KAFKA_EXCUSES = [f"--excuse={hole}" for hole in ("stale-metadata", "start-forgot
 @pytest.fixture(scope="session")
 def sim():
     """Runs the simulator's program and returns what it said."""
-    build = ["cargo", "build", "--config", "sim/cargo-sim.toml", "--profile", "sim", "-p", "ottla-sim"]
-    if "SIMULATOR" not in os.environ:
-        subprocess.run(build, cwd=brokers.ROOT, check=True)
 
     def run(*arguments):
-        program = os.environ.get("SIMULATOR", brokers.ROOT / "target/sim/sim/ottla-sim")
-        done = subprocess.run([program, *map(str, arguments)], capture_output=True, text=True, timeout=300)
+        done = subprocess.run([binaries.SIMULATOR, *map(str, arguments)], capture_output=True, text=True, timeout=300)
         assert done.returncode == 0, f"{arguments} ended with {done.returncode}:\n{done.stdout}{done.stderr}"
         return done.stdout
 
@@ -36,7 +33,7 @@ def sim():
 
 def record_and_judge(sim, broker, tmp_path, recording=(), judging=()):
     # What Kafka does wrong is not looked for here.
-    seed = 1 if broker.kind == "kafka" else random.randrange(2**32)
+    seed = 1 if broker.kind == "kafka" else int(os.environ.get("CI_SEED") or random.randrange(2**32))
     history = tmp_path / "history.jsonl"
     print("seed", seed)
     sim("record", "--address", broker.address, "--seconds", SECONDS, "--seed", seed, "--to", history, *recording)

@@ -9,7 +9,7 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from kafka import KafkaProducer
 
 from clusters import ask
-from conftest import create_topic, run_tool
+from .conftest import create_topic, run_tool
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 
 import kafka_jars
 from clusters import wait_until
-from conftest import create_topic
+from .conftest import create_topic
 from writers import Writer, check, wait_until_all_advance
 
 pytestmark = pytest.mark.usefixtures("java")

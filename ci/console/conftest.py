@@ -1,7 +1,6 @@
 """Nodes with a console, and a browser. Each starts when a test first asks for it."""
 
 import json
-import os
 import shutil
 import subprocess
 import tempfile
@@ -9,14 +8,13 @@ import time
 import uuid
 
 import batches
-import brokers
 import pytest
 from clusters import Cluster, ask, leaders, wait_until
+from commands import BINARY
 from console_api import HTTP, Api
 from playwright.sync_api import expect, sync_playwright
 from secure import SecureCluster
 
-BINARY = os.environ.get("OTTLA", str(brokers.TARGET / "release/ottla"))
 OPTIONS = {**HTTP, "group.initial.rebalance.delay.ms": 0, "offsets.topic.num.partitions": 3, "transaction.state.log.num.partitions": 3}
 HOSTILE = '<img src=x onerror="window.attacked=1">\u202e\x1b/../?a=1#&'
 expect.set_options(timeout=30_000)
@@ -55,10 +53,8 @@ def hang(cluster, topic):
 
 
 @pytest.fixture(scope="module")
-def cluster():
-    made = Cluster(tempfile.mkdtemp(prefix="console-"), ["ottla"] * 3, options=OPTIONS)
-    yield made.start()
-    made.discard()
+def cluster(keep_for_file):
+    return keep_for_file(Cluster(tempfile.mkdtemp(prefix="console-"), ["ottla"] * 3, options=OPTIONS)).start()
 
 
 @pytest.fixture
@@ -67,22 +63,11 @@ def api(cluster):
 
 
 @pytest.fixture(scope="module")
-def secured():
-    made = SecureCluster(["ottla"] * 3, HTTP)
-    yield made.start()
-    made.discard()
+def secured(keep_for_file):
+    return keep_for_file(SecureCluster(["ottla"] * 3, HTTP)).start()
 
 
-@pytest.fixture
-def keep():
-    """Discards nodes and clusters after the test."""
-    made = []
-    yield lambda it: made.append(it) or it
-    for it in made:
-        it.discard()
-
-
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def browser():
     with sync_playwright() as driver:
         yield driver.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server", "--disable-background-networking"])

@@ -17,10 +17,11 @@ import pytest
 import wire
 from clusters import Cluster, ask, wait_until
 from confluent_kafka import Consumer, Producer
-from conftest import HOSTILE, OPTIONS, hang, new_topic, order, ottla, restore
 from console_api import HTTP, SEEN, SPEC, Api
 from logins import tls_context
 from secure import CLUSTER, DESCRIBE, READ, TOPIC, WRITE, SecureCluster, acl
+
+from .conftest import HOSTILE, OPTIONS, hang, new_topic, order, ottla, restore
 
 
 @pytest.fixture(scope="module")
@@ -332,6 +333,7 @@ def test_tls_takes_a_certificate_or_a_password(keep):
     assert plain.log_in("admin").get("users")["total"] == 2 and plain.cookie.endswith("; Secure")
 
 
+@pytest.mark.sums_up
 def test_the_openapi_file_is_valid_and_all_of_it_was_called():
     openapi_spec_validator.validate(SPEC)
     assert {(method, path) for path, methods in SPEC["paths"].items() for method in methods} == SEEN

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import subprocess
 import tempfile
 import threading
 import time
@@ -12,10 +13,11 @@ import brokers
 import pytest
 from clusters import Cluster, wait_until
 from confluent_kafka import Consumer
-from conftest import HOSTILE, OPTIONS, hang, new_topic, order, ottla, restore
 from console_api import HTTP, url_of
 from playwright.sync_api import expect
 from secure import READ, TOPIC, acl
+
+from .conftest import HOSTILE, OPTIONS, hang, new_topic, order, ottla, restore
 
 AXE = brokers.ROOT / "console/node_modules/axe-core/axe.min.js"
 
@@ -38,6 +40,8 @@ def fill(page, **fields):
 
 def audit(page, name):
     """No violation in either theme, on a wide screen or a narrow one, and nothing sticks out."""
+    if not AXE.exists():
+        subprocess.run(["npm", "ci", "--no-audit", "--no-fund"], cwd=brokers.ROOT / "console", check=True)
     page.evaluate(AXE.read_text())
     for scheme, width in (("dark", 390), ("dark", 1280), ("light", 1280)):
         page.emulate_media(color_scheme=scheme)

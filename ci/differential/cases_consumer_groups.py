@@ -2,7 +2,7 @@
 
 import time
 
-from cases_groups import _commit, _fetch, _heartbeat, _join, _wait_for_coordinator
+from .cases_groups import _commit, _fetch, _heartbeat, _join, _wait_for_coordinator
 
 
 def _group(peer, suffix="group"):

@@ -4,10 +4,11 @@ import base64
 import uuid
 
 import shares
-from cases_transactions import _begin, _end, _produce, _settle
 from clusters import wait_until
 from kafka.record import MemoryRecords
 from shares import ACCEPT, GAP, REJECT, RELEASE, RENEW
+
+from .cases_transactions import _begin, _end, _produce, _settle
 
 VERSIONS = (1, 2)
 UNKNOWN = uuid.UUID(int=7777)

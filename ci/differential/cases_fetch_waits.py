@@ -5,8 +5,8 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from cases_fetch import _fill
-from peer import TooSlow
+from .cases_fetch import _fill
+from .peer import TooSlow
 
 WAIT_MS = 1000
 UNKNOWN_ID = uuid.UUID(int=0x1234567890ABCDEF1234567890ABCDEF)

@@ -6,9 +6,9 @@ import struct
 import time
 from typing import Any
 
-from cases_consumer_groups import _beat, _group
-from cases_groups import _wait_for_coordinator
-from peer import Peer
+from .cases_consumer_groups import _beat, _group
+from .cases_groups import _wait_for_coordinator
+from .peer import Peer
 
 # No \p{Ll}: when the case is ignored, the library of Kafka adds only K and S to it (docs/differences.md).
 # fmt: off

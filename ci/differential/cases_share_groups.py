@@ -1,9 +1,10 @@
 """The members of share groups (KIP-932), and what operators do to their offsets."""
 
 import batches
-from cases_consumer_groups import _enter, _group
-from cases_groups import _commit, _fetch, _heartbeat, _join
 from clusters import wait_until
+
+from .cases_consumer_groups import _enter, _group
+from .cases_groups import _commit, _fetch, _heartbeat, _join
 
 
 def _beat(peer, group, member, epoch, note, **more):

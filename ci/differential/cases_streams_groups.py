@@ -1,8 +1,9 @@
 """Streams groups (KIP-1071): topologies, their topics, tasks that move, and heartbeats that are wrong."""
 
-from cases_consumer_groups import _enter, _group
-from cases_groups import _commit, _fetch, _join, _leave, _settled
 from group_members import ROLES, streams_join, word_count
+
+from .cases_consumer_groups import _enter, _group
+from .cases_groups import _commit, _fetch, _join, _leave, _settled
 
 
 def _begin(peer, group, member, topology, note="joins", version=1, **more):

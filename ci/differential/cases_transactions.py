@@ -3,9 +3,9 @@
 import time
 
 from batches import batch
-from cases_consumer_groups import _enter, _group
-from cases_groups import _commit as _plain_commit
-from cases_groups import _settled
+from .cases_consumer_groups import _enter, _group
+from .cases_groups import _commit as _plain_commit
+from .cases_groups import _settled
 
 TRANSACTION = 1
 ANNOUNCED, EACH_ITS_EPOCH = "announced", "each its epoch"

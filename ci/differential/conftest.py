@@ -1,12 +1,10 @@
-import os
 import tempfile
 
 import pytest
 
 import brokers
-import kafka_jars
 from clusters import Cluster
-from compare import Accepted
+from .compare import Accepted
 
 # Small limits, the same on both sides, so that cases can reach them.
 SETTINGS = {
@@ -26,13 +24,8 @@ MORE = {"ottla": {}, "kafka": {"log.initial.task.delay.ms": "86400000", "group.c
 MORE["kafka"] |= {f"group.{kind}.assignor.offload.enable": "false" for kind in ("share", "streams")}
 
 
-def pytest_addoption(parser):
-    parser.addoption("--broker", choices=["ottla", "kafka"], default="ottla", help="what is compared with Kafka")
-
-
 def side_by_side(request, make):
-    if reason := kafka_jars.missing():
-        (pytest.fail if os.environ.get("CI") == "true" else pytest.skip)(reason)
+    request.getfixturevalue("java")
     kinds = (request.config.getoption("--broker"), "kafka")
     pair = [make(kind, tempfile.mkdtemp(prefix=f"differential-{kind}-"), SETTINGS | MORE[kind]) for kind in kinds]
     try:
@@ -44,13 +37,13 @@ def side_by_side(request, make):
             broker.discard()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def pair(request):
     """The broker under test and the Kafka beside it."""
     yield from side_by_side(request, lambda kind, at, settings: brokers.make(kind, at, settings | {"node.id": 1}))
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def clusters(request):
     """Three nodes of each."""
     yield from side_by_side(request, lambda kind, at, settings: Cluster(at, [kind] * 3, options=settings))
@@ -63,6 +56,6 @@ def pair_with_policy(request):
     yield from side_by_side(request, lambda kind, at, settings: brokers.make(kind, at, settings | more))
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def accepted():
     return Accepted()

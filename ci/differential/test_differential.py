@@ -4,27 +4,27 @@ import contextlib
 
 import pytest
 
-import cases_admin
-import cases_cluster
-import cases_connection
-import cases_consumer_groups
-import cases_delivery
-import cases_fetch
-import cases_fetch_waits
-import cases_fields
-import cases_group_migration
-import cases_groups
-import cases_metadata
-import cases_options
-import cases_produce
-import cases_quotas
-import cases_share_groups
-import cases_streams_groups
-import cases_transactions
-import cases_waits
+from . import cases_admin
+from . import cases_cluster
+from . import cases_connection
+from . import cases_consumer_groups
+from . import cases_delivery
+from . import cases_fetch
+from . import cases_fetch_waits
+from . import cases_fields
+from . import cases_group_migration
+from . import cases_groups
+from . import cases_metadata
+from . import cases_options
+from . import cases_produce
+from . import cases_quotas
+from . import cases_share_groups
+from . import cases_streams_groups
+from . import cases_transactions
+from . import cases_waits
 import wire
-from compare import differences
-from peer import Peer, TooSlow
+from .compare import differences
+from .peer import Peer, TooSlow
 
 MODULES = [cases_connection, cases_metadata, cases_produce, cases_fetch, cases_fetch_waits, cases_fields, cases_groups]
 MODULES += [cases_consumer_groups, cases_admin, cases_options, cases_waits, cases_transactions, cases_cluster]
@@ -56,9 +56,13 @@ ATTEMPTS = 3
 SLOWNESS = (1, 3, 10)
 
 
-@pytest.mark.parametrize("name", CASES)
+def marked(name):
+    return pytest.param(name, marks=[pytest.mark.on_clusters] if CASES[name].__module__ == cases_cluster.__name__ else [])
+
+
+@pytest.mark.parametrize("name", [marked(name) for name in CASES])
 def test_agrees(name, request, accepted):
-    pair = request.getfixturevalue("clusters" if CASES[name].__module__ == cases_cluster.__name__ else "pair")
+    pair = request.getfixturevalue("clusters" if request.node.get_closest_marker("on_clusters") else "pair")
     for attempt in range(ATTEMPTS):
         transcripts = run_on_both(CASES[name], pair, f"{name}-{attempt}" if attempt else name)
         assert transcripts[1], "the case asked nothing"
@@ -94,6 +98,7 @@ def transcript(case, broker, name, slowness):
     return peer.transcript
 
 
+@pytest.mark.sums_up
 def test_groups_and_transactions_are_sent_in_every_version(request, pair):
     ran = {item.callspec.params["name"] for item in request.session.items if item.name.startswith("test_agrees")}
     modules = {module.__name__ for module in COORDINATOR_MODULES}
@@ -105,6 +110,7 @@ def test_groups_and_transactions_are_sent_in_every_version(request, pair):
         assert {f"{name} v{version}" for version in range(api["min_version"], api["max_version"] + 1)} - SENT == set()
 
 
+@pytest.mark.sums_up
 def test_every_accepted_difference_is_still_one(request, accepted):
     """Runs last. A row of docs/differences.md that nothing needs is out of date."""
     ran = {item.callspec.params["name"] for item in request.session.items if item.name.startswith("test_agrees")}

@@ -5,9 +5,9 @@ import tempfile
 import pytest
 
 import brokers
-import kafka_jars
 from clusters import Cluster, leaders, wait_until
-from programs import Program
+from lifetimes import running
+from .programs import Program
 
 # Groups do not wait for more members at first, as in Kafka's own quick start.
 OPTIONS = {"group.initial.rebalance.delay.ms": 0, "group.streams.initial.rebalance.delay.ms": 0}
@@ -22,11 +22,6 @@ CLUSTER_OPTIONS = {
     # One node coordinates all groups: the one that is killed.
     "offsets.topic.num.partitions": 1,
 }
-
-
-def pytest_addoption(parser):
-    parser.addoption("--broker", choices=["ottla", "kafka"], default="ottla", help="the broker under test")
-    parser.addoption("--nodes", type=int, choices=[1, 3], default=1, help="how many there are")
 
 
 class ThreeNodes(Cluster):
@@ -49,18 +44,12 @@ def broker(request):
         broker = ThreeNodes(directory, [kind] * 3, options=OPTIONS | CLUSTER_OPTIONS)
     else:
         broker = brokers.make(kind, directory, OPTIONS)
-    try:
-        yield broker.start()
-        assert broker.runs(), f"the broker died:\n{broker.log_tail()}"
-    finally:
-        broker.discard()
+    yield from running(broker)
 
 
 @pytest.fixture
-def program(broker, tmp_path):
+def program(java, broker, tmp_path):
     """Makes Java programs, not yet started; those that still run at the end are killed."""
-    if reason := kafka_jars.missing():
-        pytest.fail(reason)
     made = []
 
     def make(engine, main, **options):

@@ -5,7 +5,7 @@ import urllib.error
 import urllib.request
 
 from brokers import free_port
-from programs import create_topics, read_all
+from .programs import create_topics, read_all
 
 LINES = [f"line {i}\n" for i in range(30_000)]
 

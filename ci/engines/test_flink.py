@@ -2,7 +2,7 @@
 
 import pytest
 
-from programs import Reader, create_topics, produce, read_all
+from .programs import Reader, create_topics, produce, read_all
 
 RECORDS = [str(i) for i in range(60_000)]
 # What Flink's own scripts add for Java 17.

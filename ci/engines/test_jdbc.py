@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from brokers import free_port
-from programs import create_topics, produce
-from test_connect import Worker
+from .programs import create_topics, produce
+from .test_connect import Worker
 
 SCHEMA = {"type": "struct", "name": "order", "fields": [{"field": name, "type": "int32"} for name in ("id", "amount")]}
 ORDERS = [json.dumps({"schema": SCHEMA, "payload": {"id": id, "amount": id % 7}}) for id in range(6000)]

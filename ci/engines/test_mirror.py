@@ -3,7 +3,7 @@
 import pytest
 
 import brokers
-from programs import Reader, create_topics, produce, read_all
+from .programs import Reader, create_topics, produce, read_all
 
 VALUES = [b"%d" % number for number in range(30_000)]
 

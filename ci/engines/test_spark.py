@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from programs import Reader, by_key, create_topics, produce, read_all
+from .programs import Reader, by_key, create_topics, produce, read_all
 
 LINES = [f"w{i % 100} all w{i % 7} w{i % 100}" for i in range(10_000)]
 # What Spark's own scripts add for Java 17.

@@ -1,6 +1,6 @@
 """A Storm topology copies a topic, is killed, and goes on from the offsets of its group."""
 
-from programs import Reader, create_topics, produce
+from .programs import Reader, create_topics, produce
 
 RECORDS = [str(i) for i in range(20_000)]
 

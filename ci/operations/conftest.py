@@ -1,20 +1,13 @@
-"""One node, three nodes and a Kafka for the whole run. Each starts when a test first asks for it."""
+"""Three nodes and a Kafka for the whole suite. Each starts when a test first asks for it."""
 
-import os
 import signal
 import tempfile
 import uuid
 
 import brokers
-import kafka_jars
 import pytest
 from clusters import Cluster, ask, is_in_sync, wait_until
-
-
-def pytest_sessionfinish(session, exitstatus):
-    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
-    if os.environ.get("CI") == "true" and reporter.stats.get("skipped") and exitstatus == 0:
-        session.exitstatus = pytest.ExitCode.TESTS_FAILED
+from lifetimes import running
 
 
 def unique(prefix):
@@ -22,38 +15,11 @@ def unique(prefix):
     return f"{prefix}-{uuid.uuid4().hex[:8]}"
 
 
-@pytest.fixture(scope="session")
-def new_broker():
-    """Makes single nodes, not yet started."""
-    made = []
-
-    def make(settings=None, kind="ottla"):
-        made.append(brokers.make(kind, tempfile.mkdtemp(prefix=f"{kind}-"), settings))
-        return made[-1]
-
-    yield make
-    for broker in made:
-        broker.discard()
-
-
-@pytest.fixture(scope="session")
-def broker(new_broker):
-    """The shared single node."""
-    broker = new_broker().start()
-    yield broker
-    assert broker.runs(), f"the broker died:\n{broker.log_tail()}"
-
-
-@pytest.fixture(scope="session")
-def java():
-    if reason := kafka_jars.missing():
-        pytest.skip(reason)
-
-
-@pytest.fixture(scope="session")
-def kafka(new_broker, java):
+@pytest.fixture(scope="package")
+def kafka(java):
     """The shared single node of Apache Kafka."""
-    return new_broker({"group.initial.rebalance.delay.ms": 0, "offsets.topic.num.partitions": 3}, "kafka").start()
+    settings = {"group.initial.rebalance.delay.ms": 0, "offsets.topic.num.partitions": 3}
+    yield from running(brokers.Kafka(tempfile.mkdtemp(prefix="kafka-"), settings))
 
 
 @pytest.fixture(params=["broker", "kafka"])
@@ -62,21 +28,7 @@ def either(request):
     return request.getfixturevalue(request.param)
 
 
-@pytest.fixture
-def new_cluster():
-    """Makes clusters for one test, not yet started: `new_cluster(["ottla"] * 4, dynamic=True, options={...})`."""
-    made = []
-
-    def make(kinds=("ottla",) * 3, **options):
-        made.append(Cluster(tempfile.mkdtemp(prefix="cluster-"), kinds, **options))
-        return made[-1]
-
-    yield make
-    for cluster in made:
-        cluster.discard()
-
-
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def shared_cluster():
     options = {"offsets.topic.num.partitions": 3, "transaction.state.log.num.partitions": 3}
     cluster = Cluster(tempfile.mkdtemp(prefix="cluster-"), ["ottla"] * 3, options=options)

@@ -3,8 +3,9 @@
 import pytest
 from clusters import ask, partitions, wait_until
 from commands import ottla
-from conftest import unique
-from test_event_log import DELETE, SET, alter
+
+from .conftest import unique
+from .test_event_log import DELETE, SET, alter
 
 BROKER, INVALID_REPLICA_ASSIGNMENT, INVALID_REQUEST = 4, 39, 42
 CORDONED = "cordoned.log.dirs"

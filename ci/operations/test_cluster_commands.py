@@ -9,7 +9,8 @@ import subprocess
 import pytest
 from clusters import ask, leaders, wait_until
 from commands import BINARY, ottla, ottla_json, rows
-from conftest import unique
+
+from .conftest import unique
 
 RECORDS = "".join(f"{number:01000}\n" for number in range(1200))
 

@@ -13,8 +13,9 @@ import pytest
 from clusters import ask, partitions, wait_until
 from commands import ottla, ottla_json, rows
 from confluent_kafka import Consumer, KafkaException, Producer
-from conftest import unique
-from test_metrics import HOSTILE, commit
+
+from .conftest import unique
+from .test_metrics import HOSTILE, commit
 
 
 def new_topic(target, count=1):

@@ -7,7 +7,8 @@ import pytest
 from clusters import ask, leaders, partitions, wait_until
 from commands import ottla
 from confluent_kafka import Consumer
-from conftest import unique
+
+from .conftest import unique
 
 LOGGER, SET, DELETE, APPEND = 8, 0, 1, 2
 

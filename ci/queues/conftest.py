@@ -1,6 +1,6 @@
 import brokers
 import pytest
-from clusters import Cluster
+from lifetimes import running
 
 # Few logs and short times, so that tests need not wait.
 SETTINGS = {
@@ -13,20 +13,13 @@ SETTINGS = {
 }
 
 
-def running(broker):
-    try:
-        yield broker.start()
-    finally:
-        broker.discard()
-
-
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def node(tmp_path_factory):
     """One Ottla for all tests. Who kills it starts it again."""
     yield from running(brokers.Ottla(tmp_path_factory.mktemp("node"), SETTINGS | {"http.listener": "127.0.0.1:0"}))
 
 
 @pytest.fixture
-def cluster(tmp_path):
+def cluster(new_cluster):
     options = SETTINGS | {"default.replication.factor": 3, "min.insync.replicas": 2}
-    yield from running(Cluster(tmp_path, ["ottla"] * 3, options=options))
+    return new_cluster(options=options).start()

@@ -5,8 +5,9 @@ import urllib.request
 
 import shares
 from clusters import Cluster, ask, leaders, wait_until
-from conftest import SETTINGS
 from shares import ACCEPT, REJECT, RELEASE, Member, acquired
+
+from .conftest import SETTINGS
 
 SHARE_SESSION_LIMIT_REACHED = 133
 

@@ -1,26 +1,17 @@
-"""Secured nodes for the whole run. Each starts when a test first asks for it."""
+"""Secured nodes for the whole suite. Each starts when a test first asks for it."""
 
 import json
-import os
 import subprocess
 import threading
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import batches
-import brokers
-import kafka_jars
 import pytest
 from clusters import wait_until
+from commands import BINARY
+from lifetimes import running
 from secure import SecureCluster
-
-BINARY = os.environ.get("OTTLA", str(brokers.TARGET / "release/ottla"))
-
-
-def pytest_sessionfinish(session, exitstatus):
-    reporter = session.config.pluginmanager.get_plugin("terminalreporter")
-    if os.environ.get("CI") == "true" and reporter.stats.get("skipped") and exitstatus == 0:
-        session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
 
 def ottla(*arguments, code=0, stdin="", **options):
@@ -61,30 +52,19 @@ def fetch_request(topic, offset=0, **changes):
     return {"min_bytes": 1, "max_bytes": 1 << 20, "topics": [{"topic": topic, "partitions": partitions}], **changes}
 
 
-def shared(kinds):
-    if "kafka" in kinds and (reason := kafka_jars.missing()):
-        pytest.skip(reason)
-    cluster = SecureCluster(kinds)
-    try:
-        yield cluster.start()
-        assert cluster.runs(), cluster.log_tail()
-    finally:
-        cluster.discard()
-
-
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def one():
-    yield from shared(["ottla"])
+    yield from running(SecureCluster(["ottla"]))
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def three():
-    yield from shared(["ottla"] * 3)
+    yield from running(SecureCluster(["ottla"] * 3))
 
 
-@pytest.fixture(scope="session")
-def kafka():
-    yield from shared(["kafka"])
+@pytest.fixture(scope="package")
+def kafka(java):
+    yield from running(SecureCluster(["kafka"]))
 
 
 @pytest.fixture(params=["one", "kafka"])
@@ -94,17 +74,13 @@ def both(request):
 
 
 @pytest.fixture
-def new_cluster():
-    """Makes clusters for one test, not yet started."""
-    made = []
+def new_cluster(keep):
+    """Makes secured clusters for one test, not yet started."""
 
     def make(options=None, kinds=("ottla",), **more):
-        made.append(SecureCluster(kinds, options, **more))
-        return made[-1]
+        return keep(SecureCluster(kinds, options, **more))
 
-    yield make
-    for cluster in made:
-        cluster.discard()
+    return make
 
 
 @pytest.fixture

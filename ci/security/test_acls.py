@@ -11,8 +11,9 @@ import pytest
 import secure
 import wire
 from clusters import wait_until
-from conftest import fetch_request, produce, unique
 from secure import ALL, ALTER, CLUSTER, CLUSTER_ACTION, CREATE, DESCRIBE, GROUP, READ, TOPIC, TRANSACTION, WRITE, acl
+
+from .conftest import fetch_request, produce, unique
 
 REFUSALS = {29, 30, 31, 53, 55, 65}
 # Each user of the walk has one of these sets of rights.

@@ -14,9 +14,10 @@ import kafka_jars
 import pki
 import pytest
 from clusters import wait_until
-from conftest import unique
 from kafka.net.sasl.oauth import AbstractTokenProvider
 from secure import BEARER, GROUP, MODULES, PLAIN, READ, SCRAM, TOPIC, WRITE, acl
+
+from .conftest import unique
 
 USER = "u38"
 # Each client logs in with every mechanism. Java takes seconds for each, so it has some on each cluster.

@@ -11,8 +11,9 @@ from pathlib import Path
 import brokers
 import kafka_jars
 import pytest
-from conftest import BINARY, ottla, unique
 from secure import PLAIN
+
+from .conftest import BINARY, ottla, unique
 
 # Three machines are three addresses of this one, and each has a directory for its /etc/ottla.
 MACHINES = """

@@ -12,9 +12,10 @@ import subprocess
 import pki
 import pytest
 from clusters import wait_until
-from conftest import ottla, unique
 from logins import salted
 from secure import PLAIN, READ, TOPIC, acl
+
+from .conftest import ottla, unique
 
 
 def audit(cluster, **fields):

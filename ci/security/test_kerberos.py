@@ -10,8 +10,9 @@ import brokers
 import kafka_jars
 import pytest
 from clusters import wait_until
-from conftest import ottla, refusal_to_start
 from secure import ALL, GROUP, TOPIC, acl
+
+from .conftest import ottla, refusal_to_start
 
 REALM = "OTTLA.TEST"
 SBIN = os.environ["PATH"] + ":/usr/sbin"

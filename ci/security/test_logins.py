@@ -11,8 +11,9 @@ import pki
 import pytest
 import wire
 from clusters import wait_until
-from conftest import ottla, refusal_to_start, unique
 from secure import BEARER, CREATE_TOKENS, DESCRIBE_TOKENS, MODULES, PLAIN, SCRAM, USER, acl
+
+from .conftest import ottla, refusal_to_start, unique
 
 UNSUPPORTED_MECHANISM, ILLEGAL_STATE, FAILED = 33, 34, 58
 MECHANISMS = ["SCRAM-SHA-256", "SCRAM-SHA-512"]

@@ -2,8 +2,9 @@
 
 import pytest
 from clusters import is_in_sync, wait_until
-from conftest import fetch_request, produce
 from secure import ALL, READ, TOPIC, WRITE, acl
+
+from .conftest import fetch_request, produce
 
 
 def secure(cluster):

@@ -6,8 +6,9 @@ import time
 import batches
 import pytest
 import wire
-from conftest import fetch_request, produce, unique
 from secure import ALL, TOPIC, acl
+
+from .conftest import fetch_request, produce, unique
 
 LARGE = bytes(160_000)
 

@@ -9,10 +9,11 @@ import urllib.request
 import pki
 import pytest
 from clusters import wait_until
-from conftest import fetch_request, ottla, produce, refusal_to_start, unique
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from logins import Peer, tls_context
+
+from .conftest import fetch_request, ottla, produce, refusal_to_start, unique
 
 
 def run(*command):

@@ -1,4 +1,4 @@
-"""One S3 server for the whole run, and nodes whose background work is frequent."""
+"""One S3 server for the whole suite, and nodes whose background work is frequent."""
 
 import contextlib
 import tempfile
@@ -28,7 +28,7 @@ LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED, PENDING_UPLOAD =
 REMOTE = "kafka_server_brokertopicmetrics_remote"
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def s3():
     with s3_server.started() as server:
         yield server

@@ -12,7 +12,8 @@ import writers
 from clusters import wait_until
 from commands import BINARY, flags, metric, ottla, ottla_json, rows
 from confluent_kafka import Consumer, Producer
-from conftest import (
+
+from .conftest import (
     BACKUP,
     EARLIEST_LOCAL,
     TIERED,

@@ -5,7 +5,8 @@ import shutil
 import pytest
 from clusters import wait_until
 from commands import metric, ottla, rows
-from conftest import BACKUP, TIERED, consumed, create, leader, next_point, source, wait_until_offloaded
+
+from .conftest import BACKUP, TIERED, consumed, create, leader, next_point, source, wait_until_offloaded
 
 FAST = BACKUP | {"backup.interval.ms": 200, "backup.retention.ms": 4000, "object.store.sweep.interval.ms": 100}
 

@@ -7,8 +7,9 @@ import pki
 import s3_server
 from clusters import wait_until
 from commands import ottla, ottla_json
-from conftest import BACKUP, FREQUENT, URL, consumed, create, lines, next_point, source
 from secure import SecureCluster
+
+from .conftest import BACKUP, FREQUENT, URL, consumed, create, lines, next_point, source
 
 
 def restore(node, store, *more, code=0):

@@ -3,13 +3,17 @@
 import subprocess
 import time
 
+import binaries
 import brokers
 import kafka_jars
+import pytest
 import writers
 from clusters import ask, partitions, reassign, wait_until
 from commands import flags, metric, ottla
 from confluent_kafka import Producer
-from conftest import (
+from console_api import Api
+
+from .conftest import (
     EARLIEST,
     EARLIEST_LOCAL,
     LATEST_TIERED,
@@ -24,11 +28,15 @@ from conftest import (
     listed,
     wait_until_offloaded,
 )
-from console_api import Api
 
 
 def test_s3_keeps_the_promises_of_a_store(s3):
-    assert subprocess.call(["cargo", "run", "--example", "s3_conformance", str(s3.port)], cwd=brokers.ROOT) == 0
+    program = brokers.TARGET / "debug/examples/s3_conformance"
+    if not binaries.GIVEN_OTTLA:
+        subprocess.run(["cargo", "build", "--example", program.name], cwd=brokers.ROOT, check=True)
+    elif not program.exists():
+        pytest.skip(f"with OTTLA nothing is built here: run cargo test, or cargo build --example {program.name}")
+    assert subprocess.call([program, str(s3.port)]) == 0
 
 
 def test_consumers_do_not_notice_the_tiers(new, store):

@@ -9,7 +9,8 @@ import pytest
 import s3_server
 from clusters import ask, wait_until
 from commands import flags, metric, ottla, ottla_json
-from conftest import (
+
+from .conftest import (
     BACKUP,
     REMOTE,
     TIERED,

@@ -1,14 +1,11 @@
 """The two binaries, and how their commands are run."""
 
-import os
 import subprocess
-from collections.abc import Mapping
-from pathlib import Path
 
-import brokers
+import binaries
 
-RELEASED = str(Path(os.environ["OTTLA_RELEASED"]).resolve())
-TODAY = str(Path(os.environ.get("OTTLA", brokers.TARGET / "release/ottla")).resolve())
+RELEASED = str(binaries.RELEASED)
+TODAY = str(binaries.OTTLA)
 
 # No wait is expected to come near it. It only ends a test that would hang.
 SECONDS_MAX = 120
@@ -19,22 +16,14 @@ OPTIONS = {
     "transaction.state.log.num.partitions": 2,
     "group.initial.rebalance.delay.ms": 0,
     "log.cleaner.backoff.ms": 100,
-    # The release compacts only what is before the last checkpoint.
+    # Release 0.1.0 compacts only what is before the last checkpoint.
     "log.flush.offset.checkpoint.interval.ms": 1000,
 }
 
 
-def environment(variables: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Without the variables of the caller that would configure a broker."""
-    own = {name: value for name, value in os.environ.items() if not name.startswith(("OTTLA_", "KAFKA_", "CLUSTER_ID"))}
-    return {**own, **(variables or {})}
-
-
 def run(binary: str, *arguments: object, stdin: str = "") -> subprocess.CompletedProcess[str]:
     command = [binary, *map(str, arguments)]
-    return subprocess.run(
-        command, input=stdin, capture_output=True, text=True, timeout=SECONDS_MAX, env=environment(), check=False
-    )
+    return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=SECONDS_MAX, check=False)
 
 
 def output(binary: str, *arguments: object, stdin: str = "") -> str:

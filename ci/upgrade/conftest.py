@@ -1,16 +1,10 @@
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
 import brokers
-import builds
 import pytest
 
-pytest.register_assert_rewrite("stored", "writers")
-
-# Brokers inherit the environment.
-for name in os.environ.keys() - builds.environment().keys():
-    del os.environ[name]
+from . import builds
 
 
 @pytest.fixture

@@ -6,11 +6,12 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
-import builds
 import clusters
-from builds import SECONDS_MAX
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+
+from . import builds
+from .builds import SECONDS_MAX
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 PROTOCOLS = ["classic", "consumer"]

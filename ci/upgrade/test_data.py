@@ -5,13 +5,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import brokers
-import builds
 import clusters
 import pytest
-import stored
 import writers
 from confluent_kafka import Consumer
 from confluent_kafka.admin import AdminClient, NewTopic
+
+from . import builds, stored
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
@@ -113,7 +113,7 @@ def set_features(broker: brokers.Ottla, levels: dict[str, int], upgrade_type: in
 
 
 def test_a_node_says_once_that_features_can_be_raised(released: brokers.Ottla) -> None:
-    set_features(released, {"group.version": 0, "transaction.version": 0}, upgrade_type=2)
+    set_features(released, {"group.version": 0, "share.version": 0, "streams.version": 0, "transaction.version": 0}, upgrade_type=2)
     released.stop()
     released.binary = builds.TODAY
     released.start()

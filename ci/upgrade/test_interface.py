@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import brokers
-import builds
 import clusters
 import pytest
-import stored
-from builds import RELEASED, TODAY
 from confluent_kafka import Consumer
+
+from . import builds, stored
+from .builds import RELEASED, TODAY
 
 
 def commands(binary: str, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
@@ -109,7 +109,7 @@ STEADY = [
     "group lag idle",
     "group seek idle --to start --dry-run",
 ]
-CHANGING = ["cluster describe", "topic describe t", "group list", "group describe live", "group lag live"]
+CHANGING = ["cluster describe", "cluster health", "topic describe t", "group list", "group describe live", "group lag live"]
 
 
 def printed(broker: brokers.Ottla) -> dict[str, list[Any]]:
@@ -158,6 +158,7 @@ EXITS = [
     (3, "group lag none -b {at}"),
     (3, "config get --topic t no.such.option -b {at}"),
     (4, "topic create t -b {at}"),
+    (4, "--listen {at} --data-dir {new}"),
     (5, "topic list -b {closed} --timeout 1s"),
     (7, "topic create t u -b {at}"),
     (65, "--listen 127.0.0.1:0 --data-dir {stopped} --cluster-id other"),
@@ -169,8 +170,6 @@ EXITS = [
     (78, "--listen 127.0.0.1:0 --data-dir {new} -D authorizer.class.name=a.B"),
     (78, "--listen 127.0.0.1:0 --data-dir {new} --config {new}/none.toml"),
 ]
-# The release's code contradicted its own table of exit codes. docs/upgrade.md lists these.
-CORRECTED = [(1, 4, "--listen {at} --data-dir {new}")]
 
 
 @pytest.mark.parametrize("binary", [RELEASED, TODAY], ids=["released", "today"])
@@ -182,7 +181,7 @@ def test_exit_codes_stay(binary: str, tmp_path: Path) -> None:
         running.start()
         places = {"at": running.address, "data": running.data, "stopped": stopped.data, "new": tmp_path / "new"}
         places |= {"file": running.log, "closed": f"127.0.0.1:{brokers.free_port()}"}
-        for code, line in [*((new if binary == TODAY else old, line) for old, new, line in CORRECTED), *EXITS]:
+        for code, line in EXITS:
             done = builds.run(binary, *(word.format(**places) for word in shlex.split(line)))
             assert done.returncode == code, f"{line}: {done.stderr}"
     finally:

@@ -1,0 +1,59 @@
+"""Today's build reads the tiers and the backup that the release has put into an object store, and goes on with them."""
+
+import brokers
+import pytest
+from commands import flags, ottla, ottla_json
+from store.conftest import BACKUP, FREQUENT, TIERED, URL, consumed, lines, next_point, source, wait_until_offloaded
+
+from .builds import RELEASED, TODAY, output
+
+
+@pytest.fixture
+def store(tmp_path):
+    return {URL: f"file://{tmp_path}/store"}
+
+
+@pytest.fixture
+def killed(keep, store, tmp_path):
+    """A node of the release that has a restore point with two topics, a user and a quota."""
+    node = keep(brokers.Ottla(tmp_path / "node", FREQUENT | BACKUP | store, RELEASED)).start()
+    at = ("-b", node.address)
+    output(RELEASED, "topic", "create", "tiered", *flags("-c", TIERED), *at)
+    output(RELEASED, "user", "add", "shop", "--password-stdin", *at, stdin="a long password\n")
+    output(RELEASED, "quota", "set", "--user", "shop", "producer_byte_rate=10MiB", *at)
+    for topic in ("tiered", "plain"):
+        output(RELEASED, "produce", topic, *at, stdin=lines(0, 1000))
+
+    wait_until_offloaded(node, "tiered")
+    next_point(store)
+    node.kill()
+    return node
+
+
+def check(node, records):
+    assert consumed(node, "tiered") == consumed(node, "plain") == lines(0, records)
+    assert "shop" in ottla(node, "user", "list").stdout and "shop" in ottla(node, "quota", "list").stdout
+
+
+def restore(store, node):
+    assert ottla_json(None, "backup", "verify", *source(store))["ok"]
+    ottla(None, "restore", *source(store), "--data-dir", node.data)
+    return node.start()
+
+
+def test_a_backup_of_the_release_is_restored(killed, store, new_broker):
+    killed.discard()
+    check(restore(store, new_broker()), 1000)
+
+
+def test_an_upgraded_node_goes_on_in_its_store(killed, store, new_broker):
+    killed.binary = TODAY
+    node = killed.start()
+    for topic in ("tiered", "plain"):
+        ottla(node, "produce", topic, stdin=lines(1000, 2000))
+    wait_until_offloaded(node, "tiered")
+    check(node, 2000)
+
+    next_point(store)
+    node.stop()
+    check(restore(store, new_broker()), 2000)
