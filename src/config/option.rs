@@ -379,11 +379,9 @@ macro_rules! options {
             fn read<E: From<crate::config::option::InvalidValue>>(
                 text_of: impl Fn(&'static crate::config::option::Opt) -> Result<Option<String>, E>,
             ) -> Result<$config, E> {
-                Ok($config {
-                    $(
-                        $field: crate::config::option::read_one($table, $name, &text_of)?,
-                    )+
-                })
+                // Within the struct's expression, each `?` would get its own code to drop all earlier fields.
+                $(let $field = crate::config::option::read_one($table, $name, &text_of)?;)+
+                Ok($config { $($field),+ })
             }
         }
     };
