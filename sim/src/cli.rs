@@ -43,7 +43,6 @@ enum Verb {
     /// List the fields of the protocol: who varies each, who checks it
     Fields(fields::command::Arguments),
     /// Write down what clients see of a real broker
-    #[cfg(feature = "record")]
     Record(super::commands::record::Arguments),
     /// Check what was written down
     Judge(judge::Arguments),
@@ -67,7 +66,6 @@ pub fn main() -> i32 {
         Verb::Mutants(arguments) => mutants::command::run(&arguments, batch::draw_seed()),
         Verb::Explore(arguments) => explore::run(&arguments),
         Verb::Fields(arguments) => fields::command::run(&arguments),
-        #[cfg(feature = "record")]
         Verb::Record(arguments) => super::commands::record::record(&arguments),
         Verb::Judge(arguments) => judge::judge(&arguments),
         Verb::List => list(),

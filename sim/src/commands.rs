@@ -13,7 +13,6 @@ pub mod determinism;
 pub mod drill;
 pub mod judge;
 pub mod process;
-#[cfg(feature = "record")]
 pub mod record;
 pub mod replay;
 pub mod run;
