@@ -31,6 +31,8 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 // `expect` says why it cannot fail.
 #![cfg_attr(not(any(test, fuzzing)), deny(clippy::unwrap_used))]
+// `server` generates the code of the whole broker, and the targets of `ci/fuzz` need none of it.
+#![cfg_attr(without_server, allow(dead_code))]
 
 // Some files are also compiled into other test crates, so they use the same name for this crate.
 #[cfg(test)]
@@ -75,6 +77,7 @@ pub mod remote;
 mod replication;
 pub mod search;
 pub mod security;
+#[cfg(not(without_server))]
 #[doc(hidden)]
 pub mod server;
 #[doc(hidden)]
@@ -82,13 +85,16 @@ pub mod storage;
 mod tiers;
 pub mod types;
 
+#[cfg(not(without_server))]
 #[deny(missing_docs)]
 mod embed;
 
+#[cfg(not(without_server))]
 pub use embed::{
     cluster::{Cluster, ClusterBuilder},
     error::Error,
     node::{Node, NodeBuilder},
 };
+#[cfg(not(without_server))]
 #[doc(hidden)]
 pub use embed::{run_node, run_supervised_node};
