@@ -5,6 +5,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::display::Base64Display;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
 pub mod address;
@@ -94,8 +97,6 @@ impl Instant {
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Uuid(pub [u8; 16]);
 
-const BASE64_URL: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-
 impl Uuid {
     pub const ZERO: Uuid = Uuid([0; 16]);
 
@@ -121,32 +122,15 @@ impl Uuid {
 
     /// Reads the 22 characters that `Display` writes.
     pub fn parse(text: &str) -> Option<Uuid> {
-        if text.len() != 22 {
-            return None;
-        }
-        let mut bits: u128 = 0;
-        let mut spare = 0;
-        for (i, c) in text.bytes().enumerate() {
-            let digit = BASE64_URL.iter().position(|&known| known == c)? as u128;
-            if i < 21 {
-                bits = (bits << 6) | digit;
-            } else {
-                bits = (bits << 2) | (digit >> 4);
-                spare = digit & 0xf;
-            }
-        }
-        (spare == 0).then_some(Uuid(bits.to_be_bytes()))
+        let mut id = [0; 16];
+        let length = URL_SAFE_NO_PAD.decode_slice(text, &mut id).ok()?;
+        (length == id.len()).then_some(Uuid(id))
     }
 }
 
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bits = u128::from_be_bytes(self.0);
-        for i in 0..21 {
-            let digit = (bits >> (122 - 6 * i)) & 63;
-            write!(f, "{}", BASE64_URL[digit as usize] as char)?;
-        }
-        write!(f, "{}", BASE64_URL[((bits & 3) << 4) as usize] as char)
+        write!(f, "{}", Base64Display::new(&self.0, &URL_SAFE_NO_PAD))
     }
 }
 

@@ -1,5 +1,7 @@
 //! How `ottla consume` writes a record: by a format like that of kcat, or as JSON, which `ottla produce` reads back.
 
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, STANDARD};
+use base64::{Engine, alphabet};
 use bytes::Bytes;
 use ottla::client::consumer::ConsumedRecord;
 use serde::{Deserialize, Serialize};
@@ -120,7 +122,7 @@ impl JsonBytes {
     pub fn new(bytes: &[u8]) -> JsonBytes {
         match std::str::from_utf8(bytes) {
             Ok(text) => JsonBytes::Text(text.to_owned()),
-            Err(_) => JsonBytes::Binary { base64: base64(bytes) },
+            Err(_) => JsonBytes::Binary { base64: STANDARD.encode(bytes) },
         }
     }
 
@@ -151,36 +153,13 @@ impl<'a> JsonRecord<'a> {
     }
 }
 
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
 /// RFC 4648, with or without padding.
 fn from_base64(text: &str) -> Option<Vec<u8>> {
-    let digits = text.strip_suffix("==").or(text.strip_suffix('=')).unwrap_or(text);
-    let mut bytes = Vec::with_capacity(digits.len() / 4 * 3 + 2);
-    for chunk in digits.as_bytes().chunks(4) {
-        let mut bits = 0u32;
-        for (at, digit) in chunk.iter().enumerate() {
-            bits |= (DIGITS.iter().position(|known| known == digit)? as u32) << (18 - 6 * at);
-        }
-        bytes
-            .extend_from_slice(bits.to_be_bytes().get(1..chunk.len()).filter(|it| !it.is_empty())?);
-    }
-    Some(bytes)
-}
+    const LENIENT: GeneralPurpose =
+        GeneralPurpose::new(&alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
 
-/// RFC 4648, with padding.
-fn base64(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let byte = |at: usize| u32::from(chunk.get(at).copied().unwrap_or(0));
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for digit in 0..4 {
-            let is_padding = digit > chunk.len();
-            let at = (bits >> (18 - 6 * digit)) & 63;
-            text.push(if is_padding { '=' } else { DIGITS[at as usize] as char });
-        }
-    }
-    text
+    let digits = text.strip_suffix("==").or(text.strip_suffix('=')).unwrap_or(text);
+    LENIENT.decode(digits).ok()
 }
 
 #[cfg(test)]
@@ -231,16 +210,17 @@ mod tests {
         assert_eq!(text(Some("ü".as_bytes())), expected);
         assert!(text(Some(b"\xff\x00")).contains(r#""key":{"base64":"/wA="}"#));
         assert!(text(None).contains(r#""key":null"#));
-        assert_eq!((base64(b"abc"), base64(b"a")), ("YWJj".to_owned(), "YQ==".to_owned()));
     }
 
     #[test]
     fn base64_is_read_back() {
         let all: Vec<u8> = (0..=255).rev().collect();
         for length in 0..=all.len() {
-            assert_eq!(from_base64(&base64(&all[..length])).unwrap(), all[..length]);
+            assert_eq!(from_base64(&STANDARD.encode(&all[..length])).unwrap(), all[..length]);
         }
-        assert_eq!(from_base64("YQ").unwrap(), b"a");
+        for lax in ["YQ", "YQ=", "YR=="] {
+            assert_eq!(from_base64(lax).unwrap(), b"a", "{lax}");
+        }
         for wrong in ["Y", "YQ=a", "Y Q==", "YQ===", "ü"] {
             assert_eq!(from_base64(wrong), None, "{wrong}");
         }
