@@ -1,21 +1,17 @@
 //! Dates and times as text, and as milliseconds since 1970.
 
+use std::ops::RangeInclusive;
+
+use time::{Date, Month, OffsetDateTime};
+
+const YEARS: RangeInclusive<i32> = 1970..=9999;
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
 
 /// Reads what RFC 3339 writes, with the seconds, the time and the zone left out if need be.
 pub fn timestamp_ms(text: &str) -> Option<i64> {
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00Z"));
-    let mut date = date.splitn(3, '-').map(|part| part.parse::<i64>().ok());
-    let (year, month, day) = (date.next()??, date.next()??, date.next()??);
-    if !(1970..=9999).contains(&year) || !(1..=12).contains(&month) {
-        return None;
-    }
-    let month_days =
-        days_since_1970(year + month / 12, month % 12 + 1, 1) - days_since_1970(year, month, 1);
-    if !(1..=month_days).contains(&day) {
-        return None;
-    }
+    let day_ms = midnight_ms(date)?;
     let (time, zone_minutes) = split_zone(time)?;
     let (hour_minute, seconds) = match time.match_indices(':').nth(1) {
         Some((at, _)) => (&time[..at], time[at + 1..].parse::<f64>().ok()?),
@@ -25,22 +21,18 @@ pub fn timestamp_ms(text: &str) -> Option<i64> {
     if !(0.0..60.0).contains(&seconds) {
         return None;
     }
-    let day_ms = days_since_1970(year, month, day) * DAY_MS;
     Some(day_ms + (minutes - zone_minutes) * MINUTE_MS + (seconds * 1000.0).round() as i64)
 }
 
 /// Writes RFC 3339, in UTC. `None` outside the years 1970 to 9999.
 pub fn format(timestamp_ms: i64) -> Option<String> {
-    if timestamp_ms < 0 {
+    let time = OffsetDateTime::from_unix_timestamp(timestamp_ms.div_euclid(1000)).ok()?;
+    if !YEARS.contains(&time.year()) {
         return None;
     }
-    let (days, ms) = (timestamp_ms / DAY_MS, timestamp_ms % DAY_MS);
-    let year = (1970 + days / 366..=10_000).take_while(|&it| days_since_1970(it, 1, 1) <= days);
-    let year = year.last().filter(|year| *year <= 9999)?;
-    let month = (1..=12).rfind(|&month| days_since_1970(year, month, 1) <= days)?;
-    let day = days - days_since_1970(year, month, 1) + 1;
-    let (hour, minute, second) = (ms / MINUTE_MS / 60, ms / MINUTE_MS % 60, ms / 1000 % 60);
-    Some(format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", ms % 1000))
+
+    let (hour, minute, second) = time.to_hms();
+    Some(format!("{}T{hour:02}:{minute:02}:{second:02}.{:03}Z", time.date(), timestamp_ms % 1000))
 }
 
 /// Reads a duration as CEL and Go write it, such as `90s` or `1h30m`. Days are `d`.
@@ -84,11 +76,15 @@ fn minutes(text: &str) -> Option<i64> {
     ((0..24).contains(&hours) && (0..60).contains(&minutes)).then_some(hours * 60 + minutes)
 }
 
-/// In the Gregorian calendar. Years are counted from March, so that a leap day is the last of its year.
-fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let leap_days = year / 4 - year / 100 + year / 400;
-    year * 365 + leap_days + (153 * month + 2) / 5 + day - 1 - 719_468
+/// The start of the day `YYYY-MM-DD`, in UTC.
+fn midnight_ms(text: &str) -> Option<i64> {
+    let mut parts = text.splitn(3, '-');
+    let year = parts.next()?.parse().ok().filter(|year| YEARS.contains(year))?;
+    let month = Month::try_from(parts.next()?.parse::<u8>().ok()?).ok()?;
+    let day = parts.next()?.parse().ok()?;
+
+    let date = Date::from_calendar_date(year, month, day).ok()?;
+    Some(date.midnight().assume_utc().unix_timestamp() * 1000)
 }
 
 #[cfg(test)]
