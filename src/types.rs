@@ -14,6 +14,8 @@ pub mod address;
 #[doc(hidden)]
 pub mod cold;
 pub mod date;
+#[doc(hidden)]
+pub mod iso_duration;
 pub mod partition_map;
 pub(crate) mod rate_limit;
 pub(crate) mod rate_limits;

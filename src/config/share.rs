@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::broker::BrokerConfig;
+use crate::types::iso_duration::{self, Fractions};
 
 /// Where a group begins in a partition that is new to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,25 +86,8 @@ pub(super) fn check_dead_letter_topic(text: &str) -> Result<(), String> {
     if text.starts_with("__") { Err("must not start with __".to_owned()) } else { Ok(()) }
 }
 
-/// A part of ISO 8601: P, days, and behind a T hours, minutes and seconds.
 fn duration(text: &str) -> Option<Duration> {
-    let text = text.to_ascii_uppercase();
-    let text = text.strip_prefix('P').filter(|it| !it.is_empty() && !it.ends_with('T'))?;
-    let (days, time) = text.split_once('T').unwrap_or((text, ""));
-    let time = seconds(time, &[('H', 3600.0), ('M', 60.0), ('S', 1.0)])?;
-    Duration::try_from_secs_f64(seconds(days, &[('D', 86_400.0)])? + time).ok()
-}
-
-/// Numbers, each with its unit, the units in order. Only seconds have fractions.
-fn seconds(mut text: &str, units: &[(char, f64)]) -> Option<f64> {
-    let mut sum = 0.0;
-    for &(unit, factor) in units {
-        let Some((number, rest)) = text.split_once(unit) else { continue };
-        let is_plain = number.chars().all(|c| c.is_ascii_digit() || (c, unit) == ('.', 'S'));
-        sum += number.parse::<f64>().ok().filter(|_| is_plain)? * factor;
-        text = rest;
-    }
-    text.is_empty().then_some(sum)
+    Duration::try_from_secs_f64(iso_duration::seconds(text, Fractions::OfSeconds)?).ok()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::fmt::{Display, LowerExp};
 
+use ottla::types::iso_duration::{self, Fractions};
 use regex::Regex;
 
 use super::error::Error;
@@ -51,24 +52,10 @@ pub fn regex_problem(error: &regex::Error) -> String {
 
 /// The milliseconds of an ISO 8601 duration, such as `P1DT2H30M0.5S`.
 pub fn duration_ms(text: &str) -> Result<i64, String> {
-    let parse = || {
-        let text = text.to_ascii_uppercase();
-        let body = text.strip_prefix('P').filter(|body| body.ends_with(['D', 'H', 'M', 'S']))?;
-        let (days, time) = body.split_once('T').unwrap_or((body, ""));
-        let mut seconds = 0.0;
-        let time_units = [('H', 3600.0), ('M', 60.0), ('S', 1.0)];
-        for (mut rest, units) in [(days, &[('D', 86_400.0)][..]), (time, &time_units[..])] {
-            for (letter, factor) in units {
-                let Some((number, after)) = rest.split_once(*letter) else { continue };
-                let is_number = number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-                seconds += factor * number.parse::<f64>().ok().filter(|_| is_number)?;
-                rest = after;
-            }
-            rest.is_empty().then_some(())?;
-        }
-        Some((seconds * 1000.0) as i64)
-    };
-    parse().ok_or_else(|| format!("{} is not a duration such as PT15M or P1DT12H", quoted(text)))
+    match iso_duration::seconds(text, Fractions::OfAllUnits) {
+        Some(seconds) => Ok((seconds * 1000.0) as i64),
+        None => Err(format!("{} is not a duration such as PT15M or P1DT12H", quoted(text))),
+    }
 }
 
 #[cfg(test)]
