@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 pub mod address;
 #[doc(hidden)]
 pub mod cold;
+#[doc(hidden)]
+pub mod csv_field;
 pub mod date;
 #[doc(hidden)]
 pub mod iso_duration;

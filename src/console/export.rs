@@ -22,7 +22,7 @@ use super::records::text_of;
 use super::search::{Search, Selection};
 use crate::api::console::scan::{Field, Found};
 use crate::http::message::{Body, Response, response};
-use crate::types::date;
+use crate::types::{csv_field, date};
 
 pub(super) const EXPORTS_MAX: usize = 4;
 const RECORDS_PER_STEP: usize = 10_000;
@@ -178,5 +178,18 @@ fn to_json(field: Option<&Field>) -> Value {
 fn cell(text: &str) -> String {
     let is_formula =
         text.starts_with(['\t', '\r', '\n']) || text.trim_start().starts_with(['=', '+', '-', '@']);
-    format!("\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
+    if is_formula { csv_field::quote(&format!("'{text}")) } else { csv_field::quote(text) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_cell_is_a_formula() {
+        for formula in ["=1+1", " +1", "-1", "@A1", "\tx"] {
+            assert_eq!(cell(formula), format!("\"'{formula}\""));
+        }
+        assert_eq!(cell("a=1"), "\"a=1\"");
+    }
 }

@@ -10,6 +10,7 @@ use ottla::client::{Topic, read_topic};
 use ottla::protocol::error::ErrorCode;
 use ottla::types::Offset;
 use ottla::types::cold::{ColdCollect, ColdSort};
+use ottla::types::csv_field::{quote, unquote};
 
 use super::fetch::{self, Commit, Key};
 use super::table::Table;
@@ -290,7 +291,7 @@ impl Plan {
 /// Jackson, which writes Kafka's file, also quotes long values.
 fn csv_field(text: &str) -> String {
     match text.len() > 24 || text.chars().any(|letter| letter < '-' || letter == '\\') {
-        true => format!("\"{}\"", text.replace('"', "\"\"")),
+        true => quote(text),
         false => text.to_owned(),
     }
 }
@@ -312,13 +313,13 @@ fn read_csv(path: &Path, only_group: Option<&String>) -> Result<BTreeMap<String,
 
 /// Only the name of a group can contain a comma, so the line is read from its end.
 fn csv_row(line: &str, only_group: Option<&String>) -> Option<(String, Key, i64)> {
-    let mut fields = line.rsplitn(4, ',').map(|field| {
-        let inner = field.trim().strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-        inner.map_or(field.trim().to_owned(), |inner| inner.replace("\"\"", "\""))
-    });
-    let (offset, index) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-    let topic = fields.next()?;
-    Some((fields.next().or_else(|| only_group.cloned())?, (topic, index), offset))
+    let mut fields = line.rsplitn(4, ',').map(str::trim);
+    let offset = unquote(fields.next()?)?.parse().ok()?;
+    let index = unquote(fields.next()?)?.parse().ok()?;
+    let topic = unquote(fields.next()?)?;
+    let group = fields.next().map_or_else(|| only_group.cloned(), unquote)?;
+
+    Some((group, (topic, index), offset))
 }
 
 #[cfg(test)]
