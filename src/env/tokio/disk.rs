@@ -1,11 +1,11 @@
 //! Files by positional calls into the page cache; what waits for a device runs on another thread.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::ffi::{OsString, c_long};
 use std::fs;
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -365,10 +365,8 @@ fn read(
     }
     into.reserve(len_max as usize);
     let spare = &mut into.spare_capacity_mut()[..len_max as usize];
-    // SAFETY: the kernel only writes to it, and bytes have no invalid values.
-    let spare = unsafe { std::slice::from_raw_parts_mut(spare.as_mut_ptr().cast(), spare.len()) };
     loop {
-        match rustix::io::preadv2(file, &mut [IoSliceMut::new(spare)], at, flags) {
+        match read_uninit(file, spare, at, flags) {
             Err(Errno::INTR) => {}
             Err(error) => return Err(error),
             Ok(count) => {
@@ -378,6 +376,34 @@ fn read(
             }
         }
     }
+}
+
+/// `preadv2`. That of rustix takes only initialized memory, and zeroing it would be a second pass over each read.
+fn read_uninit(
+    file: &fs::File,
+    into: &mut [MaybeUninit<u8>],
+    at: u64,
+    flags: ReadWriteFlags,
+) -> Result<usize, Errno> {
+    let parts = [libc::iovec { iov_base: into.as_mut_ptr().cast(), iov_len: into.len() }];
+
+    // SAFETY: `file` is open, and the kernel writes only within `into`, which is borrowed for the call.
+    let count = unsafe {
+        libc::syscall(
+            libc::SYS_preadv2,
+            file.as_raw_fd() as c_long,
+            parts.as_ptr(),
+            parts.len(),
+            // The position takes two words. A kernel of 64 bits reads only the first.
+            at as c_long,
+            (at >> 32) as c_long,
+            flags.bits() as c_long,
+        )
+    };
+
+    usize::try_from(count).map_err(|_| {
+        Errno::from_io_error(&io::Error::last_os_error()).expect("a failed call sets errno")
+    })
 }
 
 /// Reads until `bytes` holds `len` bytes from `at` or the file ends; false when it would wait.
