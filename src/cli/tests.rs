@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 
+mod allocator;
 mod consume;
 mod group;
 mod help;
