@@ -1,5 +1,5 @@
 //! The options. One table makes the parser, the typed structs, the response to DescribeConfigs, and the
-//! documentation.
+//! documentation. Pure, with its submodules.
 //!
 //! The keys are Kafka's. The input is text, the output typed values and errors: nothing here reads a file,
 //! the environment or a clock. A key without effect is rejected or causes a warning; it is never ignored

@@ -1,4 +1,4 @@
-//! Kafka's protocol: every message, and its encoding.
+//! Kafka's protocol: every message, and its encoding. Pure, with its submodules.
 //!
 //! `schema/` lists the messages, and the build script generates `messages` from it. `wire` reads and writes
 //! values, `frame` has the headers of requests and responses, `records` has record batches.

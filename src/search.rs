@@ -1,4 +1,4 @@
-//! Filters and groups records by expressions in CEL, the Common Expression Language.
+//! Filters and groups records by expressions in CEL, the Common Expression Language. Pure, with its submodules.
 //!
 //! `compile` checks an expression, and replaces each part of the record that it names by a slot. `fields` fills
 //! the slots of one record when they are first read, so that only the named parts of a JSON value are built.

@@ -1,4 +1,4 @@
-//! Who a peer is, and how it proves that. Everything here is pure: bytes, keys and the time come in as arguments.
+//! Who a peer is, and how it proves that. Bytes, keys and the time come in as arguments.
 
 pub mod acl;
 pub mod audit;

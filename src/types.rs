@@ -1,4 +1,4 @@
-//! Types for numbers and ids.
+//! Types for numbers and ids. Pure, with its submodules.
 //!
 //! Ranges are half-open everywhere: an `..._end` is the first offset that is not included.
 

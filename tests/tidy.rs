@@ -65,130 +65,11 @@ const STRANGERS: &[(&str, &str, &str)] = &[
     ("controller", "broker", "the controller speaks in metadata records alone"),
 ];
 
-/// Pure files and folders: given the same events they do the same thing, for ever.
-const PURE: &[&str] = &[
-    "api/error.rs",
-    "client/aborted.rs",
-    "client/fetch_session.rs",
-    "client/group/assignor.rs",
-    "client/partitioner.rs",
-    "config",
-    "config.rs",
-    "controller/acls.rs",
-    "controller/alter_partition.rs",
-    "controller/assign_replicas_to_dirs.rs",
-    "controller/bootstrap.rs",
-    "controller/broker_heartbeat.rs",
-    "controller/brokers.rs",
-    "controller/client_quotas.rs",
-    "controller/configs.rs",
-    "controller/context.rs",
-    "controller/cordon.rs",
-    "controller/elect_leaders.rs",
-    "controller/elections",
-    "controller/elections.rs",
-    "controller/features.rs",
-    "controller/mutation_quota.rs",
-    "controller/partition_change.rs",
-    "controller/partitions.rs",
-    "controller/periodic.rs",
-    "controller/placement.rs",
-    "controller/producer_ids.rs",
-    "controller/reassignments.rs",
-    "controller/reports.rs",
-    "controller/request.rs",
-    "controller/sessions.rs",
-    "controller/api_error.rs",
-    "controller/topics.rs",
-    "controller/update_features.rs",
-    "coordinator/group",
-    "coordinator/group.rs",
-    "coordinator/replay.rs",
-    "coordinator/runtime.rs",
-    "coordinator/share",
-    "coordinator/share.rs",
-    "delivery",
-    "delivery.rs",
-    "directory/meta_properties.rs",
-    "directory/health.rs",
-    "directory/name.rs",
-    "directory/sync_policy.rs",
-    "directory/offset_checkpoint.rs",
-    "log/cleaner/cleanable.rs",
-    "log/cleaner/dirty_keys.rs",
-    "log/cleaner/filter.rs",
-    "log/cleaner/offset_map.rs",
-    "log/cleaner/transactions.rs",
-    "log/epochs.rs",
-    "log/forgotten_producers.rs",
-    "log/producer_state.rs",
-    "log/retention.rs",
-    "log/producer_snapshot.rs",
-    "log/checkpoint_file.rs",
-    "log/txn_index.rs",
-    "metadata/acls",
-    "metadata/acls.rs",
-    "metadata/apply.rs",
-    "metadata/delta.rs",
-    "metadata/events.rs",
-    "metadata/image.rs",
-    "metadata/unmanaged.rs",
-    "metadata/map.rs",
-    "metadata/quotas.rs",
-    "metadata/record.rs",
-    "metadata/replay.rs",
-    "metadata/image_writer.rs",
-    "metadata/topic.rs",
-    "partition/follower.rs",
-    "partition/isr.rs",
-    "partition/leader.rs",
-    "partition/replica",
-    "partition/replica.rs",
-    "partition/waiters.rs",
-    "replication/corrupt_batches/repeated_reads.rs",
-    "peers/contacts.rs",
-    "broker/recently_fenced.rs",
-    "replication/replica_fetchers/failures.rs",
-    "broker/telemetry/otlp.rs",
-    "broker/telemetry/series.rs",
-    "broker/telemetry/subscriptions.rs",
-    "protocol",
-    "protocol.rs",
-    "quorum/control.rs",
-    "quorum/divergence.rs",
-    "quorum/log_history.rs",
-    "quorum/progress.rs",
-    "quorum/raft",
-    "quorum/raft.rs",
-    "quorum/state.rs",
-    "quorum/voters.rs",
-    "remote/block.rs",
-    "remote/format.rs",
-    "remote/manifest.rs",
-    "remote/point.rs",
-    "tiers/tiering/cache.rs",
-    "tiers/tiering/schedule.rs",
-    "server/restore/layout.rs",
-    "search",
-    "search.rs",
-    "security/acl.rs",
-    "storage/state.rs",
-    "security/sasl/bearer.rs",
-    "security/sasl/delegation.rs",
-    "security/sasl/jaas.rs",
-    "security/sasl/jwt.rs",
-    "security/sasl/plain.rs",
-    "security/sasl/scram.rs",
-    "controller/scram_credentials.rs",
-    "controller/tokens.rs",
-    "metadata/credentials.rs",
-    "metrics/log_growth.rs",
-    "metrics/window.rs",
-    "security/principal.rs",
-    "security/secret.rs",
-    "types",
-    "types.rs",
-];
+/// Given the same events, a pure file does the same thing, for ever. Its header says so in a sentence that begins
+/// with this word.
+const PURE: &str = "Pure";
+/// The same for a file and all in its folder.
+const PURE_FOLDER: &str = "Pure, with its submodules";
 
 /// What a pure file has no use for, and what it takes instead.
 const BANNED_IN_PURE: &[(&str, &str)] = &[
@@ -417,9 +298,6 @@ fn the_world_is_reached_through_env() {
 
 #[test]
 fn pure_files_stay_pure() {
-    for pure in PURE {
-        assert!(Path::new("src").join(pure).exists(), "{pure} is gone: take it from the list");
-    }
     for source in sources("src").filter(Source::is_pure) {
         for line in source.code() {
             for (banned, instead) in BANNED_IN_PURE {
@@ -431,6 +309,17 @@ fn pure_files_stay_pure() {
             }
         }
     }
+}
+
+#[test]
+fn a_file_is_pure_by_its_own_header_or_that_of_its_folder() {
+    let is_pure =
+        |path: &str, text: &str| Source { path: path.into(), text: text.into() }.is_pure();
+
+    assert!(is_pure("src/broker/x.rs", "//! Decides.\n//!\n//! Pure: events come in.\n"));
+    assert!(is_pure("src/coordinator/transaction/x/y.rs", "//! Decides.\n"));
+    assert!(!is_pure("src/coordinator/transaction/tests.rs", "//! Tests.\n"));
+    assert!(!is_pure("src/broker/x.rs", "//! Drives the pure `y`.\n\n/// Pure.\nmod y;\n"));
 }
 
 #[test]
@@ -650,8 +539,13 @@ impl Source {
     }
 
     fn is_pure(&self) -> bool {
-        let inside = self.path.strip_prefix("src").expect("only asked of files in src");
-        !self.is_test() && PURE.iter().any(|pure| inside.starts_with(pure))
+        let is_pure_folder = |folder: &Path| {
+            let module = fs::read_to_string(folder.with_extension("rs"));
+            module.is_ok_and(|text| header(&text).contains(PURE_FOLDER))
+        };
+
+        let says_so = has_word(&header(&self.text), PURE);
+        !self.is_test() && (says_so || self.path.ancestors().skip(1).any(is_pure_folder))
     }
 
     /// Lines without comments, up to the tests at the end.
@@ -699,6 +593,11 @@ impl Source {
     }
 }
 
+/// The comment at the top of a file, as one line.
+fn header(text: &str) -> String {
+    text.lines().map_while(|line| line.strip_prefix("//!")).collect()
+}
+
 fn layer_of(layers: &[&[&str]], module: &str) -> Option<usize> {
     layers.iter().position(|layer| layer.contains(&module))
 }
@@ -726,7 +625,9 @@ fn foreign(line: &str) -> String {
 }
 
 fn all_sources() -> impl Iterator<Item = Source> {
-    ["src", "sim/src", "sim/weaver", "tests", "examples", "fuzz", "ci"].into_iter().flat_map(sources)
+    ["src", "sim/src", "sim/weaver", "tests", "examples", "fuzz", "ci"]
+        .into_iter()
+        .flat_map(sources)
 }
 
 fn sources(root: &str) -> impl Iterator<Item = Source> {

@@ -1,4 +1,4 @@
-//! The table of errors. It maps each of our errors to Kafka's code, and no other file does.
+//! The table of errors. It maps each of our errors to Kafka's code, and no other file does. Pure.
 //!
 //! The controller and the coordinators decide requests of the protocol, and answer them with Kafka's
 //! codes by themselves. `versions` replaces the codes that the version of a request does not know.

@@ -1,4 +1,4 @@
-//! Brokers that were fenced a moment ago. Metadata responses still list them, though not as leaders.
+//! Brokers that were fenced a moment ago. Metadata responses still list them, though not as leaders. Pure.
 //!
 //! If one response names a new leader and leaves out the old one, librdkafka forgets both and asks again a
 //! second later. To clients a dead broker in the list is nothing new: Kafka lists it until its session ends.

@@ -1,5 +1,5 @@
 //! Leaves out the records of aborted transactions. A broker sends them all the same, with a list of who aborted
-//! what from which offset on (KIP-98).
+//! what from which offset on (KIP-98). Pure.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,5 +1,5 @@
 //! Chooses the partition of a key like Kafka's Java client. So all records with a key are in one partition,
-//! also those of other clients.
+//! also those of other clients. Pure.
 
 /// The partition of `key`, among `count` partitions.
 pub fn partition_of(key: &[u8], count: u32) -> u32 {

@@ -1,4 +1,4 @@
-//! CreateAcls (key 30) and DeleteAcls (key 31), versions 1 to 3.
+//! CreateAcls (key 30) and DeleteAcls (key 31), versions 1 to 3. Pure.
 //!
 //! Each entry of a request succeeds or fails by itself. The changes of a request are one batch of records, so
 //! no request is judged by a part of them.

@@ -1,4 +1,4 @@
-//! AlterPartition (key 56), versions 2 to 3: the leader of a partition proposes a new in-sync set (ISR).
+//! AlterPartition (key 56), versions 2 to 3: the leader of a partition proposes a new in-sync set (ISR). Pure.
 //!
 //!    3  the proposal has the epoch of each broker
 //!

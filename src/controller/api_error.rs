@@ -1,4 +1,4 @@
-//! The error of one item of a request: Kafka's code, and the message that Kafka gives.
+//! The error of one item of a request: Kafka's code, and the message that Kafka gives. Pure.
 
 use crate::config::alter::AlterError;
 use crate::controller::request::ControllerError;

@@ -1,5 +1,5 @@
 //! AssignReplicasToDirs (key 73), version 0: a broker reports which log directory has each replica
-//! (KIP-858). A replica in no directory is lost: it leaves the in-sync set, if others have its records.
+//! (KIP-858). A replica in no directory is lost: it leaves the in-sync set, if others have its records. Pure.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The first records of a cluster.
+//! The first records of a cluster. Pure.
 //!
 //! Formatting writes the feature levels into the bootstrap snapshot. The first active controller
 //! copies them into the log, in one transaction, with the configuration that they need.

@@ -1,5 +1,5 @@
 //! BrokerHeartbeat (key 63), versions 0 to 2: a broker shows that it is alive, and may ask to be unfenced
-//! or to stop.
+//! or to stop. Pure.
 //!
 //!    1  the broker names log directories that have failed
 //!    2  and those that take no new partitions (cordoned)

@@ -1,4 +1,4 @@
-//! BrokerRegistration (key 62), versions 0 to 4: a broker has started.
+//! BrokerRegistration (key 62), versions 0 to 4: a broker has started. Pure.
 //!
 //! UnregisterBroker (key 64), version 0: an operator removes a broker that will not come back.
 //!

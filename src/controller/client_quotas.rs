@@ -1,4 +1,4 @@
-//! AlterClientQuotas (key 49), versions 0 and 1: sets and removes the quotas of users, client ids and addresses.
+//! AlterClientQuotas (key 49), versions 0 and 1: sets and removes the quotas of users, client ids and addresses. Pure.
 //!
 //! Each entity succeeds or fails by itself, with all its changes.
 

@@ -1,5 +1,5 @@
 //! IncrementalAlterConfigs (key 44), versions 0 to 1: set or delete single options of topics, brokers and
-//! other resources, and append to or subtract from lists.
+//! other resources, and append to or subtract from lists. Pure.
 //!
 //! AlterConfigs (key 33), versions 0 to 2: replace all overrides of a resource.
 //!

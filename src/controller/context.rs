@@ -1,5 +1,5 @@
 //! The input of a decision: the image with all decisions so far, the controller's configuration,
-//! and random numbers.
+//! and random numbers. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

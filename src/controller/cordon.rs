@@ -1,4 +1,4 @@
-//! Brokers whose log directories are all cordoned (KIP-1066) get no new replicas.
+//! Brokers whose log directories are all cordoned (KIP-1066) get no new replicas. Pure.
 //!
 //! A broker names its cordoned directories in its heartbeats. From metadata.version 30 on they are in its
 //! registration; below, only the session of the active controller has them.

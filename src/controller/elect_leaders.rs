@@ -1,5 +1,5 @@
 //! ElectLeaders (key 43), versions 0 to 2: elect the preferred leaders of partitions, or incomplete
-//! replicas if there is no other way to have a leader.
+//! replicas if there is no other way to have a leader. Pure.
 //!
 //!    1  the request has the type of the election; before, it was always the preferred leader
 //!

@@ -1,4 +1,4 @@
-//! Elects leaders and changes in-sync sets when brokers start, stop or fail.
+//! Elects leaders and changes in-sync sets when brokers start, stop or fail. Pure, with its submodules.
 //!
 //! Three rules keep every in-sync set complete when the whole cluster loses its power:
 //!

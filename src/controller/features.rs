@@ -1,5 +1,5 @@
 //! The features that this version supports, and their levels in a new cluster.
-//! Both are those of Kafka 4.4.
+//! Both are those of Kafka 4.4. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

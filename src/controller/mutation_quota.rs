@@ -1,4 +1,4 @@
-//! Limits the partitions that a client creates and deletes in a second (`controller_mutation_rate`, KIP-599).
+//! Limits the partitions that a client creates and deletes in a second (`controller_mutation_rate`, KIP-599). Pure.
 //!
 //! A topic is admitted while the bucket of the client is not below zero, however large it is. After that a client
 //! that knows THROTTLING_QUOTA_EXCEEDED gets this error. An older one is served, and only has to pause.

@@ -1,4 +1,4 @@
-//! Computes the next leader, ISR and ELR of one partition, as Kafka's PartitionChangeBuilder does.
+//! Computes the next leader, ISR and ELR of one partition, as Kafka's PartitionChangeBuilder does. Pure.
 //!
 //! The order of the steps matters: first the eligible leader replicas, then the election among the
 //! ISR and these, then the record that says what changed.

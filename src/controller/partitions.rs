@@ -1,5 +1,5 @@
 //! CreatePartitions (key 37), versions 0 to 3: add partitions to topics. Also has the initial state of new
-//! partitions.
+//! partitions. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! The periodic tasks of the active controller. It gives partitions back to their preferred leaders, looks
-//! for leaders of partitions without one, and writes a record when the log was idle for long.
+//! for leaders of partitions without one, and writes a record when the log was idle for long. Pure.
 //!
 //! A single node only removes expired delegation tokens, so that it can sleep while it has no clients.
 

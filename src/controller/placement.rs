@@ -1,4 +1,4 @@
-//! Chooses the brokers for the replicas of new partitions.
+//! Chooses the brokers for the replicas of new partitions. Pure.
 //!
 //! Partitions are distributed over the racks in turn, and within a rack over its brokers. So consecutive
 //! partitions have different leaders, and the replicas of a partition are in different racks if there are

@@ -1,4 +1,4 @@
-//! AllocateProducerIds (key 67), version 0: gives a broker a block of producer ids. Blocks never overlap.
+//! AllocateProducerIds (key 67), version 0: gives a broker a block of producer ids. Blocks never overlap. Pure.
 
 use crate::controller::context::Context;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};

@@ -1,5 +1,5 @@
 //! AlterPartitionReassignments (key 45), versions 0 to 1: move partitions to other brokers, or cancel such
-//! a move (KIP-455).
+//! a move (KIP-455). Pure.
 //!
 //!    1  the request may forbid changes of the number of replicas
 //!

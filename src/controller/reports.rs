@@ -1,4 +1,4 @@
-//! What brokers report in their heartbeats: the health of their disks, and which peers they hear.
+//! What brokers report in their heartbeats: the health of their disks, and which peers they hear. Pure.
 //!
 //! Reports are not in the metadata log. Each heartbeat repeats them, so a new controller has them at once.
 

@@ -1,5 +1,5 @@
 //! The interface of requests that the controller decides. They are messages of the protocol, from clients
-//! and from brokers.
+//! and from brokers. Pure.
 //!
 //! A request is a plain value, so it can be decided here, or be sent to another node.
 

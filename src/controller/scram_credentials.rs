@@ -1,4 +1,4 @@
-//! AlterUserScramCredentials (key 51), version 0: sets and deletes the SCRAM credentials of users (KIP-554).
+//! AlterUserScramCredentials (key 51), version 0: sets and deletes the SCRAM credentials of users (KIP-554). Pure.
 //!
 //! Each user succeeds or fails by itself. The client has salted the password, so that never comes here.
 

@@ -1,4 +1,4 @@
-//! The sessions of brokers with the active controller (KIP-631).
+//! The sessions of brokers with the active controller (KIP-631). Pure.
 //!
 //! A broker that sends no heartbeat for `broker.session.timeout.ms` is fenced. At the beginning of a term,
 //! all sessions begin again. The session of the broker in the controller's own process does not time out,

@@ -1,5 +1,5 @@
 //! CreateDelegationToken, RenewDelegationToken and ExpireDelegationToken (keys 38 to 40; KIP-48, KIP-373), and the
-//! removal of tokens that have expired.
+//! removal of tokens that have expired. Pure.
 
 use std::sync::Arc;
 

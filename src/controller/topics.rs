@@ -1,4 +1,4 @@
-//! CreateTopics (key 19), versions 2 to 7: create topics with their options.
+//! CreateTopics (key 19), versions 2 to 7: create topics with their options. Pure.
 //!
 //!    5  the response has the partitions, replicas and options of each topic
 //!    7  and its id

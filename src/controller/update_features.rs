@@ -1,4 +1,4 @@
-//! UpdateFeatures (key 57), versions 0 to 2: raise or lower the levels of the cluster's features (KIP-584).
+//! UpdateFeatures (key 57), versions 0 to 2: raise or lower the levels of the cluster's features (KIP-584). Pure.
 //!
 //!    1  the type of each update, and a flag to validate only
 //!    2  one result for the whole request

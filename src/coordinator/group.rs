@@ -1,4 +1,4 @@
-//! The groups of one partition of `__consumer_offsets`: their members and their offsets.
+//! The groups of one partition of `__consumer_offsets`: their members and their offsets. Pure, with its submodules.
 //!
 //! A group is of one `kind`. In a `classic` one the leader assigns (JoinGroup, SyncGroup). In `consumer`, `share`
 //! and `streams` groups the coordinator does, and `assigned` has what these three have in common. `offsets` is what

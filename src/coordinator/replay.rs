@@ -1,4 +1,4 @@
-//! Rebuilds a shard from the batches of its log.
+//! Rebuilds a shard from the batches of its log. Pure.
 
 use std::io;
 

@@ -1,4 +1,5 @@
 //! The share coordinator: the durable state of the share partitions in one partition of `__share_group_state`.
+//! Pure, with its submodules.
 //!
 //! The group coordinator initializes and deletes a state. The leader of the data partition reads it once, which
 //! fences earlier leaders, and then writes changes. The topic is not compacted, because an update is a difference.

@@ -1,4 +1,4 @@
-//! The transactions of one partition of `__transaction_state`.
+//! The transactions of one partition of `__transaction_state`. Pure, with its submodules.
 //!
 //! A producer has a transactional id, and one transaction at a time:
 //!

@@ -1,4 +1,4 @@
-//! The names of a log and of its directory.
+//! The names of a log and of its directory. Pure.
 //!
 //! `orders-3` holds a log in use. `orders-3.<32 hex digits>-delete` is a deleted log, `-future` a copy
 //! that will replace a log in another directory, `-stray` a log that belongs to no topic of the cluster.

@@ -1,5 +1,5 @@
 //! The format of Kafka's checkpoint files: a line with the version, one with the number of entries, then
-//! one for each entry.
+//! one for each entry. Pure.
 
 const VERSION: &str = "0";
 

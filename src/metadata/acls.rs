@@ -1,4 +1,4 @@
-//! The ACLs of a cluster, and the indexes that find those of one request.
+//! The ACLs of a cluster, and the indexes that find those of one request. Pure, with its submodules.
 //!
 //! A check costs one lookup for the name, one for `*`, and one for each length that a prefix has. Where a pattern
 //! has ACLs, two more find those of the principal and those of everybody. So the number of ACLs does not matter.

@@ -1,4 +1,4 @@
-//! Applies one record of the metadata log to an image.
+//! Applies one record of the metadata log to an image. Pure.
 //!
 //! A record of an unknown type stops the replay, as in Kafka, because the image would be wrong without it.
 //! The log is not changed.

@@ -1,4 +1,4 @@
-//! What users log in with: SCRAM credentials and delegation tokens.
+//! What users log in with: SCRAM credentials and delegation tokens. Pure.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The differences between two images. The broker opens, closes and configures partitions by them.
+//! The differences between two images. The broker opens, closes and configures partitions by them. Pure.
 //!
 //! The comparison is fast because images share their unchanged parts. A broker that falls behind
 //! gets one large delta instead of many small ones.

@@ -1,4 +1,4 @@
-//! Says in words what changed between two images, and why: the lines of the event log.
+//! Says in words what changed between two images, and why: the lines of the event log. Pure.
 //!
 //! Records carry no reasons, so each reason is read from the state of the brokers in both images. Every node can
 //! therefore tell the same story.

@@ -1,4 +1,4 @@
-//! The cluster at one offset of the metadata log. Immutable once shared.
+//! The cluster at one offset of the metadata log. Immutable once shared. Pure.
 //!
 //! Everything iterates in a fixed order. It holds all that a snapshot must contain.
 

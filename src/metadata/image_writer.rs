@@ -1,4 +1,4 @@
-//! Turns an image into the records of a snapshot. Replaying them gives the same image.
+//! Turns an image into the records of a snapshot. Replaying them gives the same image. Pure.
 //!
 //! Features come first, and metadata.version before all others, because it decides the versions of
 //! the following records.

@@ -1,4 +1,4 @@
-//! An ordered map with cheap clones, which share their unchanged parts.
+//! An ordered map with cheap clones, which share their unchanged parts. Pure.
 //!
 //! The entries are in sorted chunks behind `Arc`s. A change copies one chunk and the list of
 //! chunks, so changing a clone of a map with 10,000 entries copies a few hundred words. Two maps

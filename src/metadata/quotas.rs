@@ -1,5 +1,5 @@
 //! The quotas of users, client ids and addresses (KIP-13, KIP-55, KIP-124, KIP-599, KIP-612), and which of them
-//! applies to a client.
+//! applies to a client. Pure.
 //!
 //! All records are kept as they came, so that a snapshot has them. Those that this version understands are also in
 //! an index, in which a lookup allocates nothing.

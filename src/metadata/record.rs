@@ -1,5 +1,5 @@
 //! Makes records from the contents of an image, and encodes them in the versions that the cluster's
-//! metadata.version allows.
+//! metadata.version allows. Pure.
 
 use bytes::Bytes;
 

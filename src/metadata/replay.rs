@@ -1,5 +1,5 @@
 //! Applies records to an image, one after another. The records of a metadata transaction take
-//! effect together or not at all.
+//! effect together or not at all. Pure.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A topic and its partitions, as the metadata log states them.
+//! A topic and its partitions, as the metadata log states them. Pure.
 
 use std::ops::Bound;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Records that this broker does not use. They are kept, so that a snapshot contains them.
+//! Records that this broker does not use. They are kept, so that a snapshot contains them. Pure.
 
 use std::sync::Arc;
 

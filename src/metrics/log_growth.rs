@@ -1,4 +1,5 @@
 //! When a log reached its offsets, as scrapes saw it. It gives a consumer's lag in seconds without reading a record.
+//! Pure.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What has changed lately, for rates and quantiles. Counting knows no time, so scrapes keep the earlier values.
+//! What has changed lately, for rates and quantiles. Counting knows no time, so scrapes keep the earlier values. Pure.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The state of a follower: what it fetches next from its leader, and where it truncates.
+//! The state of a follower: what it fetches next from its leader, and where it truncates. Pure.
 //!
 //! There is one fetch at a time. Its offset acknowledges everything before it, unless it is sent during a sync
 //! and says what is durable. Only the response to the current fetch is accepted, because an

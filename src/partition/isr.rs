@@ -1,4 +1,4 @@
-//! The in-sync replicas of a partition, as its leader sees them.
+//! The in-sync replicas of a partition, as its leader sees them. Pure.
 //!
 //! Only the controller changes the set. While a proposal is pending, the leader does not know which set is
 //! valid. So it waits for every replica that may be a member. Then each possible next leader has all

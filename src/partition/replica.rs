@@ -1,6 +1,7 @@
 //! One replica of one partition: its leader, its committed records, and what has to happen next.
 //!
-//! Pure: events come in through `on_*`, what must happen goes out as [`Effect`]s, which the partition
+//! Pure, with its submodules.
+//! Events come in through `on_*`, what must happen goes out as [`Effect`]s, which the partition
 //! executes in order. `leader` knows how far the other replicas are, `isr` which of them are in sync,
 //! `follower` what this one fetches, `confirmation` whether it can be trusted after a restart. A partition on a
 //! single broker uses the same code, with one replica.

@@ -1,4 +1,4 @@
-//! Tasks that wait for a partition to change: producers for their acknowledgement, fetches for records.
+//! Tasks that wait for a partition to change: producers for their acknowledgement, fetches for records. Pure.
 //!
 //! Every change wakes every waiter, and each one checks its own condition. So a flush costs one wake-up for
 //! each task, not for each request, and an unnecessary wake-up does no harm. The version is the number of

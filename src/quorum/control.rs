@@ -1,5 +1,5 @@
 //! The quorum's own records: leader changes, voters and kraft.version, in control batches of the
-//! log.
+//! log. Pure.
 
 use bytes::Bytes;
 

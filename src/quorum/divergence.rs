@@ -1,4 +1,4 @@
-//! Compares the log of a follower with that of the leader, by leader epochs (KIP-595).
+//! Compares the log of a follower with that of the leader, by leader epochs (KIP-595). Pure.
 
 use crate::log::epochs::{EpochEndOffset, LeaderEpochs};
 use crate::quorum::raft::messages::FetchCheck;

@@ -1,5 +1,5 @@
 //! The history of a value that records in the log set. A value is valid from the append of its record on,
-//! before it is committed. So after a truncation the previous value is valid again.
+//! before it is committed. So after a truncation the previous value is valid again. Pure.
 
 use std::collections::BTreeMap;
 

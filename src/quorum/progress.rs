@@ -1,4 +1,4 @@
-//! The progress of each replica, as the leader knows it, and the committed offset that follows from it.
+//! The progress of each replica, as the leader knows it, and the committed offset that follows from it. Pure.
 //!
 //! The fetch offset of a replica is its acknowledgement: everything below it is durable there. The leader
 //! counts itself only up to its own durable end. Its sync runs in parallel with the fetches of followers,

@@ -1,6 +1,7 @@
 //! One replica of the metadata quorum: its role, its vote, and the committed offset.
 //!
-//! Pure: events come in through `on_*`, and [`Effect`]s go out. The driver executes these in order.
+//! Pure, with its submodules.
+//! Events come in through `on_*`, and [`Effect`]s go out. The driver executes these in order.
 //! [`Effect::Persist`] and the changes of the log end only when they are durable, so no message tells of an
 //! epoch, a vote or a log that a power loss could take back. `ballot` decides votes, `fetch` replicates the
 //! log.

@@ -1,4 +1,4 @@
-//! The `quorum-state` file: the epoch, vote and leader of a replica, which must survive a restart.
+//! The `quorum-state` file: the epoch, vote and leader of a replica, which must survive a restart. Pure.
 //!
 //! Version 0 is written under kraft.version 0, version 1 (with the voted directory) above.
 

@@ -1,5 +1,5 @@
 //! The voters of the quorum. A replica is a node id together with the id of the directory that
-//! holds its log, so a node that lost its disk is another replica.
+//! holds its log, so a node that lost its disk is another replica. Pure.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! One access control entry (ACL) with Kafka's operations and resources, and the filters that select ACLs.
+//! One access control entry (ACL) with Kafka's operations and resources, and the filters that select ACLs. Pure.
 
 use std::fmt;
 use std::net::IpAddr;

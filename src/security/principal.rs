@@ -1,4 +1,4 @@
-//! The identity of a peer, as ACLs, quotas and tokens name it: `User:alice`.
+//! The identity of a peer, as ACLs, quotas and tokens name it: `User:alice`. Pure.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Passwords, keys and tokens in memory.
+//! Passwords, keys and tokens in memory. Pure.
 
 use std::fmt;
 

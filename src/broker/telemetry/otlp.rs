@@ -1,4 +1,4 @@
-//! Reads the gauges and sums of an OpenTelemetry `MetricsData` message, in the encoding of Protocol Buffers.
+//! Reads the gauges and sums of an OpenTelemetry `MetricsData` message, in the encoding of Protocol Buffers. Pure.
 //!
 //! Unknown fields are skipped. Nothing is copied, and the time is proportional to the input.
 

@@ -1,4 +1,4 @@
-//! Turns the points of a push into series for Prometheus.
+//! Turns the points of a push into series for Prometheus. Pure.
 //!
 //! **Invariant.** Whatever a client calls its metrics and attributes, its series have a prefix that none of the
 //! broker has, and labels that name the client.

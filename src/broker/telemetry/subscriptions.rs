@@ -1,4 +1,4 @@
-//! Which metrics a client should push, and how often: the sum of the subscriptions that match it.
+//! Which metrics a client should push, and how often: the sum of the subscriptions that match it. Pure.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
 //! Assigns partitions to the members of a group, as Kafka's range assignor does. Also encodes subscriptions
-//! and assignments, which are opaque fields of JoinGroup and SyncGroup.
+//! and assignments, which are opaque fields of JoinGroup and SyncGroup. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 

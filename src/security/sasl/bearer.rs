@@ -1,4 +1,4 @@
-//! The messages of OAUTHBEARER (RFC 7628): `n,,^Aauth=Bearer TOKEN^A[key=value^A]^A`.
+//! The messages of OAUTHBEARER (RFC 7628): `n,,^Aauth=Bearer TOKEN^A[key=value^A]^A`. Pure.
 //!
 //! A server answers a bad token with a challenge that holds the error. The client acknowledges that, and only then
 //! does the login fail.

@@ -1,5 +1,5 @@
 //! Delegation tokens (KIP-48). The metadata log has a token's id, and its password is derived from that id and a
-//! secret that all nodes share.
+//! secret that all nodes share. Pure.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,4 @@
-//! Java's login configuration: a line `CLASS FLAG key=value ... ;`, or a file of sections with such lines.
+//! Java's login configuration: a line `CLASS FLAG key=value ... ;`, or a file of sections with such lines. Pure.
 //!
 //! No class is loaded: four are known by their names. An error says where the text is wrong and never what stands
 //! there, because that may be a password.

@@ -1,4 +1,4 @@
-//! JSON Web Tokens (RFC 7519) and the key sets that verify them (RFC 7517).
+//! JSON Web Tokens (RFC 7519) and the key sets that verify them (RFC 7517). Pure.
 //!
 //! Only signatures by public keys count: `none` and the HMAC algorithms match no key. No claim is read before the
 //! signature was verified, and no error shows a part of a token.

@@ -1,4 +1,4 @@
-//! PLAIN (RFC 4616): one message, `AUTHZID NUL USER NUL PASSWORD`.
+//! PLAIN (RFC 4616): one message, `AUTHZID NUL USER NUL PASSWORD`. Pure.
 
 use std::collections::BTreeMap;
 

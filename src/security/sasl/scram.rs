@@ -1,4 +1,4 @@
-//! SCRAM (RFC 5802) as Kafka speaks it: no channel binding, and passwords as plain UTF-8.
+//! SCRAM (RFC 5802) as Kafka speaks it: no channel binding, and passwords as plain UTF-8. Pure.
 //!
 //! The server keeps keys from which the password cannot be computed, and checks a proof with three hashes. Only
 //! `Hash::stretch` is slow, and its callers run it off the threads that serve sockets.
