@@ -279,6 +279,25 @@ fn the_parts_of_the_broker_log_under_its_name() {
     }
 }
 
+/// A logger whose module has moved still accepts a level, and changes nothing.
+#[test]
+fn each_logger_names_a_target_that_exists() {
+    let table = fs::read_to_string("src/api/broker_loggers.rs").expect("it has the loggers");
+    let modules: Vec<_> =
+        table.split('"').filter_map(|text| text.strip_prefix("ottla::")).collect();
+    assert!(!modules.is_empty(), "the table of the loggers has moved");
+
+    for module in modules {
+        let file = format!("src/{}.rs", module.replace("::", "/"));
+        let constant = format!("LOG_TARGET: &str = \"ottla::{module}\"");
+        assert!(
+            Path::new(&file).exists()
+                || sources("src").any(|source| source.text.contains(&constant)),
+            "src/api/broker_loggers.rs: nothing logs as `ottla::{module}`"
+        );
+    }
+}
+
 #[test]
 fn the_world_is_reached_through_env() {
     for source in sources("src").filter(|source| !source.may_touch_the_world()) {
