@@ -1,10 +1,12 @@
 //! An environment in memory, for tests. Its disk can lose unsynced sectors, be full, and read slowly. Its
-//! network counts reads and writes. Its clock can stand still. Tasks and random numbers are real.
+//! network counts reads and writes. Its clock can stand still. Tasks and random numbers are real, or those of
+//! a `scheduler`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -12,24 +14,34 @@ use bytes::{Bytes, BytesMut};
 
 use self::clock::{ManualClock, MemoryClock};
 use self::net::MemoryNet;
-use super::Env;
+use self::scheduler::Process;
 use super::disk::{Disk, Entry, File, Open, Space};
-use super::tokio::{TokioEnv, TokioTask};
+use super::tokio::TokioEnv;
+use super::{Env, Task};
 
 pub mod clock;
 pub mod net;
+pub mod scheduler;
 #[cfg(test)]
 pub mod tests;
 
 #[derive(Clone)]
 pub struct MemoryEnv {
-    real: TokioEnv,
+    runtime: Runtime,
     clock: MemoryClock,
     net: MemoryNet,
     disk: MemoryDisk,
     /// Set if the random numbers must be the same in each run.
     draws: Option<Arc<AtomicU64>>,
 }
+
+#[derive(Clone)]
+enum Runtime {
+    Real(TokioEnv),
+    Scheduled(Process),
+}
+
+pub struct MemoryTask(Box<dyn Task>);
 
 #[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<State>);
@@ -130,8 +142,18 @@ const EMFILE: i32 = 24;
 impl MemoryEnv {
     pub fn new(real: TokioEnv) -> MemoryEnv {
         let clock = MemoryClock::Real(real.clock().clone());
+        MemoryEnv::empty(Runtime::Real(real), clock)
+    }
+
+    /// A world in virtual time, whose tasks belong to `process`.
+    pub fn scheduled(process: Process) -> MemoryEnv {
+        let clock = MemoryClock::Held(process.clock().clone());
+        MemoryEnv::empty(Runtime::Scheduled(process), clock)
+    }
+
+    fn empty(runtime: Runtime, clock: MemoryClock) -> MemoryEnv {
         MemoryEnv {
-            real,
+            runtime,
             clock,
             net: MemoryNet::default(),
             disk: MemoryDisk::default(),
@@ -156,9 +178,9 @@ impl MemoryEnv {
         MemoryEnv { draws: Some(Arc::new(AtomicU64::new(seed << 32))), ..self.clone() }
     }
 
-    /// The same environment with another runtime, which can be stopped separately.
-    pub fn with_tasks(&self, real: TokioEnv) -> MemoryEnv {
-        MemoryEnv { real, ..self.clone() }
+    /// The same world as another process of its scheduler has it.
+    pub fn with_process(&self, process: Process) -> MemoryEnv {
+        MemoryEnv { runtime: Runtime::Scheduled(process), ..self.clone() }
     }
 }
 
@@ -673,11 +695,17 @@ impl File for MemoryFile {
     }
 }
 
+impl Task for MemoryTask {
+    fn abort(&self) {
+        self.0.abort();
+    }
+}
+
 impl Env for MemoryEnv {
     type Clock = MemoryClock;
     type Net = MemoryNet;
     type Disk = MemoryDisk;
-    type Task = TokioTask;
+    type Task = MemoryTask;
 
     fn clock(&self) -> &MemoryClock {
         &self.clock
@@ -692,16 +720,25 @@ impl Env for MemoryEnv {
     }
 
     fn random_u64(&self) -> u64 {
-        let Some(draws) = &self.draws else { return self.real.random_u64() };
-        draws.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        match (&self.draws, &self.runtime) {
+            (Some(draws), _) => {
+                draws.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            }
+            (None, Runtime::Real(real)) => real.random_u64(),
+            (None, Runtime::Scheduled(process)) => process.random_u64(),
+        }
     }
 
     fn spawn(
         &self,
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
-    ) -> TokioTask {
-        self.real.spawn(name, task)
+    ) -> MemoryTask {
+        let task: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(task);
+        MemoryTask(match &self.runtime {
+            Runtime::Real(real) => Box::new(real.spawn(name, task)),
+            Runtime::Scheduled(process) => Box::new(process.spawn(task)),
+        })
     }
 
     async fn offload<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {

@@ -35,14 +35,20 @@ impl ManualClock {
         self.0.lock().unwrap()
     }
 
+    /// `None` if nobody sleeps.
+    pub fn until_next_wakeup(&self) -> Option<Duration> {
+        let state = self.state();
+        state.sleepers.first_key_value().map(|((deadline, _), _)| deadline.since(state.now))
+    }
+
     /// Moves the time on, and wakes whose time has come.
     pub fn advance(&self, by: Duration) {
         let mut state = self.state();
         state.now = state.now.after(by);
-        let later = (state.now, u64::MAX);
-        let still = state.sleepers.split_off(&later);
-        for waker in std::mem::replace(&mut state.sleepers, still).into_values() {
-            waker.wake();
+
+        let now = state.now;
+        while let Some(due) = state.sleepers.first_entry().filter(|first| first.key().0 <= now) {
+            due.remove().wake();
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Three nodes in one world of memory, each broker and controller, each with tasks of its own: so one can be
-//! killed while the others go on.
+//! killed while the others go on. Their time is virtual, and each run of a test is the same.
 
-use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 
+use self::virtual_time::{now, run, run_with_seed, sleep, test_process, timeout};
 use super::*;
 use crate::client::fetch::{FetchOptions, FetchTarget};
 use crate::client::producer::batch::Outcome;
@@ -11,6 +11,7 @@ use crate::client::producer::{Producer, ProducerOptions};
 use crate::client::{Client, ClientOptions, Topic};
 use crate::config::builder::{ExpectedCluster, StartupConfig};
 use crate::env::memory::MemoryDisk;
+use crate::env::memory::scheduler::Process;
 use crate::server::format::{self, FirstVoters};
 use crate::server::node::Ready;
 use crate::types::{NodeId, Offset};
@@ -25,6 +26,7 @@ mod operations;
 mod replicas;
 mod restarts;
 mod transactions;
+mod virtual_time;
 mod voters;
 
 const CLUSTER: &str = "three-of-us";
@@ -50,9 +52,10 @@ struct Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // Inside a task a runtime cannot be waited for.
-        let running = self.nodes.iter_mut().filter_map(Option::take);
-        running.for_each(|node| node.runtime.shutdown_background());
+        // After a panic a task may find a poisoned lock when it is dropped, which would abort all tests.
+        if !std::thread::panicking() {
+            self.nodes.iter().flatten().for_each(|node| node.process.kill());
+        }
     }
 }
 
@@ -62,23 +65,36 @@ fn empty_disk() -> MemoryDisk {
     disk
 }
 
+async fn wait_until(what: &str, is_done: impl Fn() -> bool) {
+    let done = async {
+        while !is_done() {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, done).await.expect(what);
+}
+
 struct RunningNode {
     disk: MemoryDisk,
-    /// Dropping the runtime ends the node like a kill.
-    runtime: Runtime,
+    process: Process,
     ready: Option<oneshot::Receiver<Ready>>,
     stop: oneshot::Sender<()>,
     stopped: oneshot::Receiver<Result<(), node::RunError>>,
 }
 
 impl Cluster {
+    /// No node runs yet.
+    fn new(options: Vec<(&'static str, &'static str)>) -> Cluster {
+        let env = MemoryEnv::scheduled(test_process());
+        Cluster { env, options, nodes: Vec::from([None, None, None]) }
+    }
+
     async fn start() -> Cluster {
         Cluster::start_with(vec![]).await
     }
 
     async fn start_with(options: Vec<(&'static str, &'static str)>) -> Cluster {
-        let env = MemoryEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
-        let mut cluster = Cluster { env, options, nodes: Vec::from([None, None, None]) };
+        let mut cluster = Cluster::new(options);
         (1..=3).for_each(|id| cluster.start_node(id, empty_disk()));
         cluster.wait_until_ready().await;
         cluster
@@ -87,7 +103,7 @@ impl Cluster {
     async fn wait_until_ready(&mut self) {
         for node in self.nodes.iter_mut().flatten() {
             if let Some(ready) = node.ready.take() {
-                let ready = tokio::time::timeout(PATIENCE, ready).await;
+                let ready = timeout(PATIENCE, ready).await;
                 ready.expect("the quorum elects a leader").expect("the node serves");
             }
         }
@@ -122,18 +138,13 @@ impl Cluster {
 
     /// With `first`, formats the disk before the start.
     fn format_and_start(&mut self, id: usize, disk: MemoryDisk, first: Option<FirstVoters>) {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
-        let real = TokioEnv::new(runtime.handle().clone());
-        let env = self.env.with_disk(disk.clone()).with_tasks(real);
+        let process = test_process().sibling();
+        let env = self.env.with_disk(disk.clone()).with_process(process.clone());
         let start = self.config(id);
         let (ready, is_ready) = oneshot::channel();
         let (stop, told_to_stop) = oneshot::channel();
         let (ended, stopped) = oneshot::channel();
-        runtime.spawn(async move {
+        env.clone().spawn("node", async move {
             let stop = async {
                 if told_to_stop.await.is_err() {
                     std::future::pending().await
@@ -146,34 +157,32 @@ impl Cluster {
             let _ = ended.send(node.await.inspect_err(|error| eprintln!("node {id}: {error}")));
         });
         let ready = Some(is_ready);
-        self.nodes[id - 1] = Some(RunningNode { disk, runtime, ready, stop, stopped });
+        self.nodes[id - 1] = Some(RunningNode { disk, process, ready, stop, stopped });
     }
 
     /// Stops a node like SIGTERM. Returns its disk.
     async fn stop(&mut self, id: usize) -> MemoryDisk {
         let node = self.nodes[id - 1].take().expect("it runs");
         node.stop.send(()).expect("it listens");
-        let stopped = tokio::time::timeout(PATIENCE, node.stopped).await;
+        let stopped = timeout(PATIENCE, node.stopped).await;
         stopped.expect("it stops").expect("it does not panic").expect("it stops cleanly");
-        node.runtime.shutdown_background();
+        node.process.kill();
         node.disk
     }
 
     /// Waits until a node ends by itself. Returns its error and its disk.
     async fn wait_for_refusal(&mut self, id: usize) -> (String, MemoryDisk) {
         let stopped = &mut self.nodes[id - 1].as_mut().expect("it runs").stopped;
-        let stopped = tokio::time::timeout(PATIENCE, stopped).await.expect("it ends");
+        let stopped = timeout(PATIENCE, stopped).await.expect("it ends");
         let error = stopped.expect("it does not panic").expect_err("it has a reason");
         (error.to_string(), self.kill(id))
     }
 
     /// Kills a node like kill -9. Returns its disk.
     fn kill(&mut self, id: usize) -> MemoryDisk {
-        let RunningNode { disk, runtime, .. } = self.nodes[id - 1].take().expect("it runs");
-        // Its address is free when its tasks are gone. Inside a task a runtime cannot be waited for.
-        let ending = std::thread::spawn(move || runtime.shutdown_timeout(PATIENCE));
-        ending.join().expect("a runtime ends");
-        disk
+        let node = self.nodes[id - 1].take().expect("it runs");
+        node.process.kill();
+        node.disk
     }
 
     fn client(&self) -> Client<MemoryEnv> {
@@ -209,10 +218,10 @@ impl Cluster {
                 {
                     return leader.0 as usize;
                 }
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, found).await.expect("somebody leads")
+        timeout(PATIENCE, found).await.expect("somebody leads")
     }
 
     async fn wait_for_isr(&self, topic: &Topic, len: usize) {
@@ -226,10 +235,10 @@ impl Cluster {
                 if found.is_some_and(|it| it.partitions[0].isr_nodes.len() == len) {
                     return;
                 }
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, wait).await.expect("the in-sync set changes");
+        timeout(PATIENCE, wait).await.expect("the in-sync set changes");
     }
 
     /// Reads all records of the partition from its leader.
@@ -237,6 +246,7 @@ impl Cluster {
         let mut client = self.client();
         let (mut found, mut at) = (Vec::new(), Offset(0));
         while found.len() < count {
+            sleep(Duration::from_millis(20)).await;
             let leader = Some(NodeId(self.leader(topic).await as i32));
             // A fetch names the epoch of the leader.
             let Ok(topic) = client.topic(&topic.name).await else { continue };
@@ -294,92 +304,123 @@ impl Appender {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_topic_that_is_created_anywhere_is_known_everywhere() {
-    let cluster = Cluster::start().await;
-    for id in 1..=3 {
-        let name = format!("from-{id}");
-        let node = ClientOptions {
-            bootstrap: vec![("127.0.0.1".to_owned(), 9090 + id)],
-            ..ClientOptions::default()
-        };
-        let created = Client::new(cluster.env.clone(), node.clone());
-        let created = { created }.create_topic(&name, 3, &[]).await.unwrap();
-        let topic = Client::new(cluster.env.clone(), node).topic(&name).await.unwrap();
-        assert_eq!(topic.id, created, "who created it can use it at once");
-        assert!(topic.leaders.iter().all(Option::is_some), "{topic:?}");
-    }
+#[test]
+fn a_seed_decides_the_whole_run() {
+    let metadata_log_after_failover = |seed| {
+        let mut log = None;
+        run_with_seed(seed, async {
+            let mut cluster = Cluster::start().await;
+            let topic = cluster.create_topic("t").await;
+            cluster.kill(3);
+            cluster.wait_for_isr(&topic, 2).await;
+            log = cluster.kill(1).contents(Path::new(disasters::SEGMENT));
+        });
+        log.expect("the node has a metadata log")
+    };
+
+    let first = metadata_log_after_failover(1);
+    assert_eq!(metadata_log_after_failover(1), first);
+    assert_ne!(metadata_log_after_failover(2), first);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn records_survive_the_loss_of_one_leader_after_another() {
-    let mut cluster = Cluster::start().await;
-    let topic = cluster.create_topic("kept").await;
-    let mut writer = Appender::new(&cluster).await;
-    writer.write(&topic, 20).await;
-    for round in 0..3 {
-        cluster.wait_for_isr(&topic, 3).await;
-        let leader = cluster.leader(&topic).await;
-        let disk = cluster.kill(leader);
+#[test]
+fn a_topic_that_is_created_anywhere_is_known_everywhere() {
+    run(async {
+        let cluster = Cluster::start().await;
+        for id in 1..=3 {
+            let name = format!("from-{id}");
+            let node = ClientOptions {
+                bootstrap: vec![("127.0.0.1".to_owned(), 9090 + id)],
+                ..ClientOptions::default()
+            };
+            let created = Client::new(cluster.env.clone(), node.clone());
+            let created = { created }.create_topic(&name, 3, &[]).await.unwrap();
+            let topic = Client::new(cluster.env.clone(), node).topic(&name).await.unwrap();
+            assert_eq!(topic.id, created, "who created it can use it at once");
+            assert!(topic.leaders.iter().all(Option::is_some), "{topic:?}");
+        }
+    });
+}
+
+#[test]
+fn records_survive_the_loss_of_one_leader_after_another() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let topic = cluster.create_topic("kept").await;
+        let mut writer = Appender::new(&cluster).await;
         writer.write(&topic, 20).await;
-        cluster.start_node(leader, disk.after_power_loss(|bound| round % bound));
-        cluster.wait_until_ready().await;
-        writer.write(&topic, 5).await;
-    }
-    let read = cluster.read(&topic, writer.written.len()).await;
-    assert_eq!(read, writer.written, "once each, and in order");
+        for round in 0..3 {
+            cluster.wait_for_isr(&topic, 3).await;
+            let leader = cluster.leader(&topic).await;
+            let disk = cluster.kill(leader);
+            writer.write(&topic, 20).await;
+            cluster.start_node(leader, disk.after_power_loss(|bound| round % bound));
+            cluster.wait_until_ready().await;
+            writer.write(&topic, 5).await;
+        }
+        let read = cluster.read(&topic, writer.written.len()).await;
+        assert_eq!(read, writer.written, "once each, and in order");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_killed_leader_is_replaced_long_before_its_session_ends() {
-    let mut cluster = Cluster::start_with(vec![("broker.session.timeout.ms", "6000")]).await;
-    let topic = cluster.create_topic("quick").await;
-    cluster.wait_for_isr(&topic, 3).await;
-    // Brokers are not fenced early while the cluster may still be starting.
-    tokio::time::sleep(Duration::from_millis(2200)).await;
-    let leader = cluster.leader(&topic).await;
-    let started = std::time::Instant::now();
-    cluster.kill(leader);
-    let next = cluster.leader(&topic).await;
-    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
-    assert_ne!(next, leader);
+#[test]
+fn a_killed_leader_is_replaced_long_before_its_session_ends() {
+    run(async {
+        let mut cluster = Cluster::start_with(vec![("broker.session.timeout.ms", "6000")]).await;
+        let topic = cluster.create_topic("quick").await;
+        cluster.wait_for_isr(&topic, 3).await;
+        // Brokers are not fenced early while the cluster may still be starting.
+        sleep(Duration::from_millis(2200)).await;
+        let leader = cluster.leader(&topic).await;
+        let started = now();
+        cluster.kill(leader);
+        let next = cluster.leader(&topic).await;
+        assert!(now().since(started) < Duration::from_secs(4), "{:?}", now().since(started));
+        assert_ne!(next, leader);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_connection_that_swallows_a_heartbeat_does_not_end_the_session() {
-    const BROKER_HEARTBEAT: i16 = 63;
-    // The controller must stay the same, because a new one gets a heartbeat at once.
-    let options =
-        vec![("broker.session.timeout.ms", "5000"), ("controller.quorum.fetch.timeout.ms", "5000")];
-    let cluster = Cluster::start_with(options).await;
-    let topic = cluster.create_topic("calm").await;
-    cluster.env.net().lose_request(BROKER_HEARTBEAT);
-    tokio::time::sleep(Duration::from_secs(6)).await;
-    // Shorter than the 30 seconds of the request.
-    cluster.wait_for_isr(&topic, 3).await;
+#[test]
+fn a_connection_that_swallows_a_heartbeat_does_not_end_the_session() {
+    run(async {
+        const BROKER_HEARTBEAT: i16 = 63;
+        // The controller must stay the same, because a new one gets a heartbeat at once.
+        let options = vec![
+            ("broker.session.timeout.ms", "5000"),
+            ("controller.quorum.fetch.timeout.ms", "5000"),
+        ];
+        let cluster = Cluster::start_with(options).await;
+        let topic = cluster.create_topic("calm").await;
+        cluster.env.net().lose_request(BROKER_HEARTBEAT);
+        sleep(Duration::from_secs(6)).await;
+        // Shorter than the 30 seconds of the request.
+        cluster.wait_for_isr(&topic, 3).await;
+    });
 }
 
 /// With acks=0 there are no responses, so a later request on the same connection must not wait for them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_producer_without_acknowledgements_finds_the_leader_after_a_time_without_one() {
-    let cluster = Cluster::start().await;
-    let options = ProducerOptions {
-        acks: 0,
-        idempotent: false,
-        retry_backoff_ms: 20,
-        ..ProducerOptions::default()
-    };
-    let mut producer = Producer::new(cluster.client(), options);
-    for (name, known) in [("lost", None), ("kept", Some(NodeId(99)))] {
-        let topic = cluster.create_topic(name).await;
-        cluster.leader(&topic).await;
-        let value = Some(Bytes::from_static(b"value"));
-        let record = NewRecord { timestamp_ms: 0, key: None, value, headers: vec![] };
-        let outdated = Topic { leaders: vec![known], ..topic.clone() };
-        let mut requests = [vec![producer.build_batch(&outdated, 0, vec![record])]];
-        producer.deliver(&mut requests).await;
-        if known.is_some() {
-            assert_eq!(cluster.read(&topic, 1).await, ["value"]);
+#[test]
+fn a_producer_without_acknowledgements_finds_the_leader_after_a_time_without_one() {
+    run(async {
+        let cluster = Cluster::start().await;
+        let options = ProducerOptions {
+            acks: 0,
+            idempotent: false,
+            retry_backoff_ms: 20,
+            ..ProducerOptions::default()
+        };
+        let mut producer = Producer::new(cluster.client(), options);
+        for (name, known) in [("lost", None), ("kept", Some(NodeId(99)))] {
+            let topic = cluster.create_topic(name).await;
+            cluster.leader(&topic).await;
+            let value = Some(Bytes::from_static(b"value"));
+            let record = NewRecord { timestamp_ms: 0, key: None, value, headers: vec![] };
+            let outdated = Topic { leaders: vec![known], ..topic.clone() };
+            let mut requests = [vec![producer.build_batch(&outdated, 0, vec![record])]];
+            producer.deliver(&mut requests).await;
+            if known.is_some() {
+                assert_eq!(cluster.read(&topic, 1).await, ["value"]);
+            }
         }
-    }
+    });
 }

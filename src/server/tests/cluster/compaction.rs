@@ -30,36 +30,38 @@ async fn wait_for_keys(disk: &MemoryDisk, wanted: &[&str]) {
     };
     let reached = async {
         while keys() != wanted {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            sleep(Duration::from_millis(20)).await;
         }
     };
-    let reached = tokio::time::timeout(PATIENCE, reached).await;
+    let reached = timeout(PATIENCE, reached).await;
     assert!(reached.is_ok(), "{:?} instead of {wanted:?}", keys());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn tombstones_that_were_kept_for_a_replica_go_without_further_writes_when_it_is_back() {
-    let mut cluster = Cluster::start_with(vec![
-        ("log.cleanup.policy", "compact"),
-        ("log.roll.ms", "1"),
-        ("log.cleaner.backoff.ms", "20"),
-        ("log.cleaner.min.cleanable.ratio", "0"),
-        ("log.cleaner.delete.retention.ms", "0"),
-    ])
-    .await;
-    let topic = cluster.create_on("table", &[1, 2, 3]).await;
-    let mut writer = Appender::new(&cluster).await;
-    let away = cluster.stop(3).await;
-    cluster.wait_for_isr(&topic, 2).await;
-    let disk = cluster.nodes[0].as_ref().expect("it runs").disk.clone();
-    writer.put(&topic, "deleted", Some("value")).await;
-    writer.put(&topic, "deleted", None).await;
-    writer.put(&topic, "a", Some("1")).await;
-    wait_for_keys(&disk, &["deleted", "a"]).await;
-    // The next cleaning finds the time of the tombstone over.
-    writer.put(&topic, "a", Some("2")).await;
-    writer.put(&topic, "b", Some("1")).await;
-    wait_for_keys(&disk, &["deleted", "a", "b"]).await;
-    cluster.start_node(3, away);
-    wait_for_keys(&disk, &["a", "b"]).await;
+#[test]
+fn tombstones_that_were_kept_for_a_replica_go_without_further_writes_when_it_is_back() {
+    run(async {
+        let mut cluster = Cluster::start_with(vec![
+            ("log.cleanup.policy", "compact"),
+            ("log.roll.ms", "1"),
+            ("log.cleaner.backoff.ms", "20"),
+            ("log.cleaner.min.cleanable.ratio", "0"),
+            ("log.cleaner.delete.retention.ms", "0"),
+        ])
+        .await;
+        let topic = cluster.create_on("table", &[1, 2, 3]).await;
+        let mut writer = Appender::new(&cluster).await;
+        let away = cluster.stop(3).await;
+        cluster.wait_for_isr(&topic, 2).await;
+        let disk = cluster.nodes[0].as_ref().expect("it runs").disk.clone();
+        writer.put(&topic, "deleted", Some("value")).await;
+        writer.put(&topic, "deleted", None).await;
+        writer.put(&topic, "a", Some("1")).await;
+        wait_for_keys(&disk, &["deleted", "a"]).await;
+        // The next cleaning finds the time of the tombstone over.
+        writer.put(&topic, "a", Some("2")).await;
+        writer.put(&topic, "b", Some("1")).await;
+        wait_for_keys(&disk, &["deleted", "a", "b"]).await;
+        cluster.start_node(3, away);
+        wait_for_keys(&disk, &["a", "b"]).await;
+    });
 }

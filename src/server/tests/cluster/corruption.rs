@@ -25,46 +25,42 @@ impl Cluster {
     }
 }
 
-async fn wait_until(what: &str, is_done: impl Fn() -> bool) {
-    let done = async {
-        while !is_done() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, done).await.expect(what);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_partition_that_cannot_be_copied_delays_no_other() {
-    let options =
-        vec![("replica.fetch.backoff.ms", "3600000"), ("replica.lag.time.max.ms", "3600000")];
-    let cluster = Cluster::start_with(options).await;
-    let old = cluster.create_on("old", &[1]).await;
-    let other = cluster.create_on("other", &[1, 3]).await;
-    let mut writer = Appender::new(&cluster).await;
-    writer.write(&old, 10).await;
-    let corrupt_at = cluster.corrupt(1, 70);
-    cluster.begin_move(&old, &[1, 3]).await;
-    wait_until("the batches before it are copied", || cluster.segment(3).len() == corrupt_at).await;
-    writer.write(&other, 10).await;
-    assert_eq!(cluster.segment(3).len(), corrupt_at);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_corrupt_batch_on_the_leader_is_repaired_from_a_follower() {
-    // In the offset, the length, the leader epoch, the magic byte, and the records.
-    for byte in [5, 11, 14, 16, 70] {
-        let cluster = Cluster::start_with(vec![("replica.fetch.backoff.ms", "20")]).await;
-        let old = cluster.create_on("old", &[1, 2]).await;
+#[test]
+fn a_partition_that_cannot_be_copied_delays_no_other() {
+    run(async {
+        let options =
+            vec![("replica.fetch.backoff.ms", "3600000"), ("replica.lag.time.max.ms", "3600000")];
+        let cluster = Cluster::start_with(options).await;
+        let old = cluster.create_on("old", &[1]).await;
+        let other = cluster.create_on("other", &[1, 3]).await;
         let mut writer = Appender::new(&cluster).await;
         writer.write(&old, 10).await;
-        let intact = cluster.segment(1);
-        cluster.corrupt(1, byte);
-        cluster.begin_move(&old, &[1, 2, 3]).await;
-        let what = format!("all replicas are intact after a flip in byte {byte}");
-        wait_until(&what, || (1..=3).all(|id| cluster.segment(id) == intact)).await;
-        cluster.wait_for_isr(&old, 3).await;
-        writer.write(&old, 2).await;
-        assert_eq!(cluster.read(&old, 12).await, writer.written);
-    }
+        let corrupt_at = cluster.corrupt(1, 70);
+        cluster.begin_move(&old, &[1, 3]).await;
+        wait_until("the batches before it are copied", || cluster.segment(3).len() == corrupt_at)
+            .await;
+        writer.write(&other, 10).await;
+        assert_eq!(cluster.segment(3).len(), corrupt_at);
+    });
+}
+
+#[test]
+fn a_corrupt_batch_on_the_leader_is_repaired_from_a_follower() {
+    run(async {
+        // In the offset, the length, the leader epoch, the magic byte, and the records.
+        for byte in [5, 11, 14, 16, 70] {
+            let cluster = Cluster::start_with(vec![("replica.fetch.backoff.ms", "20")]).await;
+            let old = cluster.create_on("old", &[1, 2]).await;
+            let mut writer = Appender::new(&cluster).await;
+            writer.write(&old, 10).await;
+            let intact = cluster.segment(1);
+            cluster.corrupt(1, byte);
+            cluster.begin_move(&old, &[1, 2, 3]).await;
+            let what = format!("all replicas are intact after a flip in byte {byte}");
+            wait_until(&what, || (1..=3).all(|id| cluster.segment(id) == intact)).await;
+            cluster.wait_for_isr(&old, 3).await;
+            writer.write(&old, 2).await;
+            assert_eq!(cluster.read(&old, 12).await, writer.written);
+        }
+    });
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::server::recover_quorum::{RecoverError, recover_quorum};
 
-const SEGMENT: &str = "/disk/data/__cluster_metadata-0/00000000000000000000.log";
+pub(super) const SEGMENT: &str = "/disk/data/__cluster_metadata-0/00000000000000000000.log";
 
 impl Cluster {
     /// A cluster with the topic "kept", of which only the disk of node 1 is left.
@@ -24,125 +24,137 @@ impl Cluster {
             loop {
                 match Client::new(self.env.clone(), options.clone()).topic(name).await {
                     Ok(topic) => return topic,
-                    Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+                    Err(_) => sleep(Duration::from_millis(20)).await,
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, known).await.expect("the node has the topic")
+        timeout(PATIENCE, known).await.expect("the node has the topic")
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_node_with_another_cluster_id_ends_with_both_ids_and_the_others_go_on() {
-    let mut cluster = Cluster::start().await;
-    cluster.kill(3);
-    cluster.options.push(("--cluster-id", "a-typo"));
-    cluster.start_node(3, empty_disk());
-    let (error, _) = cluster.wait_for_refusal(3).await;
-    assert!(error.contains("a-typo") && error.contains(CLUSTER), "{error}");
-    cluster.create_on("later", &[1, 2]).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_survivor_stops_beside_a_new_log_with_its_cluster_id() {
-    let (mut cluster, _, survivor) = Cluster::with_survivor().await;
-    let before = survivor.contents(Path::new(SEGMENT)).unwrap();
-    (2..=3).for_each(|id| cluster.start_node(id, empty_disk()));
-    cluster.wait_until_ready().await;
-    cluster.start_node(1, survivor);
-    let (error, survivor) = cluster.wait_for_refusal(1).await;
-    assert!(error.contains("a different metadata log with the same cluster id"), "{error}");
-    assert_eq!(survivor.contents(Path::new(SEGMENT)).unwrap(), before);
-    cluster.create_on("later", &[2, 3]).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn an_empty_voter_does_not_elect_one_that_lacks_committed_metadata() {
-    let mut cluster = Cluster::start().await;
-    let behind = cluster.kill(3);
-    let topic = cluster.create_on("kept", &[1]).await;
-    let complete = cluster.kill(1);
-    cluster.kill(2);
-    cluster.start_node(2, empty_disk());
-    cluster.start_node(3, behind);
-    // Many elections, and longer than a formatted replacement waits.
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    cluster.start_node(1, complete);
-    cluster.wait_until_ready().await;
-    assert_eq!(cluster.wait_until_known(3, "kept").await.id, topic.id);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_formatted_replacement_of_a_static_voter_elects_the_survivor_after_a_wait() {
-    let (mut cluster, topic, survivor) = Cluster::with_survivor().await;
-    cluster.start_node(1, survivor);
-    cluster.format_and_start(2, empty_disk(), Some(FirstVoters::Configured));
-    cluster.wait_until_ready().await;
-    assert_eq!(cluster.wait_until_known(2, "kept").await.id, topic.id);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_node_that_expects_others_founds_a_quorum_only_when_it_is_formatted_to() {
-    let env = MemoryEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
-    let options = vec![
-        ("controller.quorum.voters", ""),
-        ("controller.quorum.bootstrap.servers", "127.0.0.1:9191"),
-    ];
-    let mut cluster = Cluster { env, options, nodes: Vec::from([None, None, None]) };
-    cluster.start_node(1, empty_disk());
-    let (error, disk) = cluster.wait_for_refusal(1).await;
-    assert!(error.contains("default.replication.factor=3"), "{error}");
-    assert_eq!(disk.paths(), empty_disk().paths(), "it can still be formatted");
-
-    cluster.format_and_start(1, empty_disk(), Some(FirstVoters::Unknown));
-    let (error, _) = cluster.wait_for_refusal(1).await;
-    assert!(error.contains("formatted with --no-initial-controllers"), "{error}");
-
-    cluster.format_and_start(1, disk, Some(FirstVoters::Standalone));
-    cluster.wait_until_ready().await;
-    cluster.kill(1);
-
-    // As Kafka's file for a single node.
-    cluster.options.extend([("default.replication.factor", "1"), ("min.insync.replicas", "1")]);
-    cluster.start_node(1, empty_disk());
-    cluster.wait_until_ready().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_last_controller_becomes_a_quorum_that_others_join() {
-    for has_dynamic_voters in [false, true] {
-        let join = ("controller.quorum.auto.join.enable", "true");
-        let mut cluster = Cluster::start_with(vec![join]).await;
-        if has_dynamic_voters {
-            cluster.raise_kraft_version().await;
-        }
-        let topic = cluster.create_on("kept", &[1]).await;
-        cluster.wait_until_known(1, "kept").await;
-        let (env, start) = (cluster.env.clone(), cluster.config(1));
-        let recover = async |disk: &MemoryDisk, dry_run| {
-            recover_quorum(&env.with_disk(disk.clone()), &start, dry_run).await
-        };
-        let running = recover(&cluster.nodes[0].as_ref().unwrap().disk, false).await.unwrap_err();
-        assert!(running.to_string().contains("is in use"), "{running}");
-
-        let survivor = cluster.stop(1).await;
-        cluster.wait_for_voters(&[1, 2, 3]).await;
-        let refused = recover(&survivor, false).await;
-        assert!(matches!(refused, Err(RecoverError::QuorumIsRunning { .. })), "{refused:?}");
-
-        cluster.kill(2);
+#[test]
+fn a_node_with_another_cluster_id_ends_with_both_ids_and_the_others_go_on() {
+    run(async {
+        let mut cluster = Cluster::start().await;
         cluster.kill(3);
-        let before = recover(&survivor, true).await.unwrap();
-        assert_eq!(before.other_voters, [NodeId(2), NodeId(3)]);
-        assert_eq!(recover(&survivor, false).await.unwrap(), before);
-        assert_eq!(recover(&survivor, false).await.unwrap().other_voters, []);
+        cluster.options.push(("--cluster-id", "a-typo"));
+        cluster.start_node(3, empty_disk());
+        let (error, _) = cluster.wait_for_refusal(3).await;
+        assert!(error.contains("a-typo") && error.contains(CLUSTER), "{error}");
+        cluster.create_on("later", &[1, 2]).await;
+    });
+}
 
-        cluster.start_node(1, survivor.after_power_loss(|_| 0));
-        cluster.wait_until_ready().await;
-        assert_eq!(cluster.wait_until_known(1, "kept").await.id, topic.id);
+#[test]
+fn a_survivor_stops_beside_a_new_log_with_its_cluster_id() {
+    run(async {
+        let (mut cluster, _, survivor) = Cluster::with_survivor().await;
+        let before = survivor.contents(Path::new(SEGMENT)).unwrap();
         (2..=3).for_each(|id| cluster.start_node(id, empty_disk()));
         cluster.wait_until_ready().await;
-        cluster.wait_for_voters(&[1, 2, 3]).await;
-        cluster.create_topic("later").await;
-    }
+        cluster.start_node(1, survivor);
+        let (error, survivor) = cluster.wait_for_refusal(1).await;
+        assert!(error.contains("a different metadata log with the same cluster id"), "{error}");
+        assert_eq!(survivor.contents(Path::new(SEGMENT)).unwrap(), before);
+        cluster.create_on("later", &[2, 3]).await;
+    });
+}
+
+#[test]
+fn an_empty_voter_does_not_elect_one_that_lacks_committed_metadata() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let behind = cluster.kill(3);
+        let topic = cluster.create_on("kept", &[1]).await;
+        let complete = cluster.kill(1);
+        cluster.kill(2);
+        cluster.start_node(2, empty_disk());
+        cluster.start_node(3, behind);
+        // Many elections, and longer than a formatted replacement waits.
+        sleep(Duration::from_secs(4)).await;
+        cluster.start_node(1, complete);
+        cluster.wait_until_ready().await;
+        assert_eq!(cluster.wait_until_known(3, "kept").await.id, topic.id);
+    });
+}
+
+#[test]
+fn a_formatted_replacement_of_a_static_voter_elects_the_survivor_after_a_wait() {
+    run(async {
+        let (mut cluster, topic, survivor) = Cluster::with_survivor().await;
+        cluster.start_node(1, survivor);
+        cluster.format_and_start(2, empty_disk(), Some(FirstVoters::Configured));
+        cluster.wait_until_ready().await;
+        assert_eq!(cluster.wait_until_known(2, "kept").await.id, topic.id);
+    });
+}
+
+#[test]
+fn a_node_that_expects_others_founds_a_quorum_only_when_it_is_formatted_to() {
+    run(async {
+        let options = vec![
+            ("controller.quorum.voters", ""),
+            ("controller.quorum.bootstrap.servers", "127.0.0.1:9191"),
+        ];
+        let mut cluster = Cluster::new(options);
+        cluster.start_node(1, empty_disk());
+        let (error, disk) = cluster.wait_for_refusal(1).await;
+        assert!(error.contains("default.replication.factor=3"), "{error}");
+        assert_eq!(disk.paths(), empty_disk().paths(), "it can still be formatted");
+
+        cluster.format_and_start(1, empty_disk(), Some(FirstVoters::Unknown));
+        let (error, _) = cluster.wait_for_refusal(1).await;
+        assert!(error.contains("formatted with --no-initial-controllers"), "{error}");
+
+        cluster.format_and_start(1, disk, Some(FirstVoters::Standalone));
+        cluster.wait_until_ready().await;
+        cluster.kill(1);
+
+        // As Kafka's file for a single node.
+        cluster.options.extend([("default.replication.factor", "1"), ("min.insync.replicas", "1")]);
+        cluster.start_node(1, empty_disk());
+        cluster.wait_until_ready().await;
+    });
+}
+
+#[test]
+fn the_last_controller_becomes_a_quorum_that_others_join() {
+    run(async {
+        for has_dynamic_voters in [false, true] {
+            let join = ("controller.quorum.auto.join.enable", "true");
+            let mut cluster = Cluster::start_with(vec![join]).await;
+            if has_dynamic_voters {
+                cluster.raise_kraft_version().await;
+            }
+            let topic = cluster.create_on("kept", &[1]).await;
+            cluster.wait_until_known(1, "kept").await;
+            let (env, start) = (cluster.env.clone(), cluster.config(1));
+            let recover = async |disk: &MemoryDisk, dry_run| {
+                recover_quorum(&env.with_disk(disk.clone()), &start, dry_run).await
+            };
+            let running =
+                recover(&cluster.nodes[0].as_ref().unwrap().disk, false).await.unwrap_err();
+            assert!(running.to_string().contains("is in use"), "{running}");
+
+            let survivor = cluster.stop(1).await;
+            cluster.wait_for_voters(&[1, 2, 3]).await;
+            let refused = recover(&survivor, false).await;
+            assert!(matches!(refused, Err(RecoverError::QuorumIsRunning { .. })), "{refused:?}");
+
+            cluster.kill(2);
+            cluster.kill(3);
+            let before = recover(&survivor, true).await.unwrap();
+            assert_eq!(before.other_voters, [NodeId(2), NodeId(3)]);
+            assert_eq!(recover(&survivor, false).await.unwrap(), before);
+            assert_eq!(recover(&survivor, false).await.unwrap().other_voters, []);
+
+            cluster.start_node(1, survivor.after_power_loss(|_| 0));
+            cluster.wait_until_ready().await;
+            assert_eq!(cluster.wait_until_known(1, "kept").await.id, topic.id);
+            (2..=3).for_each(|id| cluster.start_node(id, empty_disk()));
+            cluster.wait_until_ready().await;
+            cluster.wait_for_voters(&[1, 2, 3]).await;
+            cluster.create_topic("later").await;
+        }
+    });
 }

@@ -48,147 +48,160 @@ impl Cluster {
         let moved = async {
             let everything = ListPartitionReassignmentsRequest::default();
             while !self.client().call(None, &everything).await.unwrap().topics.is_empty() {
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, moved).await.expect("the new replicas catch up");
+        timeout(PATIENCE, moved).await.expect("the new replicas catch up");
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn clients_do_not_notice_that_the_nodes_restart_in_turn() {
-    let mut cluster = Cluster::start().await;
-    let topic = cluster.create_topic("steady").await;
-    let mut writer = Appender::new(&cluster).await;
-    writer.write(&topic, 10).await;
-    for id in 1..=3 {
-        cluster.wait_for_isr(&topic, 3).await;
-        let (disk, ()) = tokio::join!(cluster.stop(id), writer.write(&topic, 20));
-        cluster.start_node(id, disk);
-        cluster.wait_until_ready().await;
-        writer.write(&topic, 5).await;
-    }
-    let read = cluster.read(&topic, writer.written.len()).await;
-    assert_eq!(read, writer.written, "once each, and in order");
+#[test]
+fn clients_do_not_notice_that_the_nodes_restart_in_turn() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let topic = cluster.create_topic("steady").await;
+        let mut writer = Appender::new(&cluster).await;
+        writer.write(&topic, 10).await;
+        for id in 1..=3 {
+            cluster.wait_for_isr(&topic, 3).await;
+            let (disk, ()) = tokio::join!(cluster.stop(id), writer.write(&topic, 20));
+            cluster.start_node(id, disk);
+            cluster.wait_until_ready().await;
+            writer.write(&topic, 5).await;
+        }
+        let read = cluster.read(&topic, writer.written.len()).await;
+        assert_eq!(read, writer.written, "once each, and in order");
+    });
 }
 
 /// A broker sends the request to the active controller in the newest version, which has no such names.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn an_older_client_deletes_topics_through_any_broker() {
-    let cluster = Cluster::start().await;
-    let versions_max = BTreeMap::from([(ApiKey::DeleteTopics, 1)]);
-    let options = ClientOptions { versions_max, ..cluster.client_options() };
-    let mut client = Client::new(cluster.env.clone(), options);
-    client.topics().await.unwrap();
-    for id in 1..=3 {
-        let name = Text::new(&cluster.create_topic(&format!("old-{id}")).await.name);
-        let request = DeleteTopicsRequest {
-            topic_names: vec![name.clone()],
-            timeout_ms: 5000,
-            ..DeleteTopicsRequest::default()
+#[test]
+fn an_older_client_deletes_topics_through_any_broker() {
+    run(async {
+        let cluster = Cluster::start().await;
+        let versions_max = BTreeMap::from([(ApiKey::DeleteTopics, 1)]);
+        let options = ClientOptions { versions_max, ..cluster.client_options() };
+        let mut client = Client::new(cluster.env.clone(), options);
+        client.topics().await.unwrap();
+        for id in 1..=3 {
+            let name = Text::new(&cluster.create_topic(&format!("old-{id}")).await.name);
+            let request = DeleteTopicsRequest {
+                topic_names: vec![name.clone()],
+                timeout_ms: 5000,
+                ..DeleteTopicsRequest::default()
+            };
+            let deleted = client.call(Some(NodeId(id)), &request).await.unwrap().responses;
+            assert_eq!(deleted.len(), 1);
+            assert_eq!((deleted[0].name.as_ref(), deleted[0].error_code), (Some(&name), 0));
+        }
+    });
+}
+
+#[test]
+fn a_partition_moves_to_other_brokers_while_it_is_written() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let topic = cluster.create_on("moves", &[1, 2]).await;
+        let mut writer = Appender::new(&cluster).await;
+        writer.write(&topic, 20).await;
+        tokio::join!(cluster.move_to(&topic, &[3, 2]), writer.write(&topic, 20));
+        assert_eq!(cluster.leader(&topic).await, 3, "1 is no replica any more");
+        cluster.kill(1);
+        writer.write(&topic, 5).await;
+
+        let partitions =
+            vec![TopicPartitions { topic: Text::new(&topic.name), partitions: vec![0] }];
+        let election = ElectLeadersRequest {
+            topic_partitions: Some(partitions),
+            ..ElectLeadersRequest::default()
         };
-        let deleted = client.call(Some(NodeId(id)), &request).await.unwrap().responses;
-        assert_eq!(deleted.len(), 1);
-        assert_eq!((deleted[0].name.as_ref(), deleted[0].error_code), (Some(&name), 0));
-    }
+        let elected = cluster.client().call(None, &election).await.unwrap();
+        let code = elected.replica_election_results[0].partition_result[0].error_code;
+        assert_eq!(code, 84, "the preferred leader leads");
+        let read = cluster.read(&topic, writer.written.len()).await;
+        assert_eq!(read, writer.written);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_partition_moves_to_other_brokers_while_it_is_written() {
-    let mut cluster = Cluster::start().await;
-    let topic = cluster.create_on("moves", &[1, 2]).await;
-    let mut writer = Appender::new(&cluster).await;
-    writer.write(&topic, 20).await;
-    tokio::join!(cluster.move_to(&topic, &[3, 2]), writer.write(&topic, 20));
-    assert_eq!(cluster.leader(&topic).await, 3, "1 is no replica any more");
-    cluster.kill(1);
-    writer.write(&topic, 5).await;
-
-    let partitions = vec![TopicPartitions { topic: Text::new(&topic.name), partitions: vec![0] }];
-    let election = ElectLeadersRequest {
-        topic_partitions: Some(partitions),
-        ..ElectLeadersRequest::default()
-    };
-    let elected = cluster.client().call(None, &election).await.unwrap();
-    let code = elected.replica_election_results[0].partition_result[0].error_code;
-    assert_eq!(code, 84, "the preferred leader leads");
-    let read = cluster.read(&topic, writer.written.len()).await;
-    assert_eq!(read, writer.written);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_node_whose_disk_was_replaced_gets_its_records_from_the_others() {
-    let mut cluster = Cluster::start().await;
-    let topic = cluster.create_topic("kept").await;
-    let mut writer = Appender::new(&cluster).await;
-    writer.write(&topic, 20).await;
-    for _ in 0..2 {
+#[test]
+fn a_node_whose_disk_was_replaced_gets_its_records_from_the_others() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let topic = cluster.create_topic("kept").await;
+        let mut writer = Appender::new(&cluster).await;
+        writer.write(&topic, 20).await;
+        for _ in 0..2 {
+            cluster.wait_for_isr(&topic, 3).await;
+            let leader = cluster.leader(&topic).await;
+            cluster.kill(leader);
+            let empty = MemoryDisk::default();
+            empty.put(Path::new("/disk/other"), Vec::new());
+            cluster.start_node(leader, empty);
+            writer.write(&topic, 20).await;
+            cluster.wait_until_ready().await;
+        }
         cluster.wait_for_isr(&topic, 3).await;
         let leader = cluster.leader(&topic).await;
         cluster.kill(leader);
-        let empty = MemoryDisk::default();
-        empty.put(Path::new("/disk/other"), Vec::new());
-        cluster.start_node(leader, empty);
-        writer.write(&topic, 20).await;
+        let read = cluster.read(&topic, writer.written.len()).await;
+        assert_eq!(read, writer.written, "once each, and in order");
+    });
+}
+
+#[test]
+fn a_replica_is_added_to_a_log_that_starts_in_the_middle_of_a_batch() {
+    run(async {
+        let cluster = Cluster::start().await;
+        let topic = cluster.create_on("trimmed", &[1, 2]).await;
+        let mut writer = Appender::new(&cluster).await;
+        let record = || NewRecord {
+            timestamp_ms: 1_767_225_600_000,
+            key: None,
+            value: Some(Bytes::from_static(b"one of five")),
+            headers: vec![],
+        };
+        let mut requests =
+            [vec![writer.producer.build_batch(&topic, 0, (0..5).map(|_| record()).collect())]];
+        writer.producer.deliver(&mut requests).await;
+        let mut client = cluster.client();
+        client.topic(&topic.name).await.unwrap();
+        client.delete_records(&topic, 0, Some(Offset(3))).await.unwrap();
+        cluster.move_to(&topic, &[3, 2]).await;
+        assert_eq!(cluster.leader(&topic).await, 3);
+        let mut client = cluster.client();
+        let topic = client.topic(&topic.name).await.unwrap();
+        for (timestamp, offset) in [(EARLIEST, Offset(3)), (LATEST, Offset(5))] {
+            let found = client.list_offset(&topic, 0, timestamp).await.unwrap();
+            assert_eq!(found.unwrap().offset, offset);
+        }
+    });
+}
+
+#[test]
+fn a_replica_that_could_not_be_deleted_comes_back_to_the_same_directory() {
+    run(async {
+        let mut cluster = Cluster::start_with(vec![("log.dirs", "/disk/data,/disk/more")]).await;
+        let disk = cluster.nodes[2].as_ref().expect("it runs").disk.clone();
+        let is_in = |dir: &str, name: &str| {
+            disk.contents(&Path::new(dir).join(format!("{name}-0/partition.metadata"))).is_some()
+        };
+        // The first log goes to the directory of the metadata log, which must not fail.
+        cluster.create_on("first", &[1, 2, 3]).await;
+        let topic = cluster.create_on("returns", &[1, 2, 3]).await;
+        let mut writer = Appender::new(&cluster).await;
+        writer.write(&topic, 1).await;
+        assert!(is_in("/disk/more", "returns"));
+        disk.set_fault(|path| path.starts_with("/disk/more").then_some(std::io::ErrorKind::Other));
+        cluster.move_to(&topic, &[1, 2]).await;
+        cluster.begin_move(&topic, &[1, 2, 3]).await;
+        // The broker applies changes in their order.
+        let later = cluster.create_on("later", &[1, 3]).await;
+        writer.write(&later, 1).await;
+        assert!(!is_in("/disk/data", "returns"), "two logs would prevent the next start");
+        disk.set_fault(|_| None);
+        cluster.kill(3);
+        cluster.start_node(3, disk.clone());
         cluster.wait_until_ready().await;
-    }
-    cluster.wait_for_isr(&topic, 3).await;
-    let leader = cluster.leader(&topic).await;
-    cluster.kill(leader);
-    let read = cluster.read(&topic, writer.written.len()).await;
-    assert_eq!(read, writer.written, "once each, and in order");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_replica_is_added_to_a_log_that_starts_in_the_middle_of_a_batch() {
-    let cluster = Cluster::start().await;
-    let topic = cluster.create_on("trimmed", &[1, 2]).await;
-    let mut writer = Appender::new(&cluster).await;
-    let record = || NewRecord {
-        timestamp_ms: 1_767_225_600_000,
-        key: None,
-        value: Some(Bytes::from_static(b"one of five")),
-        headers: vec![],
-    };
-    let mut requests =
-        [vec![writer.producer.build_batch(&topic, 0, (0..5).map(|_| record()).collect())]];
-    writer.producer.deliver(&mut requests).await;
-    let mut client = cluster.client();
-    client.topic(&topic.name).await.unwrap();
-    client.delete_records(&topic, 0, Some(Offset(3))).await.unwrap();
-    cluster.move_to(&topic, &[3, 2]).await;
-    assert_eq!(cluster.leader(&topic).await, 3);
-    let mut client = cluster.client();
-    let topic = client.topic(&topic.name).await.unwrap();
-    for (timestamp, offset) in [(EARLIEST, Offset(3)), (LATEST, Offset(5))] {
-        let found = client.list_offset(&topic, 0, timestamp).await.unwrap();
-        assert_eq!(found.unwrap().offset, offset);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_replica_that_could_not_be_deleted_comes_back_to_the_same_directory() {
-    let mut cluster = Cluster::start_with(vec![("log.dirs", "/disk/data,/disk/more")]).await;
-    let disk = cluster.nodes[2].as_ref().expect("it runs").disk.clone();
-    let is_in = |dir: &str, name: &str| {
-        disk.contents(&Path::new(dir).join(format!("{name}-0/partition.metadata"))).is_some()
-    };
-    // The first log goes to the directory of the metadata log, which must not fail.
-    cluster.create_on("first", &[1, 2, 3]).await;
-    let topic = cluster.create_on("returns", &[1, 2, 3]).await;
-    let mut writer = Appender::new(&cluster).await;
-    writer.write(&topic, 1).await;
-    assert!(is_in("/disk/more", "returns"));
-    disk.set_fault(|path| path.starts_with("/disk/more").then_some(std::io::ErrorKind::Other));
-    cluster.move_to(&topic, &[1, 2]).await;
-    cluster.begin_move(&topic, &[1, 2, 3]).await;
-    // The broker applies changes in their order.
-    let later = cluster.create_on("later", &[1, 3]).await;
-    writer.write(&later, 1).await;
-    assert!(!is_in("/disk/data", "returns"), "two logs would prevent the next start");
-    disk.set_fault(|_| None);
-    cluster.kill(3);
-    cluster.start_node(3, disk.clone());
-    cluster.wait_until_ready().await;
-    cluster.wait_for_isr(&topic, 3).await;
+        cluster.wait_for_isr(&topic, 3).await;
+    });
 }

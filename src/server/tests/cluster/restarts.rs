@@ -49,29 +49,35 @@ async fn end_offset_error(cluster: &Cluster, node: usize) -> i16 {
     response.topics[0].partitions[0].error_code
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_restarted_leader_waits_for_the_replica_that_has_its_lost_records() {
-    let Scene { mut cluster, topic, written, short, complete } = short_leader_without_peer().await;
-    assert_eq!(end_offset_error(&cluster, short).await, ErrorCode::NotLeaderOrFollower.code());
-    cluster.start_node(complete.0, complete.1);
-    cluster.wait_for_isr(&topic, 3).await;
-    assert_eq!(cluster.read(&topic, 20).await, written);
+#[test]
+fn a_restarted_leader_waits_for_the_replica_that_has_its_lost_records() {
+    run(async {
+        let Scene { mut cluster, topic, written, short, complete } =
+            short_leader_without_peer().await;
+        assert_eq!(end_offset_error(&cluster, short).await, ErrorCode::NotLeaderOrFollower.code());
+        cluster.start_node(complete.0, complete.1);
+        cluster.wait_for_isr(&topic, 3).await;
+        assert_eq!(cluster.read(&topic, 20).await, written);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn unregistering_the_peer_ends_the_wait_and_it_keeps_a_copy_of_what_it_must_cut() {
-    let Scene { mut cluster, topic, complete: (id, disk), .. } = short_leader_without_peer().await;
-    let records = disk.contents(Path::new(SEGMENT)).unwrap();
-    // The high watermark is checkpointed only every few seconds.
-    let checkpoint = Path::new("/disk/data/replication-offset-checkpoint");
-    disk.put(checkpoint, b"0\n1\nkept 0 20\n".to_vec());
-    let request = UnregisterBrokerRequest { broker_id: id as i32 };
-    assert_eq!(cluster.client().call(None, &request).await.unwrap().error_code, 0);
-    cluster.wait_for_isr(&topic, 2).await;
-    cluster.start_node(id, disk.clone());
-    cluster.wait_for_isr(&topic, 3).await;
-    let is_copy =
-        |path: &PathBuf| path.to_string_lossy().ends_with("-stray/00000000000000000000.log");
-    let copy = disk.paths().into_iter().find(is_copy).expect("the records are kept");
-    assert_eq!(disk.contents(&copy).unwrap(), records);
+#[test]
+fn unregistering_the_peer_ends_the_wait_and_it_keeps_a_copy_of_what_it_must_cut() {
+    run(async {
+        let Scene { mut cluster, topic, complete: (id, disk), .. } =
+            short_leader_without_peer().await;
+        let records = disk.contents(Path::new(SEGMENT)).unwrap();
+        // The high watermark is checkpointed only every few seconds.
+        let checkpoint = Path::new("/disk/data/replication-offset-checkpoint");
+        disk.put(checkpoint, b"0\n1\nkept 0 20\n".to_vec());
+        let request = UnregisterBrokerRequest { broker_id: id as i32 };
+        assert_eq!(cluster.client().call(None, &request).await.unwrap().error_code, 0);
+        cluster.wait_for_isr(&topic, 2).await;
+        cluster.start_node(id, disk.clone());
+        cluster.wait_for_isr(&topic, 3).await;
+        let is_copy =
+            |path: &PathBuf| path.to_string_lossy().ends_with("-stray/00000000000000000000.log");
+        let copy = disk.paths().into_iter().find(is_copy).expect("the records are kept");
+        assert_eq!(disk.contents(&copy).unwrap(), records);
+    });
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
+use crate::env::Task;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::end_txn_request::EndTxnRequest;
 use crate::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
@@ -66,10 +67,10 @@ impl Transactional {
                         return response;
                     }
                 }
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, answered).await.expect("a final answer")
+        timeout(PATIENCE, answered).await.expect("a final answer")
     }
 
     async fn leader(&mut self, topic: &str) -> Option<NodeId> {
@@ -131,10 +132,10 @@ impl Transactional {
 
     /// Reads the committed records below `end`, when no transaction is open there.
     async fn read_committed(&mut self, topic: &Topic, end: i64) -> Vec<Bytes> {
-        let deadline = std::time::Instant::now() + PATIENCE;
+        let deadline = now().after(PATIENCE);
         let (mut from, mut values, mut aborted) = (0, Vec::new(), Aborted::default());
         while from < end {
-            assert!(std::time::Instant::now() < deadline, "stable up to {from} of {end}");
+            assert!(now() < deadline, "stable up to {from} of {end}");
             let partition = FetchPartition {
                 fetch_offset: from,
                 partition_max_bytes: 1 << 20,
@@ -194,104 +195,112 @@ impl Aborted {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_decided_transaction_ends_everywhere_whoever_dies() {
-    let mut cluster = Cluster::start().await;
-    let topics = [cluster.create_topic("a").await, cluster.create_topic("b").await];
-    let mut producer = Transactional::begin(&cluster, "one").await;
-    let mut committed = Vec::new();
-    for round in 0..5 {
-        let (value, commits) = (format!("round {round}"), round != 2);
+#[test]
+fn a_decided_transaction_ends_everywhere_whoever_dies() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let topics = [cluster.create_topic("a").await, cluster.create_topic("b").await];
+        let mut producer = Transactional::begin(&cluster, "one").await;
+        let mut committed = Vec::new();
+        for round in 0..5 {
+            let (value, commits) = (format!("round {round}"), round != 2);
+            for topic in &topics {
+                producer.produce(topic, &value).await;
+            }
+            producer.end(commits).await;
+            committed.extend(commits.then(|| Bytes::from(value)));
+            let dies = match round {
+                0 | 2 => producer.coordinator().await,
+                1 | 3 => producer.leader("a").await,
+                _ => None,
+            };
+            if let Some(NodeId(dies)) = dies {
+                let disk = cluster.kill(dies as usize);
+                cluster.start_node(dies as usize, disk.after_power_loss(|bound| round % bound));
+            }
+        }
+        // Each round left a record and a marker.
         for topic in &topics {
-            producer.produce(topic, &value).await;
+            assert_eq!(producer.read_committed(topic, 10).await, committed, "{}", topic.name);
         }
-        producer.end(commits).await;
-        committed.extend(commits.then(|| Bytes::from(value)));
-        let dies = match round {
-            0 | 2 => producer.coordinator().await,
-            1 | 3 => producer.leader("a").await,
-            _ => None,
-        };
-        if let Some(NodeId(dies)) = dies {
-            let disk = cluster.kill(dies as usize);
-            cluster.start_node(dies as usize, disk.after_power_loss(|bound| round % bound));
-        }
-    }
-    // Each round left a record and a marker.
-    for topic in &topics {
-        assert_eq!(producer.read_committed(topic, 10).await, committed, "{}", topic.name);
-    }
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn producers_that_wait_for_a_marker_keep_no_other_producer_waiting() {
-    // Whoever waited for a stuck producer would wait longer than this test does.
-    let options = vec![
-        ("transaction.state.log.num.partitions", "1"),
-        ("add.partitions.to.txn.retry.backoff.max.ms", "600000"),
-        ("min.insync.replicas", "1"),
-    ];
-    let mut cluster = Cluster::start_with(options).await;
-    let mut healthy = Transactional::begin(&cluster, "healthy").await;
-    let coordinator = healthy.coordinator().await.unwrap().0;
-    let (other, dies) = (coordinator % 3 + 1, (coordinator + 1) % 3 + 1);
-    let served = cluster.create_on("served", &[other]).await;
-    let offline = cluster.create_on("offline", &[dies]).await;
-    let mut stuck = Vec::new();
-    for number in 0..5 {
-        stuck.push(Transactional::begin(&cluster, &format!("stuck-{number}")).await);
-        stuck[number].produce(&offline, "never marked").await;
-    }
-    cluster.kill(dies as usize);
-    let mut waiting = Vec::new();
-    for mut producer in stuck {
-        producer.end(true).await;
-        let served = served.clone();
-        waiting.push(tokio::spawn(async move { producer.produce(&served, "too early").await }));
-    }
-    for _ in 0..5 {
-        healthy.produce(&served, "in time").await;
-        healthy.end(true).await;
-    }
-    waiting.iter().for_each(tokio::task::JoinHandle::abort);
-    assert_eq!(healthy.read_committed(&served, 10).await, ["in time"; 5]);
+#[test]
+fn producers_that_wait_for_a_marker_keep_no_other_producer_waiting() {
+    run(async {
+        // Whoever waited for a stuck producer would wait longer than this test does.
+        let options = vec![
+            ("transaction.state.log.num.partitions", "1"),
+            ("add.partitions.to.txn.retry.backoff.max.ms", "600000"),
+            ("min.insync.replicas", "1"),
+        ];
+        let mut cluster = Cluster::start_with(options).await;
+        let mut healthy = Transactional::begin(&cluster, "healthy").await;
+        let coordinator = healthy.coordinator().await.unwrap().0;
+        let (other, dies) = (coordinator % 3 + 1, (coordinator + 1) % 3 + 1);
+        let served = cluster.create_on("served", &[other]).await;
+        let offline = cluster.create_on("offline", &[dies]).await;
+        let mut stuck = Vec::new();
+        for number in 0..5 {
+            stuck.push(Transactional::begin(&cluster, &format!("stuck-{number}")).await);
+            stuck[number].produce(&offline, "never marked").await;
+        }
+        cluster.kill(dies as usize);
+        let mut waiting = Vec::new();
+        for mut producer in stuck {
+            producer.end(true).await;
+            let served = served.clone();
+            let producing = async move { producer.produce(&served, "too early").await };
+            waiting.push(cluster.env.spawn("stuck-producer", producing));
+        }
+        for _ in 0..5 {
+            healthy.produce(&served, "in time").await;
+            healthy.end(true).await;
+        }
+        waiting.iter().for_each(Task::abort);
+        assert_eq!(healthy.read_committed(&served, 10).await, ["in time"; 5]);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn at_the_memory_limit_old_ids_survive_a_failover_and_a_higher_limit_takes_new_ones() {
-    let mut cluster = Cluster::start_with(vec![("coordinator.memory.max.bytes", "1048576")]).await;
-    let topic = cluster.create_topic("a").await;
-    let mut old = Vec::new();
-    // These names are in the three partitions of the coordinators.
-    for id in ["old-0", "old-1", "old-2"] {
-        old.push(Transactional::begin(&cluster, id).await);
-    }
-    let long = |number: u32| format!("{number:030000}");
-    let (mut number, mut refused_in_a_row) = (0, 0);
-    while refused_in_a_row < 9 {
-        number += 1;
-        let mut new = Transactional::new(&cluster, &long(number));
-        let Some(coordinator) = new.coordinator().await else { continue };
-        let Ok(begun) = new.client.call(Some(coordinator), &new.init_request()).await else {
-            continue;
-        };
-        let is_refused = begun.error_code == ErrorCode::CoordinatorNotAvailable.code();
-        refused_in_a_row = if is_refused { refused_in_a_row + 1 } else { 0 };
-        assert!(number < 1000, "the limit is reached");
-    }
-    let stops = old[0].coordinator().await.unwrap();
-    cluster.stop(stops.0 as usize).await;
-    for producer in &mut old {
-        producer.produce(&topic, "after the failover").await;
-        producer.end(true).await;
-    }
+#[test]
+fn at_the_memory_limit_old_ids_survive_a_failover_and_a_higher_limit_takes_new_ones() {
+    run(async {
+        let mut cluster =
+            Cluster::start_with(vec![("coordinator.memory.max.bytes", "1048576")]).await;
+        let topic = cluster.create_topic("a").await;
+        let mut old = Vec::new();
+        // These names are in the three partitions of the coordinators.
+        for id in ["old-0", "old-1", "old-2"] {
+            old.push(Transactional::begin(&cluster, id).await);
+        }
+        let long = |number: u32| format!("{number:030000}");
+        let (mut number, mut refused_in_a_row) = (0, 0);
+        while refused_in_a_row < 9 {
+            number += 1;
+            let mut new = Transactional::new(&cluster, &long(number));
+            let Some(coordinator) = new.coordinator().await else { continue };
+            let Ok(begun) = new.client.call(Some(coordinator), &new.init_request()).await else {
+                continue;
+            };
+            let is_refused = begun.error_code == ErrorCode::CoordinatorNotAvailable.code();
+            refused_in_a_row = if is_refused { refused_in_a_row + 1 } else { 0 };
+            assert!(number < 1000, "the limit is reached");
+        }
+        let stops = old[0].coordinator().await.unwrap();
+        cluster.stop(stops.0 as usize).await;
+        for producer in &mut old {
+            producer.produce(&topic, "after the failover").await;
+            producer.end(true).await;
+        }
 
-    let (name, value) = (Text::from("coordinator.memory.max.bytes"), Text::from("8388608"));
-    let configs = vec![AlterableConfig { name, config_operation: 0, value: Some(value) }];
-    let all_brokers = AlterConfigsResource { resource_type: 4, configs, ..Default::default() };
-    let raise =
-        IncrementalAlterConfigsRequest { resources: vec![all_brokers], validate_only: false };
-    let raised = old[0].ask(None, &raise, |response| response.responses[0].error_code).await;
-    assert_eq!(raised.responses[0].error_code, 0, "{raised:?}");
-    Transactional::begin(&cluster, &long(number + 1)).await;
+        let (name, value) = (Text::from("coordinator.memory.max.bytes"), Text::from("8388608"));
+        let configs = vec![AlterableConfig { name, config_operation: 0, value: Some(value) }];
+        let all_brokers = AlterConfigsResource { resource_type: 4, configs, ..Default::default() };
+        let raise =
+            IncrementalAlterConfigsRequest { resources: vec![all_brokers], validate_only: false };
+        let raised = old[0].ask(None, &raise, |response| response.responses[0].error_code).await;
+        assert_eq!(raised.responses[0].error_code, 0, "{raised:?}");
+        Transactional::begin(&cluster, &long(number + 1)).await;
+    });
 }

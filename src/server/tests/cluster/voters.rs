@@ -25,10 +25,10 @@ impl Cluster {
                 {
                     return described.topics.remove(0).partitions.remove(0);
                 }
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, described).await.expect("somebody leads the quorum")
+        timeout(PATIENCE, described).await.expect("somebody leads the quorum")
     }
 
     /// Repeats a change of the voters until the leader has decided. Only a timeout says to try again.
@@ -39,10 +39,10 @@ impl Cluster {
                     None | Some(ErrorCode::RequestTimedOut | ErrorCode::NotLeaderOrFollower) => {}
                     Some(code) => return code,
                 }
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, asked).await.expect("the leader decides")
+        timeout(PATIENCE, asked).await.expect("the leader decides")
     }
 
     async fn add_voter(&self, id: i32, directory: DirectoryId) -> ErrorCode {
@@ -81,10 +81,10 @@ impl Cluster {
                 if voters.iter().map(|(id, _)| *id).eq(ids.iter().copied()) {
                     return voters;
                 }
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, changed).await.expect("the voters change")
+        timeout(PATIENCE, changed).await.expect("the voters change")
     }
 
     pub(super) async fn raise_kraft_version(&self) {
@@ -102,10 +102,10 @@ impl Cluster {
         let raised = async {
             // The voters tell the leader their directories after some seconds.
             while self.client().call(None, &request).await.is_ok_and(|it| it.error_code != 0) {
-                tokio::time::sleep(Duration::from_millis(100)).await;
+                sleep(Duration::from_millis(100)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, raised).await.expect("all voters support it");
+        timeout(PATIENCE, raised).await.expect("all voters support it");
     }
 }
 
@@ -113,94 +113,96 @@ fn voters(quorum: &PartitionData) -> Vec<(i32, DirectoryId)> {
     quorum.current_voters.iter().map(|it| (it.replica_id, it.replica_directory_id)).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn voters_go_and_come_back_when_they_are_in_the_log() {
-    let mut cluster = Cluster::start().await;
-    let topic = cluster.create_topic("t").await;
-    let fixed = voters(&cluster.quorum().await);
-    assert_eq!(fixed, [1, 2, 3].map(|id| (id, DirectoryId::ZERO)));
-    let directory = DirectoryId([9; 16]);
-    assert_eq!(cluster.remove_voter(3, directory).await, ErrorCode::UnsupportedVersion);
+#[test]
+fn voters_go_and_come_back_when_they_are_in_the_log() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        let topic = cluster.create_topic("t").await;
+        let fixed = voters(&cluster.quorum().await);
+        assert_eq!(fixed, [1, 2, 3].map(|id| (id, DirectoryId::ZERO)));
+        let directory = DirectoryId([9; 16]);
+        assert_eq!(cluster.remove_voter(3, directory).await, ErrorCode::UnsupportedVersion);
 
-    cluster.raise_kraft_version().await;
-    let quorum = cluster.quorum().await;
-    let all = voters(&quorum);
-    assert!(all.iter().all(|(_, directory)| *directory != DirectoryId::ZERO), "{all:?}");
-    assert_eq!(cluster.remove_voter(3, directory).await, ErrorCode::VoterNotFound);
-    assert_eq!(cluster.add_voter(3, directory).await, ErrorCode::DuplicateVoter);
-    assert_eq!(cluster.add_voter(3, DirectoryId::ZERO).await, ErrorCode::InvalidRequest);
+        cluster.raise_kraft_version().await;
+        let quorum = cluster.quorum().await;
+        let all = voters(&quorum);
+        assert!(all.iter().all(|(_, directory)| *directory != DirectoryId::ZERO), "{all:?}");
+        assert_eq!(cluster.remove_voter(3, directory).await, ErrorCode::VoterNotFound);
+        assert_eq!(cluster.add_voter(3, directory).await, ErrorCode::DuplicateVoter);
+        assert_eq!(cluster.add_voter(3, DirectoryId::ZERO).await, ErrorCode::InvalidRequest);
 
-    // The leader goes, and comes back as a follower.
-    let at = all.iter().position(|(id, _)| *id == quorum.leader_id).unwrap();
-    let (leader, directory) = all[at];
-    assert_eq!(cluster.remove_voter(leader, directory).await, ErrorCode::None);
-    let quorum = cluster.quorum().await;
-    assert_ne!(quorum.leader_id, leader);
-    assert_eq!(voters(&quorum).len(), 2);
-    let mut writer = Appender::new(&cluster).await;
-    writer.write(&topic, 5).await;
-    assert_eq!(cluster.add_voter(leader, directory).await, ErrorCode::None);
-    assert_eq!(voters(&cluster.quorum().await), all);
+        // The leader goes, and comes back as a follower.
+        let at = all.iter().position(|(id, _)| *id == quorum.leader_id).unwrap();
+        let (leader, directory) = all[at];
+        assert_eq!(cluster.remove_voter(leader, directory).await, ErrorCode::None);
+        let quorum = cluster.quorum().await;
+        assert_ne!(quorum.leader_id, leader);
+        assert_eq!(voters(&quorum).len(), 2);
+        let mut writer = Appender::new(&cluster).await;
+        writer.write(&topic, 5).await;
+        assert_eq!(cluster.add_voter(leader, directory).await, ErrorCode::None);
+        assert_eq!(voters(&cluster.quorum().await), all);
 
-    // The voters in the log count, not those of the configuration.
-    for id in 1..=3 {
-        let disk = cluster.stop(id).await;
-        cluster.start_node(id, disk);
-        cluster.wait_until_ready().await;
-    }
-    assert_eq!(voters(&cluster.quorum().await), all);
-    writer.write(&topic, 5).await;
+        // The voters in the log count, not those of the configuration.
+        for id in 1..=3 {
+            let disk = cluster.stop(id).await;
+            cluster.start_node(id, disk);
+            cluster.wait_until_ready().await;
+        }
+        assert_eq!(voters(&cluster.quorum().await), all);
+        writer.write(&topic, 5).await;
+    });
 }
 
 /// The second and third node have a listener each, and no vote until they ask for it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn controllers_join_the_first_one_and_replace_their_lost_disks() {
-    let env = MemoryEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
-    let options = vec![
-        ("controller.quorum.voters", ""),
-        ("controller.quorum.bootstrap.servers", "127.0.0.1:9191,127.0.0.1:9192,127.0.0.1:9193"),
-        ("controller.quorum.auto.join.enable", "true"),
-    ];
-    let mut cluster = Cluster { env, options, nodes: Vec::from([None, None, None]) };
-    cluster.format_and_start(1, empty_disk(), Some(FirstVoters::Standalone));
-    cluster.wait_until_ready().await;
-    let [first] = cluster.wait_for_voters(&[1]).await[..] else { panic!() };
-    for id in 2..=3 {
-        cluster.format_and_start(id, empty_disk(), Some(FirstVoters::Unknown));
-    }
-    cluster.wait_until_ready().await;
-    let all = cluster.wait_for_voters(&[1, 2, 3]).await;
-    assert_eq!(all[0], first);
-
-    let topic = cluster.create_topic("t").await;
-    cluster.wait_for_isr(&topic, 3).await;
-    let mut writer = Appender::new(&cluster).await;
-    writer.write(&topic, 5).await;
-    cluster.kill(1);
-    cluster.format_and_start(1, empty_disk(), Some(FirstVoters::Unknown));
-    cluster.wait_until_ready().await;
-    let replaced = async {
-        loop {
-            let voters = cluster.wait_for_voters(&[1, 2, 3]).await;
-            if voters[0] != first {
-                return voters;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
+#[test]
+fn controllers_join_the_first_one_and_replace_their_lost_disks() {
+    run(async {
+        let options = vec![
+            ("controller.quorum.voters", ""),
+            ("controller.quorum.bootstrap.servers", "127.0.0.1:9191,127.0.0.1:9192,127.0.0.1:9193"),
+            ("controller.quorum.auto.join.enable", "true"),
+        ];
+        let mut cluster = Cluster::new(options);
+        cluster.format_and_start(1, empty_disk(), Some(FirstVoters::Standalone));
+        cluster.wait_until_ready().await;
+        let [first] = cluster.wait_for_voters(&[1]).await[..] else { panic!() };
+        for id in 2..=3 {
+            cluster.format_and_start(id, empty_disk(), Some(FirstVoters::Unknown));
         }
-    };
-    let voters = tokio::time::timeout(PATIENCE, replaced).await.expect("it gets a new vote");
-    assert_eq!(voters[1..], all[1..]);
-    assert_eq!(cluster.read(&topic, 5).await, writer.written);
+        cluster.wait_until_ready().await;
+        let all = cluster.wait_for_voters(&[1, 2, 3]).await;
+        assert_eq!(all[0], first);
+
+        let topic = cluster.create_topic("t").await;
+        cluster.wait_for_isr(&topic, 3).await;
+        let mut writer = Appender::new(&cluster).await;
+        writer.write(&topic, 5).await;
+        cluster.kill(1);
+        cluster.format_and_start(1, empty_disk(), Some(FirstVoters::Unknown));
+        cluster.wait_until_ready().await;
+        let replaced = async {
+            loop {
+                let voters = cluster.wait_for_voters(&[1, 2, 3]).await;
+                if voters[0] != first {
+                    return voters;
+                }
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        let voters = timeout(PATIENCE, replaced).await.expect("it gets a new vote");
+        assert_eq!(voters[1..], all[1..]);
+        assert_eq!(cluster.read(&topic, 5).await, writer.written);
+    });
 }
 
 /// Controllers that begin together, advertise no host, and are named with the ports after this one.
 async fn start_with_voters_at(first_port: u16) -> Cluster {
-    let env = MemoryEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
     let options = vec![
         ("controller.quorum.voters", ""),
         ("controller.quorum.bootstrap.servers", "127.0.0.1:9191,127.0.0.1:9192,127.0.0.1:9193"),
     ];
-    let mut cluster = Cluster { env, options, nodes: Vec::from([None, None, None]) };
+    let mut cluster = Cluster::new(options);
     let initial = (1..=3).map(|id: u8| InitialController {
         id: id.into(),
         host: "127.0.0.1".to_owned(),
@@ -222,23 +224,29 @@ const WILDCARDS: [&str; 3] = [
     "PLAINTEXT://127.0.0.1:9093,CONTROLLER://:9193",
 ];
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_name_of_the_machine_does_not_replace_the_given_address_of_a_voter() {
-    let cluster = start_with_voters_at(9190).await;
-    // Each voter has compared its entry twice by then.
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    let partitions = vec![describe_quorum_request::PartitionData { partition_index: 0 }];
-    let topic =
-        describe_quorum_request::TopicData { topic_name: "__cluster_metadata".into(), partitions };
-    let described =
-        cluster.client().call(None, &DescribeQuorumRequest { topics: vec![topic] }).await;
-    let nodes = described.unwrap().nodes;
-    let hosts: Vec<&str> = nodes.iter().map(|node| &*node.listeners[0].host).collect();
-    assert_eq!(hosts, ["127.0.0.1"; 3]);
+#[test]
+fn the_name_of_the_machine_does_not_replace_the_given_address_of_a_voter() {
+    run(async {
+        let cluster = start_with_voters_at(9190).await;
+        // Each voter has compared its entry twice by then.
+        sleep(Duration::from_secs(4)).await;
+        let partitions = vec![describe_quorum_request::PartitionData { partition_index: 0 }];
+        let topic = describe_quorum_request::TopicData {
+            topic_name: "__cluster_metadata".into(),
+            partitions,
+        };
+        let described =
+            cluster.client().call(None, &DescribeQuorumRequest { topics: vec![topic] }).await;
+        let nodes = described.unwrap().nodes;
+        let hosts: Vec<&str> = nodes.iter().map(|node| &*node.listeners[0].host).collect();
+        assert_eq!(hosts, ["127.0.0.1"; 3]);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn voters_find_each_other_at_the_bootstrap_servers_when_their_stored_addresses_are_dead() {
-    let cluster = start_with_voters_at(7190).await;
-    cluster.create_topic("t").await;
+#[test]
+fn voters_find_each_other_at_the_bootstrap_servers_when_their_stored_addresses_are_dead() {
+    run(async {
+        let cluster = start_with_voters_at(7190).await;
+        cluster.create_topic("t").await;
+    });
 }
