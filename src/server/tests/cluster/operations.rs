@@ -180,24 +180,42 @@ fn a_replica_is_added_to_a_log_that_starts_in_the_middle_of_a_batch() {
 #[test]
 fn a_replica_that_could_not_be_deleted_comes_back_to_the_same_directory() {
     run(async {
-        let mut cluster = Cluster::start_with(vec![("log.dirs", "/disk/data,/disk/more")]).await;
+        let mut cluster = Cluster::start_with(vec![
+            ("log.dirs", "/disk/data,/disk/more"),
+            ("replica.high.watermark.checkpoint.interval.ms", "100"),
+        ])
+        .await;
         let disk = cluster.nodes[2].as_ref().expect("it runs").disk.clone();
-        let is_in = |dir: &str, name: &str| {
-            disk.contents(&Path::new(dir).join(format!("{name}-0/partition.metadata"))).is_some()
+        let is_in = |dir: &str| {
+            disk.contents(&Path::new(dir).join("returns-0/partition.metadata")).is_some()
         };
-        // The first log goes to the directory of the metadata log, which must not fail.
-        cluster.create_on("first", &[1, 2, 3]).await;
-        let topic = cluster.create_on("returns", &[1, 2, 3]).await;
         let mut writer = Appender::new(&cluster).await;
-        writer.write(&topic, 1).await;
-        assert!(is_in("/disk/more", "returns"));
+        // Broker 3 must acknowledge the record, so it has then applied all earlier changes.
+        let mut create_and_write = async |name: &str| {
+            let topic = cluster.create_on(name, &[1, 3]).await;
+            writer.write(&topic, 1).await;
+            topic
+        };
+
+        // The first log goes to the directory of the metadata log, which must not fail.
+        create_and_write("first").await;
+        let topic = create_and_write("returns").await;
+        // The fault stops only a deletion that has to rewrite a checkpoint.
+        wait_until("a checkpoint names the log", || {
+            let checkpoint = disk.contents(Path::new("/disk/more/replication-offset-checkpoint"));
+            String::from_utf8_lossy(&checkpoint.unwrap_or_default()).contains("returns")
+        })
+        .await;
+
         disk.set_fault(|path| path.starts_with("/disk/more").then_some(std::io::ErrorKind::Other));
         cluster.move_to(&topic, &[1, 2]).await;
+        create_and_write("after-the-removal").await;
+        assert!(is_in("/disk/more"), "the deletion has failed");
+
         cluster.begin_move(&topic, &[1, 2, 3]).await;
-        // The broker applies changes in their order.
-        let later = cluster.create_on("later", &[1, 3]).await;
-        writer.write(&later, 1).await;
-        assert!(!is_in("/disk/data", "returns"), "two logs would prevent the next start");
+        create_and_write("after-the-return").await;
+        assert!(!is_in("/disk/data"), "two logs would prevent the next start");
+
         disk.set_fault(|_| None);
         cluster.kill(3);
         cluster.start_node(3, disk.clone());
