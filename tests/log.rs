@@ -2,4 +2,3 @@
 
 pub mod golden;
 mod replay;
-mod sha256;

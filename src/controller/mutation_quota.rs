@@ -35,7 +35,12 @@ impl MutationQuota {
         let config = BrokerConfig::resolve(layers).unwrap_or_default();
         let seconds = config.controller_quota_window_num as u64
             * config.controller_quota_window_size_seconds as u64;
-        let limits = RateLimits::new(Duration::from_secs(seconds));
+        MutationQuota::with_window(Duration::from_secs(seconds))
+    }
+
+    /// A client may use its rate of this time at once.
+    pub(super) fn with_window(window: Duration) -> MutationQuota {
+        let limits = RateLimits::new(window);
         MutationQuota { limits, over_quota: OverQuota::default(), pause: Duration::ZERO }
     }
 

@@ -196,7 +196,7 @@ impl TestController {
             sessions: &self.sessions,
             now: self.now,
             wall_ms: self.now.0.as_millis() as i64,
-            mutations: &mut MutationQuota::new(&layers),
+            mutations: &mut MutationQuota::with_window(Duration::from_secs(11)),
             kraft_version: self.kraft_version.clone(),
             rng: &mut self.rng,
         })

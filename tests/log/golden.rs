@@ -19,8 +19,6 @@ use ottla::protocol::records::control::ControlType;
 use ottla::types::Offset;
 use serde_json::Value;
 
-use super::sha256;
-
 const NOW_MS: i64 = 1_800_000_000_000;
 
 pub struct Golden {
@@ -159,8 +157,13 @@ pub fn saw(start: Offset, batches: &[Batch]) -> Value {
         "records": offsets.len(),
         "first": offsets.first(),
         "last": offsets.last(),
-        "sha256": sha256::hex(&layout),
+        "sha256": sha256_hex(&layout),
     })
+}
+
+fn sha256_hex(bytes: &[u8]) -> String {
+    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
+    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 async fn serves_what_clients_saw(name: &str) {

@@ -4,7 +4,8 @@
 //! No transaction stays open in the partition when its coordinator has forgotten it. With an epoch for each
 //! transaction, each record also ends as its producer decided.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::hash::Hash;
 use std::time::Duration;
 
 use super::*;
@@ -30,7 +31,7 @@ const TRANSACTIONS: [u8; 2] = [2, 1];
 /// A transaction as its producer counts it.
 type Number = (usize, u8);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum What {
     Init,
     /// By the rules before version 2.
@@ -39,7 +40,7 @@ enum What {
     End,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Message {
     of: Number,
     what: What,
@@ -47,7 +48,7 @@ struct Message {
 }
 
 /// Records that wait for the coordinator, or have its permission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Waiting {
     message: Message,
     guard: VerificationGuard,
@@ -185,7 +186,7 @@ impl Step {
     }
 
     /// Without what only grows.
-    fn key(&self) -> impl Ord + use<> {
+    fn key(&self) -> impl Eq + Hash + use<> {
         let known = self.producers.get(ProducerId(1)).map(|it| {
             let last = it.last().map(|last| last.last_sequence);
             (it.epoch(), last, it.current_txn_first_offset().is_some())
@@ -429,7 +430,7 @@ impl Step {
 
 /// The number of different situations, or what went wrong in one.
 fn search(rules: Rules) -> Result<usize, String> {
-    let (mut seen, mut left) = (BTreeSet::new(), vec![Step::first(rules)]);
+    let (mut seen, mut left) = (HashSet::new(), vec![Step::first(rules)]);
     while let Some(step) = left.pop() {
         for next in step.next()? {
             if seen.insert(next.key()) {
