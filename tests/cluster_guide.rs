@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::single_broker::harness::addresses::{first_port, new_host};
 use crate::single_broker::harness::eventually;
 
 const GUIDE: &str = "docs/cluster.md";
@@ -18,8 +19,7 @@ fn ottla(arguments: &[&str]) -> Command {
 }
 
 struct Machines {
-    /// 127.x.y: each test process has loopback addresses of its own.
-    network: String,
+    hosts: [String; 3],
     dir: tempfile::TempDir,
     running: [Option<Child>; 3],
 }
@@ -31,20 +31,22 @@ impl Machines {
         let blocks = guide.split("```properties\n").skip(1);
         let blocks: Vec<&str> = blocks.map(|rest| rest.split("```").next().unwrap()).collect();
         let [common, of_two, of_three] = blocks[..] else { panic!("{} files", blocks.len()) };
-        let id = std::process::id();
-        let network = format!("127.{}.{}", 1 + id / 250 % 250, id % 250);
+        let hosts = HOSTS.map(|_| new_host());
         let dir = tempfile::tempdir().unwrap();
         for (at, own) in ["", of_two, of_three].into_iter().enumerate() {
             let mut text = format!("{common}{own}");
-            for (host, name) in (1..).zip(HOSTS) {
-                text = text.replace(&format!("{name}.example.com"), &format!("{network}.{host}"));
+            for (host, name) in hosts.iter().zip(HOSTS) {
+                text = text.replace(&format!("{name}.example.com"), host);
             }
-            text = text.replace("://:", &format!("://{network}.{}:", at + 1));
+            text = text.replace("://:", &format!("://{}:", hosts[at]));
+            for (usual, free) in (9092..=9094).zip(first_port()..) {
+                text = text.replace(&format!(":{usual}"), &format!(":{free}"));
+            }
             let data = dir.path().join(format!("data{at}"));
             text = text.replace("/var/lib/ottla", data.to_str().unwrap());
             fs::write(dir.path().join(format!("{at}.properties")), text).unwrap();
         }
-        Machines { network, dir, running: [const { None }; 3] }
+        Machines { hosts, dir, running: [const { None }; 3] }
     }
 
     fn start(&mut self, at: usize) {
@@ -59,6 +61,10 @@ impl Machines {
         eventually("the node serves", || Path::new(&self.path(at, "json")).exists());
     }
 
+    fn address(&self, at: usize) -> String {
+        format!("{}:{}", self.hosts[at], first_port())
+    }
+
     fn path(&self, at: usize, extension: &str) -> String {
         self.dir.path().join(format!("{at}.{extension}")).to_str().unwrap().to_owned()
     }
@@ -71,7 +77,7 @@ impl Machines {
 
     /// What a command prints that succeeds.
     fn ask(&self, line: &str) -> String {
-        let brokers: Vec<String> = (1..=3).map(|host| format!("{}.{host}", self.network)).collect();
+        let brokers = [0, 1, 2].map(|at| self.address(at));
         let arguments: Vec<&str> = line.split(' ').collect();
         let mut command = ottla(&arguments);
         let output =
@@ -109,7 +115,7 @@ fn the_guide_makes_a_cluster_that_is_restarted_node_by_node_and_survives_a_lost_
         machines.end(at, signal);
         let lines = machines.dir.path().join("lines");
         fs::write(&lines, format!("without {at}\n")).unwrap();
-        let mut command = ottla(&["produce", "orders", "-b", &format!("{}.3", machines.network)]);
+        let mut command = ottla(&["produce", "orders", "-b", &machines.address(2)]);
         assert!(command.stdin(fs::File::open(&lines).unwrap()).status().unwrap().success());
         if signal == Signal::KILL {
             fs::remove_dir_all(machines.dir.path().join(format!("data{at}"))).unwrap();

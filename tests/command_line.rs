@@ -4,10 +4,12 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::single_broker::harness::addresses::{first_port, new_host};
 use crate::single_broker::harness::eventually;
 
 /// Killed when a test fails.
@@ -67,24 +69,30 @@ impl Drop for Process {
     }
 }
 
-/// Each test process has loopback addresses of its own.
-fn host(node: u64) -> String {
-    let id = std::process::id();
-    format!("127.{}.{}.{}", 1 + id / 250 % 250, id % 250, 100 + node)
+static HOSTS: LazyLock<[String; 3]> = LazyLock::new(|| std::array::from_fn(|_| new_host()));
+
+fn broker(node: u64) -> String {
+    format!("{}:{}", HOSTS[node as usize - 1], first_port())
+}
+
+fn controller(node: u64) -> String {
+    format!("{}:{}", HOSTS[node as usize - 1], first_port() + 1)
 }
 
 fn start_cluster(dir: &Path) -> Vec<Process> {
-    let voters: Vec<String> = (1..=3).map(|node| format!("{node}@{}:9093", host(node))).collect();
+    let voters: Vec<String> = (1..=3).map(|node| format!("{node}@{}", controller(node))).collect();
     let file = |node: u64, extension: &str| dir.join(format!("{node}.{extension}"));
     let nodes = (1..=3).map(|node| {
-        let (host, data, voters) = (host(node), file(node, "data"), voters.join(","));
+        let voters = voters.join(",");
         let options = format!(
             "node.id={node}\nprocess.roles=broker,controller\nlog.dirs={}\n\
-             listeners=PLAINTEXT://{host}:9092,CONTROLLER://{host}:9093\n\
+             listeners=PLAINTEXT://{},CONTROLLER://{}\n\
              controller.listener.names=CONTROLLER\ncontroller.quorum.voters={voters}\n\
              default.replication.factor=3\noffsets.topic.replication.factor=3\n\
              offsets.topic.num.partitions=3\ngroup.initial.rebalance.delay.ms=0\n",
-            data.display()
+            file(node, "data").display(),
+            broker(node),
+            controller(node)
         );
         fs::write(file(node, "properties"), options).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_ottla"));
@@ -103,7 +111,7 @@ fn every_command_fails_over_from_a_silent_node() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = start_cluster(dir.path());
     let start = |line: &str, first: u64| {
-        let brokers = [first, first % 3 + 1].map(host).join(",");
+        let brokers = [first, first % 3 + 1].map(broker).join(",");
         Process::start(&format!("{line} --timeout 2min"), &brokers)
     };
     start("topic create live old -p 3", 1).output();
@@ -145,8 +153,8 @@ fn every_command_fails_over_from_a_silent_node() {
     assert!(options.output().contains("delete"));
     assert_eq!(run("consume live -e").output(), "1\n2\n2\n");
 
-    let (_, said) = Process::start("topic list --timeout 1s", &host(silent)).exits_with(5);
-    assert!(said.contains(&format!("{}:9092: no response within 1s", host(silent))), "{said}");
+    let (_, said) = Process::start("topic list --timeout 1s", &broker(silent)).exits_with(5);
+    assert!(said.contains(&format!("{}: no response within 1s", broker(silent))), "{said}");
     run("group delete billing --yes").output();
     let mut interrupted = run("produce live --json").feed("3\n");
     interrupted.next_line();

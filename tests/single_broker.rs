@@ -2,6 +2,7 @@
 //! what it does when the input is bad or the machine is in trouble.
 
 pub mod harness;
+pub mod process;
 
 mod connections;
 mod damage;
@@ -15,7 +16,6 @@ mod groups;
 mod listeners;
 mod many;
 mod offsets;
-mod process;
 mod produce;
 mod restart;
 mod retention;

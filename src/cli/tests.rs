@@ -220,8 +220,12 @@ async fn the_cluster_describes_itself() {
 #[tokio::test]
 async fn without_a_broker_every_command_fails_at_once_in_one_line() {
     let env = TokioEnv::new(Handle::current());
-    let nobody =
-        Broker { env, address: "127.0.0.1:1".to_owned(), _dir: tempfile::tempdir().unwrap() };
+    // The port is ours, and refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    let refusal = format!("no broker answers at {address}");
+    let nobody = Broker { env, address, _dir: tempfile::tempdir().unwrap() };
     for line in [
         "topic list",
         "topic create t",
@@ -233,7 +237,7 @@ async fn without_a_broker_every_command_fails_at_once_in_one_line() {
         "config get --topic t",
     ] {
         let (code, said) = nobody.fail(line).await;
-        assert!(code == 5 && said.contains("no broker answers at 127.0.0.1:1"), "{line}: {said}");
+        assert!(code == 5 && said.contains(&refusal), "{line}: {said}");
         assert!(!said.contains('\n'), "{said}");
     }
 }

@@ -385,6 +385,27 @@ async fn a_peer_that_sends_a_byte_now_and_then_is_as_good_as_gone() {
 }
 
 #[tokio::test]
+async fn half_a_request_is_idling_and_waiting_for_a_response_is_not() {
+    let world = World::start(&[("connections.max.idle.ms", "1000")]).await;
+    let mut half = world.connect().await;
+    let frame = half.frame(&ApiVersionsRequest::default(), 0);
+    half.send(&frame[..6]).await;
+
+    let mut waiting = world.connect().await;
+    waiting.create("t").await;
+    let frame = waiting.frame(&FetchRequest { max_wait_ms: 7000, min_bytes: 1, ..fetch() }, 4);
+    waiting.send(&frame).await;
+    assert!(!half.is_closed().await);
+
+    world.pass(6 * SECOND).await;
+    assert!(half.is_closed().await);
+    assert!(!waiting.is_closed().await);
+
+    world.pass(SECOND).await;
+    waiting.receive().await;
+}
+
+#[tokio::test]
 async fn a_peer_that_reads_no_answers_is_let_go() {
     let world = World::start(&[]).await;
     let mut deaf = world.connect().await;

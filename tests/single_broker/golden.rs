@@ -10,6 +10,10 @@ use super::harness::wire::Wire;
 use super::restart::config;
 use crate::log::golden::{Golden, expected, saw};
 
+/// Kafka has left a transaction open. Its abort would add a marker in the middle of a slow run.
+const OPTIONS: &[(&str, &str)] =
+    &[("transaction.abort.timed.out.transaction.cleanup.interval.ms", "3600000")];
+
 fn object(value: &Value) -> impl Iterator<Item = (&str, &Value)> {
     value.as_object().expect("an object").iter().map(|(key, value)| (&**key, value))
 }
@@ -47,13 +51,13 @@ fn check(wire: &mut Wire, expected: &Value) {
 fn serves_what_kafka_wrote(name: &str) {
     let golden = Golden::unpack(name);
     let expected = expected(name);
-    let node = Node::start(&golden.data(), &[]);
+    let node = Node::start(&golden.data(), OPTIONS);
     assert_eq!(node.ready.cluster_id, "6OXLvydkRc6lRYjZ6lskFQ");
     assert!(!node.ready.is_fresh);
     check(&mut node.connect(), &expected);
     node.stop().unwrap();
-    Node::start(&golden.data(), &[]).kill();
-    let node = Node::start(&golden.data(), &[]);
+    Node::start(&golden.data(), OPTIONS).kill();
+    let node = Node::start(&golden.data(), OPTIONS);
     let mut wire = node.connect();
     check(&mut wire, &expected);
     let end = expected["topics"]["empty"]["0"]["end"].as_i64().unwrap();

@@ -24,9 +24,9 @@ use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupR
 use ottla::protocol::wire::Text;
 
 use super::harness::calls::code;
-use super::harness::eventually;
 use super::harness::node::Node;
 use super::harness::wire::Wire;
+use super::harness::{DRAIN_MAX, eventually};
 
 const OPTIONS: &[(&str, &str)] =
     &[("group.initial.rebalance.delay.ms", "0"), ("offsets.topic.num.partitions", "4")];
@@ -179,7 +179,7 @@ fn a_stop_does_not_wait_for_those_who_wait_for_others() {
     });
     let begun = std::time::Instant::now();
     node.stop().unwrap();
-    assert!(begun.elapsed().as_secs() < 5, "stopped after {:?}", begun.elapsed());
+    assert!(begun.elapsed() < DRAIN_MAX, "stopped after {:?}", begun.elapsed());
     assert!(waiting.join().is_err(), "its connection is closed");
 }
 

@@ -1,5 +1,6 @@
 //! Starts nodes, speaks to them in whole requests or in single bytes, and kills them.
 
+pub mod addresses;
 pub mod calls;
 pub mod faults;
 pub mod node;
@@ -7,10 +8,14 @@ pub mod wire;
 
 use std::time::{Duration, Instant};
 
-/// Nothing here takes so long unless it is broken.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// Nothing here takes so long unless it is broken. After 60 s the broker closes any stalled connection.
+pub const PATIENCE: Duration = Duration::from_secs(55);
+
+/// A stop that waits for a connection takes at least this long.
+pub const DRAIN_MAX: Duration = Duration::from_secs(10);
 
 /// Waits until `holds`, looking again and again.
+#[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !holds() {

@@ -1,7 +1,7 @@
 //! Requests with very many entries: the time that one takes grows with its size and no faster, and
 //! others are served meanwhile.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::create_partitions_request::{
@@ -29,16 +29,19 @@ use ottla::protocol::messages::metadata_request::{MetadataRequest, MetadataReque
 use ottla::protocol::messages::produce_request::ProduceRequest;
 use ottla::protocol::wire::{Request, Text};
 
-use super::harness::calls::{FETCH, METADATA, PRODUCE, batch, fetch_request, produce_request};
+use super::harness::calls::{
+    FETCH, METADATA, PRODUCE, batch, expect_service, fetch_request, produce_request,
+};
 use super::harness::eventually;
 use super::harness::faults::{Faults, faulty_env};
 use super::harness::node::{Node, configured};
 use super::harness::wire::Wire;
+use super::process::Process;
 
 const MANY: usize = 20_000;
 /// Many times what it takes, and a fraction of what it would take if every entry were compared
 /// with every other.
-const TIME_MAX: Duration = Duration::from_secs(10);
+const CPU_TIME_MAX: Duration = Duration::from_secs(10);
 
 fn name(n: usize) -> Text {
     Text::from(format!("topic-{n}"))
@@ -48,18 +51,17 @@ fn entries<T>(of: impl Fn(usize) -> T) -> Vec<T> {
     (0..MANY).map(of).collect()
 }
 
-fn answers<R: Request>(wire: &mut Wire, request: &R, version: i16) {
-    let begun = Instant::now();
-    wire.call(request, version);
-    let taken = begun.elapsed();
-    assert!(taken < TIME_MAX, "{}: {taken:?}", R::API);
+fn answers<R: Request>(node: &Process, request: &R, version: i16) {
+    let before = node.cpu_time();
+    Wire::connect(node.address()).call(request, version);
+    let taken = node.cpu_time() - before;
+    assert!(taken < CPU_TIME_MAX, "{}: {taken:?}", R::API);
 }
 
 #[test]
 fn many_unknown_topics_are_answered() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(dir.path(), &[]);
-    let wire = &mut node.connect();
+    let node = Process::start(dir.path(), &[]);
 
     let produced = produce_request("", 0, Default::default(), 1);
     let topic_data = entries(|n| {
@@ -67,7 +69,7 @@ fn many_unknown_topics_are_answered() {
         topic.name = name(n);
         topic
     });
-    answers(wire, &ProduceRequest { topic_data, ..produced.clone() }, PRODUCE);
+    answers(&node, &ProduceRequest { topic_data, ..produced.clone() }, PRODUCE);
 
     let fetched = fetch_request("", 0);
     let topics = entries(|n| {
@@ -75,27 +77,27 @@ fn many_unknown_topics_are_answered() {
         topic.topic = name(n);
         topic
     });
-    answers(wire, &FetchRequest { session_epoch: 0, topics, ..fetched.clone() }, FETCH);
+    answers(&node, &FetchRequest { session_epoch: 0, topics, ..fetched.clone() }, FETCH);
 
     let topics = entries(|n| ListOffsetsTopic {
         name: name(n),
         partitions: vec![ListOffsetsPartition::default()],
     });
-    answers(wire, &ListOffsetsRequest { replica_id: -1, topics, ..Default::default() }, 10);
+    answers(&node, &ListOffsetsRequest { replica_id: -1, topics, ..Default::default() }, 10);
 
     let named = |n| MetadataRequestTopic { name: Some(name(n)), ..Default::default() };
     let topics = Some(entries(named));
     let request =
         MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
-    answers(wire, &request, METADATA);
+    answers(&node, &request, METADATA);
 
     let topics = entries(|n| TopicRequest { name: name(n) });
-    answers(wire, &DescribeTopicPartitionsRequest { topics, ..Default::default() }, 0);
+    answers(&node, &DescribeTopicPartitionsRequest { topics, ..Default::default() }, 0);
 
     let partitions = vec![DeleteRecordsPartition::default()];
     let topics = entries(|n| DeleteRecordsTopic { name: name(n), partitions: partitions.clone() });
-    answers(wire, &DeleteRecordsRequest { topics, timeout_ms: 1000 }, 2);
-    wire.expect_service();
+    answers(&node, &DeleteRecordsRequest { topics, timeout_ms: 1000 }, 2);
+    expect_service(node.address());
 }
 
 #[test]
@@ -179,8 +181,7 @@ fn topics_on_demand_come_a_thousand_at_a_time() {
 #[test]
 fn many_changes_are_answered() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(dir.path(), &[]);
-    let wire = &mut node.connect();
+    let node = Process::start(dir.path(), &[]);
 
     let created = |n| CreatableTopic {
         name: name(n),
@@ -190,15 +191,15 @@ fn many_changes_are_answered() {
     };
     let request =
         CreateTopicsRequest { topics: entries(created), timeout_ms: 1000, validate_only: true };
-    answers(wire, &request, 7);
+    answers(&node, &request, 7);
 
     let deleted = |n| DeleteTopicState { name: Some(name(n)), ..Default::default() };
     let topics = entries(deleted);
-    answers(wire, &DeleteTopicsRequest { topics, timeout_ms: 1000, ..Default::default() }, 6);
+    answers(&node, &DeleteTopicsRequest { topics, timeout_ms: 1000, ..Default::default() }, 6);
 
     let grown = |n| CreatePartitionsTopic { name: name(n), count: 2, assignments: None };
     let topics = entries(grown);
-    answers(wire, &CreatePartitionsRequest { topics, timeout_ms: 1000, ..Default::default() }, 3);
+    answers(&node, &CreatePartitionsRequest { topics, timeout_ms: 1000, ..Default::default() }, 3);
 
     let described = |n| DescribeConfigsResource {
         resource_type: 2,
@@ -206,11 +207,11 @@ fn many_changes_are_answered() {
         configuration_keys: None,
     };
     let resources = entries(described);
-    answers(wire, &DescribeConfigsRequest { resources, ..Default::default() }, 4);
+    answers(&node, &DescribeConfigsRequest { resources, ..Default::default() }, 4);
 
     let altered =
         |n| AlterConfigsResource { resource_type: 2, resource_name: name(n), configs: vec![] };
     let resources = entries(altered);
-    answers(wire, &IncrementalAlterConfigsRequest { resources, ..Default::default() }, 1);
-    wire.expect_service();
+    answers(&node, &IncrementalAlterConfigsRequest { resources, ..Default::default() }, 1);
+    expect_service(node.address());
 }

@@ -57,6 +57,15 @@ impl Process {
         ports["bootstrap"].as_str().unwrap().parse().unwrap()
     }
 
+    /// Unlike the time that has passed, it does not grow with the load of the machine.
+    pub fn cpu_time(&self) -> Duration {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.child.id())).unwrap();
+        let (_, after_name) = stat.rsplit_once(") ").unwrap();
+        let user_and_system = after_name.split(' ').skip(11).take(2);
+        let ticks: u64 = user_and_system.map(|field| field.parse::<u64>().unwrap()).sum();
+        Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
+    }
+
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
@@ -144,7 +153,7 @@ fn a_stop_takes_no_longer_than_its_grace() {
     assert!(!mark.exists());
 
     // Half of the time is for peers, the rest for the disk: the stop is clean all the same.
-    let mut process = Process::start(dir.path(), &["--shutdown-grace", "4s"]);
+    let mut process = Process::start(dir.path(), &["--shutdown-grace", "10s"]);
     let address = process.address();
     let mut stuck = Wire::connect(address);
     let mut request = fetch_request("t", 0);
@@ -155,7 +164,7 @@ fn a_stop_takes_no_longer_than_its_grace() {
     let begun = std::time::Instant::now();
     process.signal(Signal::TERM);
     assert_eq!(process.wait().code(), Some(0));
-    assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
     assert!(mark.exists());
 }
 
