@@ -1,0 +1,11 @@
+//! The main job and the refusals of each feature, as a user meets them: the binary, real sockets, a real disk.
+
+mod harness;
+
+mod backup;
+mod console;
+mod metrics;
+mod queues;
+mod quotas;
+mod security;
+mod tiers;

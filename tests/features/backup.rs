@@ -1,0 +1,80 @@
+//! The backup and its restore, with a directory as the object store.
+
+use std::fs;
+use std::path::Path;
+
+use super::harness::Machine;
+use crate::single_broker::harness::eventually;
+
+const ORDERS: [&str; 3] = ["first order", "second order", "third order"];
+
+/// Its store has a topic with an option and `ORDERS`, and a group that has read the first one.
+fn machine_that_lost_its_disk() -> Machine {
+    let mut machine = Machine::new();
+    let store = machine.store();
+    let backup = "-D backup.enable=true -D backup.interval.ms=200 -D backup.hold.max.ms=10000";
+    machine.start(&format!("-D object.store.url={store} {backup}"));
+
+    let mut wire = machine.connect();
+    wire.create("orders", 1, &[("max.message.bytes", "54321")]);
+    wire.append("orders", &ORDERS[..1]);
+    machine.run("group seek billing --topic orders --to end");
+    wire.append("orders", &ORDERS[1..]);
+    eventually("a restore point has all records", || {
+        std::thread::sleep(std::time::Duration::from_millis(200));
+        let newest = machine.try_run(&format!("backup list --from {store} -n 1 --json")).stdout;
+        // The commit of the group is a record, too.
+        newest.contains(r#""offsets":4,"#) && newest.contains("complete")
+    });
+
+    machine.kill();
+    fs::remove_dir_all(machine.path("data")).unwrap();
+    machine
+}
+
+/// Flips a bit of `value` in each file below `dir` that has it.
+fn corrupt(dir: &Path, value: &[u8]) {
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            corrupt(&path, value);
+            continue;
+        }
+
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(position) = bytes.windows(value.len()).position(|window| window == value) {
+            bytes[position] ^= 1;
+            fs::write(&path, bytes).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_restore_brings_back_the_records_the_options_and_the_offsets_of_groups() {
+    let mut machine = machine_that_lost_its_disk();
+    let store = machine.store();
+    let restore = format!("restore --from {store} --data-dir data");
+    machine.run(&format!("backup verify --from {store}"));
+    machine.run(&restore);
+    machine.try_run(&restore).fails(4, "empty");
+
+    machine.start("-D group.initial.rebalance.delay.ms=0");
+    let mut wire = machine.connect();
+    assert_eq!(wire.read_all("orders"), ORDERS);
+    assert!(machine.run("config get --topic orders max.message.bytes").contains("54321"));
+    assert_eq!(machine.run("consume orders -g billing -e"), "second order\nthird order\n");
+    assert_eq!(wire.append("orders", &["after the restore"]), 3);
+
+    machine.run(&format!("restore --from {store} --topic orders --as copy"));
+    assert_eq!(wire.read_all("copy"), ORDERS);
+}
+
+#[test]
+fn a_corrupt_backup_is_reported_and_not_restored() {
+    let machine = machine_that_lost_its_disk();
+    let store = machine.store();
+    corrupt(&machine.path("store"), ORDERS[2].as_bytes());
+
+    machine.try_run(&format!("backup verify --from {store}")).fails(10, "corrupt");
+    machine.try_run(&format!("restore --from {store} --data-dir data")).fails(65, "corrupt");
+}

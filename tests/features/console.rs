@@ -1,0 +1,79 @@
+//! The API of the web console, its guard and its login.
+
+use serde_json::json;
+
+use super::harness::{ADMIN, Machine};
+
+const JSON: &str = "Content-Type: application/json";
+const CREATE: &str = "POST /api/topics";
+const ORDERS: &str = r#"{"name": "orders"}"#;
+
+#[test]
+fn a_topic_is_created_written_searched_and_deleted() {
+    let machine = Machine::with_open_node("");
+    assert!(machine.get("/").body.contains("app.js"));
+
+    machine.http(CREATE, &[JSON], ORDERS).json();
+    assert_eq!(machine.get("/api/topics").json()["items"][0]["name"], "orders");
+
+    let values = [r#"{"total":5}"#, r#"{"total":500}"#];
+    for value in values {
+        let record = json!({"topic": "orders", "value": value});
+        machine.http("POST /api/records", &[JSON], &record.to_string()).json();
+    }
+    assert_eq!(machine.connect().read_all("orders"), values);
+
+    let search = "/api/export?topic=orders&from=start&format=jsonl&filter=value.total%3E100";
+    let only_match = machine.get(search).json();
+    assert_eq!(only_match["offset"], 1);
+    assert_eq!(only_match["value"], values[1]);
+
+    machine.http("DELETE /api/topic?name=orders", &[], "").json();
+    assert_eq!(machine.get("/api/topics").json()["items"], json!([]));
+}
+
+#[test]
+fn the_guard_refuses_what_another_web_page_could_send() {
+    let machine = Machine::with_open_node("");
+    let create = |headers: &[&str]| machine.http(CREATE, headers, ORDERS);
+
+    create(&[JSON, "Host: other.example"]).refuses(403, "host name");
+    create(&[JSON, "Origin: http://other.example"]).refuses(403, "another web page");
+    create(&[JSON, "Sec-Fetch-Site: cross-site"]).refuses(403, "another web page");
+    create(&["Content-Type: text/plain"]).refuses(415, "application/json");
+    assert_eq!(machine.get("/api/topics").json()["items"], json!([]));
+
+    create(&[JSON, "Origin: http://localhost", "Sec-Fetch-Site: same-origin"]).json();
+}
+
+#[test]
+fn a_read_only_console_changes_nothing() {
+    let machine = Machine::with_open_node("-D console.read.only=true");
+
+    machine.http(CREATE, &[JSON], ORDERS).refuses(403, "read-only");
+    assert_eq!(machine.get("/api/topics").json()["items"], json!([]));
+}
+
+#[test]
+fn the_console_of_a_secure_node_needs_a_login_and_acts_as_its_user() {
+    let machine = Machine::with_secure_node();
+    machine.pipe("right\n", &format!("user add shop --password-stdin {ADMIN}")).succeeds();
+    let log_in = |password: &str| {
+        let form = json!({"user": "shop", "password": password});
+        machine.http("POST /api/session", &[JSON], &form.to_string())
+    };
+    machine.get("/api/topics").refuses(401, "log in first");
+    log_in("wrong").refuses(401, "the login was refused");
+
+    let head = log_in("right").head;
+    let cookie = head.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
+    let cookie = format!("Cookie: {}", cookie.expect("a login sets a cookie"));
+    machine.http("GET /api/topics", &[&format!("{cookie}x")], "").refuses(401, "log in first");
+
+    machine.http(CREATE, &[JSON, &cookie], ORDERS).refuses(403, "AUTHORIZATION_FAILED");
+    machine.run(&format!("acl allow --user shop --operation create --topic orders {ADMIN}"));
+    machine.http(CREATE, &[JSON, &cookie], ORDERS).json();
+
+    machine.http("DELETE /api/session", &[&cookie], "").json();
+    machine.http("GET /api/topics", &[&cookie], "").refuses(401, "log in first");
+}

@@ -1,0 +1,209 @@
+//! A machine with one node: runs commands there, and sends requests to its HTTP listener.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::path::PathBuf;
+use std::process::Command;
+
+use rustix::process::Signal;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::single_broker::harness::addresses::{first_port, new_host};
+use crate::single_broker::harness::eventually;
+use crate::single_broker::harness::wire::Wire;
+use crate::single_broker::process::Process;
+
+/// The flag with which a command logs in to a secure node as its super user.
+pub const ADMIN: &str = "--command-config security/admin.properties";
+
+/// Each partition of an internal topic takes time to create.
+const FEW_PARTITIONS: &str = "-D offsets.topic.num.partitions=1 \
+    -D share.coordinator.state.topic.num.partitions=1";
+
+pub struct Machine {
+    /// Before `dir`, so that it ends before its files are removed.
+    node: Option<Process>,
+    dir: TempDir,
+    pub host: String,
+}
+
+/// A command that has ended.
+#[derive(Debug)]
+#[must_use]
+pub struct Finished {
+    pub code: Option<i32>,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+#[derive(Debug)]
+pub struct Response {
+    pub status: u16,
+    pub head: String,
+    pub body: String,
+}
+
+impl Machine {
+    /// Its node does not run yet.
+    pub fn new() -> Machine {
+        Machine { node: None, dir: tempfile::tempdir().unwrap(), host: new_host() }
+    }
+
+    pub fn with_open_node(flags: &str) -> Machine {
+        let mut machine = Machine::new();
+        machine.start(flags);
+        machine
+    }
+
+    /// As `ottla security init` sets it up: SCRAM over TLS for clients, certificates for nodes, and ACLs.
+    pub fn with_secure_node() -> Machine {
+        let mut machine = Machine::new();
+        machine.run(&format!("security init --node {}", machine.address()));
+        machine.serve("--config security/node1/server.properties --cluster-id secure");
+        machine
+    }
+
+    /// Starts a node without logins on the directory `data`.
+    pub fn start(&mut self, flags: &str) {
+        self.serve(&format!("--listen {} --data-dir data {flags}", self.address()));
+    }
+
+    pub fn serve(&mut self, flags: &str) {
+        assert!(self.node.is_none(), "a machine has one node");
+        let line = format!("{flags} {FEW_PARTITIONS} --http 127.0.0.1:0 --ports-file ports.json");
+        let mut node = self.spawn(&line, "node", "");
+
+        eventually("the node serves", || {
+            assert_eq!(node.child.try_wait().unwrap(), None, "the node has ended");
+            node.ports_file.exists()
+        });
+        self.node = Some(node);
+    }
+
+    pub fn kill(&mut self) {
+        drop(self.node.take().expect("the node runs"));
+        fs::remove_file(self.path("ports.json")).unwrap();
+    }
+
+    pub fn reload(&self) {
+        self.node.as_ref().expect("the node runs").signal(Signal::HUP);
+    }
+
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.host, first_port())
+    }
+
+    pub fn connect(&self) -> Wire {
+        Wire::connect(self.address().parse().unwrap())
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    /// The URL of the directory `store`.
+    pub fn store(&self) -> String {
+        format!("file://{}", self.path("store").display())
+    }
+
+    /// The output of a command that succeeds.
+    #[track_caller]
+    pub fn run(&self, line: &str) -> String {
+        self.try_run(line).succeeds()
+    }
+
+    pub fn try_run(&self, line: &str) -> Finished {
+        self.pipe("", line)
+    }
+
+    pub fn pipe(&self, input: &str, line: &str) -> Finished {
+        let code = self.spawn(line, "command", input).wait().code();
+        Finished { code, stdout: self.read("command.out"), stderr: self.read("command.err") }
+    }
+
+    /// Its streams are files, so that it never waits for the test.
+    fn spawn(&self, line: &str, name: &str, input: &str) -> Process {
+        let stream = |extension| self.path(name).with_extension(extension);
+        fs::write(stream("in"), input).unwrap();
+
+        let child = Command::new(env!("CARGO_BIN_EXE_ottla"))
+            .args(line.split_whitespace())
+            .current_dir(&self.dir)
+            .env_clear()
+            .env("OTTLA_BROKERS", self.address())
+            .stdin(File::open(stream("in")).unwrap())
+            .stdout(File::create(stream("out")).unwrap())
+            .stderr(File::create(stream("err")).unwrap())
+            .spawn();
+        Process { child: child.unwrap(), ports_file: self.path("ports.json") }
+    }
+
+    pub fn get(&self, path: &str) -> Response {
+        self.http(&format!("GET {path}"), &[], "")
+    }
+
+    /// `request` is a method and a path. With HTTP/1.0 no response comes in chunks.
+    pub fn http(&self, request: &str, headers: &[&str], body: &str) -> Response {
+        let mut headers = headers.to_vec();
+        if !headers.iter().any(|header| header.starts_with("Host:")) {
+            headers.push("Host: localhost");
+        }
+        let head = format!("{request} HTTP/1.0\r\n{}", headers.join("\r\n"));
+        let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+
+        let ports: Value = serde_json::from_str(&self.read("ports.json")).unwrap();
+        let mut stream = Wire::connect(ports["http"].as_str().unwrap().parse().unwrap()).stream;
+        stream.write_all(request.as_bytes()).unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+
+        let (head, body) = response.split_once("\r\n\r\n").expect("a response has a head");
+        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
+        Response { status, head: head.to_owned(), body: body.to_owned() }
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        if std::thread::panicking()
+            && let Ok(log) = fs::read_to_string(self.path("node.err"))
+        {
+            eprintln!("The log of the node:\n{log}");
+        }
+    }
+}
+
+impl Finished {
+    /// Returns its output.
+    #[track_caller]
+    pub fn succeeds(self) -> String {
+        assert_eq!(self.code, Some(0), "{self:?}");
+        self.stdout
+    }
+
+    #[track_caller]
+    pub fn fails(self, code: i32, reason: &str) {
+        assert_eq!(self.code, Some(code), "{self:?}");
+        assert!(self.stderr.contains(reason), "not for {reason:?}: {self:?}");
+    }
+}
+
+impl Response {
+    /// The body of a success.
+    #[track_caller]
+    pub fn json(self) -> Value {
+        assert_eq!(self.status, 200, "{self:?}");
+        serde_json::from_str(&self.body).unwrap()
+    }
+
+    #[track_caller]
+    pub fn refuses(self, status: u16, reason: &str) {
+        assert_eq!(self.status, status, "{self:?}");
+        assert!(self.body.contains(reason), "not for {reason:?}: {self:?}");
+    }
+}

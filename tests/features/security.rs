@@ -1,0 +1,100 @@
+//! TLS, logins and ACLs.
+
+use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
+use ottla::protocol::messages::metadata_request::MetadataRequest;
+
+use super::harness::{ADMIN, Machine};
+use crate::single_broker::harness::addresses::{first_port, new_host};
+use crate::single_broker::harness::calls::METADATA;
+use crate::single_broker::harness::eventually;
+
+/// The exit code of a refusal.
+const NOT_ALLOWED: i32 = 6;
+
+fn scram(user: &str, password: &str) -> String {
+    format!(
+        "-X security.protocol=SASL_SSL -X ssl.ca.location=security/ca.pem \
+         -X sasl.mechanism=SCRAM-SHA-512 -X sasl.username={user} -X sasl.password={password}"
+    )
+}
+
+#[test]
+fn only_a_certificate_of_the_authority_logs_in() {
+    let machine = Machine::with_secure_node();
+    // The same names, from another authority.
+    machine.run(&format!("security init --dir foreign --node {}", machine.address()));
+    let listener = format!("{}:{}", machine.host, first_port() + 2);
+    let tls = format!("-b {listener} -X security.protocol=SSL -X ssl.ca.location=security/ca.pem");
+    let key = |dir| format!("-X ssl.keystore.location={dir}/node1/node.pem");
+
+    machine.run(&format!("topic create trusted {tls} {}", key("security")));
+    let foreign = machine.try_run(&format!("topic create foreign {tls} {}", key("foreign")));
+    foreign.fails(NOT_ALLOWED, "certificate");
+    machine.try_run(&format!("topic create anonymous {tls}")).fails(NOT_ALLOWED, "certificate");
+
+    let topics = machine.run(&format!("topic list --json {ADMIN}"));
+    assert!(topics.lines().count() == 1 && topics.contains("trusted"), "{topics}");
+}
+
+#[test]
+fn a_client_refuses_a_node_of_another_authority_or_with_another_name() {
+    let machine = Machine::with_secure_node();
+    let list = "topic list --command-config security/admin.librdkafka.conf";
+    machine.run(list);
+
+    machine.run(&format!("security init --dir foreign --node {}", machine.address()));
+    let distrusting = machine.try_run(&format!("{list} -X ssl.ca.location=foreign/ca.pem"));
+    distrusting.fails(NOT_ALLOWED, "certificate");
+
+    // Renews the certificate, for another host.
+    machine.run(&format!("security init --node {}:{}", new_host(), first_port()));
+    machine.reload();
+    eventually("the new certificate is refused", || machine.try_run(list).code != Some(0));
+    machine.try_run(list).fails(NOT_ALLOWED, "is not valid for");
+    machine.run(&format!("{list} -X ssl.endpoint.identification.algorithm=none"));
+}
+
+#[test]
+fn only_the_password_of_an_existing_user_logs_in_by_scram() {
+    let machine = Machine::with_secure_node();
+    let log_in = |password| machine.try_run(&format!("topic list {}", scram("shop", password)));
+    log_in("right").fails(NOT_ALLOWED, "login");
+
+    machine.pipe("right\n", &format!("user add shop --password-stdin {ADMIN}")).succeeds();
+    log_in("right").succeeds();
+    log_in("wrong").fails(NOT_ALLOWED, "login");
+}
+
+#[test]
+fn a_request_before_the_login_closes_the_connection() {
+    let mut machine = Machine::new();
+    let listener = format!("SASL_PLAINTEXT://{}", machine.address());
+    machine.serve(&format!("-D listeners={listener} -D sasl.enabled.mechanisms=SCRAM-SHA-512"));
+
+    let mut wire = machine.connect();
+    assert_eq!(wire.call(&ApiVersionsRequest::default(), 0).error_code, 0);
+    wire.send(&MetadataRequest::default(), METADATA);
+    wire.expect_closed();
+}
+
+#[test]
+fn a_user_may_do_only_what_an_acl_allows() {
+    let machine = Machine::with_secure_node();
+    machine.run(&format!("topic create orders {ADMIN}"));
+    machine.pipe("secret\n", &format!("user add shop --password-stdin {ADMIN}")).succeeds();
+    let shop = scram("shop", "secret");
+    let produce = |input| machine.pipe(input, &format!("produce orders {shop}"));
+    produce("refused\n").fails(NOT_ALLOWED, "TOPIC_AUTHORIZATION_FAILED");
+
+    machine.run(&format!("acl allow --user shop --producer --topic orders {ADMIN}"));
+    produce("allowed\n").succeeds();
+    let consumed = machine.try_run(&format!("consume orders -e {shop}"));
+    consumed.fails(NOT_ALLOWED, "TOPIC_AUTHORIZATION_FAILED");
+
+    machine.run(&format!("acl deny --user shop --operation write --topic orders {ADMIN}"));
+    produce("denied\n").fails(NOT_ALLOWED, "AUTHORIZATION_FAILED");
+    assert_eq!(machine.run(&format!("consume orders -e {ADMIN}")), "allowed\n");
+
+    let is_audit = |line: &str| line.contains("audit: refused") && line.contains("User:shop");
+    eventually("the refusal is logged", || machine.read("node.err").lines().any(is_audit));
+}
