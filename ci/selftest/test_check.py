@@ -1,0 +1,57 @@
+"""The verdict of ci/check, on steps of our own."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+CI = Path(__file__).resolve().parents[1]
+
+
+@pytest.fixture
+def check(tmp_path):
+    scripts = tmp_path / "ci"
+    scripts.mkdir()
+    for name in ["check", "seed"]:
+        shutil.copy(CI / name, scripts)
+
+    def run(steps, *arguments, seed="7"):
+        (scripts / "steps").write_text(steps)
+        env = {**os.environ, "CI_SEED": seed}
+        return subprocess.run([scripts / "check", *arguments], env=env, capture_output=True, text=True, check=False)
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("kind", "command", "code"),
+    [
+        ("landing", "echo 3 passed", 0),
+        ("landing", "echo 0 passed", 1),
+        ("landing", "echo 3 passed; exit 20", 1),
+        ("search", "echo 3 passed; exit 20", 0),
+        ("search", "echo 3 passed; exit 101", 1),
+        ("search", "exit 24", 1),
+        ("search", "no-such-harness", 1),
+    ],
+)
+def test_only_a_finding_of_a_new_seed_is_forgiven(check, kind, command, code):
+    done = check(f"{kind} first 1 '[1-9] passed' '{command}'\nlanding later 1 '' true\n")
+    assert done.returncode == code, done.stdout
+    assert (f"FAILED first: {command}" in done.stdout) == (code != 0)
+    assert "later: ok" in done.stdout
+
+
+def test_the_steps_of_a_release_run_only_on_request(check):
+    steps = "landing quick 1 '' true\nrelease slow 1 '' false\n"
+    assert check(steps).returncode == 0
+    assert check(steps, "all").returncode == 1
+    assert check(steps, "slow").returncode == 1
+
+
+def test_an_unknown_step_and_a_bad_seed_are_refused(check):
+    steps = "landing quick 1 '' true\n"
+    assert check(steps, "quack").returncode == 2
+    assert check(steps, seed="x").returncode == 2
