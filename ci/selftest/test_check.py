@@ -33,7 +33,9 @@ def check(tmp_path):
         ("landing", "echo 3 passed; exit 20", 1),
         ("search", "echo 3 passed; exit 20", 0),
         ("search", "echo 3 passed; exit 101", 1),
-        ("search", "exit 24", 1),
+        ("search", "echo 3 passed; exit 22", 1),
+        ("search", "echo 3 passed; exit 24", 1),
+        ("search", "exit 20", 1),
         ("search", "no-such-harness", 1),
     ],
 )
