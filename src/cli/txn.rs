@@ -23,6 +23,7 @@ use super::refusal::{CONFLICT, Tally, failed};
 use super::session::{Caution, Flags, Session};
 
 mod hanging;
+mod visibility;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -19,15 +19,19 @@ use ottla::protocol::wire::Text;
 use ottla::types::NodeId;
 use serde::Serialize;
 
+use super::visibility::{self, Visibility};
 use crate::cli::failure::Failure;
+use crate::cli::output;
 use crate::cli::partitions::{self, Partition, Selection, by_topic, plural, selection};
 use crate::cli::position::now_ms;
-use crate::cli::refusal::{CHECK_FAILED, CONFLICT, NOT_FOUND, failed, refused};
+use crate::cli::refusal::{CHECK_FAILED, CONFLICT, NOT_ALLOWED, NOT_FOUND, failed, refused};
 use crate::cli::session::{Caution, Session};
 
 const COLUMNS: [&str; 6] =
     ["topic", "partition", "offset", "producer_id", "producer_epoch", "idle_ms"];
 const TRANSACTION_TOPIC: &str = "__transaction_state";
+const RIGHTS: &str = "to tell a hanging transaction from a running one, the user needs Describe on all \
+    transactional ids, on the cluster and on the topic __transaction_state";
 
 #[derive(Args, Clone, Debug)]
 pub struct Find {
@@ -68,6 +72,13 @@ impl Find {
         let mut found = open(&mut session, &self.topics, what).await?;
         found.retain(|it| it.idle_ms >= self.older_than.as_millis() as i64);
         let found = hanging(&mut session, found, &self.topics, what).await?;
+        if !found.is_empty() {
+            match coordinators_visibility(&mut session, what).await? {
+                Visibility::All => {}
+                Visibility::SomeHidden => return Err(lacks_rights(what)),
+                Visibility::Unknown => output::warn(&format!("these may be running: {RIGHTS}")),
+            }
+        }
         session.output.rows(&COLUMNS, &found)?;
         if found.is_empty() {
             return session.output.text("no transaction hangs");
@@ -99,6 +110,9 @@ impl Place {
                 format!("{what}: it does not hang. Abort it by its id, from `ottla txn list`");
             return Err(Failure::Request { code: CONFLICT, line });
         };
+        let Visibility::All = coordinators_visibility(&mut session, what).await? else {
+            return Err(lacks_rights(what));
+        };
         let question =
             format!("Abort the transaction at {} of {}-{}?", it.offset, it.topic, it.partition);
         if caution.proceeds(&session, &question)? {
@@ -106,6 +120,24 @@ impl Place {
         }
         session.output.rows(&COLUMNS, &[it])
     }
+}
+
+/// Whether the user sees all transactional ids, and would see that a coordinator is away.
+async fn coordinators_visibility(session: &mut Session, what: &str) -> Result<Visibility, Failure> {
+    let names = [TRANSACTION_TOPIC.to_owned()];
+    let described = session.client.retry(async |client| client.describe_topics(Some(&names)).await);
+    let topics = described.await.map_err(failed(what))?;
+    let denied = ErrorCode::TopicAuthorizationFailed.code();
+    let is_topic_hidden = topics.iter().any(|topic| topic.error_code == denied);
+
+    match visibility::of_transactional_ids(session, what).await? {
+        Visibility::All if is_topic_hidden => Ok(Visibility::Unknown),
+        visibility => Ok(visibility),
+    }
+}
+
+fn lacks_rights(what: &str) -> Failure {
+    Failure::Request { code: NOT_ALLOWED, line: format!("{what}: {RIGHTS}") }
 }
 
 async fn write_marker(client: &mut Client<TokioEnv>, open: &Open) -> Result<(), CallError> {
