@@ -1,5 +1,6 @@
 //! Places in a partition, as people name them: `start`, `end`, `42`, `-10`, `@2026-01-31T08:00`, `@-1h`.
 
+use std::ops::Range;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ottla::client::offsets::Position;
@@ -18,6 +19,9 @@ Positions:
   @-1h                      the first record of the last hour
   @1769846400000            a time in milliseconds since 1970";
 
+/// Numbers of 8 to 10 digits, such as 20270101 or the output of `date +%s`. As milliseconds they are in 1970.
+const SECONDS_OR_DATES: Range<i64> = 10_000_000..10_000_000_000;
+
 pub fn position(text: &str) -> Result<Position, String> {
     let wrong = || {
         format!(
@@ -28,7 +32,13 @@ pub fn position(text: &str) -> Result<Position, String> {
     if let Some(time) = text.strip_prefix('@') {
         let timestamp_ms = match time.strip_prefix('-') {
             Some(ago) => now_ms() - duration(ago)?.as_millis() as i64,
-            None => time.parse().ok().or_else(|| timestamp_ms(time)).ok_or_else(wrong)?,
+            None => match time.parse::<i64>() {
+                Ok(number) if SECONDS_OR_DATES.contains(&number) => {
+                    return Err(not_milliseconds(text));
+                }
+                Ok(number) => number,
+                Err(_) => timestamp_ms(time).ok_or_else(wrong)?,
+            },
         };
         // Negative timestamps have special meanings in ListOffsets.
         return Ok(Position::Time { timestamp_ms: timestamp_ms.max(0) });
@@ -46,6 +56,13 @@ pub fn position(text: &str) -> Result<Position, String> {
     }
 }
 
+fn not_milliseconds(text: &str) -> String {
+    format!(
+        "{} is in 1970, because the unit is milliseconds: append 000 to seconds, or write a date as @2026-01-31T08:00",
+        quoted(text)
+    )
+}
+
 pub fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     since.as_millis() as i64
@@ -54,6 +71,16 @@ pub fn now_ms() -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn seconds_and_compact_dates_are_not_taken_for_milliseconds() {
+        for mistake in ["@1769846400", "@20270101"] {
+            assert!(position(mistake).unwrap_err().contains("1970"), "{mistake}");
+        }
+        for timestamp_ms in [0, 1_769_846_400_000] {
+            assert_eq!(position(&format!("@{timestamp_ms}")), Ok(Position::Time { timestamp_ms }));
+        }
+    }
 
     #[test]
     fn positions_are_read() {
