@@ -133,6 +133,20 @@ def test_a_file_of_topics_is_applied_once_and_a_mistake_changes_nothing(either, 
     assert "cannot have fewer" in ottla(either, "apply", "-f", file, code=4).stderr
 
 
+def test_apply_asks_before_it_deletes_records_or_moves_keys(broker, tmp_path):
+    topic = unique("state")
+    file = tmp_path / "topics.toml"
+
+    def apply(policy, partition_count, code):
+        file.write_text(f'[topics.{topic}]\npartitions = {partition_count}\nconfig = {{ cleanup.policy = "{policy}", retention.ms = "1h" }}\n')
+        return ottla(broker, "apply", "-f", file, code=code)
+
+    apply("compact", 1, code=0)
+    assert "delete records" in apply("delete", 1, code=2).stderr
+    assert "other partitions" in apply("compact", 2, code=2).stderr
+    assert "as the file says" in apply("compact", 1, code=0).stdout
+
+
 def test_bench_measures_and_leaves_nothing_and_top_shows_the_load(either):
     measured = rows(either, "bench", "-n", 3000, "-p", 2)
     assert [(it["test"], it["records"]) for it in measured] == [("produce", 3000), ("consume", 3000), ("end to end", 200)]

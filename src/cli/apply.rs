@@ -14,6 +14,7 @@ use ottla::protocol::wire::Text;
 use ottla::types::cold::ColdCollect;
 use serde::Serialize;
 
+use self::effect::Settings;
 use self::file::Wanted;
 use super::cluster::throttle;
 use super::config::batch::{self, TopicOption};
@@ -24,6 +25,7 @@ use super::progress;
 use super::refusal::{CHECK_FAILED, CONFLICT, Tally, check, error_of, failed, refused};
 use super::session::{Caution, Flags, Session};
 
+mod effect;
 mod file;
 
 const EXAMPLES: &str = "\
@@ -37,7 +39,8 @@ The file:
   replication_factor = 3
   config = { retention.ms = \"7d\", cleanup.policy = \"compact\" }
 
-An option that a listed topic has and the file lacks is removed, after a question.";
+An option that a listed topic has and the file lacks is removed. The command asks before that,
+before a change that may delete records, and before it adds partitions to a compacted topic.";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]
@@ -72,6 +75,8 @@ struct Step<'a> {
     grown: Option<i32>,
     options: Changes,
     rows: Vec<Row<'a>>,
+    /// One for each effect that cannot be undone.
+    questions: Vec<String>,
 }
 
 type Options = BTreeMap<String, TopicOption>;
@@ -105,12 +110,19 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
             format!("the check failed: the file differs in {}", plural(steps.len(), "topic"));
         return Err(Failure::Request { code: CHECK_FAILED, line });
     }
+
+    let mut questions: Vec<String> =
+        steps.iter().flat_map(|step| &step.questions).cloned().collect();
     // Without its own retention, a topic may lose records at once.
     let removed = rows.iter().filter(|row| row.change == "unset").count();
-    let caution = Caution { yes: arguments.caution.yes || removed == 0, ..arguments.caution };
-    let (mut tally, question) =
-        (Tally::default(), format!("Remove {}?", plural(removed, "option")));
-    if caution.proceeds(&session, &question)? {
+    if removed > 0 {
+        questions.push(format!("Remove {}?", plural(removed, "option")));
+    }
+
+    let caution =
+        Caution { yes: arguments.caution.yes || questions.is_empty(), ..arguments.caution };
+    let mut tally = Tally::default();
+    if caution.proceeds(&session, &questions.join(" "))? {
         for step in progress::items(steps.len() as u64).wrap_iter(steps.iter()) {
             tally.add(step.send(&mut session, false).await);
         }
@@ -128,7 +140,15 @@ fn is_same(shown: &str, wanted: &str) -> bool {
 
 impl<'a> Step<'a> {
     fn new(name: &'a str, wanted: &'a Wanted, is_new: bool) -> Step<'a> {
-        Step { name, wanted, is_new, grown: None, options: Changes(BTreeMap::new()), rows: vec![] }
+        Step {
+            name,
+            wanted,
+            is_new,
+            grown: None,
+            options: Changes(BTreeMap::new()),
+            rows: vec![],
+            questions: vec![],
+        }
     }
 
     fn add_row(
@@ -192,7 +212,28 @@ impl<'a> Step<'a> {
             step.options.0.insert(key.clone(), None);
             step.add_row("unset", key, Some(option.value.clone()), None);
         }
+        step.add_questions(options);
         Ok(step)
+    }
+
+    fn add_questions(&mut self, options: &Options) {
+        let values = options.iter().map(|(key, option)| (key.as_str(), option.value.as_str()));
+        let before = Settings(values.cold_collect());
+        let mut after = Settings(before.0.clone());
+        for (key, value) in &self.options.0 {
+            if let Some(value) = value {
+                after.0.insert(key, value);
+            }
+        }
+
+        let name = self.name;
+        if before.keeps_more_than(&after) {
+            self.questions.push(format!("Let topic '{name}' delete records that it keeps now?"));
+        }
+        if self.grown.is_some() && after.is_compacted() {
+            self.questions
+                .push(format!("Send keys of the compacted topic '{name}' to other partitions?"));
+        }
     }
 
     async fn send(&self, session: &mut Session, validate_only: bool) -> Result<(), Failure> {

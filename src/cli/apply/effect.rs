@@ -1,0 +1,78 @@
+//! What a change of an existing topic does that cannot be undone. Pure.
+
+use std::collections::BTreeMap;
+
+/// The effective options of a topic.
+pub struct Settings<'a>(pub BTreeMap<&'a str, &'a str>);
+
+impl Settings<'_> {
+    pub fn is_compacted(&self) -> bool {
+        self.lists("cleanup.policy", "compact")
+    }
+
+    /// Whether records that `self` keeps may be deleted under `next`.
+    pub fn keeps_more_than(&self, next: &Settings<'_>) -> bool {
+        let is_shorter = |key: &str| next.retention(key) < self.retention(key);
+        let is_tiered = |settings: &Settings<'_>| settings.lists("remote.storage.enable", "true");
+
+        is_shorter("retention.ms")
+            || is_shorter("retention.bytes")
+            || next.compaction_delay("min.compaction.lag.ms")
+                < self.compaction_delay("min.compaction.lag.ms")
+            || next.compaction_delay("delete.retention.ms")
+                < self.compaction_delay("delete.retention.ms")
+            || (is_tiered(self) && !is_tiered(next))
+    }
+
+    fn retention(&self, key: &str) -> u64 {
+        if self.lists("cleanup.policy", "delete") { self.limit(key) } else { u64::MAX }
+    }
+
+    fn compaction_delay(&self, key: &str) -> u64 {
+        if self.is_compacted() { self.limit(key) } else { u64::MAX }
+    }
+
+    /// A negative number means no limit. The broker refuses what is no number.
+    fn limit(&self, key: &str) -> u64 {
+        self.0.get(key).and_then(|value| value.trim().parse().ok()).unwrap_or(u64::MAX)
+    }
+
+    fn lists(&self, key: &str, word: &str) -> bool {
+        let value = self.0.get(key).copied().unwrap_or_default();
+        value.split(',').any(|item| item.trim().eq_ignore_ascii_case(word))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DEFAULTS: &str = "cleanup.policy=delete retention.ms=1000 retention.bytes=-1 \
+        min.compaction.lag.ms=0 delete.retention.ms=1000";
+
+    fn deletes(before: &'static str, change: &'static str) -> bool {
+        let settings = |layers: &[&'static str]| {
+            let pairs = layers.iter().copied().flat_map(str::split_whitespace);
+            Settings(pairs.map(|pair| pair.split_once('=').unwrap()).collect())
+        };
+        settings(&[DEFAULTS, before]).keeps_more_than(&settings(&[DEFAULTS, before, change]))
+    }
+
+    #[test]
+    fn a_shorter_retention_or_a_new_policy_deletes_records() {
+        assert!(deletes("", "retention.ms=7"));
+        assert!(deletes("", "retention.bytes=7"));
+        assert!(deletes("", "cleanup.policy=delete,compact"));
+        assert!(deletes("cleanup.policy=compact", "cleanup.policy=delete"));
+        assert!(deletes("cleanup.policy=compact", "delete.retention.ms=7"));
+        assert!(deletes("remote.storage.enable=true", "remote.storage.enable=false"));
+    }
+
+    #[test]
+    fn a_longer_or_unused_retention_deletes_nothing() {
+        assert!(!deletes("", "retention.ms=-1 segment.ms=5"));
+        assert!(!deletes("", "retention.ms=1001 remote.storage.enable=true"));
+        assert!(!deletes("cleanup.policy=compact", "retention.ms=7"));
+        assert!(!deletes("cleanup.policy=compact", "cleanup.policy=delete retention.ms=-1"));
+    }
+}
