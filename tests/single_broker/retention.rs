@@ -8,6 +8,7 @@ use super::harness::calls::{batch_of, now_ms, record_at};
 use super::harness::eventually;
 use super::harness::faults::{Faults, faulty_env};
 use super::harness::node::{Node, configured};
+use super::restart::alter_topic;
 
 const OFTEN: (&str, &str) = ("log.retention.check.interval.ms", "20");
 
@@ -63,12 +64,14 @@ fn a_deletion_beside_slow_retention_holds_up_nobody_else() {
     let node = Node::start_in(|runtime| faulty_env(runtime, &faults), start).unwrap();
     let mut wire = node.connect();
     for topic in ["t", "deleted", "other"] {
-        wire.create(topic, 1, &[("retention.ms", "3600000"), ("file.delete.delay.ms", "0")]);
+        wire.create(topic, 1, &[("retention.ms", "-1"), ("file.delete.delay.ms", "0")]);
     }
     wire.append("deleted", &["x"]);
-    faults.stall_directory(Some(&dir.path().join("t-0")));
+    // Before the stall: the first flush of a log may sync its directory, and all other flushes wait for it.
     let old = record_at(now_ms() - 7_200_000, "old");
     wire.produce("t", batch_of(BatchOptions::default(), [old]));
+    faults.stall_directory(Some(&dir.path().join("t-0")));
+    alter_topic(&mut wire, "t", "retention.ms", "3600000");
     eventually("retention waits for the disk", || faults.stalls() > 0);
     wire.delete("deleted");
     wire.append("other", &["x"]);
