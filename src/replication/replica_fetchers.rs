@@ -345,10 +345,6 @@ impl<E: Env> ReplicaFetchers<E> {
             session_epoch,
             ..FetchRequest::default()
         };
-        if followed.id.catches_up {
-            // Live replicas share each flush with these records.
-            request.max_bytes = request.max_bytes.min(config.replica_fetch_max_bytes);
-        }
         let rate = settings.quotas.follower_replication_throttled_rate;
         let now = self.cluster.env.clock().now();
         let must_wait = self.follower_throttle.is_exceeded(rate, now);
