@@ -259,7 +259,7 @@ impl Leader {
     /// to lag now, however long ago it said so: its fetches leave out an idle partition.
     pub fn on_appended(&mut self, base: Offset, now: Instant) {
         for follower in &mut self.followers {
-            if follower.fetched.is_some_and(|it| it.end == base)
+            if follower.fetched.is_some_and(|it| it.durable_end == base)
                 && self.isr.may_contain(follower.id)
             {
                 follower.caught_up_at = Some(now);
@@ -270,7 +270,7 @@ impl Leader {
     /// Whether every follower has all records, or else has fallen behind and left the in-sync set.
     pub fn ignores_ticks(&self, log_end: Offset) -> bool {
         self.followers.iter().all(|follower| match follower.fetched {
-            Some(fetched) if fetched.end == log_end => follower.is_caught_up,
+            Some(fetched) if fetched.durable_end == log_end => follower.is_caught_up,
             _ => !follower.is_caught_up && !self.isr.committed().contains(&follower.id),
         })
     }
@@ -288,7 +288,8 @@ impl Leader {
 impl FollowerProgress {
     fn on_fetch(&mut self, fetch: &FollowerState, leader_end: Offset, now: Instant) {
         assert!(fetch.durable_end <= fetch.fetch_offset, "nothing unwritten is durable");
-        // The follower has all records now, or had all records at its last fetch.
+        // The follower has all records now, or had all records at its last fetch. Under load it is never
+        // durable up to there, but it stops fetching when two rounds are not.
         let caught_up_at = match self.fetched {
             _ if fetch.fetch_offset >= leader_end => Some(now),
             Some(last) if fetch.fetch_offset >= last.leader_end => Some(last.at),
@@ -314,7 +315,7 @@ impl FollowerProgress {
     }
 
     fn has_caught_up(&self, leader_end: Offset, lag_max: Duration, now: Instant) -> bool {
-        self.fetched.is_some_and(|fetched| fetched.end == leader_end)
+        self.fetched.is_some_and(|fetched| fetched.durable_end == leader_end)
             || self.caught_up_at.is_some_and(|at| now.since(at) <= lag_max)
     }
 

@@ -81,6 +81,24 @@ fn a_follower_of_an_idle_partition_lags_from_the_next_append_on() {
 }
 
 #[test]
+fn a_follower_that_has_fetched_everything_lags_until_it_has_synced_it() {
+    let mut replica = leader_of(&[LOCAL, OTHER], &config(1, 1));
+    append(&mut replica, 3);
+    let ahead = FollowerState {
+        replica: OTHER,
+        broker_epoch: Some(BrokerEpoch(7)),
+        fetch_offset: Offset(3),
+        durable_end: Offset(0),
+        log_start: Offset(0),
+    };
+    replica.on_follower_fetch(&ahead, LAG_MAX, at(0), &mut vec![]);
+
+    assert!(!replica.ignores_ticks());
+    assert_eq!(effects(|out| replica.on_tick(LAG_MAX, at(30), out)), []);
+    assert_eq!(effects(|out| replica.on_tick(LAG_MAX, at(31), out)), [Effect::AlterPartition]);
+}
+
+#[test]
 fn shows_consumers_only_what_is_durable() {
     let mut replica = alone();
     assert_eq!(append(&mut replica, 3), [Effect::Flush, Effect::Wake]);
