@@ -331,7 +331,7 @@ impl<E: Env> LogCheckpoint<E> {
 const SYNCED_SINGLY_MAX: usize = 2;
 
 /// The same where that would sync each file of the directory. Each log keeps a descriptor meanwhile.
-const SYNCED_SINGLY_WITHOUT_SYNCFS_MAX: usize = 32;
+pub(crate) const SYNCED_SINGLY_WITHOUT_SYNCFS_MAX: usize = 32;
 
 /// Executes checkpoints of logs in one log directory. Returns a `CompletedCheckpoint` for each. If the disk
 /// is full, `checkpoints` still has all of them, and the caller abandons them. After any other error the

@@ -21,6 +21,7 @@ use crate::directory::name::TopicPartition;
 use crate::directory::offset_checkpoint::{OffsetCheckpoint, Offsets};
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
+use crate::env::disk::Disk;
 use crate::log::checkpoint;
 use crate::log::write_error::WriteError;
 use crate::partition::Partition;
@@ -114,7 +115,13 @@ impl<E: Env> Storage<E> {
         let mut done = CheckpointOutcome::Written;
         // A stop writes one checkpoint of all logs, because each sync costs time, and no client waits any
         // more.
-        let together_max = if room.is_some() { logs.len().max(1) } else { LOGS_PER_CHECKPOINT_MAX };
+        let together_max = match room {
+            _ if !self.env.disk().has_syncfs(directory.files.path()) => {
+                checkpoint::SYNCED_SINGLY_WITHOUT_SYNCFS_MAX
+            }
+            Some(_) => logs.len().max(1),
+            None => LOGS_PER_CHECKPOINT_MAX,
+        };
         for some in logs.chunks(together_max) {
             if room.is_none() && self.is_stopping() {
                 break;

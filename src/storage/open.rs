@@ -211,13 +211,15 @@ impl<E: Env> Storage<E> {
         open.into_iter().for_each(|(key, hosted, name)| self.host(key, hosted, &name));
     }
 
-    /// The directories with many logs that a crash left open.
+    /// The directories with many logs that a crash left open. Without syncfs, a sync of the whole
+    /// directory would also cover every old segment.
     fn crashed_directories(&self, openings: &LogsToOpen<E>) -> Arc<[Arc<LogDirectory<E>>]> {
         let has_many = |directory: &&Arc<LogDirectory<E>>| {
             let is_inside = |log: &LocatedLog<E>| Arc::ptr_eq(&log.directory, directory);
             let logs = openings.values().map(|opening| &opening.located);
             let crashed = logs.filter(|log| log.found && !log.clean_shutdown && is_inside(log));
             crashed.take(SYNCED_TOGETHER_MIN).count() == SYNCED_TOGETHER_MIN
+                && self.env.disk().has_syncfs(directory.files.path())
         };
         self.directories.iter().filter(has_many).cloned().collect()
     }
