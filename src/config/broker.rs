@@ -120,7 +120,7 @@ options! {
     broker_silence_timeout_ms: Option<i64> = "null" in at_least(0),
         "broker.silence.timeout.ms", ReadOnly;
     /// The replicas of a log directory hand over and leave the ISR when it has been full for this time, or its writes
-    /// and fsyncs have taken over a second each. 0 turns this off.
+    /// and fsyncs have each taken over half of it, or over a second. 0 turns this off.
     log_dir_impaired_ms: i64 = "2000" in at_least(0), "log.dir.impaired.ms", ReadOnly;
 
     /// Whether partitions return to their preferred leaders automatically.

@@ -44,7 +44,7 @@ impl HealthTracker {
         limit: Duration,
         now: Instant,
     ) -> Health {
-        if is_full || waiting >= SLOW {
+        if is_full || waiting >= trouble_threshold(limit) {
             let since =
                 self.trouble.map_or(Instant(now.0.saturating_sub(waiting)), |(since, _)| since);
             self.trouble = Some((since, now));
@@ -69,6 +69,11 @@ impl HealthTracker {
         );
         self.health
     }
+}
+
+/// A call that takes this long is a sign of trouble. It follows a `limit` that is lower than the default.
+fn trouble_threshold(limit: Duration) -> Duration {
+    if limit.is_zero() { SLOW } else { SLOW.min(limit / 2) }
 }
 
 #[cfg(test)]
@@ -108,5 +113,11 @@ mod tests {
         let changes = changes(2000, |at| (0, at % 20_000 <= 3000));
         let returns: Vec<_> = changes.iter().filter(|it| it.1 == Healthy).map(|it| it.0).collect();
         assert_eq!(returns, [8000, 33_000]);
+    }
+
+    #[test]
+    fn a_lower_limit_makes_shorter_calls_count() {
+        assert_eq!(changes(2000, |at| (at % 400, false)), []);
+        assert_eq!(changes(200, |at| (at % 400, false)), [(100, Suspect), (200, Impaired)]);
     }
 }
