@@ -15,6 +15,7 @@ use crate::directory::condition::DiskCondition;
 use crate::directory::error::{DirectoryError, io_error};
 use crate::directory::files::DirectoryFiles;
 use crate::directory::flusher::{FlushCounts, Flusher};
+use crate::directory::health::Health;
 use crate::directory::metadata_offset::MetadataOffsetFile;
 use crate::directory::name::TopicPartition;
 use crate::directory::offset_checkpoint::{CheckpointOffsets, OffsetCheckpoint, Offsets};
@@ -69,6 +70,10 @@ impl<E: Env> LogDirectory<E> {
         let is_this =
             |entry: &String| entry == "*" || self.files.path() == std::path::Path::new(entry);
         config.cordoned_log_dirs.iter().any(is_this)
+    }
+
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.flusher.offline().is_none() && self.condition().health() == Health::Healthy
     }
 
     pub(crate) fn condition(&self) -> &DiskCondition {

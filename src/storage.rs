@@ -71,7 +71,7 @@ pub(crate) enum Change<'a, E: Env> {
     Moved(&'a TopicPartition),
     /// The batch at this offset could not be read.
     Unreadable(TopicIdPartition, Offset),
-    /// A directory has become suspect, impaired or healthy.
+    /// A directory has become suspect, impaired, healthy or offline.
     Health,
     /// A replica that was open is damaged, and closed.
     Damaged,

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::directory::health::Health;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::record::MetadataVersion;
@@ -86,11 +85,7 @@ impl<E: Env> ReplicaRepair<E> {
                 false => self.assign(assignments, &mut warning).await,
             }
             let is_calm = is_complete
-                && self
-                    .storage
-                    .directories
-                    .iter()
-                    .all(|it| it.condition().health() == Health::Healthy);
+                && self.storage.directories.iter().all(|directory| directory.is_healthy());
             tokio::select! {
                 biased;
                 () = self.cluster.env.clock().sleep(if is_calm { INTERVAL } else { RETRY_INTERVAL }) => {}

@@ -68,6 +68,7 @@ impl<E: Env> Storage<E> {
             partition.on_offline(&offline);
             self.report(Change::Role(&partition));
         }
+        self.report(Change::Health);
     }
 
     /// Fills the disk reserve, and fills it again after it was used.
