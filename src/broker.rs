@@ -22,6 +22,7 @@ use crate::coordination::transactions::TransactionCoordinator;
 use crate::directory::LogDirectory;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::nonblocking::{NodeGuard, NodeMutex};
 use crate::metadata::authorizer::{Access, Authorizer};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::Topic;
@@ -96,7 +97,7 @@ pub struct Broker<E: Env> {
     telemetry: Telemetry,
     meters: Arc<Meters>,
     console: console::ConsoleState,
-    fetch_sessions: Mutex<FetchSessionCache<E>>,
+    fetch_sessions: NodeMutex<FetchSessionCache<E>>,
     queues: Arc<Queues<E>>,
     recently_fenced: Mutex<RecentlyFenced>,
     /// When this broker last began to lead a partition.
@@ -165,8 +166,8 @@ impl<E: Env> Broker<E> {
         &self.storage.directories
     }
 
-    pub fn fetch_sessions(&self) -> MutexGuard<'_, FetchSessionCache<E>> {
-        self.fetch_sessions.lock().expect("nobody panics while holding the sessions")
+    pub(crate) fn fetch_sessions(&self) -> NodeGuard<'_, FetchSessionCache<E>> {
+        self.fetch_sessions.lock()
     }
 
     pub(crate) fn share_partitions(&self) -> &SharePartitions {

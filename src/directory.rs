@@ -21,6 +21,8 @@ use crate::directory::name::TopicPartition;
 use crate::directory::offset_checkpoint::{CheckpointOffsets, OffsetCheckpoint, Offsets};
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
+use crate::env::disk::{Disk, lock_of_writers};
+use crate::env::nonblocking::{NodeGuard, NodeMutex};
 use crate::types::Offset;
 use crate::types::partition_map::PartitionMap;
 
@@ -44,7 +46,9 @@ pub struct LogDirectory<E: Env> {
     pub files: DirectoryFiles<E>,
     pub flusher: Flusher<E>,
     pub metadata_offset: MetadataOffsetFile<E>,
-    written: Mutex<Written>,
+    written: NodeMutex<Written>,
+    /// Held while the offsets of logs are collected, so that older ones cannot replace newer ones.
+    gathering: Mutex<()>,
     /// Held while a checkpoint is written, so that older offsets cannot replace newer ones.
     writing: tokio::sync::Mutex<()>,
 }
@@ -60,6 +64,8 @@ struct Written {
     /// Logs of an earlier start that were neither opened nor deleted yet. Their entries are kept: without
     /// its recovery point, a damaged log would look like an interrupted write, and would be truncated.
     unclaimed: PartitionMap<TopicPartition, ()>,
+    /// Set while offsets are collected: the logs that were deleted meanwhile.
+    deleted_meanwhile: Option<BTreeSet<TopicPartition>>,
     /// The counters of the flusher at the last checkpoint.
     counts: FlushCounts,
 }
@@ -102,9 +108,17 @@ impl<E: Env> LogDirectory<E> {
         let flusher = Flusher::start(env, directory.path(), directory.id());
         let untouched =
             offsets.values().flat_map(|offsets| offsets.keys()).map(|name| (name, ())).collect();
-        let written = Mutex::new(Written { offsets, unclaimed: untouched, ..Written::default() });
+        let written =
+            NodeMutex::new(Written { offsets, unclaimed: untouched, ..Written::default() });
         let writing = tokio::sync::Mutex::default();
-        Ok(LogDirectory { files: directory, flusher, metadata_offset, written, writing })
+        Ok(LogDirectory {
+            files: directory,
+            flusher,
+            metadata_offset,
+            written,
+            gathering: Mutex::default(),
+            writing,
+        })
     }
 
     pub fn checkpointed_offset(
@@ -144,6 +158,9 @@ impl<E: Env> LogDirectory<E> {
     pub fn remove_entries(&self, name: &TopicPartition) {
         let written = &mut *self.written();
         written.unclaimed.remove(name);
+        if let Some(deleted) = &mut written.deleted_meanwhile {
+            deleted.insert(name.clone());
+        }
         for which in OffsetCheckpoint::ALL {
             // An entry that was removed before may still be in the file, too.
             if written.set(which, name, None) || written.unwritten.contains(&which) {
@@ -164,14 +181,19 @@ impl<E: Env> LogDirectory<E> {
         !self.written().removed.is_empty()
     }
 
-    /// Updates the entries of changed logs. `gather` runs under the lock, so that the entries of a log that
-    /// is deleted at the same time are removed after this, not before.
+    /// Updates the entries of changed logs. `gather` may wait for their locks. A log that is deleted meanwhile
+    /// gets no entries.
     pub fn update_offsets(
         &self,
         gather: impl FnOnce() -> Vec<(TopicPartition, CheckpointOffsets)>,
     ) {
+        let _gathering = lock_of_writers(self.files.disk(), &self.gathering);
+        self.written().deleted_meanwhile = Some(BTreeSet::new());
+        let gathered = gather();
+
         let written = &mut *self.written();
-        for (name, offsets) in gather() {
+        let deleted = written.deleted_meanwhile.take().expect("one call gathers at a time");
+        for (name, offsets) in gathered.into_iter().filter(|(name, _)| !deleted.contains(name)) {
             written.set(OffsetCheckpoint::RecoveryPoint, &name, Some(offsets.recovery_point));
             written.set(OffsetCheckpoint::LogStart, &name, offsets.log_start);
             written.set(OffsetCheckpoint::Replication, &name, Some(offsets.high_watermark));
@@ -215,7 +237,15 @@ impl<E: Env> LogDirectory<E> {
     }
 
     /// Records how far the metadata log is committed. To be called before this node acts on the commit.
-    pub fn record_metadata_offset(&self, end: Offset) {
+    /// A blocked directory keeps its earlier offset, and the others have the new one.
+    pub async fn record_metadata_offset(self: &Arc<Self>, end: Offset) {
+        let directory = self.clone();
+        let write = Box::new(move || directory.write_metadata_offset(end));
+        self.condition().unless_blocked(self.files.disk().run_detached(write)).await;
+    }
+
+    fn write_metadata_offset(&self, end: Offset) {
+        let _running = self.flusher.begin_write();
         if let Err(error) = self.metadata_offset.write(end) {
             // The previous offset remains valid, and protects a shorter part of the metadata log.
             debug!(directory = %self.files.path().display(), %error, "metadata offset not written");
@@ -235,8 +265,8 @@ impl<E: Env> LogDirectory<E> {
         std::mem::replace(&mut self.written().counts, counts) != counts
     }
 
-    fn written(&self) -> std::sync::MutexGuard<'_, Written> {
-        self.written.lock().expect("nobody panics while holding it")
+    fn written(&self) -> NodeGuard<'_, Written> {
+        self.written.lock()
     }
 }
 

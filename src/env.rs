@@ -24,6 +24,7 @@ pub mod loggers;
 #[cfg(any(test, fuzzing))]
 pub mod memory;
 pub mod net;
+pub(crate) mod nonblocking;
 pub mod probe;
 pub mod store;
 pub mod tokio;

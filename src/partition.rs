@@ -40,6 +40,7 @@ use crate::partition::verification::Verifications;
 use crate::partition::waiters::{WaiterId, Waiters};
 use crate::types::{BrokerEpoch, NodeId, Offset, TopicId};
 
+mod blocked;
 pub mod changes;
 pub mod cleaning;
 pub(crate) mod cut;
@@ -75,6 +76,7 @@ pub struct Partition<E: Env> {
     flush_flags: FlushFlags,
     /// The log is being compacted, and retention must not delete its segments meanwhile.
     is_retention_paused: AtomicBool,
+    is_outdated: AtomicBool,
     /// Set on a broker with a backup.
     cut_gate: OnceLock<Arc<CutGate<E>>>,
     state: Mutex<StoredState<E>>,
@@ -174,6 +176,7 @@ impl<E: Env> Partition<E> {
             flush_flags: FlushFlags::default(),
             cut_gate: OnceLock::new(),
             is_retention_paused: AtomicBool::new(false),
+            is_outdated: AtomicBool::new(false),
             state: Mutex::new(StoredState::Unpacked(Box::new(state), Usage::Unlisted)),
         };
         partition.check_first_segment();
@@ -362,11 +365,6 @@ impl<E: Env> Partition<E> {
         }
         state.waiters.register(waiter, cx.waker());
         Poll::Pending
-    }
-
-    /// Removes a waiter that has given up.
-    pub fn stop_waiting(&self, waiter: WaiterId) {
-        self.lock().waiters.remove(waiter);
     }
 
     /// Why the partition is not served any more. `None` if it is.

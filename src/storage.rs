@@ -95,6 +95,8 @@ pub(crate) struct Storage<E: Env> {
     /// Held by the directory whose logs are being cleaned.
     cleaner_turn: tokio::sync::Mutex<()>,
     is_metadata_stalled: AtomicBool,
+    /// A partition has missed a change of the metadata, because its disk was blocked.
+    has_outdated: AtomicBool,
     copy_throttle: ReplicationThrottle,
     tasks: Mutex<Vec<E::Task>>,
     /// Held while partitions are opened, closed or replaced.
@@ -131,6 +133,7 @@ impl<E: Env> Storage<E> {
             deletions: Deletions::default(),
             cleaner_turn: tokio::sync::Mutex::default(),
             is_metadata_stalled: AtomicBool::new(false),
+            has_outdated: AtomicBool::new(false),
             copy_throttle: ReplicationThrottle::default(),
             tasks: Mutex::default(),
             applying_metadata: tokio::sync::Mutex::default(),
@@ -146,6 +149,7 @@ impl<E: Env> Storage<E> {
         match self.partitions.get(id) {
             // Each request would take a thread, only to wait for the lock.
             Some(partition) if partition.disk().is_blocked() => Err(NotHosted::Unopened),
+            Some(partition) if partition.is_outdated() => Err(NotHosted::Unopened),
             Some(partition) => Ok(partition),
             None if self.partitions.is_unopened(id) => Err(NotHosted::Unopened),
             None if registered.replicas.contains(&self.node) => Err(NotHosted::Deleting),

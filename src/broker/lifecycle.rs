@@ -28,6 +28,7 @@ use crate::directory::LogDirectory;
 use crate::directory::name::TopicPartition;
 use crate::directory::startup::{LocatedLogs, LogDirectories};
 use crate::env::clock::Clock;
+use crate::env::nonblocking::NodeMutex;
 use crate::env::{Env, probe};
 use crate::metadata::handle::{MetadataHandle, Publisher, Subscription};
 use crate::metadata::image::{ConfigResource, MetadataImage};
@@ -136,7 +137,7 @@ impl<E: Env> Broker<E> {
                 telemetry: Telemetry::default(),
                 meters,
                 console,
-                fetch_sessions: Mutex::new(FetchSessionCache::new(slots)),
+                fetch_sessions: NodeMutex::new(FetchSessionCache::new(slots)),
                 recently_fenced: Mutex::default(),
                 leadership_gained: tokio::sync::watch::Sender::default(),
                 health_changed: Notify::new(),
@@ -201,24 +202,25 @@ impl<E: Env> Broker<E> {
         let (mut retry_at, mut warning) = (clock.now(), RetryWarning::default());
         loop {
             let retry = async {
-                self.storage.partitions.wait_for_retries().await;
+                self.storage.wait_for_retries().await;
                 clock.sleep_until(retry_at).await;
             };
             let next = tokio::select! {
-                biased;
-                // Images may follow each other faster than this.
-                () = retry => {
-                    let _locked = self.storage.lock_replicas().await;
-                    self.repair.replace_damaged().await;
-                    self.storage.retry_deletions().await;
-                    self.storage.retry_opening().await;
-                    self.storage.warn_of_unopened(&mut warning);
-                    self.coordinators.follow_coordinators(&self.image());
-                    retry_at = clock.now().after(DISK_FULL_RETRY_INTERVAL);
-                    continue;
-                }
-                next = updates.next() => next,
-            };
+                            biased;
+                            // Images may follow each other faster than this.
+                            () = retry => {
+                                let _locked = self.storage.lock_replicas().await;
+                                self.storage.update_outdated(&self.image()).await;
+            self.repair.replace_damaged().await;
+                                self.storage.retry_deletions().await;
+                                self.storage.retry_opening().await;
+                                self.storage.warn_of_unopened(&mut warning);
+                                self.coordinators.follow_coordinators(&self.image());
+                                retry_at = clock.now().after(DISK_FULL_RETRY_INTERVAL);
+                                continue;
+                            }
+                            next = updates.next() => next,
+                        };
             let Some((delta, image)) = next else { return };
             if registration::check_replaced(&self, &image) {
                 return;
@@ -227,10 +229,9 @@ impl<E: Env> Broker<E> {
             let end = image.provenance.end;
             // After a power loss, a log without records that it never synced is not damaged.
             let kept = end.min(self.cluster.quorum.durable_end());
-            self.storage
-                .directories
-                .iter()
-                .for_each(|directory| directory.record_metadata_offset(kept));
+            for directory in &self.storage.directories {
+                directory.record_metadata_offset(kept).await;
+            }
             notices.warn(&delta, &image);
             apply_broker_config(&self, &delta, &image);
             self.storage.apply_metadata(&delta, &image, &mut places).await;

@@ -62,8 +62,10 @@ impl DiskCondition {
     }
 
     pub fn set(&self, state: (Health, bool), is_blocked: bool) {
-        self.is_blocked.store(is_blocked, Ordering::Relaxed);
-        self.state.send_if_modified(|old| std::mem::replace(old, state) != state);
+        let was_blocked = self.is_blocked.swap(is_blocked, Ordering::Relaxed);
+        self.state.send_if_modified(|old| {
+            std::mem::replace(old, state) != state || was_blocked != is_blocked
+        });
     }
 
     pub fn health(&self) -> Health {
@@ -74,13 +76,24 @@ impl DiskCondition {
         self.state.borrow().1
     }
 
-    /// Whether an append has not returned for a second. It holds the lock of its partition.
+    /// Whether a write has not returned for a second. It may hold the lock of its log.
     pub fn is_blocked(&self) -> bool {
         self.is_blocked.load(Ordering::Relaxed)
     }
 
     pub async fn wait_until_slow(&self) {
         let _ = self.state.subscribe().wait_for(|(_, is_slow)| *is_slow).await;
+    }
+
+    /// `None` if the directory is blocked, or becomes so. `work` itself must not block its thread.
+    pub async fn unless_blocked<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut changes = self.state.subscribe();
+        let blocked = async { changes.wait_for(|_| self.is_blocked()).await.is_ok() };
+        tokio::select! {
+            biased;
+            _ = blocked => None,
+            done = work => Some(done),
+        }
     }
 
     /// For work that others wait for. `None` if the disk is slow, or becomes so.

@@ -85,6 +85,10 @@ impl<E: Env> DirectoryFiles<E> {
         }
     }
 
+    pub(super) fn disk(&self) -> &E::Disk {
+        self.env.disk()
+    }
+
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -20,11 +20,12 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::directory::batch_sync::sync_batch;
-use crate::directory::condition::DiskCondition;
+use crate::directory::condition::{DiskCondition, RunningCall};
 use crate::directory::reserve::DiskReserve;
 use crate::directory::sync_policy::SyncPolicy;
 use crate::env::clock::Clock;
-use crate::env::disk::Disk;
+use crate::env::disk::{Disk, lock_of_writers};
+use crate::env::nonblocking::assert_may_block;
 use crate::env::{Env, FileOf, probe};
 use crate::log::append::AppendError;
 use crate::log::flush_batch::FlushBatch;
@@ -236,7 +237,7 @@ impl<E: Env> Flusher<E> {
         &self,
         append: impl FnOnce() -> Result<T, AppendError>,
     ) -> Result<T, AppendError> {
-        let _running = self.condition().appends.begin(self.shared.env.clock().now());
+        let _running = self.begin_write();
         let appended = match self.reserve().is_intact() {
             true => append(),
             false => Err(io::Error::from(io::ErrorKind::StorageFull).into()),
@@ -247,6 +248,20 @@ impl<E: Env> Flusher<E> {
             self.warn_disk_full(error);
         }
         appended
+    }
+
+    /// Takes a lock under which others write to this directory. A long wait shows that a write hangs.
+    pub(crate) fn lock_of_writers<'a, T>(&self, lock: &'a Mutex<T>) -> MutexGuard<'a, T> {
+        assert_may_block();
+        lock.try_lock().unwrap_or_else(|_| {
+            let _waiting = self.begin_write();
+            lock_of_writers(self.shared.env.disk(), lock)
+        })
+    }
+
+    /// Times a call that blocks its thread if the disk hangs.
+    pub(crate) fn begin_write(&self) -> RunningCall<'_> {
+        self.condition().appends.begin(self.shared.env.clock().now())
     }
 
     /// Disk space that is kept for a full disk.

@@ -13,7 +13,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
-use crate::env::disk::{Disk, File, Open};
+use crate::env::disk::{Disk, File, Open, lock_of_writers};
 use crate::env::{Env, FileOf};
 use crate::protocol::records;
 use crate::types::Offset;
@@ -106,7 +106,7 @@ impl<E: Env> MetadataOffsetFile<E> {
     }
 
     fn newest(&self) -> MutexGuard<'_, Newest<FileOf<E>>> {
-        self.newest.lock().expect("nothing panics while it holds the offset")
+        lock_of_writers(self.env.disk(), &self.newest)
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use crate::env::Env;
-use crate::env::disk::{Disk, File, Open, Space};
+use crate::env::disk::{Disk, File, Open, Space, lock_of_writers};
 use crate::log::write_error::is_disk_full;
 
 pub const FILE_PREFIX: &str = ".ottla-reserve-";
@@ -137,7 +137,7 @@ impl<E: Env> DiskReserve<E> {
     }
 
     fn files_remaining(&self) -> MutexGuard<'_, usize> {
-        self.files_remaining.lock().expect("nothing panics while it holds it")
+        lock_of_writers(self.env.disk(), &self.files_remaining)
     }
 }
 

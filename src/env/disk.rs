@@ -38,6 +38,12 @@ pub trait Disk: Clone + Send + Sync + 'static {
         call()
     }
 
+    /// Makes calls that are not `async` on another thread, so that the caller can stop waiting for them. They
+    /// then go on.
+    fn run_detached(&self, calls: Box<dyn FnOnce() + Send>) -> impl Future<Output = ()> + Send {
+        async { calls() }
+    }
+
     /// Creates `path` and its missing parents; no error when it exists.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
@@ -146,6 +152,7 @@ pub trait File: Clone + Send + Sync + 'static {
 
 /// Takes a lock under which others write to `disk`.
 pub(crate) fn lock_of_writers<'a, T>(disk: &impl Disk, lock: &'a Mutex<T>) -> MutexGuard<'a, T> {
+    super::nonblocking::assert_may_block();
     let locked = lock.try_lock().ok().or_else(|| disk.may_block(|| lock.lock().ok()));
     locked.expect("a panic under the lock ends the process")
 }

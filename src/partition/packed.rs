@@ -12,7 +12,6 @@ use std::sync::{Arc, MutexGuard};
 use super::gauges::Gauges;
 use crate::config::topic::TopicConfig;
 use crate::env::Env;
-use crate::env::disk::lock_of_writers;
 use crate::log::Log;
 use crate::log::packed::{Packer, Unpacker};
 use crate::partition::changes::ChangedPartitions;
@@ -57,6 +56,15 @@ impl<E: Env> Partition<E> {
             self.on_used(&mut stored);
         }
         StateGuard(stored)
+    }
+
+    /// `None` while another thread has the lock.
+    pub(super) fn try_lock(&self) -> Option<StateGuard<'_, E>> {
+        let mut stored = self.state.try_lock().ok()?;
+        if !matches!(*stored, StoredState::Unpacked(_, Usage::Used)) {
+            self.on_used(&mut stored);
+        }
+        Some(StateGuard(stored))
     }
 
     /// For periodic tasks. This does not count as a use of the partition.
@@ -107,7 +115,7 @@ impl<E: Env> Partition<E> {
     }
 
     fn lock_stored(&self) -> MutexGuard<'_, StoredState<E>> {
-        lock_of_writers(self.env.disk(), &self.state)
+        self.flusher.lock_of_writers(&self.state)
     }
 
     #[cold]

@@ -20,7 +20,6 @@ use crate::protocol::messages::alter_partition_request::{
 };
 use crate::protocol::messages::alter_partition_response::{self, AlterPartitionResponse};
 use crate::storage::Storage;
-use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{LeaderEpoch, NodeId, TopicIdPartition};
 
@@ -42,17 +41,48 @@ impl<E: Env> IsrUpdates<E> {
         let mut warning = RetryWarning::default();
         loop {
             let partitions = self.storage.isr_changes.take(PARTITIONS_MAX).await;
-            let proposals: Proposals<E> = partitions
-                .into_iter()
-                .filter_map(|partition| {
-                    let proposal = partition.isr_proposal()?;
-                    Some(((partition.topic_id, partition.index), (partition, proposal)))
-                })
-                .cold_collect();
+            let mut proposals = Proposals::new();
+            let mut blocked = Vec::new();
+            for partition in partitions {
+                if !partition.is_responsive().await {
+                    blocked.push(partition);
+                } else if let Some(proposal) = partition.isr_proposal() {
+                    proposals.insert((partition.topic_id, partition.index), (partition, proposal));
+                }
+            }
+            self.requeue_later(blocked);
+
             match proposals.is_empty() {
                 true => _ = warning.on_success(),
                 false => self.alter(proposals, &mut warning).await,
             }
+        }
+    }
+
+    /// Queues the proposals of partitions again when their disk responds.
+    fn requeue_later(&self, blocked: Vec<Arc<Partition<E>>>) {
+        for partition in blocked {
+            let clock = self.cluster.env.clock().clone();
+            self.cluster.env.spawn("requeue-proposal", async move {
+                while !partition.is_responsive().await {
+                    clock.sleep(RETRY_BACKOFF).await;
+                }
+                if let Some(proposal) = partition.isr_proposal() {
+                    partition.on_isr_proposal_result(&proposal, &IsrProposalResult::Unknown);
+                }
+            });
+        }
+    }
+
+    async fn on_result(
+        &self,
+        partition: Arc<Partition<E>>,
+        proposal: &IsrProposal,
+        result: &IsrProposalResult,
+    ) {
+        match partition.is_responsive().await {
+            true => partition.on_isr_proposal_result(proposal, result),
+            false => self.requeue_later(vec![partition]),
         }
     }
 
@@ -64,7 +94,7 @@ impl<E: Env> IsrUpdates<E> {
                 for (id, result) in results {
                     if let Some((leader, proposal)) = proposals.remove(&id) {
                         log_result(&leader, &proposal, &result);
-                        leader.on_isr_proposal_result(&proposal, &result);
+                        self.on_result(leader, &proposal, &result).await;
                     }
                 }
                 "its response has no result for the partition".to_owned()
@@ -89,7 +119,7 @@ impl<E: Env> IsrUpdates<E> {
         }
         self.cluster.env.clock().sleep(RETRY_BACKOFF).await;
         for (partition, proposal) in proposals.into_values() {
-            partition.on_isr_proposal_result(&proposal, &IsrProposalResult::Unknown);
+            self.on_result(partition, &proposal, &IsrProposalResult::Unknown).await;
         }
     }
 
@@ -123,8 +153,12 @@ impl<E: Env> IsrUpdates<E> {
         let lag_max = Duration::from_millis(lag_max_ms);
         loop {
             self.cluster.env.clock().sleep(lag_max / 2).await;
-            let all = self.storage.partitions.all().into_iter();
-            let partitions = all.filter(|hosted| hosted.partition.on_tick(lag_max)).count();
+            let mut partitions = 0;
+            for hosted in self.storage.partitions.all() {
+                if hosted.partition.is_responsive().await && hosted.partition.on_tick(lag_max) {
+                    partitions += 1;
+                }
+            }
             if partitions > 0 {
                 warn!(
                     target: LOG_TARGET,

@@ -25,6 +25,7 @@ use crate::client::CallError;
 use crate::client::pool::Peer;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::nonblocking::{NodeGuard, NodeMutex};
 use crate::partition::Partition;
 use crate::partition::follower::ReplicaFetch;
 use crate::partition::replication::ReplicaTruncation;
@@ -62,7 +63,7 @@ pub(crate) struct ReplicaFetchers<E: Env> {
     meters: Arc<Meters>,
     /// What the replicas that are behind get from other brokers.
     follower_throttle: ReplicationThrottle,
-    fetchers: Mutex<Fetchers<E>>,
+    fetchers: NodeMutex<Fetchers<E>>,
 }
 
 /// The partitions of one task. They follow the same leader.
@@ -154,8 +155,8 @@ impl<E: Env> ReplicaFetchers<E> {
         );
     }
 
-    fn fetchers(&self) -> MutexGuard<'_, Fetchers<E>> {
-        self.fetchers.lock().expect("nothing panics while it holds them")
+    fn fetchers(&self) -> NodeGuard<'_, Fetchers<E>> {
+        self.fetchers.lock()
     }
 
     fn assign(

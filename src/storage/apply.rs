@@ -1,9 +1,11 @@
 //! Applies the metadata to the replicas on this node: opens, configures and deletes them.
 //!
 //! An image is published only when its partitions on this node are open, so a client can write to each
-//! leader that it sees.
+//! leader that it sees. A blocked directory is not waited for: its replicas are not served, and get the
+//! newest image when it responds again.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::directory::LogDirectory;
 use crate::directory::startup::LocatedLogs;
@@ -40,7 +42,9 @@ impl<E: Env> Storage<E> {
         }
         if !delta.brokers_changed.is_empty() {
             for hosted in self.partitions.all() {
-                hosted.partition.on_brokers(|id| image.active_epoch(id));
+                if self.can_update(&hosted.partition).await {
+                    hosted.partition.on_brokers(|id| image.active_epoch(id));
+                }
             }
         }
         let mut removed = Vec::new();
@@ -49,6 +53,9 @@ impl<E: Env> Storage<E> {
             match self.partitions.get(key) {
                 Some(_) if !change.new.replicas.contains(&self.node) => removed.push(key),
                 Some(partition) => {
+                    if !self.can_update(&partition).await {
+                        continue;
+                    }
                     partition.tighten_durability(&configs.get(&change.topic.name));
                     partition.on_registration(&change.new, |id| image.active_epoch(id));
                     self.report(Change::Role(&partition));
@@ -69,6 +76,52 @@ impl<E: Env> Storage<E> {
         }
         self.open_all(openings, image).await;
         self.apply_topic_configs(delta, configs).await;
+    }
+
+    /// Otherwise `update_outdated` does it later.
+    async fn can_update(&self, partition: &Partition<E>) -> bool {
+        if !partition.is_responsive().await {
+            partition.set_outdated(true);
+            self.has_outdated.store(true, Ordering::Relaxed);
+        }
+        !partition.is_outdated()
+    }
+
+    /// Returns when a replica waits to be opened, updated or deleted.
+    pub async fn wait_for_retries(&self) {
+        if !self.has_outdated.load(Ordering::Relaxed) {
+            self.partitions.wait_for_retries().await;
+        }
+    }
+
+    /// Applies the published image to the partitions that have missed changes. The caller holds `lock_replicas`.
+    pub async fn update_outdated(&self, image: &MetadataImage) {
+        if !self.has_outdated.swap(false, Ordering::Relaxed) {
+            return;
+        }
+
+        let mut configs = TopicConfigs::new(self.settings(), image);
+        let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
+        let all = self.partitions.all().into_iter().map(|hosted| hosted.partition);
+        let outdated: Vec<_> = all.filter(|partition| partition.is_outdated()).collect();
+        for partition in outdated {
+            if !partition.is_responsive().await {
+                self.has_outdated.store(true, Ordering::Relaxed);
+                continue;
+            }
+
+            let registration = image
+                .partition(partition.topic_id, partition.index)
+                .expect("a removed replica is not open");
+            let config = configs.get(&partition.topic);
+            partition.on_brokers(|id| image.active_epoch(id));
+            partition.tighten_durability(&config);
+            partition.on_registration(registration, |id| image.active_epoch(id));
+            partition.on_configured(config, expiration_ms);
+
+            partition.set_outdated(false);
+            self.report(Change::Role(&partition));
+        }
     }
 
     /// Applies the options of topics again, after the broker's have changed.
@@ -95,12 +148,15 @@ impl<E: Env> Storage<E> {
         let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
         let mut relaxed = Vec::new();
         for partition in configured {
+            if !self.can_update(&partition).await {
+                continue;
+            }
             relaxed.extend((partition.config().flush_messages > 1).then(|| partition.clone()));
             partition.on_configured(configs.get(&partition.topic), expiration_ms);
         }
         // Only these have acknowledged records that the new options may want synced.
         for partition in relaxed {
-            partition.wait_until_acked().await;
+            partition.disk().unless_blocked(partition.wait_until_acked()).await;
         }
     }
 }

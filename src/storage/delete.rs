@@ -41,6 +41,8 @@ struct Removal<E: Env> {
     rename_to: LogState,
     /// Set if it was open: tasks may still use its files.
     partition: Option<Arc<Partition<E>>>,
+    /// Set if a blocked write has kept the partition from being closed.
+    pending_close: Option<Unavailable>,
 }
 
 /// How many deletions are under way for each name. No log may take such a name, not even one of another topic.
@@ -117,6 +119,7 @@ impl<E: Env> Storage<E> {
                         name,
                         rename_to: LogState::Deleted,
                         partition: None,
+                        pending_close: None,
                     }),
                 }
             }
@@ -138,15 +141,17 @@ impl<E: Env> Storage<E> {
                 continue;
             };
             self.partitions.apply(&directory, id, ReplicaEvent::Removed);
-            partition.on_deleted(why.clone());
-            self.report(Change::Role(&partition));
+            let is_responsive = partition.is_responsive().await;
+            if is_responsive {
+                self.close_removed(&directory, &partition, why);
+            }
             let name = TopicPartition::new(&*partition.topic, partition.index);
-            directory.remove_entries(&name);
             let log = Removal {
                 topic_id: id.0,
                 name,
                 rename_to: LogState::Deleted,
                 partition: Some(partition),
+                pending_close: (!is_responsive).then(|| why.clone()),
             };
             removed.entry(directory.files.id()).or_default().push(log);
         }
@@ -157,6 +162,17 @@ impl<E: Env> Storage<E> {
                 self.delete_logs(directory, logs).await;
             }
         }
+    }
+
+    fn close_removed(
+        &self,
+        directory: &LogDirectory<E>,
+        partition: &Arc<Partition<E>>,
+        why: &Unavailable,
+    ) {
+        partition.on_deleted(why.clone());
+        self.report(Change::Role(partition));
+        directory.remove_entries(&TopicPartition::new(&*partition.topic, partition.index));
     }
 
     /// Retries the deletions that have failed. The caller holds `lock_replicas`.
@@ -174,7 +190,13 @@ impl<E: Env> Storage<E> {
                 } else if now.since(failed_at) >= RETRY_INTERVAL {
                     self.partitions.apply(directory, id, ReplicaEvent::Removed);
                     directory.remove_entries(&name);
-                    logs.push(Removal { topic_id, name, rename_to, partition: None });
+                    logs.push(Removal {
+                        topic_id,
+                        name,
+                        rename_to,
+                        partition: None,
+                        pending_close: None,
+                    });
                 }
             }
             if !logs.is_empty() {
@@ -217,7 +239,9 @@ impl<E: Env> Storage<E> {
     ) {
         self.deletions.count(directory, &logs, 1);
         let mut deleting = Box::pin(self.clone().run_deletion(directory.clone(), logs));
-        if directory.condition().unless_slow(&mut deleting).await.is_some() {
+        if !directory.condition().is_blocked()
+            && directory.condition().unless_slow(&mut deleting).await.is_some()
+        {
             return;
         }
         // The metadata does not wait for a slow disk. A stop does.
@@ -229,6 +253,12 @@ impl<E: Env> Storage<E> {
     }
 
     async fn run_deletion(self: Arc<Self>, directory: Arc<LogDirectory<E>>, logs: Vec<Removal<E>>) {
+        for log in &logs {
+            if let (Some(partition), Some(why)) = (&log.partition, &log.pending_close) {
+                self.close_removed(&directory, partition, why);
+            }
+        }
+
         let is_done =
             self.forget_logs(&directory, &logs).await && rename_logs(&directory, &logs).await;
         for Removal { topic_id, name, rename_to, .. } in &logs {

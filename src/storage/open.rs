@@ -268,7 +268,8 @@ impl<E: Env> Storage<E> {
         let directory = located.directory.clone();
         // The metadata does not wait for the checkpoints of a slow disk.
         let is_held_up = directory.condition().is_slow() && directory.has_stale_entries(&name);
-        if is_held_up || self.deletions.has(&directory, &name) {
+        if is_held_up || directory.condition().is_blocked() || self.deletions.has(&directory, &name)
+        {
             self.partitions.apply(&directory, key, ReplicaEvent::Postponed(Box::new(opening)));
             return None;
         }

@@ -43,6 +43,10 @@ impl Disk for DynDisk {
         self.0.lock(path)
     }
 
+    async fn run_detached(&self, calls: Box<dyn FnOnce() + Send>) {
+        self.0.run_detached(calls).await;
+    }
+
     fn may_block<R>(&self, call: impl FnOnce() -> R) -> R {
         let mut call = Some(call);
         let mut result = None;
@@ -157,6 +161,7 @@ trait DiskObject: Send + Sync {
     fn open(&self, path: &Path, how: Open) -> io::Result<DynFile>;
     fn lock(&self, path: &Path) -> io::Result<DynLock>;
     fn may_block(&self, call: &mut dyn FnMut());
+    fn run_detached(&self, calls: Box<dyn FnOnce() + Send>) -> Boxed<'_, ()>;
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
@@ -182,6 +187,10 @@ impl<D: Disk> DiskObject for Erased<D> {
 
     fn lock(&self, path: &Path) -> io::Result<DynLock> {
         Ok(Box::new(self.0.lock(path)?))
+    }
+
+    fn run_detached(&self, calls: Box<dyn FnOnce() + Send>) -> Boxed<'_, ()> {
+        Box::pin(self.0.run_detached(calls))
     }
 
     fn may_block(&self, call: &mut dyn FnMut()) {

@@ -58,6 +58,10 @@ impl Disk for TokioDisk {
         self.files.blocking.run(call)
     }
 
+    async fn run_detached(&self, calls: Box<dyn FnOnce() + Send>) {
+        super::offload(&self.files.runtime, calls).await;
+    }
+
     fn open(&self, path: &Path, how: Open) -> io::Result<TokioFile> {
         self.may_block(|| self.files.open(path, how)).map(TokioFile)
     }
@@ -91,27 +95,7 @@ impl Disk for TokioDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
-        let mut entries = Vec::new();
-        let mut buffer = [MaybeUninit::uninit(); LISTING_BYTES];
-        let mut listing = RawDir::new(open_to_look(dir, OFlags::DIRECTORY)?, &mut buffer);
-        while let Some(entry) = listing.next() {
-            let entry = entry?;
-            let name = entry.file_name().to_bytes();
-            if name == b"." || name == b".." {
-                continue;
-            }
-            let name = String::from_utf8_lossy(name).into_owned();
-            let is_dir = match entry.file_type() {
-                // A broken link is listed as a file.
-                FileType::Symlink | FileType::Unknown => {
-                    fs::metadata(dir.join(&name)).is_ok_and(|target| target.is_dir())
-                }
-                kind => kind.is_dir(),
-            };
-            entries.push(Entry { name, is_dir });
-        }
-        entries.sort();
-        Ok(entries)
+        self.may_block(|| list(dir))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -119,7 +103,7 @@ impl Disk for TokioDisk {
     }
 
     fn len(&self, path: &Path) -> io::Result<u64> {
-        Ok(fs::metadata(path)?.len())
+        Ok(self.may_block(|| fs::metadata(path))?.len())
     }
 
     /// Past the handles: a start reads tens of thousands of small files. Their one block is read on this
@@ -150,7 +134,7 @@ impl Disk for TokioDisk {
 
     fn modified_ms(&self, path: &Path) -> io::Result<i64> {
         let ms = |age: std::time::Duration| i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-        let modified = fs::metadata(path)?.modified()?;
+        let modified = self.may_block(|| fs::metadata(path))?.modified()?;
         Ok(match modified.duration_since(UNIX_EPOCH) {
             Ok(after) => ms(after),
             Err(before) => -ms(before.duration()),
@@ -208,6 +192,30 @@ impl Disk for TokioDisk {
         }
         self.files.sync_all(root).await
     }
+}
+
+fn list(dir: &Path) -> io::Result<Vec<Entry>> {
+    let mut entries = Vec::new();
+    let mut buffer = [MaybeUninit::uninit(); LISTING_BYTES];
+    let mut listing = RawDir::new(open_to_look(dir, OFlags::DIRECTORY)?, &mut buffer);
+    while let Some(entry) = listing.next() {
+        let entry = entry?;
+        let name = entry.file_name().to_bytes();
+        if name == b"." || name == b".." {
+            continue;
+        }
+        let name = String::from_utf8_lossy(name).into_owned();
+        let is_dir = match entry.file_type() {
+            // A broken link is listed as a file.
+            FileType::Symlink | FileType::Unknown => {
+                fs::metadata(dir.join(&name)).is_ok_and(|target| target.is_dir())
+            }
+            kind => kind.is_dir(),
+        };
+        entries.push(Entry { name, is_dir });
+    }
+    entries.sort();
+    Ok(entries)
 }
 
 /// Opens a file or directory to read it once. The time of this access is not stored: that would write to the

@@ -545,6 +545,10 @@ impl Handle {
         if let Some(descriptor) = &self.state().descriptor {
             return Ok(descriptor.clone());
         }
+        self.files.blocking.run(|| self.reopen())
+    }
+
+    fn reopen(self: &Arc<Handle>) -> io::Result<Arc<fs::File>> {
         let descriptor = {
             // No rename between reading the path and opening it.
             let names = self.directory.names.read().expect(NO_PANIC);
