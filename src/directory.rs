@@ -46,6 +46,9 @@ pub struct LogDirectory<E: Env> {
     pub files: DirectoryFiles<E>,
     pub flusher: Flusher<E>,
     pub metadata_offset: MetadataOffsetFile<E>,
+    /// A task holds this for reading while it writes here. A stop takes it for writing before it aborts the
+    /// tasks, so that no task is aborted in the middle of a checkpoint.
+    pub(crate) work: Arc<tokio::sync::RwLock<()>>,
     written: NodeMutex<Written>,
     /// Held while the offsets of logs are collected, so that older ones cannot replace newer ones.
     gathering: Mutex<()>,
@@ -116,6 +119,7 @@ impl<E: Env> LogDirectory<E> {
             flusher,
             metadata_offset,
             written,
+            work: Arc::default(),
             gathering: Mutex::default(),
             writing,
         })

@@ -3,7 +3,7 @@
 //! Each operation has a file, headed by its durable steps. This layer knows neither the network nor the
 //! controller: it reports each [`Change`] to its owner.
 //!
-//! The order of locks is `applying_metadata`, `disk_work`, and then a partition's `directory_in_use` and
+//! The order of locks is `applying_metadata`, a directory's `work`, and then a partition's `directory_in_use` and
 //! `segment_changes`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -99,11 +99,8 @@ pub(crate) struct Storage<E: Env> {
     has_outdated: AtomicBool,
     copy_throttle: ReplicationThrottle,
     tasks: Mutex<Vec<E::Task>>,
-    /// Held while partitions are opened, closed or replaced.
+    /// Held while partitions are opened, closed or replaced, and by a stop.
     applying_metadata: tokio::sync::Mutex<()>,
-    /// A task holds this for reading while it writes to the disk. A stop takes it for writing before it
-    /// aborts the tasks, so that no task is aborted in the middle of a checkpoint.
-    disk_work: Arc<tokio::sync::RwLock<()>>,
     /// Set when the broker stops. Tasks that wait for disk space give up then.
     stopping: AtomicBool,
 }
@@ -137,7 +134,6 @@ impl<E: Env> Storage<E> {
             copy_throttle: ReplicationThrottle::default(),
             tasks: Mutex::default(),
             applying_metadata: tokio::sync::Mutex::default(),
-            disk_work: Arc::default(),
             stopping: AtomicBool::new(false),
         })
     }
@@ -159,8 +155,7 @@ impl<E: Env> Storage<E> {
 
     /// To be held while replicas are opened, configured or closed.
     pub async fn lock_replicas(&self) -> impl Send + '_ {
-        let applying = self.applying_metadata.lock().await;
-        (self.disk_work.read().await, applying)
+        self.applying_metadata.lock().await
     }
 
     /// Keeps a task that uses replicas, and so must end before they are closed.

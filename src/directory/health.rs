@@ -9,6 +9,8 @@ use crate::types::Instant;
 
 /// A call that takes this long is slow.
 pub(crate) const SLOW: Duration = Duration::from_secs(1);
+/// A call that takes this long may never return.
+pub(crate) const HANGING: Duration = Duration::from_secs(10);
 /// The time without trouble that ends a suspicion. It covers the pause between two syncs, and the next `SLOW`.
 const SUSPECT_FOR: Duration = Duration::from_secs(3);
 const RECOVERY_MIN: Duration = Duration::from_secs(5);

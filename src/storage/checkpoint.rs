@@ -329,7 +329,7 @@ impl<E: Env> Storage<E> {
     pub async fn checkpoint_gaps(&self, partition: &Partition<E>) -> bool {
         let id = (partition.topic_id, partition.index);
         let Some(directory) = self.partitions.directory_of(id) else { return false };
-        let _working = self.disk_work.read().await;
+        let _working = directory.work.read().await;
         self.write(&directory, OffsetCheckpoint::Cleaner).await.is_ok()
     }
 }

@@ -134,7 +134,7 @@ impl<E: Env> Storage<E> {
             while let Some(hosted) = next() {
                 has_cleaned |= self.clean_log(&hosted, history, workers).await;
                 // Retention may have passed this log over.
-                let _working = self.disk_work.read().await;
+                let _working = hosted.directory.work.read().await;
                 self.apply_retention(&hosted).await;
             }
             has_cleaned
@@ -294,7 +294,7 @@ impl<E: Env> Storage<E> {
         while let Some(segment) = cleaning.next_segment().await? {
             // This must not wait for the lock: a stop may hold it, and wait for a deletion that waits for
             // this cleaning.
-            let Ok(_working) = self.disk_work.try_read() else {
+            let Ok(_working) = hosted.directory.work.try_read() else {
                 return Err(CleanError::Interrupted);
             };
             cleaning.replace(segment).await?;
@@ -308,7 +308,7 @@ impl<E: Env> Storage<E> {
         &self,
         hosted: &HostedPartition<E>,
     ) -> Result<(), CleanError> {
-        let _working = self.disk_work.read().await;
+        let _working = hosted.directory.work.read().await;
         match self.write_recovery_checkpoints(&hosted.directory, &[]).await {
             CheckpointOutcome::Written => Ok(()),
             CheckpointOutcome::DiskFull => {

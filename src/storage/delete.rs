@@ -245,7 +245,7 @@ impl<E: Env> Storage<E> {
             return;
         }
         // The metadata does not wait for a slow disk. A stop does.
-        let Ok(working) = self.disk_work.clone().try_read_owned() else { return deleting.await };
+        let Ok(working) = directory.work.clone().try_read_owned() else { return deleting.await };
         self.env.spawn("delete-logs", async move {
             deleting.await;
             drop(working);

@@ -77,7 +77,7 @@ impl<E: Env> Storage<E> {
         loop {
             let reserve = directory.flusher.reserve().clone();
             if std::mem::take(&mut is_first) || !reserve.is_intact() {
-                let _working = self.disk_work.read().await;
+                let _working = directory.work.read().await;
                 match self.env.offload(move || reserve.refill()).await {
                     Ok(()) => _ = warning.on_success(),
                     Err(error) if is_disk_full(&error) => {
@@ -103,7 +103,7 @@ impl<E: Env> Storage<E> {
         let (directory, mut waits) = (&*directory, false);
         loop {
             clock.sleep(CHECKPOINT_TICK).await;
-            let _working = self.disk_work.read().await;
+            let _working = directory.work.read().await;
             let due = clock.now().since(last) >= interval;
             if due {
                 last = clock.now();
@@ -151,7 +151,7 @@ impl<E: Env> Storage<E> {
         let every = Duration::from_millis(every.max(1) as u64);
         loop {
             self.env.clock().sleep(every).await;
-            let _working = self.disk_work.read().await;
+            let _working = directory.work.read().await;
             self.checkpoint_high_watermarks(&directory).await;
         }
     }
@@ -162,7 +162,7 @@ impl<E: Env> Storage<E> {
         let every = Duration::from_millis(every.max(1) as u64);
         clock.sleep(INITIAL_RETENTION_DELAY.min(every)).await;
         loop {
-            let working = self.disk_work.read().await;
+            let working = directory.work.read().await;
             for partition in self.partitions.in_directory(&directory) {
                 let hosted = HostedPartition { partition, directory: directory.clone() };
                 self.apply_retention(&hosted).await;
@@ -174,7 +174,7 @@ impl<E: Env> Storage<E> {
         }
     }
 
-    /// The caller holds `disk_work`.
+    /// The caller holds the directory's `work`.
     pub(super) async fn apply_retention(&self, hosted: &HostedPartition<E>) {
         let HostedPartition { partition, directory } = hosted;
         if directory.flusher.offline().is_some() {

@@ -280,7 +280,7 @@ impl<E: Env> Storage<E> {
         let LogMove { partition, to, .. } = &**moving;
         let mut warning = RetryWarning::default();
         let (from, _locks) = loop {
-            let locks = (self.applying_metadata.lock().await, self.disk_work.read().await);
+            let locks = self.lock_replicas().await;
             let hosted = self.partitions.get(key).filter(|hosted| Arc::ptr_eq(hosted, partition));
             let from = self.partitions.directory_of(key).filter(|_| hosted.is_some());
             let from = from.ok_or(MoveError::Cancelled)?;

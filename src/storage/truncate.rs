@@ -39,7 +39,7 @@ impl<E: Env> Storage<E> {
     ) -> Option<ReplicaTruncation> {
         let directory = self.partitions.directory_of((partition.topic_id, partition.index))?;
         loop {
-            let working = self.disk_work.read().await;
+            let working = directory.work.read().await;
             partition.begin_truncation(fetch, truncation);
             match self.write_recovery_checkpoints(&directory, &[]).await {
                 CheckpointOutcome::Written => match partition.truncate(fetch, truncation).await {

@@ -35,7 +35,7 @@ impl<E: Env> Storage<E> {
         }
         let id = (partition.topic_id, partition.index);
         let Some(directory) = self.partitions.directory_of(id) else { return };
-        let _working = self.disk_work.read().await;
+        let _working = directory.work.read().await;
         let name = TopicPartition::new(&*partition.topic, partition.index);
         let stray = directory.files.new_path(&name, LogState::Stray);
         let copied = match directory.flusher.reserve().is_intact() {
