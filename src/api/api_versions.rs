@@ -55,7 +55,7 @@ async fn respond<E: Env>(
         api_keys: api_keys(Api::served_to(ctx.client.listener.role)),
         supported_features: supported(ctx.version),
         finalized_features_epoch: image.provenance.end.0 - 1,
-        finalized_features: finalized(&image, ctx.broker.quorum().kraft_version().level),
+        finalized_features: finalized(&image, ctx.broker.quorum().kraft_level()),
         ..ApiVersionsResponse::default()
     }
 }

@@ -68,7 +68,9 @@ pub(crate) fn write<E: Env>(
     let is_controller = broker.cluster.quorum.is_leader();
     let replicas = replicas::collect(broker, &image);
     node::write(broker, history, out);
-    broker.cluster.quorum.write_metrics(out);
+    if !broker.cluster.quorum.disk().is_blocked() {
+        broker.cluster.quorum.write_metrics(out);
+    }
     cluster::write_totals(&image, is_controller, out);
     replicas::write_totals(broker, &image, &replicas, out);
     broker.share_partitions().write_totals(out);

@@ -289,7 +289,7 @@ pub async fn send_heartbeats<E: Env>(
         sent_at = broker.env().clock().now();
         let is_behind = broker.metadata_end() < awaited.0;
         broker.storage.on_metadata_lag(is_behind && sent_at.since(awaited.1) >= METADATA_LAG_MAX);
-        let answer = broker.controller().commit(heartbeat(&broker)).await;
+        let answer = broker.controller().send_heartbeat(heartbeat(&broker)).await;
         if let Ok((_, end)) = &answer
             && !is_behind
         {

@@ -12,18 +12,24 @@ use crate::client::pool::Peer;
 use crate::controller::heartbeat_connections::HeartbeatConnections;
 use crate::controller::mutation_quota::OverQuota;
 use crate::controller::request::ControllerError;
-use crate::controller::request::{Committed, ControllerRequest, Operation, Requester, operation};
+use crate::controller::request::{
+    Committed, ControllerRequest, Operation, Requester, URGENT_ATTEMPT_MAX, operation,
+};
 use crate::env::clock::Clock;
 use crate::env::{Env, probe};
 use crate::metadata::authorizer::Authorizer;
 use crate::metadata::credentials::Credentials;
 use crate::metadata::handle::MetadataHandle;
 use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::quorum::driver::Quorum;
 use crate::types::{Instant, Offset};
 
 /// The pause before the active controller is looked up again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
+
+/// For a heartbeat to a controller whose disk is blocked.
+const OWN_CONTROLLER_WAIT_MAX: Duration = Duration::from_millis(250);
 
 pub struct ControllerHandle<E: Env> {
     env: E,
@@ -115,6 +121,36 @@ impl<E: Env> ControllerHandle<E> {
     /// Responds when the decision is committed, without waiting for this node's broker.
     pub async fn commit<R: ControllerRequest>(&self, request: R) -> Committed<R> {
         self.submit(Arc::new(request), None).await
+    }
+
+    /// As `commit`. While writes to the metadata log hang, this node cannot learn who leads, and must still be
+    /// able to say so. It then tries each voter.
+    pub(crate) async fn send_heartbeat(
+        &self,
+        request: BrokerHeartbeatRequest,
+    ) -> Committed<BrokerHeartbeatRequest> {
+        let committing = self.commit(request.clone());
+        if let Some(done) = self.quorum.disk().unless_blocked(committing).await {
+            return done;
+        }
+
+        for voter in self.quorum.other_voters() {
+            let call =
+                self.quorum.pool().call_node(&voter, request.name(), &request, URGENT_ATTEMPT_MAX);
+            if let Ok((header, response)) = call.await
+                && undecided(&request, &response, header.metadata_end).is_none()
+            {
+                return Ok((response, Offset(header.metadata_end.max(0))));
+            }
+        }
+
+        // The blocked log may be another one in the same directory, and this node the active controller.
+        let here = self.commit_here(Arc::new(request), None);
+        self.env
+            .clock()
+            .timeout(OWN_CONTROLLER_WAIT_MAX, here)
+            .await
+            .unwrap_or(Err(ControllerError::NotController))
     }
 
     /// Sends the request to the active controller, and retries until the time of the request is over.

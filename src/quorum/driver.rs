@@ -23,7 +23,8 @@ use crate::directory::flusher::{DirectoryOffline, FlushFlags, Flushable, Flusher
 use crate::directory::name::METADATA_LOG;
 use crate::directory::reserve::ReserveUse;
 use crate::env::clock::Clock;
-use crate::env::disk::{File, lock_of_writers};
+use crate::env::disk::File;
+use crate::env::nonblocking::NodeMutex;
 use crate::env::{Env, FileOf};
 use crate::log::append::AppendError;
 use crate::log::flush_batch::FlushBatch;
@@ -59,6 +60,7 @@ mod retention;
 pub mod service;
 mod snapshot_fetch;
 mod twin;
+mod view;
 mod voter_changes;
 mod withheld_vote;
 
@@ -128,6 +130,7 @@ struct Shared<E: Env> {
     mark: FlushFlags,
     pool: ConnectionPool<E>,
     replica: Mutex<Replica<E>>,
+    view: NodeMutex<view::View>,
     status: watch::Sender<QuorumStatus>,
     /// Wakes the task that executes effects.
     work: Notify,
@@ -298,18 +301,9 @@ impl<E: Env> Quorum<E> {
         self.shared.replica().log.end()
     }
 
-    /// Everything below survives a power loss on this node. A majority may have committed more.
-    pub fn durable_end(&self) -> Offset {
-        self.shared.replica().log.durable_end()
-    }
-
     /// The current status, and its changes.
     pub fn status(&self) -> watch::Receiver<QuorumStatus> {
         self.shared.status.subscribe()
-    }
-
-    pub fn is_leader(&self) -> bool {
-        self.shared.replica().raft.is_leader()
     }
 
     /// Whether the cluster can have other nodes than this one.
@@ -317,25 +311,11 @@ impl<E: Env> Quorum<E> {
         self.shared.options.is_reachable || !self.shared.options.is_alone()
     }
 
-    /// The leader and its address, if another replica leads.
-    pub fn other_leader(&self) -> Option<(NodeId, Option<Address>)> {
-        let replica = self.shared.replica();
-        let leader = replica.raft.leader().filter(|leader| *leader != replica.raft.me().id)?;
-        Some((leader, self.shared.address_of(&replica, leader)))
-    }
-
     /// Returns when this replica learns that `leader` does not lead any more.
     pub async fn wait_for_other_leader(&self, leader: NodeId) {
         let mut status = self.shared.status.subscribe();
         // The sender lives as long as `self`.
         let _ = status.wait_for(|status| status.leader != Some(leader)).await;
-    }
-
-    /// Whether this replica leads, or follows a leader that answers.
-    pub(crate) fn has_reachable_leader(&self) -> bool {
-        let replica = self.shared.replica();
-        let answers = |leader| !replica.unreachable.contains_key(&leader);
-        replica.raft.is_leader() || replica.raft.leader().is_some_and(answers)
     }
 
     /// Voters that do not answer, and why, for the operator.
@@ -548,7 +528,7 @@ impl<E: Env> Quorum<E> {
 
 impl<E: Env> Shared<E> {
     fn replica(&self) -> MutexGuard<'_, Replica<E>> {
-        lock_of_writers(self.env.disk(), &self.replica)
+        self.flusher.lock_of_writers(&self.replica)
     }
 
     /// A full disk is logged, because it is temporary. After a failed sync the directory goes

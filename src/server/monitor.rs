@@ -183,7 +183,9 @@ fn problems<E: Env>(broker: &Broker<E>, stage: Stage) -> Vec<String> {
         return problems;
     }
     let quorum = broker.quorum();
-    if !quorum.has_reachable_leader() {
+    if quorum.disk().is_blocked() {
+        problems.push("writes to the disk of the metadata log hang".to_owned());
+    } else if !quorum.has_reachable_leader() {
         problems.push("the controller quorum has no leader that this node reaches".to_owned());
         let unreachable = quorum.unreachable_voters().into_iter();
         problems.extend(unreachable.map(|voter| format!("cannot reach controller {voter}")));

@@ -35,6 +35,7 @@ use crate::directory::startup::LogDirectories;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::erased::{Boxed, DynEnv};
+use crate::env::nonblocking::never_blocking;
 use crate::log::LogConfig;
 use crate::metadata::image::{Endpoint, MetadataImage};
 use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
@@ -256,6 +257,9 @@ impl<E: Env> Node<E> {
             leave(&broker, leave_max).await;
         }
         broker.audit().flush();
+        if quorum.disk().is_blocked() {
+            return broker.stop(Some(&metadata)).await;
+        }
         let closed = quorum.close().await;
         if let Err(error) = &closed {
             warn!(%error, "the metadata log is not closed cleanly");
@@ -402,7 +406,7 @@ async fn serve_clients<E: Env>(
     registration::unfence(broker, &registration).await?;
     server.accept(listeners)?;
     let heartbeats = registration::send_heartbeats(broker.clone(), interval, registration);
-    broker.track_task(broker.env().spawn("heartbeats", heartbeats));
+    broker.track_task(broker.env().spawn("heartbeats", never_blocking(heartbeats)));
     Ok(())
 }
 

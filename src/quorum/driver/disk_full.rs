@@ -135,6 +135,7 @@ impl<E: Env> Shared<E> {
         batch: &Batch,
         now_ms: i64,
     ) -> Result<Offset, AppendError> {
+        let _running = self.flusher.begin_write();
         loop {
             match replica.append(batch, now_ms) {
                 Err(AppendError::Io(error)) if is_out_of_resources(&error) => {

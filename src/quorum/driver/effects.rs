@@ -70,6 +70,7 @@ impl<E: Env> Shared<E> {
                 }
             }
         }
+        self.publish_view(replica);
         let leader = replica.raft.leader();
         self.status.send_if_modified(|status| {
             std::mem::replace(&mut status.leader, leader) != status.leader

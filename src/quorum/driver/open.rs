@@ -109,6 +109,7 @@ impl<E: Env> Quorum<E> {
             flusher,
             mark: FlushFlags::default(),
             replica: Mutex::new(replica),
+            view: Default::default(),
             status: watch::channel(QuorumStatus::at_start(recovery_point)).0,
             work: Notify::new(),
             changed: Notify::new(),

@@ -270,6 +270,7 @@ impl<E: Env> Shared<E> {
         let (now_ms, epoch) = (self.env.clock().wall_ms(), replica.raft.epoch());
         let base = replica.log.end();
         check_contiguous(&batches, base)?;
+        let _running = self.flusher.begin_write();
         let appended = replica.log.append_as_follower(&batches, epoch, now_ms);
         let end = replica.log.end();
         if end > base {
