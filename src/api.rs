@@ -182,6 +182,9 @@ pub enum RequestError {
     /// The envelope around the request gets this error, and its connection stays open.
     #[error("a forwarded request has reached a controller that is not active")]
     NotController,
+    /// No error code makes a client ask another broker.
+    #[error("this broker cannot follow the metadata, and would name former leaders")]
+    OutdatedMetadata,
     #[error("a produce request with acks=0 failed: {0}")]
     ProduceWithoutAcks(ErrorCode),
 }
@@ -195,6 +198,7 @@ impl RequestError {
             RequestError::InvalidRequest { api, .. } => ("undecodable", Some(*api)),
             RequestError::InvalidResponse { api, .. } => ("unencodable", Some(*api)),
             RequestError::NotController => ("not controller", None),
+            RequestError::OutdatedMetadata => ("outdated metadata", None),
             RequestError::ProduceWithoutAcks(_) => ("silent", None),
         }
     }
@@ -237,6 +241,13 @@ pub fn handle<E: Env>(broker: Arc<Broker<E>>, client: Arc<ClientInfo>, frame: By
         Ok(frame) => frame,
         Err(error) => return Stage::Answered(Response::Close(RequestError::InvalidHeader(error))),
     };
+    let names_leaders = matches!(
+        frame.api,
+        ApiKey::Metadata | ApiKey::DescribeTopicPartitions | ApiKey::FindCoordinator
+    );
+    if names_leaders && broker.has_outdated_image() {
+        return Stage::Answered(Response::Close(RequestError::OutdatedMetadata));
+    }
     let (version, client_id) = (frame.version, frame.client_id.clone());
     let ctx =
         RequestContext { broker, client, version, client_id, forwarded_for: None, meter: None };

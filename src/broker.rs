@@ -9,6 +9,7 @@ use tokio::sync::{Notify, watch};
 
 use self::client_throttle::ClientThrottle;
 use self::fetch_sessions::FetchSessionCache;
+use self::open_connections::OpenConnections;
 use self::recently_fenced::RecentlyFenced;
 use self::telemetry::Telemetry;
 use self::tls::NodeTls;
@@ -46,10 +47,12 @@ use crate::types::{BrokerEpoch, Instant, NodeId, Offset};
 pub(crate) mod client_throttle;
 mod config_warnings;
 pub(crate) mod console;
+mod epoch_check;
 pub mod fetch_sessions;
 mod group_jobs;
 pub mod lifecycle;
 pub(crate) mod metrics;
+pub(crate) mod open_connections;
 mod recently_fenced;
 pub mod registration;
 pub(crate) mod reload;
@@ -100,6 +103,7 @@ pub struct Broker<E: Env> {
     fetch_sessions: NodeMutex<FetchSessionCache<E>>,
     queues: Arc<Queues<E>>,
     recently_fenced: Mutex<RecentlyFenced>,
+    open_connections: OpenConnections,
     /// When this broker last began to lead a partition.
     leadership_gained: watch::Sender<Option<Instant>>,
     /// The controller should learn of a directory at once.
@@ -176,6 +180,15 @@ impl<E: Env> Broker<E> {
 
     pub(crate) fn queues(&self) -> &Arc<Queues<E>> {
         &self.queues
+    }
+
+    pub(crate) fn open_connections(&self) -> &OpenConnections {
+        &self.open_connections
+    }
+
+    /// Whether this broker cannot follow the metadata, and knows that leaders have changed meanwhile.
+    pub(crate) fn has_outdated_image(&self) -> bool {
+        self.storage.ended_epochs.outdates(&self.image())
     }
 
     pub fn recently_fenced(&self) -> MutexGuard<'_, RecentlyFenced> {

@@ -376,12 +376,19 @@ async fn serve<E: Env>(
         }
     });
     let (closed, client) = match established.await {
-        Ok(Some(established)) => {
+        Ok(Some(mut established)) => {
             if full.is_some() {
                 place.on_identified();
             }
             let client = established.client.clone();
-            (Connection::new(shared.clone(), established).run().await, Some(client))
+            let mut entry =
+                shared.broker.open_connections().add(listener.role, established.closer.take());
+            let closed = tokio::select! {
+                biased;
+                () = entry.closed() => CloseReason::Stuck,
+                closed = Connection::new(shared.clone(), established).run() => closed,
+            };
+            (closed, Some(client))
         }
         Ok(None) => {
             return log_refusal(

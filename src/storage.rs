@@ -24,6 +24,7 @@ use crate::partition::cut::CutGate;
 use crate::partition::isr_changes::IsrChanges;
 use crate::partition::replica::confirmation::LastStop;
 use crate::storage::delete::Deletions;
+use crate::storage::ended_epochs::EndedEpochs;
 use crate::storage::replicas::Replicas;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::types::{NodeId, Offset, TopicIdPartition};
@@ -32,6 +33,7 @@ mod apply;
 mod checkpoint;
 mod clean;
 mod delete;
+mod ended_epochs;
 mod health;
 pub(crate) mod maintenance;
 pub(crate) mod open;
@@ -73,6 +75,8 @@ pub(crate) enum Change<'a, E: Env> {
     Unreadable(TopicIdPartition, Offset),
     /// A directory has become suspect, impaired, healthy or offline.
     Health,
+    /// Writes to an impaired directory hang, and with them the threads of some requests.
+    Blocked,
     /// A replica that was open is damaged, and closed.
     Damaged,
 }
@@ -88,6 +92,7 @@ pub(crate) struct Storage<E: Env> {
     on_change: OnChange<E>,
     pub directories: Vec<Arc<LogDirectory<E>>>,
     pub partitions: Replicas<E>,
+    pub ended_epochs: EndedEpochs,
     pub isr_changes: Arc<IsrChanges<E>>,
     /// Set with a backup.
     pub cuts: Option<Arc<CutGate<E>>>,
@@ -126,6 +131,7 @@ impl<E: Env> Storage<E> {
             on_change,
             directories: disks.directories.clone(),
             partitions: Replicas::new(&disks.directories),
+            ended_epochs: EndedEpochs::default(),
             isr_changes: Arc::default(),
             deletions: Deletions::default(),
             cleaner_turn: tokio::sync::Mutex::default(),
@@ -142,6 +148,9 @@ impl<E: Env> Storage<E> {
     pub fn partition(&self, topic: &Topic, index: i32) -> Result<Arc<Partition<E>>, NotHosted> {
         let registered = topic.partition(index).ok_or(NotHosted::UnknownPartition)?;
         let id = (topic.id, index);
+        if self.ended_epochs.contains(id, registered.leader_epoch) {
+            return Err(NotHosted::Elsewhere);
+        }
         match self.partitions.get(id) {
             // Each request would take a thread, only to wait for the lock.
             Some(partition) if partition.disk().is_blocked() => Err(NotHosted::Unopened),

@@ -139,6 +139,7 @@ impl<E: Env> Broker<E> {
                 console,
                 fetch_sessions: NodeMutex::new(FetchSessionCache::new(slots)),
                 recently_fenced: Mutex::default(),
+                open_connections: Default::default(),
                 leadership_gained: tokio::sync::watch::Sender::default(),
                 health_changed: Notify::new(),
                 wants_shut_down: AtomicBool::new(false),
@@ -247,6 +248,7 @@ impl<E: Env> Broker<E> {
             self.cluster.abort_calls_to_fenced(&image);
             self.client_throttle.on_image(&image.quotas);
             publisher.publish(image.clone());
+            self.storage.ended_epochs.forget_replaced(&image);
             if delta.begins_leader_epoch_of(self.cluster.node) {
                 self.leadership_gained.send_replace(Some(clock.now()));
             }
@@ -270,6 +272,10 @@ impl<E: Env> Broker<E> {
                 self.health_changed.notify_one();
                 self.repair.health_changed.notify_one();
             }
+            // With one broker and one disk, clients have nowhere else to go.
+            Change::Blocked if self.image().brokers.len() == 1 && self.directories().len() == 1 => {
+            }
+            Change::Blocked => self.open_connections.close_all(),
             Change::Damaged => self.repair.corrupt_batches.directory_lost.notify_one(),
             Change::Unreadable(id, offset) => self.repair.corrupt_batches.suspect(id, offset),
         }

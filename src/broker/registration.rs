@@ -12,6 +12,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::broker::Broker;
+use crate::broker::epoch_check::EpochCheck;
 use crate::client::pool::Peer;
 use crate::config::broker::BrokerConfig;
 use crate::controller::features;
@@ -273,6 +274,7 @@ pub async fn send_heartbeats<E: Env>(
     let mut sent_at = broker.env().clock().now();
     // An end of the controller's log that this broker has yet to publish, and since when it knows that.
     let mut awaited = (Offset(0), sent_at);
+    let epoch_check = EpochCheck::new(broker.clone());
     loop {
         let silence = silence_timeout(&broker.settings().config);
         let interval = match !silence.is_zero() && broker.image().brokers.len() > 1 {
@@ -289,7 +291,12 @@ pub async fn send_heartbeats<E: Env>(
         sent_at = broker.env().clock().now();
         let is_behind = broker.metadata_end() < awaited.0;
         broker.storage.on_metadata_lag(is_behind && sent_at.since(awaited.1) >= METADATA_LAG_MAX);
-        let answer = broker.controller().send_heartbeat(heartbeat(&broker)).await;
+        // The controller replaces no broker sooner, unless that has reported its disk.
+        let patience = if broker.quorum().disk().is_blocked() { Duration::ZERO } else { silence };
+        let check_at = (!silence.is_zero()).then(|| awaited.1.after(patience));
+        let answer = epoch_check
+            .during(check_at, broker.controller().send_heartbeat(heartbeat(&broker)))
+            .await;
         if let Ok((_, end)) = &answer
             && !is_behind
         {

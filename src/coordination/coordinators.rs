@@ -32,6 +32,7 @@ use crate::log::producer_state::ProducerError;
 use crate::log::txn_marker::TxnMarker;
 use crate::metadata::delta::MetadataDelta;
 use crate::metadata::image::MetadataImage;
+use crate::metadata::topic::Topic;
 use crate::partition::led_partition::LedPartition;
 use crate::partition::produce::ProduceError;
 use crate::partition::replica::LeadershipError;
@@ -333,12 +334,19 @@ impl<E: Env> Coordinators<E> {
 
     /// A coordinator still has the old partition, or has found it unavailable.
     pub(crate) fn reload_coordinator(self: &Arc<Self>, name: &TopicPartition) {
+        if Topic::is_internal(&name.topic) {
+            self.resign(name);
+            self.follow_coordinators(&self.cluster.image());
+        }
+    }
+
+    /// Stops coordinating what is kept in this partition, if anything is.
+    pub(crate) fn resign(&self, name: &TopicPartition) {
         match name.topic.as_str() {
             group::TOPIC => self.groups.resign(name.partition),
             transaction::TOPIC => self.transactions.resign(name.partition),
             share::TOPIC => self.shares.resign(name.partition),
-            _ => return,
+            _ => {}
         }
-        self.follow_coordinators(&self.cluster.image());
     }
 }

@@ -57,6 +57,9 @@ pub trait Listener: Send + Sync + 'static {
     fn accept(&self) -> impl Future<Output = io::Result<Self::Conn>> + Send;
 }
 
+/// Ends a connection for its peer. It does not keep the connection open.
+pub type Closer = Box<dyn FnOnce() + Send + Sync>;
+
 /// A stream in both directions, without Nagle's delay. Vectored writes are efficient.
 pub trait Conn: Send + 'static {
     type Reader: AsyncRead + Unpin + Send + Sync + 'static;
@@ -65,6 +68,16 @@ pub trait Conn: Send + 'static {
     fn peer(&self) -> SocketAddr;
     fn local(&self) -> SocketAddr;
     fn split(self) -> (Self::Reader, Self::Writer);
+
+    /// As `split`, with a way to end the connection while the thread that has the halves is blocked. Only a
+    /// world with threads needs one.
+    fn split_closable(self) -> (Self::Reader, Self::Writer, Option<Closer>)
+    where
+        Self: Sized,
+    {
+        let (reader, writer) = self.split();
+        (reader, writer, None)
+    }
 
     /// The server's side of a TLS handshake. Returns the connection, which encrypts from now on, and the
     /// verified certificate of the client in DER, if it has shown one. It may hang.

@@ -15,6 +15,8 @@ pub enum CloseReason {
     PeerClosed,
     #[error("the peer closed the connection in the middle of a frame")]
     PeerClosedWithinFrame,
+    #[error("its requests may wait for a disk that hangs, or for a leader that was replaced")]
+    Stuck,
     #[error("the broker is shutting down")]
     Shutdown,
     #[error("a frame of {size} bytes; 1 to {size_max} are allowed (socket.request.max.bytes)")]
@@ -63,6 +65,7 @@ impl CloseReason {
                 _ => named("failed"),
             },
             CloseReason::Refused => None,
+            CloseReason::Stuck => named("stuck"),
             CloseReason::LoginFrameSize { .. }
             | CloseReason::NotLoggedIn(_)
             | CloseReason::NoLoginRequest => named("no login"),

@@ -144,7 +144,7 @@ enum Event {
 
 impl<E: Env> Connection<E> {
     pub(super) fn new(shared: Arc<Shared<E>>, established: Established<E>) -> Connection<E> {
-        let Established { wire, client, session } = established;
+        let Established { wire, client, session, .. } = established;
         let memory = match client.listener.role {
             ListenerRole::Controller => shared.controller_memory.clone(),
             ListenerRole::Client | ListenerRole::InterBroker => shared.memory.clone(),

@@ -12,7 +12,7 @@ use super::login::{Login, Session};
 use super::wire::Wire;
 use crate::api::{ClientInfo, ListenerInfo};
 use crate::env::clock::Clock;
-use crate::env::net::Conn;
+use crate::env::net::{Closer, Conn};
 use crate::env::{ConnOf, Env};
 use crate::security::audit::Refusal;
 use crate::security::principal::Principal;
@@ -22,6 +22,7 @@ const IDENTIFICATION_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A connection whose requests may be served.
 pub(super) struct Established<E: Env> {
+    pub closer: Option<Closer>,
     pub wire: Wire<E>,
     pub client: Arc<ClientInfo>,
     pub session: Option<Box<Session>>,
@@ -42,7 +43,7 @@ pub(super) async fn establish<E: Env>(
 ) -> Result<Option<Established<E>>, CloseReason> {
     let (peer, logins) = (conn.peer(), shared.logins.of_listener(&listener.name));
     let (conn, principal) = encrypt(shared, listener, conn, logins.is_none()).await?;
-    let (reader, writer) = conn.split();
+    let (reader, writer, closer) = conn.split_closable();
     let mut wire = Wire { reader, writer, buffer: BytesMut::new() };
     if must_be_node
         && !shared
@@ -55,7 +56,9 @@ pub(super) async fn establish<E: Env>(
         return Ok(None);
     }
     let client = Arc::new(ClientInfo::new(peer, listener.clone(), principal));
-    let Some(logins) = logins else { return Ok(Some(Established { wire, client, session: None })) };
+    let Some(logins) = logins else {
+        return Ok(Some(Established { closer, wire, client, session: None }));
+    };
     let session =
         Box::pin(Login { shared, listener: logins, client: &client, wire: &mut wire }.run())
             .await?;
@@ -63,7 +66,7 @@ pub(super) async fn establish<E: Env>(
     // The name and the version are copied, because they would keep their whole frame.
     let software = client.software.get().map(|(name, version)| (name.detach(), version.detach()));
     user.software = software.map(Into::into).unwrap_or_default();
-    Ok(Some(Established { wire, client: Arc::new(user), session: Some(Box::new(session)) }))
+    Ok(Some(Established { closer, wire, client: Arc::new(user), session: Some(Box::new(session)) }))
 }
 
 /// With `names_user`, the certificate gives the principal.

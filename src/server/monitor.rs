@@ -190,6 +190,9 @@ fn problems<E: Env>(broker: &Broker<E>, stage: Stage) -> Vec<String> {
         let unreachable = quorum.unreachable_voters().into_iter();
         problems.extend(unreachable.map(|voter| format!("cannot reach controller {voter}")));
     }
+    if broker.has_outdated_image() {
+        problems.push("this broker cannot follow the metadata".to_owned());
+    }
     if stage == Stage::Running && broker.epoch().0 >= 0 {
         match broker.image().broker(broker.node()) {
             None => problems.push("this broker is not registered".to_owned()),

@@ -46,6 +46,7 @@ impl<E: Env> Storage<E> {
         let path = directory.files.path().display();
         let (mut tracker, mut is_full) = (HealthTracker::default(), false);
         let mut interval = SAMPLE_INTERVAL;
+        let mut has_reported_block = false;
         while directory.flusher.offline().is_none() {
             let due = clock.now().after(interval);
             clock.sleep_until(due).await;
@@ -62,6 +63,12 @@ impl<E: Env> Storage<E> {
                 && (waiting >= SLOW || condition.is_slow());
             condition
                 .set((health, is_slow), is_slow && condition.appends.longest(clock.now()) >= SLOW);
+            // Once for each impairment: a disk that stalls again and again must not keep all clients reconnecting.
+            has_reported_block &= health == Health::Impaired;
+            if health == Health::Impaired && condition.is_blocked() && !has_reported_block {
+                has_reported_block = true;
+                self.report(Change::Blocked);
+            }
             interval = if waiting.is_zero() { SAMPLE_INTERVAL } else { BUSY_SAMPLE_INTERVAL };
             match (before, health) {
                 _ if before == health => continue,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{Boxed, Erased};
-use crate::env::net::{Conn, Listener, Net, TlsClient, TlsServer};
+use crate::env::net::{Closer, Conn, Listener, Net, TlsClient, TlsServer};
 
 #[derive(Clone)]
 pub struct DynNet(Arc<dyn NetObject>);
@@ -99,6 +99,10 @@ impl Conn for DynConn {
         self.0.split()
     }
 
+    fn split_closable(self) -> (DynReader, DynWriter, Option<Closer>) {
+        self.0.split_closable()
+    }
+
     async fn accept_tls(self, server: &TlsServer) -> Accepted {
         self.0.accept_tls(server).await
     }
@@ -157,6 +161,7 @@ trait ConnObject: Send {
     fn peer(&self) -> SocketAddr;
     fn local(&self) -> SocketAddr;
     fn split(self: Box<Self>) -> (DynReader, DynWriter);
+    fn split_closable(self: Box<Self>) -> (DynReader, DynWriter, Option<Closer>);
     fn accept_tls(self: Box<Self>, server: &TlsServer) -> Boxed<'_, Accepted>;
     fn connect_tls<'a>(
         self: Box<Self>,
@@ -177,6 +182,11 @@ impl<C: Conn> ConnObject for Erased<C> {
     fn split(self: Box<Self>) -> (DynReader, DynWriter) {
         let (reader, writer) = self.0.split();
         (Box::new(reader), Box::new(writer))
+    }
+
+    fn split_closable(self: Box<Self>) -> (DynReader, DynWriter, Option<Closer>) {
+        let (reader, writer, closer) = self.0.split_closable();
+        (Box::new(reader), Box::new(writer), closer)
     }
 
     fn accept_tls(self: Box<Self>, server: &TlsServer) -> Boxed<'_, Accepted> {

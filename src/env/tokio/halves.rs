@@ -2,7 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -10,9 +10,10 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::tls::Session;
+use crate::env::net::Closer;
 
 #[derive(Debug)]
-pub struct TokioReader(pub(super) Half<OwnedReadHalf>);
+pub struct TokioReader(pub(super) Half<Arc<Mutex<OwnedReadHalf>>>);
 
 /// Dropping it ends the stream for the peer.
 #[derive(Debug)]
@@ -22,6 +23,37 @@ pub struct TokioWriter(pub(super) Half<OwnedWriteHalf>);
 pub(super) enum Half<T> {
     Plain(T),
     Tls(Arc<Session>),
+}
+
+impl TokioReader {
+    pub(super) fn plain(half: OwnedReadHalf) -> TokioReader {
+        TokioReader(Half::Plain(Arc::new(Mutex::new(half))))
+    }
+
+    pub(super) fn closer(&self) -> Closer {
+        match &self.0 {
+            Half::Plain(half) => closer_of(half, |half| shut_down(lock(half).as_ref())),
+            Half::Tls(session) => closer_of(session, |session| shut_down(&session.socket)),
+        }
+    }
+}
+
+fn closer_of<T: Send + Sync + 'static>(owner: &Arc<T>, close: fn(&T)) -> Closer {
+    let owner = Arc::downgrade(owner);
+    Box::new(move || {
+        if let Some(owner) = owner.upgrade() {
+            close(&owner);
+        }
+    })
+}
+
+fn shut_down(socket: &TcpStream) {
+    // This fails only if the connection has ended already.
+    let _ = rustix::net::shutdown(socket, rustix::net::Shutdown::Both);
+}
+
+fn lock(half: &Mutex<OwnedReadHalf>) -> MutexGuard<'_, OwnedReadHalf> {
+    half.lock().expect("a read does not panic")
 }
 
 impl TokioWriter {
@@ -54,12 +86,12 @@ impl Drop for TokioWriter {
 impl AsyncRead for TokioReader {
     #[inline]
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match &mut self.0 {
-            Half::Plain(half) => Pin::new(half).poll_read(cx, into),
+        match &self.0 {
+            Half::Plain(half) => Pin::new(&mut *lock(half)).poll_read(cx, into),
             Half::Tls(session) => cooperate(cx, |cx| session.poll_read(cx, into)),
         }
     }

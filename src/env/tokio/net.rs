@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::halves::{Half, TokioReader, TokioWriter};
 use super::resolver::Resolver;
 use super::tls::Session;
-use crate::env::net::{Conn, Listener, Net, TlsClient, TlsServer};
+use crate::env::net::{Closer, Conn, Listener, Net, TlsClient, TlsServer};
 
 /// Connections the kernel keeps for us until we accept them; it may allow fewer
 /// (`net.core.somaxconn`).
@@ -142,12 +142,18 @@ impl Conn for TokioConn {
         match self.stream {
             Half::Plain(stream) => {
                 let (reader, writer) = stream.into_split();
-                (TokioReader(Half::Plain(reader)), TokioWriter(Half::Plain(writer)))
+                (TokioReader::plain(reader), TokioWriter(Half::Plain(writer)))
             }
             Half::Tls(session) => {
                 (TokioReader(Half::Tls(session.clone())), TokioWriter(Half::Tls(session)))
             }
         }
+    }
+
+    fn split_closable(self) -> (TokioReader, TokioWriter, Option<Closer>) {
+        let (reader, writer) = self.split();
+        let closer = reader.closer();
+        (reader, writer, Some(closer))
     }
 
     async fn accept_tls(self, server: &TlsServer) -> io::Result<(TokioConn, Option<Vec<u8>>)> {
