@@ -69,6 +69,10 @@ impl<E: Env> Log for LedPartition<E> {
         LedPartition::leads_alone(self)
     }
 
+    fn is_blocked(&self) -> bool {
+        LedPartition::is_blocked(self)
+    }
+
     fn range(&self) -> (Offset, Offset) {
         LedPartition::range(self)
     }
@@ -299,7 +303,7 @@ impl<E: Env> Coordinators<E> {
         for (index, _) in led {
             coordinator.resign(index);
         }
-        for index in coordinator.led().into_keys() {
+        for index in coordinator.responsive() {
             // One that is loading learns it then.
             let _ = coordinator.notify(Some(index), |it, _| it.on_metadata(image));
         }
@@ -323,7 +327,7 @@ impl<E: Env> Coordinators<E> {
         if topics.is_empty() {
             return;
         }
-        for index in self.groups.led().into_keys() {
+        for index in self.groups.responsive() {
             // A coordinator that is not loaded yet keeps these offsets. OffsetFetch ignores them, because
             // their topic id differs.
             let _ = self

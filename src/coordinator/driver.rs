@@ -24,6 +24,7 @@ use crate::coordinator::runtime::{
 };
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::disk::{Disk, lock_of_writers};
 use crate::log::txn_marker::TxnMarker;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
@@ -46,6 +47,10 @@ pub trait Log: Send + Sync + 'static {
     fn epoch(&self) -> LeaderEpoch;
     /// Whether there is no other replica that could take over.
     fn leads_alone(&self) -> bool;
+    /// Whether a write to its disk hangs, perhaps under the lock of its shard.
+    fn is_blocked(&self) -> bool {
+        false
+    }
     /// The start and the end of the log.
     fn range(&self) -> (Offset, Offset);
     /// `None` if the epoch is over.
@@ -150,12 +155,12 @@ impl<S: StateMachine, L: Log> Uncommitted<S, L> {
 }
 
 impl<S: StateMachine, L> Led<S, L> {
-    fn is_loading(&self) -> bool {
-        matches!(*self.lock(), State::Loading)
+    fn is_loading(&self, disk: &impl Disk) -> bool {
+        matches!(*self.lock(disk), State::Loading)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State<S>> {
-        self.state.lock().expect("a panic under the lock ends the process")
+    fn lock(&self, disk: &impl Disk) -> MutexGuard<'_, State<S>> {
+        lock_of_writers(disk, &self.state)
     }
 }
 
@@ -232,9 +237,10 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
     /// it is loaded.
     pub fn lead(&self, partition: i32, log: L) -> Loading<S, L> {
         let led = Arc::new(Led { partition, log, state: Mutex::new(State::Loading) });
-        if let Some(before) = self.write_shards().insert(partition, led.clone()) {
+        let replaced = self.write_shards().insert(partition, led.clone());
+        if let Some(before) = replaced {
             assert!(before.log.epoch() < led.log.epoch(), "each epoch is led once");
-            *before.lock() = State::Ended;
+            self.end(before);
         }
         Loading { led }
     }
@@ -252,7 +258,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
             };
             match replayed {
                 // The cause may be temporary, for example too many open files.
-                Err(ReplayFailure::Io(error)) if led.is_loading() => {
+                Err(ReplayFailure::Io(error)) if led.is_loading(self.env.disk()) => {
                     if let Some(failing_for) = warning.on_failure(self.env.clock().now()) {
                         let seconds = failing_for.as_secs();
                         warn!(topic, partition, seconds, %error, "cannot load the coordinator yet");
@@ -262,7 +268,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
                 loaded => break loaded,
             }
         };
-        let mut state = led.lock();
+        let mut state = led.lock(self.env.disk());
         if !matches!(*state, State::Loading) {
             return;
         }
@@ -294,11 +300,29 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
 
     /// To be called when this node does not lead `partition` any more. Waiting requests fail.
     pub fn resign(&self, partition: i32) {
-        if let Some(led) = self.write_shards().remove(&partition) {
-            *led.lock() = State::Ended;
+        let removed = self.write_shards().remove(&partition);
+        if let Some(led) = removed {
+            self.end(led);
             self.memory.on_unloaded();
             self.wake_for_memory();
         }
+    }
+
+    /// The metadata must not wait for a write that hangs under the lock of the shard.
+    fn end(&self, led: Arc<Led<S, L>>) {
+        if !led.log.is_blocked() {
+            *led.lock(self.env.disk()) = State::Ended;
+            return;
+        }
+
+        let disk = self.env.disk().clone();
+        self.env.spawn("end-shard", async move { *led.lock(&disk) = State::Ended });
+    }
+
+    /// The partitions that this node coordinates, without those whose disk is blocked.
+    pub(crate) fn responsive(&self) -> Vec<i32> {
+        let shards = self.read_shards();
+        shards.values().filter(|led| !led.log.is_blocked()).map(|led| led.partition).collect()
     }
 
     /// The partitions that this node coordinates, with their leader epochs.
@@ -372,7 +396,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         event: impl FnOnce(&mut Active<S>, Moment, &mut dyn Journal) -> Decided<S, T>,
     ) -> Result<(T, Offset), CoordinatorError> {
         let moment = self.moment();
-        let mut state = led.lock();
+        let mut state = led.lock(self.env.disk());
         let active = match &mut *state {
             State::Active(active) => active,
             State::Loading => return Err(CoordinatorError::Loading),
@@ -449,7 +473,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         read: impl FnOnce(&S, Offset) -> T,
     ) -> Result<T, CoordinatorError> {
         let led = self.find(partition)?;
-        let state = led.lock();
+        let state = led.lock(self.env.disk());
         match (&*state, led.log.high_watermark()) {
             (State::Active(active), Some(committed)) => Ok(read(active.shard.machine(), committed)),
             (State::Loading, _) => Err(CoordinatorError::Loading),
@@ -567,7 +591,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
             self.measurement_due.notified().await;
             let usage = self.memory.measure(|| {
                 let shards: Vec<Arc<Led<S, L>>> = self.read_shards().values().cloned().collect();
-                let sizes = shards.into_iter().map(|led| match &*led.lock() {
+                let sizes = shards.into_iter().map(|led| match &*led.lock(self.env.disk()) {
                     State::Active(active) => active.shard.machine().size_bytes(),
                     State::Loading | State::Ended => 0,
                 });
@@ -590,12 +614,12 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
                     State::Active(active) => active.shard.next_deadline(),
                     State::Loading | State::Ended => None,
                 };
-                if deadline(&led.lock()).is_some_and(is_due) {
+                if deadline(&led.lock(self.env.disk())).is_some_and(is_due) {
                     // The shard may have stopped meanwhile.
                     let _ = self
                         .on_event(&led, |active, moment, log| active.shard.on_time(moment, log));
                 }
-                next = next.into_iter().chain(deadline(&led.lock())).min();
+                next = next.into_iter().chain(deadline(&led.lock(self.env.disk()))).min();
             }
             let Some(next) = next else {
                 self.earlier_timer.notified().await;

@@ -40,6 +40,10 @@ impl<E: Env> LedPartition<E> {
         self.partition.lock().replica.leads_alone()
     }
 
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.partition.disk().is_blocked()
+    }
+
     /// The start and the end of the log.
     pub fn range(&self) -> (Offset, Offset) {
         let state = self.partition.lock();

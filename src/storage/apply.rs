@@ -25,6 +25,7 @@ impl<E: Env> Storage<E> {
         image: &Arc<MetadataImage>,
         located_logs: &mut LocatedLogs<E>,
     ) {
+        self.retry_if_blocked();
         self.delete_topics(&delta.topics_removed).await;
         self.delete_unopened(image).await;
         let mut openings = LogsToOpen::new();
@@ -78,6 +79,13 @@ impl<E: Env> Storage<E> {
         self.apply_topic_configs(delta, configs).await;
     }
 
+    /// The coordinators in a blocked directory miss the image, too, and get it with the retry.
+    fn retry_if_blocked(&self) {
+        if self.directories.iter().any(|directory| directory.condition().is_blocked()) {
+            self.has_outdated.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Otherwise `update_outdated` does it later.
     async fn can_update(&self, partition: &Partition<E>) -> bool {
         if !partition.is_responsive().await {
@@ -99,6 +107,8 @@ impl<E: Env> Storage<E> {
         if !self.has_outdated.swap(false, Ordering::Relaxed) {
             return;
         }
+
+        self.retry_if_blocked();
 
         let mut configs = TopicConfigs::new(self.settings(), image);
         let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
