@@ -78,6 +78,7 @@ fn broker_options_are_kafkas() {
         "super.users",
         "broker.silence.timeout.ms",
         "log.dir.impaired.ms",
+        "controller.quorum.restart.wait.ms",
         "coordinator.memory.max.bytes",
         "console.enable",
         "console.hosts",

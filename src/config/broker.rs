@@ -7,6 +7,7 @@ use super::authorizer::{AuthorizerClass, SuperUsers};
 use super::http::HttpListener;
 use super::layers::{ConfigError, Layers};
 use super::option::{Range, any, at_least, between, options};
+use super::safeguards::{SAFEGUARDS, Safeguards};
 use super::store::{CredentialSource, SecretKey, StoreEndpoint, StoreUrl};
 use super::topic::RATIO;
 use super::value::{
@@ -20,7 +21,7 @@ const GZIP_LEVELS: Range = Range::IntOr { min: 1, max: 9, or: -1 };
 
 options! {
     /// The options of one node.
-    pub struct BrokerConfig in BROKER_OPTIONS;
+    pub struct BrokerConfig in BROKER_OPTIONS, with [SAFEGUARDS[0]];
 
     /// The id of this node in its cluster. It is stored in the data directory.
     node_id: i32 = "1" instead of "none" in at_least(0), "node.id", ReadOnly;
@@ -682,6 +683,7 @@ options! {
 impl BrokerConfig {
     /// Reads every option through all layers.
     pub fn resolve(layers: &Layers) -> Result<BrokerConfig, ConfigError> {
+        Safeguards::resolve(layers)?;
         BrokerConfig::read(|option| layers.effective(option))
     }
 

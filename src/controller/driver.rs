@@ -20,6 +20,7 @@ use crate::client::pool::Address;
 use crate::client::security::ClientSecurity;
 use crate::config::broker::BrokerConfig;
 use crate::config::option::find;
+use crate::config::safeguards::Safeguards;
 use crate::config::topic::{TOPIC_OPTIONS, inherited};
 use crate::controller::bootstrap;
 use crate::controller::context::Settings;
@@ -296,8 +297,11 @@ pub(crate) async fn format_with<E: Env>(
 
 pub(crate) fn quorum_options(options: &Options) -> driver::Options {
     let me = ReplicaKey { id: options.settings.node, directory: Some(options.directory_id) };
+    let restart_wait_ms =
+        Safeguards::of(&options.settings.layers).controller_quorum_restart_wait_ms;
     driver::Options {
         security: options.security.clone(),
+        restart_wait: Duration::from_millis(restart_wait_ms as u64),
         metadata_dir: options.metadata_dir.clone(),
         me,
         cluster_id: options.settings.cluster_id.clone(),

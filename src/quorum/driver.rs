@@ -56,6 +56,7 @@ mod own_voter;
 mod peers;
 mod probes;
 pub mod recover;
+mod restart_wait;
 mod retention;
 pub mod service;
 mod snapshot_fetch;
@@ -92,6 +93,8 @@ pub struct Options {
     pub fetch_bytes_max: i32,
     pub snapshot_bytes_max: i32,
     pub raft: raft::Options,
+    /// `controller.quorum.restart.wait.ms`
+    pub restart_wait: Duration,
     pub log: LogConfig,
     /// The node's last stop was clean.
     pub clean: bool,
@@ -168,6 +171,7 @@ struct Replica<E: Env> {
     /// Whether this process has ever known what is committed.
     has_been_current: bool,
     vote_warning: RetryWarning,
+    restart_warning: RetryWarning,
     /// For records and snapshots of the leader that this replica cannot store.
     fetch_warning: RetryWarning,
     /// Requests of other replicas that wait for their response.

@@ -33,6 +33,7 @@ mod catch_up;
 pub mod fetch;
 mod full_disk;
 pub mod messages;
+mod restart;
 #[cfg(test)]
 mod tests;
 pub mod voter_changes;
@@ -54,6 +55,7 @@ pub struct Raft {
     committed_before: Offset,
     /// Set from a start with an empty log until this replica has all committed records.
     catch_up: Option<CatchUp>,
+    restart: Option<restart::RestartWait>,
     disk: DiskState,
     /// The id of the latest fetch.
     last_fetch_id: u64,
@@ -192,6 +194,7 @@ impl Raft {
             high_watermark: committed,
             committed_before: committed,
             catch_up: None,
+            restart: None,
             disk: DiskState::default(),
             last_fetch_id: 0,
             leader_searches: 0,
@@ -227,7 +230,9 @@ impl Raft {
             Some(leader) if self.voters().get(leader).is_some() => {
                 self.follow(leader, now, effects);
             }
-            _ if voted_for_me && self.may_stand() => self.role = self.candidate(now, 0),
+            _ if voted_for_me && self.may_stand() && self.restart.is_none() => {
+                self.role = self.candidate(now, 0)
+            }
             _ => {}
         }
         if self.voters().is_only(self.me) {
@@ -253,6 +258,7 @@ impl Raft {
         }
         let may_stand = self.may_stand();
         let may_found = self.may_found_with_majority();
+        let awaits_voters = !self.awaited_after_restart().is_empty();
         match &mut self.role {
             Role::Leader { .. } => self.on_leader_tick(now, effects),
             Role::Resigned { .. } => {
@@ -272,6 +278,7 @@ impl Raft {
                 let retries = *retries;
                 self.start_election(now, retries, effects);
             }
+            Role::Prospective { .. } if awaits_voters => self.start_pre_vote(now, 0, effects),
             Role::Prospective { .. } => self.on_pre_vote_lost(now, effects),
             Role::Candidate { retries, .. } => {
                 let retries = *retries + 1;

@@ -197,6 +197,7 @@ impl<E: Env> Quorum<E> {
         }
         self.shared.with_replica(|replica, now| {
             probes::voters(&self.shared.env, &replica.raft);
+            replica.raft.wait_after_restart(self.shared.options.restart_wait);
             replica.raft.on_start(state, now, &mut replica.effects);
         });
         self.shared.execute_slow_effects().await?;
@@ -234,6 +235,7 @@ impl<E: Env> Replica<E> {
             fallbacks: Default::default(),
             has_been_current: false,
             vote_warning: Default::default(),
+            restart_warning: Default::default(),
             fetch_warning: Default::default(),
             requests: BTreeMap::new(),
             last_request: 0,

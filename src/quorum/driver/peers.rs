@@ -75,6 +75,7 @@ impl<E: Env> Shared<E> {
                 self.on_response(response, |replica, granted, now| {
                     replica.raft.on_vote_response(to.id, &vote, granted, now, &mut replica.effects);
                 });
+                self.check_restart_wait(Peer { id: to.id, address }).await;
             }
             Request::BeginEpoch(begin) => {
                 let mut message = wire::begin_request(cluster, to, &begin);
@@ -231,6 +232,7 @@ impl<E: Env> Shared<E> {
                 let is_complete = high_watermark.is_some_and(|end| end <= replica.log.end());
                 if is_complete && !self.status.borrow().is_current {
                     replica.has_been_current = true;
+                    replica.raft.end_restart_wait(now, &mut replica.effects);
                     self.status.send_modify(|status| status.is_current = true);
                 }
                 Ok(())

@@ -24,6 +24,7 @@ impl Raft {
     ) {
         let granted = self.vote(vote, voter, now, effects);
         self.respond(request, granted.map(|granted| ResponseBody::Vote { granted }), effects);
+        self.stand_if_ahead(&vote, now, effects);
         self.check();
     }
 
@@ -124,7 +125,7 @@ impl Raft {
         is_free && self.is_up_to_date(vote)
     }
 
-    fn is_up_to_date(&self, vote: &VoteRequest) -> bool {
+    pub(super) fn is_up_to_date(&self, vote: &VoteRequest) -> bool {
         (vote.last_epoch, vote.log_end) >= (self.log.last_epoch, self.log.end)
     }
 
@@ -163,8 +164,10 @@ impl Raft {
     pub(super) fn count_votes(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let majority = self.voters().majority();
         let rejections_max = self.voters().len() - majority;
-        // The own vote of a replica that catches up proves nothing.
-        let pre_votes_min = if self.catch_up.is_some() { self.voters().len() } else { majority };
+        self.advance_restart_wait(now);
+        // The own vote of a replica that may have forgotten records proves nothing.
+        let needs_all = self.catch_up.is_some() || self.restart.is_some();
+        let pre_votes_min = if needs_all { self.voters().len() } else { majority };
         match &mut self.role {
             Role::Prospective { tally, retries, .. } => {
                 let (won, retries) = (tally.granted.len() >= pre_votes_min, *retries);
@@ -204,6 +207,7 @@ impl Raft {
         assert!(self.log.last_epoch < self.epoch, "an epoch is led once");
         self.leader = Some(self.me.id);
         self.catch_up = None;
+        self.restart = None;
         self.voted = None;
         self.role = Role::Leader {
             progress: Progress::new(self.log.end, now),

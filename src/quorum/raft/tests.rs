@@ -7,6 +7,7 @@ use crate::types::DirectoryId;
 mod catch_up;
 mod cluster;
 mod full_disk;
+mod restart;
 mod voter_changes;
 
 const OPTIONS: Options = Options {

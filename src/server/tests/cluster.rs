@@ -21,6 +21,7 @@ mod compaction;
 mod corruption;
 mod disasters;
 mod forwarding;
+mod old_disks;
 mod on_demand;
 mod operations;
 mod replicas;
@@ -32,7 +33,8 @@ mod voters;
 const CLUSTER: &str = "three-of-us";
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Leaders are given up sooner than by default, so that the tests are short.
-const OPTIONS: [(&str, &str); 8] = [
+const OPTIONS: [(&str, &str); 9] = [
+    ("controller.quorum.restart.wait.ms", "1000"),
     ("controller.quorum.voters", "1@127.0.0.1:9191,2@127.0.0.1:9192,3@127.0.0.1:9193"),
     ("controller.quorum.election.timeout.ms", "100"),
     ("controller.quorum.fetch.timeout.ms", "600"),
