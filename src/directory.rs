@@ -108,13 +108,33 @@ impl<E: Env> LogDirectory<E> {
         let path = directory.path();
         let opened = MetadataOffsetFile::open(env, path).await;
         let metadata_offset = opened.map_err(io_error("read the metadata offset in", path))?;
+        Ok(LogDirectory::new(env, directory, offsets, metadata_offset))
+    }
+
+    /// A directory whose disk has failed before this start.
+    fn offline(env: &E, files: DirectoryFiles<E>) -> LogDirectory<E> {
+        let why = files.failure.as_ref().expect("its disk has failed").to_string();
+        let offsets = OffsetCheckpoint::ALL.map(|which| (which, Arc::new(Offsets::new()))).into();
+        let metadata_offset = MetadataOffsetFile::unread(env, files.path());
+
+        let directory = LogDirectory::new(env, files, offsets, metadata_offset);
+        directory.flusher.take_offline(io::Error::other(why));
+        directory
+    }
+
+    fn new(
+        env: &E,
+        directory: DirectoryFiles<E>,
+        offsets: BTreeMap<OffsetCheckpoint, Arc<Offsets>>,
+        metadata_offset: MetadataOffsetFile<E>,
+    ) -> LogDirectory<E> {
         let flusher = Flusher::start(env, directory.path(), directory.id());
         let untouched =
             offsets.values().flat_map(|offsets| offsets.keys()).map(|name| (name, ())).collect();
         let written =
             NodeMutex::new(Written { offsets, unclaimed: untouched, ..Written::default() });
         let writing = tokio::sync::Mutex::default();
-        Ok(LogDirectory {
+        LogDirectory {
             files: directory,
             flusher,
             metadata_offset,
@@ -122,7 +142,7 @@ impl<E: Env> LogDirectory<E> {
             work: Arc::default(),
             gathering: Mutex::default(),
             writing,
-        })
+        }
     }
 
     pub fn checkpointed_offset(
@@ -243,6 +263,10 @@ impl<E: Env> LogDirectory<E> {
     /// Records how far the metadata log is committed. To be called before this node acts on the commit.
     /// A blocked directory keeps its earlier offset, and the others have the new one.
     pub async fn record_metadata_offset(self: &Arc<Self>, end: Offset) {
+        if self.files.has_failed_at_start() {
+            return;
+        }
+
         let directory = self.clone();
         let write = Box::new(move || directory.write_metadata_offset(end));
         self.condition().unless_blocked(self.files.disk().run_detached(write)).await;

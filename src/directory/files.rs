@@ -35,6 +35,8 @@ pub struct DirectoryFiles<E: Env> {
     properties: MetaProperties,
     id: DirectoryId,
     is_formatted: AtomicBool,
+    /// Why it could not be opened. Its logs are then neither read nor changed.
+    pub(super) failure: Option<DirectoryError>,
     lock: Mutex<Option<LockOf<E>>>,
     /// Held while a file is replaced, because two writers of one file would use the same `.tmp` file.
     writing: tokio::sync::Mutex<()>,
@@ -80,9 +82,23 @@ impl<E: Env> DirectoryFiles<E> {
             id: properties.directory_id.expect("a directory in use has an id"),
             properties,
             is_formatted: is_formatted.into(),
+            failure: None,
             lock: Mutex::new(lock),
             writing: tokio::sync::Mutex::new(()),
         }
+    }
+
+    pub(super) fn with_failure(self, error: DirectoryError) -> DirectoryFiles<E> {
+        DirectoryFiles { failure: Some(error), ..self }
+    }
+
+    pub(crate) fn has_failed_at_start(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Otherwise its id is made up, and the controller must not hear of it.
+    pub(crate) fn has_known_id(&self) -> bool {
+        self.is_formatted() || !self.has_failed_at_start()
     }
 
     pub(super) fn disk(&self) -> &E::Disk {
@@ -112,7 +128,7 @@ impl<E: Env> DirectoryFiles<E> {
 
     /// Writes `meta.properties` if it is missing. To be called before anything else is written.
     pub async fn format(&self) -> Result<(), DirectoryError> {
-        if !self.is_formatted() {
+        if !self.is_formatted() && !self.has_failed_at_start() {
             self.replace(meta_properties::FILE_NAME, &self.properties.render()).await?;
             self.is_formatted.store(true, Ordering::Relaxed);
         }

@@ -40,6 +40,11 @@ struct Newest<F> {
     is_new: bool,
 }
 
+impl<F> Newest<F> {
+    const NONE: Newest<F> =
+        Newest { file: None, offset: Offset(0), slot: 0, is_synced: true, is_new: false };
+}
+
 impl<E: Env> MetadataOffsetFile<E> {
     /// Reads the offset that the last process wrote, and syncs it.
     pub async fn open(env: &E, directory: &Path) -> io::Result<MetadataOffsetFile<E>> {
@@ -47,8 +52,7 @@ impl<E: Env> MetadataOffsetFile<E> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             opened => Some(opened?),
         };
-        let (offset, slot) = (Offset(0), 0);
-        let mut newest = Newest { file: None, offset, slot, is_synced: true, is_new: false };
+        let mut newest = Newest::NONE;
         if let Some(file) = file {
             file.sync().await?;
             let bytes = file.read_at(0, (SLOTS * SLOT_BYTES) as u32).await?;
@@ -59,13 +63,20 @@ impl<E: Env> MetadataOffsetFile<E> {
             }
             newest.file = Some(file);
         }
-        let (env, directory) = (env.clone(), directory.to_owned());
         Ok(MetadataOffsetFile {
-            env,
-            directory,
             newest: Mutex::new(newest),
-            syncing: Default::default(),
+            ..MetadataOffsetFile::unread(env, directory)
         })
+    }
+
+    /// Without an offset.
+    pub(super) fn unread(env: &E, directory: &Path) -> MetadataOffsetFile<E> {
+        MetadataOffsetFile {
+            env: env.clone(),
+            directory: directory.to_owned(),
+            newest: Mutex::new(Newest::NONE),
+            syncing: Default::default(),
+        }
     }
 
     pub fn get(&self) -> Offset {

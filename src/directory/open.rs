@@ -32,16 +32,26 @@ pub async fn open_all<E: Env>(
     paths: &[PathBuf],
     owner: &Owner,
 ) -> Result<Vec<DirectoryFiles<E>>, DirectoryError> {
+    open_some(env, paths, owner, |_| false).await
+}
+
+/// As `open_all`. A directory that `may_fail`, and whose disk has failed, is returned with its `failure`.
+pub(super) async fn open_some<E: Env>(
+    env: &E,
+    paths: &[PathBuf],
+    owner: &Owner,
+    may_fail: impl Fn(&Path) -> bool,
+) -> Result<Vec<DirectoryFiles<E>>, DirectoryError> {
     let mut looked = Vec::with_capacity(paths.len());
     for path in paths {
-        create(env.disk(), path).await?;
-        // Checked before the lock is taken, so that no lock file is left in a directory of another use.
-        if read_properties(env.disk(), path).await?.is_none() {
-            check_empty(env.disk(), path)?;
+        match check_and_lock(env.disk(), path).await {
+            Ok(lock) => looked.push((path, Ok(lock), read_properties(env.disk(), path).await?)),
+            Err(error) if may_fail(path) && is_disk_failure(&error) => {
+                let found = read_properties(env.disk(), path).await.ok().flatten();
+                looked.push((path, Err(error), found));
+            }
+            Err(error) => return Err(error),
         }
-        let lock = lock(env.disk(), path)?;
-        let found = read_properties(env.disk(), path).await?;
-        looked.push((path, lock, found));
     }
     let known = looked.iter().filter_map(|(path, _, found)| Some((&***path, found.as_ref()?)));
     let cluster_id = verify(owner, known)?;
@@ -60,9 +70,30 @@ pub async fn open_all<E: Env>(
         let mut properties =
             found.unwrap_or_else(|| MetaProperties::new(&cluster_id, owner.node_id, new_id()));
         properties.directory_id.get_or_insert_with(new_id);
-        DirectoryFiles::new(env, path, Some(lock), properties, is_formatted)
+        match lock {
+            Ok(lock) => DirectoryFiles::new(env, path, Some(lock), properties, is_formatted),
+            Err(error) => {
+                DirectoryFiles::new(env, path, None, properties, is_formatted).with_failure(error)
+            }
+        }
     });
     Ok(opened.collect())
+}
+
+async fn check_and_lock<D: Disk>(disk: &D, path: &Path) -> Result<D::Lock, DirectoryError> {
+    create(disk, path).await?;
+    // Checked before the lock is taken, so that no lock file is left in a directory of another use.
+    if read_properties(disk, path).await?.is_none() {
+        check_empty(disk, path)?;
+    }
+    lock(disk, path)
+}
+
+/// Other errors, such as a missing permission, are mistakes that the operator should hear of at once.
+fn is_disk_failure(error: &DirectoryError) -> bool {
+    const EIO: i32 = 5;
+    let DirectoryError::Io { error, .. } = error else { return false };
+    error.kind() == io::ErrorKind::ReadOnlyFilesystem || error.raw_os_error() == Some(EIO)
 }
 
 /// Creates `path`, durably.

@@ -14,9 +14,9 @@ use crate::config::broker::BrokerConfig;
 use crate::config::builder::ExpectedCluster;
 use crate::directory::LogDirectory;
 use crate::directory::error::{DirectoryError, io_error};
-use crate::directory::files::{CleanShutdown, FoundLog, read_text};
+use crate::directory::files::{CleanShutdown, DirectoryFiles, FoundLog, read_text};
 use crate::directory::name::{LogState, METADATA_LOG, METADATA_TOPIC, TopicPartition};
-use crate::directory::open::{Owner, open_all};
+use crate::directory::open::{Owner, open_all, open_some};
 use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
@@ -50,6 +50,13 @@ type Namesakes = BTreeMap<PathBuf, TopicId>;
 
 /// Logs that are now in another directory, each with the index of the old one.
 type MovedLogs = Vec<(usize, TopicPartition)>;
+
+/// Who has what these disks have. With other nodes, a start does without a disk that was lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Copies {
+    OnlyHere,
+    OnOtherNodes,
+}
 
 /// The directories, with their locks. `check_and_format` formats those that are new.
 pub struct LogDirectories<E: Env> {
@@ -189,10 +196,29 @@ impl<E: Env> LogDirectories<E> {
         config: &BrokerConfig,
         cluster: &ExpectedCluster,
     ) -> Result<LogDirectories<E>, DirectoryError> {
+        LogDirectories::open_with(env, config, cluster, Copies::OnlyHere).await
+    }
+
+    pub(crate) async fn open_with(
+        env: &E,
+        config: &BrokerConfig,
+        cluster: &ExpectedCluster,
+        copies: Copies,
+    ) -> Result<LogDirectories<E>, DirectoryError> {
         let metadata = PathBuf::from(config.metadata_dir());
         let paths = paths(config);
         let mut directories = Vec::with_capacity(paths.len());
-        for directory in open_all(env, &paths, &owner(config, cluster)).await? {
+        let may_fail = |path: &Path| copies == Copies::OnOtherNodes && path != metadata;
+        let mut all = open_some(env, &paths, &owner(config, cluster), may_fail).await?;
+        if all[..config.data_dirs().len()].iter().all(DirectoryFiles::has_failed_at_start)
+            && let Some(error) = all[0].failure.take()
+        {
+            return Err(error);
+        }
+
+        let (failed, usable): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(DirectoryFiles::has_failed_at_start);
+        for directory in usable {
             directories.push(Arc::new(LogDirectory::open(env, directory).await?));
         }
         let is_fresh = directories.iter().any(|each| !each.files.is_formatted());
@@ -206,7 +232,11 @@ impl<E: Env> LogDirectories<E> {
         };
         let (found, moved) = opened.find_logs(env)?;
         let namesakes = namesakes(env, &opened.directories, &found).await?;
-        opened.check_metadata(env, &metadata)?;
+        match opened.check_metadata(env, &metadata) {
+            // It is fetched again. `check_metadata_end` has the last word.
+            Err(DirectoryError::MetadataMissing { .. }) if copies == Copies::OnOtherNodes => {}
+            checked => checked?,
+        }
         opened.get(&metadata).files.format().await?;
         for directory in &opened.directories {
             opened.clean_shutdowns.push(directory.files.take_clean_shutdown().await?);
@@ -221,6 +251,12 @@ impl<E: Env> LogDirectories<E> {
         }
         opened.forget_logs_found_elsewhere(&found);
         opened.sort_logs(found, &namesakes);
+
+        for files in failed {
+            let at = paths.iter().position(|path| path == files.path()).expect("it is one of them");
+            opened.directories.insert(at, Arc::new(LogDirectory::offline(env, files)));
+            opened.clean_shutdowns.insert(at, None);
+        }
         Ok(opened)
     }
 
@@ -401,6 +437,25 @@ impl<E: Env> LogDirectories<E> {
             self.clean_shutdowns.iter().flatten().filter_map(|stopped| stopped.broker_epoch);
         let registered = epochs.map(|BrokerEpoch(at)| Offset(at + 1));
         written.chain(registered).max().unwrap_or_default()
+    }
+
+    /// Checks a metadata log that was fetched again, before any log is opened by it.
+    pub(crate) fn check_metadata_end(
+        &self,
+        path: &Path,
+        end: Offset,
+    ) -> Result<(), DirectoryError> {
+        let recorded = self.metadata_end_offset();
+        if end >= recorded {
+            return Ok(());
+        }
+
+        let why = format!(
+            "the quorum's metadata ends at offset {end}, and this node has applied it up to {recorded}. \
+             Its disks may have the only copy of newer records. Put its metadata log back; to join \
+             without it, delete metadata-offset-checkpoint and .kafka_cleanshutdown in each log directory"
+        );
+        Err(io_error("replace", &path.join(METADATA_LOG))(std::io::Error::other(why)))
     }
 
     /// Whether the last process that used the directory at `path` shut down cleanly.

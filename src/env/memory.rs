@@ -582,6 +582,7 @@ impl Disk for MemoryDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<MemoryLock> {
+        self.check_fault(path)?;
         match self.0.locked.lock().unwrap().insert(path.to_owned()) {
             true => Ok(MemoryLock { disk: self.clone(), path: path.to_owned() }),
             false => Err(io::ErrorKind::WouldBlock.into()),

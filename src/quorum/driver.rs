@@ -131,6 +131,8 @@ struct Shared<E: Env> {
     options: Options,
     flusher: Flusher<E>,
     mark: FlushFlags,
+    /// The node has had a metadata log before this one, which began empty.
+    is_refetched: bool,
     pool: ConnectionPool<E>,
     replica: Mutex<Replica<E>>,
     view: NodeMutex<view::View>,
@@ -330,6 +332,11 @@ impl<E: Env> Quorum<E> {
             _ => format!("bootstrap server: {why}"),
         };
         replica.unreachable.iter().map(line).collect()
+    }
+
+    /// The log directory, if its metadata log replaces one that was lost.
+    pub(crate) fn refetched_in(&self) -> Option<&Path> {
+        self.shared.is_refetched.then_some(&*self.shared.options.metadata_dir)
     }
 
     /// The connections to other nodes.

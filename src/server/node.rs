@@ -31,7 +31,7 @@ use crate::controller::features;
 use crate::directory::LogDirectory;
 use crate::directory::error::DirectoryError;
 use crate::directory::flusher::DirectoryOffline;
-use crate::directory::startup::LogDirectories;
+use crate::directory::startup::{Copies, LogDirectories};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::erased::{Boxed, DynEnv};
@@ -290,7 +290,8 @@ pub(super) async fn start_up<E: Env>(
     }
     format::check_may_found(env, &start)?;
     super::store::check(env, &start).await.map_err(SecurityError::from)?;
-    let disks = LogDirectories::open(env, &start.config, &start.cluster).await?;
+    let disks =
+        LogDirectories::open_with(env, &start.config, &start.cluster, copies(&start)).await?;
     let metadata = disks.get(Path::new(start.config.metadata_dir())).clone();
     monitor.set_stage(Stage::OpeningMetadata);
     tokio::select! {
@@ -298,6 +299,15 @@ pub(super) async fn start_up<E: Env>(
         started = start_on(env, (start, security), bound, disks, monitor) => started,
         // What waits for other nodes would wait for ever.
         offline = failed(&metadata) => Err(RunError::Offline(offline)),
+    }
+}
+
+/// A controller that names only one controller may name itself.
+fn copies(start: &StartupConfig) -> Copies {
+    let Membership { is_controller, voters, bootstrap_servers, .. } = &start.membership;
+    match voters.len().max(bootstrap_servers.len()) > usize::from(*is_controller) {
+        true => Copies::OnOtherNodes,
+        false => Copies::OnlyHere,
     }
 }
 
@@ -477,7 +487,13 @@ async fn check_directories<E: Env>(
     let is_alone =
         membership.is_alone() && image.brokers.len() <= 1 && quorum.describe().voters.len() == 1;
     let assigned = lifecycle::assigned_logs(image, id).filter(|_| is_alone);
-    if let Err(error) = disks.check_and_format(registered, assigned).await {
+    let checked = async {
+        if let Some(path) = quorum.refetched_in() {
+            disks.check_metadata_end(path, image.provenance.end)?;
+        }
+        disks.check_and_format(registered, assigned).await
+    };
+    if let Err(error) = checked.await {
         quorum.close().await.map_err(driver::StartError::from)?;
         disks.restore_clean_shutdown().await;
         return Err(error.into());
@@ -528,7 +544,12 @@ fn registration_request<E: Env>(
             .chain(config.object_store_url.as_ref().map(|_| features::object_store()))
             .collect(),
         rack: config.broker_rack.as_deref().map(Text::new),
-        log_dirs: disks.directories.iter().map(|each| each.files.id()).collect(),
+        log_dirs: disks
+            .directories
+            .iter()
+            .filter(|each| each.files.has_known_id())
+            .map(|each| each.files.id())
+            .collect(),
         previous_broker_epoch: disks.previous_epoch().map_or(-1, |epoch| epoch.0),
         flush_messages: config.log_flush_interval_messages,
         ..BrokerRegistrationRequest::default()

@@ -32,6 +32,9 @@ impl<E: Env> Storage<E> {
     pub fn start_maintenance(self: &Arc<Self>) {
         for directory in &self.directories {
             self.spawn_for(directory, "watch-disk", Storage::watch_directory);
+            if directory.files.has_failed_at_start() {
+                continue;
+            }
             self.spawn_for(directory, "disk-health", Storage::watch_health);
             self.spawn_for(directory, "reserve", Storage::refill_reserve);
             self.spawn_for(directory, "checkpoint", Storage::checkpoint_periodically);

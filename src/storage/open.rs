@@ -164,7 +164,12 @@ impl<E: Env> Storage<E> {
             directory.startup_offsets(name).is_some_and(|it| it.recovery_point > Offset(0))
         };
         let previous = self.directories.iter().position(had_records);
-        let at = previous.or(named).or_else(fewest).expect("a broker has a log directory");
+        // A log that a start has not found may be on the disk that it could not read. There must be no second one.
+        let is_start = self.metadata.published_end() == Offset(0);
+        let unread = |at: &usize| is_start && self.directories[*at].files.has_failed_at_start();
+        let unread = named.filter(unread).or_else(|| (0..self.directories.len()).find(unread));
+        let at =
+            previous.or(unread).or(named).or_else(fewest).expect("a broker has a log directory");
         logs[at] += 1;
         self.directories[at].clone()
     }

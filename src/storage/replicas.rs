@@ -190,7 +190,9 @@ impl<E: Env> Replicas<E> {
             let is_unusable = directory.flusher.offline().is_some()
                 || directory.condition().health() != Health::Healthy;
             let is_reported = |state: &State<E>| match state {
-                ReplicaState::Waiting(_) | ReplicaState::Failed => is_unusable,
+                ReplicaState::Waiting(_) | ReplicaState::Failed => {
+                    is_unusable && directory.files.has_known_id()
+                }
                 state => state.partition().is_some(),
             };
             let reported = states.iter().filter(|(.., state)| is_reported(state));

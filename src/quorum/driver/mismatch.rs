@@ -25,27 +25,30 @@ const REFUSAL_AGE_MAX: Duration = Duration::from_secs(10);
 /// The endpoint type of DescribeCluster that a controller's listener answers.
 pub(super) const CONTROLLER_ENDPOINTS: i8 = 2;
 
+const REJOIN: &str = "Do not empty this node's disks: they may have the only copy of some records. To \
+    join the others instead, move only __cluster_metadata-0 out of its log directory; records that \
+    they lack are then kept in directories that end in -stray";
+
 /// Why a replica does not belong to the quorum that it has found.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
     #[error(
         "this node has cluster id {ours}, but its controllers have cluster id {theirs}. To join \
-         them, start it with empty log directories and their id; otherwise correct \
+         them, start it with new log directories and their id; otherwise correct \
          controller.quorum.voters or controller.quorum.bootstrap.servers"
     )]
     Cluster { ours: String, theirs: String },
     #[error(
         "the other controllers have a different metadata log with the same cluster id {cluster}: \
          one side began a new cluster on empty disks. This node's log is unchanged. If it is the \
-         right one, stop the other controllers, empty their disks, and run `ottla storage \
-         recover-quorum` here; otherwise empty this node's disk"
+         right one, stop the other controllers, move their log directories aside, and run `ottla \
+         storage recover-quorum` here. {REJOIN}"
     )]
     Log { cluster: String },
     #[error(
         "the leader of the quorum lacks committed metadata: its log differs from offset {} on, and \
          this node has committed everything below {}. This node's log is unchanged. To keep it, \
-         stop the other controllers and run `ottla storage recover-quorum` here; otherwise empty \
-         this node's disk", .0.end, .0.committed
+         stop the other controllers and run `ottla storage recover-quorum` here. {REJOIN}", .0.end, .0.committed
     )]
     Committed(CommittedDiverges),
 }

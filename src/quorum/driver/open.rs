@@ -50,7 +50,7 @@ impl<E: Env> Quorum<E> {
     pub(super) async fn load(
         env: &E,
         flusher: Flusher<E>,
-        options: Options,
+        mut options: Options,
     ) -> Result<(Quorum<E>, Opened, QuorumState), QuorumError> {
         let dir = path_of(&options.metadata_dir);
         let disk = env.disk();
@@ -75,6 +75,14 @@ impl<E: Env> Quorum<E> {
 
         let snapshot_id = snapshot.as_ref().map_or(SnapshotId::BOOTSTRAP, |(id, _)| *id);
         let recovery_point = snapshot_id.end;
+        // The other disks of the node remember a log that was lost with this one.
+        let is_refetched = options.committed_end > Offset(0)
+            && options.names_others()
+            && (state.is_catching_up
+                || (!state_known && recovery_point == Offset(0) && !has_records(disk, &dir)?));
+        if is_refetched {
+            (options.committed_end, options.clean) = (Offset(0), false);
+        }
         let epoch_max = state_known.then_some(state.epoch);
         let opening = OpeningLog { env, dir: &dir, options: &options, epoch_max, now_ms };
         let (log, cut_bytes) = loop {
@@ -100,24 +108,7 @@ impl<E: Env> Quorum<E> {
         raft.on_committed_before(options.committed_end);
         let (outdated, snapshots) = snapshots.into_iter().partition(|id| id.end < log.start());
         let replica = Replica::new(raft, log, snapshots);
-        let shared = Shared {
-            env: env.clone(),
-            dir,
-            pool: ConnectionPool::of_node(env, client_options(&options), &options.cluster_id)
-                .with_security(options.security.clone()),
-            options,
-            flusher,
-            mark: FlushFlags::default(),
-            replica: Mutex::new(replica),
-            view: Default::default(),
-            status: watch::channel(QuorumStatus::at_start(recovery_point)).0,
-            work: Notify::new(),
-            changed: Notify::new(),
-            flushed: Notify::new(),
-            appending: Default::default(),
-            checkpointing: Default::default(),
-            closed: Default::default(),
-        };
+        let shared = Shared { is_refetched, ..Shared::new(env, flusher, options, replica) };
         let quorum = Quorum { shared: Arc::new(shared) };
         quorum.shared.remove_snapshots(&outdated).await;
 
@@ -215,6 +206,31 @@ fn client_options(options: &Options) -> ClientOptions {
         client_id: format!("node-{}", options.me.id.0),
         request_timeout_ms: options.request_timeout.as_millis() as u64,
         ..ClientOptions::default()
+    }
+}
+
+impl<E: Env> Shared<E> {
+    fn new(env: &E, flusher: Flusher<E>, options: Options, replica: Replica<E>) -> Shared<E> {
+        let committed_end = replica.raft.high_watermark();
+        Shared {
+            env: env.clone(),
+            dir: path_of(&options.metadata_dir),
+            is_refetched: false,
+            pool: ConnectionPool::of_node(env, client_options(&options), &options.cluster_id)
+                .with_security(options.security.clone()),
+            options,
+            flusher,
+            mark: FlushFlags::default(),
+            replica: Mutex::new(replica),
+            view: Default::default(),
+            status: watch::channel(QuorumStatus::at_start(committed_end)).0,
+            work: Notify::new(),
+            changed: Notify::new(),
+            flushed: Notify::new(),
+            appending: Default::default(),
+            checkpointing: Default::default(),
+            closed: Default::default(),
+        }
     }
 }
 
@@ -319,6 +335,11 @@ impl Options {
         self.voters.is_empty() && self.bootstrap_servers.is_empty()
     }
 
+    /// Whether the options name a controller that cannot be this node.
+    fn names_others(&self) -> bool {
+        self.voters.len().max(self.bootstrap_servers.len()) > usize::from(self.is_reachable)
+    }
+
     /// The state of the quorum where the log begins.
     fn control_before_log(
         &self,
@@ -343,6 +364,17 @@ impl Options {
         }
         [self.own_voter(&ControlState::default())].into_iter().collect()
     }
+}
+
+fn has_records<D: Disk>(disk: &D, dir: &Path) -> Result<bool, QuorumError> {
+    for entry in disk.list(dir).map_err(io_error("list", dir))? {
+        let path = dir.join(&entry.name);
+        if entry.name.ends_with(".log") && disk.len(&path).map_err(io_error("look at", &path))? > 0
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 async fn read_state<D: Disk>(
