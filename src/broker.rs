@@ -2,7 +2,7 @@
 //! view of the cluster that they share. `lifecycle` starts and stops them, and has them follow the metadata.
 
 use std::net::IpAddr;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::{Notify, watch};
@@ -110,6 +110,8 @@ pub struct Broker<E: Env> {
     health_changed: Notify,
     /// Its controlled shutdown has begun. A heartbeat that did not say so would unfence it again.
     wants_shut_down: AtomicBool,
+    /// It is about to stop, so an impaired follower is better than none.
+    needs_successors: AtomicBool,
     /// The addresses of the process that has taken over the id of this broker, if one has.
     replaced_at: watch::Sender<Option<String>>,
 }
@@ -180,6 +182,10 @@ impl<E: Env> Broker<E> {
 
     pub(crate) fn queues(&self) -> &Arc<Queues<E>> {
         &self.queues
+    }
+
+    pub(crate) fn needs_successors(&self) -> bool {
+        self.needs_successors.load(Ordering::Relaxed)
     }
 
     pub(crate) fn open_connections(&self) -> &OpenConnections {

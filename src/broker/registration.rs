@@ -19,7 +19,6 @@ use crate::controller::features;
 use crate::controller::handle::ControllerHandle;
 use crate::controller::request::{Committed, ControllerError, ControllerRequest};
 use crate::directory::LogDirectory;
-use crate::directory::health::Health;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::image::{Endpoint, MetadataImage};
@@ -31,6 +30,7 @@ use crate::protocol::messages::controller_registration_request::{
     self, ControllerRegistrationRequest,
 };
 use crate::protocol::wire::{Message, Text};
+use crate::storage::replicas::HostedPartition;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{BrokerEpoch, IncarnationId, NodeId, Offset};
 
@@ -354,6 +354,7 @@ const SHUTDOWN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Asks for a controlled shutdown. Returns when other brokers lead the partitions of this one, as far as
 /// there are other replicas.
 pub async fn controlled_shutdown<E: Env>(broker: &Broker<E>) -> Result<(), RegisterError> {
+    take_back_successors(broker).await;
     broker.wants_shut_down.store(true, Ordering::Relaxed);
     loop {
         let response = broker.controller().handle(heartbeat(broker)).await;
@@ -362,6 +363,30 @@ pub async fn controlled_shutdown<E: Env>(broker: &Broker<E>) -> Result<(), Regis
             return Ok(());
         }
         broker.env().clock().sleep(SHUTDOWN_RETRY_INTERVAL).await;
+    }
+}
+
+/// A follower fetches at least twice in this time.
+const SUCCESSORS_WAIT_MAX: Duration = Duration::from_millis(1500);
+
+/// Lets impaired followers into the ISR, if partitions would have no leader without them.
+async fn take_back_successors<E: Env>(broker: &Broker<E>) {
+    let mut alone = Vec::new();
+    for HostedPartition { partition, .. } in broker.storage.partitions.all() {
+        if partition.is_responsive().await && partition.keeps_out_successor() {
+            alone.push((partition.topic_id, partition.index));
+        }
+    }
+    broker.needs_successors.store(!alone.is_empty(), Ordering::Relaxed);
+
+    let clock = broker.env().clock();
+    let deadline = clock.now().after(SUCCESSORS_WAIT_MAX);
+    while !alone.is_empty() && clock.now() < deadline {
+        clock.sleep(SHUTDOWN_RETRY_INTERVAL).await;
+        let image = broker.image();
+        alone.retain(|&(topic, index)| {
+            image.partition(topic, index).is_some_and(|known| known.isr.len() == 1)
+        });
     }
 }
 
@@ -385,7 +410,7 @@ fn heartbeat<E: Env>(broker: &Broker<E>) -> BrokerHeartbeatRequest {
     let (heard_brokers, silent_brokers) =
         broker.cluster.contacts().heard_and_silent(silence, broker.env().clock().now());
     BrokerHeartbeatRequest {
-        suspect_log_dirs: Some(ids_where(&|it| it.condition().health() == Health::Suspect)),
+        suspect_log_dirs: Some(ids_where(&|it| broker.storage.is_suspect(it))),
         impaired_log_dirs: ids_where(&|it| broker.storage.is_impaired(it)),
         silence_timeout_ms: silence.as_millis() as i32,
         heard_brokers,

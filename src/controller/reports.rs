@@ -16,6 +16,8 @@ use crate::types::cold::ColdCollect;
 pub struct BrokerReport {
     /// `None` for a broker that does not watch its disks, such as Kafka's.
     directories: Option<BTreeMap<DirectoryId, Health>>,
+    /// The impaired directories that are full or hang. The others are only slow.
+    stalled: Vec<DirectoryId>,
     /// Zero for a broker that may be silent for a whole session.
     pub(super) silence_timeout: Duration,
     pub(super) heard: Vec<i32>,
@@ -31,8 +33,15 @@ impl BrokerReport {
             all.extend(impaired);
             all
         });
+        let suspect = request.suspect_log_dirs.as_deref().unwrap_or_default();
         BrokerReport {
             directories,
+            stalled: request
+                .impaired_log_dirs
+                .iter()
+                .filter(|id| !suspect.contains(id))
+                .copied()
+                .collect(),
             silence_timeout: Duration::from_millis(request.silence_timeout_ms.max(0) as u64),
             heard: request.heard_brokers.clone(),
             silent: request.silent_brokers.clone(),
@@ -42,6 +51,17 @@ impl BrokerReport {
     /// Another leader would add an impaired follower to the ISR again at once.
     pub(super) fn knows_impairment(&self) -> bool {
         self.directories.is_some()
+    }
+
+    pub(super) fn is_stalled(
+        &self,
+        broker: &BrokerRegistration,
+        partition: &PartitionRegistration,
+    ) -> bool {
+        match partition.directory_of(broker.id).filter(|id| broker.directories.contains(id)) {
+            Some(id) => self.stalled.contains(&id),
+            None => broker.directories.iter().all(|id| self.stalled.contains(id)),
+        }
     }
 
     /// A replica whose directory is not known yet is as healthy as the best one of its broker.

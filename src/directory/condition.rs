@@ -17,6 +17,8 @@ pub(crate) struct DiskCondition {
     pub appends: RunningCalls,
     was_full: AtomicBool,
     is_blocked: AtomicBool,
+    /// It has been full, or a call has hung, since it was last healthy.
+    is_stalled: AtomicBool,
     /// The health, and whether the trouble is that calls are slow.
     state: watch::Sender<(Health, bool)>,
 }
@@ -70,6 +72,14 @@ impl DiskCondition {
 
     pub fn health(&self) -> Health {
         self.state.borrow().0
+    }
+
+    pub fn set_stalled(&self, is_stalled: bool) {
+        self.is_stalled.store(is_stalled, Ordering::Relaxed);
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Ordering::Relaxed)
     }
 
     pub fn is_slow(&self) -> bool {

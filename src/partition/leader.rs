@@ -123,6 +123,14 @@ impl Leader {
         }
     }
 
+    /// Whether only a follower that is kept out could take over.
+    pub(super) fn keeps_out_successor(&self) -> bool {
+        let is_candidate = |follower: &FollowerProgress| {
+            follower.is_kept_out && follower.is_caught_up && follower.active_epoch.is_some()
+        };
+        self.isr.committed().len() == 1 && self.followers.iter().any(is_candidate)
+    }
+
     pub fn isr(&self) -> &Isr {
         &self.isr
     }

@@ -526,6 +526,10 @@ impl Replica {
         self.advance_and_wake(effects);
     }
 
+    pub(super) fn keeps_out_successor(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.keeps_out_successor())
+    }
+
     /// Whether a follower fetches again only after a truncation.
     pub fn must_truncate(&self) -> bool {
         matches!(&self.role, Role::Follower(follower) if follower.is_truncating())

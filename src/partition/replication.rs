@@ -142,6 +142,12 @@ impl<E: Env> Partition<E> {
         state.config.leader_replication_throttled_replicas.contains(self.index, leader.0)
     }
 
+    /// Whether this replica leads, and only an impaired follower could take over.
+    pub(crate) fn keeps_out_successor(&self) -> bool {
+        // The fetches of a follower outside the ISR keep its partition unpacked.
+        self.lock_if_unpacked().is_some_and(|state| state.replica.keeps_out_successor())
+    }
+
     pub fn is_in_sync(&self, replica: NodeId) -> bool {
         self.lock().replica.is_in_sync(replica)
     }

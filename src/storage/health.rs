@@ -7,7 +7,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::directory::LogDirectory;
-use crate::directory::health::{Health, HealthTracker, SLOW};
+use crate::directory::health::{HANGING, Health, HealthTracker, SLOW};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::Space;
@@ -25,6 +25,16 @@ impl<E: Env> Storage<E> {
     pub fn is_impaired(&self, directory: &LogDirectory<E>) -> bool {
         directory.condition().health() == Health::Impaired
             || self.is_metadata_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Whether `directory` has trouble, and may still take records.
+    pub fn is_suspect(&self, directory: &LogDirectory<E>) -> bool {
+        match directory.condition().health() {
+            _ if self.is_metadata_stalled.load(Ordering::Relaxed) => false,
+            Health::Healthy => false,
+            Health::Suspect => true,
+            Health::Impaired => !directory.condition().is_stalled(),
+        }
     }
 
     /// To be called from time to time. If an impaired disk keeps this node from applying the metadata, its other
@@ -58,6 +68,8 @@ impl<E: Env> Storage<E> {
             let (before, waiting) = (condition.health(), directory.flusher.waiting_for());
             is_full = condition.take_full() || (is_full && !has_room(&directory));
             let health = tracker.on_sample(waiting, is_full, limit, clock.now());
+            let is_stalled = is_full || waiting >= HANGING || condition.is_stalled();
+            condition.set_stalled(is_stalled && health != Health::Healthy);
             let is_slow = !limit.is_zero()
                 && health != Health::Healthy
                 && (waiting >= SLOW || condition.is_slow());

@@ -99,7 +99,7 @@ impl FetchLimits {
             wait_max: Duration::from_millis(request.max_wait_ms.max(0) as u64),
             must_wait: is_follower && ctx.broker.throttles_followers(),
             leader: ctx.broker.node(),
-            is_impaired: request.is_impaired,
+            is_impaired: request.is_impaired && !ctx.broker.needs_successors(),
             unsynced: request
                 .unsynced
                 .iter()

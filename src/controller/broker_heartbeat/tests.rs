@@ -412,6 +412,24 @@ fn report(controller: &mut TestController, id: i32, health: Health) {
 }
 
 #[test]
+fn the_last_follower_leaves_only_when_its_disk_takes_no_records() {
+    let mut controller = TestController::with_brokers(2);
+    controller.create("t", &[&[1, 2]]);
+    report(&mut controller, 1, Health::Healthy);
+
+    report(&mut controller, 2, Health::Impaired);
+    assert_eq!(controller.partition("t", 0).isr, [NodeId(1), NodeId(2)]);
+
+    let stalled = BrokerHeartbeatRequest {
+        suspect_log_dirs: Some(vec![]),
+        impaired_log_dirs: controller.image.broker(NodeId(2)).unwrap().directories.to_vec(),
+        ..controller.heartbeat_of(2)
+    };
+    controller.handle(&stalled);
+    assert_eq!(controller.partition("t", 0).isr, [NodeId(1)]);
+}
+
+#[test]
 fn an_impaired_replica_gives_way_as_far_as_healthy_ones_remain() {
     use Health::{Healthy, Impaired, Suspect};
     for (second, third, leader, isr) in [

@@ -28,8 +28,12 @@ impl BrokerPresence<'_> {
             let mut elections = None;
             for (&index, partition) in topic.partitions.iter().filter(|(_, it)| is_impaired(it)) {
                 let elections = elections.get_or_insert_with(|| self.topic(topic));
+                // Slow writes are better than a single copy. No writes are not.
+                let copies_min = if report.is_stalled(broker, partition) { 1 } else { 2 };
                 records.extend(
-                    elections.relieve(index, partition, broker.id).map(MetadataRecord::from),
+                    elections
+                        .relieve(index, partition, broker.id, copies_min)
+                        .map(MetadataRecord::from),
                 );
             }
         }
@@ -71,6 +75,7 @@ impl TopicElections<'_> {
         index: i32,
         partition: &PartitionRegistration,
         impaired: NodeId,
+        copies_min: usize,
     ) -> Option<PartitionChangeRecord> {
         let presence = self.broker_presence;
         let is_healthy = |id: &NodeId| {
@@ -84,7 +89,7 @@ impl TopicElections<'_> {
         let mut isr = partition.isr.clone();
         let stays_out =
             presence.sessions.report(leader).is_some_and(BrokerReport::knows_impairment);
-        if stays_out && healthy.len() >= self.options.isr_min.max(1) {
+        if stays_out && healthy.len() >= self.options.isr_min.max(copies_min) {
             isr.retain(|id| *id != impaired);
         }
         assert!(isr.contains(&leader), "the partition keeps a leader");
