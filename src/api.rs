@@ -441,7 +441,7 @@ impl<E: Env> RequestContext<E> {
         image: &MetadataImage,
         partition: &PartitionRegistration,
     ) -> Result<NodeId, ErrorCode> {
-        let leader = partition.leader.and_then(|leader| image.broker(leader));
+        let leader = partition.serving_leader().and_then(|leader| image.broker(leader));
         match leader.filter(|leader| !leader.fenced) {
             None => Err(ErrorCode::LeaderNotAvailable),
             Some(leader) if leader.endpoint(&self.client.listener.name).is_none() => {

@@ -108,6 +108,8 @@ pub struct Broker<E: Env> {
     leadership_gained: watch::Sender<Option<Instant>>,
     /// The controller should learn of a directory at once.
     health_changed: Notify,
+    /// The metadata says that a leader on this broker waits for a peer.
+    wait_recorded: Notify,
     /// Its controlled shutdown has begun. A heartbeat that did not say so would unfence it again.
     wants_shut_down: AtomicBool,
     /// It is about to stop, so an impaired follower is better than none.

@@ -30,6 +30,7 @@ use crate::directory::startup::{LocatedLogs, LogDirectories};
 use crate::env::clock::Clock;
 use crate::env::nonblocking::NodeMutex;
 use crate::env::{Env, probe};
+use crate::metadata::delta::MetadataDelta;
 use crate::metadata::handle::{MetadataHandle, Publisher, Subscription};
 use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::peers::cluster::ClusterView;
@@ -142,6 +143,7 @@ impl<E: Env> Broker<E> {
                 open_connections: Default::default(),
                 leadership_gained: tokio::sync::watch::Sender::default(),
                 health_changed: Notify::new(),
+                wait_recorded: Notify::new(),
                 wants_shut_down: AtomicBool::new(false),
                 needs_successors: AtomicBool::new(false),
                 replaced_at: tokio::sync::watch::Sender::default(),
@@ -250,9 +252,7 @@ impl<E: Env> Broker<E> {
             self.client_throttle.on_image(&image.quotas);
             publisher.publish(image.clone());
             self.storage.ended_epochs.forget_replaced(&image);
-            if delta.begins_leader_epoch_of(self.cluster.node) {
-                self.leadership_gained.send_replace(Some(clock.now()));
-            }
+            self.announce_leaders(&delta);
             self.coordinators.forget_offsets(&delta);
             self.meters.on_metadata(&delta, (self.cluster.node, self.cluster.quorum.is_leader()));
             if !delta.topics_removed.is_empty() {
@@ -261,6 +261,18 @@ impl<E: Env> Broker<E> {
             self.on_demand.warn_of_missing_copies(&image);
             self.coordinators.follow_coordinators(&image);
             self.cluster.env.probe(|| probe::Event::MetadataPublished { end });
+        }
+    }
+
+    fn announce_leaders(&self, delta: &MetadataDelta) {
+        if delta.begins_leader_epoch_of(self.node()) {
+            self.leadership_gained.send_replace(Some(self.env().clock().now()));
+        }
+
+        let mut changed = delta.partitions_changed.iter().map(|change| &change.new);
+        if changed.any(|partition| partition.leader == Some(self.node()) && partition.awaits_peer())
+        {
+            self.wait_recorded.notify_one();
         }
     }
 

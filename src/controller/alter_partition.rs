@@ -7,6 +7,7 @@
 //! remove one replica while another one is offline.
 //!
 //! A leader that has restarted may name a successor instead, whose log reaches further. That field is ours.
+//! While it waits for a peer it proposes the same ISR as recovering, which Kafka's controller refuses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -167,7 +168,11 @@ fn check(
     let recovery = LeaderRecoveryState::from_wire(proposal.leader_recovery_state)
         .ok_or(ErrorCode::InvalidRequest)?;
     let is_recovered = partition.leader_recovery_state == LeaderRecoveryState::Recovered;
-    if recovery == LeaderRecoveryState::Recovering && (isr.len() > 1 || is_recovered) {
+    let reports_wait = isr == partition.isr && partition.complete_replicas().count() > 1;
+    if recovery == LeaderRecoveryState::Recovering
+        && !reports_wait
+        && (isr.len() > 1 || is_recovered)
+    {
         return Err(ErrorCode::InvalidRequest);
     }
     let mut added = members.iter().filter(|it| !partition.isr.contains(&NodeId(it.broker_id)));

@@ -20,6 +20,7 @@ use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, Topi
 use crate::protocol::messages::elect_leaders_response::{
     ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
 };
+use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
 use crate::protocol::wire::Text;
 use crate::types::NodeId;
 
@@ -157,6 +158,11 @@ fn elect(
     (topic, index): (&Topic, i32),
     partition: &PartitionRegistration,
 ) -> Result<MetadataRecord, ApiError> {
+    if election == Election::Unclean
+        && let Some(leader) = partition.leader.filter(|_| partition.awaits_peer())
+    {
+        return Ok(give_up_peers(topic, index, partition, leader).into());
+    }
     let is_settled = match election {
         Election::Preferred => has_preferred_leader(partition),
         Election::Online | Election::Unclean => partition.leader.is_some(),
@@ -176,6 +182,23 @@ fn elect(
             ApiError::new(ErrorCode::EligibleLeadersNotAvailable, message)
         }
     })
+}
+
+/// A leader that is the only complete replica waits for nobody.
+fn give_up_peers(
+    topic: &Topic,
+    partition_id: i32,
+    partition: &PartitionRegistration,
+    leader: NodeId,
+) -> PartitionChangeRecord {
+    PartitionChangeRecord {
+        topic_id: topic.id,
+        partition_id,
+        leader: leader.0,
+        isr: Some(vec![leader.0]),
+        eligible_leader_replicas: (!partition.elr.is_empty()).then(Vec::new),
+        ..PartitionChangeRecord::default()
+    }
 }
 
 fn has_preferred_leader(partition: &PartitionRegistration) -> bool {

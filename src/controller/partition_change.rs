@@ -104,6 +104,10 @@ impl PartitionChangeBuilder<'_> {
         assert!(!elected.elr.iter().copied().any(is_in_sync), "the ELR is outside the ISR");
         let recovery = match elected.unclean {
             true => LeaderRecoveryState::Recovering,
+            // The wait was that of the former leader.
+            false if was.awaits_peer() && elected.leader != was.leader => {
+                LeaderRecoveryState::Recovered
+            }
             false => target.leader_recovery_state,
         };
         let unchanged =

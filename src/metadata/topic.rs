@@ -87,6 +87,19 @@ impl PartitionRegistration {
         self.isr.iter().chain(&self.elr).copied()
     }
 
+    /// Whether the leader has restarted, and says that it waits for another complete replica. After an unclean
+    /// election, which also leaves it recovering, there is none.
+    pub(crate) fn awaits_peer(&self) -> bool {
+        self.leader_recovery_state == LeaderRecoveryState::Recovering
+            && self.leader.is_some()
+            && self.complete_replicas().count() > 1
+    }
+
+    /// The leader that clients and operators are shown.
+    pub(crate) fn serving_leader(&self) -> Option<NodeId> {
+        self.leader.filter(|_| !self.awaits_peer())
+    }
+
     /// The log directory of `broker`'s replica.
     pub fn directory_of(&self, broker: NodeId) -> Option<DirectoryId> {
         let at = self.replicas.iter().position(|&replica| replica == broker)?;

@@ -15,7 +15,7 @@ const FAMILIES: [Family; 5] = [
     ("in_sync_replica", "The size of the ISR.", |it| it.isr.len() as i64),
     ("replicas", "Replicas.", |it| it.replicas.len() as i64),
     ("leader_is_preferred", "1 if the first replica leads.", |it| has_preferred_leader(it).into()),
-    ("leader", "The leader, or -1.", |it| it.leader.map_or(-1, |id| id.0.into())),
+    ("leader", "The leader, or -1.", |it| it.serving_leader().map_or(-1, |id| id.0.into())),
 ];
 
 fn has_preferred_leader(partition: &PartitionRegistration) -> bool {
@@ -39,7 +39,7 @@ pub(super) fn write_totals(image: &MetadataImage, is_controller: bool, out: &mut
         (
             "offlinepartitionscount",
             "Partitions without a leader.",
-            partitions(|it| it.leader.is_none()),
+            partitions(|it| it.serving_leader().is_none()),
         ),
         (
             "preferredreplicaimbalancecount",

@@ -4,9 +4,11 @@ use std::path::PathBuf;
 
 use super::*;
 use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
 use crate::protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
+use crate::protocol::messages::metadata_request::MetadataRequest;
 use crate::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
 
 const SEGMENT: &str = "/disk/data/kept-0/00000000000000000000.log";
@@ -79,5 +81,44 @@ fn unregistering_the_peer_ends_the_wait_and_it_keeps_a_copy_of_what_it_must_cut(
             |path: &PathBuf| path.to_string_lossy().ends_with("-stray/00000000000000000000.log");
         let copy = disk.paths().into_iter().find(is_copy).expect("the records are kept");
         assert_eq!(disk.contents(&copy).unwrap(), records);
+    });
+}
+
+async fn expect_offline(cluster: &Cluster) {
+    sleep(Duration::from_secs(4)).await;
+    let everything = MetadataRequest { topics: None, ..MetadataRequest::default() };
+    let described = cluster.client().call(None, &everything).await.unwrap();
+    assert_eq!(described.topics[0].partitions[0].leader_id, -1);
+}
+
+#[test]
+fn a_partition_that_waits_has_no_leader_until_its_peer_is_back() {
+    run(async {
+        let Scene { mut cluster, topic, written, complete, .. } = short_leader_without_peer().await;
+        expect_offline(&cluster).await;
+
+        cluster.start_node(complete.0, complete.1);
+        assert_eq!(cluster.read(&topic, 20).await, written);
+    });
+}
+
+#[test]
+fn an_unclean_election_ends_the_wait() {
+    run(async {
+        let Scene { cluster, topic, short, .. } = short_leader_without_peer().await;
+        expect_offline(&cluster).await;
+
+        let kept = TopicPartitions { topic: Text::new("kept"), partitions: vec![0] };
+        let request = ElectLeadersRequest {
+            election_type: 1,
+            topic_partitions: Some(vec![kept]),
+            timeout_ms: 1000,
+        };
+        let elected = cluster.client().call(None, &request).await.unwrap();
+        assert_eq!(elected.replica_election_results[0].partition_result[0].error_code, 0);
+
+        cluster.wait_for_isr(&topic, 2).await;
+        assert_eq!(cluster.leader(&topic).await, short);
+        assert_eq!(end_offset_error(&cluster, short).await, 0);
     });
 }
