@@ -279,6 +279,12 @@ impl<E: Env> ConnectionPool<E> {
         Connection::connect_to(env, addresses, expected.as_ref(), options, security).await
     }
 
+    /// Whether a process at this address proves to be this node of this cluster.
+    pub(crate) async fn is_running(&self, node: &Peer) -> bool {
+        let Ok(mut connection) = self.connect(node).await else { return false };
+        connection.verify(self.shared.options.request_timeout()).await.unwrap_or(false)
+    }
+
     /// Returns when the peer closes the idle connection of this purpose. Another call on it meanwhile may
     /// make this miss the end.
     pub(crate) async fn closed(&self, to: &Peer, purpose: &'static str) {

@@ -173,6 +173,7 @@ struct Replica<E: Env> {
     /// Whether this process has ever known what is committed.
     has_been_current: bool,
     vote_warning: RetryWarning,
+    twin_warning: RetryWarning,
     restart_warning: RetryWarning,
     /// For records and snapshots of the leader that this replica cannot store.
     fetch_warning: RetryWarning,

@@ -4,11 +4,11 @@
 //! counts itself only up to its own durable end. Its sync runs in parallel with the fetches of followers,
 //! and if unsynced records counted, a power loss could remove committed records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::quorum::voters::{ReplicaKey, VoterSet};
-use crate::types::{Instant, Offset};
+use crate::types::{Instant, NodeId, Offset};
 
 /// An observer is forgotten when it has not fetched for this time.
 const OBSERVER_IDLE_MAX: Duration = Duration::from_secs(300);
@@ -22,6 +22,11 @@ pub struct Progress {
     epoch_start: Offset,
     since: Instant,
     replicas: BTreeMap<ReplicaKey, ReplicaProgress>,
+    /// For each voter that has come with another directory, its key before that.
+    replaced: BTreeMap<NodeId, ReplicaKey>,
+    /// Voters whose earlier directory has fetched again. Two processes have that id, and each could be part of
+    /// another majority. Neither counts in this epoch, also when one falls silent: it may only be cut off.
+    doubled: BTreeSet<NodeId>,
 }
 
 /// The progress of one replica. The times of the wall clock are only for DescribeQuorum.
@@ -40,7 +45,13 @@ pub struct ReplicaProgress {
 
 impl Progress {
     pub fn new(epoch_start: Offset, now: Instant) -> Progress {
-        Progress { epoch_start, since: now, replicas: BTreeMap::new() }
+        Progress {
+            epoch_start,
+            since: now,
+            replicas: BTreeMap::new(),
+            replaced: BTreeMap::new(),
+            doubled: BTreeSet::new(),
+        }
     }
 
     pub fn epoch_start(&self) -> Offset {
@@ -49,6 +60,10 @@ impl Progress {
 
     pub(crate) fn elected_at(&self) -> Instant {
         self.since
+    }
+
+    pub(crate) fn doubled_voters(&self) -> &BTreeSet<NodeId> {
+        &self.doubled
     }
 
     /// Replicas that follow without a vote.
@@ -71,6 +86,12 @@ impl Progress {
         assert!(fetched <= Some(leader_end), "a fetch beyond the leader's end is diverging");
         if key.id.0 < 0 {
             return;
+        }
+        if self.replaced.get(&key.id) == Some(&key) {
+            self.doubled.insert(key.id);
+        }
+        if self.doubled.contains(&key.id) {
+            return self.replicas.retain(|other, _| other.id != key.id);
         }
         let before = self.replicas.get(&key).copied();
         if before.is_none() {
@@ -97,7 +118,11 @@ impl Progress {
         if voters.contains(key) {
             // If the directories of the voters are not recorded, this replica may have a new disk. So its
             // earlier progress is not valid any more.
-            self.replicas.retain(|other, _| other.id != key.id);
+            for (other, _) in self.replicas.extract_if(.., |other, _| other.id == key.id) {
+                if voters.contains(other) {
+                    self.replaced.insert(key.id, other);
+                }
+            }
         }
         let active: Vec<ReplicaKey> = self.observers(voters, now).collect();
         self.replicas.retain(|key, _| voters.contains(*key) || active.contains(key));
@@ -156,7 +181,7 @@ impl Progress {
 mod tests {
     use super::*;
     use crate::quorum::voters::Voter;
-    use crate::types::{DirectoryId, NodeId};
+    use crate::types::DirectoryId;
 
     const NOW: Instant = Instant(Duration::from_secs(1));
 
@@ -266,5 +291,20 @@ mod tests {
         assert!(progress.find(key(2)).is_some() && progress.find(key(7)).is_none());
         let idle = later.after(OBSERVER_IDLE_MAX);
         assert_eq!(progress.observers(&voters(5), idle).count(), 0);
+    }
+
+    #[test]
+    fn two_processes_with_the_id_of_one_voter_count_as_none() {
+        let mut progress = Progress::new(Offset(10), NOW);
+        let mut fetch_with_directory = |directory| {
+            let process =
+                ReplicaKey { id: NodeId(2), directory: Some(DirectoryId([directory; 16])) };
+            progress.on_fetch(process, Some(Offset(20)), Offset(20), &voters(3), (NOW, 0));
+            progress.committed(&voters(3), key(1), Offset(20))
+        };
+
+        assert_eq!(fetch_with_directory(1), Some(Offset(20)));
+        assert_eq!(fetch_with_directory(2), Some(Offset(20)), "it may have a new disk");
+        assert_eq!([1, 2, 2].map(fetch_with_directory), [None; 3]);
     }
 }

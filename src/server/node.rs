@@ -360,6 +360,7 @@ async fn start_on<E: Env>(
     monitor.on_broker(&broker);
     let server = Server::new(env, broker.clone(), limits, logins);
     let [early, late, for_clients] = by_opening_time(bound, &broker.settings().config);
+    refuse_twin(&quorum, id).await?;
     server.accept(early)?;
     audit::count_repeats(&broker, &listeners);
     let caught_up = unless_twin_leads(&quorum, id, catch_up(env, &mut controller, &quorum)).await?;
@@ -434,6 +435,10 @@ impl Ready {
             advertised: endpoints.iter().map(address).collect(),
         }
     }
+}
+
+async fn refuse_twin<E: Env>(quorum: &Quorum<E>, id: NodeId) -> Result<(), RegisterError> {
+    if quorum.has_twin_at_address().await { Err(RegisterError::IdInUse(id)) } else { Ok(()) }
 }
 
 /// A node whose id the leader of the quorum has would wait for ever.

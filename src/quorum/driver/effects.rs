@@ -111,6 +111,7 @@ impl<E: Env> Shared<E> {
                 }),
                 () = timer => self.with_replica(|replica, now| {
                     self.check_free_space(replica, now);
+                    replica.report_doubled_voters(now);
                     replica.raft.on_tick(now, &mut replica.effects);
                 }),
             }

@@ -251,6 +251,7 @@ impl<E: Env> Replica<E> {
             fallbacks: Default::default(),
             has_been_current: false,
             vote_warning: Default::default(),
+            twin_warning: Default::default(),
             restart_warning: Default::default(),
             fetch_warning: Default::default(),
             requests: BTreeMap::new(),

@@ -1,24 +1,60 @@
-//! Finds out that another process leads the quorum under the id of this one.
+//! Finds out that another process has the id of a voter.
 //!
 //! No replica follows itself. So such a twin would wait for ever, and never get as far as the registration that
 //! refuses any other twin.
 
-use crate::client::pool::Peer;
+use std::time::Duration;
+
+use tracing::error;
+
+use crate::client::pool::{Address, Peer};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::protocol::messages::describe_quorum_request::{
     DescribeQuorumRequest, PartitionData, TopicData,
 };
 use crate::protocol::wire::Text;
-use crate::quorum::driver::Quorum;
+use crate::quorum::driver::{Quorum, Replica};
+use crate::quorum::raft::Role;
 use crate::quorum::wire::TOPIC;
+use crate::types::Instant;
 
 /// The pause between two checks, in fetch timeouts.
 const PERIOD: u32 = 3;
 /// So many checks in a row must find the other process. It may be about to stop.
 const CHECKS: usize = 3;
+/// The address may still be that of a machine that is gone, and each start waits for this.
+const ANSWER_WAIT_MAX: Duration = Duration::from_millis(500);
 
 impl<E: Env> Quorum<E> {
+    /// Whether another process answers as this voter at its address. To be called before this one listens.
+    pub(crate) async fn has_twin_at_address(&self) -> bool {
+        let id = self.shared.options.me.id;
+        let address = self.shared.address_of(&self.shared.replica(), id);
+        let is_own = |(host, port): &Address| {
+            self.shared.options.endpoints.iter().any(|own| own.host == *host && own.port == *port)
+        };
+        let Some(address) =
+            address.filter(|address| self.shared.options.is_reachable && !is_own(address))
+        else {
+            return false;
+        };
+
+        let voter = Peer { id, address };
+        let clock = self.shared.env.clock();
+        for _ in 0..CHECKS {
+            if !clock
+                .timeout(ANSWER_WAIT_MAX, self.pool().is_running(&voter))
+                .await
+                .unwrap_or(false)
+            {
+                return false;
+            }
+            clock.sleep(self.shared.options.raft.fetch_timeout / 2).await;
+        }
+        true
+    }
+
     /// Returns when another process keeps leading at the address of this voter.
     pub(crate) async fn wait_for_leading_twin(&self) {
         let mut found = 0;
@@ -47,5 +83,20 @@ impl<E: Env> Quorum<E> {
         };
         let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         partitions.any(|it| it.error_code == 0 && it.leader_id == id.0) && !is_leader_here()
+    }
+}
+
+impl<E: Env> Replica<E> {
+    pub(super) fn report_doubled_voters(&mut self, now: Instant) {
+        if let Role::Leader { progress, .. } = self.raft.role()
+            && let Some(voter) = progress.doubled_voters().first()
+            && self.twin_warning.on_failure(now).is_some()
+        {
+            error!(
+                node = voter.0,
+                "two processes have fetched with the id of this controller: stop one. Neither \
+                counts for a majority before the next election"
+            );
+        }
     }
 }

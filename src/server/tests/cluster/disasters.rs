@@ -158,3 +158,26 @@ fn the_last_controller_becomes_a_quorum_that_others_join() {
         }
     });
 }
+
+#[test]
+fn a_second_process_with_the_id_of_a_voter_ends_before_it_takes_part() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        cluster.options.extend([
+            ("process.roles", "controller"),
+            ("listeners", "CONTROLLER://127.0.0.1:9199"),
+        ]);
+
+        for id in 1..=3 {
+            let voter = cluster.nodes[id - 1].take().unwrap();
+            cluster.start_node(id, voter.disk.copy());
+            let (error, _) = cluster.wait_for_refusal(id).await;
+            assert!(
+                error.contains(&format!("another running process has node.id={id}")),
+                "{error}"
+            );
+            cluster.nodes[id - 1] = Some(voter);
+        }
+        cluster.create_topic("later").await;
+    });
+}
