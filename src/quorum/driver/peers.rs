@@ -11,6 +11,7 @@ use crate::client::pool::{Address, Peer};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::append::AppendError;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::records::batch::{Batch, BatchError};
 use crate::protocol::wire::{self as protocol, Records};
@@ -120,7 +121,8 @@ impl<E: Env> Shared<E> {
         request: &R,
         error_code: fn(&R::Response) -> i16,
     ) -> Result<R::Response, CallError> {
-        let limit = self.options.request_timeout;
+        let patience = if R::API == ApiKey::Vote { self.replica().raft.patience() } else { 1 };
+        let limit = self.options.request_timeout * patience;
         let peer = Peer { id, address: to.clone() };
         let begun = self.env.clock().now();
         let answer = self.pool.call_node(&peer, purpose, request, limit).await;

@@ -11,6 +11,9 @@ use crate::types::cold::ColdCollect;
 use crate::types::{Instant, NodeId};
 
 const BACKOFF_BASE_MS: u64 = 100;
+/// So many elections in a row may fail by chance.
+const QUICK_ROUNDS: i32 = 2;
+const DOUBLINGS_MAX: i32 = 3;
 
 impl Raft {
     /// Handles a vote request. `voter` is the intended receiver, if the request has it.
@@ -151,8 +154,16 @@ impl Raft {
     }
 
     pub(super) fn candidate(&mut self, now: Instant, retries: u32) -> Role {
-        let (tally, elect_at) = (self.new_tally(), self.election_time(now));
+        let tally = self.new_tally();
+        let elect_at = now.after(self.election_time(now).since(now) * self.patience());
         Role::Candidate { tally, elect_at, retries, lost: false }
+    }
+
+    /// The factor for the timeouts of an election. A vote takes three durable writes in a row, so on slow disks each
+    /// round would end too early. It grows with the epochs that have passed without a record.
+    pub(crate) fn patience(&self) -> u32 {
+        let rounds = self.epoch.0.saturating_sub(self.log.last_epoch.0);
+        1 << (rounds - QUICK_ROUNDS).clamp(0, DOUBLINGS_MAX)
     }
 
     /// Every voter votes for itself.

@@ -670,3 +670,16 @@ fn a_log_has_an_id_once_its_first_batch_is_committed() {
     replaced.on_diverging(1, Offset(0), LeaderEpoch(0), START, &mut vec![]).unwrap();
     assert_eq!(replaced.control().log_id(), None);
 }
+
+#[test]
+fn elections_that_keep_timing_out_get_more_time() {
+    let (mut raft, _) = start(3, state(4, None, None));
+    for factor in [1, 1, 2, 4, 8, 8] {
+        tick(&mut raft);
+        answer(&mut raft, 2, true, true);
+
+        let least = OPTIONS.election_timeout * factor;
+        let timeout = raft.wake_at().unwrap().since(START);
+        assert!((least..2 * least).contains(&timeout), "{timeout:?} with factor {factor}");
+    }
+}
