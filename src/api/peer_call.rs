@@ -21,6 +21,10 @@ pub(super) async fn serve<E: Env>(
                 .map_or(PeerReply::Refused, PeerReply::Producers),
             None => PeerReply::Refused,
         },
+        PeerCall::Verify(id, offset) => match ctx.broker.repair().is_intact(id, offset).await {
+            true => PeerReply::Done,
+            false => PeerReply::Refused,
+        },
         PeerCall::Backup(call) => ctx.broker.backup().serve(call).await,
     };
     Ok(postcard::to_extend(&reply, Vec::new()).expect("a vector takes all").into())

@@ -25,6 +25,8 @@ pub(crate) enum PeerCall {
     /// For a follower that begins in the middle of a tiered log.
     Producers(TopicIdPartition, Offset),
     Backup(BackupCall),
+    /// For a follower that got a gap at this offset. `Refused` if the batch there is corrupt.
+    Verify(TopicIdPartition, Offset),
 }
 
 /// The steps of a restore point, in order.

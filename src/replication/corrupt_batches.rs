@@ -81,6 +81,16 @@ impl<E: Env> ReplicaRepair<E> {
         }
     }
 
+    /// Whether this broker leads the partition, and its batch at `offset` is what was written.
+    pub(crate) async fn is_intact(&self, id: TopicIdPartition, offset: Offset) -> bool {
+        let Some(partition) = self.storage.partitions.get(id) else { return false };
+        if partition.find_corruption(offset).await.is_some() {
+            self.corrupt_batches.suspect(id, offset);
+            return false;
+        }
+        partition.is_serving_leader()
+    }
+
     pub(crate) async fn repair_corrupt_batches(self: Arc<Self>) {
         let (shared, clock) = (&self.corrupt_batches, self.cluster.env.clock());
         let (mut logged_at, mut warning) = (BTreeMap::new(), RetryWarning::default());

@@ -32,6 +32,9 @@ use crate::types::{Offset, TopicIdPartition};
 
 const LOG_TARGET: &str = "ottla::broker::replica_fetchers::apply";
 
+/// The other partitions of the round wait meanwhile.
+const VERIFICATION_WAIT_MAX: Duration = Duration::from_secs(2);
+
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const EARLIEST_LOCAL: i64 = -4;
@@ -61,6 +64,12 @@ impl<E: Env> ReplicaFetchers<E> {
                     Ok((result, with_credible_offsets(batches, fetch.fetch_offset, may_have_gaps)?))
                 }),
                 None => Ok((unchanged(session.last_answer(id), backoff), Vec::new())),
+            };
+            let read = match read {
+                Ok(read) => {
+                    self.check_first_gap(leader, partition, fetch, &read.1).await.map(|()| read)
+                }
+                failed => failed,
             };
             let (result, batches) = match read {
                 Ok(read) => read,
@@ -102,6 +111,29 @@ impl<E: Env> ReplicaFetchers<E> {
         for (partition, fetch, truncation) in truncations {
             self.storage.keep_committed_records(partition, truncation).await;
             self.truncate_or_postpone(followed, partition, fetch, truncation).await;
+        }
+    }
+
+    /// Only the leader can tell a gap that compaction has left from a flipped bit in the offset of a batch.
+    async fn check_first_gap(
+        &self,
+        leader: &Peer,
+        partition: &Partition<E>,
+        fetch: &ReplicaFetch,
+        batches: &[Batch],
+    ) -> Result<(), PartitionError> {
+        let base = batches.first().map_or(fetch.fetch_offset, |batch| batch.base_offset());
+        if base <= fetch.fetch_offset || partition.may_have_gaps() {
+            return Ok(());
+        }
+
+        let call = PeerCall::Verify((partition.topic_id, partition.index), fetch.fetch_offset);
+        match Box::pin(self.cluster.call_peer(leader, "verify", call, VERIFICATION_WAIT_MAX)).await
+        {
+            // Kafka and earlier releases do not know the call.
+            Ok(PeerReply::Done)
+            | Err(CallError::ErrorResponse { .. } | CallError::Unsupported { .. }) => Ok(()),
+            Ok(_) | Err(_) => Err(PartitionError::Offset(base)),
         }
     }
 

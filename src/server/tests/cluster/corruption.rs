@@ -64,3 +64,20 @@ fn a_corrupt_batch_on_the_leader_is_repaired_from_a_follower() {
         }
     });
 }
+
+#[test]
+fn a_flipped_offset_of_a_batch_that_is_fetched_alone_is_not_copied() {
+    run(async {
+        let options = vec![("replica.fetch.backoff.ms", "20"), ("replica.fetch.max.bytes", "1")];
+        let cluster = Cluster::start_with(options).await;
+        let old = cluster.create_on("old", &[1, 2]).await;
+        Appender::new(&cluster).await.write(&old, 10).await;
+        let intact = cluster.segment(1);
+
+        cluster.corrupt(1, 7);
+        cluster.begin_move(&old, &[1, 2, 3]).await;
+
+        wait_until("all replicas are intact", || (1..=3).all(|id| cluster.segment(id) == intact))
+            .await;
+    });
+}
