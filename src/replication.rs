@@ -6,3 +6,4 @@ pub(crate) mod damaged_replicas;
 mod directory_assignments;
 pub(crate) mod isr;
 pub(crate) mod replica_fetchers;
+pub(crate) mod scrubber;

@@ -78,6 +78,8 @@ fn broker_options_are_kafkas() {
         "super.users",
         "broker.silence.timeout.ms",
         "log.dir.impaired.ms",
+        "log.scrub.interval.ms",
+        "log.scrub.io.max.bytes.per.second",
         "controller.quorum.restart.wait.ms",
         "coordinator.memory.max.bytes",
         "console.enable",

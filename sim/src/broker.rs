@@ -104,6 +104,7 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
     // The same for these: stories and drills count on a whole session, and on a slow leader that stays.
     set("broker.silence.timeout.ms", "0");
     set("log.dir.impaired.ms", "0");
+    set("log.scrub.interval.ms", "0");
     set("controller.quorum.restart.wait.ms", "0");
     if !is_alone {
         let voter = |node| format!("{}@{}:{CONTROLLER_PORT}", node + 1, address_of(node));

@@ -42,6 +42,7 @@ use crate::replication::corrupt_batches::CorruptBatches;
 use crate::replication::damaged_replicas::ReplicaRepair;
 use crate::replication::isr::IsrUpdates;
 use crate::replication::replica_fetchers::ReplicaFetchers;
+use crate::replication::scrubber;
 use crate::storage::maintenance::DISK_FULL_RETRY_INTERVAL;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::storage::{Change, OnChange, Storage};
@@ -180,6 +181,7 @@ impl<E: Env> Broker<E> {
         broker.track_task(env.spawn("unconfirmed-leaders", reporting));
 
         broker.storage.start_maintenance();
+        scrubber::start(&broker.repair);
     }
 
     /// To be called when the broker serves.

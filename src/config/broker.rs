@@ -21,7 +21,7 @@ const GZIP_LEVELS: Range = Range::IntOr { min: 1, max: 9, or: -1 };
 
 options! {
     /// The options of one node.
-    pub struct BrokerConfig in BROKER_OPTIONS, with [SAFEGUARDS[0]];
+    pub struct BrokerConfig in BROKER_OPTIONS, with [SAFEGUARDS[0], SAFEGUARDS[1], SAFEGUARDS[2]];
 
     /// The id of this node in its cluster. It is stored in the data directory.
     node_id: i32 = "1" instead of "none" in at_least(0), "node.id", ReadOnly;

@@ -8,6 +8,7 @@ use crate::controller::elections::BrokerPresence;
 use crate::controller::partition_change::Target;
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::sessions::Presence;
+use crate::metadata::apply::NO_LEADER_CHANGE;
 use crate::metadata::image::BrokerRegistration;
 use crate::metadata::record::MetadataVersion;
 use crate::metadata::topic::DIRECTORY_LOST;
@@ -98,7 +99,14 @@ fn assign(
     };
     let mut target = Target::with_isr(partition, isr);
     target.directories[place] = directory;
-    let record = elections.change(index, partition, target, elections.election(partition));
+    let mut record = elections.change(index, partition, target, elections.election(partition));
+    // A new leader epoch voids the fetches of the lost replica, for which it could be added again.
+    if is_damaged
+        && let Some(record) = record.as_mut().filter(|record| record.leader == NO_LEADER_CHANGE)
+        && let Some(leader) = partition.leader
+    {
+        record.leader = leader.0;
+    }
     records.extend(record.map(MetadataRecord::from));
     Ok(())
 }

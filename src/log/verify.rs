@@ -29,6 +29,15 @@ pub(crate) struct BatchVerification<E: Env> {
     expected: Expected,
 }
 
+#[derive(Default)]
+pub(crate) struct Verified {
+    /// Where the intact batches end.
+    pub end: Offset,
+    pub bytes: u64,
+    /// What is wrong at `end`.
+    pub corruption: Option<Corruption>,
+}
+
 /// What the log knows of the fields that no checksum covers.
 struct Expected {
     next: Offset,
@@ -51,11 +60,30 @@ impl<E: Env> Log<E> {
 
 impl<E: Env> BatchVerification<E> {
     pub(crate) async fn run(self) -> Result<(), Corruption> {
+        self.scan(|batches, _| batches < BATCHES_VERIFIED, &mut Verified::default()).await
+    }
+
+    /// Verifies about `bytes`, within one segment.
+    pub(crate) async fn run_for(self, bytes: u64) -> Verified {
+        let mut verified = Verified { end: self.expected.next, ..Verified::default() };
+        verified.corruption = self.scan(|_, read| read < bytes, &mut verified).await.err();
+        verified
+    }
+
+    /// `goes_on` gets the number of batches and of bytes so far.
+    async fn scan(
+        self,
+        goes_on: impl Fn(usize, u64) -> bool,
+        verified: &mut Verified,
+    ) -> Result<(), Corruption> {
         let BatchVerification { plan, mut expected } = self;
         let slice = plan.resolve().await?;
         let Some(file) = slice.file else { return Ok(()) };
         let mut scanner = BatchScanner::new(file, slice.at, slice.at + u64::from(slice.len));
-        for nth in 0..BATCHES_VERIFIED {
+        for nth in 0.. {
+            if !goes_on(nth, verified.bytes) {
+                break;
+            }
             let header = match scanner.header().await.map_err(ReadError::from)? {
                 Step::Batch(header) => header,
                 Step::End => break,
@@ -64,6 +92,8 @@ impl<E: Env> BatchVerification<E> {
             scanner.verify(&header).await.map_err(ReadError::from)??;
             expected.on_batch(&header, nth == 0)?;
             scanner.skip(&header);
+            verified.end = expected.next;
+            verified.bytes += u64::from(header.size_bytes());
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::env::Env;
 use crate::env::disk::File;
 use crate::log::epochs::EpochEndOffset;
 use crate::log::read::{FileSlice, OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
-use crate::log::verify::Corruption;
+use crate::log::verify::{Corruption, Verified};
 use crate::log::write_error::is_out_of_resources;
 use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State, Unavailable};
@@ -126,6 +126,38 @@ impl<E: Env> Partition<E> {
             Err(Corruption::Read(ReadError::Io(error))) if is_out_of_resources(&error) => None,
             verified => verified.err(),
         }
+    }
+
+    /// Verifies about `bytes` of the closed segments, from `from` on. `None` after the last one.
+    pub(crate) async fn scrub(&self, from: Offset, bytes: u64) -> Option<Verified> {
+        if self.gauges_if_packed().is_some_and(|gauges| gauges.segments <= 1) {
+            return None;
+        }
+
+        let _stays = self.hold_directory()?;
+        let _alone = self.hold_segments().await;
+        let verification = {
+            let state = self.lock();
+            state.check_available().ok()?;
+            let from = from.max(state.log.start());
+            let (active_base, _) = state.log.segment_of(state.log.end());
+            if from >= active_base {
+                return None;
+            }
+            state.log.begin_verification(from)?
+        };
+
+        let verified = verification.run_for(bytes).await;
+        match &verified.corruption {
+            Some(Corruption::Read(ReadError::Io(error))) if is_out_of_resources(error) => None,
+            None if verified.bytes == 0 => None,
+            _ => Some(verified),
+        }
+    }
+
+    /// Where the segment with `offset` ends.
+    pub(crate) fn segment_end(&self, offset: Offset) -> Offset {
+        self.lock().log.segment_of(offset).1
     }
 
     /// Whether this replica leads, and is served.

@@ -1,14 +1,14 @@
-//! Finds corrupt batches in the logs that this broker leads, and has such a replica replaced (decision 0044).
+//! Has a replica with a corrupt batch replaced (decision 0044). The `scrubber` finds some, and reads find others.
 //!
 //! A follower refuses a corrupt batch and fetches it again, so the leader verifies what is fetched repeatedly. If
 //! another complete replica has the batch intact, this one is given up: it is reported as lost, and leads until
 //! the controller has elected another. Then it is closed, and `damaged_replicas` sets it aside.
 //!
-//! **Invariant.** A replica is given up only while it leads, and does not fetch from then on. So no leader can
-//! add it to the in-sync set for records that are about to be set aside.
+//! **Invariant.** A replica that is given up does not fetch, and is closed only in a later leader epoch. So no
+//! leader can add it to the in-sync set for records that are about to be set aside.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -17,17 +17,20 @@ use tracing::error;
 use self::repeated_reads::RepeatedReads;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::nonblocking::{NodeGuard, NodeMutex};
+use crate::log::verify::Corruption;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::record::MetadataVersion;
 use crate::metadata::topic::DIRECTORY_LOST;
+use crate::metadata::topic::PartitionRegistration;
 use crate::partition::Partition;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::{Records, Text};
-use crate::replication::damaged_replicas::{ReplicaRepair, is_replaceable, must_report};
+use crate::replication::damaged_replicas::{ReplicaRepair, is_replaceable};
 use crate::types::retry_warning::RetryWarning;
-use crate::types::{Instant, NodeId, Offset, TopicIdPartition};
+use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 
 mod repeated_reads;
 
@@ -40,7 +43,7 @@ const ERROR_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct CorruptBatches {
-    state: Mutex<State>,
+    state: NodeMutex<State>,
     suspected: Notify,
     /// The controller may not know the directory of a replica any more.
     pub directory_lost: Notify,
@@ -51,8 +54,22 @@ struct State {
     reads: RepeatedReads,
     /// Offsets to verify.
     suspects: BTreeMap<TopicIdPartition, Offset>,
-    /// Replicas that wait for another leader, with the offset of their corrupt batch.
-    given_up: BTreeMap<TopicIdPartition, Offset>,
+    given_up: BTreeMap<TopicIdPartition, GivenUp>,
+}
+
+/// A replica that waits to leave the ISR.
+#[derive(Clone, Copy)]
+struct GivenUp {
+    /// Of its corrupt batch.
+    offset: Offset,
+    /// The last one in which it may have fetched.
+    epoch: LeaderEpoch,
+}
+
+impl GivenUp {
+    fn may_close(self, partition: &PartitionRegistration, node: NodeId) -> bool {
+        is_replaceable(partition, node) && partition.leader_epoch > self.epoch
+    }
 }
 
 impl CorruptBatches {
@@ -66,8 +83,8 @@ impl CorruptBatches {
         self.suspected.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while it holds the state")
+    fn lock(&self) -> NodeGuard<'_, State> {
+        self.state.lock()
     }
 }
 
@@ -100,8 +117,8 @@ impl<E: Env> ReplicaRepair<E> {
                 self.verify_suspect(id, offset, &mut logged_at).await;
             }
             let given_up = shared.lock().given_up.clone();
-            for (&id, &offset) in &given_up {
-                self.report_given_up(id, offset, &mut warning).await;
+            for (&id, &replica) in &given_up {
+                self.report_given_up(id, replica, &mut warning).await;
             }
             match given_up.is_empty() {
                 true => shared.suspected.notified().await,
@@ -123,43 +140,62 @@ impl<E: Env> ReplicaRepair<E> {
             return;
         }
         let Some(error) = partition.find_corruption(offset).await else { return };
-        if let Some(peer) = self.peer_with_intact_batch(&partition, offset).await {
-            // Under the lock, so that `update_fetcher` sees the entry when the replica stops leading.
-            let mut state = self.corrupt_batches.lock();
-            if partition.is_serving_leader() {
-                error!(target: LOG_TARGET, %partition, %offset, %error, intact_on = peer.0,
-                    "corrupt batch: another replica takes over, and this one is copied again");
-                state.given_up.insert(id, offset);
-            }
+        if self.give_up(&partition, offset, &error).await {
             return;
         }
         let now = self.cluster.env.clock().now();
         logged_at.retain(|_, at| now.since(*at) < ERROR_INTERVAL);
         logged_at.entry(id).or_insert_with(|| {
-            error!(target: LOG_TARGET, %partition, %offset, %error,
-                "corrupt batch, and no in-sync replica has it intact: \
-                readers and new replicas stop there; restore the segment, or delete the records up to it");
+            log_unrepaired(&partition, offset, &error);
             now
         });
     }
 
-    /// Asks the controller for another leader. A replica that cannot be replaced any more is kept.
+    /// Returns false if no other replica has the batch intact.
+    pub(super) async fn give_up(
+        &self,
+        partition: &Arc<Partition<E>>,
+        offset: Offset,
+        error: &Corruption,
+    ) -> bool {
+        let Some(peer) = self.peer_with_intact_batch(partition, offset).await else { return false };
+
+        // No epoch begins meanwhile.
+        let _locked = self.storage.lock_replicas().await;
+        let id = (partition.topic_id, partition.index);
+        let is_open =
+            self.storage.partitions.get(id).is_some_and(|open| Arc::ptr_eq(&open, partition));
+        if is_open && let Some(known) = self.cluster.image().partition(id.0, id.1) {
+            error!(target: LOG_TARGET, %partition, %offset, %error, intact_on = peer.0,
+                "corrupt batch: another replica takes over, and this one is copied again");
+            self.corrupt_batches
+                .lock()
+                .given_up
+                .insert(id, GivenUp { offset, epoch: known.leader_epoch });
+            self.fetchers.update_fetcher(partition);
+            self.corrupt_batches.suspected.notify_one();
+        }
+        true
+    }
+
+    /// Asks the controller for a leader epoch without this replica. A replica that cannot be replaced any more is kept.
     async fn report_given_up(
         self: &Arc<Self>,
         id: TopicIdPartition,
-        offset: Offset,
+        replica: GivenUp,
         warning: &mut RetryWarning,
     ) {
         let (image, hosted) = (self.cluster.image(), self.storage.partitions.get(id));
         if let Some((partition, registration)) = hosted.as_ref().zip(image.partition(id.0, id.1)) {
-            if is_replaceable(registration, self.cluster.node) {
+            if replica.may_close(registration, self.cluster.node) {
                 // `close_given_up` follows each image.
                 return;
             }
-            if self.peer_with_intact_batch(partition, offset).await.is_some() {
-                if must_report(registration, self.cluster.node, |peer| {
-                    image.active_epoch(peer).is_some()
-                }) {
+            let is_reported = registration.directory_of(self.cluster.node) == Some(DIRECTORY_LOST);
+            // Kafka's controller, or an older one, begins no epoch for a follower.
+            let is_stuck = is_reported && is_replaceable(registration, self.cluster.node);
+            if !is_stuck && self.peer_with_intact_batch(partition, replica.offset).await.is_some() {
+                if !is_reported {
                     let lost = BTreeMap::from([(id.0, vec![id.1])]);
                     self.assign([(DIRECTORY_LOST, lost)].into(), warning).await;
                     self.corrupt_batches.directory_lost.notify_one();
@@ -175,9 +211,10 @@ impl<E: Env> ReplicaRepair<E> {
 
     /// Closes the replicas that were given up, and are not needed in `image`.
     pub(crate) async fn close_given_up(&self, image: &MetadataImage) {
-        let is_replaced = |id: &TopicIdPartition, _: &mut Offset| {
+        let is_replaced = |id: &TopicIdPartition, replica: &mut GivenUp| {
             image.partition(id.0, id.1).is_none_or(|it| {
-                !it.replicas.contains(&self.cluster.node) || is_replaceable(it, self.cluster.node)
+                !it.replicas.contains(&self.cluster.node)
+                    || replica.may_close(it, self.cluster.node)
             })
         };
         let replaced: Vec<_> =
@@ -240,4 +277,10 @@ impl<E: Env> ReplicaRepair<E> {
             code => matches!(code, ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable),
         })
     }
+}
+
+pub(super) fn log_unrepaired<E: Env>(partition: &Partition<E>, offset: Offset, error: &Corruption) {
+    error!(target: LOG_TARGET, %partition, %offset, %error,
+        "corrupt batch, and no in-sync replica has it intact: \
+        readers and new replicas stop there; restore the segment, or delete the records up to it");
 }

@@ -35,7 +35,7 @@ pub(super) fn is_replaceable(partition: &PartitionRegistration, node: NodeId) ->
 
 /// Whether the controller has to learn that `node` has lost its records. `is_active` knows the brokers that
 /// serve.
-pub(super) fn must_report(
+fn must_report(
     partition: &PartitionRegistration,
     node: NodeId,
     is_active: impl Fn(NodeId) -> bool,

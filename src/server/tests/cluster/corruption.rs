@@ -81,3 +81,48 @@ fn a_flipped_offset_of_a_batch_that_is_fetched_alone_is_not_copied() {
             .await;
     });
 }
+
+/// The first segment of the topic is closed, and has more than five batches.
+async fn scrubbed_topic(replicas: &[i32]) -> (Cluster, Topic) {
+    let options = vec![
+        ("log.scrub.interval.ms", "500"),
+        ("log.index.size.max.bytes", "64"),
+        ("log.index.interval.bytes", "1"),
+    ];
+    let cluster = Cluster::start_with(options).await;
+    let old = cluster.create_on("old", replicas).await;
+    Appender::new(&cluster).await.write(&old, 20).await;
+    (cluster, old)
+}
+
+#[test]
+fn the_scrubber_repairs_a_batch_that_nobody_reads() {
+    run(async {
+        // The leader and a follower; in the offset, the length and the records.
+        for (node, byte) in [(1, 70), (2, 7), (2, 11), (2, 70)] {
+            let (cluster, old) = scrubbed_topic(&[1, 2, 3]).await;
+            let intact = cluster.segment(node);
+
+            cluster.corrupt(node, byte);
+
+            wait_until("it is copied again", || cluster.segment(node).starts_with(&intact)).await;
+            cluster.wait_for_isr(&old, 3).await;
+            assert_eq!(cluster.read(&old, 20).await.len(), 20);
+        }
+    });
+}
+
+#[test]
+fn the_scrubber_keeps_replicas_of_which_none_is_intact() {
+    run(async {
+        let (cluster, old) = scrubbed_topic(&[1, 2]).await;
+        cluster.corrupt(1, 70);
+        cluster.corrupt(2, 70);
+        let corrupt = cluster.segment(1);
+
+        sleep(Duration::from_secs(5)).await;
+
+        assert!((1..=2).all(|id| cluster.segment(id) == corrupt));
+        cluster.wait_for_isr(&old, 2).await;
+    });
+}
