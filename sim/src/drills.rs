@@ -69,6 +69,7 @@ mod disk_errors;
 mod durability;
 mod elections;
 mod failovers;
+mod followers;
 mod groups;
 mod limits;
 mod logs;

@@ -36,11 +36,12 @@ use crate::check::{Invariant, Violation};
 use crate::nemesis::Nemesis;
 use crate::net::address_of;
 use crate::net::link::LinkFault;
-use crate::plan::Plan;
 use crate::plan::fault::{Fault, Lasting, PlannedFault};
+use crate::plan::{CONTROLLER_PORT, Plan};
 use crate::workload::BROKER_PORT;
 use crate::world::{Kill, World};
 
+mod deposed;
 mod health;
 
 const IMPAIRED: &str = "log.dir.impaired.ms";
@@ -117,9 +118,10 @@ pub async fn run(env: DynEnv, scene: Scene) {
         Lasting::Full | Lasting::KeptFull => world.disk(node).limit_space(0, None),
         Lasting::Dead => world.kill(node, Kill::Process),
         Lasting::Frozen => world.pause(node),
-        Lasting::CutOff => world.network.with_links(|links| {
+        Lasting::CutOff | Lasting::WithoutMetadata => world.network.with_links(|links| {
+            let port = (kind == Lasting::WithoutMetadata).then_some(CONTROLLER_PORT);
             for (from, to) in prober.nodes.iter().flat_map(|it| [(node, *it), (*it, node)]) {
-                links.add_fault(planned.id, from, to, LinkFault::Cut { port: None });
+                links.add_fault(planned.id, from, to, LinkFault::Cut { port });
             }
         }),
         Lasting::SlowDisk => prober.sick_disk(node, planned, SLOW_SYNC).await,
@@ -141,6 +143,9 @@ pub async fn run(env: DynEnv, scene: Scene) {
         biased;
         () = prober.run_rounds() => {}
         () = keep_full, if kind == Lasting::KeptFull => {}
+    }
+    if !matches!(kind, Lasting::CutOff | Lasting::Frozen | Lasting::Dead) && is_on(&plan, SILENCE) {
+        prober.expect_no_former_leader(node).await;
     }
     if kind == Lasting::CorruptBatches {
         prober.delete(ONLY_COPY).await;

@@ -64,6 +64,64 @@ impl Drills {
         self.all_voters().await.map(drop)
     }
 
+    /// The same for a voter that is back with a snapshot of its disk, when all have restarted.
+    pub(super) async fn old_voter(&mut self) -> Outcome {
+        let broker = self.any_broker();
+        self.create(&[broker], &[]).await?;
+        let voters = self.all_voters().await?;
+        self.delete_all_topics().await?;
+        self.sleep(5000).await;
+
+        let (committing, behind) = voters.split_at(voters.len() / 2 + 1);
+        let (&reverted, complete) = committing.split_last().expect("a majority");
+        let logs = self.checker.all_logs_of(reverted);
+        let mut snapshot = self.world.disk(reverted).with_volume(Volume::clone);
+        snapshot.power_loss(SurvivingWrites::Everything, &mut self.prng);
+
+        behind.iter().for_each(|node| self.world.kill(*node, Kill::Process));
+        let known_end = self.checker.metadata_end();
+        self.sleep(3000).await;
+        if self.checker.metadata_end() == known_end {
+            return self.skip("the controller writes nothing while it is idle");
+        }
+
+        committing
+            .iter()
+            .for_each(|node| self.world.kill(*node, Kill::Power(SurvivingWrites::Everything)));
+        self.world.disk(reverted).restore(snapshot);
+        self.world.disk(reverted).sync_everything();
+        self.checker.roll_back(reverted, Some(logs), false);
+
+        let elections = self.checker.controller_elections();
+        self.operator.set_options(&[("controller.quorum.restart.wait.ms", "45000")]);
+        behind.iter().chain([&reverted]).for_each(|node| self.world.start(*node));
+        self.sleep(30_000).await;
+        expect("elections", self.checker.controller_elections(), elections)?;
+
+        complete.iter().for_each(|node| self.world.start(*node));
+        within!(self, 5000, self.checker.controller_elections() > elections);
+        within!(self, PATIENCE_MS, voters.iter().all(|node| self.world.is_serving(*node)));
+        self.operator.set_options(&[]);
+        Ok(())
+    }
+
+    /// Voters elect a leader although a vote takes longer than the election timeout.
+    pub(super) async fn slow_election(&mut self) -> Outcome {
+        let voters = self.all_voters().await?;
+        self.set_sync_ms(&voters[1..], Some(450));
+        let elections = self.checker.controller_elections();
+
+        self.world.kill(voters[0], Kill::Process);
+        within!(self, 2 * PATIENCE_MS, self.checker.controller_elections() > elections);
+        let end = self.checker.metadata_end();
+        within!(self, PATIENCE_MS, self.checker.metadata_end() > end);
+
+        self.set_sync_ms(&voters[1..], None);
+        self.world.start(voters[0]);
+        within!(self, PATIENCE_MS, self.world.is_serving(voters[0]));
+        Ok(())
+    }
+
     /// A node with another cluster id ends with both ids, and disturbs no other node.
     pub(super) async fn wrong_cluster_id(&mut self) -> Outcome {
         let odd = self.all_voters().await?[1];

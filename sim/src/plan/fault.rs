@@ -225,6 +225,8 @@ pub enum Lasting {
     Frozen,
     /// From the other nodes. Clients still reach it.
     CutOff,
+    /// From the listeners of controllers, so it cannot follow the metadata. Brokers and clients still reach it.
+    WithoutMetadata,
     /// A bit flips in an old batch of two partitions that it leads, and both get a new replica. Only one of them
     /// has another copy.
     CorruptBatches,
@@ -294,7 +296,7 @@ impl Fault {
                 Lasting::Dead => Class::Crash,
                 Lasting::Frozen | Lasting::Pauses => Class::Pause,
                 Lasting::SlowDisk | Lasting::HangingDisk | Lasting::AllDisksSlow => Class::SlowDisk,
-                Lasting::CutOff => Class::Partition,
+                Lasting::CutOff | Lasting::WithoutMetadata => Class::Partition,
                 Lasting::CorruptBatches => Class::Damage,
             },
             Fault::Stop { .. } => Class::Stop,

@@ -18,10 +18,14 @@ pub struct NodeLogs(BTreeMap<Log, LogState>);
 impl StateChecker {
     /// `None` before the node has opened a partition.
     pub fn logs_of(&self, node: usize) -> Option<NodeLogs> {
+        let logs = self.all_logs_of(node);
+        logs.0.keys().any(|log| log.topic != TopicId::METADATA).then_some(logs)
+    }
+
+    pub fn all_logs_of(&self, node: usize) -> NodeLogs {
         let state = self.state.lock().unwrap();
         let logs = state.logs.iter().filter(|(log, _)| log.node == node);
-        let logs: BTreeMap<Log, LogState> = logs.map(|(log, it)| (*log, it.clone())).cold_collect();
-        logs.keys().any(|log| log.topic != TopicId::METADATA).then_some(NodeLogs(logs))
+        NodeLogs(logs.map(|(log, known)| (*log, known.clone())).cold_collect())
     }
 
     /// Whether each partition of the node needs two replicas for a write, and has another complete one.

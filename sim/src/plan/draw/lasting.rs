@@ -1,7 +1,7 @@
 //! Which runs end with a fault that lasts.
 
 use crate::disk::device::Device;
-use crate::plan::fault::{Fault, Lasting, PlannedFault, ReplicatedLog, Roles};
+use crate::plan::fault::{Class, Fault, Lasting, PlannedFault, ReplicatedLog, Roles};
 use crate::plan::{NodeRole, Plan};
 use crate::prng::Prng;
 
@@ -51,6 +51,15 @@ impl Plan {
         for name in ["broker.silence.timeout.ms", "log.dir.impaired.ms"] {
             self.options.insert(name.into(), "2000".into());
         }
+        self.options.insert("controller.quorum.restart.wait.ms".into(), "3000".into());
+        // Without damage the scrubber must find nothing, whatever is truncated or compacted beside it.
+        if !self
+            .faults
+            .iter()
+            .any(|planned| matches!(planned.fault.class(), Class::Damage | Class::DiskErrors))
+        {
+            self.options.insert("log.scrub.interval.ms".into(), "5000".into());
+        }
         if self.nodes.len() > 1 && prng.happens(0.5) {
             // Followers fetch ahead of their syncs only after a full response.
             self.options.insert("replica.fetch.max.bytes".into(), "1000".into());
@@ -67,6 +76,7 @@ impl Plan {
                 Lasting::HangingDisk,
                 Lasting::AllDisksSlow,
                 Lasting::Pauses,
+                Lasting::WithoutMetadata,
             ]);
             // For the whole run.
             self.end_with(

@@ -104,7 +104,11 @@ macro_rules! drill_table {
             LaggingSweeper [Store, TwoSpares] lagging_sweeper,
             UncleanElectionWithTiers [Store, TwoSpares] unclean_election_with_tiers,
             DamagedBackup [Store] damaged_backup,
-            // New drills go above this line. These two delete all topics.
+            CatchingUp [TwoSpares] catching_up,
+            UnsyncedFollower [TwoSpares] unsynced_follower,
+            SlowElection [ThreeControllers] slow_election,
+            // New drills go above this line. These three delete all topics.
+            OldVoter [ThreeControllers] old_voter,
             EmptyVoter [ThreeControllers] empty_voter,
             WrongClusterId [ThreeControllers] wrong_cluster_id,
             // These two come after those that count on all voters.
