@@ -9,7 +9,8 @@ options! {
     pub struct Safeguards in SAFEGUARDS;
 
     /// How long a majority of controllers that have all just restarted waits for the absent ones before it elects a
-    /// leader. One of them may have an old copy of its disk. 0 turns this off.
+    /// leader. One of them may have an old copy of its disk. With 0 a controller trusts its disk: it neither waits,
+    /// nor checks at its start that no other process has its id.
     controller_quorum_restart_wait_ms: i64 = "45000" in at_least(0),
         "controller.quorum.restart.wait.ms", ReadOnly;
     /// The pause between two checks of all closed segments for corrupt batches. The first begins at most ten minutes

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tracing::error;
 
-use crate::client::pool::{Address, Peer};
+use crate::client::pool::Peer;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::protocol::messages::describe_quorum_request::{
@@ -31,28 +31,14 @@ impl<E: Env> Quorum<E> {
     pub(crate) async fn has_twin_at_address(&self) -> bool {
         let id = self.shared.options.me.id;
         let address = self.shared.address_of(&self.shared.replica(), id);
-        let is_own = |(host, port): &Address| {
-            self.shared.options.endpoints.iter().any(|own| own.host == *host && own.port == *port)
-        };
-        let Some(address) =
-            address.filter(|address| self.shared.options.is_reachable && !is_own(address))
-        else {
-            return false;
-        };
+        let is_checked =
+            self.shared.options.is_reachable && !self.shared.options.restart_wait.is_zero();
+        let Some(address) = address.filter(|_| is_checked) else { return false };
 
         let voter = Peer { id, address };
-        let clock = self.shared.env.clock();
-        for _ in 0..CHECKS {
-            if !clock
-                .timeout(ANSWER_WAIT_MAX, self.pool().is_running(&voter))
-                .await
-                .unwrap_or(false)
-            {
-                return false;
-            }
-            clock.sleep(self.shared.options.raft.fetch_timeout / 2).await;
-        }
-        true
+        let answer =
+            self.shared.env.clock().timeout(ANSWER_WAIT_MAX, self.pool().is_running(&voter));
+        answer.await.unwrap_or(false)
     }
 
     /// Returns when another process keeps leading at the address of this voter.
