@@ -174,6 +174,10 @@ impl<P: Protocol> Draft<'_, P> {
         let Some(before) = self.instances.get(instance).cloned() else { return Ok(()) };
         let member = self.members[&before].clone();
         if !is_classic && !member.is_classic() && member.current.epoch != LEFT_FOR_A_WHILE {
+            // The same process has missed a response, or was fenced. It goes on as a dynamic member would.
+            if before == *id {
+                return Ok(());
+            }
             let what = format!(
                 "Static member {id} with instance id {instance} cannot join the group because the \
                  instance id is owned by {before} member."

@@ -488,3 +488,13 @@ fn a_topic_that_grows_is_assigned_anew() {
     member.beat(&mut world).unwrap();
     assert_eq!(member.told.len(), 6);
 }
+
+#[test]
+fn a_static_member_may_repeat_its_join() {
+    let mut world = World::new(CONFIG);
+    let mut member = Consumer { instance: Some("i".into()), ..Consumer::new("s", &["a"]) };
+    member.clone().beat(&mut world).unwrap();
+
+    member.beat(&mut world).unwrap();
+    assert_eq!((member.epoch, member.told.len(), world.state()), (2, 4, "Stable"));
+}

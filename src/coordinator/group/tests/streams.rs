@@ -157,3 +157,17 @@ fn a_missing_description_is_requested_less_and_less_often() {
     });
     assert_eq!(Vec::from_iter(requested), [0, 1, 3, 7]);
 }
+
+fn static_member(id: &'static str, instance: &'static str) -> Request {
+    Request { instance_id: Some(instance.into()), ..member(id, instance) }
+}
+
+#[test]
+fn a_static_member_that_repeats_its_join_gets_its_tasks_again() {
+    let world = &mut World::new();
+    settle(world, &mut [static_member("a", "p")]);
+
+    let again = &mut static_member("a", "p");
+    beat(world, again, FITTING).unwrap();
+    assert_eq!(counts(again), [2, 0]);
+}
