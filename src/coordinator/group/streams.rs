@@ -65,13 +65,28 @@ pub struct Streams {
     /// For each member, how far it has the changelogs of tasks, and where these end.
     task_offsets: BTreeMap<Text, [Vec<(Task, i64)>; 2]>,
     initial_delay: Alarm,
-    /// The member that has asked the whole application to shut down.
-    shutdown_by: Option<Text>,
+    shutdown: Option<Shutdown>,
     /// Changes with the endpoints of the members, or with the tasks behind them.
     endpoint_epoch: i32,
 }
 
+/// A request that the whole application shuts down.
+#[derive(Clone, Debug)]
+struct Shutdown {
+    requester: Text,
+    /// The members that ran at the request, and still do. Those that a supervisor has started since do not prolong it.
+    running: BTreeSet<Text>,
+}
+
 impl Streams {
+    /// The member has left, for good or for a while.
+    fn on_stopped(&mut self, id: &Text) {
+        if let Some(shutdown) = &mut self.shutdown {
+            shutdown.running.remove(id);
+        }
+        self.shutdown.take_if(|shutdown| shutdown.running.is_empty());
+    }
+
     fn topology_epoch(&self) -> i32 {
         self.topology.as_ref().map_or(NO_TOPOLOGY_EPOCH, |it| it.value.epoch)
     }
@@ -108,7 +123,6 @@ impl StreamsGroup {
     /// What its members began ends with the last of them.
     fn reset_if_empty(&mut self, ctx: &mut GroupContext<'_>) {
         if self.is_empty() {
-            self.kind.shutdown_by = None;
             self.kind.initial_delay.clear(&GroupTimer::InitialDelay(self.id.clone()), ctx);
         }
     }
@@ -192,6 +206,7 @@ impl Protocol for Streams {
 
     fn on_removed(group: &mut StreamsGroup, id: &Text, ctx: &mut GroupContext<'_>) {
         group.kind.task_offsets.remove(id);
+        group.kind.on_stopped(id);
         // At 0 no member has ever had an endpoint.
         if group.kind.endpoint_epoch != 0 {
             group.raise_endpoint_epoch();

@@ -13,7 +13,7 @@ use crate::coordinator::group::streams::settings::required_tags;
 use crate::coordinator::group::streams::status::StatusCode;
 use crate::coordinator::group::streams::task::{TaskSet, by_role, task_set};
 use crate::coordinator::group::streams::topology::Topology;
-use crate::coordinator::group::streams::{Streams, StreamsGroup, member_bytes};
+use crate::coordinator::group::streams::{Shutdown, Streams, StreamsGroup, member_bytes};
 use crate::coordinator::group::{GroupContext, GroupError, GroupTimer, Groups, size};
 use crate::coordinator::memory::Growth;
 use crate::coordinator::runtime::{Record, WriteError};
@@ -176,12 +176,20 @@ impl StreamsGroup {
         // A member that has failed may have lost its session, too, and does not ask a second time.
         self.note_shutdown(request);
         self.on_leave((&member_id, request.instance_id.as_ref()), member_epoch, image, ctx)?;
+        self.kind.on_stopped(&member_id);
         Ok(Response { member_id, member_epoch, status: Some(Vec::new()), ..Response::default() })
     }
 
     fn note_shutdown(&mut self, request: &Request) {
-        if request.shutdown_application && !self.is_empty() {
-            self.kind.shutdown_by.get_or_insert_with(|| request.member_id.detach());
+        if !request.shutdown_application || self.kind.shutdown.is_some() {
+            return;
+        }
+
+        let running =
+            self.members.iter().filter(|(_, member)| member.current.epoch != LEFT_FOR_A_WHILE);
+        let running: BTreeSet<Text> = running.map(|(id, _)| id.clone()).cold_collect();
+        if !running.is_empty() {
+            self.kind.shutdown = Some(Shutdown { requester: request.member_id.detach(), running });
         }
     }
 

@@ -53,10 +53,10 @@ impl StreamsGroup {
             }
             statuses.push(problem);
         }
-        if let Some(member) = &self.kind.shutdown_by {
+        if let Some(shutdown) = &self.kind.shutdown {
             let detail = format!(
                 "Member {:.255} has asked the whole application to shut down.",
-                member.as_str()
+                shutdown.requester.as_str()
             );
             statuses.push(status(StatusCode::ShutdownApplication, detail));
         }

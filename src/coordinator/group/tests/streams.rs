@@ -171,3 +171,20 @@ fn a_static_member_that_repeats_its_join_gets_its_tasks_again() {
     beat(world, again, FITTING).unwrap();
     assert_eq!(counts(again), [2, 0]);
 }
+
+#[test]
+fn a_shutdown_ends_when_its_members_have_left_although_some_are_back_already() {
+    const SHUTDOWN: i8 = 4;
+    let world = &mut World::new();
+    let mut members = [static_member("a", "p"), static_member("b", "q")];
+    settle(world, &mut members);
+    members[0].shutdown_application = true;
+
+    let mut must_stop_after_restart = |old: &mut Request, mut new: Request| {
+        old.member_epoch = -2;
+        beat(world, old, FITTING).unwrap();
+        statuses(world, &mut new, FITTING).contains(&SHUTDOWN)
+    };
+    assert!(must_stop_after_restart(&mut members[0], static_member("c", "p")));
+    assert!(!must_stop_after_restart(&mut members[1], static_member("d", "q")));
+}
