@@ -152,8 +152,13 @@ impl Queue {
         let Some(wanted) = leader.window.wanted(1, &RULES) else { return vec![] };
         let batch = |at: &i64| LogBatch { offsets: *at..at + 1, is_aborted: false };
         let batches = Vec::from_iter(self.records.range(wanted.start..).map(batch));
-        let demand =
-            Demand { member: Text::new(member), records_max: 1, is_exact: true, range_records: 1 };
+        let demand = Demand {
+            member: Text::new(member),
+            records_max: 1,
+            is_exact: true,
+            range_records: 1,
+            has_others: false,
+        };
         leader.window.acquire(&demand, (wanted.start, &batches), &RULES, leader.now)
     }
 

@@ -35,7 +35,6 @@ struct Fetch<'a, E: Env> {
     watch: PartitionWatch,
     targets: Vec<Target<E>>,
     results: Results<E>,
-    has_records: bool,
     /// A partition has another leader, where its records wait for the client.
     has_moved: bool,
 }
@@ -97,20 +96,20 @@ impl<'a, E: Env> Fetch<'a, E> {
                 records_max: request.max_records.into(),
                 is_exact: request.share_acquire_mode == RECORD_LIMIT,
                 range_records: request.batch_size.into(),
+                has_others: false,
             },
             bytes_max: bytes_max.max(0) as u32,
             bytes_min: request.min_bytes.min(bytes_max).max(0) as u32,
             watch: PartitionWatch::default(),
             targets: partitions.iter().map(target).collect(),
             results: Vec::new(),
-            has_records: false,
             has_moved: false,
         }
     }
 
     fn can_respond(&self) -> bool {
         let bytes = || self.targets.iter().filter_map(|it| it.bytes).reduce(u32::saturating_add);
-        self.has_records
+        self.demand.has_others
             || self.has_moved
             || self.demand.records_max <= 0
             || self.results.len() == self.targets.len()
@@ -125,7 +124,7 @@ impl<'a, E: Env> Fetch<'a, E> {
         }
         for index in indexes {
             let Target { id, has_result, .. } = self.targets[index as usize];
-            if has_result || (self.has_records && self.demand.records_max <= 0) {
+            if has_result || (self.demand.has_others && self.demand.records_max <= 0) {
                 continue;
             }
             let Some(result) = self.try_one(&access, index).await.transpose() else { continue };
@@ -135,7 +134,11 @@ impl<'a, E: Env> Fetch<'a, E> {
                     self.demand.records_max -= records.sum::<i64>();
                     self.bytes_max =
                         self.bytes_max.saturating_sub((bytes.end - bytes.start) as u32);
-                    (self.bytes_min, self.has_records) = (0, true);
+                    self.bytes_min = 0;
+                    self.demand.has_others = true;
+                    if ranges.iter().any(|range| range.is_suspect(&self.sender.options.rules)) {
+                        self.demand.records_max = 0;
+                    }
                 }
                 Err(it) => self.has_moved |= error::includes_current_leader(it.code.code()),
             }
@@ -166,7 +169,7 @@ impl<'a, E: Env> Fetch<'a, E> {
             demand: &self.demand,
             bytes_max: self.bytes_max,
             bytes_min: self.bytes_min,
-            at_least_one: !self.has_records,
+            at_least_one: !self.demand.has_others,
         };
         match share.fetch(&read).await {
             Ok(Found::Records(delivered)) => return Ok(Some(delivered)),

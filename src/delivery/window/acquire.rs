@@ -27,6 +27,8 @@ pub struct Demand {
     pub is_exact: bool,
     /// A range that has this many records ends with its batch, unless `is_exact`.
     pub range_records: i64,
+    /// The response has records of another partition, so it gets none that keep failing.
+    pub has_others: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +46,20 @@ struct Selection<'a> {
     is_exact: bool,
 }
 
+impl Acquired {
+    /// Whether the records keep failing. Then their response gets no others.
+    pub fn is_suspect(&self, rules: &Rules) -> bool {
+        self.delivery_count > rules.suspect_after()
+    }
+}
+
+impl Rules {
+    /// The failures that make a record a suspect. It is one at its last attempt in any case.
+    fn suspect_after(&self) -> i16 {
+        (self.delivery_limit + 1) / 2
+    }
+}
+
 impl Window {
     /// The part of the log that has the next `records_max` available offsets. `None` if the window is full.
     pub fn wanted(&self, records_max: i64, rules: &Rules) -> Option<Range<i64>> {
@@ -57,6 +73,13 @@ impl Window {
             wanted.get_or_insert(part).end = end;
         }
         wanted
+    }
+
+    /// As `wanted`, but `None` also if the next record must not join the others of the response.
+    pub fn wanted_by(&self, demand: &Demand, rules: &Rules) -> Option<Range<i64>> {
+        let wanted = self.wanted(demand.records_max, rules)?;
+        let (_, failures) = self.available(wanted.clone()).next()?;
+        (!demand.has_others || failures < rules.suspect_after()).then_some(wanted)
     }
 
     /// `batches` are what a read at `from` has found, in order and with none left out.
@@ -109,6 +132,7 @@ impl Window {
                     |it: &Acquired| (it.offsets.end, it.delivery_count) == (part.start, count + 1);
                 selection.is_exact = true;
                 match selection.ranges.last() {
+                    None if selection.demand.has_others => selection.room = 0,
                     None => selection.room = selection.room.min(records_max),
                     Some(last) if continues(last) => {}
                     Some(_) => selection.room = 0,
@@ -121,7 +145,7 @@ impl Window {
     /// Records that keep failing come in ever smaller numbers, and alone at their last attempt. So one bad record
     /// does not take its neighbours to the delivery limit. `None` if the record at `first` is no suspect.
     fn suspects_max(&self, first: i64, count: i16, rules: &Rules) -> Option<i64> {
-        let threshold = ((rules.delivery_limit + 1) / 2).max(2);
+        let threshold = rules.suspect_after();
         if count < threshold {
             return None;
         }

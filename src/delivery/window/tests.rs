@@ -32,7 +32,8 @@ impl Queue {
         let Some(wanted) = self.window.wanted(records_max, &self.rules) else { return vec![] };
         let read = &self.log[self.log.partition_point(|it| it.offsets.end <= wanted.start)..];
         let (member, is_exact) = (Text::new(member), self.is_exact);
-        let demand = Demand { member, records_max, is_exact, range_records: 500 };
+        let demand =
+            Demand { member, records_max, is_exact, range_records: 500, has_others: false };
         let got = self.window.acquire(&demand, (wanted.start, read), &self.rules, self.now);
         got.into_iter().map(|it| (it.offsets, it.delivery_count)).collect()
     }

@@ -75,7 +75,7 @@ impl SharePartition {
     pub async fn fetch<E: Env>(&self, read: &ShareRead<'_, E>) -> Result<Found<E>, ShareReadError> {
         let (_turn, rules) = (self.reading.lock().await, &read.options.rules);
         // A round without a result has completed some offsets, so the window is full after a few.
-        while let Some(wanted) = self.view(|it| it.wanted(read.demand.records_max, rules))? {
+        while let Some(wanted) = self.view(|window| window.wanted_by(read.demand, rules))? {
             match self.fetch_at(wanted, read).await {
                 Ok(Some(found)) => return Ok(found),
                 Ok(None) | Err(ShareReadError::Log(_, FetchError::Offloaded)) => {}

@@ -24,6 +24,7 @@ mod forwarding;
 mod old_disks;
 mod on_demand;
 mod operations;
+mod queues;
 mod replicas;
 mod restarts;
 mod transactions;

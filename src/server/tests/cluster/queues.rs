@@ -1,0 +1,119 @@
+//! Share groups on a topic whose partitions have several leaders.
+
+use super::*;
+use crate::client::share::{Acknowledge, ShareConsumer, ShareRecord};
+use crate::metadata::image::ConfigResource;
+use crate::protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+};
+
+const GROUP: &str = "workers";
+const LOCK: Duration = Duration::from_secs(3);
+
+type Worker = ShareConsumer<MemoryEnv>;
+
+struct Queue {
+    cluster: Cluster,
+    topic: Topic,
+}
+
+impl Queue {
+    async fn start(partitions: i32) -> Queue {
+        let options = vec![
+            ("offsets.topic.num.partitions", "1"),
+            ("share.coordinator.state.topic.num.partitions", "1"),
+            ("group.share.min.record.lock.duration.ms", "1000"),
+            ("group.share.record.lock.duration.ms", "3000"),
+            ("group.share.assignment.interval.ms", "0"),
+            ("group.share.delivery.count.limit", "2"),
+        ];
+        let cluster = Cluster::start_with(options).await;
+        let mut client = cluster.client();
+        client.create_topic("jobs", partitions, &[]).await.unwrap();
+
+        let queue = Queue { topic: client.topic("jobs").await.unwrap(), cluster };
+        queue.configure("share.auto.offset.reset", "earliest").await;
+        queue
+    }
+
+    async fn configure(&self, name: &str, value: &str) {
+        let option = AlterableConfig {
+            name: Text::new(name),
+            config_operation: 0,
+            value: Some(Text::new(value)),
+        };
+        let resources = vec![AlterConfigsResource {
+            resource_type: ConfigResource::GROUP,
+            resource_name: GROUP.into(),
+            configs: vec![option],
+        }];
+        let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+
+        let response = self.cluster.client().call(None, &request).await.unwrap();
+        assert_eq!(response.responses[0].error_code, 0);
+        sleep(SECOND / 2).await;
+    }
+
+    /// As one compressed batch.
+    async fn add(&self, partition: u32, values: impl IntoIterator<Item: Into<Bytes>>) {
+        let options =
+            ProducerOptions { compression: Codec::Zstd.into(), ..ProducerOptions::default() };
+        let mut producer = Producer::new(self.cluster.client(), options);
+        producer.init_producer_id().await.unwrap();
+
+        let records = values.into_iter().map(|value| NewRecord {
+            timestamp_ms: 1_767_225_600_000,
+            value: Some(value.into()),
+            ..NewRecord::default()
+        });
+        let mut requests =
+            [vec![producer.build_batch(&self.topic, partition, Vec::from_iter(records))]];
+        producer.deliver(&mut requests).await;
+        assert!(matches!(requests[0][0].outcome(), Some(Outcome::Acknowledged { .. })));
+    }
+
+    fn worker(&self) -> Worker {
+        let options = ClientOptions { request_timeout_ms: 10_000, ..self.cluster.client_options() };
+        ShareConsumer::new(
+            Client::new(self.cluster.env.clone(), options),
+            GROUP,
+            &["jobs".to_owned()],
+        )
+    }
+}
+
+async fn take(worker: &mut Worker, count_max: usize) -> Vec<ShareRecord> {
+    let records = worker.poll(PATIENCE, count_max).await.unwrap();
+    assert!(!records.is_empty());
+    records
+}
+
+async fn answer(worker: &mut Worker, records: &[ShareRecord], how: Acknowledge) {
+    records.iter().for_each(|record| worker.acknowledge(record, how));
+    worker.commit().await.unwrap();
+}
+
+fn attempts(records: &[ShareRecord]) -> Vec<i16> {
+    records.iter().map(|record| record.delivery_count).collect()
+}
+
+#[test]
+fn a_last_attempt_is_alone_in_its_response() {
+    run(async {
+        let queue = Queue::start(6).await;
+        for partition in 0..6 {
+            queue.add(partition, ["a", "b"]).await;
+        }
+
+        let worker = &mut queue.worker();
+        let mut last_attempts = 0;
+        while last_attempts < 12 {
+            let records = take(worker, 100).await;
+            if attempts(&records).contains(&2) {
+                assert_eq!(records.len(), 1);
+                last_attempts += 1;
+            }
+            answer(worker, &records, Acknowledge::Release).await;
+        }
+    });
+}
