@@ -5,6 +5,7 @@ import urllib.request
 
 import shares
 from clusters import Cluster, ask, leaders, wait_until
+from confluent_kafka import Producer
 from shares import ACCEPT, REJECT, RELEASE, Member, acquired
 
 from .conftest import SETTINGS
@@ -49,6 +50,20 @@ def test_a_record_whose_locks_run_out_is_given_up_with_a_warning(node):
     assert "ottla_share_dropped_records_total 1\n" in metrics(node)
     member.connection.close()
     wait_until(lambda: "records were given up without a dead letter" in node.log.read_text())
+
+
+def test_transaction_markers_are_not_delivered(node):
+    member = Member(node, "markers", queue(node, "markers"))
+    producer = Producer({"bootstrap.servers": node.address, "transactional.id": "markers"})
+    producer.init_transactions()
+    for _ in range(2):
+        producer.begin_transaction()
+        producer.produce("markers", "job")
+        producer.commit_transaction()
+
+    wait_until(lambda: shares.lags(node, "markers") == [4])
+    assert acquired(member.fetch()) == [(0, 0, 1), (2, 2, 1)]
+    member.connection.close()
 
 
 def test_a_flood_of_sessions_evicts_nobody_and_ends_with_its_connection(node):

@@ -150,7 +150,7 @@ impl Queue {
 
     fn fetch(&self, leader: &mut Leader, member: &str) -> Vec<Acquired> {
         let Some(wanted) = leader.window.wanted(1, &RULES) else { return vec![] };
-        let batch = |at: &i64| LogBatch { offsets: *at..at + 1, is_aborted: false };
+        let batch = |at: &i64| LogBatch { offsets: *at..at + 1, is_skipped: false };
         let batches = Vec::from_iter(self.records.range(wanted.start..).map(batch));
         let demand = Demand {
             member: Text::new(member),

@@ -14,8 +14,8 @@ const OVERSHOOT_MAX: i64 = 20_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogBatch {
     pub offsets: Range<i64>,
-    /// Its transaction was aborted, and the group reads only what is committed.
-    pub is_aborted: bool,
+    /// It has nothing for the group: it is a transaction marker, or aborted under `read_committed`.
+    pub is_skipped: bool,
 }
 
 /// What a fetch wants of a partition.
@@ -100,11 +100,11 @@ impl Window {
         let overshoot = if is_exact { 0 } else { OVERSHOOT_MAX };
         let end_max = limit.max(self.written_start.saturating_add(rules.locks_max + overshoot));
         let mut at = from;
-        for LogBatch { offsets, is_aborted } in batches {
+        for LogBatch { offsets, is_skipped } in batches {
             if selection.room <= 0 || at >= limit {
                 break;
             }
-            let first = if *is_aborted { offsets.end } else { offsets.start };
+            let first = if *is_skipped { offsets.end } else { offsets.start };
             if at < first {
                 self.skip(at..first);
             }

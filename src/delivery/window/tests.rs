@@ -22,7 +22,7 @@ struct Queue {
 
 impl Queue {
     fn new(batches: i64, size: i64) -> Queue {
-        let batch = |at| LogBatch { offsets: at * size..(at + 1) * size, is_aborted: false };
+        let batch = |at| LogBatch { offsets: at * size..(at + 1) * size, is_skipped: false };
         let (stored, log) = (StoredState::new(0, 0), (0..batches).map(batch).collect());
         let window = Window::load(&stored, &RULES);
         Queue { window, stored, log, rules: RULES, is_exact: false, now: Instant::default() }
@@ -146,7 +146,7 @@ fn aborted_and_compacted_records_are_complete_without_a_delivery() {
     let mut queue = Queue::new(4, 10);
     queue.fetch("a", 10);
     queue.window.on_session_ended(&"a".into(), &RULES);
-    queue.log[2].is_aborted = true;
+    queue.log[2].is_skipped = true;
     queue.log.remove(0);
     assert_eq!(queue.fetch("a", 100), [(10..20, 1), (30..40, 1)]);
     queue.ack("a", &[(10..20, Accept)]).unwrap();

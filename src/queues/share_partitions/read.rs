@@ -235,14 +235,15 @@ async fn scan<E: Env>(
             break;
         }
         let producer = batch.producer_id().filter(|_| batch.is_transactional());
-        let is_aborted = producer.filter(|_| !batch.is_control()).is_some_and(|producer| {
+        let is_aborted = producer.is_some_and(|producer| {
             let ending = aborted.range((producer, batch.base_offset())..).next();
             ending.is_some_and(|((it, _), first)| *it == producer && first.0 <= offsets.start)
         });
-        let skipped = if is_aborted { offsets.end } else { offsets.start } - next;
+        let is_skipped = is_aborted || batch.is_control() || batch.record_count() == 0;
+        let skipped = if is_skipped { offsets.end } else { offsets.start } - next;
         (next, wanted.end) = (offsets.end, wanted.end.saturating_add(skipped.max(0)));
         at += u64::from(batch.size_bytes());
-        batches.push(LogBatch { offsets, is_aborted });
+        batches.push(LogBatch { offsets, is_skipped });
         positions.push(at);
     }
     match batches.is_empty() {
