@@ -6,6 +6,7 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::RECORD_LIMIT;
 use crate::api::error;
@@ -24,6 +25,9 @@ use crate::queues::share_sessions::SessionFetch;
 use crate::security::acl::Operation;
 use crate::types::{Instant, TopicIdPartition};
 
+/// How long a response waits that would only repeat errors. Clients ask again at once.
+const REPEATED_ERROR_WAIT: Duration = Duration::from_secs(1);
+
 type Results<E> = Vec<(TopicIdPartition, Result<Delivered<E>, Failure>)>;
 
 struct Fetch<'a, E: Env> {
@@ -37,6 +41,9 @@ struct Fetch<'a, E: Env> {
     results: Results<E>,
     /// A partition has another leader, where its records wait for the client.
     has_moved: bool,
+    /// The partitions that had an error in the last response, in order.
+    failed_before: Vec<TopicIdPartition>,
+    has_new_error: bool,
 }
 
 struct Target<E: Env> {
@@ -55,8 +62,13 @@ pub(super) async fn acquire<E: Env>(
     mut session: SessionFetch,
     deadline: Instant,
 ) -> Results<E> {
-    let mut fetch = Fetch::new(sender, request, &session.partitions);
-    let mut expiry = pin!(sender.ctx.broker.env().clock().sleep_until(deadline));
+    let mut fetch = Fetch::new(sender, request, &session);
+    let clock = sender.ctx.broker.env().clock();
+    let deadline = match session.failed.is_empty() {
+        true => deadline,
+        false => deadline.min(clock.now().after(REPEATED_ERROR_WAIT)),
+    };
+    let mut expiry = pin!(clock.sleep_until(deadline));
     let mut changed = Vec::from_iter(0..fetch.targets.len() as u64);
     if session.is_superseded() {
         return Vec::new();
@@ -84,7 +96,7 @@ impl<'a, E: Env> Fetch<'a, E> {
     fn new(
         sender: &'a ShareMember<'a, E>,
         request: &ShareFetchRequest,
-        partitions: &[TopicIdPartition],
+        session: &SessionFetch,
     ) -> Fetch<'a, E> {
         let bytes_max = request.max_bytes.min(sender.ctx.broker.settings().config.fetch_max_bytes);
         let target =
@@ -101,9 +113,11 @@ impl<'a, E: Env> Fetch<'a, E> {
             bytes_max: bytes_max.max(0) as u32,
             bytes_min: request.min_bytes.min(bytes_max).max(0) as u32,
             watch: PartitionWatch::default(),
-            targets: partitions.iter().map(target).collect(),
+            targets: session.partitions.iter().map(target).collect(),
             results: Vec::new(),
             has_moved: false,
+            failed_before: session.failed.clone(),
+            has_new_error: false,
         }
     }
 
@@ -112,7 +126,8 @@ impl<'a, E: Env> Fetch<'a, E> {
         self.demand.has_others
             || self.has_moved
             || self.demand.records_max <= 0
-            || self.results.len() == self.targets.len()
+            || self.targets.is_empty()
+            || (self.has_new_error && self.results.len() == self.targets.len())
             || bytes().is_some_and(|bytes| bytes >= self.bytes_min)
     }
 
@@ -140,7 +155,11 @@ impl<'a, E: Env> Fetch<'a, E> {
                         self.demand.records_max = 0;
                     }
                 }
-                Err(it) => self.has_moved |= error::includes_current_leader(it.code.code()),
+                Err(_) if self.failed_before.binary_search(&id).is_ok() => {}
+                Err(failure) => {
+                    self.has_new_error = true;
+                    self.has_moved |= error::includes_current_leader(failure.code.code());
+                }
             }
             self.targets[index as usize].has_result = true;
             self.results.push((id, result));

@@ -117,3 +117,34 @@ fn a_last_attempt_is_alone_in_its_response() {
         }
     });
 }
+
+#[test]
+fn an_error_comes_at_once_and_its_repetition_after_the_wait() {
+    use crate::protocol::messages::share_fetch_request as share;
+    run(async {
+        let queue = Queue::start(1).await;
+        let mut client = queue.cluster.client();
+        client.topic("jobs").await.unwrap();
+
+        // The leader finds no state of the group, and the others do not lead.
+        for node in (1..=3).map(NodeId) {
+            for share_session_epoch in 0..3 {
+                let partitions = vec![share::FetchPartition::default()];
+                let request = share::ShareFetchRequest {
+                    group_id: Some(GROUP.into()),
+                    member_id: Some("a".into()),
+                    share_session_epoch,
+                    max_wait_ms: 1000,
+                    max_records: 1,
+                    topics: vec![share::FetchTopic { topic_id: queue.topic.id, partitions }],
+                    ..Default::default()
+                };
+
+                let sent = now();
+                let response = client.call(Some(node), &request).await.unwrap();
+                assert_ne!(response.responses[0].partitions[0].error_code, 0);
+                assert_eq!(now().since(sent) >= SECOND, share_session_epoch > 0);
+            }
+        }
+    });
+}
