@@ -66,6 +66,18 @@ def test_transaction_markers_are_not_delivered(node):
     member.connection.close()
 
 
+def test_a_clean_stop_costs_no_attempt(node):
+    shares.configure(node, "stops", {"share.delivery.count.limit": 2})
+    member = Member(node, "stops", queue(node, "stops", 1))
+    member.fetch()
+    assert acquired(member.fetch((0, 0, RELEASE))) == [(0, 0, 2)]
+
+    node.stop()
+    member = Member(node.start(), "stops", member.topic_id)
+    assert acquired(member.fetch()) == [(0, 0, 2)]
+    member.connection.close()
+
+
 def test_a_flood_of_sessions_evicts_nobody_and_ends_with_its_connection(node):
     member = Member(node, "flood", queue(node, "flood", 1))
     member.fetch()

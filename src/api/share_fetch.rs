@@ -22,6 +22,7 @@ use crate::protocol::messages::share_fetch_response::{
     ShareFetchableTopicResponse,
 };
 use crate::protocol::wire::Records;
+use crate::queues::share_partitions::EndedBy;
 use crate::queues::share_partitions::read::{BatchSource, Delivered};
 use crate::queues::share_sessions::{CLOSE, OPEN, SessionFetch, ShareSessionError};
 use crate::types::TopicIdPartition;
@@ -79,7 +80,7 @@ async fn fetch<E: Env>(
     }
     let session = update_session(&sender, &request);
     if let Err(ShareSessionError::LimitReached) = session {
-        sender.release_without_session();
+        sender.release_without_session(EndedBy::Broker);
         // Clients ask again at once.
         clock.sleep_until(deadline).await;
     }
@@ -101,7 +102,7 @@ async fn fetch<E: Env>(
                 news.entry(id).or_default().fetched = Some(fetched);
             }
             // The session may have ended while the log was read.
-            sender.release_without_session();
+            sender.release_without_session(EndedBy::Broker);
         }
     }
     Ok(respond(&sender, news))

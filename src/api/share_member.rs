@@ -16,7 +16,7 @@ use crate::metadata::authorizer::Access;
 use crate::partition::Partition;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
-use crate::queues::share_partitions::{GroupOptions, Inactive, SharePartition};
+use crate::queues::share_partitions::{EndedBy, GroupOptions, Inactive, SharePartition};
 use crate::queues::share_sessions::{ConnectionId, Member};
 use crate::security::acl::Operation;
 use crate::types::{LeaderEpoch, TopicIdPartition};
@@ -48,7 +48,7 @@ pub(super) struct ShareMember<'a, E: Env> {
 #[derive(Default)]
 pub(crate) struct ConnectionSessions(Mutex<Option<(ConnectionId, OnClose)>>);
 
-type OnClose = Box<dyn FnOnce() + Send>;
+type OnClose = Box<dyn FnOnce(EndedBy) + Send>;
 
 impl Failure {
     pub fn explained<X: fmt::Display>(error: X) -> Failure
@@ -119,7 +119,7 @@ impl<'a, E: Env> ShareMember<'a, E> {
         // Not after the wait: by then the member may have another session.
         if closes_session {
             self.ctx.broker.share_partitions().sessions().close(&self.member);
-            self.release_without_session();
+            self.release_without_session(EndedBy::Member);
         }
         all.into_keys().zip(self.all_written(begun).await).collect()
     }
@@ -136,9 +136,9 @@ impl<'a, E: Env> ShareMember<'a, E> {
         self.all_written(begun).await;
     }
 
-    pub fn release_without_session(&self) {
+    pub fn release_without_session(&self, by: EndedBy) {
         let broker = &self.ctx.broker;
-        broker.share_partitions().release(broker.env(), &self.member, &self.options.rules);
+        broker.share_partitions().release(broker.queues(), &self.member, &self.options.rules, by);
     }
 
     /// The id and the epoch of the leader, if `code` sends the client there (KIP-951).
@@ -195,11 +195,11 @@ impl ConnectionSessions {
         let bind = || {
             let id = broker.share_partitions().sessions().new_connection();
             let broker = broker.clone();
-            let on_close: OnClose = Box::new(move || {
+            let on_close: OnClose = Box::new(move |by| {
                 let members = broker.share_partitions().sessions().on_connection_closed(id);
                 for member in &members {
                     let rules = GroupOptions::of(broker.queues(), &member.group).rules;
-                    broker.share_partitions().release(broker.env(), member, &rules);
+                    broker.share_partitions().release(broker.queues(), member, &rules, by);
                 }
             });
             (id, on_close)
@@ -208,10 +208,10 @@ impl ConnectionSessions {
     }
 
     /// To be called when the peer will send nothing more. Its locks need not wait for the end of a long poll.
-    pub(crate) fn close(&self) {
+    pub(crate) fn close(&self, by: EndedBy) {
         let bound = self.lock().take();
         if let Some((_, on_close)) = bound {
-            on_close();
+            on_close(by);
         }
     }
 
@@ -222,7 +222,7 @@ impl ConnectionSessions {
 
 impl Drop for ConnectionSessions {
     fn drop(&mut self) {
-        self.close();
+        self.close(EndedBy::Broker);
     }
 }
 

@@ -11,6 +11,8 @@ pub enum AcknowledgeType {
     Reject = 3,
     /// The member needs more time (KIP-1222).
     Renew = 4,
+    /// Our own: no worker has seen the record, so its attempt does not count (decision 0092).
+    GiveBack = 64,
 }
 
 /// Offsets of one partition, as a request has them.
@@ -36,7 +38,8 @@ pub enum AcknowledgeError {
 
 impl AcknowledgeType {
     pub fn from_code(code: i8) -> Option<AcknowledgeType> {
-        let all = [Self::Gap, Self::Accept, Self::Release, Self::Reject, Self::Renew];
+        let all =
+            [Self::Gap, Self::Accept, Self::Release, Self::Reject, Self::Renew, Self::GiveBack];
         all.into_iter().find(|it| *it as i8 == code)
     }
 }

@@ -54,7 +54,7 @@ pub struct DueLetters {
 /// Numbers of records, for the metrics and the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Counts {
-    /// By `AcknowledgeType`.
+    /// By the codes of Kafka's `AcknowledgeType`s.
     pub acknowledged: [u64; 5],
     pub expired: u64,
     /// They have reached the delivery limit in a group without a dead-letter topic.
@@ -163,14 +163,18 @@ impl Window {
         now: Instant,
     ) -> Result<WriteId, AcknowledgeError> {
         for (offsets, kind, count) in self.held_parts(member, all, rules)? {
-            self.counts.acknowledged[kind as usize] += length(&offsets);
             let state = match kind {
                 AcknowledgeType::Gap => State::Archived,
                 AcknowledgeType::Accept => State::Acknowledged,
                 AcknowledgeType::Release => self.after_failure(&offsets, count, rules),
                 AcknowledgeType::Reject => self.given_up(Cause::Rejected, rules),
                 AcknowledgeType::Renew => Window::lock(member, rules, now),
+                AcknowledgeType::GiveBack => {
+                    self.unlock(offsets, count - 1);
+                    continue;
+                }
             };
+            self.counts.acknowledged[kind as usize] += length(&offsets);
             self.set(offsets, state, count);
         }
         self.advance();
@@ -211,6 +215,12 @@ impl Window {
 
     pub fn on_session_ended(&mut self, member: &Text, rules: &Rules) {
         self.release(|it| it.state.is_held_by(member), rules);
+    }
+
+    /// The offsets that the member holds.
+    pub fn held_by(&self, member: &Text) -> impl Iterator<Item = Range<i64>> {
+        let held = self.deliveries.iter().filter(|(_, delivery)| delivery.state.is_held_by(member));
+        held.map(|(offsets, _)| offsets)
     }
 
     /// Ends the locks that have run out.
@@ -366,6 +376,11 @@ impl Window {
             self.unwritten().add(offsets.clone(), Outcome { delivery_count: count, state });
         }
         self.deliveries.set(offsets, Delivery { state, count });
+    }
+
+    /// Makes records available with the count that is stored for them already.
+    fn unlock(&mut self, offsets: Range<i64>, count: i16) {
+        self.deliveries.set(offsets, Delivery { state: State::Available, count });
     }
 
     /// Moves the start past the records that are complete.

@@ -13,12 +13,12 @@ use tokio::sync::Notify;
 
 use crate::config::share::DeliveryConfig;
 use crate::coordinator::share::{FEATURE, ShareKey};
-use crate::delivery::acknowledgement::{AcknowledgeError, Acknowledgement};
+use crate::delivery::acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgement};
 use crate::delivery::window::{Rules, Window, WriteId};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::probe::{Event, ShareEvent};
-use crate::metadata::image::ConfigResource;
+use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::metrics::Counter;
 use crate::partition::waiters::{WaiterId, Waiters};
 use crate::protocol::wire::Text;
@@ -74,6 +74,15 @@ pub(crate) enum Inactive {
     Replaced,
     #[error("the group has no state for the partition")]
     NoState,
+}
+
+/// Who has ended a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EndedBy {
+    /// It may have died of a record, so the attempts count.
+    Member,
+    /// The member had no chance to finish.
+    Broker,
 }
 
 pub(crate) struct SharePartition {
@@ -153,18 +162,19 @@ impl SharePartitions {
     }
 
     /// Releases the locks of a member, unless it has a session.
-    pub fn release(&self, env: &impl Env, member: &Member, rules: &Rules) {
+    pub fn release<E: Env>(&self, queues: &Queues<E>, member: &Member, rules: &Rules, by: EndedBy) {
         let sessions = self.sessions();
         if sessions.contains(member) {
             return;
         }
+
         let is_last = !sessions.has_group(&member.group);
+        let image = queues.cluster.image();
         for partition in self.of_group(&member.group) {
-            if partition.change(rules, |window| window.on_session_ended(&member.id, rules)).is_ok()
-            {
-                partition
-                    .report(env, || ShareEvent::SessionEnded { member: member.id.to_string() });
-            }
+            // Members leave a former leader, whose writes are stored until the next one reads the state.
+            let by = if partition.is_led(&image) { by } else { EndedBy::Broker };
+            // Without a window there are no locks.
+            let _ = partition.on_session_ended(queues.env(), &member.id, rules, by);
             if is_last {
                 partition.check_due.notify_one();
             }
@@ -252,6 +262,36 @@ impl SharePartition {
             self.change(rules, |it| (it.start(), it.acknowledge(member, all, rules, now)))?;
         self.report(env, || probes::acknowledged(member, all, (start, write.is_ok()), rules, now));
         Ok(write)
+    }
+
+    fn on_session_ended(
+        &self,
+        env: &impl Env,
+        member: &Text,
+        rules: &Rules,
+        by: EndedBy,
+    ) -> Result<(), Inactive> {
+        let now = env.clock().now();
+        self.change(rules, |window| {
+            let give_back = |offsets| Acknowledgement::new(offsets, AcknowledgeType::GiveBack);
+            let held = Vec::from_iter(window.held_by(member).map(give_back));
+            if by == EndedBy::Broker && !held.is_empty() {
+                self.report(env, || {
+                    probes::acknowledged(member, &held, (window.start(), true), rules, now)
+                });
+                window.acknowledge(member, &held, rules, now).expect("the member holds them");
+            }
+            window.on_session_ended(member, rules);
+        })?;
+
+        self.report(env, || ShareEvent::SessionEnded { member: member.to_string() });
+        Ok(())
+    }
+
+    /// Whether this broker has led the partition ever since the load.
+    fn is_led(&self, image: &MetadataImage) -> bool {
+        let partition = image.partition(self.key.topic, self.key.partition);
+        partition.is_some_and(|partition| partition.leader_epoch == self.epoch)
     }
 
     /// Returns when the coordinator has committed `write`, or when the window is dropped.

@@ -55,6 +55,18 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
+    /// If not, the broker has closed the connection of a client that may be healthy.
+    pub(super) fn is_failure_of_peer(&self) -> bool {
+        !matches!(
+            self,
+            CloseReason::Shutdown
+                | CloseReason::Idle(_)
+                | CloseReason::TooSlow(_)
+                | CloseReason::SessionExpired
+                | CloseReason::Revoked
+        )
+    }
+
     /// The key under which the log counts it. `None`: an ordinary end, which is only logged for debugging.
     pub fn log_key(&self) -> Option<LogKey> {
         let named = |name| Some((name, None));

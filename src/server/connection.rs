@@ -33,6 +33,7 @@ use crate::env::clock::{Clock, Elapsed};
 use crate::env::disk::File;
 use crate::protocol::api::ApiKey;
 use crate::protocol::wire::writer::Chunk;
+use crate::queues::share_partitions::EndedBy;
 use crate::types::Instant;
 
 mod mute;
@@ -169,10 +170,11 @@ impl<E: Env> Connection<E> {
 
     /// Serves the peer until one side closes the connection.
     pub async fn run(mut self) -> CloseReason {
-        match self.serve().await {
-            Err(closed) => closed,
-            Ok(never) => match never {},
+        let Err(reason) = self.serve().await;
+        if reason.is_failure_of_peer() && !self.shared.shutdown.is_set() {
+            self.client.share_sessions.close(EndedBy::Member);
         }
+        reason
     }
 
     async fn serve(&mut self) -> Result<Infallible, CloseReason> {
@@ -254,7 +256,7 @@ impl<E: Env> Connection<E> {
 
     fn on_peer_finished(&mut self) {
         self.peer_finished = true;
-        self.client.share_sessions.close();
+        self.client.share_sessions.close(EndedBy::Member);
     }
 
     fn peer_closed(&self) -> CloseReason {

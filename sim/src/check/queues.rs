@@ -21,6 +21,7 @@ pub const ACCEPT: i8 = 1;
 pub const RELEASE: i8 = 2;
 pub const REJECT: i8 = 3;
 pub const RENEW: i8 = 4;
+pub const GIVE_BACK: i8 = 64;
 
 const AVAILABLE: i8 = 0;
 const COMPLETE: [i8; 2] = [2, 4];
@@ -136,7 +137,9 @@ impl QueueModel {
             return Ok(());
         };
         let generation = self.generations.get_mut(&state_epoch).expect("it was loaded");
-        for (offset, kind, count) in held.into_iter().filter(|it| it.1 != RENEW) {
+        for (offset, kind, count) in
+            held.into_iter().filter(|it| ![RENEW, GIVE_BACK].contains(&it.1))
+        {
             let stored = &generation.stored[&epoch];
             let (is_stored, invariant) = match kind {
                 RELEASE => (stored.has(offset, (count, AVAILABLE)), DeliveryCountsRise),
@@ -283,6 +286,7 @@ impl QueueModel {
             match kind {
                 RENEW => drop(load.locks.insert(offset, (member.to_string(), lock.end))),
                 RELEASE => {}
+                GIVE_BACK => *load.counts.get_mut(&offset).expect("it was acquired") -= 1,
                 _ => {
                     load.finished.insert(offset);
                     generation.answers.insert((offset, kind));

@@ -179,3 +179,13 @@ fn a_lowered_limit_is_not_passed() {
     queue.rules.delivery_limit = 2;
     assert_eq!(queue.fetch("a", 10), [(10..20, 1)]);
 }
+
+#[test]
+fn a_record_that_is_given_back_keeps_its_attempt_and_needs_no_write() {
+    let mut queue = Queue::new(1, 10);
+    for _ in 0..2 * RULES.delivery_limit {
+        assert_eq!(queue.fetch("a", 10), [(0..10, 1)]);
+        queue.ack("a", &[(0..10, GiveBack)]).unwrap();
+        assert!(!queue.window.wants_write());
+    }
+}

@@ -236,9 +236,8 @@ impl<E: Env> Task<E> {
     }
 
     fn check_leader(&self) -> Result<(), Inactive> {
-        let (image, key) = (self.queues.cluster.image(), &self.share.key);
-        let epoch = image.partition(key.topic, key.partition).map(|it| it.leader_epoch);
-        let leads = epoch == Some(self.share.epoch) && !self.queues.storage.is_stopping();
+        let leads =
+            self.share.is_led(&self.queues.cluster.image()) && !self.queues.storage.is_stopping();
         if leads { Ok(()) } else { Err(Inactive::NotLeader) }
     }
 

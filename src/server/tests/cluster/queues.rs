@@ -148,3 +148,20 @@ fn an_error_comes_at_once_and_its_repetition_after_the_wait() {
         }
     });
 }
+
+#[test]
+fn the_stop_of_a_leader_costs_no_attempt_and_the_death_of_a_worker_costs_one() {
+    run(async {
+        let mut queue = Queue::start(1).await;
+        queue.add(0, ["job"]).await;
+        assert_eq!(attempts(&take(&mut queue.worker(), 1).await), [1]);
+
+        let worker = &mut queue.worker();
+        assert_eq!(attempts(&take(worker, 1).await), [2]);
+        sleep(SECOND / 2).await;
+
+        let leader = queue.cluster.leader(&queue.topic).await;
+        queue.cluster.stop(leader).await;
+        assert_eq!(attempts(&take(worker, 1).await), [2]);
+    });
+}
