@@ -1,10 +1,11 @@
 //! The share partitions that this broker leads: one for each group and partition that is being fetched.
 //!
-//! Each lives for one leader epoch and one state epoch, and has a `task`, which loads its window, writes the
+//! Each lives for one unbroken leadership and one state epoch, and has a `task`, which loads its window, writes the
 //! changes, ends the locks and writes the `dead_letters`. Requests change the window under a short lock.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::partition::waiters::{WaiterId, Waiters};
 use crate::protocol::wire::Text;
 use crate::queues::Queues;
 use crate::queues::share_sessions::{Member, ShareSessions};
-use crate::types::{Instant, LeaderEpoch, TopicId};
+use crate::types::{Instant, LeaderEpoch, NodeId, TopicId};
 
 mod dead_letters;
 mod metrics;
@@ -87,7 +88,10 @@ pub(crate) enum EndedBy {
 
 pub(crate) struct SharePartition {
     key: ShareKey,
+    /// Of the load. The coordinator takes its writes until another leader reads the state.
     epoch: LeaderEpoch,
+    /// A reassignment begins a leader epoch also if the leader stays.
+    latest_epoch: AtomicI32,
     state: Mutex<State>,
     /// Fetches read in turn. Otherwise all would read the batches that only the first one gets.
     reading: tokio::sync::Mutex<()>,
@@ -138,7 +142,7 @@ impl SharePartitions {
     }
 
     pub fn get(&self, key: &ShareKey, epoch: LeaderEpoch) -> Option<Arc<SharePartition>> {
-        self.table().get(key).filter(|it| it.epoch >= epoch).cloned()
+        self.table().get(key).filter(|known| known.latest_epoch() >= epoch).cloned()
     }
 
     /// `None` while too many are being loaded. `epoch` is one in which this broker leads the partition.
@@ -149,7 +153,7 @@ impl SharePartitions {
         epoch: LeaderEpoch,
     ) -> Option<Arc<SharePartition>> {
         let mut table = self.table();
-        if let Some(known) = table.get(key).filter(|it| it.epoch >= epoch) {
+        if let Some(known) = table.get(key).filter(|known| known.latest_epoch() >= epoch) {
             return Some(known.clone());
         }
         let load = (Arc::strong_count(&self.loads) <= LOADS_MAX).then(|| self.loads.clone())?;
@@ -159,6 +163,18 @@ impl SharePartitions {
         }
         queues.env().spawn("share-partition", task::run(queues.clone(), partition.clone(), load));
         Some(partition)
+    }
+
+    /// To be called before an image is published. Locks outlast an epoch if no other broker can have led in between.
+    pub fn on_image(&self, image: &MetadataImage, node: NodeId) {
+        for (key, share) in self.table().iter() {
+            let Some(partition) = image.partition(key.topic, key.partition) else { continue };
+            if partition.leader == Some(node)
+                && partition.leader_epoch.0 - 1 == share.latest_epoch().0
+            {
+                share.latest_epoch.store(partition.leader_epoch.0, Ordering::Release);
+            }
+        }
     }
 
     /// Releases the locks of a member, unless it has a session.
@@ -213,7 +229,18 @@ impl SharePartition {
             is_beyond_log: false,
         });
         let (reading, write_due, letters_due, check_due) = Default::default();
-        SharePartition { key, epoch, state, reading, write_due, letters_due, check_due, meters }
+        let latest_epoch = AtomicI32::new(epoch.0);
+        SharePartition {
+            key,
+            epoch,
+            latest_epoch,
+            state,
+            reading,
+            write_due,
+            letters_due,
+            check_due,
+            meters,
+        }
     }
 
     /// Gives the window an event, and wakes whoever has something to do after it.
@@ -291,7 +318,11 @@ impl SharePartition {
     /// Whether this broker has led the partition ever since the load.
     fn is_led(&self, image: &MetadataImage) -> bool {
         let partition = image.partition(self.key.topic, self.key.partition);
-        partition.is_some_and(|partition| partition.leader_epoch == self.epoch)
+        partition.is_some_and(|partition| partition.leader_epoch <= self.latest_epoch())
+    }
+
+    fn latest_epoch(&self) -> LeaderEpoch {
+        LeaderEpoch(self.latest_epoch.load(Ordering::Acquire))
     }
 
     /// Returns when the coordinator has committed `write`, or when the window is dropped.

@@ -156,7 +156,7 @@ async fn read_records<E: Env>(task: &Task<E>, offsets: Vec<i64>) -> Result<Copie
             read_bytes(&slice).await.map_err(unreadable)?
         }
     };
-    partition.end_offset_for(task.share.epoch, task.share.epoch).map_err(unreadable)?;
+    partition.end_offset_for(task.share.latest_epoch(), task.share.epoch).map_err(unreadable)?;
     task.queues.env().offload(move || decode(bytes, &offsets)).await
 }
 

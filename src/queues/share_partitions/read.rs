@@ -103,7 +103,7 @@ impl SharePartition {
             read_committed: false,
             from_follower: false,
             leader_only: true,
-            current_epoch: self.epoch,
+            current_epoch: self.latest_epoch(),
             last_fetched_epoch: None,
         }
     }
@@ -137,7 +137,7 @@ impl SharePartition {
             .await
             .map_err(unreadable)?;
         // A former leader may have truncated the file meanwhile.
-        partition.end_offset_for(self.epoch, self.epoch).map_err(failed)?;
+        partition.end_offset_for(self.latest_epoch(), self.epoch).map_err(failed)?;
         let Some(source) = source else {
             self.change(rules, |window| window.skip(from.0..limit.0))?;
             return Ok(None);

@@ -1,4 +1,4 @@
-//! The task of a share partition. It loads the window, and serves it until the leader epoch ends, the state is
+//! The task of a share partition. It loads the window, and serves it until the leadership ends, the state is
 //! reset, or the group has no session on this broker.
 
 use std::convert::Infallible;
@@ -92,7 +92,7 @@ impl<E: Env> Task<E> {
 
     async fn choose_start(&self) -> Result<i64, ErrorCode> {
         let params = ListOffsetsParams {
-            current_epoch: self.share.epoch,
+            current_epoch: self.share.latest_epoch(),
             leader_only: true,
             from_consumer: true,
             read_committed: false,

@@ -165,3 +165,24 @@ fn the_stop_of_a_leader_costs_no_attempt_and_the_death_of_a_worker_costs_one() {
         assert_eq!(attempts(&take(worker, 1).await), [2]);
     });
 }
+
+#[test]
+fn locks_outlast_reassignments_that_keep_the_leader() {
+    run(async {
+        let queue = Queue::start(1).await;
+        queue.configure("share.record.lock.duration.ms", "60000").await;
+        queue.add(0, ["first", "second"]).await;
+        let worker = &mut queue.worker();
+        let held = take(worker, 1).await;
+
+        let leader = queue.cluster.leader(&queue.topic).await as i32;
+        for follower in (1..=3).filter(|node| *node != leader) {
+            queue.cluster.move_to(&queue.topic, &[leader, follower]).await;
+        }
+        sleep(SECOND).await;
+        assert!(worker.client().topic("jobs").await.unwrap().leader_epoch(0).0 >= 2);
+
+        answer(worker, &held, Acknowledge::Accept).await;
+        assert_eq!(take(worker, 9).await[0].consumed.offset, Offset(1));
+    });
+}
