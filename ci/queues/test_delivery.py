@@ -1,6 +1,7 @@
 """What the differential test cannot compare: restarts, limits, quotas, and a Kafka in the same cluster."""
 
 import json
+import re
 import urllib.request
 
 import shares
@@ -75,6 +76,16 @@ def test_a_clean_stop_costs_no_attempt(node):
     node.stop()
     member = Member(node.start(), "stops", member.topic_id)
     assert acquired(member.fetch()) == [(0, 0, 2)]
+    member.connection.close()
+
+
+def test_records_that_are_deleted_unread_are_counted_and_logged(node):
+    member = Member(node, "deleted", queue(node, "deleted", 4, 4))
+    ask(node, "DeleteRecords", 2, {"topics": [{"name": "deleted", "partitions": [{"partition_index": 0, "offset": 6}]}], "timeout_ms": 10_000})
+
+    assert acquired(member.fetch()) == [(6, 7, 1)]
+    assert "ottla_share_deleted_records_total 6\n" in metrics(node)
+    wait_until(lambda: re.search(r"were deleted.*records\W+6\W+first\W+0\W+last\W+5", node.log.read_text()))
     member.connection.close()
 
 

@@ -57,8 +57,45 @@ pub struct Counts {
     /// By the codes of Kafka's `AcknowledgeType`s.
     pub acknowledged: [u64; 5],
     pub expired: u64,
-    /// They have reached the delivery limit in a group without a dead-letter topic.
-    pub dropped: u64,
+    /// They were given up in a group without a dead-letter topic.
+    pub dropped: Loss,
+    /// Retention or DeleteRecords has removed them before they were finished.
+    pub deleted: Loss,
+    /// Compaction has done that.
+    pub compacted: Loss,
+}
+
+/// Records that nobody will process, and the lowest and the highest of their offsets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Loss {
+    pub records: u64,
+    pub first: i64,
+    pub last: i64,
+}
+
+impl Loss {
+    fn of(offsets: &Range<i64>) -> Loss {
+        Loss { records: length(offsets), first: offsets.start, last: offsets.end - 1 }
+    }
+
+    pub fn add(&mut self, more: Loss) {
+        if self.records == 0 {
+            *self = more;
+        } else if more.records > 0 {
+            self.records += more.records;
+            self.first = self.first.min(more.first);
+            self.last = self.last.max(more.last);
+        }
+    }
+}
+
+/// Why offsets have nothing to deliver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absence {
+    /// They never had a record for the group.
+    NoRecord,
+    Deleted,
+    Compacted,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -164,10 +201,10 @@ impl Window {
     ) -> Result<WriteId, AcknowledgeError> {
         for (offsets, kind, count) in self.held_parts(member, all, rules)? {
             let state = match kind {
-                AcknowledgeType::Gap => State::Archived,
+                AcknowledgeType::Gap => self.absent(&offsets, Absence::Compacted),
                 AcknowledgeType::Accept => State::Acknowledged,
                 AcknowledgeType::Release => self.after_failure(&offsets, count, rules),
-                AcknowledgeType::Reject => self.given_up(Cause::Rejected, rules),
+                AcknowledgeType::Reject => self.given_up(&offsets, Cause::Rejected, rules),
                 AcknowledgeType::Renew => Window::lock(member, rules, now),
                 AcknowledgeType::GiveBack => {
                     self.unlock(offsets, count - 1);
@@ -239,11 +276,11 @@ impl Window {
         deadlines.min()
     }
 
-    /// These offsets have nothing to deliver: their records were deleted, compacted or aborted. Those that are
-    /// locked can still be acknowledged.
-    pub fn skip(&mut self, offsets: Range<i64>) {
+    /// These offsets have nothing to deliver. Those that are locked can still be acknowledged.
+    pub fn skip(&mut self, offsets: Range<i64>, why: Absence) {
         for (part, count) in Vec::from_iter(self.available(offsets)) {
-            self.set(part, State::Archived, count);
+            let state = self.absent(&part, why);
+            self.set(part, state, count);
         }
         self.advance();
     }
@@ -263,6 +300,14 @@ impl Window {
         assert!(letters.offsets.start >= self.start, "a record waits for its letter");
         self.set(letters.offsets.clone(), State::Archived, letters.delivery_count);
         self.advance();
+    }
+
+    /// The group has no dead-letter topic any more.
+    pub fn drop_due_letters(&mut self) {
+        for letters in Vec::from_iter(self.due_letters()) {
+            self.counts.dropped.add(Loss::of(&letters.offsets));
+            self.on_letters_written(&letters);
+        }
     }
 
     /// Asks for a write even if nothing has changed. It fails if the group was reset or deleted meanwhile.
@@ -354,17 +399,24 @@ impl Window {
         if count < rules.delivery_limit {
             return State::Available;
         }
-        if !rules.has_dead_letters {
-            self.counts.dropped += length(offsets);
-        }
-        self.given_up(Cause::DeliveryLimit, rules)
+        self.given_up(offsets, Cause::DeliveryLimit, rules)
     }
 
-    fn given_up(&mut self, cause: Cause, rules: &Rules) -> State {
-        match rules.has_dead_letters {
-            true => State::Archiving { cause, stored_by: self.request_write() },
-            false => State::Archived,
+    fn given_up(&mut self, offsets: &Range<i64>, cause: Cause, rules: &Rules) -> State {
+        if rules.has_dead_letters {
+            return State::Archiving { cause, stored_by: self.request_write() };
         }
+        self.counts.dropped.add(Loss::of(offsets));
+        State::Archived
+    }
+
+    fn absent(&mut self, offsets: &Range<i64>, why: Absence) -> State {
+        match why {
+            Absence::NoRecord => {}
+            Absence::Deleted => self.counts.deleted.add(Loss::of(offsets)),
+            Absence::Compacted => self.counts.compacted.add(Loss::of(offsets)),
+        }
+        State::Archived
     }
 
     fn lock(member: &Text, rules: &Rules, now: Instant) -> State {

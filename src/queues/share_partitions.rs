@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use self::losses::LossLog;
 use crate::config::share::DeliveryConfig;
 use crate::coordinator::share::{FEATURE, ShareKey};
 use crate::delivery::acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgement};
@@ -28,6 +29,7 @@ use crate::queues::share_sessions::{Member, ShareSessions};
 use crate::types::{Instant, LeaderEpoch, NodeId, TopicId};
 
 mod dead_letters;
+mod losses;
 mod metrics;
 pub mod probes;
 pub(crate) mod read;
@@ -54,6 +56,8 @@ struct Meters {
     acknowledged: [Counter; 5],
     expired: Counter,
     dropped: Counter,
+    deleted: Counter,
+    compacted: Counter,
     dead_letters: Counter,
 }
 
@@ -108,8 +112,8 @@ struct State {
     written: WriteId,
     /// When the task looks at the locks by itself.
     checks_at: Instant,
-    /// For the log: records that were given up since its last line, and whether the window is beyond the log end.
-    dropped: u64,
+    losses: LossLog,
+    /// The log has said that the window is beyond its end.
     is_beyond_log: bool,
 }
 
@@ -157,11 +161,14 @@ impl SharePartitions {
             return Some(known.clone());
         }
         let load = (Arc::strong_count(&self.loads) <= LOADS_MAX).then(|| self.loads.clone())?;
-        let partition = Arc::new(SharePartition::new(key.clone(), epoch, self.meters.clone()));
+        let topic = queues.cluster.image().topic_by_id(key.topic)?.name.to_string();
+        let partition =
+            Arc::new(SharePartition::new(key.clone(), topic.clone(), epoch, self.meters.clone()));
         if let Some(earlier) = table.insert(key.clone(), partition.clone()) {
             earlier.check_due.notify_one();
         }
-        queues.env().spawn("share-partition", task::run(queues.clone(), partition.clone(), load));
+        let task = task::Task { queues: queues.clone(), share: partition.clone(), topic };
+        queues.env().spawn("share-partition", task::run(task, load));
         Some(partition)
     }
 
@@ -218,14 +225,19 @@ impl SharePartitions {
 }
 
 impl SharePartition {
-    fn new(key: ShareKey, epoch: LeaderEpoch, meters: Arc<Meters>) -> SharePartition {
+    fn new(
+        key: ShareKey,
+        topic: String,
+        epoch: LeaderEpoch,
+        meters: Arc<Meters>,
+    ) -> SharePartition {
         let state = Mutex::new(State {
             window: Err(Inactive::NotLoaded),
             fetches: Waiters::default(),
             acknowledgements: Waiters::default(),
             written: WriteId::default(),
             checks_at: Instant::default(),
-            dropped: 0,
+            losses: LossLog::new(key.clone(), topic),
             is_beyond_log: false,
         });
         let (reading, write_due, letters_due, check_due) = Default::default();
@@ -272,8 +284,10 @@ impl SharePartition {
         let counts = window.take_counts();
         self.meters.acknowledged.iter().zip(counts.acknowledged).for_each(|(it, n)| it.add(n));
         self.meters.expired.add(counts.expired);
-        self.meters.dropped.add(counts.dropped);
-        state.dropped += counts.dropped;
+        self.meters.dropped.add(counts.dropped.records);
+        self.meters.deleted.add(counts.deleted.records);
+        self.meters.compacted.add(counts.compacted.records);
+        state.losses.add(&counts);
         Ok(output)
     }
 
@@ -311,6 +325,8 @@ impl SharePartition {
             window.on_session_ended(member, rules);
         })?;
 
+        // The broker may be stopping.
+        self.lock().losses.flush();
         self.report(env, || ShareEvent::SessionEnded { member: member.to_string() });
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{Delivery, Rules, State, Window};
+use super::{Absence, Delivery, Rules, State, Window};
 use crate::protocol::wire::Text;
 use crate::types::Instant;
 
@@ -104,12 +104,14 @@ impl Window {
             if selection.room <= 0 || at >= limit {
                 break;
             }
-            let first = if *is_skipped { offsets.end } else { offsets.start };
-            if at < first {
-                self.skip(at..first);
+            if at < offsets.start {
+                self.skip(at..offsets.start, Absence::Compacted);
             }
-            if first < limit {
-                self.select(at.max(first)..offsets.end.min(end_max), &mut selection, rules);
+            let first = at.max(offsets.start);
+            if *is_skipped {
+                self.skip(first..offsets.end, Absence::NoRecord);
+            } else if first < limit {
+                self.select(first..offsets.end.min(end_max), &mut selection, rules);
             }
             at = offsets.end;
         }

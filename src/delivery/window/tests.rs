@@ -127,7 +127,7 @@ fn a_record_that_always_fails_takes_no_other_to_the_limit() {
             queue.ack("a", &[(offsets.clone(), kind)]).unwrap();
         }
         assert_eq!(sizes[..6], [16, 16, 16, 8, 1, 1]);
-        assert_eq!((queue.window.start(), queue.window.take_counts().dropped), (16, 1));
+        assert_eq!((queue.window.start(), queue.window.take_counts().dropped.records), (16, 1));
     }
 }
 
@@ -162,7 +162,7 @@ fn a_record_waits_for_its_dead_letter_and_the_letter_for_the_write() {
     assert_eq!(queue.window.due_letters().count(), 0);
     queue.write();
     queue.window = Window::load(&queue.stored, &queue.rules);
-    queue.window.skip(0..2);
+    queue.window.skip(0..2, Absence::Deleted);
     let due = queue.window.due_letters().next().unwrap();
     assert_eq!((&due.offsets, due.cause, queue.window.start()), (&(0..1), Cause::Rejected, 0));
     queue.window.on_letters_written(&due);
@@ -188,4 +188,18 @@ fn a_record_that_is_given_back_keeps_its_attempt_and_needs_no_write() {
         queue.ack("a", &[(0..10, GiveBack)]).unwrap();
         assert!(!queue.window.wants_write());
     }
+}
+
+#[test]
+fn each_record_that_nobody_will_process_is_counted_once() {
+    let mut queue = Queue::new(5, 10);
+    queue.fetch("a", 10);
+    queue.ack("a", &[(2..4, Reject), (4..9, Accept), (9..10, Release)]).unwrap();
+    queue.window.skip(0..20, Absence::Deleted);
+    queue.log[3].is_skipped = true;
+    queue.log.drain(..3);
+    assert_eq!(queue.fetch("a", 10), [(40..50, 1)]);
+
+    let Counts { dropped, deleted, compacted, .. } = queue.window.take_counts();
+    assert_eq!([dropped, deleted, compacted], [2..4, 9..20, 20..30].each_ref().map(Loss::of));
 }

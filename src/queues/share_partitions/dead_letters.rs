@@ -66,6 +66,7 @@ pub(super) enum LetterError {
 /// Writes the first letters of `due` as one batch, and returns these.
 pub(super) async fn write<E: Env>(
     task: &Task<E>,
+    name: &str,
     config: &DeliveryConfig,
     due: Vec<DueLetters>,
 ) -> Result<Vec<DueLetters>, LetterError> {
@@ -73,12 +74,6 @@ pub(super) async fn write<E: Env>(
     let single =
         |it: DueLetters| it.offsets.clone().map(move |at| DueLetters { offsets: at..at + 1, ..it });
     let mut due = Vec::from_iter(due.into_iter().flat_map(single).take(LETTERS_MAX));
-    let Some(name) = &config.dead_letter_topic else {
-        // The operator has taken the topic away from the group.
-        share.meters.dropped.add(due.len() as u64);
-        share.lock().dropped += due.len() as u64;
-        return Ok(due);
-    };
     let bytes_max = prepare_topic(queues, name).await?.min(BYTES_MAX);
     let mut copies = BTreeMap::new();
     if config.copies_records {

@@ -17,6 +17,8 @@ impl SharePartitions {
         for (name, help, counter) in [
             ("expired_locks", "Records whose lock ran out.", &meters.expired),
             ("dropped_records", "Records given up without a dead letter.", &meters.dropped),
+            ("deleted_records", "Records deleted before they were finished.", &meters.deleted),
+            ("compacted_records", "Records compacted before their delivery.", &meters.compacted),
             ("dead_letters", "Dead letters that were written.", &meters.dead_letters),
         ] {
             out.counter(&format!("ottla_share_{name}_total"), help, counter.get());

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use tracing::warn;
 
 use super::{GroupOptions, Inactive, SharePartition, probes};
+use crate::delivery::window::Absence;
 use crate::delivery::window::acquire::{Acquired, Demand, LogBatch};
 use crate::env::clock::Clock;
 use crate::env::{Env, FileOf};
@@ -80,7 +81,9 @@ impl SharePartition {
                 Ok(Some(found)) => return Ok(found),
                 Ok(None) | Err(ShareReadError::Log(_, FetchError::Offloaded)) => {}
                 Err(ShareReadError::Log(from, FetchError::OutOfRange(log))) if from < log.start => {
-                    self.change(rules, |window| window.skip(from.0..log.start.0))?;
+                    self.change(rules, |window| {
+                        window.skip(from.0..log.start.0, Absence::Deleted)
+                    })?;
                 }
                 Err(ShareReadError::Log(from, FetchError::OutOfRange(log))) => {
                     self.warn_beyond_log(from, log.end);
@@ -139,7 +142,7 @@ impl SharePartition {
         // A former leader may have truncated the file meanwhile.
         partition.end_offset_for(self.latest_epoch(), self.epoch).map_err(failed)?;
         let Some(source) = source else {
-            self.change(rules, |window| window.skip(from.0..limit.0))?;
+            self.change(rules, |window| window.skip(from.0..limit.0, Absence::Compacted))?;
             return Ok(None);
         };
         self.acquire(read, from, source, scanned)

@@ -37,9 +37,7 @@ pub(super) struct Task<E: Env> {
     pub topic: String,
 }
 
-pub(super) async fn run<E: Env>(queues: Arc<Queues<E>>, share: Arc<SharePartition>, load: Arc<()>) {
-    let topic = queues.cluster.image().topic_by_id(share.key.topic).map(|it| it.name.to_string());
-    let task = Task { queues, share, topic: topic.unwrap_or_default() };
+pub(super) async fn run<E: Env>(task: Task<E>, load: Arc<()>) {
     let serving = async {
         let epochs = Box::pin(task.load()).await?;
         drop(load);
@@ -55,7 +53,7 @@ pub(super) async fn run<E: Env>(queues: Arc<Queues<E>>, share: Arc<SharePartitio
         ended = task.check() => ended,
     };
     task.queues.share_partitions().remove(&task.share, why);
-    task.log_dropped();
+    task.share.lock().losses.flush();
 }
 
 impl<E: Env> Task<E> {
@@ -177,7 +175,11 @@ impl<E: Env> Task<E> {
                 continue;
             };
             let GroupOptions { config, rules } = self.options();
-            match Box::pin(dead_letters::write(self, &config, due)).await {
+            let Some(to) = &config.dead_letter_topic else {
+                self.share.change(&rules, Window::drop_due_letters)?;
+                continue;
+            };
+            match Box::pin(dead_letters::write(self, to, &config, due)).await {
                 Ok(done) => {
                     let archive =
                         |it: &mut Window| done.iter().for_each(|x| it.on_letters_written(x));
@@ -196,7 +198,7 @@ impl<E: Env> Task<E> {
                     if warning.on_failure(clock.now()).is_some() {
                         warn!(
                             target: LOG_TARGET,
-                            %group, topic, partition, offset, to = config.dead_letter_topic, %error,
+                            %group, topic, partition, offset, to, %error,
                             "a record waits for its dead letter"
                         );
                     }
@@ -218,7 +220,7 @@ impl<E: Env> Task<E> {
             let _ = self.share.change(&rules, |window| window.on_time(&rules, now));
             if now >= interval_end {
                 let _ = self.share.change(&rules, Window::request_write);
-                self.log_dropped();
+                self.share.lock().losses.on_check();
                 interval_end = now.after(CHECK_INTERVAL);
             }
             let checks_at = {
@@ -251,18 +253,5 @@ impl<E: Env> Task<E> {
         }
         shares.remove(&self.share, Inactive::Replaced);
         Err(Inactive::Replaced)
-    }
-
-    fn log_dropped(&self) {
-        let (ShareKey { group, partition, .. }, topic) = (&self.share.key, &self.topic);
-        let records = std::mem::take(&mut self.share.lock().dropped);
-        if records > 0 {
-            warn!(
-                target: LOG_TARGET,
-                %group, topic, partition, records,
-                "records were given up without a dead letter; set errors.deadletterqueue.topic.name \
-                for the group to keep such records"
-            );
-        }
     }
 }
