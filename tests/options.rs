@@ -129,7 +129,9 @@ fn options_that_are_only_stored_are_kafkas() {
         [(STORED_BY_GROUPS, "group"), (STORED_BY_CLIENT_METRICS, "client_metrics")]
     {
         let mut facts = facts(entity);
-        for option in GROUP_OPTIONS.iter().filter(|_| entity == "group") {
+        let of_kafka =
+            GROUP_OPTIONS.iter().filter(|option| !option.name.starts_with("share.retry."));
+        for option in of_kafka.filter(|_| entity == "group") {
             let fact = facts.remove(option.name).expect("Kafka has the option");
             agrees(option, &fact);
             assert_eq!(option.broker_name.unwrap_or(""), fact.synonyms, "{}: synonym", option.name);

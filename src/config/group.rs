@@ -44,6 +44,12 @@ pub const GROUP_OPTIONS: &[Opt] = &[
         .doc("How long a member holds a record before it is delivered again."),
     own("share.renew.acknowledge.enable", Kind::Boolean, "true")
         .doc("Whether members may renew their locks."),
+    own("share.retry.backoff.ms", Kind::Int, "0")
+        .range(at_least(0))
+        .doc("How long a record waits after its first failure. It doubles with each further one."),
+    own("share.retry.backoff.max.ms", Kind::Int, "900000")
+        .range(at_least(0))
+        .doc("The delay before a retry doubles up to this."),
     own("errors.deadletterqueue.topic.name", Kind::String, "")
         .verify(check_dead_letter_topic)
         .doc("The topic for records that were rejected or have reached the delivery limit."),

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::broker::BrokerConfig;
+use super::group::GROUP_OPTIONS;
+use super::option::find;
 use crate::types::iso_duration::{self, Fractions};
 
 /// Where a group begins in a partition that is new to it.
@@ -23,6 +25,8 @@ pub(crate) struct DeliveryConfig {
     pub locks_max: i32,
     pub lock_duration_ms: i32,
     pub may_renew: bool,
+    pub backoff_ms: i32,
+    pub backoff_ms_max: i32,
     pub dead_letter_topic: Option<String>,
     pub copies_records: bool,
 }
@@ -36,6 +40,10 @@ impl DeliveryConfig {
         let number = |name: &str, default: i32, min: i32, max: i32| {
             let value = text(name).and_then(|it| it.parse::<i32>().ok());
             value.map_or(default, |it| it.max(min).min(max))
+        };
+        let own_number = |name: &str| {
+            let value = text(name).or_else(|| find(GROUP_OPTIONS, name)?.default_text());
+            value.and_then(|value| value.parse().ok()).unwrap_or(0)
         };
         let reset = text("share.auto.offset.reset").and_then(OffsetReset::parse);
         let topic = text("errors.deadletterqueue.topic.name").filter(|it| !it.is_empty());
@@ -60,6 +68,8 @@ impl DeliveryConfig {
                 broker.group_share_min_record_lock_duration_ms,
                 broker.group_share_max_record_lock_duration_ms,
             ),
+            backoff_ms: own_number("share.retry.backoff.ms"),
+            backoff_ms_max: own_number("share.retry.backoff.max.ms"),
             may_renew: !is("share.renew.acknowledge.enable", "false"),
             dead_letter_topic: topic.map(str::to_owned),
             copies_records: is("errors.deadletterqueue.copy.record.enable", "true"),

@@ -1,7 +1,7 @@
 //! The records of one partition that are in flight for one share group.
 //!
 //!   Available -> Acquired -> Acknowledged
-//!                         -> Available, until the delivery limit
+//!                         -> Available, until the delivery limit; through Delayed if the group has a backoff
 //!                         -> Archived, through Archiving if the group has a dead-letter topic
 //!
 //! A change counts in memory at once, and is never rolled back: a write that has failed may have been stored all
@@ -21,6 +21,10 @@ pub mod acquire;
 #[cfg(test)]
 mod tests;
 
+/// How many delayed records and runs of complete ones take no room in the window of a group with a backoff. Each may
+/// need a range in the coordinator's record.
+const EXEMPT_MAX: u64 = 10_000;
+
 /// The options of the group. They may differ from one event to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
@@ -30,6 +34,14 @@ pub struct Rules {
     pub lock_duration: Duration,
     pub may_renew: bool,
     pub has_dead_letters: bool,
+    pub backoff: Option<Backoff>,
+}
+
+/// The delay before a retry. It doubles with each failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Backoff {
+    pub first: Duration,
+    pub max: Duration,
 }
 
 /// Numbers the writes of one window.
@@ -101,6 +113,7 @@ pub enum Absence {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum State {
     Available,
+    Delayed { since: Instant },
     Acquired { member: Text, until: Instant },
     Acknowledged,
     Archiving { cause: Cause, stored_by: WriteId },
@@ -121,14 +134,46 @@ pub struct Window {
     deliveries: RangeMap<Delivery>,
     /// What the next write will have, if one is needed.
     unwritten: Option<StoredState>,
-    /// The start offset of the write that is under way.
-    writing: Option<i64>,
+    /// Of the write that is under way.
+    writing: Option<Progress>,
     written: WriteId,
-    written_start: i64,
+    written_progress: Progress,
     counts: Counts,
 }
 
+/// What makes room for new records once it is stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Progress {
+    start: i64,
+    /// Records after it that are complete or delayed.
+    exempt: u64,
+}
+
+impl Backoff {
+    fn after(self, failures: i16) -> Duration {
+        let factor = 2_u32.saturating_pow(failures.max(1) as u32 - 1);
+        self.first.saturating_mul(factor).min(self.max)
+    }
+}
+
+impl Delivery {
+    /// When its lock or its delay ends. A delay follows the present options, so an operator can end it.
+    fn deadline(&self, rules: &Rules) -> Option<Instant> {
+        match self.state {
+            State::Acquired { until, .. } => Some(until),
+            State::Delayed { since } => {
+                Some(rules.backoff.map_or(since, |backoff| since.after(backoff.after(self.count))))
+            }
+            _ => None,
+        }
+    }
+}
+
 impl State {
+    fn before_retry(rules: &Rules, now: Instant) -> State {
+        if rules.backoff.is_some() { State::Delayed { since: now } } else { State::Available }
+    }
+
     fn is_complete(&self) -> bool {
         matches!(self, State::Acknowledged | State::Archived)
     }
@@ -139,7 +184,7 @@ impl State {
 
     fn stored(&self) -> Option<i8> {
         match self {
-            State::Available => Some(stored::AVAILABLE),
+            State::Available | State::Delayed { .. } => Some(stored::AVAILABLE),
             State::Acquired { .. } => None,
             State::Acknowledged => Some(stored::ACKNOWLEDGED),
             State::Archiving { .. } => Some(stored::ARCHIVING),
@@ -153,7 +198,8 @@ fn length(offsets: &Range<i64>) -> u64 {
 }
 
 impl Window {
-    pub fn load(state: &StoredState, rules: &Rules) -> Window {
+    /// The time of a failure is not stored, so each delay begins again.
+    pub fn load(state: &StoredState, rules: &Rules, now: Instant) -> Window {
         assert!(state.start() >= 0, "the start offset is stored before the first delivery");
         let mut window = Window {
             start: state.start(),
@@ -161,7 +207,7 @@ impl Window {
             unwritten: None,
             writing: None,
             written: WriteId::default(),
-            written_start: state.start(),
+            written_progress: Progress::default(),
             counts: Counts::default(),
         };
         for (offsets, Outcome { delivery_count: count, state }) in state.outcomes() {
@@ -172,10 +218,12 @@ impl Window {
                 stored::ACKNOWLEDGED => State::Acknowledged,
                 stored::ARCHIVING => State::Archiving { cause, stored_by: window.written },
                 stored::ARCHIVED => State::Archived,
+                _ if count > 0 => State::before_retry(rules, now),
                 _ => State::Available,
             };
             window.deliveries.set(offsets, Delivery { state, count: count.max(0) });
         }
+        window.written_progress = window.progress();
         // Kafka's leaders store the start offset from before their last write.
         window.advance();
         window
@@ -203,7 +251,7 @@ impl Window {
             let state = match kind {
                 AcknowledgeType::Gap => self.absent(&offsets, Absence::Compacted),
                 AcknowledgeType::Accept => State::Acknowledged,
-                AcknowledgeType::Release => self.after_failure(&offsets, count, rules),
+                AcknowledgeType::Release => self.after_failure(&offsets, count, rules, now),
                 AcknowledgeType::Reject => self.given_up(&offsets, Cause::Rejected, rules),
                 AcknowledgeType::Renew => Window::lock(member, rules, now),
                 AcknowledgeType::GiveBack => {
@@ -250,8 +298,8 @@ impl Window {
         Ok(parts)
     }
 
-    pub fn on_session_ended(&mut self, member: &Text, rules: &Rules) {
-        self.release(|it| it.state.is_held_by(member), rules);
+    pub fn on_session_ended(&mut self, member: &Text, rules: &Rules, now: Instant) {
+        self.release(|it| it.state.is_held_by(member), rules, now);
     }
 
     /// The offsets that the member holds.
@@ -260,20 +308,21 @@ impl Window {
         held.map(|(offsets, _)| offsets)
     }
 
-    /// Ends the locks that have run out.
+    /// Ends the locks and the delays that have run out.
     pub fn on_time(&mut self, rules: &Rules, now: Instant) {
-        let is_over =
-            |it: &Delivery| matches!(it.state, State::Acquired { until, .. } if until <= now);
-        self.counts.expired += self.release(is_over, rules);
+        let is_over = |delivery: &Delivery| delivery.deadline(rules).is_some_and(|at| at <= now);
+        let is_due = |delivery: &Delivery| {
+            matches!(delivery.state, State::Delayed { .. }) && is_over(delivery)
+        };
+        for (offsets, Delivery { count, .. }) in self.find(is_due) {
+            self.unlock(offsets, count);
+        }
+        self.counts.expired += self.release(is_over, rules, now);
     }
 
-    /// When the first lock runs out.
-    pub fn next_deadline(&self) -> Option<Instant> {
-        let deadlines = self.deliveries.iter().filter_map(|(_, it)| match it.state {
-            State::Acquired { until, .. } => Some(until),
-            _ => None,
-        });
-        deadlines.min()
+    /// When the first lock or delay runs out.
+    pub fn next_deadline(&self, rules: &Rules) -> Option<Instant> {
+        self.deliveries.iter().filter_map(|(_, delivery)| delivery.deadline(rules)).min()
     }
 
     /// These offsets have nothing to deliver. Those that are locked can still be acknowledged.
@@ -326,12 +375,12 @@ impl Window {
         let complete = self.count(State::is_complete);
         let mut write = StoredState::new(self.start, complete.try_into().unwrap_or(i32::MAX));
         write.merge(&changes);
-        self.writing = Some(self.start);
+        self.writing = Some(self.progress());
         Some(write)
     }
 
     pub fn on_written(&mut self) {
-        self.written_start = self.writing.take().expect("a write was under way");
+        self.written_progress = self.writing.take().expect("a write was under way");
         self.written.0 += 1;
     }
 
@@ -341,8 +390,18 @@ impl Window {
     }
 
     /// Whether the stored state has everything, and nothing remains to be done.
-    pub fn is_idle(&self) -> bool {
+    pub fn is_idle(&self, rules: &Rules) -> bool {
+        // Each load would begin its delay again, and workers that come and go would never get it.
+        let awaits_retry =
+            |(_, delivery): (_, &Delivery)| delivery.count > 0 && !delivery.state.is_complete();
+        if rules.backoff.is_some() && self.deliveries.iter().any(awaits_retry) {
+            return false;
+        }
         self.written == self.last_write() && self.acquired_count() + self.archiving_count() == 0
+    }
+
+    pub fn delayed_count(&self) -> u64 {
+        self.count(|state| matches!(state, State::Delayed { .. }))
     }
 
     pub fn acquired_count(&self) -> u64 {
@@ -382,22 +441,40 @@ impl Window {
         })
     }
 
+    fn find(&self, matches: impl Fn(&Delivery) -> bool) -> Vec<(Range<i64>, Delivery)> {
+        let found = self.deliveries.iter().filter(|(_, delivery)| matches(delivery));
+        found.map(|(offsets, delivery)| (offsets, delivery.clone())).collect()
+    }
+
+    fn progress(&self) -> Progress {
+        let runs =
+            self.deliveries.iter().filter(|(_, delivery)| delivery.state.is_complete()).count();
+        let delayed = self.delayed_count();
+        let excess = (runs as u64 + delayed).saturating_sub(EXEMPT_MAX);
+        Progress { start: self.start, exempt: self.count(State::is_complete) + delayed - excess }
+    }
+
     /// Returns the number of records.
-    fn release(&mut self, matches: impl Fn(&Delivery) -> bool, rules: &Rules) -> u64 {
-        let found = self.deliveries.iter().filter(|(_, it)| matches(it));
+    fn release(&mut self, matches: impl Fn(&Delivery) -> bool, rules: &Rules, now: Instant) -> u64 {
         let mut released = 0;
-        for (offsets, count) in Vec::from_iter(found.map(|(offsets, it)| (offsets, it.count))) {
+        for (offsets, Delivery { count, .. }) in self.find(matches) {
             released += length(&offsets);
-            let state = self.after_failure(&offsets, count, rules);
+            let state = self.after_failure(&offsets, count, rules, now);
             self.set(offsets, state, count);
         }
         self.advance();
         released
     }
 
-    fn after_failure(&mut self, offsets: &Range<i64>, count: i16, rules: &Rules) -> State {
+    fn after_failure(
+        &mut self,
+        offsets: &Range<i64>,
+        count: i16,
+        rules: &Rules,
+        now: Instant,
+    ) -> State {
         if count < rules.delivery_limit {
-            return State::Available;
+            return State::before_retry(rules, now);
         }
         self.given_up(offsets, Cause::DeliveryLimit, rules)
     }

@@ -16,7 +16,7 @@ use self::losses::LossLog;
 use crate::config::share::DeliveryConfig;
 use crate::coordinator::share::{FEATURE, ShareKey};
 use crate::delivery::acknowledgement::{AcknowledgeError, AcknowledgeType, Acknowledgement};
-use crate::delivery::window::{Rules, Window, WriteId};
+use crate::delivery::window::{Backoff, Rules, Window, WriteId};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::probe::{Event, ShareEvent};
@@ -135,6 +135,10 @@ impl GroupOptions {
             lock_duration: Duration::from_millis(config.lock_duration_ms as u64),
             may_renew: config.may_renew,
             has_dead_letters: config.dead_letter_topic.is_some(),
+            backoff: (config.backoff_ms > 0).then(|| Backoff {
+                first: Duration::from_millis(config.backoff_ms as u64),
+                max: Duration::from_millis(config.backoff_ms_max.max(config.backoff_ms) as u64),
+            }),
         };
         GroupOptions { config, rules }
     }
@@ -278,7 +282,7 @@ impl SharePartition {
         if window.wants_write() {
             self.write_due.notify_one();
         }
-        if window.next_deadline().is_some_and(|at| at < state.checks_at) {
+        if window.next_deadline(rules).is_some_and(|at| at < state.checks_at) {
             self.check_due.notify_one();
         }
         let counts = window.take_counts();
@@ -322,7 +326,7 @@ impl SharePartition {
                 });
                 window.acknowledge(member, &held, rules, now).expect("the member holds them");
             }
-            window.on_session_ended(member, rules);
+            window.on_session_ended(member, rules, now);
         })?;
 
         // The broker may be stopping.

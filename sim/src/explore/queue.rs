@@ -50,6 +50,7 @@ const RULES: Rules = Rules {
     lock_duration: Duration::from_secs(1),
     may_renew: true,
     has_dead_letters: true,
+    backoff: None,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -142,7 +143,7 @@ impl Queue {
         let epoch = self.leaders.len() as i32;
         let read = self.decide(|it, ctx| it.read(&key(), epoch, ctx));
         let (state_epoch, stored) = read.map_err(|code| code.to_string())?;
-        let (window, now) = (Window::load(&stored, &RULES), Instant::default());
+        let (window, now) = (Window::load(&stored, &RULES, Instant::default()), Instant::default());
         self.leaders.push(Some(Leader { window, now, write: None, waiting: [None; 2] }));
         let loaded = ShareEvent::Loaded { state_epoch, state: probes::state(&stored) };
         self.model.observe(epoch, &loaded).map_err(text)
@@ -270,7 +271,7 @@ impl Leader {
     fn steps(&self, left: Scope) -> Vec<Step> {
         let Leader { window, write, waiting, .. } = self;
         let mut steps = vec![
-            (Step::TimeOut, left.timeouts > 0 && window.next_deadline().is_some()),
+            (Step::TimeOut, left.timeouts > 0 && window.next_deadline(&RULES).is_some()),
             (Step::SendWrite, window.wants_write()),
             (Step::HearOfWrite, write.is_some()),
             (Step::WriteLetter, window.due_letters().next().is_some()),

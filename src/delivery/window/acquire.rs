@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{Absence, Delivery, Rules, State, Window};
+use super::{Absence, Delivery, Progress, Rules, State, Window};
 use crate::protocol::wire::Text;
 use crate::types::Instant;
 
@@ -68,6 +68,10 @@ impl Window {
             if room <= 0 {
                 break;
             }
+            // All batches in between would be read and sent.
+            if wanted.as_ref().is_some_and(|wanted| part.start - wanted.start > rules.locks_max) {
+                break;
+            }
             let end = part.end.min(part.start.saturating_add(room));
             room -= end - part.start;
             wanted.get_or_insert(part).end = end;
@@ -93,12 +97,12 @@ impl Window {
         // The delivery limit may have been lowered.
         let is_exhausted =
             |it: &Delivery| it.state == State::Available && it.count >= rules.delivery_limit;
-        self.release(is_exhausted, rules);
+        self.release(is_exhausted, rules, now);
         let (room, is_exact) = (demand.records_max, demand.is_exact);
         let mut selection = Selection { demand, ranges: Vec::new(), room, is_exact };
         let limit = self.limit(rules);
         let overshoot = if is_exact { 0 } else { OVERSHOOT_MAX };
-        let end_max = limit.max(self.written_start.saturating_add(rules.locks_max + overshoot));
+        let end_max = limit.max(self.room_end(rules).saturating_add(overshoot));
         let mut at = from;
         for LogBatch { offsets, is_skipped } in batches {
             if selection.room <= 0 || at >= limit {
@@ -123,7 +127,14 @@ impl Window {
 
     /// No batch is begun from here on. The stored start counts, so a failover repeats one window at most.
     fn limit(&self, rules: &Rules) -> i64 {
-        self.end().max(self.written_start.saturating_add(rules.locks_max))
+        self.end().max(self.room_end(rules))
+    }
+
+    /// A delayed record holds the start for long, and must not stop the records behind it.
+    fn room_end(&self, rules: &Rules) -> i64 {
+        let Progress { start, exempt } = self.written_progress;
+        let exempt = if rules.backoff.is_some() { exempt } else { 0 };
+        start.saturating_add(rules.locks_max).saturating_add_unsigned(exempt)
     }
 
     /// Takes the available records of one batch.

@@ -9,6 +9,7 @@ const RULES: Rules = Rules {
     lock_duration: Duration::from_secs(30),
     may_renew: true,
     has_dead_letters: false,
+    backoff: None,
 };
 
 struct Queue {
@@ -24,7 +25,7 @@ impl Queue {
     fn new(batches: i64, size: i64) -> Queue {
         let batch = |at| LogBatch { offsets: at * size..(at + 1) * size, is_skipped: false };
         let (stored, log) = (StoredState::new(0, 0), (0..batches).map(batch).collect());
-        let window = Window::load(&stored, &RULES);
+        let window = Window::load(&stored, &RULES, Instant::default());
         Queue { window, stored, log, rules: RULES, is_exact: false, now: Instant::default() }
     }
 
@@ -81,7 +82,7 @@ fn the_window_moves_only_when_its_first_record_is_complete_and_stored() {
     let repeated = queue.ack("b", &[(0..1, Accept)]).unwrap();
     assert!(queue.fetch("b", 10).is_empty() && queue.window.written() < repeated);
     queue.write();
-    assert!(queue.window.written() == repeated && queue.window.is_idle());
+    assert!(queue.window.written() == repeated && queue.window.is_idle(&RULES));
     assert_eq!(queue.fetch("b", 10), [(100..110, 1)]);
 }
 
@@ -137,7 +138,7 @@ fn a_new_leader_delivers_the_holes_between_the_stored_ranges() {
     queue.fetch("a", 30);
     queue.ack("a", &[(10..20, Accept), (20..25, Release)]).unwrap();
     queue.write();
-    queue.window = Window::load(&queue.stored, &RULES);
+    queue.window = Window::load(&queue.stored, &RULES, queue.now);
     assert_eq!(queue.fetch("b", 30), [(0..10, 1), (20..25, 2), (25..30, 1)]);
 }
 
@@ -145,7 +146,7 @@ fn a_new_leader_delivers_the_holes_between_the_stored_ranges() {
 fn aborted_and_compacted_records_are_complete_without_a_delivery() {
     let mut queue = Queue::new(4, 10);
     queue.fetch("a", 10);
-    queue.window.on_session_ended(&"a".into(), &RULES);
+    queue.window.on_session_ended(&"a".into(), &RULES, queue.now);
     queue.log[2].is_skipped = true;
     queue.log.remove(0);
     assert_eq!(queue.fetch("a", 100), [(10..20, 1), (30..40, 1)]);
@@ -161,7 +162,7 @@ fn a_record_waits_for_its_dead_letter_and_the_letter_for_the_write() {
     queue.ack("a", &[(0..1, Reject), (1..2, Accept)]).unwrap();
     assert_eq!(queue.window.due_letters().count(), 0);
     queue.write();
-    queue.window = Window::load(&queue.stored, &queue.rules);
+    queue.window = Window::load(&queue.stored, &queue.rules, queue.now);
     queue.window.skip(0..2, Absence::Deleted);
     let due = queue.window.due_letters().next().unwrap();
     assert_eq!((&due.offsets, due.cause, queue.window.start()), (&(0..1), Cause::Rejected, 0));
@@ -202,4 +203,45 @@ fn each_record_that_nobody_will_process_is_counted_once() {
 
     let Counts { dropped, deleted, compacted, .. } = queue.window.take_counts();
     assert_eq!([dropped, deleted, compacted], [2..4, 9..20, 20..30].each_ref().map(Loss::of));
+}
+
+const BACKOFF: Backoff = Backoff { first: Duration::from_secs(10), max: Duration::from_secs(30) };
+
+#[test]
+fn a_delay_doubles_up_to_its_maximum_and_outlasts_the_leader() {
+    let mut queue = Queue::new(1, 1);
+    queue.rules.backoff = Some(BACKOFF);
+    queue.fetch("a", 1);
+
+    for (attempt, seconds) in (2..).zip([10, 20, 30, 30]) {
+        queue.ack("a", &[(0..1, Release)]).unwrap();
+        queue.write();
+        if attempt == 3 {
+            queue.window = Window::load(&queue.stored, &queue.rules, queue.now);
+        }
+
+        queue.wait(seconds - 1);
+        assert_eq!(queue.fetch("a", 1), []);
+        queue.wait(1);
+        assert!(!queue.window.is_idle(&queue.rules));
+        assert_eq!(queue.fetch("a", 1), [(0..1, attempt)]);
+    }
+}
+
+#[test]
+fn records_pass_a_delayed_one_until_too_many_are_delayed() {
+    for (answer, reached) in [(Accept, 30_000), (Release, EXEMPT_MAX as i64 + RULES.locks_max)] {
+        let mut queue = Queue::new(300, 100);
+        queue.rules.backoff = Some(BACKOFF);
+        while let [(offsets, _)] = &queue.fetch("a", 100)[..] {
+            let answer = if offsets.start == 0 { Release } else { answer };
+            queue.ack("a", &[(offsets.clone(), answer)]).unwrap();
+            queue.write();
+        }
+        assert_eq!(queue.window.start()..queue.window.end(), 0..reached);
+
+        queue.rules.backoff = None;
+        queue.wait(0);
+        assert_eq!(queue.fetch("a", 100), [(0..100, 2)]);
+    }
 }

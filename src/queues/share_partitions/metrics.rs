@@ -34,7 +34,7 @@ impl SharePartitions {
 
     pub fn write_metrics(&self, image: &MetadataImage, out: &mut Exposition) {
         let all = Vec::from_iter(self.table().values().cloned());
-        let values = |it: &Window| [it.archiving_count(), it.acquired_count()];
+        let values = |it: &Window| [it.archiving_count(), it.acquired_count(), it.delayed_count()];
         let rows = Vec::from_iter(all.iter().filter_map(|it| {
             let labels = Labels::new().with("group", &it.key.group);
             let labels = labels.with("topic", &image.topic_by_id(it.key.topic)?.name);
@@ -43,6 +43,7 @@ impl SharePartitions {
         let families = [
             ("ottla_share_dead_letters_waiting", "Records whose dead letter is not written yet."),
             ("ottla_share_locked_records", "Records that members hold."),
+            ("ottla_share_delayed_records", "Records that wait for their retry."),
         ];
         for (column, (name, help)) in families.into_iter().enumerate() {
             out.family(name, Kind::Gauge, help);

@@ -14,7 +14,7 @@ use crate::coordination::share_state::{read, write};
 use crate::coordinator::share::ShareKey;
 use crate::coordinator::share::state::Epochs;
 use crate::delivery::stored::StoredState;
-use crate::delivery::window::Window;
+use crate::delivery::window::{Rules, Window};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::probe::ShareEvent;
@@ -82,7 +82,12 @@ impl<E: Env> Task<E> {
             // Otherwise the next leader would choose again, and skip what has come since.
             self.write(epochs, &stored).await?;
         }
-        self.share.set_window(Ok(Window::load(&stored, &self.options().rules)));
+        let window = Window::load(&stored, &self.options().rules, self.queues.env().clock().now());
+        let has_delays = window.delayed_count() > 0;
+        self.share.set_window(Ok(window));
+        if has_delays {
+            self.share.check_due.notify_one();
+        }
         let loaded = || ShareEvent::Loaded { state_epoch: state, state: probes::state(&stored) };
         self.share.report(self.queues.env(), loaded);
         Ok(epochs)
@@ -214,8 +219,9 @@ impl<E: Env> Task<E> {
         let mut interval_end = clock.now().after(CHECK_INTERVAL);
         loop {
             self.check_leader()?;
-            self.remove_if_unused()?;
-            let (rules, now) = (self.options().rules, clock.now());
+            let rules = self.options().rules;
+            self.remove_if_unused(&rules)?;
+            let now = clock.now();
             // Both fail only while the state is being loaded.
             let _ = self.share.change(&rules, |window| window.on_time(&rules, now));
             if now >= interval_end {
@@ -225,7 +231,8 @@ impl<E: Env> Task<E> {
             }
             let checks_at = {
                 let mut state = self.share.lock();
-                let deadline = state.window.as_ref().ok().and_then(Window::next_deadline);
+                let deadline =
+                    state.window.as_ref().ok().and_then(|window| window.next_deadline(&rules));
                 state.checks_at = deadline.map_or(interval_end, |at| at.min(interval_end));
                 state.checks_at
             };
@@ -244,10 +251,11 @@ impl<E: Env> Task<E> {
     }
 
     /// No session can begin meanwhile, so no lock is lost.
-    fn remove_if_unused(&self) -> Result<(), Inactive> {
+    fn remove_if_unused(&self, rules: &Rules) -> Result<(), Inactive> {
         let shares = self.queues.share_partitions();
         let sessions = shares.sessions();
-        if sessions.has_group(&self.share.key.group) || self.share.view(Window::is_idle) != Ok(true)
+        if sessions.has_group(&self.share.key.group)
+            || self.share.view(|window| window.is_idle(rules)) != Ok(true)
         {
             return Ok(());
         }

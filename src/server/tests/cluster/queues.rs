@@ -186,3 +186,22 @@ fn locks_outlast_reassignments_that_keep_the_leader() {
         assert_eq!(take(worker, 9).await[0].consumed.offset, Offset(1));
     });
 }
+
+#[test]
+fn a_retry_comes_after_its_delay_also_to_a_new_worker() {
+    run(async {
+        let queue = Queue::start(3).await;
+        queue.configure("share.retry.backoff.ms", "4000").await;
+        queue.add(1, ["job"]).await;
+
+        let mut worker = queue.worker();
+        let held = take(&mut worker, 1).await;
+        let failed_at = now();
+        answer(&mut worker, &held, Acknowledge::Release).await;
+        worker.close().await.unwrap();
+        sleep(2 * SECOND).await;
+
+        assert_eq!(attempts(&take(&mut queue.worker(), 1).await), [2]);
+        assert_eq!(now().since(failed_at).as_secs(), 4);
+    });
+}
