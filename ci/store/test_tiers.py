@@ -76,6 +76,18 @@ def test_java_the_console_and_share_groups_read_the_store(new, bucket):
     assert subprocess.check_output(java, text=True, timeout=120).endswith(lines(0, 300))
 
 
+def test_a_queue_downloads_its_backlog_once(new, store):
+    node = new(store).start()
+    create(node, "t", TIERED)
+    jobs = "".join(f"{number:1000}\n" for number in range(6000))
+    ottla(node, "produce", "t", stdin=jobs)
+    wait_until_offloaded(node, "t")
+
+    ottla(node, "config", "set", "--group", "g", "share.auto.offset.reset=earliest", "share.partition.max.record.locks=100")
+    assert ottla(node, "consume", "t", "-g", "g", "--share", "-e").stdout == jobs
+    assert metric(node, REMOTE + "fetchbytes_total") < 1.05 * len(jobs)
+
+
 def test_list_offsets_delete_records_and_turning_tiers_off(new, store):
     node = new(store).start()
     create(node, "t", TIERED)

@@ -32,6 +32,7 @@ use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::protocol::records::record::{Header, Record};
 use crate::protocol::wire::{Records, Text};
 use crate::queues::Queues;
+use crate::tiers::tiering::read::Wanted;
 use crate::types::Offset;
 use crate::types::cold::ColdCollect;
 
@@ -144,7 +145,8 @@ async fn read_records<E: Env>(task: &Task<E>, offsets: Vec<i64>) -> Result<Copie
     let bytes = match partition.read(&params) {
         Err(FetchError::OutOfRange(log)) => return none_below(log.start.max(from.plus(1))),
         Err(FetchError::Tiered(log)) => {
-            task.queues.tiering.read(&partition, &log, &params).await.map_err(unreadable)?
+            let wanted = Wanted { end: Offset(offsets[offsets.len() - 1] + 1), is_exact: true };
+            task.queues.tiering.read(&partition, &log, &params, wanted).await.map_err(unreadable)?
         }
         read => {
             let slice = read.map_err(unreadable)?.plan.resolve().await.map_err(unreadable)?;

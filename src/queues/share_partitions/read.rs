@@ -22,7 +22,7 @@ use crate::partition::fetch::{FetchError, FetchParams};
 use crate::partition::tier::TieredRead;
 use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use crate::tiers::tiering::Tiering;
-use crate::tiers::tiering::read::RemoteRecords;
+use crate::tiers::tiering::read::{RemoteRecords, Wanted};
 use crate::types::Offset;
 use crate::types::cold::ColdFromIter;
 use bytes::Bytes;
@@ -156,9 +156,10 @@ impl SharePartition {
         params: &FetchParams,
     ) -> Result<Option<Found<E>>, ShareReadError> {
         let from = params.fetch_offset;
+        let part = Wanted { end: Offset(wanted.end), is_exact: read.demand.is_exact };
         let records = read
             .tiering
-            .try_read(read.partition, log, params)
+            .try_read_part(read.partition, log, params, Some(part))
             .map_err(|it| ShareReadError::Log(from, it.into()))?;
         let Some(RemoteRecords { bytes, aborted }) = records.filter(|it| !it.bytes.is_empty())
         else {

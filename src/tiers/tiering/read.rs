@@ -2,6 +2,7 @@
 //! wakes the readers of the partition. So a slow store holds up no other partition of the request.
 //!
 //! The first read takes one block. A reader that goes on from there gets whole objects, some of them ahead.
+//! A queue takes so little at a time that these would leave the cache unread, so it gets one block ahead.
 
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -34,6 +35,14 @@ pub(crate) struct RemoteRecords {
     pub aborted: Vec<AbortedTxn>,
 }
 
+/// What a queue will use of a read. The rest is neither charged nor taken for read.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted {
+    pub end: Offset,
+    /// If not, it also uses the rest of the last batch.
+    pub is_exact: bool,
+}
+
 /// The downloads for one partition.
 struct Downloads<'a, E: Env> {
     tiering: &'a Arc<Tiering<E>>,
@@ -48,6 +57,16 @@ impl<E: Env> Tiering<E> {
         partition: &Arc<Partition<E>>,
         log: &TieredRead,
         params: &FetchParams,
+    ) -> Result<Option<RemoteRecords>, TierError> {
+        self.try_read_part(partition, log, params, None)
+    }
+
+    pub fn try_read_part(
+        self: &Arc<Self>,
+        partition: &Arc<Partition<E>>,
+        log: &TieredRead,
+        params: &FetchParams,
+        wanted: Option<Wanted>,
     ) -> Result<Option<RemoteRecords>, TierError> {
         let led = &self.led(partition, log.leader_epoch);
         let manifest = self.try_manifest(led).inspect_err(|error| self.warn("reading", error))?;
@@ -68,12 +87,14 @@ impl<E: Env> Tiering<E> {
         let mut downloads = Downloads { tiering: self, led, cache: self.cache() };
         for segment in manifest.segments_from(from) {
             let Some(index) = downloads.index(segment, false)? else { break };
-            if is_sequential {
+            if is_sequential && wanted.is_some() {
+                downloads.read_next_block(manifest.segments_from(from), from);
+            } else if is_sequential {
                 downloads.read_ahead(manifest.segments_from(from), from);
             }
             let Some((extent, bytes)) = downloads.bytes_from(segment, &index, from)? else { break };
             let Some((taken, end, is_last)) =
-                take_batches(bytes, (from, segment.end, limit), params)
+                take_batches(bytes, (from, segment.end, limit), params, wanted)
             else {
                 // Compaction has removed the rest of this segment.
                 from = segment.end;
@@ -87,7 +108,12 @@ impl<E: Env> Tiering<E> {
                 ends.rotate_right(1);
                 ends[0] = Some(end);
             }
-            self.fetch_throttle.record(taken.len() as u64, false, rate, self.now());
+            self.fetch_throttle.record(
+                charged_bytes(&taken, from, wanted),
+                false,
+                rate,
+                self.now(),
+            );
             let aborted = index
                 .aborted
                 .iter()
@@ -104,6 +130,7 @@ impl<E: Env> Tiering<E> {
         partition: &Arc<Partition<E>>,
         log: &TieredRead,
         params: &FetchParams,
+        wanted: Wanted,
     ) -> Result<Bytes, TierError> {
         let wait =
             Duration::from_millis(self.cluster.settings().config.remote_fetch_max_wait_ms as u64);
@@ -111,7 +138,7 @@ impl<E: Env> Tiering<E> {
             .cluster
             .env
             .clock()
-            .timeout(wait, self.until(|| self.try_read(partition, log, params)))
+            .timeout(wait, self.until(|| self.try_read_part(partition, log, params, Some(wanted))))
             .await;
         Ok(read.unwrap_or(Err(TierError::Slow))?.bytes)
     }
@@ -127,15 +154,18 @@ fn gap_until(from: Offset, end: Offset) -> RemoteRecords {
     RemoteRecords { bytes: batch.build(), aborted: Vec::new() }
 }
 
-/// The batches from `from` on that fit, their end, and whether no others follow. `None` if the segment has none.
+/// The batches from `from` on that fit, how far they are used, and whether no others follow. `None` if the segment has none.
 fn take_batches(
     bytes: Bytes,
     (from, segment_end, limit): (Offset, Offset, Offset),
     params: &FetchParams,
+    wanted: Option<Wanted>,
 ) -> Option<(Bytes, Offset, bool)> {
     let (mut first, mut at, mut end) = (None, 0, from);
+    let mut used_end = from;
     while let Ok(batch) = BatchHeader::parse(&bytes[at..])
         && batch.next_offset() <= segment_end
+        && (first.is_none() || wanted.is_none_or(|wanted| end < wanted.end))
     {
         let next = at + batch.size_bytes() as usize;
         if batch.next_offset() > from {
@@ -146,6 +176,11 @@ fn take_batches(
                 break;
             }
             end = batch.next_offset();
+            // After a gap the batch may begin beyond all that is wanted.
+            used_end = match wanted.filter(|wanted| wanted.is_exact) {
+                Some(wanted) => end.min(wanted.end.max(batch.base_offset().plus(1))),
+                None => end,
+            };
         }
         at = next;
     }
@@ -153,7 +188,15 @@ fn take_batches(
     // A small response that a slow client holds must not keep a whole object in memory.
     let taken =
         if taken.len() < BLOCK_BYTES as usize / 2 { Bytes::copy_from_slice(&taken) } else { taken };
-    Some((taken, end, at == bytes.len()))
+    Some((taken, used_end, used_end == end && at == bytes.len()))
+}
+
+/// A queue may read a batch in many parts, and pays for it with the first one.
+fn charged_bytes(taken: &Bytes, from: Offset, wanted: Option<Wanted>) -> u64 {
+    let paid = BatchHeader::parse(taken)
+        .ok()
+        .filter(|first| wanted.is_some() && first.base_offset() < from);
+    taken.len() as u64 - paid.map_or(0, |first| u64::from(first.size_bytes()))
 }
 
 impl<E: Env> Downloads<'_, E> {
@@ -213,6 +256,19 @@ impl<E: Env> Downloads<'_, E> {
         }
     }
 
+    /// Begins the download of the block after the one with this offset.
+    fn read_next_block(&mut self, segments: &[RemoteSegment], from: Offset) {
+        // It is the second one from here, or the first one of the next segment.
+        for (segment, position) in segments.iter().zip([1, 0]) {
+            let Ok(Some(index)) = self.index(segment, true) else { return };
+            if let Some(block) = index.blocks.iter().filter(|block| block.end > from).nth(position)
+            {
+                self.request(segment, &[*block], true);
+                return;
+            }
+        }
+    }
+
     /// Without blocks this is for the index.
     fn request(
         &mut self,
@@ -249,5 +305,51 @@ impl<E: Env> Downloads<'_, E> {
             });
         }
         found.unwrap_or(Download::Running)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::LeaderEpoch;
+
+    #[test]
+    fn a_queue_takes_the_batches_that_it_wants_and_pays_for_each_once() {
+        let batches = [10, 20].map(|base| {
+            let mut batch = BatchBuilder::new(BatchOptions {
+                base_offset: Offset(base),
+                ..BatchOptions::default()
+            });
+            batch.extend_to(9);
+            batch.build()
+        });
+        // The batches that are taken and charged, and whether the block is spent.
+        let read = |from, end| {
+            let from = Offset(from);
+            let params = FetchParams {
+                fetch_offset: from,
+                bytes_max: u32::MAX,
+                at_least_one: true,
+                read_committed: false,
+                from_follower: false,
+                leader_only: true,
+                current_epoch: LeaderEpoch(0),
+                last_fetched_epoch: None,
+            };
+            let wanted = Some(Wanted { end: Offset(end), is_exact: true });
+            let (taken, _, is_spent) = take_batches(
+                batches.concat().into(),
+                (from, Offset(30), Offset(30)),
+                &params,
+                wanted,
+            )
+            .unwrap();
+            let size = batches[0].len();
+            (taken.len() / size, charged_bytes(&taken, from, wanted) as usize / size, is_spent)
+        };
+
+        assert_eq!(read(10, 5), (1, 1, false), "all that it wanted was in an earlier segment");
+        assert_eq!(read(15, 25), (2, 1, false));
+        assert_eq!(read(25, 30), (1, 0, true));
     }
 }
