@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::{ClientInfo, ReceivedRequest, RequestContext, Stage, table};
-use crate::broker::client_throttle::{Client, ClientThrottle};
+use crate::broker::client_throttle::{Client, ClientThrottle, FetchAllowance};
 use crate::config::listener::ListenerRole;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -213,6 +213,11 @@ impl Meter {
             request.session_epoch = -1;
         }
         false
+    }
+
+    /// `None` if the client has no quota for fetching.
+    pub(super) fn fetch_allowance(&self, now: Instant) -> Option<FetchAllowance> {
+        self.throttle.fetch_allowance(self.names(), now)
     }
 
     /// Charges the records of a fetch, and returns the `throttle_time_ms` of its response.

@@ -5,6 +5,7 @@
 //! The ranges of one partition succeed or fail together. The response waits until the results are stored.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::api::RequestContext;
 use crate::api::share_member::{Acknowledgements, Failure, ShareMember};
@@ -77,6 +78,7 @@ fn respond<E: Env>(
     }));
     let endpoint = |(node_id, host, port, rack)| NodeEndpoint { node_id, host, port, rack };
     ShareAcknowledgeResponse {
+        throttle_time_ms: sender.impose_pause(Duration::ZERO),
         acquisition_lock_timeout_ms: sender.options.config.lock_duration_ms,
         responses,
         node_endpoints: sender.endpoints(&leaders).into_iter().map(endpoint).collect(),

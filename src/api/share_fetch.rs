@@ -27,6 +27,7 @@ use crate::queues::share_partitions::read::{BatchSource, Delivered};
 use crate::queues::share_sessions::{CLOSE, OPEN, SessionFetch, ShareSessionError};
 use crate::types::TopicIdPartition;
 
+mod quota;
 mod wait;
 
 const BATCH_OPTIMIZED: i8 = 0;
@@ -53,10 +54,7 @@ pub(super) fn handle<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
         let (response, slices) = fetch(&ctx, request).await.unwrap_or_else(|code| {
             (ShareFetchResponse { error_code: code.code(), ..Default::default() }, Vec::new())
         });
-        if let Some(meter) = &ctx.meter {
-            let bytes = slices.iter().map(|it| it.len).sum();
-            encoder.throttle_time_ms = meter.on_fetched(bytes, ctx.broker.env().clock().now());
-        }
+        encoder.throttle_time_ms = encoder.throttle_time_ms.max(response.throttle_time_ms);
         encoder.encode(&response, slices)
     }))
 }
@@ -91,21 +89,25 @@ async fn fetch<E: Env>(
     {
         news.entry(id).or_default().acknowledged = it;
     }
-    let meter = ctx.meter.as_ref();
+    let mut pause = Duration::ZERO;
     if epoch != CLOSE && !is_renew_ack {
         for id in session.added.iter().chain(&session.failed) {
             news.entry(*id).or_default();
         }
         sender.refresh(&access, &session.added).await;
-        if meter.is_none_or(|it| it.admit_bytes(&mut request.max_bytes, clock.now())) {
-            for (id, fetched) in wait::acquire(&sender, &request, session, deadline).await {
-                news.entry(id).or_default().fetched = Some(fetched);
-            }
-            // The session may have ended while the log was read.
-            sender.release_without_session(EndedBy::Broker);
+
+        let metered = quota::acquire(&sender, request, session, deadline).await;
+        pause = metered.pause;
+        for (id, fetched) in metered.results {
+            news.entry(id).or_default().fetched = Some(fetched);
         }
+        // The session may have ended while the log was read.
+        sender.release_without_session(EndedBy::Broker);
     }
-    Ok(respond(&sender, news))
+
+    let (mut response, slices) = respond(&sender, news);
+    response.throttle_time_ms = sender.impose_pause(pause);
+    Ok((response, slices))
 }
 
 fn take_acknowledgements(request: &mut ShareFetchRequest) -> Acknowledgements {
@@ -157,7 +159,7 @@ fn respond<E: Env>(
             (data.acknowledge_error_code, data.acknowledge_error_message) = (code.code(), message);
         }
         match fetched {
-            Some(Ok(Delivered { ranges, source, bytes })) => {
+            Some(Ok(Delivered { ranges, source, bytes, .. })) => {
                 let len = bytes.end - bytes.start;
                 broker.meters().count(Some(id.0), |traffic| traffic.add(Traffic::BytesOut, len));
                 data.records = match source {

@@ -141,6 +141,20 @@ impl<'a, E: Env> ShareMember<'a, E> {
         broker.share_partitions().release(broker.queues(), &self.member, &self.options.rules, by);
     }
 
+    /// Returns the `throttle_time_ms` of the response. The member cannot acknowledge for so long, so its locks stand still.
+    pub fn impose_pause(&self, for_bytes: Duration) -> i32 {
+        let for_time_ms = self.ctx.meter.as_ref().map_or(0, |meter| meter.throttle_time_ms());
+        let pause = for_bytes.max(Duration::from_millis(for_time_ms as u64));
+        if !pause.is_zero() {
+            self.ctx.broker.share_partitions().extend_locks(
+                &self.member,
+                pause,
+                &self.options.rules,
+            );
+        }
+        pause.as_millis() as i32
+    }
+
     /// The id and the epoch of the leader, if `code` sends the client there (KIP-951).
     pub fn leader_after(&self, code: i16, (topic, index): TopicIdPartition) -> Option<(i32, i32)> {
         let image = error::includes_current_leader(code).then(|| self.ctx.broker.image())?;

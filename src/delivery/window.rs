@@ -308,6 +308,15 @@ impl Window {
         held.map(|(offsets, _)| offsets)
     }
 
+    pub fn extend_locks(&mut self, member: &Text, by: Duration) {
+        for (offsets, mut delivery) in self.find(|delivery| delivery.state.is_held_by(member)) {
+            if let State::Acquired { until, .. } = &mut delivery.state {
+                *until = until.after(by);
+            }
+            self.deliveries.set(offsets, delivery);
+        }
+    }
+
     /// Ends the locks and the delays that have run out.
     pub fn on_time(&mut self, rules: &Rules, now: Instant) {
         let is_over = |delivery: &Delivery| delivery.deadline(rules).is_some_and(|at| at <= now);

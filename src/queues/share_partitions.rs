@@ -34,6 +34,7 @@ mod metrics;
 pub mod probes;
 pub(crate) mod read;
 mod task;
+mod trim;
 
 /// The level of `share.version` that has dead letters (KIP-1191).
 const DEAD_LETTERS_SINCE: i16 = 2;
@@ -205,6 +206,13 @@ impl SharePartitions {
             if is_last {
                 partition.check_due.notify_one();
             }
+        }
+    }
+
+    pub fn extend_locks(&self, member: &Member, by: Duration, rules: &Rules) {
+        for partition in self.of_group(&member.group) {
+            // Without a window there are no locks.
+            let _ = partition.change(rules, |window| window.extend_locks(&member.id, by));
         }
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
 use crate::protocol::wire::Text;
-use crate::types::TopicIdPartition;
+use crate::types::{Instant, TopicIdPartition};
 
 /// The epochs of the first and of the last request.
 pub(crate) const OPEN: i32 = 0;
@@ -50,6 +50,8 @@ struct Session {
     /// With whether the last response had an error for it.
     partitions: BTreeMap<TopicIdPartition, bool>,
     fetches: usize,
+    /// When it has waited for the debt of its quota, and gets records once.
+    turn: Option<Instant>,
     /// Dropping it ends the fetch that waits.
     waiting: Option<oneshot::Sender<()>>,
 }
@@ -108,7 +110,8 @@ impl ShareSessions {
         }
         // Members that come together begin with different partitions.
         let (partitions, fetches) = (BTreeMap::new(), self.count());
-        let session = Session { connection, next_epoch: 1, partitions, fetches, waiting: None };
+        let session =
+            Session { connection, next_epoch: 1, partitions, fetches, turn: None, waiting: None };
         self.by_member.insert(member.clone(), session);
         Ok(())
     }
@@ -161,6 +164,20 @@ impl ShareSessions {
     pub fn on_failed(&mut self, member: &Member, id: TopicIdPartition) {
         if let Some(session) = self.by_member.get_mut(member) {
             session.partitions.entry(id).and_modify(|has_failed| *has_failed = true);
+        }
+    }
+
+    /// When the member may have records, if its quota is in debt until `debt_end`. What others use while it waits does
+    /// not put that off, so every member makes progress.
+    pub fn turn(&mut self, member: &Member, debt_end: Instant) -> Instant {
+        let Some(session) = self.by_member.get_mut(member) else { return debt_end };
+        let turn = session.turn.map_or(debt_end, |turn| turn.min(debt_end));
+        *session.turn.insert(turn)
+    }
+
+    pub fn end_turn(&mut self, member: &Member) {
+        if let Some(session) = self.by_member.get_mut(member) {
+            session.turn = None;
         }
     }
 

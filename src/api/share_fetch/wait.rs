@@ -28,7 +28,7 @@ use crate::types::{Instant, TopicIdPartition};
 /// How long a response waits that would only repeat errors. Clients ask again at once.
 const REPEATED_ERROR_WAIT: Duration = Duration::from_secs(1);
 
-type Results<E> = Vec<(TopicIdPartition, Result<Delivered<E>, Failure>)>;
+pub(super) type Results<E> = Vec<(TopicIdPartition, Result<Delivered<E>, Failure>)>;
 
 struct Fetch<'a, E: Env> {
     sender: &'a ShareMember<'a, E>,

@@ -245,3 +245,16 @@ fn records_pass_a_delayed_one_until_too_many_are_delayed() {
         assert_eq!(queue.fetch("a", 100), [(0..100, 2)]);
     }
 }
+
+#[test]
+fn a_pause_extends_only_the_locks_of_its_member() {
+    let mut queue = Queue::new(2, 10);
+    queue.fetch("a", 10);
+    queue.fetch("b", 10);
+    queue.window.extend_locks(&"a".into(), Duration::from_secs(5));
+
+    queue.wait(34);
+    assert_eq!(queue.fetch("c", 20), [(10..20, 2)]);
+    queue.wait(1);
+    assert_eq!(queue.fetch("c", 20), [(0..10, 2)]);
+}

@@ -46,11 +46,13 @@ pub(crate) struct Delivered<E: Env> {
     pub ranges: Vec<Acquired>,
     pub source: BatchSource<E>,
     pub bytes: Range<u64>,
+    /// Of the batches in these bytes.
+    pub offsets: Range<i64>,
 }
 
 pub(crate) enum BatchSource<E: Env> {
     File(FileOf<E>),
-    /// From the object store.
+    /// From the object store, or trimmed.
     Memory(Bytes),
 }
 
@@ -190,7 +192,8 @@ impl SharePartition {
         let first = batches.partition_point(|it| it.offsets.end <= first.offsets.start);
         let end = batches.partition_point(|it| it.offsets.start < last.offsets.end);
         let bytes = positions[first]..positions[end];
-        Ok(Some(Found::Records(Delivered { ranges, source, bytes })))
+        let offsets = batches[first].offsets.start..batches[end - 1].offsets.end;
+        Ok(Some(Found::Records(Delivered { ranges, source, bytes, offsets })))
     }
 
     fn warn_beyond_log(&self, from: Offset, log_end: Offset) {

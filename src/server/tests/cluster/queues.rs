@@ -205,3 +205,39 @@ fn a_retry_comes_after_its_delay_also_to_a_new_worker() {
         assert_eq!(now().since(failed_at).as_secs(), 4);
     });
 }
+
+/// Bytes that no codec makes shorter.
+fn noise(queue: &Queue, len: usize) -> Vec<u8> {
+    (0..len / 8).flat_map(|_| queue.cluster.env.random_u64().to_le_bytes()).collect()
+}
+
+#[test]
+fn a_quota_is_used_up_and_costs_no_attempt_although_its_debt_outlasts_a_lock() {
+    use crate::protocol::messages::alter_client_quotas_request as quotas;
+    run(async {
+        let queue = Queue::start(1).await;
+        let entity =
+            vec![quotas::EntityData { entity_type: "client-id".into(), entity_name: None }];
+        let ops =
+            vec![quotas::OpData { key: "consumer_byte_rate".into(), value: 1000.0, remove: false }];
+        let request = quotas::AlterClientQuotasRequest {
+            entries: vec![quotas::EntryData { entity, ops }],
+            validate_only: false,
+        };
+        queue.cluster.client().call(None, &request).await.unwrap();
+        queue.add(0, (0..25).map(|_| noise(&queue, 1000))).await;
+
+        let worker = &mut queue.worker();
+        let mut times = Vec::new();
+        for _ in 0..5 {
+            let records = take(worker, 5).await;
+            times.push(now());
+            assert_eq!(attempts(&records), [1; 5]);
+            answer(worker, &records, Acknowledge::Accept).await;
+        }
+
+        // The bucket holds the first two responses.
+        assert_eq!(times[4].since(times[0]).as_secs(), 10);
+        assert!(times[4].since(times[3]) > LOCK);
+    });
+}
