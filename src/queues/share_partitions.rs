@@ -60,6 +60,7 @@ struct Meters {
     deleted: Counter,
     compacted: Counter,
     dead_letters: Counter,
+    omitted_copies: Counter,
 }
 
 /// The options of a group at one moment.

@@ -2,22 +2,25 @@
 //!
 //! A letter goes to the partition with the number of its source, modulo the count. It has no producer id, so a
 //! failure may repeat it.
+//!
+//! **Invariant.** A letter waits only for what is wrong with its topic. What is wrong with its record costs the copy.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tracing::warn;
 
+use self::letter::{Letter, Omission, Origin};
 use super::task::Task;
 use crate::client::CallError;
 use crate::config::share::DeliveryConfig;
 use crate::config::topic::TopicConfig;
-use crate::delivery::window::{Cause, DueLetters};
+use crate::coordinator::share::ShareKey;
+use crate::delivery::window::DueLetters;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::image::ConfigResource;
 use crate::metadata::topic::Topic;
-use crate::partition::fetch::{FetchError, FetchParams, read_bytes};
 use crate::partition::led_partition::LedPartition;
 use crate::partition::produce::ProduceError;
 use crate::protocol::error::ErrorCode;
@@ -27,22 +30,24 @@ use crate::protocol::messages::create_topics_request::{
 use crate::protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use crate::protocol::records::batch::{Batch, HEADER_BYTES};
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
-use crate::protocol::records::record::{Header, Record};
+use crate::protocol::records::compression::Codec;
 use crate::protocol::wire::{Records, Text};
 use crate::queues::Queues;
-use crate::tiers::tiering::read::Wanted;
-use crate::types::Offset;
+use crate::types::Instant;
 use crate::types::cold::ColdCollect;
+
+mod copies;
+mod letter;
+
+const LOG_TARGET: &str = "ottla::broker::share_partitions::task";
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Of one batch of letters, and of the records that are read for it.
 const LETTERS_MAX: usize = 1000;
 const BYTES_MAX: usize = 1 << 20;
-const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
-/// The most that the lengths of a record, or of a header, take.
-const OVERHEAD_BYTES: usize = 36;
+/// An error of a disk or of the store does not say whether it will pass.
+const UNREADABLE_WAIT: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Connections to one broker. A topic that does not commit holds up only those that share its lane.
 const LANES: u8 = 8;
 
@@ -64,42 +69,157 @@ pub(super) enum LetterError {
     Call(#[from] CallError),
 }
 
-/// Writes the first letters of `due` as one batch, and returns these.
-pub(super) async fn write<E: Env>(
-    task: &Task<E>,
-    name: &str,
-    config: &DeliveryConfig,
-    due: Vec<DueLetters>,
-) -> Result<Vec<DueLetters>, LetterError> {
-    let Task { queues, share, .. } = task;
-    let single =
-        |it: DueLetters| it.offsets.clone().map(move |at| DueLetters { offsets: at..at + 1, ..it });
-    let mut due = Vec::from_iter(due.into_iter().flat_map(single).take(LETTERS_MAX));
-    let bytes_max = prepare_topic(queues, name).await?.min(BYTES_MAX);
-    let mut copies = BTreeMap::new();
-    if config.copies_records {
-        let read = read_records(task, due.iter().map(|it| it.offsets.start).collect()).await?;
-        due.retain(|it| it.offsets.start < read.end);
-        copies = read.records;
-    }
-    let (mut batch, mut bytes) = (BatchBuilder::new(BatchOptions::default()), HEADER_BYTES);
-    for it in &due {
-        let letter = letter(task, it, copies.remove(&it.offsets.start));
-        bytes += size_bytes(&letter);
-        if bytes > bytes_max && !batch.is_empty() {
-            break;
-        }
-        batch.push(letter);
-    }
-    due.truncate(batch.record_count() as usize);
-    let topic = queues.cluster.image().topic(name).cloned().ok_or(LetterError::Missing)?;
-    produce(queues, &topic, share.key.partition % topic.partition_count(), batch.build()).await?;
-    share.meters.dead_letters.add(due.len() as u64);
-    Ok(due)
+/// Writes the letters of one share partition.
+pub(super) struct LetterWriter<'a, E: Env> {
+    task: &'a Task<E>,
+    unreadable_since: Option<Instant>,
+    next_warning: Instant,
+    has_warned_of_loop: bool,
 }
 
-/// Checks that the topic takes dead letters, and returns its `max.message.bytes`.
-async fn prepare_topic<E: Env>(queues: &Queues<E>, name: &str) -> Result<usize, LetterError> {
+impl LetterError {
+    /// Whether the topic may take other records than these.
+    fn is_of_content(&self) -> bool {
+        matches!(
+            self,
+            LetterError::Refused(
+                ErrorCode::MessageTooLarge
+                    | ErrorCode::RecordListTooLarge
+                    | ErrorCode::InvalidRecord
+            )
+        )
+    }
+}
+
+impl<'a, E: Env> LetterWriter<'a, E> {
+    pub fn new(task: &'a Task<E>) -> LetterWriter<'a, E> {
+        LetterWriter {
+            task,
+            unreadable_since: None,
+            next_warning: Instant::default(),
+            has_warned_of_loop: false,
+        }
+    }
+
+    /// Writes the first letters of `due` as one batch to the topic `to`, and returns these.
+    pub async fn write(
+        &mut self,
+        to: &str,
+        group: &DeliveryConfig,
+        due: Vec<DueLetters>,
+    ) -> Result<Vec<DueLetters>, LetterError> {
+        let config = prepare_topic(&self.task.queues, to).await?;
+        let mut letters =
+            Vec::from_iter(due.into_iter().flat_map(Letter::each_of).take(LETTERS_MAX));
+        if group.copies_records {
+            self.add_copies(&mut letters).await?;
+        }
+
+        let origin = Origin {
+            key: self.task.share.key.clone(),
+            topic: self.task.topic.clone(),
+            now_ms: self.task.queues.env().clock().wall_ms(),
+            is_for_compacted_topic: config.cleanup_policy.compact,
+        };
+        let bytes_max = config.max_message_bytes.min(config.segment_bytes) as usize;
+        letters.truncate(origin.fitting(&letters, bytes_max.min(BYTES_MAX)));
+
+        let mut codec = Codec::None;
+        while let Err(error) = self.send(to, &origin, &letters, codec, bytes_max).await {
+            match &mut letters[..] {
+                _ if !error.is_of_content() => return Err(error),
+                [_, _, ..] => letters.truncate(letters.len() / 2),
+                _ if codec == Codec::None => codec = Codec::Zstd,
+                [letter] if letter.copy.is_ok() => letter.copy = Err(Omission::TooLarge),
+                _ => return Err(error),
+            }
+        }
+
+        self.report(to, &letters);
+        Ok(letters.into_iter().map(|letter| letter.due).collect())
+    }
+
+    /// Keeps the letters that one read covers.
+    async fn add_copies(&mut self, letters: &mut Vec<Letter>) -> Result<(), LetterError> {
+        match copies::read(self.task, letters.iter().map(Letter::offset).collect()).await {
+            Ok(copies) => {
+                self.unreadable_since = None;
+                letters.truncate(copies.len());
+                letters.iter_mut().zip(copies).for_each(|(letter, copy)| letter.copy = copy);
+            }
+            Err(error @ LetterError::Unreadable(_)) => {
+                let now = self.task.queues.env().clock().now();
+                if now.since(*self.unreadable_since.get_or_insert(now)) < UNREADABLE_WAIT {
+                    return Err(error);
+                }
+                letters.truncate(1);
+                letters[0].copy = Err(Omission::Unreadable);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    async fn send(
+        &self,
+        to: &str,
+        origin: &Origin,
+        letters: &[Letter],
+        codec: Codec,
+        bytes_max: usize,
+    ) -> Result<(), LetterError> {
+        let queues = &self.task.queues;
+        let is_quick = codec == Codec::None && letters[0].copy_bytes() <= BYTES_MAX;
+        let batch = if is_quick {
+            origin.batch(letters, codec)
+        } else {
+            let origin = origin.clone();
+            let letters = letters.to_vec();
+            queues.env().offload(move || origin.batch(&letters, codec)).await
+        };
+
+        // A broker closes the connection of too large a request, which would look like a passing failure.
+        let request_bytes_max = queues.cluster.settings().config.socket_request_max_bytes as usize;
+        if batch.len() > bytes_max.min(request_bytes_max / 10 * 9) {
+            return Err(LetterError::Refused(ErrorCode::MessageTooLarge));
+        }
+
+        let topic = queues.cluster.image().topic(to).cloned().ok_or(LetterError::Missing)?;
+        produce(queues, &topic, origin.key.partition % topic.partition_count(), batch).await
+    }
+
+    fn report(&mut self, to: &str, letters: &[Letter]) {
+        let Task { queues, share, topic } = self.task;
+        let ShareKey { group, partition, .. } = &share.key;
+        share.meters.dead_letters.add(letters.len() as u64);
+
+        if to == topic && !std::mem::replace(&mut self.has_warned_of_loop, true) {
+            warn!(
+                target: LOG_TARGET,
+                %group, topic, partition,
+                "a share group reads its own dead letters, so a bad record circles for ever; \
+                use share.retry.backoff.ms or `ottla queue redrive` instead"
+            );
+        }
+
+        let now = queues.env().clock().now();
+        for letter in letters {
+            let Some(why) = letter.missing_copy() else { continue };
+            share.meters.omitted_copies.add(1);
+            if now >= self.next_warning {
+                self.next_warning = now.after(WARNING_INTERVAL);
+                warn!(
+                    target: LOG_TARGET,
+                    %group, topic, partition, offset = letter.offset(), to, %why,
+                    "a dead letter has no copy of its record"
+                );
+            }
+        }
+    }
+}
+
+/// Checks that the topic takes dead letters, and returns its options.
+async fn prepare_topic<E: Env>(queues: &Queues<E>, name: &str) -> Result<TopicConfig, LetterError> {
     let settings = queues.cluster.settings();
     let prefix = &settings.config.errors_deadletterqueue_topic_name_prefix;
     if !name.starts_with(prefix) {
@@ -126,81 +246,7 @@ async fn prepare_topic<E: Env>(queues: &Queues<E>, name: &str) -> Result<usize, 
     let own = own.map(|(key, value)| (key.to_string(), value.to_string())).cold_collect();
     let config = TopicConfig::resolve(&own, &settings.layers);
     let config = config.ok().filter(|it| it.errors_deadletterqueue_group_enable);
-    config.map(|it| it.max_message_bytes as usize).ok_or(LetterError::NotEnabled)
-}
-
-/// The wanted records below `end`. Those that are missing were deleted or compacted.
-struct Copies {
-    records: BTreeMap<i64, Record>,
-    end: i64,
-}
-
-/// `offsets` ascend. The result covers the first one at least.
-async fn read_records<E: Env>(task: &Task<E>, offsets: Vec<i64>) -> Result<Copies, LetterError> {
-    let none_below = |end: Offset| Ok(Copies { records: BTreeMap::new(), end: end.0 });
-    let (partition, from) = (task.partition().map_err(LetterError::Refused)?, Offset(offsets[0]));
-    let bytes_max = if offsets.len() == 1 { 0 } else { BYTES_MAX as u32 };
-    // The records were committed, but the high watermark of a new leader may be behind them.
-    let params = FetchParams { bytes_max, from_follower: true, ..task.share.params(from) };
-    let bytes = match partition.read(&params) {
-        Err(FetchError::OutOfRange(log)) => return none_below(log.start.max(from.plus(1))),
-        Err(FetchError::Tiered(log)) => {
-            let wanted = Wanted { end: Offset(offsets[offsets.len() - 1] + 1), is_exact: true };
-            task.queues.tiering.read(&partition, &log, &params, wanted).await.map_err(unreadable)?
-        }
-        read => {
-            let slice = read.map_err(unreadable)?.plan.resolve().await.map_err(unreadable)?;
-            read_bytes(&slice).await.map_err(unreadable)?
-        }
-    };
-    partition.end_offset_for(task.share.latest_epoch(), task.share.epoch).map_err(unreadable)?;
-    task.queues.env().offload(move || decode(bytes, &offsets)).await
-}
-
-fn decode(mut bytes: Bytes, offsets: &[i64]) -> Result<Copies, LetterError> {
-    let (mut records, mut end, mut size) = (BTreeMap::new(), offsets[0] + 1, 0);
-    while let Some(batch) = Batch::split_complete(&mut bytes).map_err(unreadable)? {
-        let header = *batch.header();
-        end = end.max(header.next_offset().0);
-        let next = offsets.get(offsets.partition_point(|it| *it < header.base_offset().0));
-        if header.is_control() || next.is_none_or(|it| *it >= end) {
-            continue;
-        }
-        batch.verify_crc().map_err(unreadable)?;
-        for record in batch.records(DECOMPRESSED_BYTES_MAX) {
-            let record = record.map_err(unreadable)?;
-            let offset = header.offset_of(&record).0;
-            if size > BYTES_MAX {
-                return Ok(Copies { records, end: offset });
-            }
-            if offsets.binary_search(&offset).is_ok() {
-                size += length(&record.key) + length(&record.value);
-                size += record.headers.iter().map(|it| header_bytes(&it)).sum::<usize>();
-                records.insert(offset, record);
-            }
-        }
-    }
-    Ok(Copies { records, end })
-}
-
-fn letter<E: Env>(task: &Task<E>, due: &DueLetters, copy: Option<Record>) -> NewRecord {
-    let message = match due.cause {
-        Cause::Rejected => "Offset rejected by client.",
-        Cause::DeliveryLimit => "Offset delivery count exceeded the threshold.",
-    };
-    let context = [
-        ("__dlq.errors.topic", task.topic.clone()),
-        ("__dlq.errors.partition", task.share.key.partition.to_string()),
-        ("__dlq.errors.offset", due.offsets.start.to_string()),
-        ("__dlq.errors.group", task.share.key.group.to_string()),
-        ("__dlq.errors.delivery.count", due.delivery_count.to_string()),
-        ("__dlq.errors.message", message.to_owned()),
-    ];
-    let context = context.map(|(key, value)| Header { key: key.into(), value: Some(value.into()) });
-    // Clients take the last header of a name, so the record's own cannot pass for these.
-    let headers = copy.iter().flat_map(|it| it.headers.iter()).chain(context).collect();
-    let (key, value) = copy.map_or((None, None), |it| (it.key, it.value));
-    NewRecord { timestamp_ms: task.queues.env().clock().wall_ms(), key, value, headers }
+    config.ok_or(LetterError::NotEnabled)
 }
 
 /// Returns when all in-sync replicas have the batch.
@@ -247,22 +293,4 @@ fn check(code: Option<i16>) -> Result<(), ErrorCode> {
         Some(ErrorCode::None) => Ok(()),
         code => Err(code.unwrap_or(ErrorCode::UnknownServerError)),
     }
-}
-
-fn unreadable(error: impl std::error::Error + Send + Sync + 'static) -> LetterError {
-    LetterError::Unreadable(Box::new(error))
-}
-
-/// An upper bound.
-fn size_bytes(record: &NewRecord) -> usize {
-    let headers: usize = record.headers.iter().map(header_bytes).sum();
-    OVERHEAD_BYTES + length(&record.key) + length(&record.value) + headers
-}
-
-fn header_bytes(header: &Header) -> usize {
-    OVERHEAD_BYTES + header.key.len() + length(&header.value)
-}
-
-fn length(bytes: &Option<Bytes>) -> usize {
-    bytes.as_ref().map_or(0, Bytes::len)
 }

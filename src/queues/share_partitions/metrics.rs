@@ -20,6 +20,7 @@ impl SharePartitions {
             ("deleted_records", "Records deleted before they were finished.", &meters.deleted),
             ("compacted_records", "Records compacted before their delivery.", &meters.compacted),
             ("dead_letters", "Dead letters that were written.", &meters.dead_letters),
+            ("omitted_copies", "Dead letters that lack their copy.", &meters.omitted_copies),
         ] {
             out.counter(&format!("ottla_share_{name}_total"), help, counter.get());
         }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use super::{GroupOptions, Inactive, SharePartition, dead_letters, probes};
+use super::dead_letters::LetterWriter;
+use super::{GroupOptions, Inactive, SharePartition, probes};
 use crate::config::share::OffsetReset;
 use crate::coordination::share_state::calls::{Read, Write};
 use crate::coordination::share_state::{read, write};
@@ -173,6 +174,7 @@ impl<E: Env> Task<E> {
     async fn write_letters(&self) -> Result<Infallible, Inactive> {
         let (ShareKey { group, partition, .. }, topic) = (&self.share.key, &self.topic);
         let (clock, mut warning) = (self.queues.env().clock(), RetryWarning::default());
+        let mut writer = LetterWriter::new(self);
         loop {
             let due = self.share.view(|window| Vec::from_iter(window.due_letters()))?;
             let Some(offset) = due.first().map(|it| it.offsets.start) else {
@@ -184,7 +186,7 @@ impl<E: Env> Task<E> {
                 self.share.change(&rules, Window::drop_due_letters)?;
                 continue;
             };
-            match Box::pin(dead_letters::write(self, to, &config, due)).await {
+            match Box::pin(writer.write(to, &config, due)).await {
                 Ok(done) => {
                     let archive =
                         |it: &mut Window| done.iter().for_each(|x| it.on_letters_written(x));

@@ -241,3 +241,46 @@ fn a_quota_is_used_up_and_costs_no_attempt_although_its_debt_outlasts_a_lock() {
         assert!(times[4].since(times[3]) > LOCK);
     });
 }
+
+impl Queue {
+    async fn keep_letters(&self, options: &[(&str, &str)]) -> Topic {
+        let mut client = self.cluster.client();
+        let options = [options, &[("errors.deadletterqueue.group.enable", "true")]].concat();
+        client.create_topic("dlq.jobs", 1, &options).await.unwrap();
+
+        self.configure("errors.deadletterqueue.topic.name", "dlq.jobs").await;
+        self.configure("errors.deadletterqueue.copy.record.enable", "true").await;
+        client.topic("dlq.jobs").await.unwrap()
+    }
+
+    /// Returns the sorted values of all records that wait.
+    async fn drain(&self, how: Acknowledge) -> Vec<Bytes> {
+        let mut worker = self.worker();
+        let mut values = Vec::new();
+        let mut records = take(&mut worker, 100).await;
+        while !records.is_empty() {
+            answer(&mut worker, &records, how).await;
+            values.extend(records.into_iter().filter_map(|taken| taken.consumed.record.value));
+            records = worker.poll(SECOND, 100).await.unwrap();
+        }
+
+        worker.close().await.unwrap();
+        values.sort();
+        values
+    }
+}
+
+#[test]
+fn a_letter_that_its_topic_refuses_gets_a_key_or_is_compressed_or_loses_its_copy() {
+    run(async {
+        let queue = Queue::start(1).await;
+        let letters = queue
+            .keep_letters(&[("max.message.bytes", "2000"), ("cleanup.policy", "compact")])
+            .await;
+        queue.add(0, [vec![7; 50_000], noise(&queue, 4000), vec![7; 10]]).await;
+        queue.drain(Acknowledge::Reject).await;
+
+        let copies = timeout(PATIENCE, queue.cluster.read(&letters, 3)).await.unwrap();
+        assert_eq!(Vec::from_iter(copies.iter().map(Bytes::len)), [50_000, 0, 10]);
+    });
+}

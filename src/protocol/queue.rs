@@ -1,0 +1,22 @@
+//! What brokers and tools agree on about queues, beside Kafka's messages.
+
+/// The headers of a dead letter. All but the last two are those of KIP-1191.
+pub(crate) mod header {
+    use crate::protocol::records::record::{Header, Record};
+
+    pub const TOPIC: &str = "__dlq.errors.topic";
+    pub const PARTITION: &str = "__dlq.errors.partition";
+    pub const OFFSET: &str = "__dlq.errors.offset";
+    pub const GROUP: &str = "__dlq.errors.group";
+    pub const DELIVERY_COUNT: &str = "__dlq.errors.delivery.count";
+    pub const MESSAGE: &str = "__dlq.errors.message";
+    /// Why the letter has no copy of its record.
+    pub const COPY_OMITTED: &str = "__dlq.errors.copy.omitted";
+    /// The key is not that of the record.
+    pub const KEY_GENERATED: &str = "__dlq.errors.key.generated";
+
+    /// The headers that no broker has added.
+    pub fn of_producer(record: &Record) -> impl Iterator<Item = Header> + use<> {
+        record.headers.iter().filter(|header| !header.key.starts_with(b"__dlq.errors."))
+    }
+}
