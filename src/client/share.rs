@@ -1,6 +1,6 @@
 //! A member of a share group (KIP-932): it gets records under a lock, and says what has become of each.
 //!
-//! Each leader has one fetch at a time, and a poll returns the response of one leader. A record that is not
+//! It reads nothing ahead: a poll asks the leaders in turn, and returns the response of one. A record that is not
 //! acknowledged goes to the group again when its lock runs out, or when the consumer is closed or dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use self::requests::{Demand, Requests};
 use self::session::ShareSession;
 use super::consumer::ConsumedRecord;
 use super::pool::ConnectionPool;
 use super::retry::Backoff;
 use super::{CallError, Client, Topic, check_error_code};
+use crate::delivery::acknowledgement::AcknowledgeType;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::protocol::error::ErrorCode;
@@ -21,9 +23,9 @@ use crate::protocol::messages::share_fetch_response::{PartitionData, ShareFetchR
 use crate::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::{Records, Text};
-use crate::types::cold::ColdSort;
 use crate::types::{Instant, NodeId, TopicId, TopicIdPartition, Uuid};
 
+mod requests;
 mod session;
 
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
@@ -33,6 +35,11 @@ const LEAVE_EPOCH: i32 = -1;
 const LEAVE_WAIT: Duration = Duration::from_secs(2);
 /// The type of acknowledgement for an offset without a record.
 const GAP: i8 = 0;
+const GIVE_BACK: i8 = AcknowledgeType::GiveBack as i8;
+/// Of a fetch from the only leader.
+const FETCH_WAIT: Duration = Duration::from_millis(500);
+/// Several idle leaders share this wait, so a new record is found within it.
+const ROUND_WAIT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acknowledge {
@@ -66,7 +73,10 @@ pub struct ShareConsumer<E: Env> {
     topics: BTreeMap<TopicId, Topic>,
     needs_metadata_refresh: bool,
     sessions: BTreeMap<NodeId, ShareSession<E>>,
+    /// Of the last fetch that was begun.
     last_leader: NodeId,
+    /// Since the last records.
+    fetches: usize,
     lock_duration: Duration,
     failing_since: Option<Instant>,
 }
@@ -91,6 +101,7 @@ impl<E: Env> ShareConsumer<E> {
             needs_metadata_refresh: true,
             sessions: BTreeMap::new(),
             last_leader: NodeId(-1),
+            fetches: 0,
             lock_duration: Duration::ZERO,
             failing_since: None,
         }
@@ -107,6 +118,7 @@ impl<E: Env> ShareConsumer<E> {
 
     /// Returns up to `count_max` records as soon as there are some, or none after `wait`. Temporary errors are
     /// retried for the time limit of a request. It also sends what was not committed, without reporting the result.
+    /// If it is cancelled while it waits for records, these lose no attempt.
     pub async fn poll(
         &mut self,
         wait: Duration,
@@ -115,12 +127,17 @@ impl<E: Env> ShareConsumer<E> {
         let clock = self.client.env.clock().clone();
         let (deadline, mut backoff) = (clock.now().after(wait), Backoff::default());
         let mut records = Vec::new();
+        self.sessions.values_mut().for_each(|session| session.limit_to(count_max));
         while records.is_empty() && clock.now() < deadline {
             let _ = self.commit().await;
             let Err(error) = self.advance(deadline, count_max, &mut records).await else {
                 continue;
             };
             self.needs_metadata_refresh = true;
+            if !records.is_empty() {
+                // The records of the other partitions are locked. The error comes again.
+                break;
+            }
             let failing_for = clock.now().since(*self.failing_since.get_or_insert(clock.now()));
             let may_pass = error.is_transient()
                 || matches!(error, CallError::ErrorResponse { code } if code.is_retriable());
@@ -129,18 +146,28 @@ impl<E: Env> ShareConsumer<E> {
             }
             clock.sleep(backoff.next(self.client.env.random_u64())).await;
         }
-        // The fetch may be from an earlier poll, which wanted more.
+        // A broker without the record limit sends whole batches.
         for surplus in records.split_off(count_max.min(records.len())) {
-            self.acknowledge(&surplus, Acknowledge::Release);
+            self.give_back(&surplus);
         }
         Ok(records)
     }
 
     /// It is sent by the next `commit`.
     pub fn acknowledge(&mut self, record: &ShareRecord, how: Acknowledge) {
+        self.note(record, how as i8);
+    }
+
+    /// For a record whose processing has not begun: it goes to the group again, and this attempt does not count.
+    /// It is sent by the next `commit`. To Kafka it is a release.
+    pub fn give_back(&mut self, record: &ShareRecord) {
+        self.note(record, GIVE_BACK);
+    }
+
+    fn note(&mut self, record: &ShareRecord, kind: i8) {
         let ConsumedRecord { topic_id, partition, offset, .. } = record.consumed;
         if let Some(session) = self.sessions.get_mut(&record.leader) {
-            session.acknowledge((topic_id, partition as i32), offset.0..=offset.0, how as i8);
+            session.acknowledge((topic_id, partition as i32), offset.0..=offset.0, kind);
         }
     }
 
@@ -156,6 +183,10 @@ impl<E: Env> ShareConsumer<E> {
     /// Commits, releases all other records, and leaves the group.
     pub async fn close(mut self) -> Result<(), CallError> {
         let committed = self.commit().await;
+        for session in self.sessions.values_mut() {
+            let _ = self.client.env.clock().timeout(LEAVE_WAIT, session.finish()).await;
+        }
+
         self.heartbeat.member_epoch = LEAVE_EPOCH;
         if self.coordinator.is_some() {
             // Otherwise its session times out.
@@ -182,18 +213,30 @@ impl<E: Env> ShareConsumer<E> {
             }
             self.needs_metadata_refresh = false;
         }
-        self.start_fetches(count_max);
-        // The leaders take turns.
-        let mut sessions = Vec::from_iter(&mut self.sessions);
-        sessions.cold_sort_by_key(|(leader, _)| **leader <= self.last_leader);
+
+        let until = deadline.min(self.heartbeat_at);
+        if self.awaited_until().is_none() {
+            self.start_fetch(count_max, until);
+        }
+        let until = self.awaited_until().unwrap_or(until.min(clock.now().after(FETCH_WAIT)));
+
+        let sessions = &mut self.sessions;
         let next = poll_fn(|cx| {
-            let mut polled = sessions.iter_mut().map(|(id, it)| it.poll(cx).map(|got| (**id, got)));
+            let mut polled = sessions
+                .iter_mut()
+                .map(|(leader, session)| session.poll(cx).map(|fetched| (*leader, fetched)));
             polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
         });
-        let wait = deadline.min(self.heartbeat_at).since(clock.now());
-        let Ok((leader, response)) = clock.timeout(wait, next).await else { return Ok(()) };
-        self.last_leader = leader;
-        self.on_response(response?, records)
+        match clock.timeout(until.since(clock.now()), next).await {
+            Ok((leader, Some(fetched))) => self.on_response(leader, fetched?, records),
+            _ => Ok(()),
+        }
+    }
+
+    /// `None` if no fetch is under way, or all are overdue.
+    fn awaited_until(&self) -> Option<Instant> {
+        let last = self.sessions.values().filter_map(ShareSession::overdue_at).max();
+        last.filter(|until| *until > self.client.env.clock().now())
     }
 
     async fn send_heartbeat(&mut self) -> Result<(), CallError> {
@@ -221,7 +264,8 @@ impl<E: Env> ShareConsumer<E> {
         Ok(())
     }
 
-    fn start_fetches(&mut self, count_max: usize) {
+    /// Asks the next leader, which may wait for records until `until`.
+    fn start_fetch(&mut self, count_max: usize, until: Instant) {
         let mut by_leader = BTreeMap::<NodeId, BTreeSet<TopicIdPartition>>::new();
         for &(topic, index) in &self.assignment {
             let leader = self.topics.get(&topic).and_then(|it| *it.leaders.get(index as usize)?);
@@ -230,18 +274,40 @@ impl<E: Env> ShareConsumer<E> {
                 None => self.needs_metadata_refresh = true,
             }
         }
-        for (leader, partitions) in by_leader {
-            let names = (&self.heartbeat.group_id, &self.heartbeat.member_id);
-            let new =
-                || ShareSession::new(&self.pool, names, self.client.options.request_timeout());
-            let session = self.sessions.entry(leader).or_insert_with(new);
-            session.start_fetch(&self.client, leader, partitions, count_max);
-        }
+        by_leader.retain(|leader, _| {
+            self.sessions.get(leader).and_then(ShareSession::overdue_at).is_none()
+        });
+
+        let leaders = by_leader.len();
+        let next = by_leader.into_iter().min_by_key(|(leader, _)| *leader <= self.last_leader);
+        let Some((leader, partitions)) = next else { return };
+        let wait = match leaders {
+            1 => FETCH_WAIT,
+            // None waits while another one may have records.
+            _ if self.fetches < leaders => Duration::ZERO,
+            _ => ROUND_WAIT / leaders as u32,
+        };
+        let demand =
+            Demand { count_max, wait: wait.min(until.since(self.client.env.clock().now())) };
+        self.last_leader = leader;
+        self.fetches += 1;
+
+        let session = self.sessions.entry(leader).or_insert_with(|| {
+            let ShareGroupHeartbeatRequest { group_id, member_id, .. } = self.heartbeat.clone();
+            ShareSession::new(Requests::new(
+                self.pool.clone(),
+                group_id,
+                member_id,
+                self.client.options.request_timeout(),
+            ))
+        });
+        session.start_fetch(&self.client, leader, partitions, demand);
     }
 
     /// Returns the last error of a partition. The others may have records all the same.
     fn on_response(
         &mut self,
+        leader: NodeId,
         response: ShareFetchResponse,
         records: &mut Vec<ShareRecord>,
     ) -> Result<(), CallError> {
@@ -250,20 +316,24 @@ impl<E: Env> ShareConsumer<E> {
         let mut result = Ok(());
         for topic in response.responses {
             for data in topic.partitions {
-                result = self.on_partition(topic.topic_id, data, records).and(result);
+                result = self.on_partition(leader, topic.topic_id, data, records).and(result);
             }
+        }
+        if !records.is_empty() {
+            self.fetches = 0;
         }
         result.inspect(|()| self.failing_since = None)
     }
 
     fn on_partition(
         &mut self,
+        leader: NodeId,
         topic_id: TopicId,
         data: PartitionData,
         records: &mut Vec<ShareRecord>,
     ) -> Result<(), CallError> {
         check_error_code(data.error_code)?;
-        let (leader, ranges) = (self.last_leader, &data.acquired_records);
+        let ranges = &data.acquired_records;
         let (Some(topic), Some(session), Records::Bytes(bytes)) =
             (self.topics.get(&topic_id), self.sessions.get_mut(&leader), data.records)
         else {

@@ -7,6 +7,7 @@ use ottla::protocol::messages::describe_share_group_offsets_request::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
 use ottla::protocol::wire::Text;
+use tokio::time::{Instant, timeout_at};
 
 use super::{Arguments, POLL_MAX, render};
 use crate::cli::failure::Failure;
@@ -18,8 +19,19 @@ use crate::cli::table::Printer;
 
 /// Held at once. The other members need room in the window, too.
 const RECORDS_MAX: u64 = 500;
+/// Written at once. Only so much is in doubt when the output fails.
+const WRITE_BYTES: usize = 4096;
 
 type Member = ShareConsumer<TokioEnv>;
+
+/// The records of one poll, on their way to the output.
+struct Held<'a> {
+    member: &'a mut Member,
+    writing: &'a [ShareRecord],
+    waiting: &'a [ShareRecord],
+    renew_at: Instant,
+    printed: u64,
+}
 
 pub async fn run(session: Session, arguments: &Arguments, group: &str) -> Result<(), Failure> {
     let Session { mut client, output, .. } = session;
@@ -29,7 +41,7 @@ pub async fn run(session: Session, arguments: &Arguments, group: &str) -> Result
     }
     let mut member = ShareConsumer::new(client, group, &arguments.topics);
     let done = consume(&mut member, output, arguments, group).await;
-    // All that was printed has been committed.
+    // All records have been accepted or given back.
     let _ = member.close().await;
     done
 }
@@ -58,31 +70,89 @@ async fn consume(
             }
             continue;
         }
-        remaining -= records.len() as u64;
-        let consumed = Vec::from_iter(records.iter().map(|it| it.consumed.clone()));
-        let text = render(&consumed, &arguments.format, output.json);
-        let mut writing = tokio::task::spawn_blocking(move || output.write(&text).map(|()| output));
-        output = loop {
-            match tokio::time::timeout(member.lock_duration() / 3, &mut writing).await {
-                Ok(written) => break written.expect("writing does not panic")?,
-                // The reader is slow. If the locks are lost, accepting reports it.
-                Err(_) => drop(acknowledge(member, &records, Acknowledge::Renew).await),
-            }
-        };
-        if let Err(error) = acknowledge(member, &records, Acknowledge::Accept).await {
-            output::warn(&format!("the last printed records may be delivered again: {error}"));
-        }
+
+        let renew_at = next_renewal(member);
+        let mut held = Held { member, writing: &[], waiting: &records, renew_at, printed: 0 };
+        let printed = held.print(output, arguments).await;
+        remaining -= held.printed;
+        held.finish().await;
+        output = printed?;
     }
     Ok(())
 }
 
-async fn acknowledge(
-    member: &mut Member,
-    records: &[ShareRecord],
-    how: Acknowledge,
-) -> Result<(), CallError> {
-    records.iter().for_each(|record| member.acknowledge(record, how));
-    member.commit().await
+fn next_renewal(member: &Member) -> Instant {
+    Instant::now() + member.lock_duration() / 3
+}
+
+impl Held<'_> {
+    async fn print(
+        &mut self,
+        mut output: Printer,
+        arguments: &Arguments,
+    ) -> Result<Printer, Failure> {
+        while !self.waiting.is_empty() {
+            let mut text = Vec::new();
+            let mut count = 0;
+            while count < self.waiting.len() && text.len() < WRITE_BYTES {
+                let record = std::slice::from_ref(&self.waiting[count].consumed);
+                text.extend(render(record, &arguments.format, output.json));
+                count += 1;
+            }
+            (self.writing, self.waiting) = self.waiting.split_at(count);
+
+            let mut write =
+                tokio::task::spawn_blocking(move || output.write(&text).map(|()| output));
+            output = loop {
+                match timeout_at(self.renew_at, &mut write).await {
+                    Ok(written) => break written.expect("writing does not panic")?,
+                    Err(_) => self.renew().await,
+                }
+            };
+
+            self.printed += count as u64;
+            for record in std::mem::take(&mut self.writing) {
+                self.member.acknowledge(record, Acknowledge::Accept);
+            }
+        }
+        Ok(output)
+    }
+
+    /// The reader is slow.
+    async fn renew(&mut self) {
+        // A refused renewal would take the acceptances of its request along.
+        self.commit_printed().await;
+
+        for record in self.writing.iter().chain(self.waiting) {
+            self.member.acknowledge(record, Acknowledge::Renew);
+        }
+        if self.member.commit().await.is_err() {
+            // The group may forbid renewals.
+            self.give_back_waiting().await;
+        }
+        self.renew_at = next_renewal(self.member);
+    }
+
+    /// After a failure of the output, records remain that no worker has seen.
+    async fn finish(mut self) {
+        self.commit_printed().await;
+        self.writing.iter().for_each(|record| self.member.give_back(record));
+        self.give_back_waiting().await;
+    }
+
+    async fn commit_printed(&mut self) {
+        if let Err(error) = self.member.commit().await {
+            output::warn(&format!("the last printed records may be delivered again: {error}"));
+        }
+    }
+
+    async fn give_back_waiting(&mut self) {
+        for record in std::mem::take(&mut self.waiting) {
+            self.member.give_back(record);
+        }
+        // If the locks have ended, the group has the records already.
+        let _ = self.member.commit().await;
+    }
 }
 
 /// Whether the group has no lag in these topics.

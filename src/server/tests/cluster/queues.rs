@@ -284,3 +284,36 @@ fn a_letter_that_its_topic_refuses_gets_a_key_or_is_compressed_or_loses_its_copy
         assert_eq!(Vec::from_iter(copies.iter().map(Bytes::len)), [50_000, 0, 10]);
     });
 }
+
+#[test]
+fn workers_that_take_one_record_and_dawdle_cost_the_others_no_attempt() {
+    run(async {
+        let queue = Queue::start(3).await;
+        for partition in 0..3 {
+            queue.add(partition, ["a", "b"]).await;
+        }
+
+        for pause in [0, 2, 0, 0, 0, 0] {
+            let mut worker = queue.worker();
+            let records = take(&mut worker, 1).await;
+            assert_eq!(attempts(&records), [1]);
+            answer(&mut worker, &records, Acknowledge::Accept).await;
+            sleep(pause * LOCK).await;
+            worker.close().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_cancelled_poll_gives_its_records_back() {
+    run(async {
+        let queue = Queue::start(1).await;
+        let idle = &mut queue.worker();
+        assert!(idle.poll(LOCK, 1).await.unwrap().is_empty());
+
+        assert!(timeout(SECOND / 100, idle.poll(SECOND, 1)).await.is_err());
+        queue.add(0, ["job"]).await;
+        sleep(2 * LOCK).await;
+        assert_eq!(attempts(&take(&mut queue.worker(), 1).await), [1]);
+    });
+}
