@@ -94,6 +94,7 @@ mod share_fetch;
 mod share_group_describe;
 mod share_group_heartbeat;
 mod share_group_state;
+mod share_in_flight;
 mod share_member;
 mod streams_group_describe;
 mod streams_group_heartbeat;

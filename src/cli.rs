@@ -46,6 +46,7 @@ mod ports;
 mod position;
 mod produce;
 mod progress;
+mod queue;
 mod quota;
 mod record_format;
 mod refusal;
@@ -126,6 +127,8 @@ enum Ask {
     Consume(consume::Arguments),
     /// List, describe and delete consumer groups, show their lag, and reset offsets.
     Group(group::Arguments),
+    /// Show the waiting, locked and dead records of share groups, and send dead letters back.
+    Queue(queue::Arguments),
     /// Show and change the options of topics and brokers.
     Config(config::Arguments),
     /// Add, list and delete the users that log in with SCRAM.
@@ -153,6 +156,7 @@ impl Ask {
             Ask::Produce(arguments) => &arguments.flags,
             Ask::Consume(arguments) => &arguments.flags,
             Ask::Group(arguments) => &arguments.flags,
+            Ask::Queue(arguments) => &arguments.flags,
             Ask::Config(arguments) => &arguments.flags,
             Ask::User(arguments) => &arguments.flags,
             Ask::Acl(arguments) => &arguments.flags,
@@ -170,6 +174,7 @@ impl Ask {
         match self {
             Ask::Topic(arguments) => arguments.only_shows(),
             Ask::Group(arguments) => arguments.only_shows(),
+            Ask::Queue(arguments) => arguments.only_shows(),
             Ask::Config(arguments) => arguments.only_shows(),
             Ask::User(arguments) => arguments.only_shows(),
             Ask::Acl(arguments) => arguments.only_shows(),
@@ -193,6 +198,7 @@ impl Ask {
             Ask::Produce(arguments) => produce::run(session, arguments).await,
             Ask::Consume(arguments) => consume::run(session, arguments).await,
             Ask::Group(arguments) => group::run(session, arguments).await,
+            Ask::Queue(arguments) => Box::pin(queue::run(session, arguments)).await,
             Ask::Config(arguments) => config::run(session, arguments).await,
             Ask::User(arguments) => user::run(session, arguments).await,
             Ask::Acl(arguments) => acl::run(session, arguments).await,

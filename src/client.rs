@@ -40,6 +40,7 @@ pub mod offsets;
 pub mod partitioner;
 pub mod pool;
 pub mod producer;
+pub mod queue;
 pub mod retry;
 pub mod security;
 pub mod share;

@@ -7,6 +7,6 @@ pub mod api;
 pub mod error;
 pub mod frame;
 pub mod messages;
-pub(crate) mod queue;
+pub mod queue;
 pub mod records;
 pub mod wire;

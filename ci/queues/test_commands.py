@@ -6,8 +6,9 @@ import time
 
 import pytest
 import shares
-from clusters import leaders, wait_until
-from commands import BINARY, ottla
+from clusters import ask, leaders, wait_until
+from commands import BINARY, flags, ottla, rows
+from shares import ACCEPT, REJECT, RELEASE
 
 CONSUME = ["consume", "jobs", "-g", "workers", "--share"]
 
@@ -48,3 +49,60 @@ def test_a_reader_may_pause_for_longer_than_a_lock(cluster, may_renew, repeats_m
 
     assert set(printed) == set(jobs)
     assert len(printed) <= len(jobs) + repeats_max
+
+
+def counts(cluster, *command):
+    return [[row[name] for name in ("waiting", "locked", "delayed", "dead")] for row in rows(cluster, "queue", *command)]
+
+
+def work(cluster, topic_id, count, answers):
+    """Takes so many jobs of each partition, and answers the first ones. The members hold the others."""
+    shares.create_topic(cluster.nodes[1], "dlq.jobs", 2, {"errors.deadletterqueue.group.enable": "true"})
+    members = []
+    for partition, leader in leaders(cluster.nodes[1], "jobs").items():
+        member = shares.Member(cluster.nodes[leader], "workers", topic_id)
+        member.partition = partition
+        assert shares.acquired(member.fetch(max_records=count, share_acquire_mode=1)) == [(0, count - 1, 1)]
+        member.acknowledge((0, len(answers) - 1, *answers))
+        members.append(member)
+    ottla(cluster, "consume", "dlq.jobs", "-n", 3 * answers.count(REJECT))
+    return members
+
+
+@pytest.mark.parametrize("copies", ["true", "false"])
+def test_a_queue_is_counted_and_its_letters_go_back_once(cluster, copies):
+    options = {"errors.deadletterqueue.topic.name": "dlq.jobs", "errors.deadletterqueue.copy.record.enable": copies}
+    topic_id, jobs = fill(cluster, 11, options | {"share.retry.backoff.ms": 600_000, "share.record.lock.duration.ms": 60_000})
+    members = work(cluster, topic_id, 7, [REJECT, REJECT, ACCEPT, RELEASE])
+    wait_until(lambda: counts(cluster, "describe", "workers") == [[4, 3, 1, 2]] * 3)
+    assert counts(cluster) == [[12, 9, 3, 6]]
+    assert 0 < rows(cluster, "queue", "list")[0]["oldest_ms"] < 3_600_000
+    for member in members:
+        member.acknowledge((4, 6, ACCEPT))
+
+    def redrive(*more):
+        return sum(row["sent"] for row in rows(cluster, "queue", "redrive", "workers", *more))
+
+    some = ["--where", 'text.endsWith("001")']
+    assert [redrive("--dry-run"), redrive(*some), redrive(*some), redrive(), redrive()] == [6, 3, 0, 3, 0]
+    assert counts(cluster) == [[18, 0, 3, 0]]
+    assert sorted(ottla(cluster, *CONSUME, "-n", 18).stdout.split()) == [job for job in jobs if int(job[-3:]) not in range(2, 7)]
+
+
+def test_a_redrive_says_what_it_cannot_send(cluster):
+    topic_id, _ = fill(cluster, 1)
+    assert "GROUP_ID_NOT_FOUND" in ottla(cluster, "queue", "redrive", "nobody", code=3).stderr
+    assert "has no errors.deadletterqueue.topic.name" in ottla(cluster, "queue", "redrive", "workers", code=3).stderr
+
+    for node in cluster.nodes.values():
+        shares.configure(node, "workers", {"errors.deadletterqueue.topic.name": "dlq.jobs"})
+    work(cluster, topic_id, 1, [REJECT])
+    deletion = {"topics": [{"name": "jobs", "partitions": [{"partition_index": 0, "offset": 1}]}], "timeout_ms": 10_000}
+    ask(cluster.nodes[leaders(cluster.nodes[1], "jobs")[0]], "DeleteRecords", 2, deletion)
+    foreign = {"group": "workers", "topic": "payments", "partition": 0, "offset": 0}
+    ottla(cluster, "produce", "dlq.jobs", *flags("-H", {f"__dlq.errors.{name}": value for name, value in foreign.items()}), stdin="pay")
+
+    said = ottla(cluster, "queue", "redrive", "workers", code=7).stderr
+    assert "offset 0 of jobs-0 not sent back: its letter has no copy" in said
+    assert "payments-0 not sent back: the group has no offsets" in said
+    assert sorted(ottla(cluster, *CONSUME, "-e").stdout.split()) == ["job-1-000", "job-2-000"]

@@ -146,7 +146,10 @@ macro_rules! apis {
                         apis!(@$kind $rule request $handle)
                     }
                 )*
-                ApiKey::Envelope => super::console::relay(request),
+                ApiKey::Envelope => match super::share_in_flight::group_of(&request.frame) {
+                    Some(group) => super::share_in_flight::handle(request, group),
+                    None => super::console::relay(request),
+                },
                 _ => {
                     let error = RequestError::UnsupportedVersion { api, version };
                     Stage::Answered(Response::Close(error))

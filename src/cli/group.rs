@@ -26,7 +26,7 @@ use super::position::{self, position};
 use super::refusal::{NOT_FOUND, Tally, failed, has_partitions, refused};
 use super::session::{Flags, Session};
 
-mod description;
+pub mod description;
 pub mod lag;
 mod remove_member;
 
@@ -181,6 +181,14 @@ async fn list_groups(client: &mut Client<TokioEnv>) -> Result<(Vec<ListedGroup>,
     last.ok_or_else(|| {
         failed("groups cannot be listed")(listed.expect_err("a success leaves a result"))
     })
+}
+
+pub async fn list_share_groups(
+    client: &mut Client<TokioEnv>,
+) -> Result<(Vec<String>, Tally), Failure> {
+    let (mut groups, tally) = list_groups(client).await?;
+    groups.retain(|group| group.r#type == description::SHARE);
+    Ok((groups.into_iter().map(|group| group.group).collect(), tally))
 }
 
 async fn groups_of(

@@ -27,7 +27,8 @@ use crate::types::cold::ColdCollect;
 use crate::types::{Offset, TopicId};
 
 /// Resource types in requests about options.
-const TOPIC: i8 = 2;
+pub(super) const TOPIC: i8 = 2;
+pub(super) const GROUP: i8 = 32;
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;
@@ -172,7 +173,7 @@ impl<E: Env> Client<E> {
         Ok(Offset(answer.low_watermark))
     }
 
-    fn timeout_ms(&self) -> i32 {
+    pub(super) fn timeout_ms(&self) -> i32 {
         i32::try_from(self.options.request_timeout_ms).unwrap_or(i32::MAX)
     }
 }

@@ -1,5 +1,25 @@
 //! What brokers and tools agree on about queues, beside Kafka's messages.
 
+use serde::{Deserialize, Serialize};
+
+/// Begins an Envelope that asks a broker for its `InFlight`s. The name of the group follows, and the response is a
+/// JSON array. No request of Kafka begins so.
+pub(crate) const IN_FLIGHT_MARK: &[u8] = b"\xff\xffqueue1";
+
+/// The records of a share group that only the leader of their partition knows of.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct InFlight {
+    pub topic: String,
+    pub partition: i32,
+    /// Members hold them.
+    pub locked: u64,
+    /// They wait for their retry.
+    pub delayed: u64,
+    /// They were given up, and their dead letters are not written yet.
+    pub awaiting_letter: u64,
+}
+
 /// The headers of a dead letter. All but the last two are those of KIP-1191.
 pub(crate) mod header {
     use crate::protocol::records::record::{Header, Record};

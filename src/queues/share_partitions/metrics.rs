@@ -4,8 +4,27 @@ use super::SharePartitions;
 use crate::delivery::window::Window;
 use crate::metadata::image::MetadataImage;
 use crate::metrics::exposition::{Exposition, Kind, Labels};
+use crate::protocol::queue::InFlight;
+use crate::protocol::wire::Text;
 
 impl SharePartitions {
+    /// A partition without a window has nothing in flight, and is left out.
+    pub fn in_flight(&self, group: &Text, image: &MetadataImage) -> Vec<InFlight> {
+        let led = self.of_group(group).into_iter().filter(|share| share.is_led(image));
+        let described = led.filter_map(|share| {
+            let topic = image.topic_by_id(share.key.topic)?.name.to_string();
+            let describe = |window: &Window| InFlight {
+                topic,
+                partition: share.key.partition,
+                locked: window.acquired_count(),
+                delayed: window.delayed_count(),
+                awaiting_letter: window.archiving_count(),
+            };
+            share.view(describe).ok()
+        });
+        described.collect()
+    }
+
     pub fn write_totals(&self, out: &mut Exposition) {
         let meters = &self.meters;
         let name = "kafka_server_sharegroupmetrics_recordacknowledgements_total";

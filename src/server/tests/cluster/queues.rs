@@ -1,6 +1,7 @@
 //! Share groups on a topic whose partitions have several leaders.
 
 use super::*;
+use crate::client::queue::letters::DeadLetters;
 use crate::client::share::{Acknowledge, ShareConsumer, ShareRecord};
 use crate::metadata::image::ConfigResource;
 use crate::protocol::messages::incremental_alter_configs_request::{
@@ -315,5 +316,52 @@ fn a_cancelled_poll_gives_its_records_back() {
         queue.add(0, ["job"]).await;
         sleep(2 * LOCK).await;
         assert_eq!(attempts(&take(&mut queue.worker(), 1).await), [1]);
+    });
+}
+
+async fn redrive(queue: &Queue) {
+    let mut letters =
+        DeadLetters::open(queue.cluster.client(), GROUP, "dlq.jobs").await.unwrap().unwrap();
+    while let Some(mut page) = letters.next_page().await.unwrap() {
+        for letter in &mut page {
+            letters.restore(letter).await.unwrap();
+        }
+        letters.send_back(page).await.unwrap().into_iter().for_each(|batch| batch.outcome.unwrap());
+    }
+}
+
+/// Drops the work when it has waited so often. Returns whether it has finished before.
+async fn interrupt(work: impl Future<Output = ()>, mut waits: u32) -> bool {
+    use std::task::Poll;
+    let mut work = Box::pin(work);
+    std::future::poll_fn(|cx| {
+        waits -= 1;
+        match work.as_mut().poll(cx) {
+            Poll::Pending if waits > 0 => Poll::Pending,
+            polled => Poll::Ready(polled.is_ready()),
+        }
+    })
+    .await
+}
+
+#[test]
+fn redrives_that_are_interrupted_or_overlap_send_each_letter_once() {
+    run(async {
+        let queue = Queue::start(3).await;
+        queue.keep_letters(&[("max.message.bytes", "2000")]).await;
+        for partition in 0..3 {
+            queue.add(partition, [noise(&queue, 8), noise(&queue, 4000)]).await;
+        }
+        let jobs = queue.drain(Acknowledge::Reject).await;
+        assert_eq!(jobs.len(), 6);
+
+        let mut waits = 1;
+        while !interrupt(redrive(&queue), waits).await {
+            waits += 1;
+        }
+        assert_eq!(queue.drain(Acknowledge::Reject).await, jobs);
+
+        tokio::join!(Box::pin(redrive(&queue)), Box::pin(redrive(&queue)));
+        assert_eq!(queue.drain(Acknowledge::Accept).await, jobs);
     });
 }

@@ -1,0 +1,226 @@
+//! Sends dead letters back to their partitions as new records, once each (decision 0093).
+//!
+//! 1. A claim in the journal binds some letters to a new producer id.
+//! 2. Their records are produced as its first batch. A partition stores that once, whoever sends it.
+//! 3. The journal notes that they were sent.
+//!
+//! Any run may finish the claim of any other one, so runs may be interrupted, and may overlap.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::journal::{Claim, Entry, runs};
+use super::letters::{DeadLetter, DeadLetters};
+use super::{PAGE_RECORDS, Scan};
+use crate::client::offsets::Position;
+use crate::client::{CallError, Client, Topic, admin, check_error_code};
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use crate::protocol::queue::header;
+use crate::protocol::records::batch::HEADER_BYTES;
+use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use crate::protocol::records::compression::{Codec, Compression};
+use crate::types::ProducerId;
+
+const BATCH_BYTES_MAX: usize = 512 << 10;
+/// Each is tried if the one before gives too large a batch. The topic may have taken the record only compressed.
+const COMPRESSIONS: [Compression; 3] = [
+    Compression { codec: Codec::None, level: None },
+    Compression { codec: Codec::Zstd, level: None },
+    Compression { codec: Codec::Zstd, level: Some(19) },
+];
+
+/// Letters for one partition that share their outcome.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Redriven {
+    pub letters: Vec<DeadLetter>,
+    /// After an error they are sent by the next run that selects one of them.
+    pub outcome: Result<(), CallError>,
+}
+
+impl<E: Env> DeadLetters<E> {
+    /// Sends letters of one page back. Those without a copy are left out. If an earlier run has claimed one of them, all
+    /// letters of that claim are sent.
+    pub async fn send_back(
+        &mut self,
+        letters: Vec<DeadLetter>,
+    ) -> Result<Vec<Redriven>, CallError> {
+        let mut by_target = BTreeMap::<_, Vec<_>>::new();
+        for letter in letters.into_iter().filter(|letter| letter.has_copy) {
+            let key =
+                (letter.consumed.partition, letter.origin.topic.clone(), letter.origin.partition);
+            by_target.entry(key).or_default().push(letter);
+        }
+
+        let mut all = Vec::new();
+        for ((_, name, partition), letters) in by_target {
+            let topic = self.client.find_topic(&name).await?;
+            let Some(topic) = topic.filter(|topic| (partition as usize) < topic.leaders.len())
+            else {
+                let outcome =
+                    Err(CallError::ErrorResponse { code: ErrorCode::UnknownTopicOrPartition });
+                all.push(Redriven { letters, outcome });
+                continue;
+            };
+
+            let bytes_max = self.client.option(admin::TOPIC, &name, "max.message.bytes").await?;
+            let bytes_max = bytes_max.parse().or(Err(CallError::IncompleteResponse))?;
+            for claim in self.claim_all(&topic, &letters, bytes_max).await? {
+                let letters = self.letters_of(&claim).await?;
+                let outcome = self
+                    .client
+                    .retry(async |client| send(client, &topic, &claim, &letters, bytes_max).await)
+                    .await;
+                if outcome.is_ok() {
+                    self.journal
+                        .append(&mut self.client, &Entry::Sent { producer_id: claim.producer_id })
+                        .await?;
+                }
+                all.push(Redriven { letters, outcome });
+            }
+        }
+        Ok(all)
+    }
+
+    /// Claims the letters that nobody has. Returns the unsent claims that they belong to.
+    async fn claim_all(
+        &mut self,
+        topic: &Topic,
+        letters: &[DeadLetter],
+        bytes_max: usize,
+    ) -> Result<Vec<Claim>, CallError> {
+        let mut owners = Vec::new();
+        for (index, letter) in letters.iter().enumerate() {
+            if self.owner(letter).is_none() {
+                let count = fitting(&letters[index..], bytes_max.min(BATCH_BYTES_MAX));
+                self.claim(topic, &letters[index..index + count]).await?;
+            }
+
+            let owner = self.owner(letter).ok_or(CallError::IncompleteResponse)?;
+            if !owners.contains(&owner) {
+                owners.push(owner);
+            }
+        }
+        Ok(owners
+            .iter()
+            .filter_map(|owner| self.journal.claims().unsent.get(owner))
+            .cloned()
+            .collect())
+    }
+
+    async fn claim(&mut self, topic: &Topic, letters: &[DeadLetter]) -> Result<(), CallError> {
+        let request =
+            InitProducerIdRequest { transactional_id: None, ..InitProducerIdRequest::default() };
+        let producer_id = self.client.retry(async |client| {
+            let response = client.call(None, &request).await?;
+            check_error_code(response.error_code).map(|()| response.producer_id)
+        });
+
+        let partition = letters[0].origin.partition;
+        let claim = Claim {
+            producer_id: producer_id.await?,
+            letter_partition: letters[0].consumed.partition,
+            letter_offsets: runs(letters.iter().map(|letter| letter.consumed.offset.0)),
+            topic: topic.name.clone(),
+            partition,
+            log_end: self.client.offset_at(topic, partition, Position::End).await?,
+        };
+        self.journal.append(&mut self.client, &Entry::Claim(claim)).await
+    }
+
+    fn owner(&self, letter: &DeadLetter) -> Option<i64> {
+        self.journal.claims().owner(letter.consumed.partition, letter.consumed.offset.0)
+    }
+
+    /// Reads them again, because the claim may be of a run with another filter.
+    async fn letters_of(&mut self, claim: &Claim) -> Result<Vec<DeadLetter>, CallError> {
+        let runs = &claim.letter_offsets;
+        let mut scan =
+            Scan::new(&self.topic, claim.letter_partition, runs[0].start..runs[runs.len() - 1].end);
+
+        let mut letters = Vec::new();
+        while let Some(page) = scan.next_records(&mut self.client, PAGE_RECORDS).await? {
+            let parsed = page.into_iter().filter_map(|read| DeadLetter::parse(read, &self.group));
+            letters.extend(parsed.filter(|letter| self.owner(letter) == Some(claim.producer_id)));
+        }
+        for letter in &mut letters {
+            self.restore(letter).await?;
+        }
+        Ok(letters)
+    }
+}
+
+/// How many of the letters fit into a batch. At least one.
+fn fitting(letters: &[DeadLetter], bytes_max: usize) -> usize {
+    let mut bytes = HEADER_BYTES;
+    let fitting = letters.iter().take(PAGE_RECORDS).take_while(|letter| {
+        bytes += letter.consumed.record.size_bytes();
+        bytes <= bytes_max
+    });
+    fitting.count().max(1)
+}
+
+async fn send<E: Env>(
+    client: &mut Client<E>,
+    topic: &Topic,
+    claim: &Claim,
+    letters: &[DeadLetter],
+    bytes_max: usize,
+) -> Result<(), CallError> {
+    if !letters.iter().any(|letter| letter.has_copy) || is_stored(client, topic, claim).await? {
+        return Ok(());
+    }
+
+    let now_ms = client.env.clock().wall_ms();
+    let mut batches =
+        COMPRESSIONS.into_iter().map(|compression| batch(claim, letters, compression, now_ms));
+    let batch = batches.find(|batch| batch.len() <= bytes_max);
+    let batch = batch.ok_or(CallError::ErrorResponse { code: ErrorCode::MessageTooLarge })?;
+
+    match client.append(topic, claim.partition, batch).await {
+        // The producer has its batch, with letters that have been deleted since.
+        Err(CallError::ErrorResponse { code: ErrorCode::OutOfOrderSequenceNumber }) => Ok(()),
+        appended => appended.map(drop),
+    }
+}
+
+/// A partition forgets a producer after a day, so its log is searched, too.
+async fn is_stored<E: Env>(
+    client: &mut Client<E>,
+    topic: &Topic,
+    claim: &Claim,
+) -> Result<bool, CallError> {
+    let end = client.offset_at(topic, claim.partition, Position::End).await?;
+    let mut scan = Scan::new(topic, claim.partition, claim.log_end..end);
+    while let Some(batches) = scan.next_batches(client).await? {
+        if batches.iter().any(|batch| batch.producer_id() == Some(ProducerId(claim.producer_id))) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn batch(claim: &Claim, letters: &[DeadLetter], compression: Compression, now_ms: i64) -> Bytes {
+    let producer = Some(Producer { id: ProducerId(claim.producer_id), epoch: 0, base_sequence: 0 });
+    let mut batch =
+        BatchBuilder::new(BatchOptions { producer, compression, ..BatchOptions::default() });
+
+    let mut seen = BTreeSet::new();
+    for letter in letters.iter().filter(|letter| letter.has_copy) {
+        let record = &letter.consumed.record;
+        // A failover may have repeated the letter.
+        if seen.insert((letter.origin.offset, record.key.as_deref(), record.value.as_deref())) {
+            batch.push(NewRecord {
+                timestamp_ms: now_ms,
+                key: record.key.clone(),
+                value: record.value.clone(),
+                headers: header::of_producer(record).collect(),
+            });
+        }
+    }
+    batch.build()
+}
