@@ -217,6 +217,14 @@ invariants! {
         "every record that was given up has a dead letter, and no accepted one has",
     QueueDrains "I108"
         "once healed, the lag of a share group reaches 0",
+    RetriesWait "Q1"
+        "a record that has failed is not delivered before its backoff has passed",
+    HealthyWorkDone "Q2"
+        "while members accept at once no record is given up, and without faults none is delivered twice or loses an attempt",
+    LibraryReadsAll "Q3"
+        "the library's consumers return every record as the log has it, and a plain one in order",
+    RedrivenOnce "Q4"
+        "each dead letter is sent back once, however often the redrive is interrupted",
     RecordsInSomeTier "O1"
         "a committed record of a tiered topic leaves the disks only when the store has it, or it is deleted",
     StoredObjectsComplete "O2"

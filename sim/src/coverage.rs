@@ -7,7 +7,7 @@ use crate::history::{Answer, Entry, HistoryEvent, Operation};
 use ottla::types::cold::ColdCollect;
 
 /// All that should come about in some run of a batch.
-const NAMES: [&str; 66] = [
+const NAMES: [&str; 68] = [
     "produced",
     "produced, acks 1",
     "produced, not idempotent",
@@ -63,6 +63,8 @@ const NAMES: [&str; 66] = [
     "compared: queue",
     "compared: queue reset",
     "compared: dead letter",
+    "compared: library",
+    "compared: redrive",
     "compared: offsets",
     "compared: assignments",
     "compared: tasks",

@@ -30,6 +30,7 @@ mod convert;
 pub mod draw;
 pub mod drills;
 pub mod fault;
+pub mod library;
 pub mod queue;
 pub mod store;
 pub mod streams;
@@ -38,6 +39,9 @@ pub mod tenants;
 
 /// Raised when old plans mean something else.
 pub const FORMAT: u32 = 3;
+
+/// On a narrower link a request may time out although nothing is broken.
+pub const HEALTHY_BYTES_PER_SECOND: u64 = 1 << 20;
 
 /// Where brokers listen.
 pub const BROKER_PORT: u16 = 9092;
@@ -254,6 +258,14 @@ impl Plan {
         self.streams.is_some() || self.queue.is_some()
     }
 
+    /// Whether the nodes, the store and the network work throughout.
+    pub fn is_fault_free(&self) -> bool {
+        self.faults.is_empty()
+            && self.store.as_ref().is_none_or(|store| store.faults.is_empty())
+            && self.link.loss_ppm == 0
+            && self.link.bytes_per_second >= HEALTHY_BYTES_PER_SECOND
+    }
+
     /// Whether nodes have two log directories.
     pub fn has_second_dir(&self) -> bool {
         self.options.contains_key(LOG_DIRS)
@@ -281,7 +293,7 @@ impl Plan {
         let others = others + usize::from(!self.moves.is_empty());
         let others = others + self.tenants.len() + usize::from(!self.tenants.is_empty());
         let others = others + self.streams_clients();
-        let others = others + self.queue_clients();
+        let others = others + self.queue_clients() + usize::from(self.library().is_some());
         nodes.len() + producers.len() + consumers.len() + admins.len() + others + 1
     }
 }

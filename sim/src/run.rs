@@ -39,7 +39,7 @@ use crate::lasting::{self, Scene};
 use crate::nemesis::Nemesis;
 use crate::operator::{Operator, Restart};
 use crate::plan::fault::{Class, Fault, PlannedFault};
-use crate::plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, queue};
+use crate::plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, library, queue};
 use crate::prng::{Prng, Subsystem};
 use crate::restore;
 use crate::trace;
@@ -55,9 +55,6 @@ const BACKLOG_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Longer than any run.
 const FOREVER_MS: u64 = 1 << 40;
-
-/// Bytes per second. On a narrower link a request may time out although nothing is broken.
-const HEALTHY_BYTES_PER_SECOND: u64 = 1 << 20;
 
 /// How long a broker may keep resources of clients that have left, and open files of deleted
 /// segments, which wait for the next checkpoint. There is one a minute.
@@ -401,7 +398,8 @@ async fn recover(
     let of_queue = [queue::TOPIC, GROUP_TOPIC, TRANSACTION_TOPIC, ottla::coordinator::share::TOPIC];
     let has_queue =
         workload.plan.queue.is_none() || of_queue.iter().all(|it| checker.has_topic(it));
-    let has_topics = has_groups && has_transactions && has_queue;
+    let has_library = workload.plan.library().is_none() || checker.has_topic(library::TOPIC);
+    let has_topics = has_groups && has_transactions && has_queue && has_library;
     // Without faults none is cut off at the end either.
     let has_faults = !workload.plan.faults.is_empty();
     let mut core = match has_faults && workload.is_prepared() && has_topics {
@@ -497,12 +495,7 @@ fn conditions(plan: &Plan) -> Conditions {
     }
     Conditions {
         // Who moves away is no leader any more, and clients hear of it.
-        fault_free: plan.faults.is_empty()
-            && plan.moves.is_empty()
-            && plan.store.as_ref().is_none_or(|it| it.faults.is_empty())
-            && is_patient
-            && link.loss_ppm == 0
-            && link.bytes_per_second >= HEALTHY_BYTES_PER_SECOND,
+        fault_free: plan.is_fault_free() && plan.moves.is_empty() && is_patient,
         power_failed: plan.last_kill.as_ref().is_some_and(|last| power(&last.how))
             || faults().any(is_power),
         clock_jumped: faults().any(|fault| matches!(fault, Fault::WallJump { .. })),

@@ -35,6 +35,7 @@ mod consumer_member;
 mod hostile;
 mod inspect;
 mod last_reader;
+mod library;
 mod member;
 mod model;
 mod mover;
@@ -94,6 +95,8 @@ pub enum Role {
     QueueOperator,
     /// Of the share group.
     QueueWorker(usize),
+    /// Reads with the library's own consumers.
+    Library,
     /// Comes when the others are gone.
     LastReader,
     /// Comes after the last reader.
@@ -123,6 +126,7 @@ impl fmt::Display for Role {
             Role::Streams(index) => write!(f, "streams-{index}"),
             Role::QueueOperator => f.write_str("queue-operator"),
             Role::QueueWorker(index) => write!(f, "worker-{index}"),
+            Role::Library => f.write_str("library"),
             Role::LastReader => f.write_str("last-reader"),
             Role::Inspector => f.write_str("inspector"),
         }
@@ -154,6 +158,7 @@ pub fn roles(plan: &Plan) -> Vec<Role> {
     let later = later.chain((0..plan.streams_clients()).map(Role::Streams));
     let queue = [Role::QueueOperator].into_iter().chain((0..).map(Role::QueueWorker));
     let later = later.chain(queue.take(plan.queue_clients()));
+    let later = later.chain(plan.library().map(|_| Role::Library));
     producers.chain(consumers).chain(others).chain(later).collect()
 }
 
@@ -187,6 +192,7 @@ pub async fn run_client(env: DynEnv, workload: Arc<Workload>, role: Role) {
         Role::QueueWorker(index) => {
             Box::pin(queue::worker::run(&env, &workload, &name, index)).await
         }
+        Role::Library => library::run(env, workload.clone()).await,
         Role::LastReader => last_reader::run(&env, &workload, &name).await,
         Role::Inspector => inspect::run(&env, &workload, &name).await,
     }

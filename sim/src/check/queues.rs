@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::Duration;
 
 use ottla::env::probe::{ShareEvent, ShareState};
 use ottla::types::Instant;
@@ -12,9 +13,10 @@ use ottla::types::cold::ColdCollect;
 
 use super::Invariant::{
     AcknowledgementsAtomic, CompletedNeverDelivered, DeadLettersComplete, DeliveryCountsRise,
-    NoRecordSkipped, OnlyReadableIsAcquired, RecordLockedOnce, ShareStateKept,
+    NoRecordSkipped, OnlyReadableIsAcquired, RecordLockedOnce, RetriesWait, ShareStateKept,
 };
 use super::{Invariant, Violation};
+use crate::plan::queue::BACKOFF_MS_MAX;
 
 pub const GAP: i8 = 0;
 pub const ACCEPT: i8 = 1;
@@ -40,6 +42,7 @@ pub struct QueueModel {
     unconfirmed: BTreeMap<String, Applied>,
     /// No replica has committed more.
     pub high_watermark: i64,
+    pub backoff_ms: u64,
     /// Acquired offsets for which the response had no record.
     pub gaps: BTreeSet<i64>,
 }
@@ -59,6 +62,8 @@ struct Load {
     counts: BTreeMap<i64, i16>,
     locks: BTreeMap<i64, (String, Instant)>,
     finished: BTreeSet<i64>,
+    /// Only in a group with a backoff.
+    released_at: BTreeMap<i64, Instant>,
 }
 
 #[derive(Clone, Default, Hash)]
@@ -244,6 +249,8 @@ impl QueueModel {
         let but =
             |why: String| format!("{member} gets offset {offset} in epoch {epoch}, but {why}");
         let end = self.high_watermark;
+        let delay =
+            Duration::from_millis((self.backoff_ms << (count - 2).max(0)).min(BACKOFF_MS_MAX));
         require(offset < end, OnlyReadableIsAcquired, || but(format!("{end} is committed")))?;
         let (load, generation) = self.load(epoch);
         let is_finished = load.finished.contains(&offset) || load.stored.is_finished(offset);
@@ -251,6 +258,10 @@ impl QueueModel {
         let other = load.locks.insert(offset, (member.to_string(), lock.end));
         let is_free = other.as_ref().is_none_or(|(_, until)| *until <= lock.start);
         require(is_free, RecordLockedOnce, || but(format!("it is locked: {other:?}")))?;
+        let failed_at = load.released_at.remove(&offset).or(other.map(|(_, until)| until));
+        require(failed_at.is_none_or(|at| at.after(delay) <= lock.start), RetriesWait, || {
+            but(format!("it has failed at {failed_at:?}, less than {delay:?} ago"))
+        })?;
         let before = load.counts.insert(offset, count).unwrap_or(0);
         let highest = generation.counts_max.entry(offset).or_default();
         *highest = count.max(*highest);
@@ -268,6 +279,7 @@ impl QueueModel {
         lock: &Range<Instant>,
     ) -> Verdict {
         self.unconfirmed.remove(member);
+        let has_backoff = self.backoff_ms > 0;
         let (load, generation) = self.load(epoch);
         let inside = Vec::from_iter(each(runs).filter(|(offset, _)| *offset >= start));
         let held_until = |at: i64| load.locks.get(&at).filter(|it| it.0 == member).map(|it| it.1);
@@ -285,7 +297,7 @@ impl QueueModel {
             load.locks.remove(&offset);
             match kind {
                 RENEW => drop(load.locks.insert(offset, (member.to_string(), lock.end))),
-                RELEASE => {}
+                RELEASE => load.released_at.extend(has_backoff.then_some((offset, lock.start))),
                 GIVE_BACK => *load.counts.get_mut(&offset).expect("it was acquired") -= 1,
                 _ => {
                     load.finished.insert(offset);

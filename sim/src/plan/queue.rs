@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Plan;
 use super::drills::Drill;
 use super::fault::Fault;
+use super::library::LibraryPlan;
 use crate::prng::Prng;
 use ottla::types::cold::{ColdCollect, ColdSort};
 
@@ -15,9 +16,11 @@ pub const TOPIC: &str = "jobs";
 pub const LETTERS_TOPIC: &str = "dlq.jobs";
 pub const GROUP: &str = "workers";
 pub const LOCK_MS: u64 = 2000;
+pub const BACKOFF_MS_MAX: u64 = 2000;
 pub const HEARTBEAT_MS: u64 = 1000;
 
 const WITH_QUEUE: f64 = 0.3;
+const WITH_LIBRARY: f64 = 0.6;
 /// After a late reset all records are delivered again, within the time for healing.
 const STEPS_MAX: u64 = 120;
 
@@ -33,6 +36,11 @@ pub struct QueuePlan {
     /// Each after a pause of so many milliseconds.
     pub steps: Vec<(u64, QueueStep)>,
     pub workers: Vec<WorkerPlan>,
+    /// Before the first retry. It doubles up to `BACKOFF_MS_MAX`.
+    #[serde(default)]
+    pub backoff_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub library: Option<LibraryPlan>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,6 +122,11 @@ impl Plan {
                 self.drills.push(Drill::QueueTraps);
                 self.drills.cold_sort();
             }
+
+            let library = prng.happens(WITH_LIBRARY).then(|| LibraryPlan::draw(prng, self));
+            let queue = self.queue.as_mut().expect("it was added");
+            queue.library = library;
+            queue.backoff_ms = *prng.pick(&[0, 0, 300]);
         }
     }
 
@@ -168,6 +181,8 @@ impl Plan {
             copies_records: prng.happens(0.7),
             steps,
             workers: (0..prng.between(1..5)).map(|_| worker(prng)).collect(),
+            backoff_ms: 0,
+            library: None,
         });
     }
 

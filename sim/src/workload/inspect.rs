@@ -34,8 +34,8 @@ use ottla::types::{DirectoryId, NodeId, TopicId};
 use super::{BROKER_PORT, Workload};
 use crate::check::Invariant::DescriptionsMatchCluster;
 use crate::net::address_of;
-use crate::plan::queue;
 use crate::plan::{CONTROLLER_PORT, DATA_DIR, SECOND_DIR};
+use crate::plan::{library, queue};
 use crate::prng::{Prng, Subsystem};
 
 mod changes;
@@ -581,7 +581,9 @@ impl<E: Env> Inspector<'_, E> {
             .into_iter()
             .flat_map(|broker| [BROKER, BROKER_LOGGER].map(|kind| (kind, broker.to_string())));
         let has_group = request.resource_types.is_empty() && self.workload.plan.queue.is_some();
-        let of_group = has_group.then(|| (ConfigResource::GROUP, queue::GROUP.to_string()));
+        let of_library = self.workload.plan.library().map_or(&[][..], |_| &library::SHARE_GROUPS);
+        let groups = Vec::from_iter(of_library.iter().chain([&queue::GROUP]).filter(|_| has_group));
+        let of_group = groups.into_iter().map(|group| (ConfigResource::GROUP, group.to_string()));
         let known: BTreeSet<(i8, String)> =
             of_topics.chain(of_brokers).chain(of_group).cold_collect();
         expect_equal("resources with a configuration", got.cold_collect::<BTreeSet<_>>(), known)

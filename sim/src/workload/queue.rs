@@ -21,7 +21,10 @@ use super::{RETRY, Workload};
 use crate::check::queues::QueueModel;
 use crate::check::{Invariant, Violation};
 use crate::history::HistoryEvent;
-use crate::plan::queue::{GROUP, LETTERS_TOPIC, LOCK_MS, QueuePlan, QueueStep, TOPIC};
+use crate::plan::library::SHARE_GROUPS;
+use crate::plan::queue::{
+    BACKOFF_MS_MAX, GROUP, LETTERS_TOPIC, LOCK_MS, QueuePlan, QueueStep, TOPIC,
+};
 
 pub mod requests;
 pub(super) mod worker;
@@ -37,6 +40,8 @@ const LEAVE_WAIT: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(super) struct QueueState {
     models: BTreeMap<TopicIdPartition, QueueModel>,
+    /// By group and partition.
+    library_models: BTreeMap<(String, i32), QueueModel>,
     /// The highest of any replica.
     log_starts: BTreeMap<TopicIdPartition, i64>,
     /// Set when the topics and the options of the group exist.
@@ -47,6 +52,13 @@ pub(super) struct QueueState {
     /// and the second may have been aborted.
     uncommitted: BTreeSet<Bytes>,
     unconfirmed: BTreeSet<Bytes>,
+}
+
+impl QueueState {
+    /// The highest high watermark of any replica.
+    pub fn committed_end(&self, id: TopicIdPartition) -> i64 {
+        self.models.get(&id).map_or(0, |model| model.high_watermark)
+    }
 }
 
 impl Workload {
@@ -65,7 +77,24 @@ impl Workload {
                 *known = start.0.max(*known);
             }
             Event::Share { group, topic, partition, epoch, what } if group == GROUP => {
-                self.check_queue((*topic, *partition), |model| model.observe(epoch.0, what));
+                self.check_queue((*topic, *partition), |model| {
+                    model.backoff_ms = self.plan.queue.as_ref().map_or(0, |queue| queue.backoff_ms);
+                    model.observe(epoch.0, what)
+                });
+            }
+            Event::Share { group, topic, partition, epoch, what }
+                if SHARE_GROUPS.contains(&&**group) =>
+            {
+                let end = self.queue().committed_end((*topic, *partition));
+                let verdict = {
+                    let models = &mut self.queue().library_models;
+                    let model = models.entry((group.clone(), *partition)).or_default();
+                    model.high_watermark = end;
+                    model.observe(epoch.0, what)
+                };
+                if let Err(Violation { invariant, evidence }) = verdict {
+                    self.broken(invariant, format!("{group}, partition {partition}: {evidence}"));
+                }
             }
             _ => {}
         }
@@ -169,6 +198,11 @@ impl<E: Env> Operator<'_, E> {
             ("errors.deadletterqueue.copy.record.enable", &plan.copies_records.to_string()),
         ];
         self.group().configure(&options).await?;
+        if plan.backoff_ms > 0 {
+            let first = ("share.retry.backoff.ms", &*plan.backoff_ms.to_string());
+            let max = ("share.retry.backoff.max.ms", &*BACKOFF_MS_MAX.to_string());
+            self.group().configure(&[first, max]).await?;
+        }
         let of_letters =
             vec![("errors.deadletterqueue.group.enable", "true"), ("retention.ms", "-1")];
         let of_jobs = Vec::from_iter(plan.configs.iter().map(|it| (&it.0[..], &it.1[..])));
@@ -239,11 +273,7 @@ impl<E: Env> Operator<'_, E> {
     }
 
     fn committed_end(&self, topic: &Topic, index: u32) -> i64 {
-        self.workload
-            .queue()
-            .models
-            .get(&(topic.id, index as i32))
-            .map_or(0, |it| it.high_watermark)
+        self.workload.queue().committed_end((topic.id, index as i32))
     }
 
     /// The members fetch only what is assigned to them, so every partition must be.
