@@ -17,6 +17,7 @@ use super::serve::Arguments;
 
 const CLUSTER_ID_BYTES_MAX: usize = 200;
 const FILE_BYTES_MAX: u64 = 4 << 20;
+const OWN_IMAGE_DIR: &str = "OTTLA_IMAGE_LOG_DIRS";
 
 /// A variable that only users of an image set, and where that image keeps its data by default.
 const IMAGE_DIRS: [(&str, &str); 2] = [
@@ -76,6 +77,7 @@ pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
     let mut start = settings.build(&super::machine::name(), arguments.strict_config)?;
     let image_dirs = IMAGE_DIRS.iter().filter(|(name, _)| variable(name).is_some());
     doubts.extend(data_elsewhere(&start, image_dirs.map(|(_, dir)| Path::new(dir))));
+    doubts.extend(data_in_own_image(&start));
     check_doubts(&mut start, doubts)?;
     start.shutdown_grace = arguments.shutdown_grace.unwrap_or(start.shutdown_grace);
     // `docker run --env-file` keeps the quotes that a shell removes.
@@ -95,10 +97,26 @@ fn data_elsewhere<'a>(
     start: &StartupConfig,
     mut others: impl Iterator<Item = &'a Path>,
 ) -> Option<String> {
-    let is_set = ["log.dirs", "log.dir"].iter().any(|name| start.layers.startup(name).is_some());
+    let of_image = Origin::Environment { variable: OWN_IMAGE_DIR.to_owned() };
+    let mut settings =
+        ["log.dirs", "log.dir"].into_iter().filter_map(|name| start.layers.startup(name));
+    let is_set = settings.any(|setting| setting.origin != of_image);
     let has_data = |dir: &&Path| !is_set && dir.join(meta_properties::FILE_NAME).exists();
     let dir = others.find(has_data)?.display();
     Some(format!("log.dirs is not set, and {dir} holds a cluster: set log.dirs={dir} to open it"))
+}
+
+/// A doubt, if the volume of our own image holds a cluster that would not be opened.
+fn data_in_own_image(start: &StartupConfig) -> Option<String> {
+    let dir = variable(OWN_IMAGE_DIR)?;
+    let is_opened =
+        startup::paths(&start.config).iter().any(|path| Path::new(path) == Path::new(&dir));
+    let has_data = Path::new(&dir).join(meta_properties::FILE_NAME).exists();
+    (has_data && !is_opened).then(|| {
+        format!(
+            "{dir} holds a cluster, and log.dirs does not name it: set log.dirs={dir} to open it"
+        )
+    })
 }
 
 /// Doubts are errors for a new node, and warnings for one that has run before.

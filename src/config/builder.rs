@@ -26,6 +26,10 @@ use crate::types::cold::{ColdCollect, ColdSort};
 pub struct ConfigBuilder {
     settings: BTreeMap<String, Setting>,
     files: Vec<FileKeys>,
+    /// What a container image sets for options that no other source does.
+    image_defaults: BTreeMap<String, Setting>,
+    /// Lines for the log about settings of a file that a variable has replaced.
+    overrides: Vec<String>,
 }
 
 /// Everything that a broker needs before it starts.
@@ -57,6 +61,8 @@ pub enum ExpectedCluster {
 }
 
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(30);
+/// Whoever overlooks that a variable replaces one of these serves other ports or other data than the file says.
+const WARNED_IF_OVERRIDDEN: [&str; 3] = ["listeners", "listener.security.protocol.map", "log.dirs"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartupConfigError {
@@ -195,7 +201,7 @@ impl ConfigBuilder {
     }
 
     /// If several variables set one option, `OTTLA_...` wins over `KAFKA_CFG_...`, and that over `KAFKA_...`. An
-    /// empty variable sets nothing.
+    /// empty variable sets nothing. `OTTLA_IMAGE_...` counts only if no other source sets the option.
     pub fn add_environment(&mut self, variables: impl IntoIterator<Item = (String, String)>) {
         let mut named: Vec<_> = variables
             .into_iter()
@@ -205,9 +211,17 @@ impl ConfigBuilder {
             })
             .collect();
         named.cold_sort();
+        let before = self.settings.clone();
         let mut derived = Vec::new();
         let mut given = BTreeSet::new();
         for (_, name, variable, value) in named {
+            if let Some(name) =
+                name.strip_prefix("image.").filter(|_| variable.starts_with("OTTLA_"))
+            {
+                let origin = Origin::Environment { variable };
+                self.image_defaults.insert(name.to_owned(), Setting { value, origin });
+                continue;
+            }
             match images::option(&name, &value) {
                 Some(option) => derived.push((option, variable)),
                 None => {
@@ -222,6 +236,29 @@ impl ConfigBuilder {
             }
         }
         images::replace_bitnami_keys(&mut self.settings);
+        self.note_overrides(&before);
+    }
+
+    fn note_overrides(&mut self, before: &BTreeMap<String, Setting>) {
+        for name in WARNED_IF_OVERRIDDEN {
+            if let Some((old, new)) = before.get(name).zip(self.settings.get(name))
+                && old.value.trim() != new.value.trim()
+            {
+                self.overrides.push(format!(
+                    "{name} of {} is ignored: {} replaces it",
+                    old.origin, new.origin
+                ));
+            }
+        }
+    }
+
+    fn apply_image_defaults(&mut self) {
+        for (name, setting) in std::mem::take(&mut self.image_defaults) {
+            // `log.dirs` would replace the user's `log.dir`.
+            if name != "log.dirs" || !doubt::has_log_dirs(&self.settings) {
+                self.settings.entry(name).or_insert(setting);
+            }
+        }
     }
 
     /// `KEY=VALUE` of a `-D`.
@@ -255,6 +292,7 @@ impl ConfigBuilder {
         self.rename_broker_id();
         self.respell_values();
         let mut warnings = Vec::from_iter(self.derive_listeners());
+        self.apply_image_defaults();
         let mut errors = self.convert_units();
         for (name, setting) in &self.settings {
             match check_setting(name, setting) {
@@ -264,6 +302,7 @@ impl ConfigBuilder {
                 Err(error) => warnings.push(format!("{error}; it is ignored")),
             }
         }
+        let overrides = std::mem::take(&mut self.overrides);
         let layers = Layers::new(self.settings.clone());
         errors.extend(
             BROKER_OPTIONS.iter().filter_map(|o| layers.effective(o).err()).map(Into::into),
@@ -271,7 +310,10 @@ impl ConfigBuilder {
         let started = start(layers, machine, warnings.clone())
             .or_else(|error| self.start_as_single_node(error, machine, warnings));
         match started {
-            Ok(start) if errors.is_empty() => Ok(start),
+            Ok(mut start) if errors.is_empty() => {
+                start.warnings.extend(overrides);
+                Ok(start)
+            }
             Err(error) if !matches!(error, StartupConfigError::Value(_)) => {
                 errors.push(error);
                 Err(errors)

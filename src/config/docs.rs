@@ -61,12 +61,13 @@ underscore and `___` a dash.
 | `CLUSTER_ID`, `KAFKA_CLUSTER_ID`, `KAFKA_KRAFT_CLUSTER_ID` | the id of a new cluster; an existing one keeps its id |
 | `KAFKA_ADVERTISED_LISTENERS`, while `listeners` is not set | listens on the same ports, on `0.0.0.0` |
 | `KAFKA_CFG_ADVERTISED_LISTENERS`, while `listeners` is not set | listens on port 9092 of every address |
+| `OTTLA_IMAGE_` and an option, such as `OTTLA_IMAGE_LOG_DIRS` | the default of an image: every other source replaces it |
 | an empty one | none; but an empty `log.cleanup.policy` keeps all records, as in Kafka |
 | `KAFKA_HEAP_OPTS`, `KAFKA_JMX_*`, `KAFKA_LOG4J_*` and the like | none |
 | those that Kubernetes sets for a service (`KAFKA_PORT`, `OTTLA_SERVICE_HOST`) | none |
 | Bitnami's `KAFKA_INITIAL_CONTROLLERS`, `KAFKA_NODE_ID_COMMAND` | not supported: a new node does not start |
 
-The default of `log.dirs` is `./data`, not that of an image. Set it to the volume.
+The default of `log.dirs` is `./data`, and `/var/lib/ottla` in Ottla's image. For the volume of another image, set it.
 
 ## Mistakes
 

@@ -278,3 +278,24 @@ fn a_node_that_may_have_others_does_not_start_alone() {
         assert_refused(file, variables, "process.roles");
     }
 }
+
+const IMAGE: &str = "OTTLA_IMAGE_LISTENERS=PLAINTEXT://0.0.0.0:9092\nOTTLA_IMAGE_LOG_DIRS=/image\n";
+
+#[test]
+fn the_defaults_of_an_image_rank_below_every_other_source() {
+    let config = |file, variables| new_node(file, &format!("{IMAGE}{variables}")).unwrap().config;
+    assert_eq!(config("", "").listeners, ["PLAINTEXT://0.0.0.0:9092"]);
+    assert_eq!(config("", "").data_dirs(), ["/image"]);
+
+    assert_clean(CLEAN, IMAGE);
+    assert_eq!(config("log.dir=/own", "").data_dirs(), ["/own"]);
+    assert_eq!(config("", "KAFKA_LOG_DIRS=/own").data_dirs(), ["/own"]);
+    assert_eq!(config("", "KAFKA_ADVERTISED_LISTENERS=SSL://a:2").listeners, ["SSL://0.0.0.0:2"]);
+    assert_refused("node.id=1\nlog.dris=/own", IMAGE, "did you mean log.dirs?");
+}
+
+#[test]
+fn a_variable_that_replaces_the_listeners_of_a_file_is_named() {
+    let warnings = new_node(CLEAN, "KAFKA_LISTENERS=PLAINTEXT://a:2").unwrap().warnings;
+    assert!(warnings[0].contains("line 3 is ignored: environment variable KAFKA_LISTENERS"));
+}
