@@ -28,6 +28,7 @@ pub(crate) mod per_listener;
 pub mod properties;
 pub mod quorum;
 pub mod quota;
+mod redact;
 pub(crate) mod safeguards;
 pub(crate) mod sasl;
 mod security;

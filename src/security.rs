@@ -5,4 +5,6 @@ pub mod audit;
 pub mod principal;
 pub mod sasl;
 pub mod secret;
+#[cfg(test)]
+mod tests;
 pub mod tls;

@@ -82,6 +82,8 @@ fn protocol(properties: &BTreeMap<String, String>) -> Result<SecurityProtocol, S
             SettingError::new(PROTOCOL, "write PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL")
         }),
         (None, Some(key)) => {
+            // A line without its equals sign has the password in its key.
+            let key = key.split_inclusive("password").next().unwrap_or_default();
             let key = key.split_whitespace().next().unwrap_or_default();
             Err(SettingError::new(
                 PROTOCOL,

@@ -19,7 +19,7 @@ use super::quorum::{self, Membership, QuorumError};
 use super::toml_text::{self, TomlError};
 use super::unit::Unit;
 use super::variable::{Lookup, VariableError, expand_with, is_provider_key};
-use super::{environment, security, single_node, spelling, suggest, unsupported};
+use super::{environment, redact, security, single_node, spelling, suggest, unsupported};
 use crate::types::cold::{ColdCollect, ColdSort};
 
 #[derive(Clone, Debug, Default)]
@@ -167,7 +167,13 @@ impl ConfigBuilder {
             Ok(value) => drop(self.settings.insert(name.to_owned(), Setting { value, origin })),
             // The value of a key without effect is not needed.
             Err(_) if !is_option(name) => {}
-            Err(error) => {
+            Err(mut error) => {
+                // What names no provider may be a part of a password.
+                let is_text = matches!(error, VariableError::Provider(_));
+                if is_text && (redact::is_secret(name) || redact::mark_of_secret(&value).is_some())
+                {
+                    error = VariableError::Provider(redact::HIDDEN.to_owned());
+                }
                 return Err(StartupConfigError::Reference { name: name.to_owned(), origin, error });
             }
         }
@@ -263,10 +269,12 @@ impl ConfigBuilder {
 
     /// `KEY=VALUE` of a `-D`.
     pub fn add_assignment(&mut self, text: &str) -> Result<(), StartupConfigError> {
-        let (name, value) = text
-            .split_once('=')
-            .filter(|(name, _)| !name.trim().is_empty())
-            .ok_or_else(|| StartupConfigError::Assignment(text.to_owned()))?;
+        let (name, value) =
+            text.split_once('=').filter(|(name, _)| !name.trim().is_empty()).ok_or_else(|| {
+                // A password may follow the key, behind another separator.
+                let key = text.split([' ', ':', '=']).next().unwrap_or_default();
+                StartupConfigError::Assignment(key.to_owned())
+            })?;
         self.set(name.trim(), value, Origin::CommandLine);
         Ok(())
     }
@@ -289,13 +297,19 @@ impl ConfigBuilder {
         {
             return Err(vec![StartupConfigError::NotUnderstood { path: file.path.clone() }]);
         }
+        // Any later message could quote such a value.
+        if let Some(error) =
+            self.settings.keys().find_map(|name| misplaced_secret(name, &self.settings))
+        {
+            return Err(vec![error]);
+        }
         self.rename_broker_id();
         self.respell_values();
         let mut warnings = Vec::from_iter(self.derive_listeners());
         self.apply_image_defaults();
         let mut errors = self.convert_units();
-        for (name, setting) in &self.settings {
-            match check_setting(name, setting) {
+        for name in self.settings.keys() {
+            match check_setting(name, &self.settings) {
                 Ok(None) => {}
                 Ok(Some(warning)) => warnings.push(warning),
                 Err(error) if error.is_fatal(strict) => errors.push(error),
@@ -516,12 +530,38 @@ fn is_option(name: &str) -> bool {
 }
 
 /// Whether Ottla or Kafka has this key.
-fn is_known(name: &str) -> bool {
+pub(super) fn is_known(name: &str) -> bool {
     is_option(name) || unsupported::find(name).is_some()
 }
 
+fn misplaced_secret(
+    name: &str,
+    settings: &BTreeMap<String, Setting>,
+) -> Option<StartupConfigError> {
+    let setting = &settings[name];
+    let is_quoted = is_option(name)
+        || security::is_public(name)
+        || unsupported::find(name).is_some_and(|key| key.is_rejected(&setting.value));
+    if !is_quoted || redact::is_secret(name) {
+        return None;
+    }
+
+    let mark = redact::mark_of_secret(&setting.value)?;
+    Some(StartupConfigError::Unusable {
+        name: redact::key(name, settings),
+        origin: setting.origin.clone(),
+        problem: format!(
+            "its value contains {mark:?}, which belongs to another option: check the line ends and backslashes"
+        ),
+    })
+}
+
 /// Checks one setting: it may be fine, cause a warning, or be an error.
-fn check_setting(name: &str, setting: &Setting) -> Result<Option<String>, StartupConfigError> {
+fn check_setting(
+    name: &str,
+    settings: &BTreeMap<String, Setting>,
+) -> Result<Option<String>, StartupConfigError> {
+    let setting = &settings[name];
     if let Some(Err(invalid)) = super::per_listener::option(name).map(|it| it.check(&setting.value))
     {
         let (name, origin) = (name.escape_debug().to_string(), setting.origin.clone());
@@ -532,7 +572,7 @@ fn check_setting(name: &str, setting: &Setting) -> Result<Option<String>, Startu
     }
     let Setting { value, origin } = setting;
     let (key, origin) = (unsupported::find(name), origin.clone());
-    let shown = name.escape_debug().to_string();
+    let shown = redact::key(name, settings);
     if let Some(why) = security::refusal(name, value) {
         let value = if security::is_public(name) { value } else { "[hidden]" }.to_owned();
         return Err(StartupConfigError::Refused { name: shown, value, origin, why });

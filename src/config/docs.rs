@@ -72,6 +72,7 @@ The default of `log.dirs` is `./data`, and `/var/lib/ottla` in Ottla's image. Fo
 ## Mistakes
 
 An unknown key causes a warning, which names the most similar known key. With `--strict-config` it is an error.
+A key that could be a part of a secret is named only by its line.
 
 A configuration that was not understood never starts a new cluster. If no log directory is formatted yet, each of
 these ends the start with exit code 78. Otherwise it is a warning.

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use super::layers::{Origin, Setting};
 use super::option::split_list;
+use super::redact;
 use super::spelling::words;
 use super::suggest::distance;
 
@@ -59,7 +60,7 @@ pub(super) fn all(
     }
     let unset = || IDENTITY.iter().filter(|(name, _)| !is_set(settings, name));
     for (key, Setting { value, origin }) in settings {
-        let shown = key.escape_debug();
+        let shown = redact::key(key, settings);
         if let Some((name, _)) = unset().find(|(name, _)| value.contains(&format!("{name}="))) {
             doubts.push(format!(
                 "the value of {shown} (set by {origin}) contains {name}=, which needs a line of its \

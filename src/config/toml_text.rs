@@ -9,7 +9,7 @@ use toml::{Table, Value};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TomlError {
-    #[error("{0}")]
+    #[error("{}", without_excerpt(.0))]
     Syntax(#[from] Box<toml::de::Error>),
     #[error("{0} is given twice, once as a table and once as a quoted key: keep one")]
     Twice(String),
@@ -23,6 +23,15 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, String>, TomlError> {
     let mut flat = BTreeMap::new();
     flatten("", table, &mut flat)?;
     Ok(flat)
+}
+
+/// The place and the problem. The parser would also quote the line, which may hold a password.
+fn without_excerpt(error: &toml::de::Error) -> String {
+    let whole = error.to_string();
+    match error.span().and(whole.lines().next()) {
+        Some(place) => format!("{place}: {}", error.message()),
+        None => error.message().to_owned(),
+    }
 }
 
 fn flatten(
