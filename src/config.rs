@@ -7,6 +7,7 @@
 
 pub mod alter;
 pub mod authorizer;
+mod bitnami_users;
 pub mod broker;
 pub mod builder;
 pub mod client_metrics;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::bitnami_users;
 use super::broker::{BROKER_OPTIONS, BrokerConfig};
 use super::cordon::{self, CORDONED_LOG_DIRS};
 use super::doubt::{self, FileKeys};
@@ -166,7 +167,7 @@ impl ConfigBuilder {
         match expand_with(&value, &self.settings, lookup) {
             Ok(value) => drop(self.settings.insert(name.to_owned(), Setting { value, origin })),
             // The value of a key without effect is not needed.
-            Err(_) if !is_option(name) => {}
+            Err(_) if !is_option(name) && !redact::is_secret(name) => {}
             Err(mut error) => {
                 // What names no provider may be a part of a password.
                 let is_text = matches!(error, VariableError::Provider(_));
@@ -308,6 +309,7 @@ impl ConfigBuilder {
         let mut warnings = Vec::from_iter(self.derive_listeners());
         self.apply_image_defaults();
         let mut errors = self.convert_units();
+        bitnami_users::translate(&mut self.settings).map_err(|error| vec![error])?;
         for name in self.settings.keys() {
             match check_setting(name, &self.settings) {
                 Ok(None) => {}

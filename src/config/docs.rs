@@ -65,6 +65,7 @@ underscore and `___` a dash.
 | an empty one | none; but an empty `log.cleanup.policy` keeps all records, as in Kafka |
 | `KAFKA_HEAP_OPTS`, `KAFKA_JMX_*`, `KAFKA_LOG4J_*` and the like | none |
 | those that Kubernetes sets for a service (`KAFKA_PORT`, `OTTLA_SERVICE_HOST`) | none |
+| Bitnami's `KAFKA_CLIENT_USERS`, `KAFKA_INTER_BROKER_USER`, `KAFKA_CONTROLLER_USER`, and their `_PASSWORD(S)` | accounts of PLAIN, and the SCRAM users of a new cluster; there is no default password |
 | Bitnami's `KAFKA_INITIAL_CONTROLLERS`, `KAFKA_NODE_ID_COMMAND` | not supported: a new node does not start |
 
 The default of `log.dirs` is `./data`, and `/var/lib/ottla` in Ottla's image. For the volume of another image, set it.
@@ -90,8 +91,8 @@ Kafka's `server.properties` together with `--listen` or `--node-id`.
 ## Security
 
 [Security](security.md) explains these options. A key that asks for protection and is no option ends the start with
-exit code 78, whatever its source or spelling: a mistyped `ssl.*` or `sasl.*` key, a Java class that is not built in,
-Bitnami's variables for users and passwords. Kafka's defaults, empty values, `none` and `false` ask for nothing and are
+exit code 78, whatever its source or spelling: a mistyped `ssl.*` or `sasl.*` key, or a Java class that is not built in.
+Kafka's defaults, empty values, `none` and `false` ask for nothing and are
 accepted.
 
 Each listener may have its own value of a key that begins with `ssl.` or `sasl.`, as `listener.name.NAME.KEY`. The

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use super::bitnami_users;
 use super::layers::{Origin, Setting};
 
 /// Where the images of Apache and Confluent, and that of Bitnami, have their secrets mounted.
@@ -24,16 +25,22 @@ pub(super) fn option(key: &str, value: &str) -> Option<(String, String)> {
     {
         return Some((format!("listener.name.{listener}.ssl.client.auth"), value.to_owned()));
     }
+    if let Some(key) = key.strip_suffix(".file").filter(|key| bitnami_users::is_password_key(key)) {
+        return Some((key.to_owned(), reference_to(Path::new(value.trim()))?));
+    }
     let (prefix, option) =
         FILE_KEYS.iter().find_map(|(end, option)| Some((key.strip_suffix(end)?, option)))?;
     let path = Path::new(SECRETS).join(value.trim());
     let value = match option.ends_with("location") {
         true => path.display().to_string(),
-        false => {
-            format!("${{directory:{}:{}}}", path.parent()?.display(), path.file_name()?.display())
-        }
+        false => reference_to(&path)?,
     };
     Some((format!("{prefix}{option}"), value))
+}
+
+/// The value that stands for the text of a file.
+fn reference_to(path: &Path) -> Option<String> {
+    Some(format!("${{directory:{}:{}}}", path.parent()?.display(), path.file_name()?.display()))
 }
 
 /// Replaces Bitnami's keys by the options that its script writes, unless those are set.

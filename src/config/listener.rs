@@ -190,20 +190,26 @@ pub fn parse_address(text: &str) -> Option<(&str, u16)> {
     split_address(text).filter(|(host, port)| !host.is_empty() && *port > 0)
 }
 
+impl BrokerConfig {
+    /// The listener of other brokers that this one connects to. Its name gives both the address and the security.
+    pub(crate) fn inter_broker_listener(&self) -> String {
+        let name = self.inter_broker_listener_name.as_ref();
+        name.unwrap_or(&self.security_inter_broker_protocol).to_ascii_uppercase()
+    }
+}
+
+fn controller_names(config: &BrokerConfig) -> BTreeSet<String> {
+    config.controller_listener_names.iter().map(|name| name.to_ascii_uppercase()).cold_collect()
+}
+
 impl Listeners {
     /// Reads the listeners of a configuration. `machine` is the host name to advertise for listeners on all
     /// addresses.
     pub fn of(config: &BrokerConfig, machine: &str) -> Result<Listeners, ListenerError> {
-        let controller_names: BTreeSet<String> = config
-            .controller_listener_names
-            .iter()
-            .map(|name| name.to_ascii_uppercase())
-            .cold_collect();
+        let controller_names = controller_names(config);
         let all = endpoints("listeners", &config.listeners)?;
         check_ports(&all)?;
-        let inter_broker = config.inter_broker_listener_name.as_ref();
-        let inter_broker = inter_broker.unwrap_or(&config.security_inter_broker_protocol);
-        let inter_broker = inter_broker.to_ascii_uppercase();
+        let inter_broker = config.inter_broker_listener();
         let protocols = protocols(config, &all, &controller_names, &inter_broker)?;
         let (controllers, clients): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|endpoint| controller_names.contains(&endpoint.listener));
@@ -246,6 +252,15 @@ impl Listeners {
             inter_broker,
             protocols,
         })
+    }
+
+    /// The listeners with a login that a node opens or connects to.
+    pub(super) fn names_with_sasl(config: &BrokerConfig) -> Result<Vec<String>, ListenerError> {
+        let open = endpoints("listeners", &config.listeners)?;
+        let mut protocols =
+            protocols(config, &open, &controller_names(config), &config.inter_broker_listener())?;
+        protocols.retain(|_, protocol| protocol.has_sasl());
+        Ok(protocols.into_keys().collect())
     }
 
     /// The protocol of a listener that this node opens, or connects to on other nodes.

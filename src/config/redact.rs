@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::bitnami_users;
 use super::broker::BROKER_OPTIONS;
 use super::builder::is_known;
 use super::layers::{Origin, Setting};
@@ -48,7 +49,7 @@ pub(super) fn key(name: &str, settings: &BTreeMap<String, Setting>) -> String {
 }
 
 pub(super) fn is_secret(name: &str) -> bool {
-    spelling::option(name).is_some_and(Opt::is_sensitive)
+    spelling::option(name).is_some_and(Opt::is_sensitive) || bitnami_users::is_password_key(name)
 }
 
 /// The text in `value` that shows that a secret follows.

@@ -299,3 +299,18 @@ fn a_variable_that_replaces_the_listeners_of_a_file_is_named() {
     let warnings = new_node(CLEAN, "KAFKA_LISTENERS=PLAINTEXT://a:2").unwrap().warnings;
     assert!(warnings[0].contains("line 3 is ignored: environment variable KAFKA_LISTENERS"));
 }
+
+#[test]
+fn bitnamis_users_become_accounts_of_their_listeners() {
+    let file = "listeners=OUT://a:1,IN://a:2\ninter.broker.listener.name=IN\nlistener.security.protocol.map=OUT:SASL_SSL,IN:SASL_SSL";
+    let users = "KAFKA_CLIENT_USERS=a,b\nKAFKA_CLIENT_PASSWORDS=1,2\nKAFKA_INTER_BROKER_PASSWORD_FILE=/opt/kafka/init/count";
+    let layers = new_node(file, users).unwrap().layers;
+    let line = |listener| layers.prefixed(listener, "plain.sasl.jaas.config").unwrap();
+    assert!(line("OUT").ends_with(r#"required "user_a"="1" "user_b"="2";"#));
+    assert!(line("IN").contains(r#"username="user" password="3" "user_user"="3""#));
+    assert_eq!(layers.startup("initial.scram.users").unwrap().value.matches("SCRAM").count(), 4);
+
+    assert_refused(file, "KAFKA_CLIENT_USERS=a", "no default password");
+    assert_refused(file, "KAFKA_CLIENT_PASSWORDS_FILE=/no/file", "not there");
+    assert_refused(CLEAN, users, "no listener asks for a login");
+}
