@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ottla::config::properties::Property;
+use ottla::config::variable::VariableError;
 use ottla::config::{encoding, properties, variable};
 
 use super::failure::Failure;
@@ -9,6 +11,18 @@ use super::load;
 use super::session::{self, Flags};
 
 const JAAS_FILE: &str = "java.security.auth.login.config";
+/// Keys that only one of the two kinds of files has begin so.
+const OF_LIBRDKAFKA: [&str; 8] = [
+    "metadata.broker.list",
+    "sasl.mechanisms",
+    "sasl.oauthbearer.client.secret",
+    "sasl.password",
+    "sasl.username",
+    "ssl.ca.location",
+    "ssl.certificate.location",
+    "ssl.key.location",
+];
+const OF_JAVA: [&str; 2] = ["sasl.jaas.config", "ssl.truststore."];
 
 /// Fills in what the properties say of the flags. A file may have any other keys of producers and consumers.
 pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
@@ -23,13 +37,7 @@ pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
         };
         let bytes = load::read(path).map_err(|error| failed(format!("cannot read it: {error}")))?;
         let text = encoding::decode(&bytes).map_err(|error| failed(error.to_string()))?;
-        for property in properties::parse(&encoding::without_invisible(&text))
-            .map_err(|it| failed(it.to_string()))?
-        {
-            let value = variable::expand(&property.value, &mut load::lookup)
-                .map_err(|error| failed(format!("line {}: {error}", property.line)))?;
-            found.insert(property.key, value);
-        }
+        found.extend(parse(&encoding::without_invisible(&text)).map_err(failed)?);
     }
     for text in &flags.command_property {
         // The text may be a password.
@@ -45,4 +53,68 @@ pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
     }
     flags.client_id = found.get("client.id").map(|id| id.trim().to_owned());
     Ok(found)
+}
+
+fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
+    let literal = of_librdkafka(text);
+    let is_literal = literal.is_some();
+    let all =
+        literal.map_or_else(|| properties::parse(text), Ok).map_err(|error| error.to_string())?;
+
+    let mut found = BTreeMap::new();
+    for Property { key, value, line } in all {
+        let value = match variable::expand(&value, &mut load::lookup) {
+            Ok(expanded) => expanded,
+            Err(VariableError::Provider(_)) if is_literal => value,
+            // It may be a part of a password.
+            Err(VariableError::Provider(_)) => {
+                return Err(format!(
+                    "line {line}: {}",
+                    VariableError::Provider("[hidden]".to_owned())
+                ));
+            }
+            Err(error) => return Err(format!("line {line}: {error}")),
+        };
+        found.insert(key, value);
+    }
+    Ok(found)
+}
+
+/// Reads a file as kcat does: a backslash is a character like any other. `None` if it is a file for Java.
+fn of_librdkafka(text: &str) -> Option<Vec<Property>> {
+    let mut found = Vec::new();
+    for (line, text) in (1..).zip(text.lines().map(str::trim)) {
+        if text.is_empty() || text.starts_with('#') {
+            continue;
+        }
+        let (key, value) = text.split_once('=')?;
+        // PEM text fits on a line only with Java's escapes.
+        let value = if value.contains("-----BEGIN") {
+            value.replace("\\n", "\n")
+        } else {
+            value.trim().to_owned()
+        };
+        found.push(Property { key: key.trim().to_owned(), value, line });
+    }
+
+    let has = |starts: &[&str]| {
+        found.iter().any(|property| starts.iter().any(|start| property.key.starts_with(start)))
+    };
+    (has(&OF_LIBRDKAFKA) && !has(&OF_JAVA)).then_some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_read_by_the_rules_of_the_client_whose_keys_it_has() {
+        for password in [r"back\slash", r"a\u", r"end\", "${a:b}", "a=b#c"] {
+            let found =
+                parse(&format!("# kcat\r\nsasl.password={password}\r\nclient.id=a\r\n")).unwrap();
+            assert_eq!(found["sasl.password"], password);
+        }
+        assert_eq!(parse(r"ssl.key.password=a\\b").unwrap()["ssl.key.password"], r"a\b");
+        assert!(!parse("ssl.key.password=${planted:b}").unwrap_err().contains("planted"));
+    }
 }
