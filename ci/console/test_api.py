@@ -297,8 +297,7 @@ def test_only_a_node_may_call_in_the_name_of_a_user(secured, cluster):
         peer = secured.connect("BOTH")
         peer.plain(user, f"{user}-secret")
         assert peer.ask("Envelope", 0, samples)["error_code"] == code
-    with pytest.raises(wire.Closed):
-        secured.login().ask("Envelope", 0, samples)
+    assert secured.login("bob").ask("Envelope", 0, samples)["error_code"] == 31
     token = wire.request_header(38, 3, 0, "x", True) + wire.encode("CreateDelegationToken", 3, {})
     assert ask(cluster.nodes[1], "Envelope", 0, {**samples, "request_data": b"\xff\xffconsole1\0" + bytes([len(token)]) + token})["error_code"] == 42
 

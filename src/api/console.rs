@@ -1,7 +1,7 @@
 //! Serves the calls of a console, in the name of its user.
 //!
 //! A console calls its own node directly. For another broker it puts the call into an Envelope that begins with
-//! `MARK`, and sends that to the listener of the brokers, where no other Envelope is served.
+//! `MARK`, and sends that to a listener of that broker, where no other Envelope is served.
 //! **Invariant.** A call is judged and charged as its user. Only a peer with ClusterAction may name a user.
 
 use std::future::poll_fn;
@@ -151,8 +151,7 @@ async fn respond<E: Env>(
     frame: Bytes,
 ) -> Result<(Bytes, i32), ErrorCode> {
     // Every broker has this listener, so Metadata names all of them.
-    let name = broker.settings().config.inter_broker_listener_name.clone();
-    let name = name.map_or("PLAINTEXT".into(), |name| name.to_ascii_uppercase().into());
+    let name = broker.settings().config.inter_broker_listener().into();
     let listener = ListenerInfo { name, role: ListenerRole::Client };
     let client = ClientInfo::new((caller.address, 0).into(), listener, caller.principal());
     let mut stage = super::handle(broker.clone(), Arc::new(client), frame);
@@ -215,10 +214,10 @@ async fn time_at<E: Env>(
     Some(header.max_timestamp_ms()).filter(|ms| *ms >= 0)
 }
 
-/// An Envelope on a listener that is not the controller's.
+/// An Envelope on a listener that is not the controller's. The sender's `inter.broker.listener.name` may differ from ours.
 pub(super) fn relay<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
     let (api, version) = (request.frame.api, request.frame.version);
-    let is_of_brokers = request.ctx.client.listener.role == ListenerRole::InterBroker;
+    let is_of_brokers = request.ctx.client.listener.role != ListenerRole::Controller;
     let decoded = (is_of_brokers && version == 0).then(|| request.decode::<EnvelopeRequest>());
     let decoded = decoded
         .and_then(Result::ok)

@@ -97,8 +97,7 @@ pub(super) fn dispatch<E: Env>(mut request: ReceivedRequest<E>, size: usize) -> 
 
 /// Whether the client may do what brokers do. Replication and transactions must not wait for a client's quota.
 fn is_broker<E: Env>(ctx: &RequestContext<E>) -> bool {
-    ctx.client.listener.role == ListenerRole::InterBroker
-        && ctx.access(ApiKey::Fetch).allows_cluster(Operation::ClusterAction)
+    ctx.access(ApiKey::Fetch).allows_cluster(Operation::ClusterAction)
 }
 
 /// Measures each poll of the request. Waiting, for records or for a disk, is free.

@@ -1,4 +1,4 @@
-//! Serves the calls of `peers/peer_call`. They need ClusterAction, and the listener of the brokers.
+//! Serves the calls of `peers/peer_call`. They need ClusterAction.
 
 use bytes::Bytes;
 

@@ -64,10 +64,9 @@ impl<E: Env> ClusterView<E> {
 
     /// The listener of a broker that brokers use among themselves.
     pub fn address_of(&self, broker: NodeId) -> Option<Peer> {
-        let settings = self.settings();
-        let listener = settings.config.inter_broker_listener_name.as_deref().unwrap_or("PLAINTEXT");
+        let listener = self.settings().config.inter_broker_listener();
         let image = self.image();
-        let endpoint = image.broker(broker)?.endpoint(&listener.to_ascii_uppercase())?;
+        let endpoint = image.broker(broker)?.endpoint(&listener)?;
         Some(Peer { id: broker, address: (endpoint.host.to_string(), endpoint.port) })
     }
 

@@ -81,7 +81,7 @@ impl FetchLimits {
         let is_follower = replica.0 >= 0;
         let reader = Reader {
             follower: is_follower.then_some(FollowerId { replica, broker_epoch }),
-            is_unauthorized: is_follower && !may_replicate(ctx, &access),
+            is_unauthorized: is_follower && !may_replicate(ctx, replica, &access),
             access: access.key(),
             committed_only: request.isolation_level == READ_COMMITTED,
             leader_only: is_follower || ctx.version < RACKS_SINCE,
@@ -175,11 +175,15 @@ impl FetchLimits {
     }
 }
 
-/// Without an authorizer, brokers are known only by the listener that they use.
-fn may_replicate<E: Env>(ctx: &RequestContext<E>, access: &Access) -> bool {
+/// During a rolling change a follower may use another listener than this broker would. Without an authorizer, it is
+/// then known only by the id that it claims.
+fn may_replicate<E: Env>(ctx: &RequestContext<E>, replica: NodeId, access: &Access) -> bool {
     match ctx.broker.authorizer().is_enabled() {
         true => access.check_cluster(Operation::ClusterAction).is_ok(),
-        false => ctx.client.listener.role == ListenerRole::InterBroker,
+        false => {
+            ctx.client.listener.role == ListenerRole::InterBroker
+                || (replica != ctx.broker.node() && ctx.broker.image().broker(replica).is_some())
+        }
     }
 }
 
@@ -506,7 +510,8 @@ impl<'a, E: Env> FetchRead<'a, E> {
         if access.key() == reader.access {
             return;
         }
-        let is_unauthorized = reader.follower.is_some() && !may_replicate(ctx, &access);
+        let is_unauthorized =
+            reader.follower.is_some_and(|follower| !may_replicate(ctx, follower.replica, &access));
         let (image, mut topics) = (ctx.broker.image(), TopicCheck::new(&access, reader));
         for active in &mut self.partitions {
             if is_unauthorized || topics.check(&image, &active.target).is_err() {
