@@ -52,7 +52,7 @@ async fn respond<E: Env>(request: ReceivedRequest<E>) -> Response<E> {
             let refused = FetchResponse { error_code: code.code(), ..FetchResponse::default() };
             return encoder.encode(&refused, Vec::new());
         }
-        let (response, slice) = ctx.broker.quorum().fetch(request).await;
+        let (response, slice) = ctx.broker.quorum().fetch(request, &ctx.client.listener.name).await;
         return encoder.encode(&response, slice.map(FileSlice::from).into_iter().collect());
     }
     let (env, meter) = (ctx.broker.env(), meter::of_fetch(&ctx, &request));

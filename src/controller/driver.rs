@@ -299,9 +299,12 @@ pub(crate) fn quorum_options(options: &Options) -> driver::Options {
     let me = ReplicaKey { id: options.settings.node, directory: Some(options.directory_id) };
     let restart_wait_ms =
         Safeguards::of(&options.settings.layers).controller_quorum_restart_wait_ms;
+    let config =
+        BrokerConfig::resolve(&options.settings.layers).expect("the start has checked the options");
     driver::Options {
         security: options.security.clone(),
         restart_wait: Duration::from_millis(restart_wait_ms as u64),
+        listener: config.controller_listener_names.first().cloned().unwrap_or_default(),
         metadata_dir: options.metadata_dir.clone(),
         me,
         cluster_id: options.settings.cluster_id.clone(),

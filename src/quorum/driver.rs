@@ -70,6 +70,8 @@ const PARTITION: i32 = 0;
 pub struct Options {
     /// How this node connects to controllers.
     pub security: ClientSecurity,
+    /// The listener of the controllers that `security` is for.
+    pub listener: String,
     /// The log directory that holds the metadata log.
     pub metadata_dir: PathBuf,
     pub me: ReplicaKey,

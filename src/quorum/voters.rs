@@ -34,6 +34,21 @@ pub struct VoterEndpoint {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VoterSet(BTreeMap<NodeId, Voter>);
 
+/// The endpoint of the listener with this name.
+pub(super) fn endpoint_named<'a>(
+    endpoints: &'a [VoterEndpoint],
+    listener: &str,
+) -> Option<&'a VoterEndpoint> {
+    endpoints.iter().find(|endpoint| endpoint.name.eq_ignore_ascii_case(listener))
+}
+
+impl Voter {
+    /// Controllers may have different names for their only listener, so the first one stands in for a missing one.
+    pub(super) fn endpoint(&self, listener: &str) -> Option<&VoterEndpoint> {
+        endpoint_named(&self.endpoints, listener).or(self.endpoints.first())
+    }
+}
+
 impl ReplicaKey {
     /// Whether both can be the same replica. An unknown directory matches any.
     pub fn matches(self, other: ReplicaKey) -> bool {

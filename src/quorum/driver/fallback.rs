@@ -48,9 +48,10 @@ impl<E: Env> Shared<E> {
     /// To be called when a request to `failed` got no response. Requests do not wait for the search.
     pub(super) fn look_for_fallback(self: &Arc<Self>, replica: &mut Replica<E>, failed: &Peer) {
         let address = |at: &VoterEndpoint| (at.host.clone(), at.port);
-        let stored = replica.raft.endpoints_of(failed.id).first().map(address);
+        let listener = &self.options.listener;
+        let stored = self.endpoint_of(replica, failed.id, listener).map(address);
         let Some(stored) = stored else { return };
-        let named = self.options.voters.get(failed.id).and_then(|it| it.endpoints.first());
+        let named = self.options.voters.get(failed.id).and_then(|voter| voter.endpoint(listener));
         let named = named.map(address).filter(|named| *named != stored);
         // A bootstrap server may be any voter, unless the log says whose address it is.
         let taken = replica.raft.voters().iter().flat_map(|voter| &voter.endpoints);

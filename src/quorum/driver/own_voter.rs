@@ -23,14 +23,20 @@ impl Options {
         let mut endpoints = self.endpoints.clone();
         // With a new disk it is removed first, and then added again.
         let sets = [control.voters(), control.previous_voters()];
-        let known = sets.into_iter().find_map(|voters| voters.get(self.me.id)?.endpoints.first());
+        let known = sets.into_iter().find_map(|voters| voters.get(self.me.id));
         // A node without a controller listener has stored this for want of any address.
         let is_placeholder =
             |at: &VoterEndpoint| at.host == "localhost" && sets[0].is_only(self.me);
-        if let Some(known) = known.filter(|at| self.is_address_guessed && !is_placeholder(at))
-            && let Some(own) = endpoints.first_mut()
-        {
-            (own.host, own.port) = (known.host.clone(), known.port);
+        let guess =
+            self.endpoints.first().filter(|_| self.is_address_guessed).map(|first| &first.host);
+        for own in endpoints.iter_mut().filter(|own| Some(&own.host) == guess) {
+            let stored = known.and_then(|voter| voter.endpoint(&own.name));
+            let Some(stored) = stored.filter(|at| !is_placeholder(at)) else { continue };
+            own.host.clone_from(&stored.host);
+            // A new listener is on the known host, with a port of its own.
+            if stored.name.eq_ignore_ascii_case(&own.name) {
+                own.port = stored.port;
+            }
         }
         Voter { key: self.me, endpoints, kraft_versions: 0..=1 }
     }

@@ -20,7 +20,7 @@ use crate::quorum::driver::mismatch::Mismatch;
 use crate::quorum::driver::{Replica, Shared, probes};
 use crate::quorum::raft::fetch::ANONYMOUS;
 use crate::quorum::raft::messages::{FetchCheck, FetchRequest, Request};
-use crate::quorum::voters::ReplicaKey;
+use crate::quorum::voters::{ReplicaKey, VoterEndpoint, endpoint_named};
 use crate::quorum::wire::{self, Fetched, PeerResponse};
 use crate::types::{Instant, NodeId, Offset};
 
@@ -31,12 +31,34 @@ pub const FETCH_WAIT_MAX_MS: i32 = 500;
 const FIRST_BOOTSTRAP_SERVER: i32 = -2;
 
 impl<E: Env> Shared<E> {
+    /// Where a controller has this listener. Nodes order their listeners differently during a rolling change, so the
+    /// first one counts only if nobody knows of one with that name. If it fails, `fallback` looks for another.
+    pub(super) fn endpoint_of<'a>(
+        &'a self,
+        replica: &'a Replica<E>,
+        id: NodeId,
+        listener: &str,
+    ) -> Option<&'a VoterEndpoint> {
+        let announced = replica.raft.endpoints_of(id);
+        let first = announced.first()?;
+        // An address from a response has no name: it is for the listener that the request went to.
+        if first.name.is_empty() && listener.eq_ignore_ascii_case(&self.options.listener) {
+            return Some(first);
+        }
+
+        let voters = [replica.raft.voters(), &self.options.voters].into_iter();
+        let stored = voters.filter_map(|voters| Some(&voters.get(id)?.endpoints[..]));
+        let own = (id == self.options.me.id).then_some(&self.options.endpoints[..]);
+        let mut known = [announced].into_iter().chain(stored).chain(own);
+        known.find_map(|endpoints| endpoint_named(endpoints, listener)).or(Some(first))
+    }
+
     pub(super) fn address_of(&self, replica: &Replica<E>, to: NodeId) -> Option<Address> {
         if to.0 <= FIRST_BOOTSTRAP_SERVER {
             let nth = (FIRST_BOOTSTRAP_SERVER - to.0) as usize;
             return self.options.bootstrap_servers.get(nth).cloned();
         }
-        let endpoint = replica.raft.endpoints_of(to).first()?;
+        let endpoint = self.endpoint_of(replica, to, &self.options.listener)?;
         Some(replica.fallbacks.instead_of(to, (endpoint.host.clone(), endpoint.port)))
     }
 

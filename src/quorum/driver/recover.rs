@@ -60,7 +60,8 @@ impl<E: Env> StoppedReplica<E> {
         let stored = self.quorum.shared.replica().raft.voters().clone();
         let mut addresses: Vec<Address> = Vec::new();
         for voter in stored.iter().chain(options.voters.iter()) {
-            addresses.extend(voter.endpoints.first().map(|at| (at.host.clone(), at.port)));
+            addresses
+                .extend(voter.endpoint(&options.listener).map(|at| (at.host.clone(), at.port)));
         }
         addresses.extend_from_slice(&options.bootstrap_servers);
         addresses.sort_unstable();
@@ -79,7 +80,7 @@ impl<E: Env> StoppedReplica<E> {
         }
         // A follower may still name a leader that is dead.
         let is_silent = |voters: &VoterSet, leader| {
-            let at = voters.get(leader).and_then(|voter| voter.endpoints.first());
+            let at = voters.get(leader).and_then(|voter| voter.endpoint(&options.listener));
             at.is_some_and(|at| !answering.contains(&(at.host.clone(), at.port)))
         };
         named.into_iter().find(|&leader| leader.0 >= 0 && !is_silent(&stored, leader))

@@ -64,7 +64,10 @@ impl<E: Env> Quorum<E> {
             probes::vote_granted(&self.shared.env, vote.epoch, vote.candidate.id);
         }
         match answered {
-            Ok(response) => wire::vote_response(&response, self.endpoint(&response).as_ref()),
+            Ok(response) => wire::vote_response(
+                &response,
+                self.endpoint(&response, &self.shared.options.listener).as_ref(),
+            ),
             Err(error) => failed(error),
         }
     }
@@ -124,13 +127,17 @@ impl<E: Env> Quorum<E> {
         response.await.map_err(|_| ErrorCode::BrokerNotAvailable)
     }
 
-    fn endpoint(&self, response: &Response) -> Option<VoterEndpoint> {
+    fn endpoint(&self, response: &Response, listener: &str) -> Option<VoterEndpoint> {
         let leader = response.leader?;
-        self.shared.replica().raft.endpoints_of(leader).first().cloned()
+        self.shared.endpoint_of(&self.shared.replica(), leader, listener).cloned()
     }
 
-    /// Serves a fetch of the metadata log by another replica.
-    pub async fn fetch(&self, request: FetchRequest) -> (FetchResponse, Option<ResponseSlice<E>>) {
+    /// Serves a fetch of the metadata log by another replica, which has come in by `listener`.
+    pub async fn fetch(
+        &self,
+        request: FetchRequest,
+        listener: &str,
+    ) -> (FetchResponse, Option<ResponseSlice<E>>) {
         let failed = |error: ErrorCode| {
             let error_code = error.code();
             (FetchResponse { error_code, ..FetchResponse::default() }, None)
@@ -191,7 +198,7 @@ impl<E: Env> Quorum<E> {
         };
         let log_start = shared.replica().log.start();
         let records = slice.as_ref().map_or(Records::default(), |it| Records::Placeholder(it.len));
-        let leader = self.endpoint(&response);
+        let leader = self.endpoint(&response, listener);
         (wire::fetch_response(&response, leader.as_ref(), log_start, records), slice)
     }
 

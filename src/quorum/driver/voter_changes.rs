@@ -137,7 +137,8 @@ impl<E: Env> Quorum<E> {
         let result = self.try_update_voter(&request).await;
         let replica = self.shared.replica();
         let leader = replica.raft.leader();
-        let endpoint = leader.and_then(|leader| replica.raft.endpoints_of(leader).first());
+        let endpoint = leader
+            .and_then(|leader| self.shared.endpoint_of(&replica, leader, self.shared.listener()));
         messages::update_response(&result, replica.raft.epoch(), leader, endpoint)
     }
 
@@ -157,7 +158,7 @@ impl<E: Env> Quorum<E> {
     /// Tries a voter's changed address. Only a leader can correct it later, and its election may need this voter.
     async fn check_new_address(&self, voter: &mut Voter) -> Result<(), Refusal> {
         let known = self.shared.replica().raft.voters().get(voter.key.id).cloned();
-        let known = known.and_then(|known| known.endpoints.into_iter().next());
+        let known = known.and_then(|known| known.endpoint(self.shared.listener()).cloned());
         let (Some(known), Some(new)) = (known, voter.endpoints.first_mut()) else { return Ok(()) };
         if (&known.host, known.port) == (&new.host, new.port) {
             return Ok(());
