@@ -5,6 +5,7 @@ pub mod audit;
 pub mod principal;
 pub mod sasl;
 pub mod secret;
+mod signature;
 #[cfg(test)]
 mod tests;
 pub mod tls;

@@ -22,11 +22,15 @@ use self::trust::{Revoked, Role, Trust};
 use self::verifier::Verifier;
 use super::secret::Secret;
 
+mod algorithms;
 mod certificate;
+mod constraints;
 mod der;
 mod jks;
 mod name;
+mod path;
 mod pem;
+mod policies;
 pub mod rules;
 pub mod settings;
 pub mod store;
@@ -74,7 +78,7 @@ pub struct Summary {
 
 impl Credentials {
     /// Takes some milliseconds for each encrypted store.
-    pub fn open(settings: TlsSettings, read: ReadFile<'_>) -> Result<Credentials, TlsError> {
+    pub fn open(mut settings: TlsSettings, read: ReadFile<'_>) -> Result<Credentials, TlsError> {
         let store = settings.store_password.as_ref().map(Secret::expose_text);
         let key = settings.key_password.as_ref().map(Secret::expose_text);
         let own = read_stores(&settings.own, Passwords { store, key, needs_keys: true }, read)?;
@@ -94,8 +98,14 @@ impl Credentials {
             }
             None => Revoked::default(),
         };
-        let algorithms = default_provider().signature_verification_algorithms.all;
-        let trust = Trust::new(&trusted.trusted, revoked, algorithms);
+        let trusted =
+            Vec::from_iter(trusted.trusted.iter().filter_map(|der| Certificate::parse(der)));
+        let chain = own.iter().flat_map(|own| &own.cert).filter_map(|der| Certificate::parse(der));
+        settings.warnings.extend(unsupported("keystore", &Vec::from_iter(chain)));
+        if settings.has_truststore() {
+            settings.warnings.extend(unsupported("truststore", &trusted));
+        }
+        let trust = Trust::new(&trusted, revoked);
         match settings.trusted.first() {
             Some(source) if trust.is_empty() => Err(source.error("it has no trusted certificate")),
             _ => Ok(Credentials { settings, own, trust: Arc::new(trust) }),
@@ -180,6 +190,25 @@ impl Credentials {
 )]
 fn default_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
+}
+
+/// A line for each certificate of a kind that a handshake would refuse.
+fn unsupported(store: &str, certificates: &[Certificate<'_>]) -> Vec<String> {
+    let check = |certificate: &Certificate<'_>| {
+        certificate.check_key_kind()?;
+        // Only the key of a root is used.
+        if certificate.is_self_issued() {
+            return Ok(());
+        }
+        certificate.check_signature_kind()?;
+        path::check_extensions(certificate)
+    };
+    let problems = certificates.iter().filter_map(|certificate| check(certificate).err());
+    problems
+        .map(|problem| {
+            format!("in the {store}, {problem}; peers with such certificates are refused")
+        })
+        .collect()
 }
 
 fn read_stores(

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
+use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate, X509Version};
 use zeroize::Zeroizing;
 
 use super::der::{self, BIT_STRING, INTEGER, OCTET_STRING, SECOND, SEQUENCE, wrap};
-use super::name::rfc2253;
+use super::name::{self, Canonical, canonical, rfc2253};
 use super::store::Store;
 use crate::types::cold::ColdCollect;
 
@@ -21,13 +21,17 @@ pub(super) struct Certificate<'a> {
     pub x509: X509Certificate<'a>,
     pub subject: String,
     pub issuer: String,
+    pub canonical_subject: Canonical,
+    pub canonical_issuer: Canonical,
 }
 
 impl<'a> Certificate<'a> {
     pub fn parse(der: &'a [u8]) -> Option<Certificate<'a>> {
         let (_, x509) = X509Certificate::from_der(der).ok().filter(|(rest, _)| rest.is_empty())?;
         let (subject, issuer) = (rfc2253(x509.subject.as_raw())?, rfc2253(x509.issuer.as_raw())?);
-        Some(Certificate { der, x509, subject, issuer })
+        let canonical_subject = canonical(x509.subject.as_raw())?;
+        let canonical_issuer = canonical(x509.issuer.as_raw())?;
+        Some(Certificate { der, x509, subject, issuer, canonical_subject, canonical_issuer })
     }
 
     pub fn is_version_1(&self) -> bool {
@@ -35,7 +39,7 @@ impl<'a> Certificate<'a> {
     }
 
     pub fn is_self_issued(&self) -> bool {
-        self.subject == self.issuer
+        self.canonical_subject == self.canonical_issuer
     }
 
     /// Version 1 cannot say so; there only a root may.
@@ -43,6 +47,36 @@ impl<'a> Certificate<'a> {
         let usage = self.x509.key_usage();
         let is_usable = usage.is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()));
         (self.x509.is_ca() && is_usable) || (self.is_version_1() && self.is_self_issued())
+    }
+
+    /// Whether it may sign although it is not in the truststore.
+    pub fn is_intermediate(&self) -> bool {
+        self.x509.version == X509Version::V3 && self.may_sign()
+    }
+
+    /// Whether it says that another key than that of `issuer` has signed it.
+    pub fn names_other_key_than(&self, issuer: &Certificate<'_>) -> bool {
+        let named = self.x509.extensions().iter().find_map(|extension| {
+            match extension.parsed_extension() {
+                ParsedExtension::AuthorityKeyIdentifier(authority) => {
+                    authority.key_identifier.as_ref()
+                }
+                _ => None,
+            }
+        });
+        issuer.x509.extensions().iter().any(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(own) => {
+                named.is_some_and(|named| named.0 != own.0)
+            }
+            _ => false,
+        })
+    }
+
+    /// The most specific one, in any encoding that a principal is read from.
+    pub fn common_name(&self) -> Option<String> {
+        let value = self.x509.subject.iter_common_name().last()?.attr_value();
+        let tag = u8::try_from(value.tag().0).ok()?;
+        name::text(der::first(&wrap(tag, &[value.data]))?)
     }
 
     pub fn alternative_names(&self) -> Vec<&GeneralName<'a>> {

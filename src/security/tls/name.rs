@@ -26,6 +26,25 @@ pub(super) fn rfc2253(name: &[u8]) -> Option<String> {
     Some(parts?.join(","))
 }
 
+/// A name in the form in which two are compared: its parts from the most general one, each a set of attributes.
+pub(super) type Canonical = Vec<Vec<Vec<u8>>>;
+
+/// Letter case and repeated spaces do not count in a UTF8String or a PrintableString (RFC 5280, 7.1).
+pub(super) fn canonical(name: &[u8]) -> Option<Canonical> {
+    let attribute = |pair: &Element<'_>| {
+        let [oid, value] = der::children(pair.whole)?[..] else { return None };
+        let text =
+            std::str::from_utf8(value.content).ok().filter(|_| [0x0c, 0x13].contains(&value.tag));
+        let Some(text) = text else { return Some(pair.whole.to_vec()) };
+        let words = Vec::from_iter(text.split(' ').filter(|word| !word.is_empty()));
+        Some([oid.whole, words.join(" ").to_lowercase().as_bytes()].concat())
+    };
+    let part = |set: &Element<'_>| {
+        der::children(set.whole)?.iter().map(attribute).collect::<Option<Vec<_>>>()
+    };
+    der::children(name)?.iter().map(part).collect()
+}
+
 fn attribute(pair: &Element<'_>) -> Option<String> {
     let [oid, value] = der::children(pair.whole)?[..] else { return None };
     let oid = dotted(oid.content)?;
@@ -55,7 +74,7 @@ fn dotted(oid: &[u8]) -> Option<String> {
     (oid.last()? & 0x80 == 0).then(|| arcs.join("."))
 }
 
-fn text(value: Element<'_>) -> Option<String> {
+pub(super) fn text(value: Element<'_>) -> Option<String> {
     const UTF8: u8 = 0x0c;
     const BMP: u8 = 0x1e;
     /// PrintableString, T61String, IA5String and GeneralString.

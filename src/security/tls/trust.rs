@@ -1,27 +1,23 @@
-//! Decides whether a chain of certificates is trusted.
+//! Decides whether a chain of certificates is trusted: finds a path to the truststore that `path` accepts.
 //!
-//! webpki checks the chains that it can. Java takes three more kinds of leaves, and Kafka's users have them: one that
-//! is in the truststore itself, one of version 1, and one that is marked as an authority.
+//! The rules are Java's, because the certificates of Kafka's users were made for them (decision 0088).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rustls::pki_types::{
-    CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, TrustAnchor, UnixTime,
-};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{CertificateError, DistinguishedName, OtherError};
-use webpki::{EndEntityCert, KeyUsage, RawPublicKeyEntity};
-use x509_parser::prelude::{CertificateRevocationList, FromDer, ParsedExtension};
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::certificate::Certificate;
-use super::name::rfc2253;
+use super::name::{Canonical, rfc2253};
 use super::store::{StoreError, pem_text};
-use super::{der, pem};
+use super::{path, pem};
 
-/// Bounds the work that one handshake can cause.
+/// These bound the work that one handshake can cause.
 const CHAIN_LEN_MAX: usize = 10;
-
-pub(super) type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
+const SIGNATURES_MAX: usize = 24;
+const PATHS_MAX: usize = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
@@ -31,12 +27,25 @@ pub(super) enum Role {
 
 #[derive(Debug)]
 pub(super) struct Trust {
-    anchors: Vec<TrustAnchor<'static>>,
+    anchors: Vec<Anchor>,
     certificates: BTreeSet<Vec<u8>>,
     revoked: Revoked,
     /// Clients choose their certificate by these issuers.
     pub hints: Vec<DistinguishedName>,
-    algorithms: Algorithms,
+}
+
+/// An authority of the truststore.
+#[derive(Debug)]
+struct Anchor {
+    subject: Canonical,
+    der: Vec<u8>,
+}
+
+/// Whether an authority of an accepted path has name constraints.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Names {
+    Free,
+    Constrained,
 }
 
 /// Issuers and serial numbers. The lists are the operator's files and can only take trust away, so neither their
@@ -72,6 +81,24 @@ impl Revoked {
         Ok(revoked)
     }
 
+    /// Adds those of `trusted` whose issuers there are all revoked. Else they would stay trusted in their own right.
+    fn add_descendants(&mut self, trusted: &[Certificate<'_>]) {
+        while let Some(orphan) =
+            trusted.iter().find(|below| !self.has(below) && self.has_issuers_of(below, trusted))
+        {
+            self.0.insert((orphan.issuer.to_lowercase(), orphan.x509.serial.to_bytes_be()));
+        }
+    }
+
+    fn has_issuers_of(&self, below: &Certificate<'_>, trusted: &[Certificate<'_>]) -> bool {
+        let named =
+            trusted.iter().filter(|issuer| issuer.canonical_subject == below.canonical_issuer);
+        let (revoked, valid): (Vec<_>, Vec<_>) = named.partition(|issuer| self.has(issuer));
+        !revoked.is_empty()
+            && !valid.iter().any(|issuer| below.is_signed_by(issuer))
+            && revoked.iter().any(|issuer| !below.names_other_key_than(issuer))
+    }
+
     fn has(&self, certificate: &Certificate<'_>) -> bool {
         let serial = certificate.x509.serial.to_bytes_be();
         self.0.contains(&(certificate.issuer.to_lowercase(), serial))
@@ -79,12 +106,17 @@ impl Revoked {
 }
 
 impl Trust {
-    pub fn new(trusted: &[CertificateDer<'_>], revoked: Revoked, algorithms: Algorithms) -> Trust {
+    pub fn new(trusted: &[Certificate<'_>], mut revoked: Revoked) -> Trust {
+        revoked.add_descendants(trusted);
+
         let (mut anchors, mut certificates, mut hints) = (vec![], BTreeSet::new(), BTreeSet::new());
-        for der in trusted {
-            let Some(certificate) = Certificate::parse(der) else { continue };
-            if certificate.may_sign() && !revoked.has(&certificate) {
-                anchors.extend(webpki::anchor_from_trusted_cert(der).map(|it| it.to_owned()));
+        for certificate in trusted {
+            let der = certificate.der;
+            if certificate.may_sign() && !revoked.has(certificate) {
+                anchors.push(Anchor {
+                    subject: certificate.canonical_subject.clone(),
+                    der: der.to_vec(),
+                });
                 hints.insert(certificate.x509.subject.as_raw().to_vec());
             } else {
                 hints.insert(certificate.x509.issuer.as_raw().to_vec());
@@ -96,151 +128,121 @@ impl Trust {
             hints.clear();
         }
         let hints = hints.into_iter().map(DistinguishedName::from).collect();
-        Trust { anchors, certificates, revoked, hints, algorithms }
+        Trust { anchors, certificates, revoked, hints }
     }
 
     pub fn is_empty(&self) -> bool {
         self.certificates.is_empty()
     }
 
-    /// Returns whether an authority of the chain limits the names below it.
     pub fn verify(
         &self,
         leaf: &Certificate<'_>,
         others: &[CertificateDer<'_>],
         role: Role,
         now: UnixTime,
-    ) -> Result<bool, CertificateError> {
+    ) -> Result<Names, CertificateError> {
         if others.len() >= CHAIN_LEN_MAX {
             return Err(refused("its chain is too long"));
         }
-        check_alone(leaf, role, now)?;
-        let others = others.iter().filter_map(|der| Certificate::parse(der));
-        let (revoked, others): (Vec<_>, Vec<_>) = others.partition(|it| self.revoked.has(it));
         if self.revoked.has(leaf) {
             return Err(CertificateError::Revoked);
         }
+        leaf.check_key_kind().map_err(refused)?;
         if self.certificates.contains(leaf.der) {
-            return Ok(false);
+            return path::check_pinned(leaf, role, now).map(|()| Names::Free);
         }
-        let verified = match leaf.is_version_1() || leaf.x509.is_ca() {
-            true => self.verify_unusual(leaf, &others, role, now).map(|()| false),
-            false => self.verify_usual(leaf, &others, role, now),
-        };
-        verified.map_err(|error| if revoked.is_empty() { error } else { CertificateError::Revoked })
-    }
 
-    fn verify_usual(
-        &self,
-        leaf: &Certificate<'_>,
-        others: &[Certificate<'_>],
-        role: Role,
-        now: UnixTime,
-    ) -> Result<bool, CertificateError> {
-        let der = CertificateDer::from(leaf.der);
-        let others = others.iter().filter(|other| other.may_sign());
-        let is_limited = others.clone().any(has_name_constraints);
-        let others: Vec<_> = others.map(|other| CertificateDer::from(other.der)).collect();
-        let usage = match role {
-            Role::Client => KeyUsage::client_auth(),
-            Role::Server => KeyUsage::server_auth(),
+        let others = others
+            .iter()
+            .filter_map(|der| Certificate::parse(der))
+            .filter(Certificate::is_intermediate);
+        let (revoked, others): (Vec<_>, Vec<_>) = others.partition(|other| self.revoked.has(other));
+        let mut search = Search {
+            trust: self,
+            others: &others,
+            revoked: &revoked,
+            role,
+            now,
+            signatures: 0,
+            paths: 0,
+            error: None,
         };
-        let leaf = EndEntityCert::try_from(&der).map_err(of_webpki)?;
-        let path =
-            leaf.verify_for_usage(self.algorithms, &self.anchors, &others, now, usage, None, None);
-        Ok(path.map_err(of_webpki)?.anchor().name_constraints.is_some() || is_limited)
-    }
-
-    /// Follows the first issuer whose signature fits. Authorities with name constraints are not followed, because
-    /// only webpki checks those.
-    fn verify_unusual(
-        &self,
-        leaf: &Certificate<'_>,
-        others: &[Certificate<'_>],
-        role: Role,
-        now: UnixTime,
-    ) -> Result<(), CertificateError> {
-        let mut unused: Vec<_> = others.iter().collect();
-        let (mut last, mut below) = (leaf, 0);
-        loop {
-            let issuer = last.x509.issuer.as_raw();
-            let name = der::first(issuer).ok_or(CertificateError::BadEncoding)?.content;
-            let mut anchors = self.anchors.iter().filter(|anchor| *anchor.subject == *name);
-            if anchors.any(|anchor| {
-                anchor.name_constraints.is_none()
-                    && self.is_signed_by(last, &webpki::spki_for_anchor(anchor))
-            }) {
-                return Ok(());
-            }
-            let is_issuer = |it: &&Certificate<'_>| {
-                let limit = it.x509.basic_constraints().ok().flatten();
-                it.x509.subject.as_raw() == issuer
-                    && it.may_sign()
-                    && limit
-                        .is_some_and(|it| it.value.path_len_constraint.is_none_or(|n| below <= n))
-                    && !has_name_constraints(it)
-                    && self.is_signed_by(last, &it.x509.subject_pki.raw.into())
-            };
-            let found = unused.iter().position(is_issuer).ok_or(CertificateError::UnknownIssuer)?;
-            (last, below) = (unused.remove(found), below + 1);
-            check_alone(last, role, now)?;
+        match search.extend(&[leaf]) {
+            Some(names) => Ok(names),
+            None if !revoked.is_empty() => Err(CertificateError::Revoked),
+            None => Err(search.error.unwrap_or(CertificateError::UnknownIssuer)),
         }
     }
 
-    fn is_signed_by(
-        &self,
-        certificate: &Certificate<'_>,
-        key: &SubjectPublicKeyInfoDer<'_>,
-    ) -> bool {
-        let parts = der::children(certificate.der).unwrap_or_default();
-        let ([signed, algorithm, _], Ok(key)) = (&parts[..], RawPublicKeyEntity::try_from(key))
-        else {
-            return false;
-        };
-        let signature = &certificate.x509.signature_value.data;
-        let mut named =
-            self.algorithms.iter().filter(|it| *it.signature_alg_id() == *algorithm.content);
-        named.any(|named| key.verify_signature(*named, signed.whole, signature).is_ok())
+    fn issuers_of(&self, below: &Certificate<'_>) -> Vec<Certificate<'_>> {
+        let named = self.anchors.iter().filter(|anchor| anchor.subject == below.canonical_issuer);
+        let parsed = named.filter_map(|anchor| Certificate::parse(&anchor.der));
+        parsed.filter(|anchor| !below.names_other_key_than(anchor)).collect()
     }
 }
 
-/// What does not depend on the issuer.
-fn check_alone(
-    certificate: &Certificate<'_>,
+/// The search for a path among the certificates that a peer has sent, in any order.
+struct Search<'a> {
+    trust: &'a Trust,
+    others: &'a [Certificate<'a>],
+    revoked: &'a [Certificate<'a>],
     role: Role,
     now: UnixTime,
-) -> Result<(), CertificateError> {
-    let (x509, now) = (&certificate.x509, now.as_secs() as i64);
-    if now < x509.validity.not_before.timestamp() {
-        return Err(CertificateError::NotValidYet);
-    }
-    if now > x509.validity.not_after.timestamp() {
-        return Err(CertificateError::Expired);
-    }
-    for extension in x509.extensions() {
-        match extension.parsed_extension() {
-            ParsedExtension::ExtendedKeyUsage(usage) => {
-                let has_role =
-                    if role == Role::Client { usage.client_auth } else { usage.server_auth };
-                if !has_role && !usage.any {
-                    return Err(CertificateError::InvalidPurpose);
-                }
-            }
-            // A client proves its key by a signature.
-            ParsedExtension::KeyUsage(usage)
-                if role == Role::Client && !x509.is_ca() && !usage.digital_signature() =>
-            {
-                return Err(CertificateError::InvalidPurpose);
-            }
-            ParsedExtension::UnsupportedExtension { .. } | ParsedExtension::ParseError { .. }
-                if extension.critical =>
-            {
-                return Err(refused("it has a critical extension that is not known"));
-            }
-            _ => {}
+    signatures: usize,
+    paths: usize,
+    /// What is wrong with the first path that has reached the truststore.
+    error: Option<CertificateError>,
+}
+
+impl<'a> Search<'a> {
+    /// `path` ends with the leaf, and grows at its front.
+    fn extend(&mut self, path: &[&'a Certificate<'a>]) -> Option<Names> {
+        self.paths += 1;
+        if self.paths > PATHS_MAX {
+            return None;
         }
+
+        let Search { trust, others, .. } = *self;
+        for anchor in trust.issuers_of(path[0]) {
+            match self.check(&anchor, path) {
+                Ok(names) => return Some(names),
+                // Another authority may have the same name.
+                Err(CertificateError::BadSignature) => {}
+                Err(error) => self.error = self.error.take().or(Some(error)),
+            }
+        }
+
+        let named =
+            others.iter().filter(|other| other.canonical_subject == path[0].canonical_issuer);
+        let mut unused = named.filter(|other| path.iter().all(|used| used.der != other.der));
+        unused.find_map(|issuer| self.extend(&[&[issuer][..], path].concat()))
     }
-    Ok(())
+
+    /// From the top, so that no key is used before an authority has vouched for it.
+    fn check(
+        &mut self,
+        anchor: &Certificate<'_>,
+        path: &[&Certificate<'_>],
+    ) -> Result<Names, CertificateError> {
+        let issuers = || [anchor].into_iter().chain(path.iter().copied()).take(path.len());
+        for (issuer, certificate) in issuers().zip(path) {
+            issuer.check_key_kind().map_err(refused)?;
+            certificate.check_signature_kind().map_err(refused)?;
+            self.signatures += 1;
+            if self.signatures > SIGNATURES_MAX || !certificate.is_signed_by(issuer) {
+                return Err(CertificateError::BadSignature);
+            }
+        }
+
+        let is_below_revoked =
+            self.revoked.iter().any(|revoked| revoked.canonical_subject == anchor.canonical_issuer);
+        if is_below_revoked && self.trust.issuers_of(anchor).is_empty() {
+            return Err(CertificateError::Revoked);
+        }
+        path::check(anchor, path, self.role, self.now)?;
+        Ok(if issuers().any(has_name_constraints) { Names::Constrained } else { Names::Free })
+    }
 }
 
 fn has_name_constraints(certificate: &Certificate<'_>) -> bool {
@@ -253,22 +255,4 @@ struct Refused(String);
 
 pub(super) fn refused(why: impl Into<String>) -> CertificateError {
     CertificateError::Other(OtherError(Arc::new(Refused(why.into()))))
-}
-
-pub(super) fn of_webpki(error: webpki::Error) -> CertificateError {
-    use webpki::Error;
-    match error {
-        Error::UnknownIssuer | Error::EndEntityUsedAsCa => CertificateError::UnknownIssuer,
-        Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
-        Error::CertExpired { .. } => CertificateError::Expired,
-        Error::CertNotValidYet { .. } => CertificateError::NotValidYet,
-        Error::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
-        Error::UnsupportedSignatureAlgorithmContext(_)
-        | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
-            refused("its chain uses SHA-1, or another signature algorithm that is not supported")
-        }
-        Error::NameConstraintViolation => refused("its authority may not sign for its names"),
-        Error::PathLenConstraintViolated => refused("its chain is longer than an authority allows"),
-        _ => CertificateError::BadEncoding,
-    }
 }

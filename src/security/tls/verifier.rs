@@ -10,9 +10,10 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use webpki::{EndEntityCert, RawPublicKeyEntity};
 use x509_parser::prelude::GeneralName;
 
+use super::algorithms::{further_handshake_scheme, further_handshake_schemes};
 use super::certificate::Certificate;
 use super::settings::ServerCheck;
-use super::trust::{Role, Trust, of_webpki, refused};
+use super::trust::{Names, Role, Trust, refused};
 
 #[derive(Debug)]
 pub(super) struct Verifier {
@@ -30,8 +31,11 @@ impl Verifier {
         certificate: &[u8],
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if let Some(verdict) = verify_further(message, &parse(certificate)?, signed) {
+            return verdict;
+        }
         let key = public_key(certificate)?;
-        let key = RawPublicKeyEntity::try_from(&key).map_err(of_webpki)?;
+        let key = RawPublicKeyEntity::try_from(&key).map_err(|_| CertificateError::BadEncoding)?;
         let named = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
         let mut algorithms = named.flat_map(|(_, algorithms)| *algorithms);
         match algorithms.any(|it| key.verify_signature(*it, message, signed.signature()).is_ok()) {
@@ -46,10 +50,27 @@ impl Verifier {
         certificate: &[u8],
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        if let Some(verdict) = verify_further(message, &parse(certificate)?, signed) {
+            return verdict;
+        }
         let key = public_key(certificate)?;
         verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
             .map_err(|_| wrong_signature())
     }
+}
+
+/// `None` if the scheme is one of those that rustls has.
+fn verify_further(
+    message: &[u8],
+    certificate: &Certificate<'_>,
+    signed: &DigitallySignedStruct,
+) -> Option<Result<HandshakeSignatureValid, Error>> {
+    let is_valid = certificate.has_signed(
+        further_handshake_scheme(signed.scheme)?,
+        message,
+        signed.signature(),
+    );
+    Some(is_valid.then(HandshakeSignatureValid::assertion).ok_or_else(wrong_signature))
 }
 
 fn wrong_signature() -> Error {
@@ -65,11 +86,11 @@ fn public_key(certificate: &[u8]) -> Result<SubjectPublicKeyInfoDer<'_>, Certifi
 }
 
 /// As in Java, the common name counts if no alternative name is a host name. It does not under name constraints,
-/// which webpki checks only for alternative names.
+/// which do not reach every common name.
 fn check_name(
     leaf: &Certificate<'_>,
     name: &ServerName<'_>,
-    is_limited: bool,
+    names: Names,
 ) -> Result<(), CertificateError> {
     let der = CertificateDer::from(leaf.der);
     if EndEntityCert::try_from(&der)
@@ -80,7 +101,7 @@ fn check_name(
     let mut hosts = leaf.hosts();
     let has_names = leaf.alternative_names().iter().any(|it| matches!(it, GeneralName::DNSName(_)));
     let common = leaf.x509.subject.iter_common_name().last().and_then(|it| it.as_str().ok());
-    if let Some(common) = common.filter(|_| !has_names && !is_limited) {
+    if let Some(common) = common.filter(|_| !has_names && names == Names::Free) {
         if let ServerName::DnsName(host) = name {
             let host = host.as_ref();
             let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
@@ -136,7 +157,7 @@ impl ClientCertVerifier for Verifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        self.algorithms.supported_schemes().into_iter().chain(further_handshake_schemes()).collect()
     }
 }
 
@@ -151,9 +172,9 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         if self.server_check != ServerCheck::Nothing {
             let leaf = parse(leaf)?;
-            let is_limited = self.trust.verify(&leaf, others, Role::Server, now)?;
+            let names = self.trust.verify(&leaf, others, Role::Server, now)?;
             if self.server_check == ServerCheck::ChainAndName {
-                check_name(&leaf, name, is_limited)?;
+                check_name(&leaf, name, names)?;
             }
         }
         Ok(ServerCertVerified::assertion())
@@ -178,6 +199,6 @@ impl ServerCertVerifier for Verifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        self.algorithms.supported_schemes().into_iter().chain(further_handshake_schemes()).collect()
     }
 }
