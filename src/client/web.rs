@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
 use hyper::{Method, Request, Uri};
 use hyper_util::rt::TokioIo;
 
@@ -21,6 +21,14 @@ use crate::security::tls::settings::TlsSettings;
 
 const BODY_BYTES_MAX: u32 = 1 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(5);
+const REDIRECTS_MAX: usize = 5;
+/// Kubernetes offers its key set only as the second type (RFC 7517, 8.5).
+const ACCEPTED: &str = "application/json, application/jwk-set+json, */*;q=0.1";
+
+enum Answer {
+    Body(Bytes),
+    Redirect(String),
+}
 
 #[derive(Clone, Debug)]
 pub(crate) enum Resource {
@@ -53,20 +61,55 @@ impl Resource {
         }
     }
 
-    /// No error has any of the content. Redirects are not followed.
+    /// No error has any of the content.
     pub async fn read<E: Env>(&self, env: &E, form: Option<Form<'_>>) -> io::Result<Bytes> {
         let reading = async {
             match self {
                 Resource::File(path) => {
                     env.disk().read_foreign(Path::new(path), BODY_BYTES_MAX).await
                 }
-                Resource::Http { uri, tls } => {
-                    exchange::<E>(connect(env, uri, tls.as_ref()).await?, request(uri, form)?).await
-                }
+                Resource::Http { uri, tls } => fetch(env, uri.clone(), tls.as_ref(), form).await,
             }
         };
         env.clock().timeout(WAIT_MAX, reading).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
     }
+}
+
+async fn fetch<E: Env>(
+    env: &E,
+    mut uri: Uri,
+    tls: Option<&TlsClient>,
+    form: Option<Form<'_>>,
+) -> io::Result<Bytes> {
+    for _ in 0..=REDIRECTS_MAX {
+        match exchange::<E>(connect(env, &uri, tls).await?, request(&uri, form.clone())?).await? {
+            Answer::Body(body) => return Ok(body),
+            Answer::Redirect(_) if form.is_some() => {
+                return Err(io::Error::other(
+                    "the server redirects, and a secret goes only to the configured URL",
+                ));
+            }
+            Answer::Redirect(location) => {
+                uri = redirected(&uri, &location).ok_or_else(|| {
+                    io::Error::other("the server redirects to another scheme, or to no URL")
+                })?;
+            }
+        }
+    }
+    Err(io::Error::other(format!("the server redirects more than {REDIRECTS_MAX} times")))
+}
+
+/// As in Java, a redirect must keep the scheme.
+fn redirected(from: &Uri, location: &str) -> Option<Uri> {
+    let scheme = from.scheme_str()?;
+    let origin = format!("{scheme}://{}", from.authority()?);
+    let whole = match location.split(['/', '?']).next()? {
+        first if first.contains(':') => location.to_owned(),
+        _ if location.starts_with("//") => format!("{scheme}:{location}"),
+        _ if location.starts_with('/') => format!("{origin}{location}"),
+        _ => format!("{origin}{}/{location}", from.path().rsplit_once('/')?.0),
+    };
+    whole.parse::<Uri>().ok().filter(|to| to.scheme() == from.scheme())
 }
 
 async fn connect<E: Env>(env: &E, uri: &Uri, tls: Option<&TlsClient>) -> io::Result<ConnOf<E>> {
@@ -86,7 +129,7 @@ async fn connect<E: Env>(env: &E, uri: &Uri, tls: Option<&TlsClient>) -> io::Res
 fn request(uri: &Uri, form: Option<Form<'_>>) -> io::Result<Request<Full<Bytes>>> {
     let host = uri.authority().and_then(|it| it.as_str().rsplit('@').next()).unwrap_or_default();
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let head = Request::builder().uri(path).header(HOST, host).header(ACCEPT, "application/json");
+    let head = Request::builder().uri(path).header(HOST, host).header(ACCEPT, ACCEPTED);
     let request = match form {
         None => head.body(Full::default()),
         Some((authorization, body)) => head
@@ -98,18 +141,22 @@ fn request(uri: &Uri, form: Option<Form<'_>>) -> io::Result<Request<Full<Bytes>>
     request.map_err(io::Error::other)
 }
 
-async fn exchange<E: Env>(conn: ConnOf<E>, request: Request<Full<Bytes>>) -> io::Result<Bytes> {
+async fn exchange<E: Env>(conn: ConnOf<E>, request: Request<Full<Bytes>>) -> io::Result<Answer> {
     let (reader, writer) = conn.split();
     let stream = TokioIo::new(tokio::io::join(reader, writer));
     let (mut sender, driver) =
         hyper::client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;
     let response = async {
         let response = sender.send_request(request).await.map_err(io::Error::other)?;
+        let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+        if let Some(location) = location.filter(|_| response.status().is_redirection()) {
+            return Ok(Answer::Redirect(location.to_owned()));
+        }
         if !response.status().is_success() {
             return Err(io::Error::other(format!("the server answered {}", response.status())));
         }
         let body = Limited::new(response.into_body(), BODY_BYTES_MAX as usize).collect().await;
-        Ok(body.map_err(io::Error::other)?.to_bytes())
+        Ok(Answer::Body(body.map_err(io::Error::other)?.to_bytes()))
     };
     // The response has its own error if the connection ends early.
     let driving = async {
@@ -132,4 +179,20 @@ pub(crate) fn form_encoded(text: &str) -> String {
         _ => format!("%{byte:02X}"),
     };
     text.bytes().map(encoded).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_redirect_keeps_the_scheme() {
+        let to = |location| {
+            redirected(&Uri::from_static("https://a.test/b/c"), location).map(|uri| uri.to_string())
+        };
+        assert_eq!(to("d").unwrap(), "https://a.test/b/d");
+        assert_eq!(to("/d?e=f:g").unwrap(), "https://a.test/d?e=f:g");
+        assert_eq!(to("//b.test/d").unwrap(), "https://b.test/d");
+        assert_eq!([to("http://a.test/b/c"), to("file:/keys")], [None, None]);
+    }
 }

@@ -77,6 +77,7 @@ impl TokenVerifier {
         {
             return has_failed;
         }
+        let is_first = last.is_none();
         let had_failed = last.is_some_and(|(_, has_failed)| has_failed);
         // A peer that leaves during the read must not make way for another at once.
         *last = Some((env.clock().now(), had_failed));
@@ -91,6 +92,16 @@ impl TokenVerifier {
                 );
             }
             _ => {}
+        }
+        if let Ok(KeySet { unusable, .. }) = &keys
+            && !unusable.is_empty()
+            && (is_first || *unusable != self.keys.load().unusable)
+        {
+            let keys = unusable.join(", ");
+            info!(
+                option = KEY_SET_URL,
+                keys, "keys are left out: they are not for signatures, or of an unsupported kind"
+            );
         }
         *last = Some((env.clock().now(), keys.is_err()));
         keys.map(|keys| self.keys.store(Arc::new(keys))).is_err()

@@ -12,6 +12,7 @@ use serde_json::{Map, Value};
 use super::LoginError;
 use crate::security::principal::Principal;
 use crate::security::secret::Secret;
+use crate::security::signature::is_es512;
 
 /// Writes no padding, and reads it if it is there.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -28,7 +29,11 @@ const KEYS_TRIED_MAX: usize = 16;
 type Object = Map<String, Value>;
 
 #[derive(Clone, Debug, Default)]
-pub struct KeySet(Vec<Key>);
+pub struct KeySet {
+    keys: Vec<Key>,
+    /// The ids of the keys that verify nothing here.
+    pub(crate) unusable: Vec<String>,
+}
 
 #[derive(Clone, Debug)]
 struct Key {
@@ -49,11 +54,19 @@ impl KeySet {
     pub fn parse(json: &str) -> Result<KeySet, &'static str> {
         let set: Object = serde_json::from_str(json).map_err(|_| "it is not a JSON object")?;
         let keys = set.get("keys").and_then(Value::as_array).ok_or("it has no list \"keys\"")?;
-        Ok(KeySet(keys.iter().filter_map(|key| Key::parse(key.as_object()?)).collect()))
+
+        let mut set = KeySet::default();
+        for key in keys.iter().filter_map(Value::as_object) {
+            match Key::parse(key) {
+                Some(key) => set.keys.push(key),
+                None => set.unusable.push(text(key, "kid").unwrap_or("(no id)").to_owned()),
+            }
+        }
+        Ok(set)
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.keys.is_empty()
     }
 
     /// Whether it has the key that `token` names.
@@ -62,7 +75,7 @@ impl KeySet {
     }
 
     fn candidates<'a>(&'a self, token: &'a Jwt) -> impl Iterator<Item = &'a Key> {
-        self.0.iter().filter(|key| token.key_id.is_none() || key.id == token.key_id)
+        self.keys.iter().filter(|key| token.key_id.is_none() || key.id == token.key_id)
     }
 }
 
@@ -83,11 +96,13 @@ impl Key {
             }
             ("EC", Some(curve @ "P-256")) => Material::Curve(curve.to_owned(), point(32)?),
             ("EC", Some(curve @ "P-384")) => Material::Curve(curve.to_owned(), point(48)?),
+            ("EC", Some(curve @ "P-521")) => Material::Curve(curve.to_owned(), point(66)?),
             ("OKP", Some(curve @ "Ed25519")) => Material::Curve(curve.to_owned(), bytes("x")?),
             _ => return None,
         };
         let owned = |name| text(key, name).map(str::to_owned);
-        let is_for_signatures = text(key, "use").is_none_or(|used| used == "sig");
+        let is_for_signatures = text(key, "use").is_none_or(|used| used == "sig")
+            && (!key.contains_key("key_ops") || texts(key, "key_ops").contains(&"verify"));
         is_for_signatures.then(|| Key { id: owned("kid"), algorithm: owned("alg"), material })
     }
 
@@ -113,6 +128,7 @@ impl Key {
                 let algorithm: &dyn VerificationAlgorithm = match (&**curve, &*token.algorithm) {
                     ("P-256", "ES256") => &signature::ECDSA_P256_SHA256_FIXED,
                     ("P-384", "ES384") => &signature::ECDSA_P384_SHA384_FIXED,
+                    ("P-521", "ES512") => return is_es512(point, signed, token.signature.expose()),
                     ("Ed25519", "EdDSA") => &signature::ED25519,
                     _ => return false,
                 };
