@@ -53,6 +53,10 @@ impl HttpServer {
         let accepting = sockets.into_iter().map(spawn).collect();
         HttpServer { router, connections, accepting }
     }
+
+    pub(crate) fn close_connections(&self) {
+        self.connections.close_all();
+    }
 }
 
 impl Drop for HttpServer {

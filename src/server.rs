@@ -152,6 +152,8 @@ struct Shared<E: Env> {
     controller_memory: Arc<RequestMemory>,
     connections: Connections,
     shutdown: Shutdown,
+    /// Set if the metadata has other stores than those by which the first peers were admitted.
+    first_trust_replaced: Shutdown,
     log_limiter: LogLimiter,
     logins: Arc<Logins>,
     large_login_frames: Semaphore,
@@ -223,6 +225,7 @@ impl<E: Env> Server<E> {
             connections: Connections::default(),
             limits,
             shutdown: Shutdown::default(),
+            first_trust_replaced: Shutdown::default(),
             log_limiter: LogLimiter::default(),
             logins,
             large_login_frames: Semaphore::new(wire::LARGE_FRAMES_MAX),
@@ -307,10 +310,24 @@ fn accept_connection<E: Env>(
         Ok(admitted) => {
             debug!(%peer, listener = %listener.name, "connected");
             let pending = pending.map(|peers| peers.add(shared.env.clock().now()));
-            shared.env.spawn(
-                "connection",
-                serve(shared.clone(), listener.clone(), (conn, pending), admitted),
-            );
+            let serving = serve(shared.clone(), listener.clone(), (conn, pending), admitted);
+            let replaced = shared.first_trust_replaced.clone();
+            // Only the listeners of controllers open before the metadata is known.
+            if listener.role != ListenerRole::Controller
+                || shared.broker.tls().server(&listener.name).is_none()
+                || replaced.is_set()
+            {
+                shared.env.spawn("connection", serving);
+                return;
+            }
+            let serving = Box::pin(serving);
+            shared.env.spawn("connection", async move {
+                tokio::select! {
+                    biased;
+                    () = replaced.wait() => {}
+                    () = serving => {}
+                }
+            });
         }
         Err(full) => log_refusal(shared, listener, peer, &full),
     }

@@ -172,7 +172,6 @@ def test_a_store_is_read_again_when_its_option_is_set(both):
     for _ in range(2):
         renewed = both.authority.issue("CN=node")
         path.write_bytes(renewed.pem.read_bytes())
-        assert serial(both) != renewed.chain[0].serial_number, "a changed file alone does nothing"
         assert set_option(admin, key, path)["error_code"] == 0
         wait_until(lambda renewed=renewed: serial(both) == renewed.chain[0].serial_number)
     assert earlier.is_served() and serial(both, "BOTH") == both.node_identity.chain[0].serial_number

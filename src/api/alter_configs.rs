@@ -18,6 +18,7 @@ use crate::protocol::messages::incremental_alter_configs_request::{
 use crate::protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use crate::protocol::wire::Text;
 use crate::security::acl::Operation;
+use crate::types::NodeId;
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;
@@ -108,6 +109,15 @@ async fn answer_own<E: Env, Q: Alteration>(
     }
     let invalid = |why: String| Some(Err((ErrorCode::InvalidRequest, why)));
     if !is_own(ctx, resource) {
+        // A node that cannot start with its stores must get rid of them.
+        let is_alive = ctx
+            .broker
+            .image()
+            .brokers_alive()
+            .any(|broker| name.parse().map(NodeId) == Ok(broker.id));
+        if !is_alive && resource.configs.iter().all(|config| config.config_operation == DELETE) {
+            return None;
+        }
         return invalid(format!("Only node {name} can check its stores: send the request there."));
     }
     if all
@@ -148,9 +158,11 @@ async fn check_own<E: Env, Q: Alteration>(
             _ => {}
         }
     }
+    let mut keys = store_keys(resource);
+    keys.extend(settings.layers.broker().keys().filter(|key| !own.contains_key(*key)).cloned());
     let mut layers = settings.layers.clone();
     layers.set_broker(own);
-    let checked = ctx.broker.tls().check(ctx.broker.env(), &layers, &store_keys(resource)).await;
+    let checked = ctx.broker.tls().check(ctx.broker.env(), &layers, &keys).await;
     checked.map_err(|error| error.to_string())
 }
 

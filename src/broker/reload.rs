@@ -28,7 +28,12 @@ const OF_CONTROLLER: [&str; 5] = [
 ];
 
 /// Applies the options of `new` that can change, and logs each difference. Without `new` the options stay.
-pub(crate) async fn reload<E: Env>(broker: &Broker<E>, new: Option<&Layers>) {
+/// `are_logins_current` is for the line that says whether all files have taken effect.
+pub(crate) async fn reload<E: Env>(
+    broker: &Broker<E>,
+    new: Option<&Layers>,
+    are_logins_current: bool,
+) {
     let _applying = broker.storage.lock_replicas().await;
     let old = broker.settings();
     let mut layers = old.layers.clone();
@@ -42,7 +47,8 @@ pub(crate) async fn reload<E: Env>(broker: &Broker<E>, new: Option<&Layers>) {
         }));
         apply_startup_config(broker, &broker.image()).await;
     }
-    let is_complete = broker.tls.reload(broker.env(), &layers).await && new.is_some();
+    let is_complete =
+        broker.tls.reload(broker.env(), &layers).await && new.is_some() && are_logins_current;
     info!(options = changed, complete = is_complete, "reloaded");
 }
 
@@ -63,9 +69,7 @@ pub(super) fn apply_broker_config<E: Env>(
     if !ours.iter().any(|resource| delta.configs_changed.contains(resource)) {
         return;
     }
-    let mut layers = broker.settings().layers.clone();
-    layers.set_cluster(image.config(&ours[1]).iter().map(owned).cold_collect());
-    layers.set_broker(image.config(&ours[0]).iter().map(owned).cold_collect());
+    let layers = layers_at(broker, image);
     let resolved = BrokerConfig::resolve(&layers)
         .and_then(|config| Ok((config, ReplicationQuotas::resolve(&layers)?)));
     match resolved {
@@ -83,6 +87,17 @@ pub(super) fn apply_broker_config<E: Env>(
         }
         Err(error) => warn!(%error, "dynamic options ignored"),
     }
+}
+
+/// The options of the start, and the dynamic ones of `image`.
+pub(crate) fn layers_at<E: Env>(broker: &Broker<E>, image: &MetadataImage) -> Layers {
+    let mut layers = broker.settings().layers.clone();
+    layers
+        .set_cluster(image.config(&ConfigResource::all_brokers()).iter().map(owned).cold_collect());
+    layers.set_broker(
+        image.config(&ConfigResource::broker(broker.cluster.node)).iter().map(owned).cold_collect(),
+    );
+    layers
 }
 
 /// Returns how many options were changed.

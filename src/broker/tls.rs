@@ -1,17 +1,19 @@
-//! The certificates of a node: read at its start, and again when they are renewed.
+//! The certificates of a node: read at its start, and again when their options or their files change.
 //!
-//! A reload reaches new connections only. If it fails, the listener keeps what it has.
+//! A reload reaches new connections only. If it fails, the listener keeps what it has; a start fails instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tracing::{info, warn};
 
-use crate::client::security::open_stores;
+use crate::client::security::{checksum_of, open_stores};
 use crate::config::builder::StartupConfig;
 use crate::config::http::HttpListener;
 use crate::config::layers::Layers;
+use crate::config::per_listener::{self, is_same};
 use crate::config::tls::is_tls_key;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -22,6 +24,11 @@ use crate::security::tls::{Credentials, TlsError};
 
 /// The name of the HTTP listener here and in its options. Those of Kafka's listeners are in upper case.
 pub(crate) const HTTP: &str = "http";
+/// A changed file is used when it has been the same for this long, because its writer may not be done.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Of each file of a listener. `None` for one that cannot be read.
+type Checksums = Vec<Option<u32>>;
 
 /// The listeners that have TLS: those that this node opens, and those by which it connects to others.
 #[derive(Default)]
@@ -34,11 +41,13 @@ pub struct NodeTls {
 struct ListenerTls {
     usage: Usage,
     credentials: ArcSwap<Credentials>,
+    /// From before the last load, whether that has succeeded or not.
+    checksums: ArcSwap<Checksums>,
     server: Option<TlsServer>,
     client: Option<TlsClient>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Usage {
     accepts: bool,
     connects: bool,
@@ -60,13 +69,15 @@ impl NodeTls {
         let mut listeners = BTreeMap::new();
         for (name, usage) in usages(start) {
             let failed = |error| ListenerTlsError { listener: name.clone(), error };
-            let credentials = load(env, &start.layers, &name, usage).await.map_err(failed)?;
+            let checksums =
+                ArcSwap::from_pointee(checksums(env, &start.layers, &name, &usage).await);
+            let credentials = load(env, &start.layers, &name, &usage).await.map_err(failed)?;
             let server = usage.accepts.then(|| credentials.server_config());
             let server = server.transpose().map_err(failed)?.map(TlsServer::new);
             let client = usage.connects.then(|| TlsClient::new(credentials.client_config()));
-            report(&name, usage, &credentials, env.clock().wall_ms());
+            report(&name, &usage, &credentials, env.clock().wall_ms());
             let credentials = ArcSwap::from_pointee(credentials);
-            listeners.insert(name, ListenerTls { usage, credentials, server, client });
+            listeners.insert(name, ListenerTls { usage, credentials, checksums, server, client });
         }
         Ok(NodeTls { listeners, loaded: start.layers.clone().into() })
     }
@@ -99,6 +110,50 @@ impl NodeTls {
         self.listeners.iter().filter_map(|(name, tls)| Some((name.as_str(), of(tls)?))).collect()
     }
 
+    /// Takes the options that were set before this start. Returns whether some listener has any. To go on without
+    /// them would bring back trust that they have taken away.
+    pub(crate) async fn restore<E: Env>(
+        &self,
+        env: &E,
+        layers: &Layers,
+    ) -> Result<bool, ListenerTlsError> {
+        let mut loaded = self.loaded.lock().await;
+        *loaded = layers.clone();
+
+        let mut has_changed = false;
+        for (name, tls) in &self.listeners {
+            if layers.broker().keys().any(|key| self.is_key_of(name, key)) {
+                tls.reload(env, layers, name)
+                    .await
+                    .map_err(|error| ListenerTlsError { listener: name.clone(), error })?;
+                has_changed = true;
+            }
+        }
+        Ok(has_changed)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.listeners.is_empty()
+    }
+
+    /// Reloads the listeners whose files change. Runs for ever.
+    pub(crate) async fn watch_files<E: Env>(&self, env: &E) {
+        let mut last_seen = BTreeMap::new();
+        loop {
+            env.clock().sleep(WATCH_INTERVAL).await;
+            // A file system that hangs must not hold the lock, which new metadata waits for.
+            let layers = self.loaded.lock().await.clone();
+            for (name, tls) in &self.listeners {
+                let seen = checksums(env, &layers, name, &tls.usage).await;
+                let is_steady = last_seen.insert(name, seen.clone()).as_ref() == Some(&seen);
+                if is_steady && seen != *tls.checksums.load_full() {
+                    let loaded = self.loaded.lock().await;
+                    self.replace(env, &loaded, |due| due == name).await;
+                }
+            }
+        }
+    }
+
     /// Reads all stores again. Logs what it does, and returns whether all listeners have followed.
     pub(crate) async fn reload<E: Env>(&self, env: &E, layers: &Layers) -> bool {
         let mut loaded = self.loaded.lock().await;
@@ -116,7 +171,7 @@ impl NodeTls {
         let keys = old.broker().keys().chain(layers.broker().keys());
         let changed = keys.filter(|key| old.broker().get(*key) != layers.broker().get(*key));
         let changed: Vec<&String> = changed.chain(renewed).collect();
-        self.replace(env, layers, |name| changed.iter().any(|key| is_key_of(name, key))).await;
+        self.replace(env, layers, |name| changed.iter().any(|key| self.is_key_of(name, key))).await;
     }
 
     /// Whether the listeners that `keys` belong to could follow `layers`. Kafka's rules guard against the wrong
@@ -127,17 +182,41 @@ impl NodeTls {
         layers: &Layers,
         keys: &[String],
     ) -> Result<(), ListenerTlsError> {
+        for key in keys.iter().filter(|key| layers.broker().contains_key(*key)) {
+            self.check_has_effect(layers, key)?;
+        }
+
         for (name, tls) in &self.listeners {
-            if keys.iter().any(|key| is_key_of(name, key)) {
+            if keys.iter().any(|key| self.is_key_of(name, key)) {
                 let is_allowed = |key: &str| {
                     layers.of_listener(name, key).is_some_and(|it| it.eq_ignore_ascii_case("true"))
                 };
-                let new = load(env, layers, name, tls.usage).await;
+                let new = load(env, layers, name, &tls.usage).await;
                 new.and_then(|new| tls.check(&new, &is_allowed, env.clock().wall_ms()))
                     .map_err(|error| ListenerTlsError { listener: name.clone(), error })?;
             }
         }
         Ok(())
+    }
+
+    fn check_has_effect(&self, layers: &Layers, key: &str) -> Result<(), ListenerTlsError> {
+        let problem =
+            match layers.broker().keys().find(|other| *other != key && is_same(other, key)) {
+                Some(other) => format!("it is set as {other} already: use that spelling"),
+                None if self.listeners.keys().any(|name| self.is_key_of(name, key)) => {
+                    return Ok(());
+                }
+                None => "this node has no listener of that name with TLS".to_owned(),
+            };
+        let listener = per_listener::split(key).map_or("", |(listener, _)| listener).to_owned();
+        Err(ListenerTlsError { listener, error: TlsError::new(key, problem) })
+    }
+
+    fn is_key_of(&self, listener: &str, key: &str) -> bool {
+        let Some((named, _)) = per_listener::split(key).filter(|_| is_tls_key(key)) else {
+            return false;
+        };
+        is_same(named, listener)
     }
 
     async fn replace<E: Env>(
@@ -151,11 +230,9 @@ impl NodeTls {
             if !is_due(listener) {
                 continue;
             }
-            let new = load(env, layers, listener, tls.usage).await;
-            if let Err(error) =
-                new.and_then(|new| tls.replace(listener, new, env.clock().wall_ms()))
-            {
+            if let Err(error) = tls.reload(env, layers, listener).await {
                 warn!(listener, %error, "cannot reload the certificates; the old ones stay in use");
+                tls.reload_trust(env, layers, listener).await;
                 is_complete = false;
             }
         }
@@ -164,15 +241,44 @@ impl NodeTls {
 }
 
 impl ListenerTls {
-    fn replace(&self, listener: &str, new: Credentials, now_ms: i64) -> Result<(), TlsError> {
+    async fn reload<E: Env>(
+        &self,
+        env: &E,
+        layers: &Layers,
+        listener: &str,
+    ) -> Result<(), TlsError> {
+        let seen = checksums(env, layers, listener, &self.usage).await;
+        self.checksums.store(Arc::new(seen));
+
+        let new = load(env, layers, listener, &self.usage).await?;
+        self.replace(new.clone())?;
+        info!(
+            listener,
+            subject = new.summary().map(|own| own.subject),
+            "reloaded the certificates"
+        );
+        report(listener, &self.usage, &new, env.clock().wall_ms());
+        Ok(())
+    }
+
+    /// A broken keystore must not hold back a revocation.
+    async fn reload_trust<E: Env>(&self, env: &E, layers: &Layers, listener: &str) {
+        let Ok(stores) = Stores::of(layers, listener, &self.usage) else { return };
+        let stores = Stores { own: stores.own.without_keystore(), ..stores };
+        if let Ok(new) = stores.open(env).await
+            && self.replace(new.with_keystore_of(&self.credentials.load())).is_ok()
+        {
+            info!(listener, "reloaded the truststore and the revocation lists");
+        }
+    }
+
+    fn replace(&self, new: Credentials) -> Result<(), TlsError> {
         if let Some(server) = &self.server {
             server.replace(new.server_config()?);
         }
         if let Some(client) = &self.client {
             client.replace(new.client_config());
         }
-        info!(listener, subject = new.summary().map(|it| it.subject), "reloaded the certificates");
-        report(listener, self.usage, &new, now_ms);
         self.credentials.store(Arc::new(new));
         Ok(())
     }
@@ -213,11 +319,6 @@ impl ListenerTls {
     }
 }
 
-fn is_key_of(listener: &str, key: &str) -> bool {
-    let prefix = format!("listener.name.{}.ssl.", listener.to_ascii_lowercase());
-    key.starts_with(&prefix) && is_tls_key(key)
-}
-
 fn usages(start: &StartupConfig) -> BTreeMap<String, Usage> {
     let (listeners, mut usages) = (&start.listeners, BTreeMap::<String, Usage>::new());
     for open in listeners.clients.iter().chain(&listeners.controllers) {
@@ -241,13 +342,41 @@ async fn load<E: Env>(
     env: &E,
     layers: &Layers,
     listener: &str,
-    usage: Usage,
+    usage: &Usage,
 ) -> Result<Credentials, TlsError> {
-    open_stores(env, TlsSettings::of_listener(layers, listener, usage.has_login)?).await
+    Stores::of(layers, listener, usage)?.open(env).await
+}
+
+async fn checksums<E: Env>(env: &E, layers: &Layers, listener: &str, usage: &Usage) -> Checksums {
+    let mut found = Vec::new();
+    for path in Stores::of(layers, listener, usage).map(|stores| stores.paths()).unwrap_or_default()
+    {
+        found.push(checksum_of(env, &path).await);
+    }
+    found
+}
+
+/// The stores that a listener needs.
+struct Stores {
+    own: TlsSettings,
+}
+
+impl Stores {
+    fn of(layers: &Layers, listener: &str, usage: &Usage) -> Result<Stores, TlsError> {
+        Ok(Stores { own: TlsSettings::of_listener(layers, listener, usage.has_login)? })
+    }
+
+    fn paths(&self) -> Vec<String> {
+        self.own.named_paths().map(str::to_owned).collect()
+    }
+
+    async fn open<E: Env>(self, env: &E) -> Result<Credentials, TlsError> {
+        open_stores(env, self.own).await
+    }
 }
 
 /// Warns of what will make handshakes fail, or protects less than it seems.
-fn report(listener: &str, usage: Usage, credentials: &Credentials, now_ms: i64) {
+fn report(listener: &str, usage: &Usage, credentials: &Credentials, now_ms: i64) {
     const DAY: i64 = 24 * 3600;
     let settings = &credentials.settings;
     for warning in &settings.warnings {

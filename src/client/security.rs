@@ -108,13 +108,23 @@ pub(crate) async fn open_stores<E: Env>(
     env.offload(move || tls::Credentials::open(settings, &read)).await
 }
 
+/// A number that changes with the content of a file. Its times do not always, when a link is turned to another one.
+pub(crate) async fn checksum_of<E: Env>(env: &E, path: &str) -> Option<u32> {
+    let bytes = env.disk().read_foreign(Path::new(path), FILE_BYTES_MAX).await;
+    bytes.ok().map(|bytes| crc32c::crc32c(Secret::new(bytes).expose()))
+}
+
+/// The path in the value of `java.security.auth.login.config`. A second `=` tells Java to read no other file.
+pub(crate) fn jaas_path(value: &str) -> &str {
+    value.trim().trim_start_matches('=').trim_start_matches("file:")
+}
+
 /// Without a path the file is empty.
 pub(crate) async fn read_jaas_file<E: Env>(
     env: &E,
     path: Option<&str>,
 ) -> Result<JaasFile, SettingError> {
-    // A second `=` tells Java to read no other file.
-    let path = path.map(|path| path.trim().trim_start_matches('=').trim_start_matches("file:"));
+    let path = path.map(jaas_path);
     let Some(path) = path.filter(|path| !path.is_empty()) else { return Ok(JaasFile::default()) };
     let failed = |problem: String| SettingError::new(&format!("{JAAS_FILE}={path}"), problem);
     let bytes = env.disk().read_foreign(Path::new(path), FILE_BYTES_MAX).await;

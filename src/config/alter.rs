@@ -201,6 +201,9 @@ fn check_broker(name: &str, value: &str, layers: &Layers) -> Result<(), AlterErr
         return match unsupported::find(name) {
             _ if name == "broker.id" => Err(refused("broker.id: it is the old name of node.id")),
             Some(key) => Err(refused(&format!("{name}: {}", key.reason))),
+            None if super::security::is_mistyped_option(name, value) => {
+                Err(refused(&format!("{name}: no option of TLS or SASL has this name")))
+            }
             // As in Kafka, unknown options are accepted, because a plug-in may use them.
             None => Ok(()),
         };

@@ -103,7 +103,9 @@ impl Layers {
         let name = format!("{PREFIX}{}.{key}", listener.to_ascii_lowercase());
         let similar = || self.startup.iter().find(|(set, _)| is_same(set, &name)).map(|it| it.1);
         let at_start = || self.startup.get(&name).or_else(similar).map(|setting| &setting.value);
-        self.broker.get(&name).or_else(at_start).map(String::as_str)
+        let dynamic =
+            || self.broker.iter().find(|(set, _)| is_same(set, &name)).map(|(_, value)| value);
+        self.broker.get(&name).or_else(dynamic).or_else(at_start).map(String::as_str)
     }
 
     /// The values of `option` in all layers, the effective one first and the default last. A read-only

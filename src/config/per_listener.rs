@@ -45,7 +45,7 @@ pub(crate) fn connection_creation_rate(layers: &Layers, listener: &str) -> Optio
 
 /// Whether two names differ only in letter case and separators. A variable spells `SASL_SSL` as `sasl.ssl` unless
 /// its underscore is doubled, and that must not leave a listener without its setting.
-pub(super) fn is_same(one: &str, other: &str) -> bool {
+pub(crate) fn is_same(one: &str, other: &str) -> bool {
     let plain = |byte: u8| match byte {
         b'_' | b'-' => b'.',
         _ => byte.to_ascii_lowercase(),

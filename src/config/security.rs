@@ -66,6 +66,14 @@ pub(super) fn refusal(key: &str, value: &str) -> Option<&'static str> {
     (!asks_for_nothing(&words.join("."), trimmed(value))).then_some(why)
 }
 
+/// Whether a key that is no option was meant as one of TLS or SASL, and not for a plug-in.
+pub(super) fn is_mistyped_option(key: &str, value: &str) -> bool {
+    let is_ours = words(key)
+        .first()
+        .is_some_and(|first| ["listener", "sasl", "ssl"].contains(&first.as_str()));
+    is_ours && refusal(key, value).is_some()
+}
+
 /// Whether `key` is about security, whatever its value.
 pub(super) fn is_security_key(key: &str) -> bool {
     reason(&words(key)).is_some()

@@ -112,6 +112,10 @@ impl Credentials {
         }
     }
 
+    pub(crate) fn with_keystore_of(self, other: &Credentials) -> Credentials {
+        Credentials { own: other.own.clone(), ..self }
+    }
+
     pub fn server_config(&self) -> Result<ServerConfig, TlsError> {
         let own = self.own.clone().ok_or_else(|| {
             TlsError::new("ssl.keystore.location", "it is not set, and TLS needs a certificate")

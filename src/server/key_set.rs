@@ -54,9 +54,18 @@ impl TokenVerifier {
     pub async fn refresh_periodically<E: Env>(&self, env: &E) {
         loop {
             let has_failed = self.refresh(env).await;
-            let refresh = self.settings.refresh;
+            let refresh = match self.resource {
+                Resource::File(_) => READ_INTERVAL_MIN,
+                Resource::Http { .. } => self.settings.refresh,
+            };
             env.clock().sleep(if has_failed { refresh.min(RETRY_INTERVAL) } else { refresh }).await;
         }
+    }
+
+    /// Reads the keys now. Returns whether that has succeeded.
+    pub async fn reload<E: Env>(&self, env: &E) -> bool {
+        *self.last_read.lock().await = None;
+        !self.refresh(env).await
     }
 
     pub async fn verify<E: Env>(&self, env: &E, token: &str) -> Result<Verified, LoginError> {

@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use tracing::warn;
+
 use super::key_set::TokenVerifier;
 use super::shutdown::Shutdown;
 use crate::broker::Broker;
+use crate::client::security::checksum_of;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::credentials::{CredentialId, Credentials};
@@ -26,6 +29,13 @@ pub struct Logins {
     /// Deriving the keys of a delegation token takes milliseconds.
     token_keys: Mutex<BTreeMap<(Arc<str>, Hash), Keys>>,
     sessions: Arc<Mutex<Sessions>>,
+    pub(super) jaas_file: Option<JaasVersion>,
+}
+
+/// The JAAS file as the start has read it.
+pub(super) struct JaasVersion {
+    pub path: String,
+    pub checksum: Option<u32>,
 }
 
 pub(super) struct ListenerLogins {
@@ -132,6 +142,24 @@ impl Logins {
                 revoked.for_each(|(_, signal)| signal.set());
             }
         }));
+    }
+
+    /// Reads the key sets again. Returns whether logins now follow all their files.
+    pub(super) async fn reload<E: Env>(&self, env: &E) -> bool {
+        let mut is_complete = true;
+        for listener in self.listeners.values() {
+            if let Some(verifier) = &listener.verifier {
+                is_complete &= verifier.reload(env).await;
+            }
+        }
+
+        if let Some(JaasVersion { path, checksum }) = &self.jaas_file
+            && checksum_of(env, path).await != *checksum
+        {
+            warn!(path, "this change of the JAAS file needs a restart");
+            is_complete = false;
+        }
+        is_complete
     }
 
     pub(super) fn watch<E: Env>(&self, broker: &Broker<E>, credential: CredentialId) -> Revocation {

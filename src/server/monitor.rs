@@ -138,6 +138,10 @@ impl<E: Env> Monitor<E> {
         Ok(())
     }
 
+    pub(super) fn close_connections(&self) {
+        self.server.get().into_iter().for_each(HttpServer::close_connections);
+    }
+
     pub(super) fn set_stage(&self, stage: Stage) {
         self.health.set_stage(stage);
     }

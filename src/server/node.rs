@@ -19,6 +19,7 @@ use super::{BoundListener, Limits, ListenError, Server, audit, bind, format};
 use crate::broker::Broker;
 use crate::broker::lifecycle::{self, BrokerDeps};
 use crate::broker::registration::{self, RegisterError};
+use crate::broker::reload;
 use crate::client::security::ClientSecurity;
 use crate::config::broker::BrokerConfig;
 use crate::config::builder::{ExpectedCluster, StartupConfig};
@@ -188,9 +189,11 @@ impl Running {
 
         if let Some(mut reloads) = self.reloads.take() {
             let reloaded = broker.clone();
+            let logins = self.node.server.shared.logins.clone();
             broker.track_task(broker.env().spawn("reload", async move {
                 while let Some(layers) = reloads.recv().await {
-                    crate::broker::reload::reload(&reloaded, layers.as_ref()).await;
+                    let are_logins_current = logins.reload(reloaded.env()).await;
+                    reload::reload(&reloaded, layers.as_ref(), are_logins_current).await;
                 }
             }));
         }
@@ -367,6 +370,7 @@ async fn start_on<E: Env>(
     let image = restore_on_failure(&disks, caught_up).await?;
     quorum.pool().confirm_cluster();
     env.spawn("controller", controller.run());
+    restore_trust(&server, monitor, &image, &disks).await?;
     server.accept(late)?;
 
     check_directories(&disks, &image, id, (&quorum, &membership)).await?;
@@ -402,6 +406,39 @@ async fn start_on<E: Env>(
     }
     let leave_max = LEAVE_MAX.min(shutdown_grace / 6);
     Ok(Node { ready, metadata, membership, quorum, broker, server, leave_max })
+}
+
+/// Puts the stores of the dynamic options in place before any client is admitted, and begins to watch their files.
+async fn restore_trust<E: Env>(
+    server: &Server<E>,
+    monitor: &Monitor<E>,
+    image: &MetadataImage,
+    disks: &LogDirectories<E>,
+) -> Result<(), RunError> {
+    let broker = &server.shared.broker;
+    if broker.tls().is_empty() {
+        return Ok(());
+    }
+
+    let has_changed =
+        match broker.tls().restore(broker.env(), &reload::layers_at(broker, image)).await {
+            Ok(has_changed) => has_changed,
+            Err(error) => {
+                broker.quorum().close().await.map_err(driver::StartError::from)?;
+                disks.restore_clean_shutdown().await;
+                return Err(SecurityError::DynamicTls(error).into());
+            }
+        };
+    if has_changed {
+        server.shared.first_trust_replaced.set();
+        monitor.close_connections();
+    }
+
+    let own = broker.clone();
+    broker.track_task(
+        broker.env().spawn("certificates", async move { own.tls().watch_files(own.env()).await }),
+    );
+    Ok(())
 }
 
 /// Has the broker unfenced, opens its listeners, and begins to send heartbeats at `interval`.

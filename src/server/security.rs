@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use tracing::warn;
 
-use super::logins::{ListenerLogins, Logins};
+use super::logins::{JaasVersion, ListenerLogins, Logins};
 use crate::broker::tls::{ListenerTlsError, NodeTls};
 use crate::client::login::Login;
-use crate::client::security::{ClientSecurity, read_jaas_file};
+use crate::client::security::{ClientSecurity, checksum_of, jaas_path, read_jaas_file};
 use crate::config::builder::StartupConfig;
 use crate::config::sasl::JAAS_FILE;
 use crate::env::Env;
@@ -35,6 +35,11 @@ pub(super) struct NodeSecurity {
 pub enum SecurityError {
     #[error(transparent)]
     Tls(#[from] ListenerTlsError),
+    #[error(
+        "{0}. Options that were set while this node ran name the stores of that listener: put the file back, or \
+         delete them through another broker with `ottla config unset`"
+    )]
+    DynamicTls(ListenerTlsError),
     #[error("listener {listener}: {error}")]
     Login { listener: String, error: SettingError },
     #[error(transparent)]
@@ -71,7 +76,11 @@ impl NodeSecurity {
             let logins = ListenerLogins::open(env, settings).await.map_err(failed)?;
             of_listeners.insert(name.clone(), Arc::new(logins));
         }
-        let logins = Logins::new(env, of_listeners, TokenSettings::of(layers)?);
+        let mut logins = Logins::new(env, of_listeners, TokenSettings::of(layers)?);
+        if let Some(path) = path.map(jaas_path) {
+            logins.jaas_file =
+                Some(JaasVersion { path: path.to_owned(), checksum: checksum_of(env, path).await });
+        }
         let [controllers, brokers] = outgoing;
         let shared = (env, start, &*tls, &file);
         let to_controllers =

@@ -151,8 +151,16 @@ impl TlsSettings {
 
     /// The files that `Credentials::open` may ask for.
     pub fn paths(&self) -> Vec<&str> {
-        let sources = self.own.iter().chain(&self.trusted).chain(&self.revoked);
-        sources.filter_map(Source::path).chain(self.system_authorities().iter().copied()).collect()
+        self.named_paths().chain(self.system_authorities().iter().copied()).collect()
+    }
+
+    /// The files that the options name.
+    pub(crate) fn named_paths(&self) -> impl Iterator<Item = &str> {
+        self.own.iter().chain(&self.trusted).chain(&self.revoked).filter_map(Source::path)
+    }
+
+    pub(crate) fn without_keystore(self) -> TlsSettings {
+        TlsSettings { own: Vec::new(), ..self }
     }
 
     pub fn has_truststore(&self) -> bool {
