@@ -2,7 +2,7 @@
 //!
 //! Each handler sends Kafka's requests in the name of its user (`cluster`), so ACLs, quotas and the audit log apply
 //! as on a Kafka port. The layer is not generic: it reaches its node through `Backend`.
-//! **Invariant.** No handler runs before `guard` and `sessions` have passed its request.
+//! **Invariant.** No handler runs before `guard` and `http/gate` have passed its request.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -22,6 +22,7 @@ use crate::api::console::{Call, Reply};
 use crate::client::CallError;
 use crate::client::envelope::Caller;
 use crate::env::erased::Boxed;
+use crate::http::gate::Gate;
 use crate::http::message::{self, Body, Request, Response};
 use crate::security::principal::Principal;
 
@@ -72,7 +73,7 @@ pub(crate) trait Backend: Send + Sync {
     fn may_describe_cluster(&self, caller: &Caller) -> bool;
     fn sees_all_transactions(&self, caller: &Caller) -> bool;
     fn log_in(&self, proof: Proof, host: IpAddr) -> Boxed<'_, Option<User>>;
-    /// `None` if certificates do not name users on this node.
+    /// `None` if no rule maps its subject.
     fn user_of_certificate(&self, certificate: &[u8]) -> Option<Principal>;
 }
 
@@ -81,11 +82,9 @@ pub(crate) struct Facts {
     pub node_id: i32,
     /// Whether the node reaches the leader of the quorum. If not, its metadata may be stale.
     pub is_current: bool,
-    pub needs_login: bool,
+    pub gate: Gate,
     pub takes_passwords: bool,
     pub takes_tokens: bool,
-    /// Where its listeners for clients are bound.
-    pub addresses: Vec<IpAddr>,
 }
 
 pub(crate) struct Console {
@@ -138,8 +137,10 @@ impl Console {
 
     async fn route(&self, backend: Arc<dyn Backend>, request: &Request) -> Outcome<Response> {
         let (facts, method, path) = (backend.facts(), &request.head.method, &request.path()[5..]);
-        guard::check_exposure(request, &facts)?;
-        let user = self.sessions.user(&*backend, &facts, request);
+        let logged_in = self.sessions.user(&*backend, request);
+        let user = facts
+            .gate
+            .admit(request, logged_in, |certificate| backend.user_of_certificate(certificate))?;
         match (method.as_str(), path) {
             ("GET", "session") => return Ok(ok(&self.describe(&facts, user.as_ref()))),
             ("POST", "session") => return self.sessions.log_in(&*backend, request).await,
@@ -206,7 +207,7 @@ impl Console {
             })
         });
         json!({
-            "needs_login": facts.needs_login,
+            "needs_login": facts.gate.needs_login,
             "takes_passwords": facts.takes_passwords,
             "takes_tokens": facts.takes_tokens,
             "node": node,

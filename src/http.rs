@@ -19,6 +19,7 @@ use self::router::Router;
 
 mod activity;
 mod connection;
+pub(crate) mod gate;
 pub mod message;
 pub mod router;
 

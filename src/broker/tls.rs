@@ -52,6 +52,13 @@ struct Usage {
     accepts: bool,
     connects: bool,
     has_login: bool,
+    /// For the HTTP listener: the listener that it stands for, if that has TLS.
+    model: Option<Model>,
+}
+
+struct Model {
+    name: String,
+    has_login: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -216,7 +223,8 @@ impl NodeTls {
         let Some((named, _)) = per_listener::split(key).filter(|_| is_tls_key(key)) else {
             return false;
         };
-        is_same(named, listener)
+        let model = self.listeners[listener].usage.model.as_ref();
+        is_same(named, listener) || model.is_some_and(|model| is_same(named, &model.name))
     }
 
     async fn replace<E: Env>(
@@ -332,8 +340,14 @@ fn usages(start: &StartupConfig) -> BTreeMap<String, Usage> {
         listeners.protocol(name).has_tls()
     });
     if let Some(HttpListener::On { is_tls: true, .. }) = start.config.http_listener {
-        // Health checks have no certificates, so only its own key asks for them.
-        usages.insert(HTTP.to_owned(), Usage { accepts: true, connects: false, has_login: true });
+        let behind = start.listener_behind_http().and_then(|name| usages.get_key_value(name));
+        let model =
+            behind.map(|(name, usage)| Model { name: name.clone(), has_login: usage.has_login });
+        // Health checks have no certificates, so only its own key makes the handshake require one.
+        usages.insert(
+            HTTP.to_owned(),
+            Usage { accepts: true, connects: false, has_login: true, model },
+        );
     }
     usages
 }
@@ -359,19 +373,41 @@ async fn checksums<E: Env>(env: &E, layers: &Layers, listener: &str, usage: &Usa
 /// The stores that a listener needs.
 struct Stores {
     own: TlsSettings,
+    /// Those of its model, if that asks for certificates.
+    of_model: Option<TlsSettings>,
 }
 
 impl Stores {
     fn of(layers: &Layers, listener: &str, usage: &Usage) -> Result<Stores, TlsError> {
-        Ok(Stores { own: TlsSettings::of_listener(layers, listener, usage.has_login)? })
+        let Some(model) = &usage.model else {
+            return Ok(Stores {
+                own: TlsSettings::of_listener(layers, listener, usage.has_login)?,
+                of_model: None,
+            });
+        };
+        let of_model = TlsSettings::of_listener(layers, &model.name, model.has_login)?;
+        Ok(Stores {
+            own: TlsSettings::of_listener_like(layers, listener, &model.name)?,
+            of_model: (of_model.client_auth != ClientAuth::None)
+                .then(|| of_model.without_keystore()),
+        })
     }
 
     fn paths(&self) -> Vec<String> {
-        self.own.named_paths().map(str::to_owned).collect()
+        self.of_model
+            .iter()
+            .chain([&self.own])
+            .flat_map(TlsSettings::named_paths)
+            .map(str::to_owned)
+            .collect()
     }
 
     async fn open<E: Env>(self, env: &E) -> Result<Credentials, TlsError> {
-        open_stores(env, self.own).await
+        let own = open_stores(env, self.own).await?;
+        match self.of_model {
+            Some(settings) => Ok(own.limited_by(&open_stores(env, settings).await?)),
+            None => Ok(own),
+        }
     }
 }
 

@@ -17,6 +17,7 @@ use super::listener::{ListenerError, Listeners};
 use super::option::{find, split_list};
 use super::properties::{self, BadEscape};
 use super::quorum::{self, Membership, QuorumError};
+use super::sasl::HTTP_CLIENT_LISTENER;
 use super::toml_text::{self, TomlError};
 use super::unit::Unit;
 use super::variable::{Lookup, VariableError, expand_with, is_provider_key};
@@ -471,7 +472,16 @@ fn start(
         warnings.push("log.cleanup.policy is empty: records are kept for ever".to_owned());
     }
     let (cluster, shutdown_grace) = (ExpectedCluster::default(), SHUTDOWN_GRACE);
-    Ok(StartupConfig { layers, config, listeners, membership, warnings, cluster, shutdown_grace })
+    let start =
+        StartupConfig { layers, config, listeners, membership, warnings, cluster, shutdown_grace };
+    if let Some(named) = start.named_for_http().filter(|_| start.listener_behind_http().is_none()) {
+        return Err(StartupConfigError::Unusable {
+            name: HTTP_CLIENT_LISTENER.to_owned(),
+            origin: start.layers.startup_settings()[HTTP_CLIENT_LISTENER].origin.clone(),
+            problem: format!("listeners has no {named}"),
+        });
+    }
+    Ok(start)
 }
 
 fn check_log_dirs(config: &BrokerConfig, layers: &Layers) -> Result<(), StartupConfigError> {

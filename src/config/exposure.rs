@@ -6,6 +6,7 @@ use super::builder::StartupConfig;
 use super::http::HttpListener;
 use super::listener::Endpoint;
 use super::per_listener::{self, is_same};
+use super::sasl::HTTP_CLIENT_LISTENER;
 use super::tls::is_tls_key;
 
 impl StartupConfig {
@@ -50,6 +51,36 @@ impl StartupConfig {
         protocol.has_sasl()
             || (protocol.has_tls()
                 && client_auth.is_some_and(|it| it.eq_ignore_ascii_case("required")))
+    }
+
+    /// The value of `http.client.listener`.
+    pub(crate) fn named_for_http(&self) -> Option<&str> {
+        self.layers
+            .startup(HTTP_CLIENT_LISTENER)
+            .map(|set| set.value.trim())
+            .filter(|name| !name.is_empty())
+    }
+
+    /// The listener that the HTTP listener stands for. That of the controllers counts only if it is named.
+    pub(crate) fn listener_behind_http(&self) -> Option<&str> {
+        let listeners = &self.listeners;
+        if let Some(named) = self.named_for_http() {
+            let all = listeners.clients.iter().chain(&listeners.controllers);
+            return all
+                .map(|at| at.listener.as_str())
+                .find(|name| name.eq_ignore_ascii_case(named));
+        }
+
+        let rank = |at: &&Endpoint| {
+            let name = at.listener.as_str();
+            [
+                !self.authenticates(name),
+                name == listeners.inter_broker(),
+                is_loopback(at),
+                !listeners.protocol(name).has_sasl(),
+            ]
+        };
+        listeners.clients.iter().min_by_key(rank).map(|at| at.listener.as_str())
     }
 
     /// The listeners by which this node connects to controllers and to brokers.

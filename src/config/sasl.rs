@@ -7,6 +7,7 @@ use super::option::{Opt, at_least};
 pub(crate) const JAAS_FILE: &str = "java.security.auth.login.config";
 
 pub(crate) const FIRST_USERS: &str = "initial.scram.users";
+pub(crate) const HTTP_CLIENT_LISTENER: &str = "http.client.listener";
 
 const fn option(name: &'static str, kind: Kind, default: &'static str, doc: &'static str) -> Opt {
     Opt::new(name, kind, default).doc(doc)
@@ -141,6 +142,12 @@ pub(crate) const LOGIN_OPTIONS: &[Opt] = &[
         Text,
         "null",
         "A JAAS file with the section KafkaServer or NAME.KafkaServer. KAFKA_OPTS may name it, as for Kafka.",
+    ),
+    option(
+        HTTP_CLIENT_LISTENER,
+        Text,
+        "null",
+        "The listener whose accounts and conditions hold for the console. Default: one for clients, with a login if there is any. Kafka has no such option.",
     ),
     option(
         FIRST_USERS,

@@ -314,3 +314,15 @@ fn bitnamis_users_become_accounts_of_their_listeners() {
     assert_refused(file, "KAFKA_CLIENT_PASSWORDS_FILE=/no/file", "not there");
     assert_refused(CLEAN, users, "no listener asks for a login");
 }
+
+#[test]
+fn the_http_listener_stands_for_a_listener_of_clients() {
+    let file = "listeners=IN://a:1,OPEN://a:2,OUT://a:3\ninter.broker.listener.name=IN\nssl.client.auth=required\n\
+        listener.security.protocol.map=IN:SASL_SSL,OPEN:PLAINTEXT,OUT:SSL";
+    assert_eq!(new_node(file, "").unwrap().listener_behind_http(), Some("OUT"));
+    assert_eq!(
+        new_node(file, "OTTLA_HTTP_CLIENT_LISTENER=in").unwrap().listener_behind_http(),
+        Some("IN")
+    );
+    assert_refused(file, "OTTLA_HTTP_CLIENT_LISTENER=other", "listeners has no other");
+}

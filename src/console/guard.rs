@@ -1,4 +1,4 @@
-//! Keeps other web pages away from a console, and a console from reaching further than the Kafka ports do.
+//! Keeps other web pages away from a console.
 
 use std::net::IpAddr;
 
@@ -6,7 +6,6 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HOST, ORIGIN};
 use hyper::http::uri::Authority;
 
-use super::Facts;
 use super::problem::{Outcome, Problem};
 use crate::http::message::Request;
 
@@ -65,18 +64,6 @@ pub(super) fn check_json(request: &Request) -> Outcome<()> {
     }
 }
 
-/// An HTTP listener that was opened for Prometheus must not open the records of a broker on loopback.
-pub(super) fn check_exposure(request: &Request, facts: &Facts) -> Outcome<()> {
-    let local = request.local.ip().to_canonical();
-    let is_served = |at: &IpAddr| at.is_unspecified() || at.to_canonical() == local;
-    match facts.needs_login || local.is_loopback() || facts.addresses.iter().any(is_served) {
-        true => Ok(()),
-        false => Err(Problem::forbidden(
-            "without logins the console serves only the addresses of this node's Kafka listeners",
-        )),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -112,27 +99,5 @@ mod tests {
             assert!(!is_answered(foreign), "{foreign}");
         }
         assert!(guard.check_host(&request("10.0.0.1:1", &[])).is_err());
-    }
-
-    #[test]
-    fn an_open_console_reaches_no_further_than_the_kafka_ports() {
-        let is_served = |local, bound: &str, needs_login| {
-            let facts = Facts {
-                cluster_id: String::new(),
-                node_id: 1,
-                is_current: true,
-                needs_login,
-                takes_passwords: false,
-                takes_tokens: false,
-                addresses: vec![bound.parse().unwrap()],
-            };
-            check_exposure(&request(local, &[]), &facts).is_ok()
-        };
-        assert!(!is_served("10.0.0.1:1", "127.0.0.1", false));
-        assert!(!is_served("10.0.0.1:1", "10.9.9.9", false));
-        assert!(is_served("10.0.0.1:1", "127.0.0.1", true));
-        assert!(is_served("[::ffff:10.0.0.1]:1", "10.0.0.1", false));
-        assert!(is_served("10.0.0.1:1", "0.0.0.0", false));
-        assert!(is_served("127.0.0.1:1", "10.0.0.1", false));
     }
 }

@@ -4,6 +4,7 @@ use hyper::StatusCode;
 use serde_json::json;
 
 use crate::client::CallError;
+use crate::http::gate::Closed;
 use crate::http::message::{self, Response};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
@@ -83,6 +84,12 @@ impl Problem {
 
     pub fn into_response(self) -> Response {
         message::json(self.status, &json!({ "error": self.line }))
+    }
+}
+
+impl From<Closed> for Problem {
+    fn from(closed: Closed) -> Problem {
+        Problem::forbidden(closed.to_string())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Who the user of a request is: by the cookie of a login, by a certificate, or anonymous.
+//! Logins by a password or a token, and their cookies.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -11,7 +11,8 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 
 use super::problem::{Outcome, Problem};
-use super::{Backend, Facts, body, ok};
+use super::{Backend, body, ok};
+use crate::http::gate;
 use crate::http::message::{Request, Response};
 use crate::security::principal::Principal;
 use crate::security::secret::Secret;
@@ -53,30 +54,15 @@ impl Sessions {
         Sessions { open: Mutex::default(), logins: Semaphore::new(LOGINS_MAX) }
     }
 
-    /// `None` if a login is needed.
-    pub fn user(
-        &self,
-        backend: &dyn Backend,
-        facts: &Facts,
-        request: &Request,
-    ) -> Option<Principal> {
-        let of_cookie = cookie(request).and_then(|key| {
-            let open = self.open();
-            let user =
-                open.get(&key).filter(|it| backend.now_ms() < it.end_ms && !(it.is_revoked)());
-            user.map(|user| user.principal.clone())
-        });
-        let certificate = request.peer_certificate.as_deref();
-        of_cookie
-            .or_else(|| backend.user_of_certificate(certificate?))
-            .or_else(|| (!facts.needs_login).then(Principal::anonymous))
+    /// The user whose cookie the request has.
+    pub fn user(&self, backend: &dyn Backend, request: &Request) -> Option<Principal> {
+        let open = self.open();
+        let user = open.get(&cookie(request)?)?;
+        (backend.now_ms() < user.end_ms && !(user.is_revoked)()).then(|| user.principal.clone())
     }
 
     pub async fn log_in(&self, backend: &dyn Backend, request: &Request) -> Outcome<Response> {
-        if !request.is_tls && !request.peer.ip().to_canonical().is_loopback() {
-            let line = "a login from another machine needs TLS: start the node with --http https://HOST:PORT";
-            return Err(Problem::forbidden(line));
-        }
+        gate::check_private(request)?;
         let proof = match body(request)? {
             Form::Password { user, password } => {
                 Proof::Password { user, password: Secret::new(password) }

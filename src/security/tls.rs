@@ -65,6 +65,8 @@ pub struct Credentials {
     pub settings: TlsSettings,
     own: Option<Arc<CertifiedKey>>,
     trust: Arc<Trust>,
+    /// The certificate of a client must satisfy this one, too.
+    second_trust: Option<Arc<Trust>>,
 }
 
 /// What a node's own certificate says.
@@ -108,12 +110,20 @@ impl Credentials {
         let trust = Trust::new(&trusted, revoked);
         match settings.trusted.first() {
             Some(source) if trust.is_empty() => Err(source.error("it has no trusted certificate")),
-            _ => Ok(Credentials { settings, own, trust: Arc::new(trust) }),
+            _ => Ok(Credentials { settings, own, trust: Arc::new(trust), second_trust: None }),
         }
     }
 
     pub(crate) fn with_keystore_of(self, other: &Credentials) -> Credentials {
         Credentials { own: other.own.clone(), ..self }
+    }
+
+    /// Asks clients for a certificate, and takes only one that `other` takes, too.
+    pub(crate) fn limited_by(mut self, other: &Credentials) -> Credentials {
+        if self.settings.client_auth == ClientAuth::None {
+            self.settings.client_auth = ClientAuth::Requested;
+        }
+        Credentials { second_trust: Some(other.trust.clone()), ..self }
     }
 
     pub fn server_config(&self) -> Result<ServerConfig, TlsError> {
@@ -181,6 +191,7 @@ impl Credentials {
     fn verifier(&self) -> Arc<Verifier> {
         Arc::new(Verifier {
             trust: self.trust.clone(),
+            second_trust: self.second_trust.clone(),
             algorithms: default_provider().signature_verification_algorithms,
             requires_certificate: self.settings.client_auth == ClientAuth::Required,
             server_check: self.settings.server_check,

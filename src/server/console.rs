@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::health::{Health, Stage};
-use super::logins::Logins;
+use super::logins::{ListenerLogins, Logins};
 use crate::api::console::{self, Call, Reply};
 use crate::api::offloaded::poll_offloaded;
 use crate::broker::Broker;
-use crate::broker::tls;
+use crate::broker::tls::{self, NodeTls};
 use crate::client::connection::Connection;
 use crate::client::envelope::Caller;
 use crate::client::{CallError, check_error_code};
@@ -23,12 +23,14 @@ use crate::console::{Backend, Facts};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::erased::Boxed;
+use crate::http::gate::Gate;
 use crate::http::message::Response;
 use crate::protocol::api::ApiKey;
 use crate::security::acl::{Operation, ResourceType, WILDCARD};
 use crate::security::principal::Principal;
 use crate::security::sasl::Mechanism;
 use crate::security::sasl::scram::random_text;
+use crate::security::tls::settings::ClientAuth;
 use crate::types::{Instant, NodeId};
 
 mod login;
@@ -43,10 +45,11 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone)]
 pub(super) struct ConsoleSettings {
     is_broker: bool,
-    needs_login: bool,
-    /// A certificate is not enough where the Kafka ports also want a password.
-    takes_certificates: bool,
-    client_listeners: Vec<String>,
+    /// The listener that the HTTP listener stands for.
+    listener: Option<String>,
+    /// The operator has chosen it, so no other listener has a say.
+    is_named: bool,
+    gate: Gate,
 }
 
 pub(super) struct NodeBackend<E: Env> {
@@ -54,7 +57,6 @@ pub(super) struct NodeBackend<E: Env> {
     logins: Arc<Logins>,
     health: Arc<Health>,
     settings: ConsoleSettings,
-    addresses: Vec<IpAddr>,
     idle: Mutex<Idle<E>>,
 }
 
@@ -72,17 +74,36 @@ pub(super) fn guard(start: &StartupConfig, own_host: &str) -> Guard {
 }
 
 impl ConsoleSettings {
-    pub fn of(start: &StartupConfig) -> ConsoleSettings {
+    pub fn of(start: &StartupConfig, stores: &NodeTls) -> ConsoleSettings {
         let listeners = &start.listeners;
-        let names =
-            || listeners.clients.iter().chain(&listeners.controllers).map(|at| &*at.listener);
-        let is_own = start.layers.prefixed(tls::HTTP, "ssl.client.auth").is_some();
+        let listener = start.listener_behind_http();
+        let protocol = listener.map(|name| listeners.protocol(name)).unwrap_or_default();
+        let credentials = listener.and_then(|name| stores.credentials(name));
+        let needs_certificate =
+            credentials.is_some_and(|stores| stores.settings.client_auth == ClientAuth::Required);
+
+        let own_auth = start.layers.prefixed(tls::HTTP, "ssl.client.auth");
+        let has_own_certificates = own_auth.is_some_and(|value| {
+            ["requested", "required"].iter().any(|word| value.eq_ignore_ascii_case(word))
+        });
+        let is_named = start.named_for_http().is_some();
+        let all =
+            listeners.clients.iter().chain(&listeners.controllers).map(|at| at.listener.as_str());
+        let gate = Gate {
+            needs_tls: protocol.has_tls(),
+            needs_certificate,
+            certificate_names_user: protocol == SecurityProtocol::Ssl
+                || (has_own_certificates && !needs_certificate),
+            needs_login: all
+                .filter(|name| !is_named || Some(*name) == listener)
+                .any(|name| start.authenticates(name)),
+            addresses: Vec::new(),
+        };
         ConsoleSettings {
             is_broker: start.membership.is_broker,
-            needs_login: names().any(|name| start.authenticates(name)),
-            takes_certificates: is_own
-                || names().any(|name| listeners.protocol(name) == SecurityProtocol::Ssl),
-            client_listeners: listeners.clients.iter().map(|at| at.listener.clone()).collect(),
+            listener: listener.map(str::to_owned),
+            is_named,
+            gate,
         }
     }
 }
@@ -91,19 +112,22 @@ impl<E: Env> NodeBackend<E> {
     pub fn new(
         broker: &Arc<Broker<E>>,
         (logins, health): (&Arc<Logins>, &Arc<Health>),
-        settings: ConsoleSettings,
+        mut settings: ConsoleSettings,
         bound: &[(String, std::net::SocketAddr)],
     ) -> NodeBackend<E> {
-        let for_clients = bound.iter().filter(|(name, _)| settings.client_listeners.contains(name));
-        let addresses = for_clients.map(|(_, at)| at.ip()).collect();
+        let for_clients = bound.iter().filter(|(name, _)| settings.listener.as_ref() == Some(name));
+        settings.gate.addresses = for_clients.map(|(_, at)| at.ip()).collect();
         NodeBackend {
             broker: broker.clone(),
             logins: logins.clone(),
             health: health.clone(),
             settings,
-            addresses,
             idle: Mutex::default(),
         }
+    }
+
+    fn accounts(&self) -> Option<&ListenerLogins> {
+        self.logins.of_listener(self.settings.listener.as_deref()?)
     }
 
     fn idle(&self) -> MutexGuard<'_, Idle<E>> {
@@ -151,7 +175,7 @@ impl<E: Env> NodeBackend<E> {
 
 impl<E: Env> Backend for NodeBackend<E> {
     fn facts(&self) -> Facts {
-        let ConsoleSettings { is_broker, needs_login, .. } = self.settings;
+        let ConsoleSettings { is_broker, is_named, .. } = self.settings;
         // Other brokers may protect more than this node does. Whether TLS needs a certificate, only they know.
         let protects = |code: i16| match is_broker {
             true => code >= SecurityProtocol::SaslPlaintext.code(),
@@ -159,16 +183,17 @@ impl<E: Env> Backend for NodeBackend<E> {
         };
         let image = self.broker.image();
         let mut endpoints = image.brokers.values().flat_map(|broker| &broker.endpoints);
-        let mechanisms = || self.logins.listeners().flat_map(|it| &it.settings.mechanisms);
+        let mut gate = self.settings.gate.clone();
+        gate.needs_login |= !is_named && endpoints.any(|at| protects(at.security_protocol));
+        let mechanisms = || self.accounts().into_iter().flat_map(|it| &it.settings.mechanisms);
         Facts {
             cluster_id: self.broker.cluster_id().to_owned(),
             node_id: self.broker.node().0,
             is_current: self.broker.quorum().has_reachable_leader(),
-            needs_login: needs_login || endpoints.any(|it| protects(it.security_protocol)),
+            gate,
             takes_passwords: mechanisms()
                 .any(|it| matches!(it, Mechanism::Plain | Mechanism::Scram(_))),
             takes_tokens: mechanisms().any(|it| *it == Mechanism::Bearer),
-            addresses: self.addresses.clone(),
         }
     }
 
@@ -238,14 +263,10 @@ impl<E: Env> Backend for NodeBackend<E> {
     }
 
     fn log_in(&self, proof: Proof, host: IpAddr) -> Boxed<'_, Option<User>> {
-        Box::pin(login::run(&self.broker, &self.logins, proof, host))
+        Box::pin(login::run(&self.broker, &self.logins, self.accounts(), proof, host))
     }
 
     fn user_of_certificate(&self, certificate: &[u8]) -> Option<Principal> {
-        self.broker
-            .tls()
-            .principal(tls::HTTP, certificate)
-            .ok()
-            .filter(|_| self.settings.takes_certificates)
+        self.broker.tls().principal(tls::HTTP, certificate).ok()
     }
 }

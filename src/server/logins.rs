@@ -107,10 +107,6 @@ impl Logins {
         Logins { listeners, tokens, decoy: decoy.unwrap_or_default(), ..Logins::default() }
     }
 
-    pub(super) fn listeners(&self) -> impl Iterator<Item = &ListenerLogins> {
-        self.listeners.values().map(|logins| &**logins)
-    }
-
     /// `None` if the listener has no SASL.
     pub(super) fn of_listener(&self, name: &str) -> Option<&ListenerLogins> {
         self.listeners.get(name).map(|logins| &**logins)

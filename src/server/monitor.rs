@@ -101,7 +101,7 @@ impl<E: Env> Monitor<E> {
         let at = Endpoint { listener: HTTP_NAME.to_owned(), ..at.clone() };
         if start.config.console_enable {
             let console = Arc::new(Console::new(console::guard(start, &at.host)));
-            self.console.get_or_init(|| (console.clone(), ConsoleSettings::of(start)));
+            self.console.get_or_init(|| (console.clone(), ConsoleSettings::of(start, stores)));
             self.router.add_prefix("/", move |request| console.clone().respond(request));
         }
         match self.listen_at(&start.listeners, &at, stores.server(tls::HTTP)).await {

@@ -100,6 +100,29 @@ impl TlsSettings {
             _ if crate::config::per_listener::option(key).is_none() => None,
             _ => layers.of_listener(listener, key),
         })?;
+        TlsSettings::unambiguous(settings)
+    }
+
+    /// For a listener that stands for `model`. What it does not set itself is as there, but for its keystore.
+    pub(crate) fn of_listener_like(
+        layers: &Layers,
+        listener: &str,
+        model: &str,
+    ) -> Result<TlsSettings, TlsError> {
+        let has_truststore = TRUST_KEYS.iter().any(|key| layers.prefixed(listener, key).is_some());
+        let is_own = |key: &str| {
+            key.starts_with("ssl.key") || (has_truststore && key.starts_with("ssl.truststore."))
+        };
+        let settings = TlsSettings::read(&|key| match key {
+            "ssl.client.auth" => layers.prefixed(listener, key),
+            _ if crate::config::per_listener::option(key).is_none() => None,
+            _ if is_own(key) => layers.of_listener(listener, key),
+            _ => layers.prefixed(listener, key).or_else(|| layers.of_listener(model, key)),
+        })?;
+        TlsSettings::unambiguous(settings)
+    }
+
+    fn unambiguous(settings: TlsSettings) -> Result<TlsSettings, TlsError> {
         // Else a listener with a file of its own could silently use the text that is meant for the others.
         for (text, file) in [(OWN_KEYS[0], OWN_KEYS[3]), (TRUST_KEYS[0], TRUST_KEYS[1])] {
             let has = |key| settings.own.iter().chain(&settings.trusted).any(|it| it.key == key);

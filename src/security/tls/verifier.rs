@@ -18,6 +18,7 @@ use super::trust::{Names, Role, Trust, refused};
 #[derive(Debug)]
 pub(super) struct Verifier {
     pub trust: Arc<Trust>,
+    pub second_trust: Option<Arc<Trust>>,
     pub algorithms: WebPkiSupportedAlgorithms,
     pub requires_certificate: bool,
     pub server_check: ServerCheck,
@@ -134,7 +135,10 @@ impl ClientCertVerifier for Verifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.trust.verify(&parse(leaf)?, others, Role::Client, now)?;
+        let leaf = parse(leaf)?;
+        for trust in [&self.trust].into_iter().chain(&self.second_trust) {
+            trust.verify(&leaf, others, Role::Client, now)?;
+        }
         Ok(ClientCertVerified::assertion())
     }
 

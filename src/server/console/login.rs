@@ -17,13 +17,15 @@ use crate::server::logins::{Exchange, ListenerLogins, LoggedIn, Logins, Step};
 pub(super) async fn run<E: Env>(
     broker: &Arc<Broker<E>>,
     logins: &Logins,
+    listener: Option<&ListenerLogins>,
     proof: Proof,
     host: IpAddr,
 ) -> Option<User> {
     let clock = broker.env().clock();
-    let (mut reason, mut delay) = ("no listener takes such a login".into(), Duration::ZERO);
-    for listener in logins.listeners() {
-        delay = delay.max(listener.settings.failure_delay);
+    let (mut reason, mut delay) =
+        ("http.client.listener takes no such login".into(), Duration::ZERO);
+    if let Some(listener) = listener {
+        delay = listener.settings.failure_delay;
         for &mechanism in &listener.settings.mechanisms {
             match attempt((broker, logins, listener), mechanism, &proof).await {
                 Ok(Some(LoggedIn { principal, end_ms, credential })) => {
