@@ -28,6 +28,7 @@ use crate::protocol::messages::response_header::ResponseHeader;
 use crate::protocol::wire::writer::{Encoded, Writer};
 use crate::protocol::wire::{DecodeError, EncodeError, Message, Request, Text};
 use crate::quorum::driver::service::ResponseSlice;
+use crate::security::budget::Spender;
 use crate::security::principal::Principal;
 use crate::types::NodeId;
 
@@ -130,6 +131,10 @@ impl ClientInfo {
     pub fn new(peer: SocketAddr, listener: ListenerInfo, principal: Principal) -> ClientInfo {
         let (software, heartbeat, throttle, share_sessions) = Default::default();
         ClientInfo { peer, listener, software, heartbeat, throttle, share_sessions, principal }
+    }
+
+    pub(crate) fn spender(&self) -> Spender {
+        Spender::of(&self.principal, self.peer.ip())
     }
 
     /// Who has opened the connection. A forwarded request has a caller of its own.

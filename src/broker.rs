@@ -13,6 +13,7 @@ use self::open_connections::OpenConnections;
 use self::recently_fenced::RecentlyFenced;
 use self::telemetry::Telemetry;
 use self::tls::NodeTls;
+use self::turns::Turns;
 use crate::client::envelope::Caller;
 use crate::config::settings;
 use crate::controller::handle::ControllerHandle;
@@ -37,6 +38,7 @@ use crate::quorum::driver::Quorum;
 use crate::replication::damaged_replicas::ReplicaRepair;
 use crate::replication::replica_fetchers::ReplicaFetchers;
 use crate::security::audit::Audit;
+use crate::security::budget::{Spender, Threads};
 use crate::security::principal::Principal;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::storage::{self, Storage};
@@ -58,6 +60,7 @@ pub mod registration;
 pub(crate) mod reload;
 pub(crate) mod telemetry;
 pub mod tls;
+pub(crate) mod turns;
 mod unconfirmed_leaders;
 
 #[deprecated = "use `coordination::coordinators`"]
@@ -94,6 +97,7 @@ pub struct Broker<E: Env> {
     tiering: Arc<Tiering<E>>,
     backup: Arc<Backup<E>>,
     tls: Arc<NodeTls>,
+    threads: Threads,
     /// What followers that are behind get from this broker.
     leader_throttle: ReplicationThrottle,
     client_throttle: Arc<ClientThrottle>,
@@ -164,6 +168,18 @@ impl<E: Env> Broker<E> {
 
     pub fn tls(&self) -> &NodeTls {
         &self.tls
+    }
+
+    pub(crate) fn threads(&self) -> &Threads {
+        &self.threads
+    }
+
+    pub(crate) fn request_turns(&self, spender: Spender) -> Turns<'_, E> {
+        Turns { env: self.env(), budget: &self.threads.requests, spender }
+    }
+
+    pub(crate) fn login_turns(&self, address: IpAddr) -> Turns<'_, E> {
+        Turns { env: self.env(), budget: &self.threads.logins, spender: Spender::at(address) }
     }
 
     pub fn settings(&self) -> Arc<settings::Settings> {

@@ -12,7 +12,6 @@ use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRE
 use hyper::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 
 use self::cluster::Cluster;
 use self::guard::Guard;
@@ -24,6 +23,7 @@ use crate::client::envelope::Caller;
 use crate::env::erased::Boxed;
 use crate::http::gate::Gate;
 use crate::http::message::{self, Body, Request, Response};
+use crate::security::budget::{self, Budget, Spender};
 use crate::security::principal::Principal;
 
 mod access;
@@ -60,8 +60,8 @@ pub(crate) trait Backend: Send + Sync {
     /// Lets other work have the thread.
     fn yield_now(&self) -> Boxed<'_, ()>;
     /// Runs `work` on the console's threads. `Self::spawn` does so in a task of its own.
-    fn run(&self, work: Boxed<'static, Response>) -> Boxed<'_, Response>;
-    fn spawn(&self, work: Boxed<'static, ()>);
+    fn run(&self, spender: Spender, work: Boxed<'static, Response>) -> Boxed<'_, Response>;
+    fn spawn(&self, spender: Spender, work: Boxed<'static, ()>);
     /// Sends to `node`, or to any broker.
     fn send<'a>(
         &'a self,
@@ -92,15 +92,21 @@ pub(crate) struct Console {
     /// Set when the node serves.
     backend: OnceLock<Arc<dyn Backend>>,
     sessions: Sessions,
-    searches: Arc<Semaphore>,
-    exports: Arc<Semaphore>,
+    requests: Budget,
+    searches: Budget,
+    exports: Budget,
 }
 
 impl Console {
     pub fn new(guard: Guard) -> Console {
-        let searches = Arc::new(Semaphore::new(search::SEARCHES_MAX));
-        let exports = Arc::new(Semaphore::new(export::EXPORTS_MAX));
-        Console { guard, backend: OnceLock::new(), sessions: Sessions::new(), searches, exports }
+        Console {
+            guard,
+            backend: OnceLock::new(),
+            sessions: Sessions::new(),
+            requests: Budget::new(budget::CONSOLE_REQUESTS),
+            searches: Budget::new(budget::CONSOLE_SEARCHES),
+            exports: Budget::new(budget::CONSOLE_DOWNLOADS),
+        }
     }
 
     pub fn on_ready(&self, backend: Arc<dyn Backend>) {
@@ -129,30 +135,40 @@ impl Console {
         guard::check_origin(&request)?;
         let backend = self.backend.get().cloned();
         let backend = backend.ok_or_else(|| Problem::unavailable("this node is starting"))?;
-        let own = backend.clone();
-        let work =
-            async move { self.route(own, &request).await.unwrap_or_else(Problem::into_response) };
-        Ok(backend.run(Box::pin(work)).await)
-    }
 
-    async fn route(&self, backend: Arc<dyn Backend>, request: &Request) -> Outcome<Response> {
-        let (facts, method, path) = (backend.facts(), &request.head.method, &request.path()[5..]);
-        let logged_in = self.sessions.user(&*backend, request);
+        // Logins do not wait for the console's threads, and who has not logged in does not get there.
+        let facts = backend.facts();
+        let logged_in = self.sessions.user(&*backend, &request);
         let user = facts
             .gate
-            .admit(request, logged_in, |certificate| backend.user_of_certificate(certificate))?;
-        match (method.as_str(), path) {
-            ("GET", "session") => return Ok(ok(&self.describe(&facts, user.as_ref()))),
-            ("POST", "session") => return self.sessions.log_in(&*backend, request).await,
-            ("DELETE", "session") => return Ok(self.sessions.log_out(request)),
+            .admit(&request, logged_in, |certificate| backend.user_of_certificate(certificate))?;
+        match (request.head.method.as_str(), request.path()) {
+            ("GET", "/api/session") => return Ok(ok(&self.describe(&facts, user.as_ref()))),
+            ("POST", "/api/session") => return self.sessions.log_in(&*backend, &request).await,
+            ("DELETE", "/api/session") => return Ok(self.sessions.log_out(&request)),
             _ => {}
         }
         let user = user.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "log in first"))?;
+
+        let cluster = Cluster::new(backend.clone(), &user, request.peer.ip());
+        let spender = cluster.spender();
+        let _turn = self
+            .requests
+            .try_take(&spender)
+            .ok_or_else(|| Problem::busy("requests", budget::CONSOLE_REQUESTS))?;
+        let work = async move {
+            self.route(&cluster, &request).await.unwrap_or_else(Problem::into_response)
+        };
+        Ok(backend.run(spender, Box::pin(work)).await)
+    }
+
+    async fn route(&self, cluster: &Cluster, request: &Request) -> Outcome<Response> {
+        let method = &request.head.method;
+        let path = &request.path()["/api/".len()..];
         let only_reads = *method == Method::GET || matches!(path, "search" | "group/preview");
         if self.guard.is_read_only && !only_reads {
             return Err(Problem::forbidden("this console is read-only: see console.read.only"));
         }
-        let cluster = &Cluster::new(backend, &user, request.peer.ip());
         let value = match (method.as_str(), path) {
             ("GET", "overview") => brokers::overview(cluster).await,
             ("GET", "traffic") => brokers::traffic(cluster).await,

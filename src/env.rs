@@ -8,6 +8,7 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use ::tokio::io::AsyncWriteExt;
 
@@ -39,6 +40,7 @@ pub type WriterOf<E> = <ConnOf<E> as Conn>::Writer;
 
 /// The size of the buffer when a file is sent through memory.
 const SEND_CHUNK_BYTES: u64 = 64 << 10;
+const CORES_ASSUMED: usize = 5;
 
 /// The environment of one node.
 ///
@@ -111,6 +113,25 @@ pub trait Env: Clone + Send + Sync + 'static {
         &self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> impl Future<Output = R> + Send;
+
+    /// As `offload`, for work that a peer causes. It neither waits for other work nor holds any up, so the caller
+    /// bounds how much of it runs at once.
+    fn offload_for_peer<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> impl Future<Output = R> + Send {
+        self.offload(work)
+    }
+
+    /// The CPU time that this thread has used. Unlike the clock, it stands still while the thread waits.
+    fn thread_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// How many threads can run at once.
+    fn cores(&self) -> usize {
+        CORES_ASSUMED
+    }
 
     /// Lets other tasks run first, if some are ready. There is no guarantee for any particular one.
     fn yield_now(&self) -> impl Future<Output = ()> + Send {

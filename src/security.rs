@@ -2,6 +2,7 @@
 
 pub mod acl;
 pub mod audit;
+pub(crate) mod budget;
 pub mod principal;
 pub mod sasl;
 pub mod secret;

@@ -31,6 +31,7 @@ use crate::protocol::messages::envelope_response::EnvelopeResponse;
 use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use crate::protocol::wire::writer::Chunk;
 use crate::security::acl::Operation;
+use crate::security::budget::Spender;
 use crate::types::{LeaderEpoch, Offset};
 
 pub(crate) mod scan;
@@ -233,11 +234,17 @@ pub(super) fn relay<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
             encoder.encode(&EnvelopeResponse { response_data: served.ok(), error_code }, Vec::new())
         }));
     }
+    let caller = ctx
+        .check_whole(ApiKey::Envelope)
+        .and_then(|()| Caller::of_envelope(&envelope, Some(CLIENT_ID.into())));
+    let spender = caller.as_ref().map_or_else(
+        |_| ctx.client.spender(),
+        |caller| Spender::of(&caller.principal(), caller.address),
+    );
     let broker = ctx.broker.clone();
     let serving = Box::pin(async move {
         let served = async {
-            ctx.check_whole(ApiKey::Envelope)?;
-            let caller = Caller::of_envelope(&envelope, Some(CLIENT_ID.into()))?;
+            let caller = caller?;
             let call = postcard::from_bytes(&envelope.request_data[MARK.len()..]);
             serve(&ctx.broker, &caller, call.map_err(|_| ErrorCode::InvalidRequest)?).await
         };
@@ -251,6 +258,6 @@ pub(super) fn relay<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
         encoder.encode(&response, Vec::new())
     });
     Stage::Submitted(Box::pin(async move {
-        poll_offloaded(broker.env(), || broker.console().threads.acquire(), serving).await
+        poll_offloaded(broker.env(), || broker.console().threads.take(&spender), serving).await
     }))
 }

@@ -24,7 +24,7 @@ pub async fn handle<E: Env>(
     }
     let acls = authorizer.acls().unwrap_or_default();
     // A filter reads all ACLs.
-    ctx.broker.env().offload(move || describe(&acls, &request)).await
+    ctx.broker.request_turns(ctx.client.spender()).run(move || describe(&acls, &request)).await
 }
 
 fn describe(acls: &Acls, request: &DescribeAclsRequest) -> DescribeAclsResponse {

@@ -57,7 +57,7 @@ pub async fn handle<E: Env>(
             image.credentials.tokens.values().filter(|it| is_requested(it) && is_visible(it));
         tokens.map(|token| describe(token, &settings)).collect()
     };
-    let tokens = ctx.broker.env().offload(describe_all).await;
+    let tokens = ctx.broker.request_turns(ctx.client.spender()).run(describe_all).await;
     DescribeDelegationTokenResponse { tokens, ..Default::default() }
 }
 

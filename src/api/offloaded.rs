@@ -22,8 +22,8 @@ impl Wake for Woken {
     }
 }
 
-/// Polls `response` in `Env::offload`. Each poll holds what `turn` gives.
-pub(crate) async fn poll_offloaded<E: Env, T: Send + 'static, G: Future>(
+/// Polls `response` in `Env::offload_for_peer`. Each poll holds what `turn` gives, also if the peer leaves meanwhile.
+pub(crate) async fn poll_offloaded<E: Env, T: Send + 'static, G: Future<Output: Send + 'static>>(
     env: &E,
     turn: impl Fn() -> G,
     mut response: Pin<Box<dyn Future<Output = T> + Send>>,
@@ -32,14 +32,13 @@ pub(crate) async fn poll_offloaded<E: Env, T: Send + 'static, G: Future>(
         Arc::new(Woken { is_set: AtomicBool::new(false), task: Mutex::new(Waker::noop().clone()) });
     loop {
         let waker = Waker::from(woken.clone());
+        let turn = turn().await;
         let step = move || {
+            let _turn = turn;
             let polled = response.as_mut().poll(&mut Context::from_waker(&waker));
             (response, polled)
         };
-        let (unfinished, polled) = {
-            let _turn = turn().await;
-            env.offload(step).await
-        };
+        let (unfinished, polled) = env.offload_for_peer(step).await;
         match polled {
             Poll::Ready(answer) => return answer,
             Poll::Pending => response = unfinished,

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::decompression::InlineStep;
 use super::authorization::TopicRef;
 use super::error::{self, ProduceFailure, versions};
 use super::{ReceivedRequest, RequestContext, RequestError, Response, ResponseEncoder, Stage};
@@ -53,6 +54,8 @@ use crate::protocol::wire::{Records, Text};
 use crate::security::acl::Operation;
 use crate::types::TopicId;
 use crate::types::{Instant, ProducerId, ProducerIdAndEpoch};
+
+mod decompression;
 
 /// Only this client may write to Kafka's internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
@@ -87,7 +90,7 @@ pub(super) fn handle<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
     }
     Stage::Submitting(Box::pin(async move {
         pending.verify(&ctx).await;
-        pending.validate_offloaded(ctx.broker.env()).await;
+        pending.validate_offloaded(&ctx).await;
         next(ctx, pending)
     }))
 }
@@ -202,7 +205,8 @@ fn submit<E: Env>(ctx: &RequestContext<E>, request: ProduceRequest) -> PendingPr
     let transactional_id = request.transactional_id.as_ref().map(Text::detach);
     let access = ctx.access(ApiKey::Produce);
     let allowed = check_transaction(&access, &request);
-    let submitting = Submission { ctx, image: &image, acks, access, allowed };
+    let submitting =
+        Submission { ctx, step: InlineStep::new(ctx), image: &image, acks, access, allowed };
     let mut topics: Vec<PendingTopic<E>> = Vec::with_capacity(request.topic_data.len());
     let mut places = BTreeMap::new();
     for topic in request.topic_data {
@@ -239,6 +243,7 @@ fn check_transaction(access: &Access, request: &ProduceRequest) -> Result<(), Er
 
 struct Submission<'a, E: Env> {
     ctx: &'a RequestContext<E>,
+    step: InlineStep<'a, E>,
     image: &'a MetadataImage,
     acks: Option<Acks>,
     access: Access,
@@ -306,7 +311,7 @@ impl<E: Env> Submission<'_, E> {
             Some(Records::Placeholder(_)) | None => Bytes::new(),
         };
         let Some(header) = error::transactional_header(&records) else {
-            return Ok(append(partition, &records, acks, ctx.version, None));
+            return Ok(append(partition, &records, acks, &self.step, None));
         };
         let id = header.producer_id().unwrap_or(ProducerId(-1));
         let producer = ProducerIdAndEpoch { id, epoch: header.producer_epoch() };
@@ -321,7 +326,7 @@ impl<E: Env> Submission<'_, E> {
             {
                 Ok(Outcome::Unverified(partition, Unverified { producer, records, verification }))
             }
-            verification => Ok(append(partition, &records, acks, ctx.version, verification)),
+            verification => Ok(append(partition, &records, acks, &self.step, verification)),
         }
     }
 }
@@ -330,11 +335,16 @@ fn append<E: Env>(
     partition: Arc<Partition<E>>,
     records: &Bytes,
     acks: Acks,
-    version: i16,
+    step: &InlineStep<'_, E>,
     verification: Option<Verification<E>>,
 ) -> Outcome<E> {
     let terms = AppendTerms::client(acks, verification.as_ref().map(|it| it.guard));
-    match partition.append(records, terms, version >= ZSTD_SINCE) {
+    let zstd_allowed = step.ctx.version >= ZSTD_SINCE;
+    let outcome = match step.has_time_for(records) {
+        true => partition.append(records, terms, zstd_allowed),
+        false => partition.defer_append(records, terms, zstd_allowed),
+    };
+    match outcome {
         Ok(AppendOutcome::Appended(appended)) => Outcome::Waiting(partition, appended),
         Ok(AppendOutcome::Deferred(check)) => Outcome::Deferred(partition, check, verification),
         Err(error) => Outcome::Failed(Box::new(failure(&partition, error)), None),
@@ -391,6 +401,7 @@ impl<E: Env> PendingProduce<E> {
                 ctx.broker.coordinators().join_transaction(requested, Join::by(version)).await;
             answers.insert(producer, answer);
         }
+        let step = InlineStep::new(ctx);
         let acks = self.acks;
         for each in self.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
             let Outcome::Unverified(partition, Unverified { producer, .. }) = &each.outcome else {
@@ -414,21 +425,22 @@ impl<E: Env> PendingProduce<E> {
             let before = std::mem::replace(&mut each.outcome, refused);
             if let (ErrorCode::None, Outcome::Unverified(partition, first)) = (code, before) {
                 let Unverified { records, verification, .. } = first;
-                each.outcome = append(partition, &records, acks, ctx.version, Some(verification));
+                each.outcome = append(partition, &records, acks, &step, Some(verification));
             }
         }
     }
 
     /// Validates the deferred records on another thread, then appends them.
-    async fn validate_offloaded(&mut self, env: &E) {
+    async fn validate_offloaded(&mut self, ctx: &RequestContext<E>) {
         let acks = self.acks;
         let partitions = self.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
         let long: Vec<&mut PendingPartition<E>> =
             partitions.filter(|each| matches!(each.outcome, Outcome::Deferred(..))).collect();
         let checks: Vec<Validation> =
             long.iter().filter_map(|each| each.outcome.validation()).collect();
-        let run = move || checks.iter().map(Validation::run).collect::<Vec<_>>();
-        for (answering, checked) in long.into_iter().zip(env.offload(run).await) {
+        for (answering, checked) in
+            long.into_iter().zip(decompression::validate(ctx, checks.into()).await)
+        {
             let Outcome::Deferred(partition, check, verification) = &answering.outcome else {
                 unreachable!("only these were taken")
             };

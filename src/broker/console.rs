@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
 
 use super::Broker;
 use crate::config::broker::BrokerConfig;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::peers::meters::Traffic;
+use crate::security::budget::{Budget, Limit};
 
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// A quarter of an hour.
@@ -27,13 +27,14 @@ pub(crate) struct Sample {
 
 pub(crate) struct ConsoleState {
     /// All work for consoles holds a permit while it runs.
-    pub threads: Semaphore,
+    pub threads: Budget,
     samples: Mutex<VecDeque<Sample>>,
 }
 
 impl ConsoleState {
     pub(super) fn new(config: &BrokerConfig) -> ConsoleState {
-        let threads = Semaphore::new(config.console_threads as usize);
+        let count = config.console_threads as usize;
+        let threads = Budget::new(Limit { all: count, each: count });
         ConsoleState { threads, samples: Mutex::default() }
     }
 

@@ -8,6 +8,7 @@ use tracing::debug;
 use crate::broker::Broker;
 use crate::env::Env;
 use crate::queues::share_groups;
+use crate::security::budget::Spender;
 
 /// Runs for ever.
 pub(super) async fn run<E: Env>(broker: Arc<Broker<E>>) {
@@ -28,7 +29,7 @@ fn start_work<E: Env>(broker: &Arc<Broker<E>>, partition: i32) {
     for job in jobs {
         let (broker, taken) = (broker.clone(), taken.clone());
         env.spawn("group-job", async move {
-            let job = broker.env().offload(move || job.run()).await;
+            let job = broker.request_turns(Spender::Groups).run(move || job.run()).await;
             if let Err(error) =
                 broker.groups().begin_after(&taken, |it, ctx| it.on_job_finished(job, ctx))
             {

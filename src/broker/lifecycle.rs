@@ -43,6 +43,7 @@ use crate::replication::damaged_replicas::ReplicaRepair;
 use crate::replication::isr::IsrUpdates;
 use crate::replication::replica_fetchers::ReplicaFetchers;
 use crate::replication::scrubber;
+use crate::security::budget::Threads;
 use crate::storage::maintenance::DISK_FULL_RETRY_INTERVAL;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::storage::{Change, OnChange, Storage};
@@ -134,6 +135,7 @@ impl<E: Env> Broker<E> {
                 storage,
                 fetchers,
                 tls,
+                threads: Threads::new(env.cores()),
                 leader_throttle: ReplicationThrottle::default(),
                 client_throttle,
                 telemetry: Telemetry::default(),

@@ -21,6 +21,7 @@ use crate::protocol::messages::list_offsets_request::{
 use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
 use crate::protocol::wire::{Request, Text};
+use crate::security::budget::Spender;
 use crate::security::principal::Principal;
 use crate::types::cold::ColdSort;
 
@@ -52,6 +53,10 @@ impl Cluster {
 
     pub fn caller(&self) -> &Caller {
         &self.caller
+    }
+
+    pub fn spender(&self) -> Spender {
+        Spender::of(&self.caller.principal(), self.caller.address)
     }
 
     pub fn may_describe(&self) -> bool {

@@ -3,7 +3,6 @@
 //! **Invariant.** A file that lacks something ends with a broken connection, so no browser takes it for complete.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -13,7 +12,7 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_DISPOSITION, HeaderValue};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 
 use super::Backend;
 use super::cluster::Cluster;
@@ -22,9 +21,9 @@ use super::records::text_of;
 use super::search::{Search, Selection};
 use crate::api::console::scan::{Field, Found};
 use crate::http::message::{Body, Response, response};
+use crate::security::budget::{Budget, CONSOLE_DOWNLOADS};
 use crate::types::{csv_field, date};
 
-pub(super) const EXPORTS_MAX: usize = 4;
 const RECORDS_PER_STEP: usize = 10_000;
 /// The pause after a step that a quota has kept empty.
 const RETRY: Duration = Duration::from_millis(100);
@@ -43,15 +42,13 @@ enum Format {
 
 pub(super) async fn serve(
     cluster: &Cluster,
-    exports: &Arc<Semaphore>,
+    exports: &Budget,
     selection: Selection,
     Options { format }: Options,
 ) -> Outcome<Response> {
-    let turn = exports.clone().try_acquire_owned().map_err(|_| {
-        let line =
-            format!("this node sends {EXPORTS_MAX} downloads at a time: try again in a moment");
-        Problem::new(StatusCode::TOO_MANY_REQUESTS, line)
-    })?;
+    let turn = exports
+        .try_take(&cluster.spender())
+        .ok_or_else(|| Problem::busy("downloads", CONSOLE_DOWNLOADS))?;
     if selection.follow {
         return Err(Problem::invalid("a download cannot follow a topic"));
     }
@@ -71,14 +68,17 @@ pub(super) async fn serve(
     };
     let name = format!("attachment; filename=\"{}.{extension}\"", export.search.selection.topic);
     let ((chunks, body), backend) = (Body::channel(), cluster.backend.clone());
-    cluster.backend.spawn(Box::pin(async move {
-        tokio::select! {
-            biased;
-            () = chunks.closed() => {}
-            () = export.send(first, &chunks, &*backend) => {}
-        }
-        drop(turn);
-    }));
+    cluster.backend.spawn(
+        cluster.spender(),
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = chunks.closed() => {}
+                () = export.send(first, &chunks, &*backend) => {}
+            }
+            drop(turn);
+        }),
+    );
     let mut response = response(StatusCode::OK, kind, body);
     let name = HeaderValue::try_from(name).expect("the name of a topic that exists is ASCII");
     response.headers_mut().insert(CONTENT_DISPOSITION, name);

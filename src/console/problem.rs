@@ -8,6 +8,7 @@ use crate::http::gate::Closed;
 use crate::http::message::{self, Response};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::security::budget::Limit;
 
 pub(super) type Outcome<T> = Result<T, Problem>;
 
@@ -36,6 +37,13 @@ impl Problem {
 
     pub fn unavailable(line: impl Into<String>) -> Problem {
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, line)
+    }
+
+    pub fn busy(what: &str, Limit { all, each }: Limit) -> Problem {
+        let line = format!(
+            "this node serves {each} {what} at a time for one user, and {all} for all: try again in a moment"
+        );
+        Problem::new(StatusCode::TOO_MANY_REQUESTS, line)
     }
 
     pub fn of_code(code: ErrorCode, words: Option<&Text>) -> Problem {

@@ -9,7 +9,6 @@ use std::time::Duration;
 use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 
 use super::Boxed;
 use super::cluster::{Cluster, Leaders, join_all, leaders_of};
@@ -21,10 +20,10 @@ use crate::client::offsets::Position;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
 use crate::search::Query;
+use crate::security::budget::{Budget, CONSOLE_SEARCHES};
 use crate::types::cold::ColdSort;
 
-/// The steps that run at once. Another one waits for `QUEUE_TIME_MAX`.
-pub(super) const SEARCHES_MAX: usize = 8;
+/// How long a step waits for its turn.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(1);
 /// A response leaves after so long, so that the page shows progress.
 const RESPONSE_MS: i64 = 250;
@@ -80,16 +79,16 @@ pub(super) struct Search {
 
 pub(super) async fn serve(
     cluster: &Cluster,
-    searches: &Semaphore,
+    searches: &Budget,
     selection: Selection,
     Continuation { cursor }: Continuation,
 ) -> Outcome<Value> {
+    let spender = cluster.spender();
     let _turn = tokio::select! {
         biased;
-        turn = searches.acquire() => turn,
+        turn = searches.take(&spender) => turn,
         () = cluster.backend.sleep(QUEUE_TIME_MAX) => {
-            let line = format!("this node runs {SEARCHES_MAX} searches at a time: try again in a moment");
-            return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, line));
+            return Err(Problem::busy("searches", CONSOLE_SEARCHES));
         }
     };
     let (limit, bytes) = (

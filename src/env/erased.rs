@@ -13,6 +13,7 @@ use std::any::Any;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use self::clock::DynClock;
 use self::disk::{DynDisk, DynFile};
@@ -143,6 +144,21 @@ impl Env for DynEnv {
         downcast_result(self.0.env.offload(Box::new(move || Box::new(work()))))
     }
 
+    fn offload_for_peer<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> impl Future<Output = R> + Send {
+        downcast_result(self.0.env.offload_for_peer(Box::new(move || Box::new(work()))))
+    }
+
+    fn cores(&self) -> usize {
+        self.0.env.cores()
+    }
+
+    fn thread_time(&self) -> Duration {
+        self.0.env.thread_time()
+    }
+
     async fn send_file(
         &self,
         to: &mut DynWriter,
@@ -180,6 +196,9 @@ trait EnvObject: Send + Sync {
     fn yield_core(&self);
     fn spawn(&self, name: &'static str, task: Boxed<'static, ()>) -> DynTask;
     fn offload(&self, work: AnyWork) -> Boxed<'_, AnyValue>;
+    fn offload_for_peer(&self, work: AnyWork) -> Boxed<'_, AnyValue>;
+    fn cores(&self) -> usize;
+    fn thread_time(&self) -> Duration;
     fn send_file<'a>(
         &'a self,
         to: &'a mut DynWriter,
@@ -238,6 +257,18 @@ impl<E: Env> EnvObject for Erased<E> {
 
     fn offload(&self, work: AnyWork) -> Boxed<'_, AnyValue> {
         Box::pin(self.0.offload(work))
+    }
+
+    fn offload_for_peer(&self, work: AnyWork) -> Boxed<'_, AnyValue> {
+        Box::pin(self.0.offload_for_peer(work))
+    }
+
+    fn cores(&self) -> usize {
+        self.0.cores()
+    }
+
+    fn thread_time(&self) -> Duration {
+        self.0.thread_time()
     }
 
     fn send_file<'a>(

@@ -59,7 +59,9 @@ pub struct TokioEnv(Arc<Shared>);
 struct Shared {
     runtime: Handle,
     conns_max: usize,
+    cores: usize,
     work: WorkerThreads,
+    peer_work: WorkerThreads,
     clock: TokioClock,
     net: TokioNet,
     disk: TokioDisk,
@@ -112,7 +114,9 @@ impl TokioEnv {
         }
         TokioEnv(Arc::new(Shared {
             conns_max,
+            cores: workers,
             work: WorkerThreads::new("ottla-work", workers),
+            peer_work: WorkerThreads::new("ottla-request", BLOCKING_THREADS_MAX),
             clock: TokioClock::start(),
             net: TokioNet::default(),
             disk,
@@ -213,13 +217,23 @@ impl Env for TokioEnv {
         &self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> impl Future<Output = R> + Send {
-        // A future that is polled there may want a timer.
-        let timers = self.0.runtime.clone();
-        let work = move || {
-            let _entered = timers.enter();
-            work()
-        };
-        offload(self.0.work.threads(), work)
+        offload(self.0.work.threads(), with_timers(self.0.runtime.clone(), work))
+    }
+
+    fn offload_for_peer<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> impl Future<Output = R> + Send {
+        offload(self.0.peer_work.threads(), with_timers(self.0.runtime.clone(), work))
+    }
+
+    fn cores(&self) -> usize {
+        self.0.cores
+    }
+
+    fn thread_time(&self) -> std::time::Duration {
+        let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+        std::time::Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
     }
 
     /// Polls the sockets before it returns, unlike the default.
@@ -305,6 +319,14 @@ pub struct TokioTask(AbortHandle);
 impl Task for TokioTask {
     fn abort(&self) {
         self.0.abort();
+    }
+}
+
+/// A future that is polled on another thread may want a timer.
+fn with_timers<R>(timers: Handle, work: impl FnOnce() -> R) -> impl FnOnce() -> R {
+    move || {
+        let _entered = timers.enter();
+        work()
     }
 }
 

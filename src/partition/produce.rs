@@ -103,6 +103,22 @@ impl<E: Env> Partition<E> {
         }
     }
 
+    /// As `append`, for a caller that validates on another thread in any case.
+    pub(crate) fn defer_append(
+        &self,
+        records: &Bytes,
+        terms: AppendTerms,
+        zstd_allowed: bool,
+    ) -> Result<AppendOutcome, ProduceError> {
+        let config = self.check_writable(terms.acks)?;
+        Ok(AppendOutcome::Deferred(Validation::new(
+            records,
+            &config,
+            self.env.clock().wall_ms(),
+            zstd_allowed,
+        )))
+    }
+
     /// Appends a validated batch.
     pub fn append_validated(
         self: &Arc<Self>,

@@ -24,7 +24,6 @@ use super::incoming::IncomingFrame;
 use super::login::{Admission, Session};
 use super::memory::{MemoryPermit, Purpose, RequestMemory};
 use super::wire::Wire;
-use crate::api::offloaded::poll_offloaded;
 use crate::api::table::Class;
 use crate::api::{self, ClientInfo, EncodedResponse, Response, Stage};
 use crate::config::listener::ListenerRole;
@@ -38,6 +37,7 @@ use crate::types::Instant;
 
 mod mute;
 mod renewal;
+mod threads;
 
 /// The smallest buffer for a read. It grows while reads fill it, and shrinks again.
 const READ_BYTES_MIN: usize = 4 << 10;
@@ -150,6 +150,7 @@ impl<E: Env> Connection<E> {
             ListenerRole::Controller => shared.controller_memory.clone(),
             ListenerRole::Client | ListenerRole::InterBroker => shared.memory.clone(),
         };
+        let memory = memory.as_seen_by(&client.spender());
         Connection {
             _metered: shared.broker.meters().on_connected(&client.listener.name),
             shared,
@@ -384,7 +385,7 @@ impl<E: Env> Connection<E> {
             self.last_frame_size = size;
             let api = frame.first_chunk().map_or(-1, |code| i16::from_be_bytes(*code));
             let begun = (api, self.shared.env.clock().now());
-            let stage = self.start(frame, incoming.is_expensive());
+            let stage = self.start(api, frame, incoming);
             let permit = self.permit.take().expect("taken when the frame was whole");
             self.in_flight.push_back(InFlight { stage, class, begun, permit });
         }
@@ -411,15 +412,10 @@ impl<E: Env> Connection<E> {
     }
 
     /// A Produce request appends here, before the next one is looked at.
-    fn start(&self, frame: Bytes, is_expensive: bool) -> Stage<E> {
+    fn start(&self, api: i16, frame: Bytes, incoming: IncomingFrame) -> Stage<E> {
         let (broker, client) = (self.shared.broker.clone(), self.client.clone());
         match api::handle(broker, client, frame) {
-            Stage::Submitted(response) if is_expensive => {
-                let (env, memory) = (self.shared.env.clone(), self.memory.clone());
-                Stage::Submitted(Box::pin(async move {
-                    poll_offloaded(&env, || memory.begin_long_request(), response).await
-                }))
-            }
+            Stage::Submitted(response) => Stage::Submitted(self.schedule(api, incoming, response)),
             stage => stage,
         }
     }

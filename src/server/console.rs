@@ -27,6 +27,7 @@ use crate::http::gate::Gate;
 use crate::http::message::Response;
 use crate::protocol::api::ApiKey;
 use crate::security::acl::{Operation, ResourceType, WILDCARD};
+use crate::security::budget::Spender;
 use crate::security::principal::Principal;
 use crate::security::sasl::Mechanism;
 use crate::security::sasl::scram::random_text;
@@ -213,18 +214,17 @@ impl<E: Env> Backend for NodeBackend<E> {
         Box::pin(crate::env::yield_once())
     }
 
-    fn run(&self, work: Boxed<'static, Response>) -> Boxed<'_, Response> {
-        Box::pin(poll_offloaded(
-            self.broker.env(),
-            || self.broker.console().threads.acquire(),
-            work,
-        ))
+    fn run(&self, spender: Spender, work: Boxed<'static, Response>) -> Boxed<'_, Response> {
+        Box::pin(async move {
+            poll_offloaded(self.broker.env(), || self.broker.console().threads.take(&spender), work)
+                .await
+        })
     }
 
-    fn spawn(&self, work: Boxed<'static, ()>) {
+    fn spawn(&self, spender: Spender, work: Boxed<'static, ()>) {
         let broker = self.broker.clone();
         self.broker.env().spawn("console", async move {
-            poll_offloaded(broker.env(), || broker.console().threads.acquire(), work).await;
+            poll_offloaded(broker.env(), || broker.console().threads.take(&spender), work).await;
         });
     }
 

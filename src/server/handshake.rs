@@ -10,11 +10,13 @@ use super::Shared;
 use super::close_reason::CloseReason;
 use super::login::{Login, Session};
 use super::wire::Wire;
+use crate::api::offloaded::poll_offloaded;
 use crate::api::{ClientInfo, ListenerInfo};
 use crate::env::clock::Clock;
 use crate::env::net::{Closer, Conn};
 use crate::env::{ConnOf, Env};
 use crate::security::audit::Refusal;
+use crate::security::budget::Spender;
 use crate::security::principal::Principal;
 
 /// How long a connection above the limits of clients may take to show that it comes from a node.
@@ -87,7 +89,12 @@ async fn encrypt<E: Env>(
         shared.broker.audit().refused(shared.env.clock().now(), &refusal);
         CloseReason::Refused
     };
-    match Box::pin(conn.accept_tls(&server)).await {
+
+    // Anybody can ask for its signatures, again and again.
+    let spender = Spender::at(host);
+    let turn = || shared.broker.threads().logins.take(&spender);
+    let handshake = Box::pin(async move { conn.accept_tls(&server).await });
+    match poll_offloaded(&shared.env, turn, handshake).await {
         Ok((conn, Some(certificate))) if names_user => {
             Ok((conn, tls.principal(&listener.name, &certificate).map_err(|why| refuse(&why))?))
         }

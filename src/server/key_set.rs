@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
+use crate::broker::turns::Turns;
 use crate::client::web::Resource;
 use crate::config::encoding;
 use crate::env::Env;
@@ -68,14 +69,19 @@ impl TokenVerifier {
         !self.refresh(env).await
     }
 
-    pub async fn verify<E: Env>(&self, env: &E, token: &str) -> Result<Verified, LoginError> {
+    pub async fn verify<E: Env>(
+        &self,
+        turns: &Turns<'_, E>,
+        token: &str,
+    ) -> Result<Verified, LoginError> {
+        let env = turns.env;
         let token = Jwt::parse(token)?;
         if !self.keys.load().has_key_of(&token) {
             self.refresh(env).await;
         }
         let (keys, expected) = (self.keys.load_full(), self.settings.expected.clone());
         let now_ms = env.clock().wall_ms();
-        env.offload(move || token.verify(&keys, &expected, now_ms)).await
+        turns.run(move || token.verify(&keys, &expected, now_ms)).await
     }
 
     /// Returns whether the last read has failed.

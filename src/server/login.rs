@@ -177,8 +177,10 @@ impl<E: Env> Login<'_, E> {
                 self.wire.read_frame(size_max, &shared.large_login_frames).await?;
             let (header, message) =
                 if is_bare { (None, bytes) } else { self.unwrap_message(bytes).await? };
-            let step =
-                shared.logins.step((&shared.broker, self.listener), exchange, &message).await;
+            let step = shared
+                .logins
+                .step((&shared.broker, self.listener), self.client.peer.ip(), exchange, &message)
+                .await;
             let step = step.and_then(|step| match (&step, old) {
                 (Step::Done(_, new), Some(old)) if new.principal != old.principal => {
                     Err(LoginError::new("a renewal must keep the principal")

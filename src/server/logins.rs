@@ -1,6 +1,7 @@
 //! Checks the messages of logins against the accounts of a node, and ends the sessions of deleted users.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tracing::warn;
@@ -8,6 +9,7 @@ use tracing::warn;
 use super::key_set::TokenVerifier;
 use super::shutdown::Shutdown;
 use crate::broker::Broker;
+use crate::broker::turns::Turns;
 use crate::client::security::checksum_of;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -174,10 +176,12 @@ impl Logins {
     pub(super) async fn step<E: Env>(
         &self,
         (broker, listener): (&Broker<E>, &ListenerLogins),
+        host: IpAddr,
         exchange: Exchange,
         message: &[u8],
     ) -> Result<Step, LoginError> {
         let env = broker.env();
+        let turns = &broker.login_turns(host);
         let credentials = || broker.controller().credentials().borrow().clone();
         match exchange {
             Exchange::Begun(Mechanism::Plain) => {
@@ -191,7 +195,7 @@ impl Logins {
                 Ok(Step::Challenge(challenge.message().to_vec(), Exchange::Scram(hash, challenge)))
             }
             Exchange::Scram(hash, challenge) => {
-                let account = self.account(env, &credentials(), &challenge.first, hash).await;
+                let account = self.account(turns, &credentials(), &challenge.first, hash).await;
                 let last = challenge.finish(message, account.as_ref().map(|(keys, _)| keys))?;
                 Ok(Step::Done(last, account.expect("no proof is right without keys").1))
             }
@@ -199,7 +203,7 @@ impl Logins {
                 let offer = Offer::parse(message)?;
                 let verifier =
                     listener.verifier.as_ref().expect("a listener with the mechanism has one");
-                match verifier.verify(env, offer.token.expose_text()).await {
+                match verifier.verify(turns, offer.token.expose_text()).await {
                     Ok(token) => {
                         offer.check_authorization_id(&token.principal)?;
                         Ok(done(token.principal, Some(token.end_ms)))
@@ -212,9 +216,11 @@ impl Logins {
             }
             Exchange::BearerRefused(error) => Err(error.with_message(bearer::INVALID_TOKEN)),
             Exchange::Begun(Mechanism::Kerberos) => {
-                step_kerberos(env, listener, None, message).await
+                step_kerberos(turns, listener, None, message).await
             }
-            Exchange::Kerberos(server) => step_kerberos(env, listener, Some(server), message).await,
+            Exchange::Kerberos(server) => {
+                step_kerberos(turns, listener, Some(server), message).await
+            }
         }
     }
 
@@ -234,7 +240,7 @@ impl Logins {
 
     async fn account<E: Env>(
         &self,
-        env: &E,
+        turns: &Turns<'_, E>,
         credentials: &Credentials,
         first: &ClientFirst,
         hash: Hash,
@@ -247,8 +253,8 @@ impl Logins {
             return Some((keys, LoggedIn { principal, end_ms: None, credential }));
         }
         let (settings, token) = (self.tokens.as_ref()?, credentials.tokens.get(&name)?);
-        let end_ms =
-            Some(delegation::end_ms(token)).filter(|end_ms| *end_ms > env.clock().wall_ms())?;
+        let end_ms = Some(delegation::end_ms(token))
+            .filter(|end_ms| *end_ms > turns.env.clock().wall_ms())?;
         let kept = lock(&self.token_keys).get(&(name.clone(), hash)).cloned();
         let keys = match kept {
             Some(keys) => keys,
@@ -256,7 +262,7 @@ impl Logins {
                 let (password, (salt, iterations)) =
                     (settings.password(&name), self.salt(credentials, first, hash));
                 let salted =
-                    env.offload(move || hash.stretch(password.expose(), &salt, iterations)).await;
+                    turns.run(move || hash.stretch(password.expose(), &salt, iterations)).await;
                 let keys = Keys::of_salted_password(hash, salted.expose());
                 lock(&self.token_keys).insert((name.clone(), hash), keys.clone());
                 keys
@@ -279,7 +285,7 @@ fn done(principal: Principal, end_ms: Option<i64>) -> Step {
 }
 
 async fn step_kerberos<E: Env>(
-    env: &E,
+    turns: &Turns<'_, E>,
     listener: &ListenerLogins,
     server: Option<kerberos::Server>,
     message: &[u8],
@@ -287,7 +293,7 @@ async fn step_kerberos<E: Env>(
     let (identity, rules) =
         listener.settings.kerberos.clone().expect("a listener with the mechanism has them");
     let (library, message) =
-        (env.kerberos().expect("it was checked at the start"), message.to_vec());
+        (turns.env.kerberos().expect("it was checked at the start"), message.to_vec());
     let step = move || {
         let server =
             server.map_or_else(|| library.accept(&identity).map(kerberos::Server::new), Ok);
@@ -297,7 +303,7 @@ async fn step_kerberos<E: Env>(
             kerberos::Step::Done(principal) => done(principal, None),
         })
     };
-    env.offload(step).await
+    turns.run(step).await
 }
 
 impl Revocation {

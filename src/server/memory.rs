@@ -1,20 +1,20 @@
 //! Bounds the memory of requests and responses. It is reserved before it is used.
 //!
 //! There are several pools, so that small requests do not wait because of large or slow ones. A connection
-//! that finds its pool empty is not read until memory is free: TCP then slows its client down.
+//! that finds its pool empty is not read until memory is free: TCP then slows its client down. A user that has
+//! logged in gets only a share of each pool.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::security::budget::{REQUEST_MEMORY, Shares, Spender};
 
 const UNIT_BYTES: usize = 1 << 10;
 
 /// Requests up to this size have a pool of their own.
 pub const SMALL_BYTES_MAX: usize = 64 << 10;
-
-/// Expensive requests that run at the same time, over all connections.
-const LONG_REQUESTS_MAX: usize = 4;
 
 /// The purpose of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,19 +42,31 @@ pub struct RequestMemory {
     /// The same for Produce requests. They keep their memory until followers have fetched, so a large Fetch
     /// must never depend on them.
     records_overdraft: Arc<Semaphore>,
-    long_requests: Semaphore,
+    users: Shares<RequestMemory>,
 }
 
 struct MemoryPool {
-    free: Arc<Semaphore>,
+    common: Units,
+    /// Taken first, so that no more than this waits in the common queue.
+    share: Option<Units>,
     units_max: usize,
+}
+
+#[derive(Clone)]
+struct Units {
+    free: Arc<Semaphore>,
     waiting: Arc<AtomicUsize>,
 }
 
 /// Reserved memory. Dropping it releases it.
 pub struct MemoryPermit {
-    permit: OwnedSemaphorePermit,
+    common: Held,
+    share: Option<Held>,
     overdraft: Option<OwnedSemaphorePermit>,
+}
+
+struct Held {
+    permit: OwnedSemaphorePermit,
     waiting: Arc<AtomicUsize>,
 }
 
@@ -63,11 +75,7 @@ impl RequestMemory {
         let units_max = bytes_max.div_ceil(UNIT_BYTES).min(u32::MAX as usize >> 3);
         let part = |eighths: usize| {
             let units_max = (units_max * eighths / 8).max(1);
-            MemoryPool {
-                free: Arc::new(Semaphore::new(units_max)),
-                units_max,
-                waiting: Arc::default(),
-            }
+            MemoryPool { common: Units::new(units_max), share: None, units_max }
         };
         RequestMemory {
             small: part(2),
@@ -76,8 +84,25 @@ impl RequestMemory {
             response: part(2),
             overdraft: Arc::new(Semaphore::new(1)),
             records_overdraft: Arc::new(Semaphore::new(1)),
-            long_requests: Semaphore::new(LONG_REQUESTS_MAX),
+            users: Shares::default(),
         }
+    }
+
+    /// The same pools, of which all connections of a user together get a share. Anonymous clients may all be behind
+    /// one address, so they get the whole.
+    pub(super) fn as_seen_by(self: Arc<Self>, spender: &Spender) -> Arc<RequestMemory> {
+        if !matches!(spender, Spender::User(_)) {
+            return self;
+        }
+        self.users.get(spender, || RequestMemory {
+            small: self.small.with_share(),
+            long_poll: self.long_poll.with_share(),
+            large: self.large.with_share(),
+            response: self.response.with_share(),
+            overdraft: self.overdraft.clone(),
+            records_overdraft: self.records_overdraft.clone(),
+            users: Shares::default(),
+        })
     }
 
     fn pool(&self, purpose: Purpose) -> &MemoryPool {
@@ -97,13 +122,9 @@ impl RequestMemory {
     ) -> bool {
         let part = self.pool(purpose);
         let Some(units) = part.missing_units(held.as_ref(), bytes) else { return true };
-        match part.free.clone().try_acquire_many_owned(units) {
-            Ok(permit) => {
-                *held = Some(part.add(held.take(), permit));
-                true
-            }
-            Err(_) => false,
-        }
+        let Some(more) = part.try_take(units) else { return false };
+        *held = Some(more.added_to(held.take()));
+        true
     }
 
     /// As `try_reserve`, but waits for its turn, so that small requests do not starve a large one.
@@ -115,17 +136,15 @@ impl RequestMemory {
     ) -> MemoryPermit {
         let part = self.pool(purpose);
         let units = part.missing_units(held.as_ref(), bytes).unwrap_or(0);
-        let _waiting = WaiterCount::enter(&part.waiting);
-        let free = part.free.clone().acquire_many_owned(units);
         let may_overdraw = matches!(purpose, Purpose::Large | Purpose::Records);
         let overdraft =
             if purpose == Purpose::Records { &self.records_overdraft } else { &self.overdraft };
         tokio::select! {
             biased;
-            permit = free => part.add(held, permit.expect(NEVER_CLOSED)),
+            more = part.take(units) => more.added_to(held),
             beyond = overdraft.clone().acquire_owned(), if may_overdraw => {
-                let none = part.free.clone().try_acquire_many_owned(0).expect("nothing is always free");
-                MemoryPermit { overdraft: Some(beyond.expect(NEVER_CLOSED)), ..part.add(held, none) }
+                let none = part.try_take(0).expect("nothing is always free");
+                MemoryPermit { overdraft: Some(beyond.expect(NEVER_CLOSED)), ..none.added_to(held) }
             }
         }
     }
@@ -133,30 +152,26 @@ impl RequestMemory {
     /// Reserves `bytes` for a response that exists already, or the rest of the pool if that is less.
     pub fn reserve_response(&self, bytes: usize) -> Option<MemoryPermit> {
         let part = &self.response;
-        let units = part.units(bytes).min(part.free.available_permits() as u32);
-        let permit = part.free.clone().try_acquire_many_owned(units).ok()?;
-        Some(part.add(None, permit))
+        part.try_take(part.units(bytes).min(part.available() as u32))
     }
 
-    /// To be held while an expensive request runs. Few run at a time, and none while unread responses fill
-    /// their pool, because nobody knows the size of a response before it is in memory.
-    pub async fn begin_long_request(&self) -> SemaphorePermit<'_> {
-        let turn = self.long_requests.acquire().await.expect(NEVER_CLOSED);
-        drop(self.response.free.acquire().await.expect(NEVER_CLOSED));
-        turn
+    /// No expensive request runs while unread responses fill their pool, because nobody knows the size of a response
+    /// before it is in memory.
+    pub async fn wait_for_response_room(&self) {
+        drop(self.response.take(1).await);
     }
 
     /// How many large requests wait for memory.
     pub fn large_waiters(&self) -> usize {
-        self.large.waiting.load(Ordering::Relaxed)
+        self.large.levels().map(|units| units.waiting.load(Ordering::Relaxed)).sum()
     }
 
     pub fn is_large(&self, permit: &MemoryPermit) -> bool {
-        Arc::ptr_eq(&permit.waiting, &self.large.waiting)
+        Arc::ptr_eq(&permit.common.waiting, &self.large.common.waiting)
     }
 
     pub fn has_response_room(&self) -> bool {
-        self.response.free.available_permits() > 0
+        self.response.available() > 0
     }
 }
 
@@ -172,27 +187,72 @@ impl MemoryPool {
     fn missing_units(&self, held: Option<&MemoryPermit>, bytes: usize) -> Option<u32> {
         let has = match held {
             Some(held) if held.overdraft.is_some() => return None,
-            Some(held) => held.permit.num_permits() as u32,
+            Some(held) => held.common.permit.num_permits() as u32,
             None => 0,
         };
         self.units(bytes).checked_sub(has).filter(|&units| units > 0)
     }
 
-    fn add(&self, held: Option<MemoryPermit>, permit: OwnedSemaphorePermit) -> MemoryPermit {
-        match held {
-            Some(mut held) => {
-                held.permit.merge(permit);
-                held
-            }
-            None => MemoryPermit { permit, overdraft: None, waiting: self.waiting.clone() },
-        }
+    fn with_share(&self) -> MemoryPool {
+        let units_max = (self.units_max * REQUEST_MEMORY.each / REQUEST_MEMORY.all).max(1);
+        MemoryPool { common: self.common.clone(), share: Some(Units::new(units_max)), units_max }
+    }
+
+    fn levels(&self) -> impl Iterator<Item = &Units> {
+        self.share.iter().chain([&self.common])
+    }
+
+    fn available(&self) -> usize {
+        self.levels().map(|units| units.free.available_permits()).min().unwrap_or(0)
+    }
+
+    fn try_take(&self, count: u32) -> Option<MemoryPermit> {
+        let share = match &self.share {
+            Some(share) => Some(share.try_take(count)?),
+            None => None,
+        };
+        Some(MemoryPermit { common: self.common.try_take(count)?, share, overdraft: None })
+    }
+
+    async fn take(&self, count: u32) -> MemoryPermit {
+        let share = match &self.share {
+            Some(share) => Some(share.take(count).await),
+            None => None,
+        };
+        MemoryPermit { common: self.common.take(count).await, share, overdraft: None }
+    }
+}
+
+impl Units {
+    fn new(count: usize) -> Units {
+        Units { free: Arc::new(Semaphore::new(count)), waiting: Arc::default() }
+    }
+
+    fn try_take(&self, count: u32) -> Option<Held> {
+        let permit = self.free.clone().try_acquire_many_owned(count).ok()?;
+        Some(Held { permit, waiting: self.waiting.clone() })
+    }
+
+    async fn take(&self, count: u32) -> Held {
+        let _waiting = WaiterCount::enter(&self.waiting);
+        let permit = self.free.clone().acquire_many_owned(count).await.expect(NEVER_CLOSED);
+        Held { permit, waiting: self.waiting.clone() }
     }
 }
 
 impl MemoryPermit {
+    fn added_to(self, held: Option<MemoryPermit>) -> MemoryPermit {
+        let Some(mut held) = held else { return self };
+        held.common.permit.merge(self.common.permit);
+        if let Some((share, more)) = held.share.as_mut().zip(self.share) {
+            share.permit.merge(more.permit);
+        }
+        held
+    }
+
     /// Whether others wait for memory of the same pool.
     pub fn has_waiters(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) > 0
+        self.share.iter().chain([&self.common]).any(|held| held.waiting.load(Ordering::Relaxed) > 0)
     }
 }
 
@@ -266,9 +326,23 @@ mod tests {
         let budget = RequestMemory::new(80 * UNIT_BYTES);
         let answers: Vec<_> = (0..3).map(|_| budget.reserve_response(15 * UNIT_BYTES)).collect();
         assert!(!budget.has_response_room());
-        let mut next = Box::pin(budget.begin_long_request());
+        let mut next = Box::pin(budget.wait_for_response_room());
         assert!(poll(&mut next).is_pending());
         drop(answers);
         assert!(poll(&mut next).is_ready());
+    }
+
+    #[test]
+    fn one_user_leaves_memory_for_the_others() {
+        let all = Arc::new(RequestMemory::new(80 * UNIT_BYTES));
+        let [greedy, again, modest] =
+            ["a", "a", "b"].map(|name| all.clone().as_seen_by(&Spender::User(name.into())));
+        let held = taken(&greedy, Purpose::Small, 1000).unwrap();
+        let mut more = Box::pin(again.reserve(Purpose::Small, None, 1));
+        assert!(poll(&mut more).is_pending() && held.has_waiters());
+        assert!(!taken(&modest, Purpose::Small, 5).unwrap().has_waiters());
+
+        let _unread = greedy.reserve_response(usize::MAX);
+        assert!(!again.has_response_room() && modest.has_response_room());
     }
 }

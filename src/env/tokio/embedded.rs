@@ -55,6 +55,7 @@ impl EmbeddedRuntime {
 impl Drop for EmbeddedRuntime {
     fn drop(&mut self) {
         // Long work may poll a timer, which panics once the runtime is gone.
+        self.env.0.peer_work.join();
         self.env.0.work.join();
         drop(self.runtime.take());
         // The tasks that were just dropped have closed files there.

@@ -27,7 +27,7 @@ pub(super) async fn run<E: Env>(
     if let Some(listener) = listener {
         delay = listener.settings.failure_delay;
         for &mechanism in &listener.settings.mechanisms {
-            match attempt((broker, logins, listener), mechanism, &proof).await {
+            match attempt((broker, logins, listener), mechanism, &proof, host).await {
                 Ok(Some(LoggedIn { principal, end_ms, credential })) => {
                     let lifetime_ms = listener.settings.lifetimes_ms_max.get(&mechanism);
                     let ends = end_ms
@@ -68,14 +68,15 @@ async fn attempt<E: Env>(
     (broker, logins, listener): (&Broker<E>, &Logins, &ListenerLogins),
     mechanism: Mechanism,
     proof: &Proof,
+    host: IpAddr,
 ) -> Result<Option<LoggedIn>, LoginError> {
     let (at, begun) = ((broker, listener), Exchange::Begun(mechanism));
     let step = match (mechanism, proof) {
         (Mechanism::Plain, Proof::Password { user, password }) => {
-            logins.step(at, begun, plain::message(user, password).expose()).await?
+            logins.step(at, host, begun, plain::message(user, password).expose()).await?
         }
         (Mechanism::Bearer, Proof::Token(token)) => {
-            logins.step(at, begun, bearer::message(token, &BTreeMap::new()).expose()).await?
+            logins.step(at, host, begun, bearer::message(token, &BTreeMap::new()).expose()).await?
         }
         (Mechanism::Scram(hash), Proof::Password { user, password }) => {
             let client = scram::Client::new(
@@ -85,15 +86,21 @@ async fn attempt<E: Env>(
                 scram::random_text(|| broker.env().random_u64()),
             );
             let Step::Challenge(challenge, next) =
-                logins.step(at, begun, &client.message()).await?
+                logins.step(at, host, begun, &client.message()).await?
             else {
                 unreachable!("SCRAM begins with a challenge");
             };
             let first = client
                 .on_challenge(&challenge)
                 .map_err(|error| LoginError::new(error.to_string()))?;
-            let salted = hash.stretch(password.expose(), &first.salt, first.iterations);
-            logins.step(at, next, &client.prove(&first, &salted).0).await?
+            let password = password.clone();
+            let salt = first.salt.clone();
+            let iterations = first.iterations;
+            let salted = broker
+                .login_turns(host)
+                .run(move || hash.stretch(password.expose(), &salt, iterations))
+                .await;
+            logins.step(at, host, next, &client.prove(&first, &salted).0).await?
         }
         _ => return Ok(None),
     };

@@ -1,0 +1,23 @@
+//! Runs long work for a peer within its share of the threads.
+
+use crate::env::Env;
+use crate::security::budget::{Budget, Spender};
+
+/// The threads of one budget, as one peer may use them.
+pub(crate) struct Turns<'a, E: Env> {
+    pub env: &'a E,
+    pub budget: &'a Budget,
+    pub spender: Spender,
+}
+
+impl<E: Env> Turns<'_, E> {
+    /// The turn lasts as long as the work, also if the peer leaves.
+    pub async fn run<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
+        let turn = self.budget.take(&self.spender).await;
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        self.env.offload_for_peer(work).await
+    }
+}
