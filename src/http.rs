@@ -78,12 +78,11 @@ async fn accept<E: Env>(
     loop {
         match socket.accept().await {
             Ok(conn) => {
-                if let Some(activity) = connections.admit() {
-                    env.spawn(
-                        "http",
-                        serve(env.clone(), (conn, tls.clone()), router.clone(), activity),
-                    );
-                }
+                let activity = connections.admit(conn.peer().ip());
+                env.spawn(
+                    "http",
+                    serve(env.clone(), (conn, tls.clone()), router.clone(), activity),
+                );
                 // The connection that made room must close before the next one takes a descriptor.
                 env.yield_now().await;
             }

@@ -1,5 +1,6 @@
 //! Logins by a password or a token, and their cookies.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
@@ -8,20 +9,20 @@ use hyper::header::{COOKIE, HeaderValue, SET_COOKIE};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::Semaphore;
 
 use super::problem::{Outcome, Problem};
 use super::{Backend, body, ok};
 use crate::http::gate;
 use crate::http::message::{Request, Response};
+use crate::security::budget::{Budget, CONSOLE_ATTEMPTS, CONSOLE_LOGINS, Spender};
 use crate::security::principal::Principal;
 use crate::security::secret::Secret;
 
 const LIFETIME_MS_MAX: i64 = 12 * 3_600_000;
-/// Beyond this, the one that ends first gives way.
+/// Beyond this, the user with the most sessions loses one.
 const SESSIONS_MAX: usize = 1024;
-/// Each one that fails is held back, so this bounds how fast passwords can be tried.
-const LOGINS_MAX: usize = 4;
+/// Room for a token with many groups. JSON in memory is many times its text.
+const FORM_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) enum Proof {
     Password { user: String, password: Secret },
@@ -46,12 +47,17 @@ enum Form {
 pub(super) struct Sessions {
     /// By the hash of the cookie, so that the time of a lookup says nothing about cookies.
     open: Mutex<BTreeMap<Vec<u8>, User>>,
-    logins: Semaphore,
+    logins: Budget,
+    attempts: Budget,
 }
 
 impl Sessions {
     pub fn new() -> Sessions {
-        Sessions { open: Mutex::default(), logins: Semaphore::new(LOGINS_MAX) }
+        Sessions {
+            open: Mutex::default(),
+            logins: Budget::new(CONSOLE_LOGINS),
+            attempts: Budget::new(CONSOLE_ATTEMPTS),
+        }
     }
 
     /// The user whose cookie the request has.
@@ -63,20 +69,31 @@ impl Sessions {
 
     pub async fn log_in(&self, backend: &dyn Backend, request: &Request) -> Outcome<Response> {
         gate::check_private(request)?;
+        if request.body.len() > FORM_BYTES_MAX {
+            return Err(Problem::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                format!("a login may have at most {} KiB", FORM_BYTES_MAX >> 10),
+            ));
+        }
+        let spender = Spender::at(request.peer.ip());
+        let _place = self
+            .logins
+            .try_take(&spender)
+            .ok_or_else(|| Problem::busy("logins", CONSOLE_LOGINS))?;
+
         let proof = match body(request)? {
             Form::Password { user, password } => {
                 Proof::Password { user, password: Secret::new(password) }
             }
             Form::Token { token } => Proof::Token(Secret::new(token.trim())),
         };
-        let _turn = self.logins.acquire().await;
+        let _turn = self.attempts.take(&spender).await;
         let refused = || Problem::new(StatusCode::UNAUTHORIZED, "the login was refused");
         let mut user = backend.log_in(proof, request.peer.ip()).await.ok_or_else(refused)?;
         user.end_ms = user.end_ms.min(backend.now_ms() + LIFETIME_MS_MAX);
         let (value, mut open) = (backend.random_text() + &backend.random_text(), self.open());
         if open.len() >= SESSIONS_MAX {
-            let first = open.iter().min_by_key(|(_, user)| user.end_ms).map(|(key, _)| key.clone());
-            open.remove(&first.expect("it is full"));
+            make_room(&mut open, backend.now_ms());
         }
         open.insert(hash(&value), user);
         Ok(with_cookie(request, &value))
@@ -90,6 +107,20 @@ impl Sessions {
     fn open(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, User>> {
         self.open.lock().expect("nothing panics while it holds them")
     }
+}
+
+/// Ends a session that has expired, or else the oldest one of the user who has the most.
+fn make_room(open: &mut BTreeMap<Vec<u8>, User>, now_ms: i64) {
+    let mut counts = BTreeMap::<&Principal, usize>::new();
+    for user in open.values() {
+        *counts.entry(&user.principal).or_default() += 1;
+    }
+
+    let first = open.iter().min_by_key(|(_, user)| {
+        (now_ms < user.end_ms, Reverse(counts[&user.principal]), user.end_ms)
+    });
+    let key = first.expect("it is full").0.clone();
+    open.remove(&key);
 }
 
 /// Browsers share the cookies of a host among its ports.

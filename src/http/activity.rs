@@ -1,9 +1,14 @@
 //! What each HTTP connection waits for, how long it may wait, and which one makes room for a new one.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
+
+use crate::security::budget::{Budget, LARGE_HTTP_BODIES, Spender, Turn};
 
 /// The unit of all time limits here.
 pub(super) const TICK: Duration = Duration::from_secs(1);
@@ -36,12 +41,15 @@ struct State {
 pub(super) struct Activity {
     state: Mutex<State>,
     close: Notify,
+    spender: Spender,
+    large_bodies: Arc<Budget>,
 }
 
 /// The open connections, oldest first.
 pub(super) struct Connections {
     open: Mutex<Vec<Weak<Activity>>>,
     count_max: usize,
+    large_bodies: Arc<Budget>,
 }
 
 impl Activity {
@@ -85,6 +93,11 @@ impl Activity {
         self.close.notified().await;
     }
 
+    /// The wait counts towards the time for the request.
+    pub(super) async fn reserve_large_body(&self) -> Turn {
+        self.large_bodies.take(&self.spender).await
+    }
+
     fn waits_for_peer(&self) -> bool {
         let state = self.state();
         state.phase != Phase::Responding || state.is_blocked
@@ -97,23 +110,31 @@ impl Activity {
 
 impl Connections {
     pub(super) fn new(count_max: usize) -> Connections {
-        Connections { open: Mutex::default(), count_max }
+        Connections {
+            open: Mutex::default(),
+            count_max,
+            large_bodies: Arc::new(Budget::new(LARGE_HTTP_BODIES)),
+        }
     }
 
-    /// At the limit the oldest connection that waits for its peer is closed, so that a health check always gets
-    /// through. `None` if all of them are being served.
-    pub(super) fn admit(&self) -> Option<Arc<Activity>> {
+    /// At the limit another connection is closed, so that a health check always gets through.
+    pub(super) fn admit(&self, address: IpAddr) -> Arc<Activity> {
         let mut open = self.open();
         open.retain(|activity| activity.strong_count() > 0);
-        if open.len() >= self.count_max {
-            let waits = |open: &Weak<Activity>| open.upgrade().is_none_or(|it| it.waits_for_peer());
-            let oldest = open.iter().position(waits)?;
-            close(&open.remove(oldest));
+        if open.len() >= self.count_max
+            && let Some(at) = first_to_close(&open)
+        {
+            close(&open.remove(at));
         }
         let state = State { phase: Phase::Reading, ticks: 0, is_blocked: false, blocked_ticks: 0 };
-        let activity = Arc::new(Activity { state: Mutex::new(state), close: Notify::new() });
+        let activity = Arc::new(Activity {
+            state: Mutex::new(state),
+            close: Notify::new(),
+            spender: Spender::at(address),
+            large_bodies: self.large_bodies.clone(),
+        });
         open.push(Arc::downgrade(&activity));
-        Some(activity)
+        activity
     }
 
     pub(super) fn close_all(&self) {
@@ -123,6 +144,25 @@ impl Connections {
     fn open(&self) -> MutexGuard<'_, Vec<Weak<Activity>>> {
         self.open.lock().expect("nobody panics while holding them")
     }
+}
+
+/// The oldest connection of the address with the most, among those that wait for their peers. Those that are being
+/// served may have three quarters of the places: else each new connection would only push out the last one.
+fn first_to_close(open: &[Weak<Activity>]) -> Option<usize> {
+    let alive =
+        open.iter().enumerate().filter_map(|(at, activity)| Some((at, activity.upgrade()?)));
+    let (waiting, served): (Vec<_>, Vec<_>) =
+        alive.partition(|(_, activity)| activity.waits_for_peer());
+    let candidates = if 4 * served.len() > 3 * open.len() { served } else { waiting };
+
+    let mut counts = BTreeMap::<&Spender, usize>::new();
+    for (_, activity) in &candidates {
+        *counts.entry(&activity.spender).or_default() += 1;
+    }
+    candidates
+        .iter()
+        .min_by_key(|(_, activity)| Reverse(counts[&activity.spender]))
+        .map(|(at, _)| *at)
 }
 
 fn close(activity: &Weak<Activity>) {
@@ -138,6 +178,8 @@ mod tests {
 
     use super::*;
 
+    const PEER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
     fn ticks_until_expired(activity: &Activity) -> Option<u32> {
         (1..1000).find(|_| activity.on_tick())
     }
@@ -148,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_request_that_drips_gets_no_more_time() {
-        let activity = Connections::new(1).admit().unwrap();
+        let activity = Connections::new(1).admit(PEER);
         let expired = (1..100).find(|_| {
             activity.on_bytes_read();
             activity.on_tick()
@@ -158,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_response_may_take_long_unless_its_peer_does_not_read() {
-        let activity = Connections::new(1).admit().unwrap();
+        let activity = Connections::new(1).admit(PEER);
         activity.on_request_read();
         assert_eq!(ticks_until_expired(&activity), None);
         activity.on_write(true);
@@ -171,13 +213,23 @@ mod tests {
     #[test]
     fn the_oldest_connection_that_waits_for_its_peer_makes_room() {
         let connections = Connections::new(2);
-        let (served, slow) = (connections.admit().unwrap(), connections.admit().unwrap());
+        let (served, slow) = (connections.admit(PEER), connections.admit(PEER));
         served.on_request_read();
-        let new = connections.admit().unwrap();
+        let new = connections.admit(PEER);
         assert!(is_closed(&slow) && !is_closed(&served));
         new.on_request_read();
-        assert!(connections.admit().is_none());
-        drop(served);
-        assert!(connections.admit().is_some() && !is_closed(&new));
+        connections.admit(PEER);
+        assert!(
+            is_closed(&served) && !is_closed(&new),
+            "a health check gets in when all are being served"
+        );
+    }
+
+    #[test]
+    fn a_flood_from_one_address_closes_only_its_own_connections() {
+        let connections = Connections::new(4);
+        let probe = connections.admit([10, 0, 0, 1].into());
+        let flood = Vec::from_iter((0..20).map(|_| connections.admit(PEER)));
+        assert!(!is_closed(&probe) && is_closed(&flood[0]));
     }
 }

@@ -23,6 +23,8 @@ use super::router::Router;
 /// The request line and the headers. Browsers send the cookies of all ports of a host.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 const BODY_BYTES_MAX: usize = 2 << 20;
+/// Few connections at a time may have a larger body, or one of unknown length.
+const SMALL_BODY_BYTES_MAX: u64 = 64 << 10;
 
 type Reader = Box<dyn AsyncRead + Unpin + Send>;
 type Writer = Box<dyn AsyncWrite + Unpin + Send>;
@@ -55,6 +57,8 @@ async fn respond(
     let (head, body) = request.into_parts();
     // A request that came together with the last one was read before the connection became idle.
     activity.on_bytes_read();
+    let is_small = body.size_hint().upper().is_some_and(|len| len <= SMALL_BODY_BYTES_MAX);
+    let _turn = if is_small { None } else { Some(activity.reserve_large_body().await) };
     let body = read_body(body).await;
     activity.on_request_read();
     let response = match body {
