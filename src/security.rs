@@ -3,6 +3,7 @@
 pub mod acl;
 pub mod audit;
 pub(crate) mod budget;
+pub(crate) mod pattern;
 pub mod principal;
 pub mod sasl;
 pub mod secret;

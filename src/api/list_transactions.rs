@@ -3,8 +3,6 @@
 //!    1  the client may filter by duration
 //!    2  the client may filter by a pattern for the id
 
-use regex::Regex;
-
 use crate::api::RequestContext;
 use crate::coordinator::driver::CoordinatorError;
 use crate::coordinator::transaction::admin::Filter;
@@ -15,7 +13,10 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::list_transactions_request::ListTransactionsRequest;
 use crate::protocol::messages::list_transactions_response::ListTransactionsResponse;
 use crate::security::acl::{Operation, ResourceType};
+use crate::security::pattern::compile_whole;
 use crate::types::ProducerId;
+
+const PROGRAM_BYTES_MAX: usize = 4 << 20;
 
 pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
@@ -27,8 +28,7 @@ pub async fn handle<E: Env>(
         ..ListTransactionsResponse::default()
     };
     let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
-    // The pattern must match the whole id.
-    let pattern = pattern.map(|pattern| Regex::new(&format!(r"\A(?:{pattern})\z")));
+    let pattern = pattern.map(|pattern| compile_whole(&pattern, PROGRAM_BYTES_MAX));
     let Ok(pattern) = pattern.transpose() else {
         return failed(ErrorCode::InvalidRegularExpression);
     };

@@ -219,12 +219,10 @@ impl Compiler {
         if self.patterns > PATTERNS_MAX {
             return invalid(format!("an expression may have {PATTERNS_MAX} patterns at most"));
         }
-        let built = regex::RegexBuilder::new(pattern).size_limit(PATTERN_MEMORY_MAX).build();
-        let regex = built.map_err(|error| {
-            let text = error.to_string();
-            let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
-            InvalidExpression(format!("the pattern {pattern:?} is invalid: {reason}"))
-        })?;
+        let regex =
+            crate::security::pattern::compile(pattern, PATTERN_MEMORY_MAX).map_err(|reason| {
+                InvalidExpression(format!("the pattern {pattern:?} is invalid: {reason}"))
+            })?;
         let weight = regex_syntax::parse(pattern).map_or(1, |hir| 1 + states(&hir) / 4);
         let (name, work) = (format!("@matches{}", self.patterns), self.work.clone());
         let declared =

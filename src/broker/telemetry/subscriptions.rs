@@ -6,10 +6,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 
 use crate::config::option::split_list;
 use crate::metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
+use crate::security::pattern::compile_whole;
 use crate::types::Uuid;
 
 /// Also the longest interval: a client asks this often whether there is a new subscription.
@@ -65,8 +66,7 @@ impl Subscriptions {
     pub(super) fn of(image: &MetadataImage) -> Subscriptions {
         let pattern = |item: &str| {
             let (name, pattern) = item.split_once('=').unwrap_or((item, ""));
-            let mut whole = RegexBuilder::new(&format!("^(?:{})$", pattern.trim()));
-            (name.trim().to_owned(), whole.size_limit(PROGRAM_BYTES_MAX).build().ok())
+            (name.trim().to_owned(), compile_whole(pattern.trim(), PROGRAM_BYTES_MAX).ok())
         };
         let selector = |config: &Arc<ConfigOverrides>| Selector {
             config: config.clone(),
