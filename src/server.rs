@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
 use tracing::{debug, info, warn};
 
 use self::close_reason::CloseReason;
@@ -19,6 +18,7 @@ use crate::config::listener::{BindAddress, Endpoint, ListenerRole, Listeners};
 use crate::env::clock::Clock;
 use crate::env::net::{Conn, Listener, Net};
 use crate::env::{ConnOf, Env};
+use crate::security::budget::{Budget, LARGE_LOGIN_FRAMES};
 use crate::types::address::format_address;
 
 use self::connection::Connection;
@@ -156,7 +156,7 @@ struct Shared<E: Env> {
     first_trust_replaced: Shutdown,
     log_limiter: LogLimiter,
     logins: Arc<Logins>,
-    large_login_frames: Semaphore,
+    large_login_frames: Budget,
     /// Connections above the quota of their address, which are closed in a moment.
     held_conns: AtomicUsize,
 }
@@ -228,7 +228,7 @@ impl<E: Env> Server<E> {
             first_trust_replaced: Shutdown::default(),
             log_limiter: LogLimiter::default(),
             logins,
-            large_login_frames: Semaphore::new(wire::LARGE_FRAMES_MAX),
+            large_login_frames: Budget::new(LARGE_LOGIN_FRAMES),
             held_conns: AtomicUsize::new(0),
         });
         Server { shared }

@@ -21,6 +21,8 @@ use crate::protocol::messages::api_versions_response::{
 use crate::protocol::wire::Text;
 
 const VERSION_MAX: i16 = 5;
+/// What a connection keeps of the name of its client's software, and of the version.
+const SOFTWARE_BYTES_MAX: usize = 256;
 
 pub(super) fn handle<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
     let (api, correlation_id) = (request.frame.api, request.frame.correlation_id);
@@ -46,7 +48,10 @@ async fn respond<E: Env>(
         return ApiVersionsResponse { error_code, ..ApiVersionsResponse::default() };
     }
     if ctx.version >= 3 {
-        let software = (request.client_software_name, request.client_software_version);
+        // Copies, because a text of the request would keep its whole frame. Both are ASCII.
+        let kept = |text: &str| Text::new(&text[..text.len().min(SOFTWARE_BYTES_MAX)]);
+        let software =
+            (kept(&request.client_software_name), kept(&request.client_software_version));
         // If a client sends this twice, the first name stays.
         let _ = ctx.client.software.set(software);
     }

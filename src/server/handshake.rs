@@ -65,9 +65,8 @@ pub(super) async fn establish<E: Env>(
         Box::pin(Login { shared, listener: logins, client: &client, wire: &mut wire }.run())
             .await?;
     let mut user = ClientInfo::new(peer, listener.clone(), session.principal.clone());
-    // The name and the version are copied, because they would keep their whole frame.
-    let software = client.software.get().map(|(name, version)| (name.detach(), version.detach()));
-    user.software = software.map(Into::into).unwrap_or_default();
+
+    user.software = client.software.clone();
     Ok(Some(Established { closer, wire, client: Arc::new(user), session: Some(Box::new(session)) }))
 }
 

@@ -14,7 +14,7 @@ use tracing::debug;
 use super::Shared;
 use super::close_reason::CloseReason;
 use super::logins::{Exchange, ListenerLogins, LoggedIn, Revocation, Step};
-use super::wire::Wire;
+use super::wire::{SMALL_FRAME_BYTES_MAX, Wire};
 use crate::api::{self, ClientInfo, RequestError, Response, Stage};
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -29,6 +29,7 @@ use crate::protocol::messages::sasl_handshake_response::SaslHandshakeResponse;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{Message, Request, Text};
 use crate::security::audit::Refusal;
+use crate::security::budget::Turn;
 use crate::security::principal::Principal;
 use crate::security::sasl::{LoginError, Mechanism};
 use crate::types::Instant;
@@ -93,9 +94,7 @@ impl<E: Env> Login<'_, E> {
     pub async fn run(mut self) -> Result<Session, CloseReason> {
         let mut may_send_versions = true;
         loop {
-            let (size_max, large) =
-                (self.listener.settings.message_bytes_max, &self.shared.large_login_frames);
-            let (bytes, _permit) = self.wire.read_frame(size_max, large).await?;
+            let (bytes, _permit) = self.read_frame().await?;
             let frame = decode(bytes.clone())?;
             match frame.api {
                 ApiKey::ApiVersions if may_send_versions => {
@@ -105,9 +104,9 @@ impl<E: Env> Login<'_, E> {
                     self.serve_versions(bytes).await?;
                 }
                 ApiKey::SaslHandshake => {
-                    let (header, request) = body(frame)?;
+                    let (header, chosen) = self.read_handshake(frame)?;
                     drop((bytes, _permit));
-                    return self.handshake(header, &request, None).await;
+                    return self.handshake(header, chosen, None).await;
                 }
                 api => return Err(CloseReason::NotLoggedIn(api)),
             }
@@ -116,11 +115,27 @@ impl<E: Env> Login<'_, E> {
 
     /// The next frame is a handshake, and no request is in flight.
     pub async fn renew(mut self, old: &Session) -> Result<Session, CloseReason> {
-        let (size_max, large) =
-            (self.listener.settings.message_bytes_max, &self.shared.large_login_frames);
-        let (header, request) = body(decode(self.wire.read_frame(size_max, large).await?.0)?)?;
+        let frame = decode(self.read_frame().await?.0)?;
+        let (header, chosen) = self.read_handshake(frame)?;
         let renewed_at = Some(self.shared.env.clock().now());
-        Ok(Session { renewed_at, ..self.handshake(header, &request, Some(old)).await? })
+        Ok(Session { renewed_at, ..self.handshake(header, chosen, Some(old)).await? })
+    }
+
+    async fn read_frame(&mut self) -> Result<(Bytes, Option<Turn>), CloseReason> {
+        let size_max = self.listener.settings.message_bytes_max;
+        self.wire
+            .read_frame(size_max, &self.shared.large_login_frames, &self.client.spender())
+            .await
+    }
+
+    /// The mechanism, if the listener offers it. Its name in the request would keep the whole frame.
+    fn read_handshake(
+        &self,
+        frame: RequestFrame,
+    ) -> Result<(Header, Option<Mechanism>), CloseReason> {
+        let (header, request) = body::<SaslHandshakeRequest>(frame)?;
+        let mut enabled = self.listener.settings.mechanisms.iter().copied();
+        Ok((header, enabled.find(|mechanism| request.mechanism == mechanism.name())))
     }
 
     async fn serve_versions(&mut self, frame: Bytes) -> Result<(), CloseReason> {
@@ -138,12 +153,10 @@ impl<E: Env> Login<'_, E> {
     async fn handshake(
         &mut self,
         header: Header,
-        request: &SaslHandshakeRequest,
+        chosen: Option<Mechanism>,
         old: Option<&Session>,
     ) -> Result<Session, CloseReason> {
         let enabled = &self.listener.settings.mechanisms;
-        let chosen =
-            enabled.iter().copied().find(|mechanism| request.mechanism == mechanism.name());
         let code =
             if chosen.is_some() { ErrorCode::None } else { ErrorCode::UnsupportedSaslMechanism };
         let mechanisms = enabled.iter().map(|mechanism| Text::from(mechanism.name())).collect();
@@ -172,9 +185,7 @@ impl<E: Env> Login<'_, E> {
     ) -> Result<Session, CloseReason> {
         let (shared, mut exchange) = (self.shared, Exchange::Begun(mechanism));
         loop {
-            let size_max = self.listener.settings.message_bytes_max;
-            let (bytes, _permit) =
-                self.wire.read_frame(size_max, &shared.large_login_frames).await?;
+            let (bytes, _permit) = self.read_frame().await?;
             let (header, message) =
                 if is_bare { (None, bytes) } else { self.unwrap_message(bytes).await? };
             let step = shared
@@ -220,10 +231,12 @@ impl<E: Env> Login<'_, E> {
         &mut self,
         bytes: Bytes,
     ) -> Result<(Option<Header>, Bytes), CloseReason> {
+        // The refusal of a request is larger than the request.
+        let is_small = bytes.len() <= SMALL_FRAME_BYTES_MAX;
         let frame = decode(bytes)?;
         if frame.api != ApiKey::SaslAuthenticate {
             let api = frame.api;
-            if let Some(response) = api::refuse_during_login::<E>(frame) {
+            if is_small && let Some(response) = api::refuse_during_login::<E>(frame) {
                 self.wire.write(&response.encoded.to_bytes()).await?;
             }
             return Err(CloseReason::NotLoggedIn(api));

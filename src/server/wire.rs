@@ -6,14 +6,13 @@ use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::close_reason::CloseReason;
 use crate::env::{Env, ReaderOf, WriterOf};
+use crate::security::budget::{Budget, Spender, Turn};
 
 /// Every peer may send a frame of this size. Few at a time may send a larger one, such as a ticket with many groups.
-const SMALL_FRAME_BYTES_MAX: usize = 8 << 10;
-pub(super) const LARGE_FRAMES_MAX: usize = 16;
+pub(super) const SMALL_FRAME_BYTES_MAX: usize = 8 << 10;
 
 /// The two halves of a connection, and the bytes that were read and not yet used.
 pub(super) struct Wire<E: Env> {
@@ -38,12 +37,14 @@ impl<E: Env> Wire<E> {
         ids.any(|id| id[0].is_ascii_digit())
     }
 
-    /// The next frame without its length. It may be empty. The permit is for a large one.
-    pub async fn read_frame<'a>(
+    /// The next frame without its length. It may be empty. The turn is for a large one, and must
+    /// outlive all that is decoded from it.
+    pub async fn read_frame(
         &mut self,
         size_max: i32,
-        large_frames: &'a Semaphore,
-    ) -> Result<(Bytes, Option<SemaphorePermit<'a>>), CloseReason> {
+        large_frames: &Budget,
+        spender: &Spender,
+    ) -> Result<(Bytes, Option<Turn>), CloseReason> {
         self.fill(4).await?;
         let size = i32::from_be_bytes(self.buffer[..4].try_into().expect("four were read"));
         let len = usize::try_from(size).ok().filter(|_| size <= size_max);
@@ -52,7 +53,7 @@ impl<E: Env> Wire<E> {
         if len > SMALL_FRAME_BYTES_MAX {
             // A length alone takes no permit.
             self.fill(SMALL_FRAME_BYTES_MAX).await?;
-            permit = Some(large_frames.acquire().await.expect("it is never closed"));
+            permit = Some(large_frames.take(spender).await);
         }
         self.fill(4 + len).await?;
         self.buffer.advance(4);

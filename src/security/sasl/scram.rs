@@ -20,7 +20,7 @@ pub const ITERATIONS: RangeInclusive<u32> = 4096..=16384;
 /// A client does no more work than this for a server that it has not verified yet.
 const CLIENT_ITERATIONS_MAX: u32 = 1 << 20;
 /// The server keeps the first message until the second one comes.
-const FIRST_BYTES_MAX: usize = 16 << 10;
+const FIRST_BYTES_MAX: usize = 4 << 10;
 
 /// With Kafka's numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
