@@ -1,6 +1,7 @@
 //! The audit lines: one for each refusal, and one for each change of users, tokens, ACLs and quotas.
 //!
 //! Clients retry, so a refusal is written at once and its repeats are counted. `flush` writes the counts.
+//! Peers choose the names, so each has a share of the lines, and its further refusals are only counted.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,13 +11,14 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tracing::info;
 
+use crate::security::budget::{AUDIT_LINES, Spender};
 use crate::security::principal::Principal;
 use crate::types::Instant;
 
 /// How long the repeats of a refusal are counted before their line is written.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(10);
-/// Different refusals in one interval. Peers choose the names, so the others are only counted.
-const DISTINCT_MAX: usize = 10_000;
+/// The operation of a refused login.
+const LOGIN: &str = "Login";
 /// A name of a resource may have 32 KiB.
 const TEXT_BYTES_MAX: usize = 512;
 
@@ -53,8 +55,25 @@ struct State {
     /// When the first of `repeats` was written.
     since: Option<Instant>,
     repeats: BTreeMap<Line, u64>,
-    omitted: u64,
+    logins: Allowance,
+    requests: Allowance,
     total: u64,
+}
+
+/// The lines of one kind in this interval.
+#[derive(Debug, Default)]
+struct Allowance {
+    written: usize,
+    peers: BTreeMap<Spender, Tally>,
+    /// Of peers that came when all lines were taken.
+    omitted: u64,
+}
+
+#[derive(Debug)]
+struct Tally {
+    first: Line,
+    written: usize,
+    omitted: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,11 +109,13 @@ impl Audit {
 
     /// Writes the repeats that have no line yet.
     pub(crate) fn flush(&self) {
-        let (repeats, omitted) = self.state().take();
-        repeats.iter().for_each(|(line, count)| line.write(*count));
-        if omitted > 0 {
-            info!(event = "omitted", count = omitted, "audit: too many different refusals");
-        }
+        let State { repeats, logins, requests, .. } = self.state().take();
+        repeats
+            .iter()
+            .filter(|(_, count)| **count > 0)
+            .for_each(|(line, count)| line.write(*count));
+        logins.write_omitted();
+        requests.write_omitted();
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -111,22 +132,71 @@ impl State {
             *repeats += 1;
             return false;
         }
-        if self.repeats.len() >= DISTINCT_MAX {
-            self.omitted += 1;
+        let allowance = if line.is_login() { &mut self.logins } else { &mut self.requests };
+        if !allowance.admit(line) {
             return false;
         }
         self.repeats.insert(line.clone(), 0);
         true
     }
 
-    fn take(&mut self) -> (Vec<(Line, u64)>, u64) {
-        self.since = None;
-        let repeats = std::mem::take(&mut self.repeats).into_iter().filter(|(_, count)| *count > 0);
-        (repeats.collect(), std::mem::take(&mut self.omitted))
+    fn take(&mut self) -> State {
+        let next = State { total: self.total, ..State::default() };
+        std::mem::replace(self, next)
+    }
+}
+
+impl Allowance {
+    fn admit(&mut self, line: &Line) -> bool {
+        let spender = line.spender();
+        let has_room = self.written < AUDIT_LINES.all;
+        if !has_room && !self.peers.contains_key(&spender) {
+            self.omitted += 1;
+            return false;
+        }
+
+        let tally = self.peers.entry(spender).or_insert_with(|| Tally {
+            first: line.clone(),
+            written: 0,
+            omitted: 0,
+        });
+        if !has_room || tally.written >= AUDIT_LINES.each {
+            tally.omitted += 1;
+            return false;
+        }
+        tally.written += 1;
+        self.written += 1;
+        true
+    }
+
+    fn write_omitted(&self) {
+        for Tally { first, omitted, .. } in self.peers.values().filter(|tally| tally.omitted > 0) {
+            let principal = first.proven_principal();
+            info!(event = "omitted", principal, host = %first.host, count = omitted, "audit: too many different refusals");
+        }
+        if self.omitted > 0 {
+            info!(event = "omitted", count = self.omitted, "audit: too many different refusals");
+        }
     }
 }
 
 impl Line {
+    fn is_login(&self) -> bool {
+        let [_, _, operation, ..] = &self.texts;
+        **operation == *LOGIN
+    }
+
+    /// The name in a failed login is only a claim.
+    fn proven_principal(&self) -> Option<&str> {
+        let [principal, ..] = &self.texts;
+        (!self.is_login()).then_some(&**principal)
+    }
+
+    fn spender(&self) -> Spender {
+        let principal = self.proven_principal().and_then(Principal::parse);
+        Spender::of(&principal.unwrap_or_else(Principal::anonymous), self.host)
+    }
+
     fn write(&self, count: u64) {
         let [principal, api, operation, resource, reason] = self.texts.each_ref().map(|it| &**it);
         let host = self.host;
@@ -175,11 +245,14 @@ mod tests {
     #[test]
     fn every_refusal_is_in_one_count() {
         let (mut state, now) = (State::default(), Instant::default());
-        let new = (0..DISTINCT_MAX + 5).filter(|n| state.count(&line(&n.to_string()), now)).count();
-        assert_eq!(new, DISTINCT_MAX);
+        let new =
+            (0..AUDIT_LINES.each + 5).filter(|n| state.count(&line(&n.to_string()), now)).count();
+        assert_eq!(new, AUDIT_LINES.each);
         assert!((0..3).all(|_| !state.count(&line("7"), now)));
-        assert_eq!(state.take(), (vec![(line("7"), 3)], 5));
-        assert_eq!(state.total, DISTINCT_MAX as u64 + 8);
+        let taken = state.take();
+        assert_eq!(taken.repeats[&line("7")], 3);
+        assert_eq!(taken.requests.peers[&line("7").spender()].omitted, 5);
+        assert_eq!(state.total, AUDIT_LINES.each as u64 + 8);
         assert!(state.count(&line("7"), now), "after a flush it is written at once again");
     }
 
@@ -187,5 +260,18 @@ mod tests {
     fn a_long_name_is_cut_between_characters() {
         assert_eq!(*shortened(&"€".repeat(1000)), *format!("{}...", "€".repeat(170)));
         assert_eq!(&*shortened("short"), "short");
+    }
+
+    #[test]
+    fn a_user_crowds_out_neither_other_users_nor_logins() {
+        let mut state = State::default();
+        for number in 0..2 * AUDIT_LINES.all {
+            state.count(&line(&number.to_string()), Instant::default());
+        }
+        for texts in [["User:b", "Produce", "Write", "t", ""], ["User:a", "TLS", LOGIN, "l", ""]] {
+            assert!(
+                state.count(&Line { texts: texts.map(shortened), ..line("") }, Instant::default())
+            );
+        }
     }
 }
