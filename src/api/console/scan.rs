@@ -36,6 +36,8 @@ const TIME_MAX: Duration = Duration::from_millis(25);
 /// A thread that serves a producer waits no longer for the core.
 const YIELD_INTERVAL: Duration = Duration::from_micros(50);
 const FOUND_BYTES_MAX: usize = 2 << 20;
+/// A whole record, with `ITEM_BYTES` for each header.
+const RECORD_BYTES_MAX: usize = 16 << 20;
 /// What a record or a header costs beside its bytes.
 const ITEM_BYTES: usize = 128;
 /// The clock is read after so many records.
@@ -285,11 +287,24 @@ impl Scan<'_> {
             }
             Verdict::Match(_) => {
                 totals.matched += 1;
+                self.check_size(candidate)?;
                 self.keep(candidate);
                 self.is_over |= self.found_bytes >= FOUND_BYTES_MAX;
             }
         }
         Ok(())
+    }
+
+    /// A few compressed bytes can stand for millions of headers.
+    fn check_size(&self, candidate: Candidate<'_>) -> Result<(), String> {
+        let Candidate { partition, offset, record, .. } = candidate;
+        let bytes = record.size_bytes() + ITEM_BYTES * record.headers.iter().len();
+        if self.request.field_bytes_max.is_some() || bytes <= RECORD_BYTES_MAX {
+            return Ok(());
+        }
+        Err(format!(
+            "the record at offset {offset} of partition {partition} is too large for a download: read it with `ottla consume`"
+        ))
     }
 
     /// Copies, so that the batch is not kept.
