@@ -98,7 +98,9 @@ impl<E: Env> RequestContext<E> {
 
     /// Has missing topics created as if the client had asked for them.
     pub(super) fn create_missing_topics<'a>(&self, names: impl Iterator<Item = &'a str>) {
-        let caller = self.broker.authorizer().is_enabled().then(|| self.caller());
+        let has_rules =
+            self.broker.authorizer().is_enabled() || self.broker.client_throttle().is_active();
+        let caller = has_rules.then(|| self.caller());
         self.broker.create_missing_topics_for(caller, names);
     }
 }

@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use self::scan::{ScanRequest, Scanned};
+use super::meter;
 use super::offloaded::poll_offloaded;
 use super::{
     ClientInfo, EncodedResponse, ListenerInfo, ReceivedRequest, RequestError, Response, Stage,
@@ -20,6 +21,7 @@ use crate::broker::console::Sample;
 use crate::client::envelope::{Caller, LENGTH_BYTES};
 use crate::config::listener::ListenerRole;
 use crate::env::Env;
+use crate::env::clock::Clock;
 use crate::env::disk::File;
 use crate::partition::fetch::{FetchParams, read_bytes};
 use crate::peers::peer_call::PEER_MARK;
@@ -121,9 +123,15 @@ pub(crate) async fn serve<E: Env>(
     let answer = match call {
         Call::Kafka(frame) => {
             let frame = Bytes::from(frame);
-            let api = RequestFrame::decode(frame.clone()).map(|it| it.api);
-            if !api.is_ok_and(|api| APIS.contains(&api)) {
-                return Err(ErrorCode::InvalidRequest);
+            let api = RequestFrame::decode(frame.clone()).ok().map(|frame| frame.api);
+            let api = api.filter(|api| APIS.contains(api)).ok_or(ErrorCode::InvalidRequest)?;
+            if api == ApiKey::Produce {
+                let user = caller.principal();
+                meter::admit_write(
+                    broker.client_throttle(),
+                    (user.name(), CLIENT_ID),
+                    broker.env().clock().now(),
+                )?;
             }
             let (response, pause_ms) = respond(broker, caller, frame).await?;
             return Ok(Reply { pause_ms, answer: Answer::Kafka(response.into()) });

@@ -42,7 +42,7 @@ pub(super) fn handle<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
 }
 
 async fn respond<E: Env>(request: ReceivedRequest<E>) -> Response<E> {
-    let (ctx, mut request, mut encoder) = match request.decode::<FetchRequest>() {
+    let (ctx, mut request, encoder) = match request.decode::<FetchRequest>() {
         Ok(decoded) => decoded,
         Err(error) => return Response::Close(error),
     };
@@ -77,14 +77,12 @@ async fn respond<E: Env>(request: ReceivedRequest<E>) -> Response<E> {
         ctx.broker.on_replicated(read.len.into(), read.is_in_sync);
     }
     let (draw, now) = (env.random_u64(), env.clock().now());
-    let bytes = || served.iter().map(|(_, read)| u64::from(read.len)).sum();
-    encoder.throttle_time_ms = meter.map_or(0, |meter| meter.on_fetched(bytes(), now));
     let finished = ctx.broker.fetch_sessions().finish(session, draw, now);
     let (response, file_slices) = match finished {
         Ok(session_id) => build_response(&ctx, session_id, served, is_follower),
         Err(error) => (session_error(error), Vec::new()),
     };
-    encoder.encode(&response, file_slices)
+    meter::encode_fetched(env, meter, encoder, &response, file_slices)
 }
 
 fn session_error(error: SessionError) -> FetchResponse {

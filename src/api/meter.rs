@@ -10,15 +10,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::{ClientInfo, ReceivedRequest, RequestContext, Stage, table};
+use super::{
+    ClientInfo, FileSlice, ReceivedRequest, RequestContext, Response, ResponseEncoder, Stage, table,
+};
 use crate::broker::client_throttle::{Client, ClientThrottle, FetchAllowance};
 use crate::config::listener::ListenerRole;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::quotas::QuotaKind;
 use crate::protocol::api::ApiKey;
+use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_request::FetchRequest;
-use crate::protocol::wire::Text;
+use crate::protocol::wire::{Message, Text};
 use crate::security::acl::Operation;
 use crate::types::Instant;
 
@@ -62,6 +65,8 @@ pub(super) struct Meter {
     client: Arc<ClientInfo>,
     client_id: Text,
     has_time_quota: bool,
+    /// A fetch that is answered empty costs nothing, or asking again would keep its client in debt.
+    is_turned_away: AtomicBool,
     /// For the bytes of a Produce request, and for the time of earlier requests.
     pause: Duration,
     /// The time that the request has taken, and when it last ran. `None` if it is exempt.
@@ -127,6 +132,48 @@ pub(super) fn of_fetch<'a, E: Env>(
     Some(meter)
 }
 
+/// Encodes a response with records, and charges its length: it does not matter where the records came from.
+pub(super) fn encode_fetched<E: Env>(
+    env: &E,
+    meter: Option<&Meter>,
+    encoder: ResponseEncoder,
+    response: &impl Message,
+    slices: Vec<FileSlice<E>>,
+) -> Response<E> {
+    let encode = |throttle_time_ms, slices| {
+        ResponseEncoder { throttle_time_ms, ..encoder }.encode::<E, _>(response, slices)
+    };
+    match (encode(0, slices), meter) {
+        (Response::Send(sent), Some(meter)) => {
+            match meter.on_fetched(sent.encoded.len, env.clock().now()) {
+                0 => Response::Send(sent),
+                pause_ms => encode(pause_ms, sent.file_slices),
+            }
+        }
+        (response, _) => response,
+    }
+}
+
+/// For a write that has no connection which could be muted: refuses it while its client is above the quota.
+pub(super) fn admit_write(
+    throttle: &ClientThrottle,
+    client: Client<'_>,
+    now: Instant,
+) -> Result<(), ErrorCode> {
+    let is_within = throttle.debt(QuotaKind::Produce, client, now).is_zero();
+    if is_within { Ok(()) } else { Err(ErrorCode::ThrottlingQuotaExceeded) }
+}
+
+/// Charges work that is done for a client outside of any request. Its next request names the pause.
+pub(super) fn on_worked(
+    throttle: &ClientThrottle,
+    client: Client<'_>,
+    begun: Instant,
+    now: Instant,
+) {
+    throttle.charge(QuotaKind::Request, client, now.since(begun).as_nanos() as u64, now);
+}
+
 impl Meter {
     fn start(
         throttle: &Arc<ClientThrottle>,
@@ -157,6 +204,7 @@ impl Meter {
             client: client.clone(),
             client_id: Text::new(client_id),
             has_time_quota,
+            is_turned_away: AtomicBool::new(false),
             pause,
             spent: Mutex::new(has_time_quota.then_some((SOCKET_TIME, now))),
         })
@@ -200,7 +248,10 @@ impl Meter {
         let Some(allowance) = self.throttle.fetch_allowance(self.names(), now) else { return true };
         let bytes_max = i32::try_from(allowance.bytes_max).unwrap_or(i32::MAX);
         *requested = bytes_max.min(*requested);
-        allowance.pause.is_zero() || self.client.throttle.has_paused.load(Ordering::Relaxed)
+        let is_admitted =
+            allowance.pause.is_zero() || self.client.throttle.has_paused.load(Ordering::Relaxed);
+        self.is_turned_away.store(!is_admitted, Ordering::Relaxed);
+        is_admitted
     }
 
     pub(super) fn admit_fetch(&self, request: &mut FetchRequest, now: Instant) -> bool {
@@ -219,8 +270,9 @@ impl Meter {
         self.throttle.fetch_allowance(self.names(), now)
     }
 
-    /// Charges the records of a fetch, and returns the `throttle_time_ms` of its response.
+    /// Charges the response to a fetch, and returns its `throttle_time_ms`.
     pub(super) fn on_fetched(&self, bytes: u64, now: Instant) -> i32 {
+        let bytes = if self.is_turned_away.load(Ordering::Relaxed) { 0 } else { bytes };
         let pause = self.throttle.charge(QuotaKind::Fetch, self.names(), bytes, now);
         self.client.throttle.has_paused.store(!pause.is_zero(), Ordering::Relaxed);
         millis(pause.max(self.pause))

@@ -122,6 +122,11 @@ impl ClientThrottle {
         self.with_bucket(kind, client, now, charge).unwrap_or_default()
     }
 
+    /// How long it takes until the client is within its quota again.
+    pub(crate) fn debt(&self, kind: QuotaKind, client: Client<'_>, now: Instant) -> Duration {
+        self.with_bucket(kind, client, now, |limit, _| limit.pause()).unwrap_or_default()
+    }
+
     /// The pause that a new request gets for the time that earlier ones took.
     pub(crate) fn request_pause(&self, client: Client<'_>, now: Instant) -> Duration {
         let pause = |limit: &mut RateLimit, usage: &mut Usage| {

@@ -65,6 +65,9 @@ impl Problem {
             | ErrorCode::TransactionalIdAuthorizationFailed => {
                 return Problem::forbidden(format!("no ACL allows you this ({})", code.name()));
             }
+            ErrorCode::ThrottlingQuotaExceeded => {
+                (StatusCode::TOO_MANY_REQUESTS, "you are above your quota: try again later")
+            }
             ErrorCode::MessageTooLarge => {
                 (StatusCode::BAD_REQUEST, "the record is above the topic's max.message.bytes")
             }

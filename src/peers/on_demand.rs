@@ -103,7 +103,8 @@ impl<E: Env> OnDemandTopics<E> {
                     topic = %topic.name,
                     "topic created on demand"
                 ),
-                ErrorCode::TopicAlreadyExists => {}
+                // The client asks again.
+                ErrorCode::TopicAlreadyExists | ErrorCode::ThrottlingQuotaExceeded => {}
                 ErrorCode::InvalidReplicationFactor => self.warn_of_few_brokers(&topic.name),
                 code => {
                     let message = topic.error_message.as_deref();

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Answer, CLIENT_ID, Reply, respond};
+use crate::api::meter;
 use crate::broker::Broker;
 use crate::client::aborted::AbortedTransactions;
 use crate::client::envelope::{Caller, LENGTH_BYTES};
@@ -135,7 +136,14 @@ pub(super) async fn serve<E: Env>(
         }
         now >= ends_at
     };
+    let begun = clock.now();
     let scanned = scan(&request, partitions, pause_ms > 0, &is_late);
+    meter::on_worked(
+        broker.client_throttle(),
+        (caller.principal().name(), CLIENT_ID),
+        begun,
+        clock.now(),
+    );
     Ok(Reply { pause_ms, answer: Answer::Scan(scanned) })
 }
 
