@@ -1,5 +1,6 @@
 //! Boots the node that production runs, on a simulated machine.
 
+use crate::plan::logins::{LoginPlan, NODE_USER, USERS};
 use crate::plan::tenants::LOGIN_PORT;
 use ottla::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
 use ottla::config::layers::Origin;
@@ -25,7 +26,7 @@ pub const CLUSTER_ID: &str = "simulated-cluster";
 pub const CLUSTER_ID_FLAG: &str = "--cluster-id";
 pub const RECOVER_QUORUM_FLAG: &str = "--recover-quorum";
 
-/// For a plan with tenants. The nodes and all other clients do not log in.
+/// For a plan with tenants.
 const SECURITY_OPTIONS: [(&str, &str); 4] = [
     (
         "listener.security.protocol.map",
@@ -62,6 +63,25 @@ pub async fn run(env: SimEnv, plan: &Plan, host: usize, is_replaced: bool) -> Re
         .map_err(|error| error.to_string())
 }
 
+/// On top of `SECURITY_OPTIONS`. Nodes must be super users, because they meet before any ACL is loaded.
+fn login_options(logins: &LoginPlan) -> [(&'static str, String); 7] {
+    let module = "org.apache.kafka.common.security.plain.PlainLoginModule";
+    let accounts = USERS.map(|user| format!(r#"user_{user}="{user}""#)).join(" ");
+    let protocols = "PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT";
+    [
+        ("listener.security.protocol.map", protocols.to_string()),
+        ("super.users", format!("User:ANONYMOUS;User:{NODE_USER}")),
+        ("sasl.enabled.mechanisms", "SCRAM-SHA-256,PLAIN".to_string()),
+        ("sasl.mechanism.inter.broker.protocol", "PLAIN".to_string()),
+        ("sasl.mechanism.controller.protocol", "PLAIN".to_string()),
+        (
+            "sasl.jaas.config",
+            format!("{module} required username={NODE_USER} password={NODE_USER} {accounts};"),
+        ),
+        ("connections.max.reauth.ms", logins.session_ms().to_string()),
+    ]
+}
+
 fn first_controller(node: usize) -> InitialController {
     let (id, host) = (node as i32 + 1, address_of(node).to_string());
     InitialController { id, host, port: CONTROLLER_PORT, directory: DirectoryId([id as u8; 16]) }
@@ -88,12 +108,15 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
             advertised.push(format!("{name}://{}:{port}", address_of(host)));
         }
     }
-    if !plan.tenants.is_empty() {
+    if plan.is_secured() {
         SECURITY_OPTIONS.into_iter().for_each(|(name, value)| set(name, value));
         if plan.nodes[host].roles.contains(&NodeRole::Broker) {
             listeners.push(format!("SASL_PLAINTEXT://0.0.0.0:{LOGIN_PORT}"));
             advertised.push(format!("SASL_PLAINTEXT://{}:{LOGIN_PORT}", address_of(host)));
         }
+    }
+    for (name, value) in plan.logins.iter().flat_map(login_options) {
+        set(name, &value);
     }
     set("node.id", &(host + 1).to_string());
     set("listeners", &listeners.join(","));

@@ -22,6 +22,7 @@ pub mod history;
 pub mod latency;
 pub mod partition_changes;
 pub mod queues;
+pub mod quotas;
 pub mod small_files;
 pub mod state;
 pub mod streams;
@@ -185,6 +186,10 @@ invariants! {
         "a request is served or denied as one image between it and its response has it",
     LoginFollowsCredentials "I93"
         "a login follows one image between its start and its end, and a deleted user is served no more",
+    QuotaLimitsRate "A1"
+        "a client above its quota is given the pause that it owes, and is not served during it",
+    QuotaTakesNoMore "A2"
+        "a client pauses no longer than it owes, and not at all within its quota",
     TaskHasOneOwner "S1"
         "a task has one active owner at most, and a process one copy of it",
     NoTasksUnlessReady "S2"

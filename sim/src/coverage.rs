@@ -7,7 +7,7 @@ use crate::history::{Answer, Entry, HistoryEvent, Operation};
 use ottla::types::cold::ColdCollect;
 
 /// All that should come about in some run of a batch.
-const NAMES: [&str; 68] = [
+const NAMES: [&str; 71] = [
     "produced",
     "produced, acks 1",
     "produced, not idempotent",
@@ -68,6 +68,9 @@ const NAMES: [&str; 68] = [
     "compared: offsets",
     "compared: assignments",
     "compared: tasks",
+    "compared: fewest rights",
+    "compared: within quota",
+    "compared: above quota",
     "compared: login refused",
     "compared: request allowed",
     "compared: request denied",

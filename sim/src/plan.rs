@@ -31,6 +31,7 @@ pub mod draw;
 pub mod drills;
 pub mod fault;
 pub mod library;
+pub mod logins;
 pub mod queue;
 pub mod store;
 pub mod streams;
@@ -83,11 +84,14 @@ pub struct Plan {
     /// Some write transactions, and others copy them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transactors: Vec<TransactorPlan>,
-    /// They log in. If there are any, the nodes have an authorizer, and all other clients are super users.
+    /// They log in. If there are any, the nodes have an authorizer, and clients without a login are super users.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tenants: Vec<TenantPlan>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub access_changes: Vec<AccessChange>,
+    /// The nodes and the ordinary clients log in, too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logins: Option<logins::LoginPlan>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub streams: Option<streams::StreamsPlan>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -294,6 +298,7 @@ impl Plan {
         let others = others + self.tenants.len() + usize::from(!self.tenants.is_empty());
         let others = others + self.streams_clients();
         let others = others + self.queue_clients() + usize::from(self.library().is_some());
+        let others = others + usize::from(self.logins.is_some());
         nodes.len() + producers.len() + consumers.len() + admins.len() + others + 1
     }
 }

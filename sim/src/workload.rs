@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use ottla::client::security::ClientSecurity;
 use ottla::client::{CallError, Client, ClientOptions, Topic};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
@@ -27,7 +28,9 @@ use crate::check::groups::GroupChecker;
 use crate::check::{Invariant, Violation};
 use crate::history::{History, HistoryEvent, incarnation};
 use crate::plan::Plan;
+use crate::plan::tenants::LOGIN_PORT;
 
+mod accounts;
 mod admin;
 mod committer;
 mod consume;
@@ -37,6 +40,7 @@ mod inspect;
 mod last_reader;
 mod library;
 mod member;
+mod metered;
 mod model;
 mod mover;
 mod prepare;
@@ -89,6 +93,8 @@ pub enum Role {
     Tenant(usize),
     /// Changes the passwords, ACLs and quotas of the tenants.
     SecurityAdmin,
+    /// Has a quota that bites.
+    Metered,
     /// A member of a streams group, or its operator.
     Streams(usize),
     /// Writes the records of the queue, and changes its group.
@@ -116,6 +122,7 @@ impl fmt::Display for Role {
             Role::VoterAdmin => f.write_str("voter-admin"),
             Role::Committer => f.write_str("committer"),
             Role::Mover => f.write_str("mover"),
+            Role::Metered => f.write_str("metered"),
             Role::ConsumerMember(index) => write!(f, "consumer-member-{index}"),
             Role::Table(index) => write!(f, "table-{index}"),
             Role::Transactor(index) => write!(f, "transactor-{index}"),
@@ -159,12 +166,14 @@ pub fn roles(plan: &Plan) -> Vec<Role> {
     let queue = [Role::QueueOperator].into_iter().chain((0..).map(Role::QueueWorker));
     let later = later.chain(queue.take(plan.queue_clients()));
     let later = later.chain(plan.library().map(|_| Role::Library));
+    let later = later.chain(plan.logins.as_ref().map(|_| Role::Metered));
     producers.chain(consumers).chain(others).chain(later).collect()
 }
 
 /// Runs a client to its end. [`Workload::on_start`] comes first.
 pub async fn run_client(env: DynEnv, workload: Arc<Workload>, role: Role) {
     let name = role.to_string();
+    accounts::assume(&env, &workload, role).await;
     match role {
         Role::Preparer => prepare::run(&env, &workload, &name).await,
         Role::Producer(index) => produce::run(&env, &workload, &name, index).await,
@@ -186,6 +195,7 @@ pub async fn run_client(env: DynEnv, workload: Arc<Workload>, role: Role) {
             transact::read::run(&env, &workload, &name, visibility).await;
         }
         Role::Tenant(index) => tenant::run(&env, &workload, &name, index).await,
+        Role::Metered => Box::pin(metered::run(&env, &workload, &name)).await,
         Role::SecurityAdmin => security_admin::run(&env, &workload, &name).await,
         Role::Streams(index) => streams::run(&env, &workload, &name, index).await,
         Role::QueueOperator => Box::pin(queue::run(&env, &workload, &name)).await,
@@ -251,6 +261,10 @@ pub struct Workload {
     clients_made: AtomicUsize,
     harness: Box<dyn Harness>,
     prepared: AtomicBool,
+    /// All brokers know the rights of the ordinary clients.
+    has_accounts: AtomicBool,
+    /// By the name of a client.
+    logins: Mutex<BTreeMap<String, ClientSecurity>>,
     healed: AtomicBool,
     copied_offsets: AtomicI64,
     /// Clients that have not finished.
@@ -278,6 +292,8 @@ impl Workload {
             clients_made: AtomicUsize::new(0),
             harness: witness,
             prepared: AtomicBool::new(false),
+            has_accounts: AtomicBool::new(false),
+            logins: Mutex::default(),
             healed: AtomicBool::new(false),
             copied_offsets: AtomicI64::new(0),
             running: Mutex::default(),
@@ -441,13 +457,21 @@ impl Workload {
         let mut bootstrap = self.bootstrap.clone();
         let first = self.clients_made.fetch_add(1, Ordering::Relaxed) % bootstrap.len();
         bootstrap.rotate_left(first);
+        let login = self.logins().get(name).cloned();
+        if login.is_some() {
+            bootstrap.iter_mut().for_each(|(_, port)| *port = LOGIN_PORT);
+        }
         let options = ClientOptions {
             client_id: name.to_string(),
             bootstrap,
             request_timeout_ms: CALL_MS_MAX,
             ..options
         };
-        Client::new(env.clone(), options)
+        Client::new(env.clone(), options).with_security(login.unwrap_or_default())
+    }
+
+    fn logins(&self) -> MutexGuard<'_, BTreeMap<String, ClientSecurity>> {
+        self.logins.lock().expect("nobody panics with it")
     }
 
     /// Records an error that the client ignores, and waits before the next attempt.

@@ -161,6 +161,7 @@ fn plan(arguments: &Arguments) -> Arc<Plan> {
     }
     plan.tables.clear();
     plan.tenants.clear();
+    plan.logins = None;
     plan.queue = None;
     plan.streams = None;
     Arc::new(plan)

@@ -109,6 +109,7 @@ impl Plan {
                 plan.draw_disk_health(&mut Prng::stream(seed, Subsystem::Plan, 140, 0));
                 plan.draw_streams(&mut Prng::stream(seed, Subsystem::Plan, 188, 0));
                 plan.draw_store(&mut Prng::stream(seed, Subsystem::Plan, 190, 0));
+                plan.draw_logins(&mut Prng::stream(seed, Subsystem::Plan, 154, 0));
                 plan
             }
         }
@@ -142,6 +143,7 @@ impl Plan {
             consumer_members: vec![],
             transactors: vec![],
             tenants: vec![],
+            logins: None,
             access_changes: vec![],
             queue: None,
             store: None,

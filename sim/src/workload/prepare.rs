@@ -7,7 +7,7 @@ use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::protocol::error::ErrorCode;
 
-use super::{RETRY, Workload, admin};
+use super::{RETRY, Workload, accounts, admin};
 use crate::history::Operation;
 
 pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
@@ -25,6 +25,7 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
         workload.note(name, format!("waits for {brokers_min} brokers, finds {brokers} {error}"));
         env.clock().sleep(RETRY).await;
     }
+    accounts::create(&mut client, workload, name).await;
     let mut asker = admin::AdminClient::new(workload, name, client);
     for planned in &workload.plan.topics {
         let (name, configs) = (planned.name.clone(), planned.configs.clone());

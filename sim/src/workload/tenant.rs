@@ -176,22 +176,7 @@ impl<E: Env> Session<E> {
     }
 
     async fn produce(&mut self, topic: &Topic) -> Result<(), CallError> {
-        let timestamp_ms = self.client.env().clock().wall_ms();
-        let value = Some(Bytes::from_static(&[7; 300]));
-        let mut batch = BatchBuilder::new(BatchOptions::default());
-        batch.push(NewRecord { timestamp_ms, key: None, value, headers: vec![] });
-        let records = Some(Records::from(batch.build()));
-        let data = TopicProduceData {
-            name: GUARDED_TOPIC.into(),
-            topic_id: topic.id,
-            partition_data: vec![PartitionProduceData { index: 0, records }],
-        };
-        let request = ProduceRequest {
-            transactional_id: None,
-            acks: -1,
-            timeout_ms: 2000,
-            topic_data: vec![data],
-        };
+        let request = produce_request(topic, &[7; 300], self.client.env().clock().wall_ms());
         let response = self.client.call(None, &request).await?;
         let mut partitions = response.responses.iter().flat_map(|it| &it.partition_responses);
         check_error_code(partitions.next().ok_or(CallError::IncompleteResponse)?.error_code)
@@ -209,4 +194,22 @@ impl<E: Env> Session<E> {
         let fetched = partitions.pop().ok_or(CallError::IncompleteResponse)?.fetched;
         fetched.map(drop).map_err(|code| CallError::ErrorResponse { code })
     }
+}
+
+/// One record for the guarded topic.
+pub(super) fn produce_request(
+    topic: &Topic,
+    value: &'static [u8],
+    timestamp_ms: i64,
+) -> ProduceRequest {
+    let value = Some(Bytes::from_static(value));
+    let mut batch = BatchBuilder::new(BatchOptions::default());
+    batch.push(NewRecord { timestamp_ms, key: None, value, headers: vec![] });
+    let records = Some(Records::from(batch.build()));
+    let data = TopicProduceData {
+        name: GUARDED_TOPIC.into(),
+        topic_id: topic.id,
+        partition_data: vec![PartitionProduceData { index: 0, records }],
+    };
+    ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 2000, topic_data: vec![data] }
 }
