@@ -129,6 +129,23 @@ def test_the_variables_of_the_image_start_one_node(tmp_path, start):
     assert get(f"http://{containers.hosts['only']}:8092/readyz")[0] == 200 and (tmp_path / "only/meta.properties").exists()
 
 
+def test_the_variables_of_kafkas_images_replace_those_of_ours(tmp_path, start):
+    """As in the compose files of Kafka's examples: a listener for the host, one for the network, and another directory."""
+    containers = Containers(["only"], tmp_path, start)
+    variables = {
+        "KAFKA_NODE_ID": "1",
+        "KAFKA_PROCESS_ROLES": "broker,controller",
+        "KAFKA_LISTENERS": "CONTROLLER://only:29093,PLAINTEXT_HOST://only:9092,PLAINTEXT://only:19092",
+        "KAFKA_ADVERTISED_LISTENERS": "PLAINTEXT_HOST://only:9092,PLAINTEXT://only:19092",
+        "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,PLAINTEXT_HOST:PLAINTEXT",
+        "KAFKA_CONTROLLER_QUORUM_VOTERS": "1@only:29093",
+        "KAFKA_LOG_DIRS": f"{tmp_path}/logs",
+    }
+    containers.start("only", variables)
+    containers.execute("only", "ottla", "cluster", "health", "--wait", "60s")
+    assert (tmp_path / "logs/meta.properties").exists() and not (tmp_path / "only").exists()
+
+
 def test_the_compose_file_makes_a_cluster(tmp_path, start):
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
     containers = Containers(services, tmp_path, start)
