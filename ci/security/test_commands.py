@@ -22,13 +22,12 @@ A=127.0.0.2 B=127.0.0.3 C=127.0.0.4
 scp() { local to=machines/${*: -1}; mkdir -p ${to/:/}; cp "${@:1:$#-1}" ${to/:/}; }
 ssh() {
   local host=$1; shift
-  [ $1 != pkill ] || { kill -HUP $(cat $host.pid); return; }
   echo $BASHPID > $host.pid
   exec "${@/#\\/etc/machines/$host/etc}" 2> $host.log
 }
 trap 'kill $(cat *.pid); wait' EXIT
 """
-RELOADED = "for host in $A $B $C; do until grep -q 'complete.:true' $host.log; do sleep 0.1; done; done; ottla topic list"
+RELOADED = "for host in $A $B $C; do until grep -q 'reloaded the certificates' $host.log; do sleep 0.1; done; done; ottla topic list"
 
 
 def test_the_manual_gets_three_machines_to_tls_scram_and_acls(tmp_path):
