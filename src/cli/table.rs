@@ -59,10 +59,24 @@ impl Printer {
 
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let written = self.to.write_all(bytes).and_then(|()| self.to.flush());
-        written.map_err(|error| match error.kind() {
-            io::ErrorKind::BrokenPipe => Failure::OutputClosed,
-            _ => Failure::Other(format!("standard output cannot be written: {error}")),
-        })
+        written.map_err(output_failure)
+    }
+
+    /// Writes once, and returns how many bytes the output has taken.
+    pub fn write_some(&mut self, bytes: &[u8]) -> Result<usize, Failure> {
+        loop {
+            match self.to.write(bytes) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                written => return written.map_err(output_failure),
+            }
+        }
+    }
+}
+
+fn output_failure(error: io::Error) -> Failure {
+    match error.kind() {
+        io::ErrorKind::BrokenPipe => Failure::OutputClosed,
+        _ => Failure::Other(format!("standard output cannot be written: {error}")),
     }
 }
 

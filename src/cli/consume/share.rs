@@ -1,5 +1,8 @@
 //! `ottla consume --share`: takes records from a queue, and accepts those that were printed.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use ottla::client::share::{Acknowledge, ShareConsumer, ShareRecord};
 use ottla::client::{CallError, Client, check_error_code};
 use ottla::env::tokio::TokioEnv;
@@ -7,7 +10,8 @@ use ottla::protocol::messages::describe_share_group_offsets_request::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
 use ottla::protocol::wire::Text;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Arguments, POLL_MAX, render};
 use crate::cli::failure::Failure;
@@ -21,6 +25,8 @@ use crate::cli::table::Printer;
 const RECORDS_MAX: u64 = 500;
 /// Written at once. Only so much is in doubt when the output fails.
 const WRITE_BYTES: usize = 4096;
+/// A signal waits so long for a write.
+const WRITE_GRACE: Duration = Duration::from_secs(1);
 
 type Member = ShareConsumer<TokioEnv>;
 
@@ -31,6 +37,13 @@ struct Held<'a> {
     waiting: &'a [ShareRecord],
     renew_at: Instant,
     printed: u64,
+}
+
+enum Written {
+    All(Printer),
+    /// The reader may have died of these records.
+    Partly(Failure),
+    Nothing(Failure),
 }
 
 pub async fn run(session: Session, arguments: &Arguments, group: &str) -> Result<(), Failure> {
@@ -73,7 +86,7 @@ async fn consume(
 
         let renew_at = next_renewal(member);
         let mut held = Held { member, writing: &[], waiting: &records, renew_at, printed: 0 };
-        let printed = held.print(output, arguments).await;
+        let printed = held.print(output, arguments, &mut stop).await;
         remaining -= held.printed;
         held.finish().await;
         output = printed?;
@@ -90,6 +103,7 @@ impl Held<'_> {
         &mut self,
         mut output: Printer,
         arguments: &Arguments,
+        stop: &mut StopSignals,
     ) -> Result<Printer, Failure> {
         while !self.waiting.is_empty() {
             let mut text = Vec::new();
@@ -101,21 +115,59 @@ impl Held<'_> {
             }
             (self.writing, self.waiting) = self.waiting.split_at(count);
 
-            let mut write =
-                tokio::task::spawn_blocking(move || output.write(&text).map(|()| output));
-            output = loop {
-                match timeout_at(self.renew_at, &mut write).await {
-                    Ok(written) => break written.expect("writing does not panic")?,
-                    Err(_) => self.renew().await,
+            output = match self.write(output, text, stop).await {
+                Written::All(output) => output,
+                Written::Partly(failure) => {
+                    self.answer_written(Acknowledge::Release);
+                    return Err(failure);
                 }
+                Written::Nothing(failure) => return Err(failure),
             };
 
             self.printed += count as u64;
-            for record in std::mem::take(&mut self.writing) {
-                self.member.acknowledge(record, Acknowledge::Accept);
-            }
+            self.answer_written(Acknowledge::Accept);
         }
         Ok(output)
+    }
+
+    /// Keeps the locks meanwhile.
+    async fn write(
+        &mut self,
+        mut output: Printer,
+        text: Vec<u8>,
+        stop: &mut StopSignals,
+    ) -> Written {
+        let (done, mut outcome) = oneshot::channel();
+        // The runtime would wait at its end for a thread of its own that is blocked.
+        std::thread::spawn(move || {
+            let written = match output.write_some(&text) {
+                Ok(taken) => match output.write(&text[taken..]) {
+                    Ok(()) => Written::All(output),
+                    Err(failure) => Written::Partly(failure),
+                },
+                Err(failure) => Written::Nothing(failure),
+            };
+            drop(done.send(written));
+        });
+
+        let mut stopped = pin!(async {
+            sleep(WRITE_GRACE).await;
+            stop.next_signal().await
+        });
+        loop {
+            tokio::select! {
+                biased;
+                written = &mut outcome => return written.expect("writing does not panic"),
+                _ = &mut stopped => return Written::Nothing(Failure::OutputClosed),
+                () = sleep_until(self.renew_at) => self.renew().await,
+            }
+        }
+    }
+
+    fn answer_written(&mut self, how: Acknowledge) {
+        for record in std::mem::take(&mut self.writing) {
+            self.member.acknowledge(record, how);
+        }
     }
 
     /// The reader is slow.
