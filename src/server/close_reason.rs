@@ -64,6 +64,8 @@ impl CloseReason {
                 | CloseReason::TooSlow(_)
                 | CloseReason::SessionExpired
                 | CloseReason::Revoked
+                | CloseReason::Stuck
+                | CloseReason::Request(api::RequestError::OutdatedMetadata)
         )
     }
 
