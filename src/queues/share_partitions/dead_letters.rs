@@ -139,6 +139,11 @@ impl<'a, E: Env> LetterWriter<'a, E> {
         Ok(letters.into_iter().map(|letter| letter.due).collect())
     }
 
+    /// No letter is due. The next record that cannot be read gets its whole wait.
+    pub fn on_idle(&mut self) {
+        self.unreadable_since = None;
+    }
+
     /// Keeps the letters that one read covers.
     async fn add_copies(&mut self, letters: &mut Vec<Letter>) -> Result<(), LetterError> {
         match copies::read(self.task, letters.iter().map(Letter::offset).collect()).await {

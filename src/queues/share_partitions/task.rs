@@ -178,6 +178,7 @@ impl<E: Env> Task<E> {
         loop {
             let due = self.share.view(|window| Vec::from_iter(window.due_letters()))?;
             let Some(offset) = due.first().map(|it| it.offsets.start) else {
+                writer.on_idle();
                 self.share.letters_due.notified().await;
                 continue;
             };
