@@ -121,3 +121,28 @@ def test_a_redrive_says_what_it_cannot_send(cluster):
     assert "offset 0 of jobs-0 not sent back: its letter has no copy" in said
     assert "payments-0 not sent back: the group has no offsets" in said
     assert sorted(ottla(cluster, *CONSUME, "-e").stdout.split()) == ["job-1-000", "job-2-000"]
+
+
+def test_a_redrive_takes_no_record_of_a_later_topic(cluster):
+    topic_id, _ = fill(cluster, 1, {"errors.deadletterqueue.topic.name": "dlq.jobs"})
+    work(cluster, topic_id, 1, [REJECT])
+    ottla(cluster, "topic", "delete", "jobs", "--yes")
+    fill(cluster, 1)
+
+    assert [row["sent"] for row in rows(cluster, "queue", "redrive", "workers", code=3)] == [0, 0, 0]
+    assert "only the headers of 3 letters" in ottla(cluster, "queue", "redrive", "workers", "--where", 'text == "job"').stderr
+
+
+def test_a_redrive_refuses_a_compacted_topic_and_a_journal_that_has_lost_records(cluster):
+    topic_id, _ = fill(cluster, 1, {"errors.deadletterqueue.topic.name": "dlq.jobs"})
+    work(cluster, topic_id, 1, [REJECT])
+    ottla(cluster, "queue", "redrive", "workers", "--where", 'text == "job-0-000"')
+
+    ottla(cluster, "config", "set", "--topic", "jobs", "cleanup.policy=compact")
+    assert "--overwrite allows that" in ottla(cluster, "queue", "redrive", "workers", code=4).stderr
+    assert [row["sent"] for row in rows(cluster, "queue", "redrive", "workers", "--overwrite", "--dry-run")] == [1, 1]
+
+    journal = "dlq.jobs.redriven"
+    deletion = {"topics": [{"name": journal, "partitions": [{"partition_index": 0, "offset": 1}]}], "timeout_ms": 10_000}
+    ask(cluster.nodes[leaders(cluster.nodes[1], journal)[0]], "DeleteRecords", 2, deletion)
+    assert "has lost records" in ottla(cluster, "queue", "redrive", "workers", code=5).stderr

@@ -81,6 +81,11 @@ impl<E: Env> Client<E> {
         Ok(Some(name).filter(|name| !name.is_empty()))
     }
 
+    /// Whether a record replaces earlier ones with its key.
+    pub async fn is_compacted(&mut self, topic: &str) -> Result<bool, CallError> {
+        Ok(self.option(admin::TOPIC, topic, "cleanup.policy").await?.contains("compact"))
+    }
+
     /// The value in effect.
     async fn option(
         &mut self,

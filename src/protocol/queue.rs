@@ -20,7 +20,7 @@ pub struct InFlight {
     pub awaiting_letter: u64,
 }
 
-/// The headers of a dead letter. All but the last two are those of KIP-1191.
+/// The headers of a dead letter. All but the last three are those of KIP-1191.
 pub(crate) mod header {
     use crate::protocol::records::record::{Header, Record};
 
@@ -30,6 +30,8 @@ pub(crate) mod header {
     pub const GROUP: &str = "__dlq.errors.group";
     pub const DELIVERY_COUNT: &str = "__dlq.errors.delivery.count";
     pub const MESSAGE: &str = "__dlq.errors.message";
+    /// Of a letter without a copy. A later topic of the same name has other records at its offsets.
+    pub const TOPIC_ID: &str = "__dlq.errors.topic.id";
     /// Why the letter has no copy of its record.
     pub const COPY_OMITTED: &str = "__dlq.errors.copy.omitted";
     /// The key is not that of the record.

@@ -10,7 +10,8 @@ use serde::Serialize;
 use super::Queue;
 use crate::cli::failure::Failure;
 use crate::cli::filter::{self, Filter};
-use crate::cli::refusal::{NOT_FOUND, Tally, failed};
+use crate::cli::output::warn;
+use crate::cli::refusal::{CONFLICT, NOT_FOUND, Tally, failed};
 use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
@@ -33,6 +34,9 @@ pub struct Arguments {
     /// Only the letters for which this CEL expression is true; see below
     #[arg(long = "where", value_name = "EXPRESSION", value_parser = filter::checked)]
     filter: Option<String>,
+    /// Also send letters to a compacted topic, where they replace newer records with their keys
+    #[arg(long)]
+    overwrite: bool,
     /// Show what would be sent, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -55,6 +59,10 @@ struct Redrive<'a> {
     filter: Option<Filter>,
     /// Those of the group. Whoever may write a letter must not reach other topics by it.
     topics: Vec<String>,
+    /// Those of them that need `--overwrite`.
+    protected: Vec<String>,
+    /// Letters that the filter has left out without seeing their records.
+    unseen: u64,
     rows: BTreeMap<(String, u32), Row>,
     tally: Tally,
 }
@@ -70,6 +78,13 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
     let topic =
         topic.ok_or_else(|| missing("the group has no errors.deadletterqueue.topic.name"))?;
 
+    let mut protected = Vec::new();
+    for name in queue.topics() {
+        if !arguments.overwrite && client.is_compacted(&name).await.map_err(failed(&what))? {
+            protected.push(name);
+        }
+    }
+
     let stopped =
         format!("the redrive from '{topic}', with its journal '{topic}.redriven', has stopped");
     let letters = DeadLetters::open(client, group, &topic).await.map_err(failed(&stopped))?;
@@ -80,6 +95,8 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
             .ok_or_else(|| missing(&format!("their topic '{topic}' does not exist")))?,
         filter: arguments.filter.as_deref().map(Filter::new),
         topics: queue.topics(),
+        protected,
+        unseen: 0,
         rows: BTreeMap::new(),
         tally: Tally::default(),
     };
@@ -94,6 +111,12 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
         &["topic", "partition", "sent", "failed"],
         &Vec::from_iter(redrive.rows.into_values()),
     )?;
+    if redrive.unseen > 0 {
+        warn(&format!(
+            "--where saw only the headers of {} letters: they have no copy, and their records were deleted",
+            redrive.unseen
+        ));
+    }
     redrive.tally.finish()
 }
 
@@ -130,6 +153,7 @@ impl Redrive<'_> {
                 .apply(&mut matching)
                 .map_err(|error| Failure::Other(format!("{}: {error}", self.what)))?;
             if matching.is_empty() {
+                self.unseen += u64::from(!letter.has_copy);
                 return Ok(false);
             }
         }
@@ -138,8 +162,16 @@ impl Redrive<'_> {
             self.on_missing(letter, "the group has no offsets in that topic");
         } else if !letter.has_copy {
             self.count(letter);
+        } else if self.protected.contains(&letter.origin.topic) {
+            let why = "the topic is compacted, so it could replace a newer record. --overwrite allows that";
+            self.on_failed(std::slice::from_ref(letter), |what| Failure::Request {
+                code: CONFLICT,
+                line: format!("{what}: {why}"),
+            });
+        } else {
+            return Ok(true);
         }
-        Ok(is_of_group && letter.has_copy)
+        Ok(false)
     }
 
     async fn send(&mut self, chosen: Vec<DeadLetter>) -> Result<(), Failure> {

@@ -3,6 +3,7 @@
 //! **Invariant.** A letter belongs to the first claim in the journal that names it.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+use crate::protocol::records::record::Record;
 
 /// An entry must outlast its letters.
 const OPTIONS: &[(&str, &str)] =
@@ -44,7 +46,7 @@ pub(super) struct Claim {
 pub(super) struct Journal {
     name: String,
     topic: Option<Topic>,
-    /// Of the group's records. With the id of the letters' topic, because a new one has other letters at the same offsets.
+    /// Begins the keys of the group's records. With the id of the letters' topic, because a new one has other letters at the same offsets.
     key: String,
     read_end: i64,
     claims: Claims,
@@ -76,6 +78,15 @@ impl Journal {
             Journal { name, topic: topic.clone(), key, read_end: 0, claims: Claims::default() };
 
         if let Some(topic) = &topic {
+            if client.offset_at(topic, 0, Position::Start).await? > 0 {
+                let why = format!(
+                    "topic '{}' has lost records, so it is unknown which letters were sent back. \
+         Delete it to count all of them as not sent",
+                    topic.name
+                );
+                return Err(io::Error::other(why).into());
+            }
+
             let end = client.offset_at(topic, 0, Position::End).await?;
             journal.read_until(client, topic, end).await?;
         }
@@ -95,7 +106,8 @@ impl Journal {
         let mut batch = BatchBuilder::new(BatchOptions::default());
         batch.push(NewRecord {
             timestamp_ms: client.env.clock().wall_ms(),
-            key: Some(self.key.clone().into()),
+            // Unique, so that compaction would remove nothing.
+            key: Some(format!("{}:{:x}", self.key, client.env.random_u64()).into()),
             value: Some(serde_json::to_vec(entry).expect("it has only names and numbers").into()),
             headers: Vec::new(),
         });
@@ -122,10 +134,7 @@ impl Journal {
     ) -> Result<(), CallError> {
         let mut scan = Scan::new(topic, 0, self.read_end..end);
         while let Some(page) = scan.next_records(client, PAGE_RECORDS).await? {
-            for read in page
-                .into_iter()
-                .filter(|read| read.record.key.as_deref() == Some(self.key.as_bytes()))
-            {
+            for read in page.into_iter().filter(|read| has_key(&read.record, &self.key)) {
                 // To skip an entry could send its letters twice.
                 let entry = serde_json::from_slice(&read.record.value.unwrap_or_default());
                 self.claims.apply(
@@ -136,6 +145,11 @@ impl Journal {
         self.read_end = end;
         Ok(())
     }
+}
+
+fn has_key(record: &Record, key: &str) -> bool {
+    let whole = record.key.as_deref().and_then(|whole| str::from_utf8(whole).ok());
+    whole.and_then(|whole| whole.rsplit_once(':')).is_some_and(|(own, _)| own == key)
 }
 
 async fn create<E: Env>(client: &mut Client<E>, name: &str) -> Result<Topic, CallError> {

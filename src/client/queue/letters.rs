@@ -10,6 +10,7 @@ use crate::client::{CallError, Client, Topic};
 use crate::env::Env;
 use crate::protocol::queue::header;
 use crate::protocol::records::record::Record;
+use crate::types::TopicId;
 
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -28,6 +29,8 @@ pub struct Origin {
     pub topic: String,
     pub partition: u32,
     pub offset: i64,
+    /// Kafka and earlier releases do not name it.
+    topic_id: Option<TopicId>,
 }
 
 /// The letters of one group, as far as they were written when this was opened.
@@ -57,6 +60,7 @@ impl DeadLetter {
             topic: text(header::TOPIC)?,
             partition: text(header::PARTITION)?.parse().ok()?,
             offset: text(header::OFFSET)?.parse().ok()?,
+            topic_id: text(header::TOPIC_ID).and_then(|id| TopicId::parse(&id)),
         };
 
         let record = &mut consumed.record;
@@ -66,6 +70,14 @@ impl DeadLetter {
             || header::of_producer(record).next().is_some();
         let has_copy = has_content && text(header::COPY_OMITTED).is_none();
         Some(DeadLetter { consumed, origin, has_copy })
+    }
+
+    /// `found` is at its offset, but the topic may have been created again.
+    fn may_be_of(&self, found: &ConsumedRecord) -> bool {
+        match self.origin.topic_id {
+            Some(id) => id == found.topic_id,
+            None => found.timestamp_ms <= self.consumed.timestamp_ms,
+        }
     }
 
     fn set_copy(&mut self, original: &Record) {
@@ -127,7 +139,7 @@ impl<E: Env> DeadLetters<E> {
         }
 
         if self.original(&letter.origin).is_none() {
-            let Origin { ref topic, partition, offset } = letter.origin;
+            let Origin { ref topic, partition, offset, .. } = letter.origin;
             let topic = self.client.find_topic(topic).await?;
             let Some(topic) = topic.filter(|topic| (partition as usize) < topic.leaders.len())
             else {
@@ -144,17 +156,18 @@ impl<E: Env> DeadLetters<E> {
                 scan.next_records(&mut self.client, PAGE_RECORDS).await?.unwrap_or_default();
         }
 
-        if let Some(original) = self.original(&letter.origin) {
-            letter.set_copy(original);
+        if let Some(original) = self.original(&letter.origin)
+            && letter.may_be_of(original)
+        {
+            letter.set_copy(&original.record);
         }
         Ok(())
     }
 
-    fn original(&self, origin: &Origin) -> Option<&Record> {
+    fn original(&self, origin: &Origin) -> Option<&ConsumedRecord> {
         let index =
             self.originals.binary_search_by_key(&origin.offset, |read| read.offset.0).ok()?;
         let found = &self.originals[index];
-        (*found.topic == origin.topic && found.partition == origin.partition)
-            .then_some(&found.record)
+        (*found.topic == origin.topic && found.partition == origin.partition).then_some(found)
     }
 }

@@ -11,7 +11,7 @@ use crate::protocol::records::compression::Codec;
 use crate::protocol::records::record::{Header, Record};
 
 /// The most that a letter takes beside its copy and the names of its topic and its group.
-const CONTEXT_BYTES: usize = 400;
+const CONTEXT_BYTES: usize = 450;
 
 /// For one offset.
 #[derive(Clone)]
@@ -108,6 +108,9 @@ impl Origin {
         add(header::GROUP, group.to_string());
         add(header::DELIVERY_COUNT, letter.due.delivery_count.to_string());
         add(header::MESSAGE, message.to_owned());
+        if letter.copy.is_err() {
+            add(header::TOPIC_ID, self.key.topic.to_string());
+        }
 
         // A compacted topic refuses a record without a key, and deletes one without a value.
         let mut omission = letter.missing_copy();
