@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use hyper_rustls::{ConfigBuilderExt, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Client, connect};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpResponseBody, HttpService,
@@ -58,6 +58,7 @@ impl S3Store {
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             // SHA-256 would cost more than all else that the broker does with a record.
             .with_unsigned_payload(true)
+            .with_checksum_algorithm(Checksum::CRC64NVME)
             .with_disable_bulk_delete(true)
             .with_http_connector(Connections::new());
         if let Some(endpoint) = &options.endpoint {
