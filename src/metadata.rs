@@ -7,6 +7,7 @@
 pub mod acls;
 pub mod apply;
 pub mod authorizer;
+mod backup_options;
 pub mod credentials;
 pub mod delta;
 pub(crate) mod events;

@@ -93,7 +93,10 @@ fn broker_options_are_kafkas() {
         "share.coordinator.state.topic.prune.interval.ms",
     ];
     let is_own = |name: &str| {
-        own.contains(&name) || name.starts_with("object.store.") || name.starts_with("backup.")
+        own.contains(&name)
+            || ["object.store.", "backup.", "restore."]
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
     };
     for option in BROKER_OPTIONS.iter().filter(|option| !is_own(option.name)) {
         agrees(option, facts.get(option.name).expect("Kafka has the option"));

@@ -21,7 +21,17 @@ const GZIP_LEVELS: Range = Range::IntOr { min: 1, max: 9, or: -1 };
 
 options! {
     /// The options of one node.
-    pub struct BrokerConfig in BROKER_OPTIONS, with [SAFEGUARDS[0], SAFEGUARDS[1], SAFEGUARDS[2]];
+    pub struct BrokerConfig in BROKER_OPTIONS, with [
+        SAFEGUARDS[0],
+        SAFEGUARDS[1],
+        SAFEGUARDS[2],
+        super::store::QUARANTINE_MS,
+        super::store::CHECK_BYTES,
+        super::store::EXCLUDED_TOPICS,
+        super::store::RESTORE_ID,
+        super::store::RESTORE_PRODUCER_ID_MIN,
+        super::store::RESTORE_SOURCES,
+    ];
 
     /// The id of this node in its cluster. It is stored in the data directory.
     node_id: i32 = "1" instead of "none" in at_least(0), "node.id", ReadOnly;
@@ -600,7 +610,8 @@ options! {
     /// Its secret.
     object_store_secret_access_key: Option<SecretKey> = "null" in any(),
         "object.store.secret.access.key", ReadOnly;
-    /// How long one call to the store may take. Most have at most 9 MiB.
+    /// How long one call to the store may take. Most have at most 9 MiB. On a slow link large ones take
+    /// turns, and get more time.
     object_store_request_timeout_ms: i32 = "30000" in at_least(1),
         "object.store.request.timeout.ms", ReadOnly;
     /// The memory for records and indexes that were read from the store.
@@ -626,7 +637,8 @@ options! {
     /// between brokers.
     backup_hold_max_ms: i32 = "250" in between(10, 10_000),
         "backup.hold.max.ms", ReadOnly;
-    /// Whether retention.ms is ignored in all topics. A restore sets this.
+    /// Whether retention.ms is ignored in all topics. Set for all brokers at run time, it also keeps the
+    /// offsets of groups. A restore sets this.
     log_retention_time_paused: bool = "false" in any(),
         "log.retention.time.paused", ClusterWide;
     /// How many bytes of a tiered partition stay on the disk; -2 means as retention.bytes.

@@ -447,7 +447,7 @@ fn start(
 ) -> Result<StartupConfig, StartupConfigError> {
     let config = BrokerConfig::resolve(&layers)?;
     check_log_dirs(&config, &layers)?;
-    if let Some((name, problem)) = super::store::unusable_option(&config) {
+    if let Some((name, problem)) = super::store::unusable_option(&config, &layers) {
         let origin = layers.startup(name).map_or(Origin::CommandLine, |it| it.origin.clone());
         return Err(StartupConfigError::Unusable {
             name: name.to_owned(),

@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::broker::BrokerConfig;
 use super::layers::Layers;
-use super::option::{Kind, OptionValue};
+use super::option::{Dynamic, Kind, Opt, OptionValue, at_least};
 use super::topic::TopicConfig;
 
 /// The option in which a cluster keeps the id of its store.
@@ -14,6 +14,47 @@ pub const TIERED: &str = "remote.storage.enable";
 pub const RETENTION_PAUSED: &str = "log.retention.time.paused";
 /// A local retention with this value is the total one.
 const AS_TOTAL: i64 = -2;
+
+pub(super) const QUARANTINE_MS: Opt = Opt::new("object.store.quarantine.ms", Kind::Long, "259200000")
+    .range(at_least(1000))
+    .doc("How long a broker watches objects that nothing names, and of whose deletion there is no record, before it deletes them.");
+pub(super) const CHECK_BYTES: Opt = Opt::new("object.store.check.bytes", Kind::Long, "67108864")
+    .range(at_least(0))
+    .doc("About how many bytes of segments a broker reads back in each sweep, to find corrupt ones. One broker reads as many of packs.");
+pub(crate) const EXCLUDED_TOPICS: Opt = Opt::new("backup.exclude.topics", Kind::String, "null")
+    .verify(check_patterns)
+    .dynamic(Dynamic::ClusterWide)
+    .doc("The topics whose records the backup leaves out, with commas between them. A name may have one *. Set it for all brokers, at run time.");
+pub(crate) const RESTORE_ID: Opt = Opt::new("restore.id", Kind::String, "null")
+    .dynamic(Dynamic::ClusterWide)
+    .doc("A restore sets this. A node that was restored from another point, or with other flags, does not start.");
+pub(crate) const RESTORE_PRODUCER_ID_MIN: Opt = Opt::new("restore.producer.id.min", Kind::Long, "0")
+    .range(at_least(0))
+    .dynamic(Dynamic::ClusterWide)
+    .doc("A restore sets this. Transactional producers with lower ids are those of the old cluster, and are fenced.");
+pub(crate) const RESTORE_SOURCES: Opt = Opt::new("restore.source.urls", Kind::String, "null")
+    .dynamic(Dynamic::ClusterWide)
+    .doc("A restore sets this to the stores that the cluster still needs. The cluster removes it when all is copied.");
+
+/// What a cluster notes about itself. It is no choice of a user.
+pub(crate) const CLUSTER_FACTS: [&str; 4] =
+    [STORE_ID, RESTORE_ID.name, RESTORE_PRODUCER_ID_MIN.name, RESTORE_SOURCES.name];
+
+impl Layers {
+    pub(crate) fn object_store_quarantine_ms(&self) -> u64 {
+        self.store_number(&QUARANTINE_MS)
+    }
+
+    pub(crate) fn object_store_check_bytes(&self) -> u64 {
+        self.store_number(&CHECK_BYTES)
+    }
+
+    fn store_number(&self, option: &'static Opt) -> u64 {
+        let text = self.startup(option.name).map_or(option.default_text(), |set| Some(&set.value));
+        let checked = text.and_then(|text| option.check(text).ok()?.parse().ok());
+        checked.expect("the start has checked it")
+    }
+}
 
 /// Without a slash at the end.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +85,16 @@ impl StoreUrl {
         is_valid
             .then(|| StoreUrl(text.to_owned()))
             .ok_or_else(|| "write s3://BUCKET/PREFIX or file:///PATH".to_owned())
+    }
+}
+
+fn check_patterns(list: &str) -> Result<(), String> {
+    let is_valid = |pattern: &str| has_only(pattern, "._-*") && pattern.matches('*').count() <= 1;
+    match list.split(',').map(str::trim).all(is_valid) {
+        true => Ok(()),
+        false => {
+            Err("write names of topics, each with at most one *: scratch,*-repartition".to_owned())
+        }
     }
 }
 
@@ -113,7 +164,14 @@ impl fmt::Debug for SecretKey {
 }
 
 /// The first option of a node that cannot work, and why.
-pub(super) fn unusable_option(config: &BrokerConfig) -> Option<(&'static str, &'static str)> {
+pub(super) fn unusable_option(
+    config: &BrokerConfig,
+    layers: &Layers,
+) -> Option<(&'static str, &'static str)> {
+    if let Some(name) = CLUSTER_FACTS.into_iter().find(|name| layers.startup(name).is_some()) {
+        return Some((name, "the cluster sets it in its metadata: remove it here"));
+    }
+
     let (has_none, no_store) =
         (config.object_store_url.is_none(), "it needs a store: set object.store.url");
     let key_id = config.object_store_access_key_id.as_deref();
@@ -126,9 +184,9 @@ pub(super) fn unusable_option(config: &BrokerConfig) -> Option<(&'static str, &'
             no_store,
         ),
         (
-            config.object_store_id.is_some(),
-            STORE_ID,
-            "the cluster sets it in its metadata: remove it here",
+            layers.startup(EXCLUDED_TOPICS.name).is_some(),
+            EXCLUDED_TOPICS.name,
+            "all brokers must agree on it: set it with `ottla config set --all-brokers`",
         ),
         (
             !has_only(&config.object_store_region, "-_"),

@@ -12,7 +12,7 @@ use crate::config::alter::{self, Changes, ListEdit, ResourceType, edit_list};
 use crate::config::cordon::CORDONED_LOG_DIRS;
 use crate::config::layers::Layers;
 use crate::config::per_listener;
-use crate::config::store::{STORE_ID, TIERED};
+use crate::config::store::{CLUSTER_FACTS, TIERED};
 use crate::controller::api_error::ApiError;
 use crate::controller::bootstrap;
 use crate::controller::context::{Context, owned_overrides};
@@ -225,8 +225,8 @@ impl AlterConfigsRequest {
                 .config(&current)
                 .keys()
                 .filter(|current| resource.configs.iter().all(|config| *config.name != ***current));
-            // A client that replaces all options knows nothing of this one.
-            let unnamed = unnamed.filter(|name| ***name != *STORE_ID);
+            // A client that replaces all options knows nothing of these.
+            let unnamed = unnamed.filter(|name| !CLUSTER_FACTS.contains(&&***name));
             let deleted = unnamed.map(|name| change(&Text::new(name), DELETE, None));
             let set = resource.configs.iter().map(|it| change(&it.name, SET, it.value.clone()));
             AlterConfigsResource {

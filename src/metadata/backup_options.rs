@@ -1,0 +1,72 @@
+//! The options of backups and restores on which all nodes must agree. Only the metadata has them. Pure.
+
+use crate::config::store::{
+    EXCLUDED_TOPICS, RESTORE_ID, RESTORE_PRODUCER_ID_MIN, RESTORE_SOURCES, RETENTION_PAUSED, TIERED,
+};
+use crate::metadata::image::{ConfigResource, MetadataImage};
+use crate::metadata::topic::Topic;
+
+impl MetadataImage {
+    pub(crate) fn backup_exclude_topics(&self) -> Option<&str> {
+        self.cluster_option(EXCLUDED_TOPICS.name)
+    }
+
+    /// Groups and transactions need the internal topics, so no pattern excludes those.
+    pub fn is_excluded_from_backup(&self, topic: &str) -> bool {
+        self.backup_exclude_topics().is_some_and(|list| is_listed(list, topic))
+            && !Topic::is_internal(topic)
+    }
+
+    pub(crate) fn restore_id(&self) -> Option<&str> {
+        self.cluster_option(RESTORE_ID.name)
+    }
+
+    pub(crate) fn restore_producer_id_min(&self) -> i64 {
+        let text = self.cluster_option(RESTORE_PRODUCER_ID_MIN.name);
+        let min: i64 = text.and_then(|text| text.parse().ok()).unwrap_or(0);
+        min.min(self.next_producer_id)
+    }
+
+    pub(crate) fn restore_source_urls(&self) -> impl Iterator<Item = &str> {
+        self.cluster_option(RESTORE_SOURCES.name).into_iter().flat_map(|list| list.split(", "))
+    }
+
+    pub(crate) fn is_retention_paused(&self) -> bool {
+        self.cluster_option(RETENTION_PAUSED).is_some_and(is_true)
+    }
+
+    pub(crate) fn has_remote_storage(&self, topic: &str) -> bool {
+        self.topic_config(topic, TIERED).is_some_and(is_true)
+    }
+
+    fn cluster_option(&self, name: &str) -> Option<&str> {
+        self.config(&ConfigResource::all_brokers()).get(name).map(|value| value.trim())
+    }
+}
+
+fn is_true(value: &str) -> bool {
+    value.trim().eq_ignore_ascii_case("true")
+}
+
+fn is_listed(list: &str, topic: &str) -> bool {
+    list.split(',').map(str::trim).any(|pattern| match pattern.split_once('*') {
+        Some((head, tail)) => topic.strip_prefix(head).is_some_and(|rest| rest.ends_with(tail)),
+        None => pattern == topic,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_has_whole_names_and_patterns_with_a_star() {
+        let list = "scratch, *-repartition,ab*ba";
+        for topic in ["scratch", "app-repartition", "abba", "ab.ba"] {
+            assert!(is_listed(list, topic), "{topic}");
+        }
+        for topic in ["scratch2", "repartition", "aba"] {
+            assert!(!is_listed(list, topic), "{topic}");
+        }
+    }
+}
