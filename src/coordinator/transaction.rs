@@ -12,6 +12,7 @@
 //! producers, `admin` those of operators; `record` has the format in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use self::partitions::AddPartitions;
@@ -20,10 +21,11 @@ use crate::coordinator::memory::Growth;
 use crate::coordinator::runtime::{
     Alarm, Context, Record, ReplayError, RequestId, StateMachine, WriteError,
 };
+use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
 use crate::types::cold::ColdCollect;
-use crate::types::{Instant, Offset};
+use crate::types::{Instant, Offset, ProducerIdAndEpoch};
 
 pub mod admin;
 pub mod end;
@@ -62,6 +64,8 @@ pub struct Transactions {
     /// Open transactions by their start, and when this coordinator first noticed them. The wall clock may
     /// go back, and then it says for a long time that a transaction has just begun.
     open_since: BTreeMap<Text, (i64, Instant)>,
+    /// Lower ids are from before a restore, which may have dropped acknowledged records of their transactions.
+    producer_id_min: i64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -121,9 +125,18 @@ impl StateMachine for Transactions {
         Ok(())
     }
 
+    fn on_metadata(&mut self, image: &Arc<MetadataImage>) {
+        self.producer_id_min = image.restore_producer_id_min();
+    }
+
     fn on_loaded(&mut self, ctx: &mut TransactionContext<'_>) {
         let decided = self.by_id.iter().filter(|(_, it)| it.state.is_prepared());
         self.work.extend(decided.map(|(id, _)| Work::End(id.clone())));
+
+        let orphaned = self.by_id.iter().filter(|(_, known)| self.was_open_at_restore(known));
+        let aborts: Vec<Work> = orphaned.map(|(id, _)| Work::Abort(id.clone())).collect();
+        self.work.extend(aborts);
+
         let TransactionConfig { timeout_interval_ms, expiration_interval_ms, .. } = ctx.config;
         ctx.schedule(ctx.after_ms(timeout_interval_ms), TransactionTimer::Timeouts);
         ctx.schedule(ctx.after_ms(expiration_interval_ms), TransactionTimer::Expiration);
@@ -184,7 +197,22 @@ impl Transactions {
         let noticed = self.open_since.get(id).filter(|(started_ms, _)| {
             open.state == TransactionState::Ongoing && *started_ms == open.started_ms
         });
-        open.is_late(ctx.wall_ms) || noticed.is_some_and(|(_, at)| ctx.now.since(*at) > timeout)
+        self.was_open_at_restore(open)
+            || open.is_late(ctx.wall_ms)
+            || noticed.is_some_and(|(_, at)| ctx.now.since(*at) > timeout)
+    }
+
+    fn predates_restore(&self, producer: ProducerIdAndEpoch) -> bool {
+        (0..self.producer_id_min).contains(&producer.id.0)
+    }
+
+    fn was_open_at_restore(&self, known: &Transaction) -> bool {
+        known.state == TransactionState::Ongoing && self.predates_restore(known.producer)
+    }
+
+    /// A higher epoch would not fence such a producer: it may have any epoch from after the restore point.
+    fn check_restore(&self, producer: ProducerIdAndEpoch) -> Result<(), ErrorCode> {
+        if self.predates_restore(producer) { Err(ErrorCode::ProducerFenced) } else { Ok(()) }
     }
 
     pub fn take_work(&mut self) -> BTreeSet<Work> {

@@ -35,6 +35,10 @@ impl Groups {
         id: &Text,
         ctx: &mut GroupContext<'_>,
     ) -> Result<(), WriteError> {
+        if self.image.as_ref().is_some_and(|image| image.is_retention_paused()) {
+            return Ok(());
+        }
+
         let group = self.groups.get_mut(id).expect("it is one of them");
         let Some(start_ms) = group.retention_start_ms(ctx)? else { return Ok(()) };
         let is_old = |offset: &CommittedOffset| {

@@ -48,6 +48,7 @@ impl Transactions {
         ctx: &mut TransactionContext<'_>,
     ) -> Result<ProducerIdAndEpoch, Refusal> {
         let EndTransaction { id, aborts, version, .. } = requested;
+        self.check_restore(requested.producer)?;
         let known = self.by_id.get(id).ok_or(ErrorCode::InvalidProducerIdMapping)?;
         let found = match *version < EPOCHS_RAISED_SINCE {
             true => known.find_by_state(requested)?,

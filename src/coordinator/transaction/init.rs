@@ -30,6 +30,7 @@ impl Transactions {
         ctx: &mut TransactionContext<'_>,
     ) -> Result<ProducerIdAndEpoch, Refusal> {
         let InitProducer { id, timeout_ms, expected, first_epoch } = requested;
+        expected.map_or(Ok(()), |producer| self.check_restore(producer))?;
         let Some(known) = self.by_id.get(id) else {
             let producer_id = spare.ok_or(Refusal::NeedsProducerId)?;
             assert!((0..=EPOCH_MAX).contains(first_epoch), "a producer can have this epoch");
@@ -61,6 +62,11 @@ impl Transactions {
             let next = known.decided(true, by, spare, ctx.wall_ms)?;
             self.store(id, next, ctx)?;
             return Err(ErrorCode::ConcurrentTransactions.into());
+        }
+        let mut known = known.clone();
+        if self.predates_restore(known.producer) {
+            // With its epochs used up, the producer gets a new id.
+            known.producer.epoch = EPOCH_MAX;
         }
         let next = known.initialized(expected, spare, *timeout_ms, ctx.wall_ms)?;
         let producer = next.producer;

@@ -92,6 +92,7 @@ impl Transactions {
 
     /// Whether the producer may take part in a transaction now.
     fn check_producer(&self, id: &str, producer: ProducerIdAndEpoch) -> Result<(), ErrorCode> {
+        self.check_restore(producer)?;
         let known = self.by_id.get(id).ok_or(ErrorCode::InvalidProducerIdMapping)?;
         if known.state.is_prepared() && producer == known.next_producer() {
             return Err(ErrorCode::ConcurrentTransactions);

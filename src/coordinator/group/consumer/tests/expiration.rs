@@ -1,6 +1,8 @@
 //! When the offsets of a consumer group expire.
 
 use super::*;
+use crate::config::store::RETENTION_PAUSED;
+use crate::metadata::image::{ConfigOverrides, ConfigResource};
 
 const RETENTION_MS: u64 = 100_000;
 const SHORT: GroupConfig = GroupConfig {
@@ -56,5 +58,19 @@ fn offsets_stay_while_the_topics_of_a_new_member_are_looked_up() {
     let mut world = quiet_group();
     Consumer { regex: Some("a.*".into()), ..Consumer::new("m2", &[]) }.beat(&mut world).unwrap();
     world.pass(5000);
+    assert!(world.has_offsets());
+}
+
+#[test]
+fn offsets_stay_while_retention_is_paused() {
+    let mut world = quiet_group();
+    let mut image = (*world.image).clone();
+    let paused = ConfigOverrides::from([(RETENTION_PAUSED.into(), "true".into())]);
+    image.configs.insert(ConfigResource::all_brokers(), paused.into());
+    world.shard.on_event(moment(world.now_ms), &mut world.log, |groups, _| {
+        groups.on_metadata(&image.into())
+    });
+
+    world.pass(2 * RETENTION_MS);
     assert!(world.has_offsets());
 }
