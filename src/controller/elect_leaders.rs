@@ -13,7 +13,7 @@ use crate::controller::context::Context;
 use crate::controller::elections::BrokerPresence;
 use crate::controller::partition_change::{Election, Target};
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
-use crate::metadata::topic::{PartitionRegistration, Topic};
+use crate::metadata::topic::{DIRECTORY_UNASSIGNED, PartitionRegistration, Topic};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
@@ -107,7 +107,16 @@ fn elect_named(
         if !seen.insert((topic.id, index)) {
             return Err(not_needed());
         }
-        records.push(elect(broker_presence, election, (topic, index), partition)?);
+        let elected = match elect(broker_presence, election, (topic, index), partition) {
+            Err(error)
+                if error.code == ErrorCode::EligibleLeadersNotAvailable
+                    && context.image.has_remote_storage(name) =>
+            {
+                elect_on_new_disk(broker_presence, topic, index).ok_or(error)
+            }
+            elected => elected,
+        };
+        records.push(elected?);
         Ok(())
     };
     let mut results = Vec::with_capacity(requested.len());
@@ -199,6 +208,24 @@ fn give_up_peers(
         eligible_leader_replicas: (!partition.elr.is_empty()).then(Vec::new),
         ..PartitionChangeRecord::default()
     }
+}
+
+/// Elects a replica whose directory is gone. Its log is empty, and goes on where the object store ends.
+fn elect_on_new_disk(
+    broker_presence: &BrokerPresence<'_>,
+    topic: &Topic,
+    index: i32,
+) -> Option<MetadataRecord> {
+    let partition = topic.partition(index)?;
+    partition.replicas.iter().enumerate().find_map(|(place, &replica)| {
+        let mut presence = *broker_presence;
+        presence.relocated = Some(replica);
+        let mut target = Target::with_isr(partition, partition.isr.clone());
+        *target.directories.get_mut(place)? = DIRECTORY_UNASSIGNED;
+
+        let record = presence.topic(topic).change(index, partition, target, Election::Unclean)?;
+        (record.leader == replica.0).then(|| record.into())
+    })
 }
 
 fn has_preferred_leader(partition: &PartitionRegistration) -> bool {
