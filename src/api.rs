@@ -79,6 +79,7 @@ mod list_offsets;
 mod list_transactions;
 mod metadata;
 mod meter;
+mod object_store;
 pub(crate) mod offloaded;
 mod offset_commit;
 mod offset_delete;

@@ -90,7 +90,7 @@ enum Command {
     /// Inspect or format the log directories of a stopped node.
     #[command(subcommand, after_help = STORAGE_EXAMPLES)]
     Storage(storage::Command),
-    /// List and verify the restore points of a backup, without a cluster.
+    /// List, verify, repair, make and delete the restore points of a backup.
     #[command(subcommand, after_help = backup::EXAMPLES)]
     Backup(backup::Command),
     /// Make a node of a new cluster from a backup, or bring one topic back.

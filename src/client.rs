@@ -44,6 +44,8 @@ pub mod queue;
 pub mod retry;
 pub mod security;
 pub mod share;
+#[doc(hidden)]
+pub mod store;
 pub(crate) mod web;
 
 #[derive(Clone, Debug)]

@@ -310,6 +310,17 @@ impl<E: Env> Log<E> {
         Ok(ReadPlan::new(&self.segments, wanted, end, self.has_gaps()))
     }
 
+    /// As `read`, also below the start while a segment still has those records.
+    pub(crate) fn read_undeleted(
+        &self,
+        wanted: &ReadRequest,
+    ) -> Result<ReadPlan<E>, OffsetOutOfRange> {
+        match (self.first_base()..self.start()).contains(&wanted.from) {
+            true => Ok(ReadPlan::new(&self.segments, wanted, self.end(), self.has_gaps())),
+            false => self.read(wanted),
+        }
+    }
+
     /// Prepares a search by time.
     pub fn timestamp_lookup(&self) -> TimestampLookup<E> {
         let (start, end) = (self.start(), self.end());

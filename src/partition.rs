@@ -59,6 +59,7 @@ pub mod produce;
 pub mod relocation;
 pub mod replica;
 pub mod replication;
+mod store_end;
 pub mod tier;
 mod unknown_producers;
 pub(crate) mod upload;
@@ -292,6 +293,7 @@ impl<E: Env> Partition<E> {
         let now = self.env.clock().now();
         let mut state = self.lock();
         state.replica.on_isr_from_controller(registration);
+        state.await_store_end(registration, now);
         state.is_under_replicated = registration.isr.len() < registration.replicas.len();
         self.apply(&mut state, |replica, effects| {
             replica.on_registration(registration, active, now, effects);

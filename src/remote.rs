@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! cluster                              whose store this is (`identity`)
+//! brokers/<id>                         how far the metadata was when this broker last wrote (`identity`)
+//! reserve                              is deleted to make room in a full store
 //! topics/<id>/<partition>/manifest     the segments of a partition (`manifest`); replaced by compare-and-swap
 //! topics/<id>/<partition>/<object>     their batches and indexes (`block`)
 //! backup                               the first and the last restore point (`catalog`)
@@ -9,18 +11,25 @@
 //! packs/<object>                       its metadata, and the batches that no segment had yet
 //! ```
 //!
-//! **Invariant.** An object is stored before anything names it, and deleted only when nothing can name it again.
+//! **Invariant.** An object is stored before anything names it, and deleted only as `deletion` decides.
 
 pub mod block;
 pub mod bucket;
 pub(crate) mod buffers;
 pub mod catalog;
+pub mod deletion;
 pub mod format;
 pub mod identity;
+pub mod inspect;
+mod link;
 pub mod manifest;
 pub(crate) mod parallel;
 pub mod point;
 pub mod point_reader;
+pub mod rebuild;
+pub mod reconcile;
+pub mod repair;
+mod salvage;
 #[cfg(test)]
 mod tests;
 pub mod uncommitted;

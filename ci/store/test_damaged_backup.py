@@ -55,7 +55,7 @@ def test_a_lost_catalog_is_rebuilt(new, node, folder, root):
     assert restored(new, node, folder) == "a\nb\n"
 
 
-def test_the_backup_goes_on_without_a_lost_point_once_the_catalog_is_deleted(new, node, folder, root):
+def test_the_backup_goes_on_without_a_lost_point(new, node, folder, root):
     wait_until(lambda: not (root / f"points/{0:012}").exists())
     node.kill()
     last = newest(folder)["point"]
@@ -65,7 +65,6 @@ def test_the_backup_goes_on_without_a_lost_point_once_the_catalog_is_deleted(new
             path.unlink()
     wait_for_warning(node.start(), lost)
     ottla(node, "produce", "t", stdin="b\n")
-    (root / "backup").unlink()
     assert next_point(folder)["point"] >= last
     assert restored(new, node, folder) == "a\nb\n"
 
@@ -74,7 +73,8 @@ def test_an_emptied_store_gets_no_points_until_it_is_given_up(new, node, folder,
     root.rename(tmp_path / "unmounted")
     root.mkdir(exist_ok=True)
     wait_until(lambda: metric(node, "ottla_backup_age_seconds") > 3)
-    assert not rows(None, "backup", "list", *source(folder), code=None)
+    # The point that was being made may have landed there.
+    assert [row["state"] for row in rows(None, "backup", "list", *source(folder), code=None)] in ([], ["damaged"], ["partial"])
     ottla(node, "config", "unset", "--all-brokers", "object.store.id")
     node.kill()
     shutil.rmtree(root)
@@ -97,17 +97,25 @@ def test_points_are_partial_while_a_tiered_segment_is_lost(new, folder, root):
     [path] = root.glob("topics/*/0/0*")
     path.unlink()
     wait_for_warning(node, path)
-    wait_until(lambda: newest(folder)["state"] != "complete")
+    wait_until(lambda: newest(folder)["state"] == "partial")
     ottla(node, "produce", "t", stdin="b\n")
     ottla(node, "topic", "trim", "t:0", "--before", 1, "--yes")
     assert restored(new, node, folder) == "b\n"
 
 
-def test_points_are_partial_until_a_lost_manifest_is_given_up(new, node, folder, root):
+def test_a_running_leader_writes_its_lost_manifest_again(new, node, folder, root):
     [path] = root.glob("topics/*/0/manifest")
     path.unlink()
-    wait_for_warning(node, path)
-    wait_until(lambda: newest(folder)["state"] != "complete")
+    wait_until(path.exists)
+    assert restored(new, node, folder) == "a\n"
+
+
+def test_points_are_partial_until_a_lost_manifest_is_given_up(new, node, folder, root):
+    [path] = root.glob("topics/*/0/manifest")
+    node.kill()
+    path.unlink()
+    wait_for_warning(node.start(), path)
+    wait_until(lambda: newest(folder)["state"] == "partial")
     node.kill()
     shutil.rmtree(path.parent)
     assert restored(new, node.start(), folder) == "a\n"

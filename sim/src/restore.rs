@@ -33,6 +33,9 @@ use ottla::env::Env;
 /// The restore points expire, and a full sweep follows.
 const SETTLE_MAX: Duration = Duration::from_secs(400);
 const CLIENT_MAX: Duration = Duration::from_secs(300);
+/// After the faults, an operator looks so often for gaps between the store and the disks.
+const GAP_LOOKS: u32 = 12;
+const GAP_PATIENCE: Duration = Duration::from_secs(10);
 const SECOND_URL: &str = "s3://bucket/second";
 const SECOND_CLUSTER_ID: &str = "restored-cluster";
 
@@ -42,6 +45,13 @@ pub type Remains = Arc<Mutex<Option<Objects>>>;
 pub fn watch_store(world: &World, plan: &Plan, checker: &Arc<StateChecker>) -> Remains {
     let remains = Remains::default();
     let Some(planned) = &plan.store else { return remains };
+    for look in 1..=GAP_LOOKS {
+        let later = world.clone();
+        let checker = checker.clone();
+        let at = Duration::from_millis(plan.lasts_ms) + GAP_PATIENCE * look;
+        world.scheduler.run_at(at, move || checker.trim_gaps(&later));
+    }
+
     let (seen, checker) = (world.clone(), checker.clone());
     world.store.set_faults(planned.faults.clone());
     world.store.set_observer(Some(Arc::new(move |url, old, objects| {
@@ -223,8 +233,7 @@ async fn restore_and_serve(
         PointReader::open(&source(&env, &plan)?, point).await.map_err(|it| it.to_string())?;
     let options = RestoreOptions {
         brokers: plan.brokers().map(id_of).cold_collect(),
-        downloads: false,
-        topic: None,
+        ..RestoreOptions::default()
     };
     let (start, begun) = (broker::settings(&plan, node)?, env.scheduler().now());
     ottla::server::restore::restore(

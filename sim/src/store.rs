@@ -54,6 +54,8 @@ pub enum StoreFaultKind {
     CorruptBody,
     /// A listing lacks new names, and has deleted ones.
     OldListing,
+    /// Writes are refused, and all else works.
+    Full,
 }
 
 #[derive(Clone)]
@@ -111,6 +113,14 @@ impl SimStore {
         look(&mut self.state().objects)
     }
 
+    /// An operator's write, if the object is still `old`.
+    pub fn replace(&self, url: &str, old: &Bytes, new: Bytes) {
+        let mut state = self.state();
+        if state.objects.get(url) == Some(old) {
+            state.change(url, Some(new));
+        }
+    }
+
     pub fn landed_at(&self) -> Duration {
         self.state().landed_at
     }
@@ -151,7 +161,7 @@ impl StoreClient {
         + 'static,
     ) -> StoreCall<'_, T> {
         use StoreFaultKind::{
-            ErrorAfterEffect, ExpiredCredentials, LandsLate, Silent, Slow, SlowDown,
+            ErrorAfterEffect, ExpiredCredentials, Full, LandsLate, Silent, Slow, SlowDown,
         };
         let (store, node, url, now) = (
             self.store.clone(),
@@ -168,11 +178,12 @@ impl StoreClient {
             .iter()
             .filter(applies)
             .find(|it| prng.between(0..100) < it.percent)
-            .map(|it| it.kind);
+            .map(|it| it.kind)
+            .filter(|kind| *kind != Full || verb == "PUT");
         let [there, back] = [LandsLate, Slow]
             .map(|slow| prng.log_duration(if fault == Some(slow) { DELAY } else { LATENCY }));
         let (done, result) = oneshot::channel();
-        if !matches!(fault, Some(Silent | SlowDown | ExpiredCredentials)) {
+        if !matches!(fault, Some(Silent | SlowDown | ExpiredCredentials | Full)) {
             *landed_at = (now + there).max(*landed_at);
             self.store.scheduler.run_after(there, move || {
                 store.trace.record(
@@ -189,6 +200,7 @@ impl StoreClient {
                 Some(Silent) => std::future::pending().await,
                 Some(SlowDown) => unknown("503 SlowDown"),
                 Some(ExpiredCredentials) => Err(StoreError::Denied("ExpiredToken".to_string())),
+                Some(Full) => unknown("507 StorageFull"),
                 Some(LandsLate) => unknown("connection reset"),
                 Some(ErrorAfterEffect) => {
                     result.await.map(|_| unknown("500 InternalError")).expect("it is scheduled")

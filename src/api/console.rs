@@ -19,6 +19,7 @@ use super::{
 use crate::broker::Broker;
 use crate::broker::console::Sample;
 use crate::client::envelope::{Caller, LENGTH_BYTES};
+use crate::client::store::BACKUP_NOW;
 use crate::config::listener::ListenerRole;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -228,12 +229,17 @@ pub(super) fn relay<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
     let (api, version) = (request.frame.api, request.frame.version);
     let is_of_brokers = request.ctx.client.listener.role != ListenerRole::Controller;
     let decoded = (is_of_brokers && version == 0).then(|| request.decode::<EnvelopeRequest>());
-    let decoded = decoded
-        .and_then(Result::ok)
-        .filter(|it| [MARK, PEER_MARK].iter().any(|mark| it.1.request_data.starts_with(mark)));
+    let decoded = decoded.and_then(Result::ok).filter(|it| {
+        [MARK, PEER_MARK, BACKUP_NOW].iter().any(|mark| it.1.request_data.starts_with(mark))
+    });
     let Some((ctx, envelope, encoder)) = decoded else {
         return Stage::Answered(Response::Close(RequestError::UnsupportedVersion { api, version }));
     };
+    if envelope.request_data.starts_with(BACKUP_NOW) {
+        return Stage::Submitted(Box::pin(async move {
+            encoder.encode(&super::object_store::backup_now(&ctx).await, Vec::new())
+        }));
+    }
     if envelope.request_data.starts_with(PEER_MARK) {
         return Stage::Submitted(Box::pin(async move {
             let served =

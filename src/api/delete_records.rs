@@ -94,21 +94,24 @@ async fn end_deletion<E: Env>(
     (requested, start): (i64, Offset),
     deadline: Instant,
 ) -> Result<Offset, ErrorCode> {
-    check_deleted(ctx, partition, start)?;
     let clock = ctx.broker.env().clock();
     let limit = deadline.since(clock.now());
     let deleting = async {
-        let (on_disks, tiering) =
-            (partition.wait_for_low_watermark(start).await?, ctx.broker.tiering());
-        if !tiering.has_records(partition) {
-            return Ok(on_disks);
+        let tiering = ctx.broker.tiering();
+        let mut in_store = Offset(i64::MAX);
+        if tiering.has_records(partition) {
+            let to = if requested == HIGH_WATERMARK { start } else { Offset(requested) };
+            in_store = tiering
+                .delete_records(partition, to)
+                .await
+                .map_err(|error| ErrorCode::from(&error))?;
         }
-        let to = if requested == HIGH_WATERMARK { start } else { Offset(requested) };
-        tiering.delete_records(partition, to).await.map(|in_store| in_store.min(on_disks))
+
+        check_deleted(ctx, partition, start)?;
+        let on_disks = partition.wait_for_low_watermark(start).await;
+        on_disks.map(|start| start.min(in_store)).map_err(|error| ErrorCode::from(&error))
     };
-    let replicated = clock.timeout(limit, deleting).await;
-    let low_watermark = replicated.map_err(|_| ErrorCode::RequestTimedOut)?;
-    low_watermark.map_err(|error| ErrorCode::from(&error))
+    clock.timeout(limit, deleting).await.map_err(|_| ErrorCode::RequestTimedOut)?
 }
 
 /// Checks that the log starts at the requested offset or later.

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::{RequestContext, broker_loggers};
+use crate::client::store::status_request;
 use crate::config::alter::ResourceType;
 use crate::config::describe::{
     ConfigEntry, describe_broker, describe_cluster, describe_stored, describe_topic,
@@ -34,6 +35,10 @@ pub async fn handle<E: Env>(
     request: DescribeConfigsRequest,
     access: Access,
 ) -> DescribeConfigsResponse {
+    if request.resources == status_request(ctx.broker.node().0).resources {
+        return Box::pin(super::object_store::status(&ctx, access)).await;
+    }
+
     let image = ctx.broker.image();
     // A resource that is named twice is described once, because a description is long.
     let mut answered = BTreeSet::new();

@@ -1,29 +1,28 @@
-//! `ottla backup`: lists and verifies restore points. It reads the store, and needs no cluster.
+//! `ottla backup`: lists, verifies, repairs, makes and deletes restore points. Only `now` needs a cluster.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use clap::{Args, Subcommand};
-use ottla::client::offsets::Position;
-use ottla::config::builder::StartupConfig;
-use ottla::config::store::StoreUrl;
-use ottla::env::erased::DynEnv;
+use clap::Subcommand;
+use ottla::client::store::{PointOutcome, backup_now};
 use ottla::env::store::StoreError;
 use ottla::env::tokio::TokioEnv;
-use ottla::remote::bucket::{Bucket, RemoteCause, RemoteError};
-use ottla::remote::catalog::Catalog;
+use ottla::remote::bucket::{RemoteCause, RemoteError};
 use ottla::remote::point::{PointId, RestorePoint};
-use ottla::remote::point_reader::PointReader;
-use ottla::types::cold::ColdSort;
+use ottla::types::cold::ColdCollect;
 use ottla::types::date;
 use serde_json::json;
 
-use super::escape::quoted;
+use self::source::{Points, Source, Store, Wanted};
 use super::failure::Failure;
 use super::partitions::plural;
-use super::refusal::{CHECK_FAILED, NO_ANSWER, NOT_ALLOWED, NOT_FOUND};
-use super::storage::{self, Configuration};
+use super::refusal::{CHECK_FAILED, NO_ANSWER, NOT_ALLOWED, NOT_FOUND, failed};
+use super::session::{self, Flags, Session};
 use super::table::{Printer, size};
-use super::{output, position, progress};
+use super::{progress, storage};
+
+mod repair;
+pub mod source;
 
 pub const EXAMPLES: &str = "\
 Examples:
@@ -40,11 +39,14 @@ pub enum Command {
         /// How many points to show
         #[arg(short = 'n', long, value_name = "N", default_value_t = 10)]
         limit: usize,
+        /// Do not look whether the objects of the points exist
+        #[arg(long)]
+        quick: bool,
         /// Print JSON, one object a line
         #[arg(long)]
         json: bool,
     },
-    /// Read all records of a restore point, and check them
+    /// Read all records of a restore point and of the tiered topics, and check them
     #[command(after_help = "Examples:\n  ottla backup verify --from file:///mnt/backup")]
     Verify {
         #[command(flatten)]
@@ -53,28 +55,17 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-}
-
-#[derive(Args, Clone, Debug)]
-pub struct Source {
-    /// The object.store.url of the cluster that made the backup
-    #[arg(long, value_name = "URL", value_parser = StoreUrl::parse)]
-    from: StoreUrl,
-    /// The last point up to this time: 2026-01-31T08:00 (UTC), -1h, or milliseconds since 1970 [default: the newest]
-    #[arg(long, value_name = "TIME", value_parser = time, allow_hyphen_values = true)]
-    at: Option<i64>,
-    /// The point with this number, also if it is partial
-    #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
-    point: Option<u64>,
-    #[command(flatten)]
-    pub configuration: Configuration,
-}
-
-fn time(text: &str) -> Result<i64, String> {
-    match position::position(&format!("@{}", text.trim_start_matches('@'))) {
-        Ok(Position::Time { timestamp_ms }) => Ok(timestamp_ms),
-        _ => Err(format!("{} is not a time: use 2026-01-31T08:00 or -1h", quoted(text))),
-    }
+    /// Have a running cluster make a restore point, and wait for it
+    #[command(after_help = "Examples:\n  ottla backup now -b localhost:9092")]
+    Now(Flags),
+    /// Rebuild lost, corrupt or outdated manifests and the list of points; it deletes no records
+    #[command(after_help = "Examples:\n  ottla backup repair --from file:///mnt/backup --dry-run")]
+    Repair(repair::Repair),
+    /// Delete restore points, also in a full store
+    #[command(
+        after_help = "Examples:\n  ottla backup delete --from file:///mnt/backup --before -24h --yes"
+    )]
+    Delete(repair::Delete),
 }
 
 impl From<RemoteError> for Failure {
@@ -99,162 +90,184 @@ pub fn name_of(point: PointId) -> String {
     format!("point {} of {}", point.number, date::format(point.time_ms).unwrap_or_default())
 }
 
-impl Source {
-    /// The last point that the flags allow, which may be partial.
-    async fn find(
-        &self,
-        env: &TokioEnv,
-        start: &StartupConfig,
-    ) -> Result<(Bucket<DynEnv>, Catalog, RestorePoint), Failure> {
-        let url = &self.from.0;
-        let bucket = Bucket::open(&DynEnv::new(env.clone()), url, &start.config)
-            .map_err(|it| Failure::Config(vec![it.to_string()]))?;
-        let (catalog, _) = bucket.catalog().await?;
-        if catalog.last().is_none() {
-            return Err(not_found(format!(
-                "{url} has no restore point: check the URL, and backup.enable of its cluster"
-            )));
-        }
-        let found = match self.point {
-            Some(number) if (catalog.first..catalog.end).contains(&number) => {
-                Some(bucket.point(number).await?)
-            }
-            Some(_) => None,
-            None => bucket.point_at(catalog, self.at.unwrap_or(i64::MAX)).await?,
-        };
-        let Some(point) = found else {
-            let oldest = name_of(bucket.point(catalog.first).await?.id);
-            return Err(not_found(format!(
-                "{url} has no such restore point: it has those from {oldest} to point {}",
-                catalog.end - 1
-            )));
-        };
-        Ok((bucket, catalog, point))
-    }
-
-    /// Without a time or a number, a `topic` that was deleted is sought in earlier points.
-    pub async fn open(
-        &self,
-        env: &TokioEnv,
-        start: &StartupConfig,
-        topic: Option<&str>,
-    ) -> Result<PointReader<DynEnv>, Failure> {
-        let (bucket, catalog, mut point) = self.find(env, start).await?;
-        if let Some(topic) = topic.filter(|_| self.at.is_none() && self.point.is_none()) {
-            point = last_with_topic(&bucket, catalog, point, topic).await?;
-        }
-        if !point.stale.is_empty() {
-            let partial = format!(
-                "{} is partial: it lacks the last records of {}, and may tear transactions",
-                name_of(point.id),
-                plural(point.stale.len(), "partition")
-            );
-            let advice = format!("{partial}; --point {} takes it all the same", point.id.number);
-            if self.point.is_none() {
-                point = bucket
-                    .complete_point(catalog, &point)
-                    .await?
-                    .ok_or_else(|| not_found(advice.clone()))?;
-            }
-            output::warn(if self.point.is_none() { &advice } else { &partial });
-        }
-        let reader = PointReader::open(&bucket, point).await?;
-        match topic.filter(|name| reader.image.topic(name).is_none()) {
-            Some(name) => Err(not_found(format!(
-                "{} has no topic {}",
-                name_of(reader.point.id),
-                quoted(name)
-            ))),
-            None => Ok(reader),
-        }
-    }
-}
-
-/// Points share their metadata until it changes, so this reads few of them.
-async fn last_with_topic(
-    bucket: &Bucket<DynEnv>,
-    catalog: Catalog,
-    mut point: RestorePoint,
-    topic: &str,
-) -> Result<RestorePoint, Failure> {
-    let bar = progress::items(catalog.end - catalog.first).with_message("searching");
-    while PointReader::open(bucket, point.clone()).await?.image.topic(topic).is_none() {
-        let earlier = (catalog.first..point.metadata.serial.min(point.id.number)).next_back();
-        point = bucket
-            .point(earlier.ok_or_else(|| {
-                not_found(format!("no restore point has a topic {}", quoted(topic)))
-            })?)
-            .await?;
-        bar.set_position(catalog.end - point.id.number);
-    }
-    Ok(point)
-}
-
 pub fn run(command: &Command) -> Result<(), Failure> {
-    let (Command::List { source, json, .. } | Command::Verify { source, json }) = command;
-    let (start, runtime) = (storage::load_with(&source.configuration, None)?, storage::runtime()?);
-    let (env, output) =
-        (TokioEnv::new(runtime.handle().clone()), Printer::new(*json, Box::new(io::stdout())));
-    runtime.block_on(async {
-        match command {
-            Command::List { limit, .. } => {
-                list(source.find(&env, &start).await?, *limit, output).await
-            }
-            Command::Verify { .. } => verify(&source.open(&env, &start, None).await?, output).await,
+    match command {
+        Command::List { source, limit, quick, json } => {
+            with_store(&source.store, *json, async |points, output| {
+                let listed = read_points(points, source.find(points).await?, *limit).await?;
+                let damage =
+                    if *quick { None } else { Some(points.bucket.damaged_points(&listed).await?) };
+                list(points, &listed, damage, output).await
+            })
         }
-    })
+        Command::Verify { source, json } => {
+            with_store(&source.store, *json, async |points, output| {
+                verify(source, points, output).await
+            })
+        }
+        Command::Now(flags) => session::run(flags, now),
+        Command::Repair(repair) => {
+            with_store(&repair.store, repair.json, async |points, output| {
+                repair.run(points, output).await
+            })
+        }
+        Command::Delete(delete) => {
+            with_store(&delete.store, delete.json, async |points, output| {
+                delete.run(points, output).await
+            })
+        }
+    }
 }
 
-async fn list(
-    (bucket, catalog, last): (Bucket<DynEnv>, Catalog, RestorePoint),
+fn with_store(
+    store: &Store,
+    json: bool,
+    command: impl AsyncFnOnce(&Points, Printer) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let start = storage::load_with(&store.configuration, None)?;
+    let runtime = storage::runtime()?;
+    let points = runtime.block_on(store.open(&TokioEnv::new(runtime.handle().clone()), &start))?;
+    runtime.block_on(command(&points, Printer::new(json, Box::new(io::stdout()))))
+}
+
+async fn now(mut session: Session) -> Result<(), Failure> {
+    let what = "no complete restore point was made";
+    let why = match backup_now(&mut session.client, session.timeout).await.map_err(failed(what))? {
+        PointOutcome::Complete { number, time_ms } if session.output.json => {
+            return session.output.object(&json!({"point": number, "time_ms": time_ms}));
+        }
+        PointOutcome::Complete { number, time_ms } => {
+            return session.output.text(&format!("Made {}.", name_of(PointId { number, time_ms })));
+        }
+        PointOutcome::BackupIsOff => "the broker lacks backup.enable=true",
+        PointOutcome::Failed => "see `ottla cluster health`, and the warnings of the brokers",
+    };
+    Err(Failure::Request { code: CHECK_FAILED, line: format!("{what}: {why}") })
+}
+
+async fn read_points(
+    points: &Points,
+    last: RestorePoint,
     limit: usize,
+) -> Result<Vec<RestorePoint>, Failure> {
+    let mut numbers = (points.catalog.first..=last.id.number).rev().take(limit);
+    let bar = progress::items(numbers.clone().count() as u64).with_message("reading");
+
+    let mut all = Vec::new();
+    while let Some(point) = points.bucket.readable_point(&mut numbers).await? {
+        all.push(point);
+        bar.inc(1);
+    }
+    Ok(all)
+}
+
+/// `damage` is `None` if the objects were not looked up.
+async fn list(
+    points: &Points,
+    listed: &[RestorePoint],
+    damage: Option<BTreeMap<u64, RemoteError>>,
     mut output: Printer,
 ) -> Result<(), Failure> {
-    let numbers = (catalog.first..=last.id.number).rev().take(limit);
-    let (bar, mut rows) =
-        (progress::items(numbers.clone().count() as u64).with_message("reading"), Vec::new());
-    for number in bar.wrap_iter(numbers) {
-        let RestorePoint { id, stale, partitions, .. } = bucket.point(number).await?;
-        rows.push(json!({
-            "point": number,
+    let row = |RestorePoint { id, stale, partitions, .. }: &RestorePoint| {
+        let state = match &damage {
+            _ if !stale.is_empty() => "partial",
+            None => "unchecked",
+            Some(damage) if damage.contains_key(&id.number) => "damaged",
+            Some(_) => "complete",
+        };
+        json!({
+            "point": id.number,
             "time": date::format(id.time_ms),
             "time_ms": id.time_ms,
-            "state": if stale.is_empty() { "complete" } else { "partial" },
+            "state": state,
             "stale_partitions": stale.len(),
             "offsets": partitions.values().map(|it| it.cut.end.0 - it.cut.start.0).sum::<i64>(),
-        }));
+        })
+    };
+    output.rows(&["point", "time", "state", "offsets"], &Vec::from_iter(listed.iter().map(row)))?;
+
+    if let Some((number, error)) = damage.as_ref().and_then(BTreeMap::last_key_value) {
+        output.text(&format!("point {number} needs {error}"))?;
     }
-    output.rows(&["point", "time", "state", "offsets"], &rows)?;
-    let (count, oldest) =
-        ((catalog.end - catalog.first) as usize, bucket.point(catalog.first).await?.id);
-    output.text(&format!("{}; the oldest is {}", plural(count, "restore point"), name_of(oldest)))
+    let count = plural((points.catalog.end - points.catalog.first) as usize, "restore point");
+    output.text(&format!("{count}; the oldest is {}", name_of(points.oldest().await?.id)))
 }
 
-async fn verify(reader: &PointReader<DynEnv>, mut output: Printer) -> Result<(), Failure> {
-    let (bar, id) = (progress::bytes(0).with_message("verifying"), reader.point.id);
-    let errors: Vec<RemoteError> = match reader.logs(&|_| true).await {
-        Err(error) if error.is_damage() => vec![error],
-        logs => {
-            let logs = logs?;
-            bar.set_length(logs.iter().map(|it| it.bytes_from(it.cut.start)).sum());
-            reader.verify(&logs, &|bytes| bar.inc(bytes)).await?.into_iter().flatten().collect()
+async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result<(), Failure> {
+    let mut problems = BTreeSet::new();
+    let mut reader = None;
+    let mut only_partial = None;
+    if points.catalog.last().is_some() || !source.takes_newest() {
+        match source
+            .complete(points, source.find(points).await?, Wanted::AllBut(&BTreeSet::new()))
+            .await
+        {
+            Err(Failure::Data(line)) => _ = problems.insert(line),
+            Err(failure) if failure.code() == NOT_FOUND => only_partial = Some(failure),
+            opened => reader = Some(opened?),
         }
-    };
-    let (bytes, topics) = (bar.position(), reader.image.topics.len());
+    }
+
+    let bar = progress::bytes(0).with_message("verifying");
+    let mut logs = Vec::new();
+    let mut verified = Vec::new();
+    if let Some(reader) = &reader {
+        logs = reader.logs_with_holes(&|_| true).await?;
+        bar.set_length(logs.iter().map(|log| log.bytes_from(log.cut.start)).sum());
+        problems.extend(
+            reader.verify(&logs, &|bytes| bar.inc(bytes)).await?.iter().map(ToString::to_string),
+        );
+        let topics = plural(reader.image.topics.len(), "topic");
+        verified.push(format!(
+            "{} is intact: {topics}, {}",
+            name_of(reader.point.id),
+            size(bar.position())
+        ));
+    }
+
+    let mut needed: BTreeSet<String> = logs
+        .iter()
+        .flat_map(|log| &log.segments)
+        .filter_map(|segment| segment.source.clone())
+        .cold_collect();
+    if source.takes_newest() {
+        let tiers = points.bucket.verify_tiers(&logs, &|bytes| bar.inc(bytes)).await?;
+        problems.extend(tiers.damage.iter().map(ToString::to_string));
+        needed.extend(tiers.sources);
+        verified.extend(
+            (tiers.partitions > 0).then(|| {
+                format!("the tiers are intact: {}", plural(tiers.partitions, "partition"))
+            }),
+        );
+    }
+    let bytes = bar.position();
     drop(bar);
-    let mut lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    lines.cold_sort();
-    lines.dedup();
+    needed.iter().try_for_each(|url| output.text(&still_needed(url)))?;
+    if let Some(failure) = only_partial.filter(|_| problems.is_empty()) {
+        return Err(failure);
+    }
+    if verified.is_empty() && problems.is_empty() {
+        return Err(points.none());
+    }
+
     if output.json {
-        output.object(&json!({"ok": lines.is_empty(), "point": id.number, "time_ms": id.time_ms, "topics": topics, "bytes": bytes, "problems": lines}))?;
+        let id = reader.as_ref().map(|reader| reader.point.id);
+        output.object(&json!({
+            "ok": problems.is_empty(),
+            "point": id.map(|id| id.number),
+            "time_ms": id.map(|id| id.time_ms),
+            "topics": reader.map(|reader| reader.image.topics.len()),
+            "bytes": bytes,
+            "needed_stores": needed,
+            "problems": problems,
+        }))?;
     }
-    match lines.is_empty() {
-        true => output.text(&format!(
-            "{} is intact: {}, {}",
-            name_of(id),
-            plural(topics, "topic"),
-            size(bytes)
-        )),
-        false => Err(Failure::Several { code: CHECK_FAILED, lines }),
+    match problems.is_empty() {
+        true => verified.iter().try_for_each(|line| output.text(line)),
+        false => Err(Failure::Several { code: CHECK_FAILED, lines: Vec::from_iter(problems) }),
     }
+}
+
+pub fn still_needed(url: &str) -> String {
+    format!("{url} is still needed: not all its records are copied")
 }

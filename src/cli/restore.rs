@@ -15,7 +15,9 @@ use ottla::types::NodeId;
 use ottla::types::cold::ColdCollect;
 use serde_json::json;
 
-use super::backup::{Source, name_of};
+use self::missing::{fail_if_any, missing_records, with_remedy};
+use super::backup::name_of;
+use super::backup::source::{Source, Wanted};
 use super::failure::Failure;
 use super::partitions::plural;
 use super::progress;
@@ -24,6 +26,7 @@ use super::session::{self, Flags};
 use super::storage::{self, Voters};
 use super::table::{Printer, size};
 
+mod missing;
 mod topic;
 
 const EXAMPLES: &str = "\
@@ -45,7 +48,13 @@ pub struct Arguments {
     /// Put all records on the disks, also if the new cluster has an object store
     #[arg(long)]
     download: bool,
-    /// The id of the new cluster [default: one that follows from the point]
+    /// Restore these topics without their records, and exit with 7
+    #[arg(long, value_name = "TOPIC,...", value_delimiter = ',', value_parser = topic_name, conflicts_with = "topic")]
+    exclude: Vec<String>,
+    /// Leave out the records that cannot be read, list them, and exit with 7
+    #[arg(long)]
+    skip_damaged: bool,
+    /// The id of the new cluster [default: OTTLA_CLUSTER_ID, or one that follows from the point]
     #[arg(short = 't', long, value_name = "ID")]
     cluster_id: Option<String>,
     #[command(flatten)]
@@ -74,9 +83,13 @@ fn topic_name(name: &str) -> Result<String, &'static str> {
 
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     let Arguments { source, topic, flags, .. } = arguments;
-    let start = storage::load_with(&source.configuration, arguments.cluster_id.clone())?;
+    let cluster_id =
+        arguments.cluster_id.clone().or_else(|| std::env::var("OTTLA_CLUSTER_ID").ok());
+    let start = storage::load_with(&source.store.configuration, cluster_id)?;
     let names = topic.clone().map(|old| (old.clone(), arguments.new_name.clone().unwrap_or(old)));
-    if let Some((old, new)) = names.as_ref().filter(|_| source.configuration.data_dir.is_none()) {
+    if let Some((old, new)) =
+        names.as_ref().filter(|_| source.store.configuration.data_dir.is_none())
+    {
         if arguments.download
             || !arguments.broker_ids.is_empty()
             || arguments.cluster_id.is_some()
@@ -87,36 +100,51 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
             ));
         }
         return session::run(flags, async |session| {
-            let reader = source.open(&session.client.env().clone(), &start, Some(old)).await?;
-            topic::restore(session, &reader, (old, new)).await
+            let reader =
+                source.open(&session.client.env().clone(), &start, Wanted::Topic(old)).await?;
+            let logs = topic::find_logs(&reader, old, arguments.skip_damaged).await?;
+            topic::restore(session, &reader, &logs, (old, new)).await
         });
     }
+    restore_node(arguments, start, names)
+}
+
+fn restore_node(
+    arguments: &Arguments,
+    start: StartupConfig,
+    names: Option<(String, String)>,
+) -> Result<(), Failure> {
+    let Arguments { source, topic, flags, .. } = arguments;
     let voters = storage::first_voters(&arguments.voter_flags, &start)?;
     let options = RestoreOptions {
         brokers: brokers(&arguments.broker_ids, &start, &voters)?,
         downloads: arguments.download,
         topic: names,
+        excluded: arguments.exclude.iter().cloned().cold_collect(),
+        skips_damaged: arguments.skip_damaged,
     };
     let runtime = storage::runtime()?;
     let reader = runtime.block_on(source.open(
         &TokioEnv::new(runtime.handle().clone()),
         &start,
-        topic.as_deref(),
+        topic.as_deref().map_or(Wanted::AllBut(&options.excluded), Wanted::Topic),
     ))?;
     let bar = progress::bytes(0).with_message("restoring");
     let on_progress = |bytes, total| {
         bar.set_length(total);
         bar.inc(bytes);
     };
-    let Restored { cluster_id, tiered_topics } =
+    let Restored { cluster_id, tiered_topics, damaged } =
         runtime.block_on(restore(&reader, (&start, &voters), &options, &on_progress))?;
     let (bytes, id, node) = (bar.position(), reader.point.id, start.config.node_id);
     drop(bar);
+    let missing = missing_records(&reader, &damaged, &options.excluded);
     let mut output = Printer::new(flags.json, Box::new(io::stdout()));
     if output.json {
-        return output.object(&json!({
+        output.object(&json!({
             "point": id.number, "time_ms": id.time_ms, "cluster_id": cluster_id, "node_id": node, "bytes": bytes, "tiered_topics": tiered_topics,
-        }));
+            "missing": missing,
+        }))?;
     }
     output.text(&format!(
         "Restored {} as node {node} of cluster {cluster_id}; downloaded {}.",
@@ -127,7 +155,19 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
         let (url, topics) = (reader.bucket.url(), plural(tiered_topics, "topic"));
         output.text(&format!("The older records of {topics} are read from {url}. Keep it until ottla_restore_uncopied_bytes is 0."))?;
     }
-    output.text(&format!("Retention by time is paused. To resume it: ottla config unset --all-brokers {RETENTION_PAUSED}"))
+    for topic in reader
+        .image
+        .topics
+        .values()
+        .filter(|topic| reader.image.is_excluded_from_backup(&topic.name))
+    {
+        output.text(&format!(
+            "The backup has no records of topic {} (backup.exclude.topics).",
+            topic.name
+        ))?;
+    }
+    output.text(&format!("Retention by time is paused. To resume it: ottla config unset --all-brokers {RETENTION_PAUSED}"))?;
+    fail_if_any(&missing)
 }
 
 fn brokers(
@@ -161,7 +201,7 @@ impl From<RestoreError> for Failure {
             }
             RestoreError::SameStore(_) => Failure::Config(vec![line]),
             RestoreError::Disk { .. } => Failure::Disk(line),
-            RestoreError::Remote(error) => error.into(),
+            RestoreError::Remote(error) => with_remedy(error),
             RestoreError::Node(error) => error.into(),
         }
     }

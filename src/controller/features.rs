@@ -14,6 +14,8 @@ pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
 pub const KRAFT_VERSION: &str = "kraft.version";
 /// A broker with an object store names this among its features. It has no level in the cluster.
 pub(crate) const OBJECT_STORE: &str = "ottla.object.store";
+/// Such a broker also names this, with 1 as its highest level if it has `backup.enable`. Those of release 0.2 do not.
+pub(crate) const BACKUP: &str = "ottla.backup";
 
 pub struct Feature {
     pub name: &'static str,
@@ -68,6 +70,14 @@ pub(crate) fn object_store() -> broker_registration_request::Feature {
         name: Text::new(OBJECT_STORE),
         min_supported_version: 0,
         max_supported_version: 1,
+    }
+}
+
+pub(crate) fn backup(is_enabled: bool) -> broker_registration_request::Feature {
+    broker_registration_request::Feature {
+        name: Text::new(BACKUP),
+        max_supported_version: is_enabled.into(),
+        ..object_store()
     }
 }
 

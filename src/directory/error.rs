@@ -33,6 +33,12 @@ pub enum DirectoryError {
     )]
     Locked { path: PathBuf },
     #[error(
+        "{} was restored from another point or with other flags than its cluster. Empty the \
+         directories of all nodes, and restore them with the same --point",
+        path.display()
+    )]
+    OtherRestore { path: PathBuf },
+    #[error(
         "{} belongs to cluster {found}, {expected} expected. Start the node with the cluster it \
          belongs to, or choose another directory",
         path.display()

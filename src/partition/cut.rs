@@ -87,7 +87,7 @@ impl<E: Env> State<E> {
         let (leader_epoch, end) = (self.replica.leader_epoch(), self.replica.high_watermark());
         let is_known =
             self.check_readable(leader_epoch).is_ok() && !self.replica.is_behind_epoch_start();
-        let start = self.known_start().filter(|_| is_known)?;
+        let start = self.known_start().filter(|_| is_known && self.check_store_end().is_ok())?;
         Some(CutOffsets { leader_epoch, start, stable_end: self.log.last_stable_offset(end), end })
     }
 }

@@ -134,6 +134,7 @@ impl<E: Env> State<E> {
         params: ListOffsetsParams,
     ) -> Result<Offset, ListOffsetsError> {
         self.check_listable(params)?;
+        self.check_store_end().map_err(FetchError::from)?;
         if !params.from_consumer {
             return Ok(self.log.end());
         }

@@ -260,6 +260,10 @@ impl<E: Env> Partition<E> {
             self.report_delete_records(to);
             self.mark_changed(&mut state);
         }
+        if state.config.is_tiered() {
+            // The manifest comes first (`follow_manifest_start`). The next leader would take a gap after it for damage.
+            return Ok(to.max(log_start));
+        }
         Ok(state.replica.on_delete_records(to, log_start))
     }
 

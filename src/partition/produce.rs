@@ -247,6 +247,7 @@ impl<E: Env> State<E> {
     fn check_writable(&self, acks: Acks) -> Result<(), ProduceError> {
         self.check_available()?;
         self.replica.check_leader(LeaderEpoch(-1))?;
+        self.check_store_end()?;
         if acks == Acks::All {
             self.replica.check_isr()?;
         }

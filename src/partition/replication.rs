@@ -50,7 +50,7 @@ pub enum ReplicaTruncation {
 /// What the checkpoints must say while a log is truncated.
 pub(super) struct PendingTruncation {
     /// The fetcher of an earlier leader may still be at work, and must not end the truncation of a later one.
-    leader_epoch: LeaderEpoch,
+    pub leader_epoch: LeaderEpoch,
     /// Where the log may end after a crash. One that ends before its recovery point looks damaged.
     pub end_min: Offset,
     /// Set if all segments are removed. After a crash only the checkpoint may tell which offsets were used.
@@ -418,7 +418,12 @@ impl<E: Env> Partition<E> {
     }
 
     /// The old segments are gone, so the new one must not wait for space.
-    fn restart_log(&self, state: &mut State<E>, start: Offset, now_ms: i64) -> io::Result<()> {
+    pub(super) fn restart_log(
+        &self,
+        state: &mut State<E>,
+        start: Offset,
+        now_ms: i64,
+    ) -> io::Result<()> {
         loop {
             match state.log.truncate_fully_and_start_at(start, now_ms) {
                 Err(error)
@@ -434,7 +439,7 @@ impl<E: Env> Partition<E> {
         }
     }
 
-    fn on_truncated(self: &Arc<Self>, state: &mut State<E>) {
+    pub(super) fn on_truncated(self: &Arc<Self>, state: &mut State<E>) {
         let (start, end) = (state.log.start(), state.log.end());
         self.report_truncated((start, end));
         self.apply(state, |replica, effects| replica.on_truncated(start, end, effects));
@@ -445,7 +450,7 @@ impl<E: Env> Partition<E> {
 
     /// Waits until the truncation is durable. Before that, removed records could appear again after a
     /// crash.
-    async fn wait_until_truncation_flushed(&self) {
+    pub(super) async fn wait_until_truncation_flushed(&self) {
         let mut waiter = WaiterId::default();
         let poll = |cx: &mut Context<'_>| {
             let mut state = self.lock();

@@ -23,7 +23,7 @@ use crate::partition::fetch::{FetchError, FetchParams};
 use crate::partition::{Partition, State};
 use crate::remote::manifest::Manifest;
 use crate::remote::point::CutOffsets;
-use crate::types::{LeaderEpoch, NodeId, Offset};
+use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 /// Only the partitions of a broker with a store have it.
 #[derive(Default, Serialize, Deserialize)]
@@ -31,6 +31,8 @@ pub(super) struct RemoteState {
     pub tier: Option<Tier>,
     /// The number of the last cut, and the offsets then.
     pub cut: (u64, Option<CutOffsets>),
+    /// Until then an unclean leader waits for the manifest (`store_end`).
+    pub awaited_until: Option<Instant>,
 }
 
 /// What a partition needs of its manifest.
@@ -43,6 +45,8 @@ pub(crate) struct Tier {
     largest_timestamp_ms: i64,
     /// Uploads work, and the cleaner waits for them. After a cleaning of other records all is uploaded again.
     holds_cleaner: bool,
+    /// The store had the records below when they were about to leave the disk.
+    checked_end: Offset,
 }
 
 /// A read of records that only the store can have.
@@ -61,10 +65,23 @@ impl Tier {
         let &Manifest { leader_epoch: epoch, is_tiered, start, end, .. } = manifest;
         let largest_timestamp_ms =
             manifest.segments.iter().map(|it| it.largest_timestamp_ms).max().unwrap_or(i64::MIN);
-        Tier { epoch, is_tiered, start, end, largest_timestamp_ms, holds_cleaner: true }
+        Tier {
+            epoch,
+            is_tiered,
+            start,
+            end,
+            largest_timestamp_ms,
+            holds_cleaner: true,
+            checked_end: Offset(0),
+        }
     }
 
-    /// Records leave the disk without an upload only when all earlier ones are deleted, too.
+    /// Of a manifest that the leader of `epoch` could not claim. It serves reads, and lets nothing leave the disk.
+    pub fn unclaimed(manifest: &Manifest, epoch: LeaderEpoch, local_start: Offset) -> Tier {
+        Tier { epoch, end: local_start, ..Tier::of(manifest) }
+    }
+
+    /// The claim has ruled out a gap. So one that is there now comes from this leader's own total retention.
     pub fn log_start(&self, local_start: Offset) -> Offset {
         if self.is_tiered && self.end >= local_start {
             self.start.min(local_start)
@@ -75,7 +92,7 @@ impl Tier {
 }
 
 impl<E: Env> State<E> {
-    fn tier(&self) -> Option<&Tier> {
+    pub(super) fn tier(&self) -> Option<&Tier> {
         self.remote.as_ref()?.tier.as_ref().filter(|it| it.epoch == self.replica.leader_epoch())
     }
 
@@ -104,6 +121,7 @@ impl<E: Env> State<E> {
 
     /// Fails if the disk is not the place to read this offset of a tiered topic.
     pub(super) fn check_local(&self, params: &FetchParams) -> Result<(), FetchError> {
+        self.check_store_end()?;
         let (requested, leader_epoch) = (params.fetch_offset, self.replica.leader_epoch());
         if !self.config.is_tiered() || requested >= self.log.start() {
             return Ok(());
@@ -135,6 +153,7 @@ impl<E: Env> State<E> {
         if !self.config.is_tiered() {
             return Ok(());
         }
+        self.check_store_end()?;
         let is_misplaced = match fetch_offset.cmp(&self.tiered_end()) {
             Ordering::Less => is_empty || fetch_offset < self.log.start(),
             Ordering::Equal => false,
@@ -158,7 +177,8 @@ impl<E: Env> State<E> {
             retention::expired(&segments, &rules, start, limit, now_ms)
         };
         let local = self.config.local_retention();
-        let (mut count, mut rolls) = (expired(local, self.tiered_end()), false);
+        let checked_end = self.tier().map_or(start, |tier| tier.checked_end.max(start));
+        let (mut count, mut rolls) = (expired(local, self.tiered_end().min(checked_end)), false);
         if self.replica.is_leader() {
             // The total retention needs no store, so that an outage does not fill the disk with expired records.
             let (ms, bytes) = self.config.total_retention();
@@ -191,8 +211,16 @@ impl<E: Env> Partition<E> {
             // The start that clients have seen stays, whatever was uploaded meanwhile.
             tier.start = tier.start.max(state.known_start().unwrap_or_default());
             tier.is_tiered &= state.config.is_tiered();
+            tier.checked_end = state.tier().map_or(Offset(0), |known| known.checked_end);
             state.remote.get_or_insert_default().tier = Some(tier);
             state.waiters.wake_all();
+        }
+    }
+
+    /// Local retention may delete the records below `end`, and no later ones.
+    pub(crate) fn on_store_checked(&self, epoch: LeaderEpoch, end: Offset) {
+        if let Some(tier) = self.lock().tier_mut().filter(|tier| tier.epoch == epoch) {
+            tier.checked_end = end;
         }
     }
 
@@ -206,7 +234,7 @@ impl<E: Env> Partition<E> {
         self.lock().waiters.wake_all();
     }
 
-    /// An earlier leader has deleted the records below `start`. Returns whether a checkpoint is due.
+    /// The manifest has deleted the records below `start`. Returns whether a checkpoint is due.
     pub(crate) fn follow_manifest_start(
         self: &Arc<Self>,
         epoch: LeaderEpoch,

@@ -37,6 +37,8 @@ pub(crate) struct LocalLog {
     pub segments: Vec<SegmentSummary>,
     pub has_gaps: bool,
     pub replacements: u64,
+    /// The segments still have the records from here on, also if DeleteRecords has moved the start.
+    pub readable_start: Offset,
 }
 
 /// Whole batches with right checksums.
@@ -64,6 +66,7 @@ impl<E: Env> Partition<E> {
             segments: log.summaries().ok_or(FetchError::Damaged)?,
             has_gaps: log.has_gaps(),
             replacements: state.replacements,
+            readable_start: log.first_base().min(log.start()),
         })
     }
 
@@ -88,7 +91,7 @@ impl<E: Env> Partition<E> {
             at_least_one: true,
             include_aborted_txns: false,
         };
-        let plan = self.lock().log.read(&request)?;
+        let plan = self.lock().log.read_undeleted(&request)?;
         plan.resolve().await.map_err(|error| self.on_read_error(from, &error))
     }
 

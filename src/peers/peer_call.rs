@@ -29,7 +29,7 @@ pub(crate) enum PeerCall {
     Verify(TopicIdPartition, Offset),
 }
 
-/// The steps of a restore point, in order.
+/// The first four are the steps of a restore point, in order.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum BackupCall {
     /// Names the last complete point.
@@ -43,6 +43,12 @@ pub(crate) enum BackupCall {
         cut: u64,
         catalog: Catalog,
     },
+    /// Where the partitions end that `backup.exclude.topics` names. Release 0.2 refuses this call and the next ones.
+    ExcludedEnds,
+    /// To the driver: make a point now.
+    Now,
+    /// Asks for `backup.retention.ms`.
+    Retention,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,6 +58,8 @@ pub(crate) enum PeerReply {
     Producers(Vec<u8>),
     Held { cut: u64 },
     Packed(Vec<(TopicIdPartition, PartitionPoint)>),
+    Point(PointId),
+    RetentionMs(i64),
 }
 
 impl<E: Env> ClusterView<E> {

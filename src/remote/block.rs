@@ -5,13 +5,14 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::format::{ObjectError, ObjectId, Stored};
+use super::format::{ObjectError, ObjectId, Stored, object_header};
 use crate::log::txn_index::AbortedTxn;
 use crate::protocol::records;
 use crate::protocol::records::batch::{Batch, BatchHeader};
 use crate::types::Offset;
 
 pub const BLOCK_BYTES: u32 = 1 << 20;
+pub(super) const RECORDS_KIND: u8 = b'r';
 
 /// Bytes of an object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -47,6 +48,50 @@ impl Stored for RemoteIndex {
             a.object < b.object || (a.object == b.object && a.range().end == b.range().start)
         };
         self.blocks.is_sorted_by(|a, b| a.end < b.end && follows(a.extent, b.extent))
+    }
+}
+
+/// An index as it is written. The offsets let a manifest be rebuilt. A reader of `RemoteIndex` ignores them, and
+/// segments of release 0.2 lack them.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SegmentFooter {
+    pub index: RemoteIndex,
+    pub offsets: Range<Offset>,
+}
+
+impl Stored for SegmentFooter {
+    const KIND: u8 = RemoteIndex::KIND;
+}
+
+/// A whole object with records, read without knowing where its blocks are.
+pub(super) struct ScannedObject {
+    pub headers: Vec<BatchHeader>,
+    /// Empty unless it is the last object of a segment.
+    pub footer: Bytes,
+    pub footer_at: u32,
+}
+
+impl ScannedObject {
+    pub fn of(whole: Bytes) -> Result<ScannedObject, ObjectError> {
+        let body = whole.strip_prefix(&*object_header(RECORDS_KIND)).ok_or(ObjectError::Corrupt)?;
+        let footer_header = object_header(RemoteIndex::KIND);
+
+        let mut rest = whole.slice(whole.len() - body.len()..);
+        let mut headers = Vec::new();
+        // As the offset of a batch, the footer's header would be above 8 * 10^18.
+        while !rest.is_empty() && !rest.starts_with(&footer_header) {
+            let batch = Batch::split(&mut rest).ok().flatten().ok_or(ObjectError::Corrupt)?;
+            batch.verify_crc().map_err(|_| ObjectError::Corrupt)?;
+            headers.push(*batch.header());
+        }
+        Ok(ScannedObject { headers, footer_at: (whole.len() - rest.len()) as u32, footer: rest })
+    }
+}
+
+impl RemoteIndex {
+    /// `None` if no record has a time.
+    pub(crate) fn largest_timestamp_ms(&self) -> Option<i64> {
+        self.blocks.iter().map(|block| block.largest_timestamp_ms).max().filter(|ms| *ms >= 0)
     }
 }
 

@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::block::{Extent, RemoteBlock, RemoteIndex};
-use super::format::{ObjectError, Stored};
+use super::format::{ObjectError, ObjectId, Stored};
+use super::link::{Link, SLOW_PATIENCE};
+use super::writer::OBJECT_BYTES;
 use crate::config::broker::BrokerConfig;
 use crate::config::store::CredentialSource;
 use crate::env::Env;
@@ -52,6 +54,10 @@ pub enum RemoteCause {
         "the store ignores If-Match or If-None-Match, so it cannot fence a stale leader; use one with conditional writes"
     )]
     IgnoresConditions,
+    #[error(
+        "it has seen later metadata than this cluster has, so a disk is an old copy or a clone; nothing is read, written or deleted. Start from the newest disks, restore to a new prefix, or run `ottla backup repair --accept-older-cluster`"
+    )]
+    LaterMetadata,
 }
 
 #[derive(Default)]
@@ -59,6 +65,7 @@ pub struct CallMeters {
     pub requests: Counter,
     pub errors: Counter,
     pub bytes: Counter,
+    link: Link,
 }
 
 #[derive(Default)]
@@ -78,6 +85,24 @@ pub struct Bucket<E: Env> {
     /// The stores of restored segments.
     sources: Arc<Mutex<BTreeMap<String, Arc<dyn Store>>>>,
     timeout: Duration,
+}
+
+/// An object that may have to be replaced.
+pub(crate) struct Inspected<T> {
+    /// An error is damage.
+    pub value: Result<T, RemoteError>,
+    /// `None` if it is missing.
+    pub version: Option<ObjectVersion>,
+}
+
+/// Tells damage, which is a finding, from a store that does not answer.
+pub fn split_damage<T>(
+    result: Result<T, RemoteError>,
+) -> Result<Result<T, RemoteError>, RemoteError> {
+    match result {
+        Err(error) if !error.is_damage() => Err(error),
+        result => Ok(result),
+    }
 }
 
 impl RemoteError {
@@ -140,6 +165,10 @@ impl<E: Env> Bucket<E> {
         &self.options.url
     }
 
+    pub(crate) fn has_slow_uploads(&self) -> bool {
+        self.meters.put.link.is_slow()
+    }
+
     pub fn error(&self, key: &str, cause: impl Into<RemoteCause>) -> RemoteError {
         RemoteError { object: format!("{}/{key}", self.url()), cause: cause.into() }
     }
@@ -151,10 +180,10 @@ impl<E: Env> Bucket<E> {
         parts: Vec<Bytes>,
         condition: PutCondition,
     ) -> Result<ObjectVersion, RemoteError> {
-        let version = self
-            .call(key, &self.meters.put, &|| self.store.put(key, parts.clone(), condition.clone()))
-            .await?;
-        self.meters.put.bytes.add(parts.iter().map(|it| it.len() as u64).sum());
+        let bytes = parts.iter().map(|part| part.len() as u64).sum();
+        let call = || self.store.put(key, parts.clone(), condition.clone());
+        let version = self.call(key, &self.meters.put, bytes, &call).await?;
+        self.meters.put.bytes.add(bytes);
         Ok(version)
     }
 
@@ -178,19 +207,57 @@ impl<E: Env> Bucket<E> {
         range: Option<Range<u64>>,
         decode: impl FnOnce(Bytes) -> Result<T, ObjectError> + Clone + Send + 'static,
     ) -> Result<(T, ObjectVersion), RemoteError> {
-        let mut error = ObjectError::Corrupt;
-        for _ in 0..ATTEMPTS {
-            let (bytes, version) =
-                self.call(key, &self.meters.get, &|| self.store.get(key, range.clone())).await?;
-            self.meters.get.bytes.add(bytes.len() as u64);
-            let decode = decode.clone();
-            match self.env.offload(move || decode(bytes)).await {
-                Ok(value) => return Ok((value, version)),
-                Err(found) => error = found,
+        let Inspected { value, version } = self.read(key, range, decode).await?;
+        Ok((value?, version.expect("it was found")))
+    }
+
+    /// An object of a later format is an error, so that nothing replaces it.
+    pub(crate) async fn inspect<T: Stored>(&self, key: &str) -> Result<Inspected<T>, RemoteError> {
+        match self.read(key, None, |bytes| T::from_object(&bytes)).await? {
+            Inspected { value: Err(error), .. }
+                if matches!(error.cause, RemoteCause::Object(ObjectError::Newer(_))) =>
+            {
+                Err(error)
             }
-            self.meters.get.errors.add(1);
+            inspected => Ok(inspected),
         }
-        Err(self.error(key, error))
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        key: &str,
+        range: Option<Range<u64>>,
+        decode: impl FnOnce(Bytes) -> Result<T, ObjectError> + Clone + Send + 'static,
+    ) -> Result<Inspected<T>, RemoteError> {
+        let has_records = key.rsplit('/').next().and_then(ObjectId::parse).is_some();
+        let whole_bytes = if has_records { OBJECT_BYTES.into() } else { 0 };
+        let expected_bytes = range.as_ref().map_or(whole_bytes, |range| range.end - range.start);
+        let call = || self.store.get(key, range.clone());
+
+        let mut rejected = Vec::new();
+        for _ in 0..ATTEMPTS {
+            let (bytes, version) = match split_damage(
+                self.call(key, &self.meters.get, expected_bytes, &call).await,
+            )? {
+                Ok(found) => found,
+                Err(missing) => return Ok(Inspected { value: Err(missing), version: None }),
+            };
+            self.meters.get.bytes.add(bytes.len() as u64);
+            rejected.push(bytes.clone());
+
+            let decode = decode.clone();
+            let value = self.env.offload(move || decode(bytes)).await;
+            self.meters.get.errors.add(value.is_err().into());
+
+            // Only the same wrong bytes each time show that the object itself is corrupt.
+            let is_certain =
+                || rejected.len() == ATTEMPTS as usize && rejected.is_sorted_by(|a, b| a == b);
+            if value.is_ok() || is_certain() {
+                let value = value.map_err(|error| self.error(key, error));
+                return Ok(Inspected { value, version: Some(version) });
+            }
+        }
+        Err(self.error(key, StoreError::Unknown("its bytes change on their way".to_owned())))
     }
 
     pub async fn find<T: Stored>(
@@ -209,7 +276,7 @@ impl<E: Env> Bucket<E> {
 
     /// Unlike a listing, this is never out of date.
     pub async fn exists(&self, key: &str) -> Result<bool, RemoteError> {
-        match self.call(key, &self.meters.get, &|| self.store.get(key, Some(0..1))).await {
+        match self.call(key, &self.meters.get, 0, &|| self.store.get(key, Some(0..1))).await {
             Err(error) if error.is(&StoreError::NotFound) => Ok(false),
             found => found.map(|_| true),
         }
@@ -237,7 +304,7 @@ impl<E: Env> Bucket<E> {
         folder: &str,
         page: Option<String>,
     ) -> Result<ListedPage, RemoteError> {
-        self.call(folder, &self.meters.list, &|| self.store.list(folder, page.clone())).await
+        self.call(folder, &self.meters.list, 0, &|| self.store.list(folder, page.clone())).await
     }
 
     /// For the topics, their partitions and the points, which the metadata and the retention bound.
@@ -252,7 +319,7 @@ impl<E: Env> Bucket<E> {
     }
 
     pub async fn delete(&self, key: &str) -> Result<(), RemoteError> {
-        self.call(key, &self.meters.delete, &|| self.store.delete(key)).await
+        self.call(key, &self.meters.delete, 0, &|| self.store.delete(key)).await
     }
 
     /// Deletes the objects in `folder` with such names.
@@ -279,18 +346,26 @@ impl<E: Env> Bucket<E> {
         &self,
         key: &str,
         meters: &CallMeters,
+        bytes: u64,
         call: &(dyn Fn() -> StoreCall<'a, T> + Sync),
     ) -> Result<T, RemoteError> {
         let (clock, mut attempt) = (self.env.clock(), 1);
         loop {
             meters.requests.add(1);
+            let turn = meters.link.turn(bytes).await;
+            let timeout = self.timeout * if turn.is_some() { SLOW_PATIENCE * attempt } else { 1 };
+            let begun = clock.now();
+            let answer = clock.timeout(timeout, call()).await;
+            // A quick refusal has moved no bytes.
+            if !matches!(answer, Ok(Err(_))) {
+                meters.link.on_transfer(bytes, clock.now().since(begun), self.timeout);
+            }
+            drop(turn);
+
             let silent = |_| {
-                Err(StoreError::Unknown(format!(
-                    "no answer within {} ms",
-                    self.timeout.as_millis()
-                )))
+                Err(StoreError::Unknown(format!("no answer within {} ms", timeout.as_millis())))
             };
-            let error = match clock.timeout(self.timeout, call()).await.unwrap_or_else(silent) {
+            let error = match answer.unwrap_or_else(silent) {
                 Ok(done) => return Ok(done),
                 Err(error) => error,
             };

@@ -1,14 +1,15 @@
-//! Which restore points a store keeps. They are numbered without gaps, so finding one needs no listing.
+//! Which restore points a store keeps. They are numbered in a row, so finding one needs no listing. A point that is
+//! lost or corrupt is passed over.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::bucket::{Bucket, RemoteError};
-use super::format::{POINTS, Stored, point_key};
+use super::bucket::{Bucket, RemoteError, split_damage};
+use super::format::{ObjectId, PACKS, POINTS, Stored, point_key};
 use super::identity::{IDENTITY_KEY, StoreIdentity};
-use super::point::RestorePoint;
+use super::point::{PointId, RestorePoint};
 use crate::env::Env;
 use crate::env::store::ObjectVersion;
 use crate::types::cold::ColdCollect;
@@ -60,7 +61,21 @@ impl<E: Env> Bucket<E> {
         Ok((catalog, version))
     }
 
-    /// The newest points that follow each other without a gap.
+    /// For a command. It also has the points that a corrupt catalog lacks, or one that was put back.
+    pub async fn checked_catalog(&self) -> Result<Catalog, RemoteError> {
+        let Ok((stored, _)) = split_damage(self.catalog().await)? else {
+            return self.rebuild_catalog().await;
+        };
+        let has_first = stored.last().is_none() || self.exists(&point_key(stored.first)).await?;
+        if has_first && !self.exists(&point_key(stored.end + 1)).await? {
+            return Ok(stored);
+        }
+
+        let listed = self.rebuild_catalog().await?;
+        Ok(Catalog { first: stored.first.max(listed.first), end: stored.end.max(listed.end) })
+    }
+
+    /// All points that the store has, also before a gap.
     async fn rebuild_catalog(&self) -> Result<Catalog, RemoteError> {
         let listed: BTreeSet<u32> =
             self.list_all(POINTS).await?.iter().filter_map(|name| name.parse().ok()).cold_collect();
@@ -68,11 +83,17 @@ impl<E: Env> Bucket<E> {
         let Some(&last) = listed.last().filter(|it| **it > 0) else {
             return Ok(Catalog::default());
         };
+
+        // The listing may have deleted points, and lack others.
         let mut first = last;
-        while let Some(earlier) = first.checked_sub(1)
-            && (listed.contains(&earlier) || self.exists(&point_key(earlier.into())).await?)
-        {
-            first = earlier;
+        for &number in &listed {
+            if self.exists(&point_key(number.into())).await? {
+                first = number;
+                break;
+            }
+        }
+        while first > 0 && self.exists(&point_key(u64::from(first) - 1)).await? {
+            first -= 1;
         }
         Ok(Catalog { first: first.into(), end: u64::from(last) + 1 })
     }
@@ -85,8 +106,49 @@ impl<E: Env> Bucket<E> {
         self.swap(CATALOG_KEY, &Arc::new(catalog), old).await.map(drop)
     }
 
+    /// Raises the numbers of the catalog to at least these.
+    pub(crate) async fn raise_catalog(&self, least: Catalog) -> Result<(), RemoteError> {
+        // New points and the expiry of old ones may meet.
+        let mut raised = Ok(());
+        for _ in 0..2 {
+            let (now, version) = self.own_catalog().await?;
+            let next = Catalog { first: now.first.max(least.first), end: now.end.max(least.end) };
+            if next == now && version.is_some() {
+                return Ok(());
+            }
+
+            raised = self.swap_catalog(next, version).await;
+            if raised.is_ok() {
+                break;
+            }
+        }
+        raised
+    }
+
     pub async fn point(&self, number: u64) -> Result<RestorePoint, RemoteError> {
         self.load(&point_key(number)).await
+    }
+
+    /// The first of these points that can be read.
+    pub async fn readable_point(
+        &self,
+        numbers: &mut (dyn Iterator<Item = u64> + Send),
+    ) -> Result<Option<RestorePoint>, RemoteError> {
+        for number in numbers {
+            if let Ok(point) = self.inspect(&point_key(number)).await?.value {
+                return Ok(Some(point));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The last point of the catalog below this number that can be read.
+    pub async fn point_before(
+        &self,
+        catalog: Catalog,
+        end: u64,
+    ) -> Result<Option<RestorePoint>, RemoteError> {
+        self.readable_point(&mut (catalog.first..end).rev()).await
     }
 
     /// The last point at or before this time.
@@ -95,28 +157,99 @@ impl<E: Env> Bucket<E> {
         catalog: Catalog,
         time_ms: i64,
     ) -> Result<Option<RestorePoint>, RemoteError> {
-        let (Catalog { mut first, mut end }, mut found) = (catalog, None);
-        while first < end {
-            let number = if end == catalog.end { end - 1 } else { first.midpoint(end) };
-            let point = self.point(number).await?;
-            match point.id.time_ms <= time_ms {
-                true => (first, found) = (number + 1, Some(point)),
-                false => end = number,
+        let mut later = match self.point_before(catalog, catalog.end).await? {
+            Some(newest) if newest.id.time_ms > time_ms => newest.id,
+            newest => return Ok(newest),
+        };
+
+        let mut first = catalog.first;
+        let mut found = None;
+        while first < later.number {
+            let middle = first.midpoint(later.number);
+            match self.point_in_order(middle, later).await? {
+                Some(point) if point.id.time_ms <= time_ms => {
+                    first = point.id.number + 1;
+                    found = Some(point);
+                }
+                Some(point) => later = point.id,
+                None => later.number = middle,
             }
         }
         Ok(found)
     }
 
-    /// The last complete point up to this one.
+    /// A point from `first` on that is before `later` by its number and its time. Growing steps pass over those that are
+    /// lost, or were made while a clock was ahead.
+    async fn point_in_order(
+        &self,
+        first: u64,
+        later: PointId,
+    ) -> Result<Option<RestorePoint>, RemoteError> {
+        let last = later.number - 1;
+        let steps = (0..u32::BITS).map(|power| first + (1 << power) - 1);
+        let numbers: Vec<u64> = steps.filter(|number| *number < last).chain([last]).collect();
+
+        let mut numbers = numbers.into_iter();
+        while let Some(point) = self.readable_point(&mut numbers).await? {
+            if point.id.time_ms <= later.time_ms {
+                return Ok(Some(point));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The last complete point up to this one that can be read.
     pub async fn complete_point(
         &self,
         catalog: Catalog,
         point: &RestorePoint,
     ) -> Result<Option<RestorePoint>, RemoteError> {
-        match point.last_complete.filter(|it| it.number >= catalog.first) {
-            Some(id) if id == point.id => Ok(Some(point.clone())),
-            Some(id) => self.point(id.number).await.map(Some),
-            None => Ok(None),
+        let mut found = Some(point.clone());
+        while let Some(partial) = found.take_if(|point| !point.stale.is_empty()) {
+            let end = partial.last_complete.map_or(0, |complete| complete.number + 1);
+            found = self.point_before(catalog, end.min(partial.id.number)).await?;
+        }
+        Ok(found)
+    }
+
+    /// Deletes the points below this number, and their packs.
+    pub(crate) async fn delete_points_below(&self, end: u64) -> Result<(), RemoteError> {
+        self.delete_if(POINTS, &mut |name| name.parse().is_ok_and(|number: u64| number < end))
+            .await?;
+        self.delete_if(PACKS, &mut |name| {
+            ObjectId::parse(name).is_some_and(|pack| pack.serial < end)
+        })
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::broker::BrokerConfig;
+    use crate::env::erased::DynEnv;
+    use crate::env::tokio::TokioEnv;
+
+    #[tokio::test]
+    async fn lost_points_and_a_clock_that_was_ahead_hide_no_other_point() {
+        let dir = tempfile::tempdir().unwrap();
+        let env = DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
+        let url = format!("file://{}", dir.path().display());
+        let bucket = Bucket::open(&env, &url, &BrokerConfig::default()).unwrap();
+        for (number, time_ms) in
+            [(0, 0), (1, 10), (3, 30), (4, 9000), (5, 9010), (6, 60), (8, 80), (9, 90)]
+        {
+            let point = RestorePoint { id: PointId { number, time_ms }, ..RestorePoint::default() };
+            bucket.swap(&point_key(number), &Arc::new(point), None).await.unwrap();
+        }
+
+        let catalog = bucket.checked_catalog().await.unwrap();
+        assert_eq!(catalog, Catalog { first: 0, end: 10 });
+        for (time_ms, expected) in
+            [(-1, None), (25, Some(1)), (55, Some(3)), (75, Some(6)), (85, Some(8))]
+        {
+            let found = bucket.point_at(catalog, time_ms).await.unwrap();
+            assert_eq!(found.map(|point| point.id.number), expected, "at {time_ms}");
         }
     }
 }

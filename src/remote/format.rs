@@ -18,6 +18,8 @@ pub const TOPICS: &str = "topics";
 pub const POINTS: &str = "points";
 pub const PACKS: &str = "packs";
 pub const MANIFEST: &str = "manifest";
+/// In the folder of a deleted topic.
+pub(crate) const TOMBSTONE: &str = "deleted";
 const MAGIC: &[u8] = b"ottla";
 const DECOMPRESSED_BYTES_MAX: u64 = 1 << 30;
 
@@ -71,7 +73,7 @@ pub trait Stored: Serialize + DeserializeOwned + Send + Sync + 'static {
     }
 }
 
-pub(super) fn object_header(kind: u8) -> Bytes {
+pub(crate) fn object_header(kind: u8) -> Bytes {
     [MAGIC, &[kind], &FORMAT.to_be_bytes()].concat().into()
 }
 
@@ -93,6 +95,11 @@ impl ObjectId {
             random: u64::from_str_radix(random, 16).ok()?,
             part: part.parse().ok()?,
         })
+    }
+
+    /// The first object of its upload, which stands for all of them.
+    pub fn upload(self) -> ObjectId {
+        ObjectId { part: 0, ..self }
     }
 
     pub fn key(self, folder: &str) -> String {

@@ -3,17 +3,23 @@
 //! The store names its cluster, and the cluster's metadata names the store. So neither an empty bucket nor an
 //! empty cluster passes for the old one: the first would make consumers skip, the second would collect all as garbage.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use siphasher::sip128::SipHasher;
 
 use super::bucket::{Bucket, RemoteCause, RemoteError};
 use super::format::{Stored, object_header};
 use crate::env::Env;
 use crate::env::store::{ObjectVersion, PutCondition, StoreError};
+use crate::types::{IncarnationId, LeaderEpoch, Offset, TopicId};
 
 pub const IDENTITY_KEY: &str = "cluster";
 const PROBE_KEY: &str = "probe";
+pub const BROKERS: &str = "brokers";
+pub(crate) const RESERVE_KEY: &str = "reserve";
+const RESERVE_BYTES: u64 = 256 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreIdentity {
@@ -25,6 +31,20 @@ pub struct StoreIdentity {
 
 impl Stored for StoreIdentity {
     const KIND: u8 = b'c';
+}
+
+/// The metadata that one broker has known. A cluster whose log lacks that has gone back in time.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct BrokerMark {
+    pub incarnation: IncarnationId,
+    pub metadata_end: Offset,
+    pub metadata_epoch: LeaderEpoch,
+    /// If later metadata lacks one of these, its log has the deletion.
+    pub topics: BTreeSet<TopicId>,
+}
+
+impl Stored for BrokerMark {
+    const KIND: u8 = b'k';
 }
 
 impl<E: Env> Bucket<E> {
@@ -52,6 +72,15 @@ impl<E: Env> Bucket<E> {
             Ok(version) => Ok((new, version)),
             Err(error) => self.identity(Some(cluster_id)).await?.ok_or(error),
         }
+    }
+
+    /// Its bytes take their room also in a store that compresses.
+    pub(crate) async fn put_reserve(&self, key: &str) -> Result<(), RemoteError> {
+        let noise = |at: u64| SipHasher::new().hash(&at.to_be_bytes()).as_bytes();
+        let blocks: Vec<[u8; 16]> = (0..RESERVE_BYTES / 16).map(noise).collect();
+        self.put(key, vec![object_header(b'-'), blocks.concat().into()], PutCondition::Always)
+            .await
+            .map(drop)
     }
 
     /// Sends two writes that the store must refuse.

@@ -7,17 +7,19 @@
 //! **Invariant.** The live segments cover `start..end` without a gap or an overlap.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use super::block::Extent;
 use super::format::{ObjectId, Stored};
 use crate::log::epochs::{EpochEntry, LeaderEpochs};
+use crate::protocol::records::batch::BatchHeader;
 use crate::types::{LeaderEpoch, Offset};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Each swap adds 1.
+    /// Each swap adds 1, and a repair more.
     pub revision: u64,
     pub leader_epoch: LeaderEpoch,
     /// Its records are a part of the log also where the disks do not have them. Otherwise they are only a copy.
@@ -71,6 +73,26 @@ impl RemoteSegment {
         (0..=last.part).map(move |part| ObjectId { part, ..last })
     }
 
+    pub fn upload(&self) -> ObjectId {
+        self.index.object.upload()
+    }
+
+    /// The epoch of its last record below `end`.
+    pub(super) fn epoch_before(&self, end: Offset) -> Option<LeaderEpoch> {
+        self.epochs.iter().rfind(|entry| entry.start < end).map(|entry| entry.epoch)
+    }
+
+    pub(crate) fn add_batches(&mut self, headers: &[BatchHeader]) {
+        for header in headers {
+            let epoch = header.leader_epoch();
+            if self.epochs.last().is_none_or(|last| last.epoch < epoch) {
+                self.epochs.push(EpochEntry { epoch, start: header.base_offset().max(self.start) });
+            }
+            self.end = header.next_offset();
+            self.bytes += u64::from(header.size_bytes());
+        }
+    }
+
     pub fn cut_at(&self, end: Offset) -> RemoteSegment {
         let epochs = self.epochs.iter().copied().filter(|it| it.start < end).collect();
         RemoteSegment { end: end.min(self.end), epochs, ..self.clone() }
@@ -89,7 +111,7 @@ impl Manifest {
     }
 
     /// Makes it fit the log of a new leader, which has `start..end` on its disk. Returns where records were removed
-    /// that this leader lacks: after an unclean election the elected log wins.
+    /// that this leader lacks.
     pub fn claim(
         &mut self,
         epoch: LeaderEpoch,
@@ -110,7 +132,11 @@ impl Manifest {
     }
 
     /// Two logs with the same epoch at one offset are equal up to there.
-    fn common_end(&self, (start, end): (Offset, Offset), local: &LeaderEpochs) -> Offset {
+    pub(super) fn common_end(
+        &self,
+        (start, end): (Offset, Offset),
+        local: &LeaderEpochs,
+    ) -> Offset {
         if self.end <= start {
             return self.end;
         }
@@ -236,24 +262,40 @@ impl Manifest {
         (next <= start).then_some(found)
     }
 
+    /// Any segments with these offsets as the leader of `epoch` had them, for a point whose own are gone. Not for a
+    /// compacted log, whose later uploads lack records.
+    pub(super) fn substitutes(
+        &self,
+        offsets: Range<Offset>,
+        epoch: LeaderEpoch,
+    ) -> Option<Vec<&RemoteSegment>> {
+        let later = self.segments_from(offsets.start).iter();
+        let found: Vec<_> = later.take_while(|segment| segment.start < offsets.end).collect();
+        let last = found.last()?;
+
+        // Other records at these offsets would be those of a later leader.
+        let is_same_log = last.epoch_before(offsets.end) <= Some(epoch);
+        let is_whole = self.compacted_to <= offsets.end || self.is_rebuilt();
+        (is_same_log && is_whole && found[0].start <= offsets.start && offsets.end <= last.end)
+            .then_some(found)
+    }
+
+    /// `copy` has the records of the live segment with this index. It takes its place in earlier revisions, too.
+    pub(crate) fn on_repaired(&mut self, index: Extent, copy: RemoteSegment) {
+        let damaged = self.segments.iter_mut().find(|segment| segment.index == index);
+        let damaged = damaged.expect("only live segments are repaired");
+        assert_eq!(copy.end, damaged.end, "a copy leaves no gap");
+        *damaged = RemoteSegment { added: damaged.added, ..copy };
+    }
+
     /// The live and the retired ones.
     pub fn all_segments(&self) -> impl Iterator<Item = &RemoteSegment> {
         self.segments.iter().chain(self.retired.iter().map(|it| &it.segment))
     }
 
-    /// The objects of the segment with this index are in the own store now.
-    pub fn on_copied(&mut self, index: Extent) {
+    /// The objects of the segments with these indexes are in the own store now.
+    pub fn on_copied(&mut self, indexes: &BTreeSet<Extent>) {
         let all = self.segments.iter_mut().chain(self.retired.iter_mut().map(|it| &mut it.segment));
-        all.filter(|it| it.index == index).for_each(|it| it.source = None);
-    }
-
-    /// Tests for objects that neither this revision nor a later one can name. That needs no clock.
-    pub fn garbage(&self) -> impl Fn(ObjectId) -> bool + use<> {
-        let named: BTreeSet<_> = self
-            .all_segments()
-            .map(|it| (it.index.object.serial, it.index.object.random))
-            .collect();
-        let revision = self.revision;
-        move |object| object.serial <= revision && !named.contains(&(object.serial, object.random))
+        all.filter(|it| indexes.contains(&it.index)).for_each(|it| it.source = None);
     }
 }

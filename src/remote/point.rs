@@ -5,13 +5,14 @@
 //! blocks that are new since the previous one.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::block::RemoteBlock;
 use super::format::{ObjectId, Stored};
-use super::manifest::Manifest;
+use super::manifest::{Manifest, RemoteSegment};
 use crate::log::epochs::LeaderEpochs;
 use crate::metadata::image::{MetadataImage, Provenance};
 use crate::metadata::image_writer;
@@ -112,12 +113,14 @@ impl RestorePoint {
             ..RestorePoint::default()
         };
         for topic in image.topics.values() {
+            let is_excluded = image.is_excluded_from_backup(&topic.name);
             for (&index, registration) in topic.partitions.iter() {
                 let id = (topic.id, index);
                 let report = reports.remove(&(id, registration.leader_epoch));
-                point.stale.extend(report.is_none().then_some(id));
+                point.stale.extend((report.is_none() && !is_excluded).then_some(id));
                 let known =
                     report.or_else(|| previous.partitions.get(&id).map(PartitionPoint::unchanged));
+                let known = known.map(|known| if is_excluded { known.emptied() } else { known });
                 point.partitions.extend(known.filter(|it| it.revisions.1 > 0).map(|it| (id, it)));
             }
         }
@@ -128,14 +131,44 @@ impl RestorePoint {
 
     /// Neither this point nor a later one needs an earlier point, or its packs.
     pub fn first_needed(&self) -> u64 {
-        let packed = self.partitions.values().filter(|it| it.has_packs());
-        packed.map(|it| it.first_pack).fold(self.metadata.serial, u64::min)
+        self.metadata.serial.min(*self.packing_points().start())
+    }
+
+    /// The points that list its blocks.
+    pub(crate) fn packing_points(&self) -> RangeInclusive<u64> {
+        let packed = self.partitions.values().filter(|partition| partition.has_packs());
+        packed.map(|partition| partition.first_pack).fold(self.id.number, u64::min)..=self.id.number
     }
 }
 
 impl PartitionPoint {
     pub fn has_packs(&self) -> bool {
         self.segments_end < self.cut.end
+    }
+
+    pub(super) fn has_segments(&self) -> bool {
+        self.cut.start < self.segments_end.min(self.cut.end)
+    }
+
+    /// `None` if the manifest lacks some.
+    pub(super) fn segments(&self, manifest: &Manifest) -> Option<Vec<RemoteSegment>> {
+        let end = self.segments_end.min(self.cut.end);
+        let found = match manifest.segments_at(self.revisions, (self.cut.start, self.segments_end))
+        {
+            None if !self.is_compacted => {
+                manifest.substitutes(self.cut.start..end, self.cut.leader_epoch)
+            }
+            own => own,
+        };
+        let needed = found?.into_iter().filter(|segment| segment.start < end);
+        Some(needed.map(|segment| segment.cut_at(end)).collect())
+    }
+
+    /// Without its records. It keeps its end, so that no group is ahead of it.
+    pub fn emptied(&self) -> PartitionPoint {
+        let end = self.cut.end;
+        let cut = CutOffsets { start: end, stable_end: end, ..self.cut };
+        PartitionPoint { cut, segments_end: end, ..self.unchanged() }
     }
 
     /// The same records in the next point.

@@ -1,13 +1,14 @@
 //! Reads a restore point without a cluster: its metadata, and the batches of each partition.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use super::block::{Extent, RemoteBlock, runs_of};
-use super::bucket::{Bucket, RemoteError};
+use super::bucket::{Bucket, RemoteError, split_damage};
 use super::format::{ObjectError, ObjectId, PACKS, folder_of, manifest_key, point_key};
 use super::manifest::{Manifest, RemoteSegment};
 use super::parallel::try_each;
@@ -15,8 +16,9 @@ use super::point::{CutOffsets, RestorePoint, StoredMetadata};
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::records::batch::Batch;
+use crate::protocol::records::build::{BatchBuilder, BatchOptions};
 use crate::types::cold::ColdCollect;
-use crate::types::{Offset, TopicIdPartition};
+use crate::types::{LeaderEpoch, Offset, TopicIdPartition};
 
 const POINTS_AT_ONCE: usize = 16;
 /// Many partitions have a few bytes in one pack. Such packs are read once, as far as they fit into this.
@@ -38,21 +40,37 @@ pub struct StoredLog {
     pub segments: Vec<RemoteSegment>,
     /// They follow the segments, and may overlap the last one.
     pub packed: Vec<RemoteBlock>,
+    /// In order. A reader gets batches without records for them.
+    pub holes: Vec<Hole>,
+}
+
+/// Records that cannot be restored.
+#[derive(Clone, Debug)]
+pub struct Hole {
+    pub offsets: Range<Offset>,
+    pub error: RemoteError,
 }
 
 pub struct StoredBatches<'a, E: Env> {
     reader: &'a PointReader<E>,
     log: &'a StoredLog,
-    next: Offset,
+    /// After an error: the end of what could not be read.
+    pub(super) next: Offset,
+    last_epoch: LeaderEpoch,
     /// Of the segment with `next`, or of the packs.
     runs: VecDeque<Vec<RemoteBlock>>,
 }
 
 impl StoredLog {
-    /// The segments have all records below, and know how their transactions have ended.
+    pub(crate) fn empty(id: TopicIdPartition, cut: CutOffsets) -> StoredLog {
+        StoredLog { id, cut, segments: Vec::new(), packed: Vec::new(), holes: Vec::new() }
+    }
+
+    /// Intact segments have all records below, and know how their transactions have ended.
     pub fn decided_end(&self) -> Offset {
         self.segments
             .last()
+            .filter(|last| self.holes.iter().all(|hole| hole.offsets.start >= last.end))
             .map_or(self.cut.start, |it| it.end.min(self.cut.stable_end).max(self.cut.start))
     }
 
@@ -82,56 +100,77 @@ impl<E: Env> PointReader<E> {
         &self,
         is_wanted: &(dyn Fn(TopicIdPartition) -> bool + Sync),
     ) -> Result<Vec<StoredLog>, RemoteError> {
+        let logs = self.logs_with_holes(is_wanted).await?;
+        match logs.iter().find_map(|log| log.holes.first()) {
+            Some(hole) => Err(hole.error.clone()),
+            None => Ok(logs),
+        }
+    }
+
+    /// The same, also if manifests or earlier points are damaged.
+    pub async fn logs_with_holes(
+        &self,
+        is_wanted: &(dyn Fn(TopicIdPartition) -> bool + Sync),
+    ) -> Result<Vec<StoredLog>, RemoteError> {
         let ids: Vec<_> =
             self.point.partitions.keys().copied().filter(|id| is_wanted(*id)).collect();
         let mut logs = try_each(&ids, |id| self.find_segments(*id)).await?;
-        let points: Vec<_> = ids.iter().map(|id| &self.point.partitions[id]).collect();
-        let mut missing_ends: Vec<Offset> = points.iter().map(|it| it.cut.end).collect();
-        let mut end = self.point.id.number + 1;
-        while let Some(first) = points
-            .iter()
-            .zip(&missing_ends)
-            .filter(|(it, end)| it.segments_end < **end)
-            .map(|it| it.0.first_pack)
-            .min()
-        {
-            let numbers: Vec<u64> = (first..end).rev().take(POINTS_AT_ONCE).collect();
-            let corrupt = |number| self.bucket.error(&point_key(number), ObjectError::Corrupt);
-            end = *numbers.last().ok_or_else(|| corrupt(first))?;
-            for earlier in try_each(&numbers, |number| self.bucket.point(*number)).await? {
-                for ((log, point), missing_end) in
-                    logs.iter_mut().zip(&points).zip(&mut missing_ends)
-                {
-                    if point.segments_end < *missing_end {
-                        let found =
-                            earlier.partitions.get(&log.id).filter(|it| it.cut.end == *missing_end);
-                        let found = found.ok_or_else(|| corrupt(earlier.id.number))?;
-                        log.packed.extend(
-                            found.blocks.iter().rev().filter(|it| it.end > point.segments_end),
-                        );
-                        *missing_end = found.packed_from;
+
+        let packed =
+            ids.iter().map(|id| &self.point.partitions[id]).filter(|point| point.has_packs());
+        let first = packed.map(|point| point.first_pack).min().unwrap_or(u64::MAX);
+        let numbers: Vec<u64> = (first..self.point.id.number).collect();
+        let mut lost = self.bucket.error(&point_key(first), ObjectError::Corrupt);
+        for some in numbers.chunks(POINTS_AT_ONCE) {
+            let read = |&number: &u64| async move { split_damage(self.bucket.point(number).await) };
+            for earlier in try_each(some, read).await? {
+                match earlier {
+                    Ok(earlier) => {
+                        logs.iter_mut().for_each(|log| self.add_packed(log, &earlier, &lost))
                     }
+                    Err(error) => lost = error,
                 }
             }
         }
-        logs.iter_mut().for_each(|log| log.packed.reverse());
+        logs.iter_mut().for_each(|log| self.add_packed(log, &self.point, &lost));
+
         self.choose_shared_packs(&logs);
         Ok(logs)
     }
 
+    /// Adds the blocks that `earlier` lists. `lost` explains a gap before them.
+    fn add_packed(&self, log: &mut StoredLog, earlier: &RestorePoint, lost: &RemoteError) {
+        let point = &self.point.partitions[&log.id];
+        let is_needed = point.has_packs() && earlier.id.number >= point.first_pack;
+        let Some(found) = earlier.partitions.get(&log.id).filter(|_| is_needed) else { return };
+
+        let ends = [
+            log.packed.last().map(|block| block.end),
+            log.holes.last().map(|hole| hole.offsets.end),
+        ];
+        let end = ends.into_iter().flatten().fold(point.segments_end, Offset::max);
+        if end < found.packed_from {
+            log.holes.push(Hole { offsets: end..found.packed_from, error: lost.clone() });
+        }
+        log.packed.extend(found.blocks.iter().filter(|block| block.end > end));
+    }
+
     async fn find_segments(&self, id: TopicIdPartition) -> Result<StoredLog, RemoteError> {
-        let (point, key) = (&self.point.partitions[&id], manifest_key(id));
-        let mut log = StoredLog { id, cut: point.cut, segments: Vec::new(), packed: Vec::new() };
-        if point.cut.start < point.segments_end.min(point.cut.end) {
-            let manifest: Manifest = self.bucket.load(&key).await?;
-            let segments =
-                manifest.segments_at(point.revisions, (point.cut.start, point.segments_end));
-            let segments =
-                segments.ok_or_else(|| self.bucket.error(&key, ObjectError::Corrupt))?.into_iter();
-            log.segments = segments
-                .filter(|it| it.start < point.cut.end)
-                .map(|it| it.cut_at(point.cut.end))
-                .collect();
+        let point = &self.point.partitions[&id];
+        let mut log = StoredLog::empty(id, point.cut);
+        if !point.has_segments() {
+            return Ok(log);
+        }
+
+        let key = manifest_key(id);
+        let manifest = self.bucket.inspect::<Manifest>(&key).await?.value;
+        let corrupt = || self.bucket.error(&key, ObjectError::Corrupt);
+        match manifest.and_then(|manifest| point.segments(&manifest).ok_or_else(corrupt)) {
+            Ok(segments) => log.segments = segments,
+            Err(error) => {
+                let offsets = point.cut.start..point.segments_end.min(point.cut.end);
+                log.holes.push(Hole { offsets, error });
+            }
         }
         Ok(log)
     }
@@ -178,68 +217,95 @@ impl<E: Env> PointReader<E> {
 
     /// The batches from the one with `from` on.
     pub fn batches<'a>(&'a self, log: &'a StoredLog, from: Offset) -> StoredBatches<'a, E> {
-        StoredBatches { reader: self, log, next: from, runs: VecDeque::new() }
+        StoredBatches {
+            reader: self,
+            log,
+            next: from,
+            last_epoch: LeaderEpoch(0),
+            runs: VecDeque::new(),
+        }
     }
 
-    /// Reads and checks every batch of these logs. `on_read` gets their bytes. Returns the error of each log.
+    /// Reads and checks every batch of these logs. `on_read` gets their bytes. Returns all damage.
     pub async fn verify(
         &self,
         logs: &[StoredLog],
         on_read: &(dyn Fn(u64) + Sync),
-    ) -> Result<Vec<Option<RemoteError>>, RemoteError> {
-        let read = async |log: &StoredLog| {
-            let mut batches = self.batches(log, log.cut.start);
-            loop {
-                match batches.next().await {
-                    Ok(Some(some)) => {
-                        on_read(some.iter().map(|it| u64::from(it.size_bytes())).sum())
-                    }
-                    Err(error) if error.is_damage() => return Ok(Some(error)),
-                    done => return done.map(|_| None),
-                }
-            }
-        };
-        try_each(logs, &read).await
+    ) -> Result<Vec<RemoteError>, RemoteError> {
+        let holes = try_each(logs, |log| self.find_holes(log, log.cut.start, on_read)).await?;
+        Ok(holes.into_iter().flatten().map(|hole| hole.error).collect())
     }
 }
 
 impl<E: Env> StoredBatches<'_, E> {
-    /// The next batches, checked. `None` at the end.
+    /// The next batches, checked. `None` at the end. After an error it goes on behind what has failed.
     pub async fn next(&mut self) -> Result<Option<Vec<Batch>>, RemoteError> {
-        let (log, folder) = (self.log, folder_of(self.log.id));
+        let log = self.log;
         while self.next < log.cut.end {
             let from = self.next;
-            let segment = log.segments.get(log.segments.partition_point(|it| it.end <= from));
-            let bucket =
-                self.reader.bucket.of_source(segment.and_then(|it| it.source.as_deref()))?;
-            if self.runs.is_empty() {
-                let blocks = match segment {
-                    Some(segment) => bucket.index(&folder, segment.index).await?.blocks,
-                    None => log.packed.clone(),
-                };
-                self.runs = runs_of(&blocks[blocks.partition_point(|it| it.end <= from)..])
-                    .map(<[_]>::to_vec)
-                    .collect();
-            }
-            let end = segment.map_or(log.cut.end, |it| it.end);
-            let bytes = match self.runs.pop_front() {
-                Some(run) if segment.is_some() => bucket.blocks(&folder, run).await?,
-                Some(run) => self.reader.read_pack(run).await?,
-                None => Bytes::new(),
+            let limit = match log.holes.iter().find(|hole| hole.offsets.end > from) {
+                Some(hole) if hole.offsets.start <= from => {
+                    return Ok(Some(vec![self.fill(hole.offsets.end)]));
+                }
+                Some(hole) => hole.offsets.start,
+                None => log.cut.end,
             };
-            let mut batches = Batch::split_all(bytes).expect("they were checked");
-            self.next = batches
-                .last()
-                .filter(|_| !self.runs.is_empty())
-                .map_or(end, |it| it.next_offset().min(end));
-            if self.next == end {
-                self.runs.clear();
-            }
-            batches.retain(|it| from < it.next_offset() && it.next_offset() <= end);
-            if !batches.is_empty() {
+
+            let mut batches =
+                Batch::split_all(self.read_run(limit).await?).expect("they were checked");
+            batches.retain(|batch| from < batch.next_offset() && batch.next_offset() <= self.next);
+            if let Some(last) = batches.last() {
+                self.last_epoch = last.leader_epoch();
                 return Ok(Some(batches));
             }
         }
         Ok(None)
+    }
+
+    async fn read_run(&mut self, limit: Offset) -> Result<Bytes, RemoteError> {
+        let log = self.log;
+        let from = self.next;
+        let folder = folder_of(log.id);
+        let segment = log.segments.get(log.segments.partition_point(|segment| segment.end <= from));
+        let bucket =
+            self.reader.bucket.of_source(segment.and_then(|segment| segment.source.as_deref()))?;
+
+        self.next = segment.map_or(limit, |segment| segment.end.min(limit));
+        if self.runs.is_empty() {
+            let blocks = match segment {
+                Some(segment) => bucket.index(&folder, segment.index).await?.blocks,
+                None => log.packed.clone(),
+            };
+            let unread = &blocks[blocks.partition_point(|block| block.end <= from)..];
+            self.runs = runs_of(unread).map(<[_]>::to_vec).collect();
+        }
+
+        let Some(run) = self.runs.pop_front() else { return Ok(Bytes::new()) };
+        let run_end = run[run.len() - 1].end;
+        if run_end < self.next && !self.runs.is_empty() {
+            self.next = run_end;
+        } else {
+            self.runs.clear();
+        }
+        match segment {
+            Some(_) => bucket.blocks(&folder, run).await,
+            None => self.reader.read_pack(run).await,
+        }
+    }
+
+    /// A batch without records, as compaction leaves them.
+    fn fill(&mut self, end: Offset) -> Batch {
+        let count = i32::try_from(end.0 - self.next.0).unwrap_or(i32::MAX);
+        let options = BatchOptions {
+            base_offset: self.next,
+            leader_epoch: self.last_epoch,
+            ..BatchOptions::default()
+        };
+        let mut builder = BatchBuilder::new(options);
+        builder.extend_to(count - 1);
+
+        let batch = builder.build_batch();
+        self.next = batch.next_offset();
+        batch
     }
 }

@@ -1,14 +1,18 @@
 //! The pure rules of manifests and restore points, and the stored format.
 
+use std::time::Duration;
+
 use proptest::prelude::{any, proptest};
 
-use super::block::{Extent, RemoteBlock, RemoteIndex};
+use super::block::{Extent, RemoteBlock, RemoteIndex, SegmentFooter};
 use super::catalog::Catalog;
+use super::deletion::{Deletions, KeptRevisions};
 use super::format::{ObjectError, ObjectId, Stored};
 use super::manifest::{Manifest, RemoteSegment};
 use super::point::{CutOffsets, PartitionPoint};
+use super::reconcile::{LeaderLog, Reconciled, reconcile};
 use crate::log::epochs::{EpochEntry, LeaderEpochs};
-use crate::types::{LeaderEpoch, Offset};
+use crate::types::{Instant, LeaderEpoch, Offset};
 
 /// The next revision, with ten more records of ten bytes. Their time is their end.
 fn grown(manifest: &Manifest, epoch: i32) -> Manifest {
@@ -64,11 +68,77 @@ fn retention_counts_each_byte_once() {
 }
 
 #[test]
-fn an_object_is_garbage_only_when_no_revision_can_name_it() {
-    let mut manifest = manifest(&[1, 1]);
-    manifest.raise_start(Offset(10));
-    let is_garbage = |(serial, random)| manifest.garbage()(ObjectId { serial, random, part: 0 });
-    assert_eq!([(1, 0), (2, 0), (2, 7), (3, 7)].map(is_garbage), [false, false, true, false]);
+fn an_expired_object_goes_at_once_and_an_unexplained_one_after_the_quarantine() {
+    let mut old = manifest(&[1, 1]);
+    old.raise_start(Offset(10));
+    assert_eq!(KeptRevisions::ALL.prune(&old, old.revision), None);
+    let pruned = KeptRevisions::NONE.prune(&old, old.revision).unwrap();
+    let mut deletions = Deletions::default();
+    deletions.on_swap(&old, &pruned);
+
+    let objects = [(1, 0), (2, 0), (2, 7), (4, 7)].map(|(serial, random)| ObjectId {
+        serial,
+        random,
+        part: 0,
+    });
+    let [expired, _live, stray, _of_next_revision] = objects;
+    let mut deleted_at = |seconds| {
+        let now = Instant(Duration::from_secs(seconds));
+        deletions.on_listed(&pruned, &objects.into(), now, Duration::from_secs(10))
+    };
+    assert_eq!(deleted_at(100), [expired]);
+    assert_eq!(deleted_at(109), [expired]);
+    assert_eq!(deleted_at(110), [expired, stray]);
+}
+
+#[test]
+fn neither_a_gap_nor_a_short_log_removes_records_from_the_store() {
+    let found = Manifest { is_tiered: true, ..manifest(&[1, 1, 1]) };
+    let outcome = |start, end, local: &[(i32, i64)], deleted_end| {
+        let log = LeaderLog {
+            epoch: LeaderEpoch(2),
+            offsets: Offset(start)..Offset(end),
+            epochs: &epochs(local),
+            is_tiered: true,
+            deleted_end: Offset(deleted_end),
+        };
+        reconcile(&found, &log)
+    };
+
+    assert_eq!(outcome(40, 40, &[(2, 40)], 0), Reconciled::Gap(Offset(30)..Offset(40)));
+    assert!(
+        matches!(outcome(40, 40, &[(2, 40)], 40), Reconciled::Claim { next, .. } if next.start.0 == 40)
+    );
+    assert_eq!(outcome(0, 0, &[(2, 0)], 0), Reconciled::LogBehind(Offset(30)));
+    assert_eq!(outcome(10, 15, &[(1, 10), (2, 15)], 0), Reconciled::LogBehind(Offset(30)));
+    assert!(matches!(
+        outcome(10, 16, &[(1, 10), (2, 15)], 0),
+        Reconciled::Claim { cut_at: Some(Offset(15)), .. }
+    ));
+}
+
+#[test]
+fn a_rebuilt_manifest_has_the_log_of_the_last_leader() {
+    let old = manifest(&[1, 1, 1]);
+    let mut cut = old.next();
+    cut.claim(LeaderEpoch(2), (Offset(0), Offset(15)), &epochs(&[(1, 0), (2, 15)]));
+    let mut found = old.segments.clone();
+    found.extend(grown(&cut, 2).segments.pop());
+
+    let rebuilt = Manifest::default().rebuilt(found).next();
+    assert!(rebuilt.is_valid());
+    assert_eq!(Vec::from_iter(rebuilt.segments.iter().map(|segment| segment.end.0)), [10, 15, 25]);
+    assert_eq!(
+        rebuilt.segments_at((0, old.revision), (old.start, old.end)),
+        Some(old.segments.iter().collect())
+    );
+}
+
+#[test]
+fn a_reader_of_the_first_format_takes_a_footer_for_an_index() {
+    let footer = SegmentFooter { index: RemoteIndex::default(), offsets: Offset(3)..Offset(7) };
+    assert_eq!(RemoteIndex::from_object(&footer.to_object()), Ok(RemoteIndex::default()));
+    assert!(SegmentFooter::from_object(&footer.index.to_object()).is_err());
 }
 
 #[test]

@@ -35,7 +35,8 @@ impl<E: Env> PointReader<E> {
     pub async fn uncommitted(&self, log: &StoredLog) -> Result<UncommittedBatches, RemoteError> {
         let (mut found, mut producers) =
             (UncommittedBatches(BTreeMap::new()), ProducerStates::default());
-        for segment in &log.segments {
+        let has_indexes = log.decided_end() > log.cut.start;
+        for segment in if has_indexes { &log.segments[..] } else { &[] } {
             let index = self
                 .bucket
                 .of_source(segment.source.as_deref())?

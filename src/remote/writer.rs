@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::block::Extent;
+use super::block::{Extent, RECORDS_KIND};
 use super::bucket::{Bucket, RemoteError};
 use super::format::{ObjectId, object_header};
 use crate::env::Env;
@@ -17,7 +17,6 @@ use crate::env::store::{PutCondition, StoreError};
 pub const OBJECT_BYTES: u32 = 8 << 20;
 /// Of one writer.
 const IN_FLIGHT_MAX: usize = 4;
-pub const RECORDS_KIND: u8 = b'r';
 
 pub struct ObjectWriter<E: Env> {
     bucket: Bucket<E>,
@@ -47,6 +46,10 @@ impl<E: Env> ObjectWriter<E> {
             len: 0,
             in_flight: VecDeque::new(),
         }
+    }
+
+    pub fn upload(&self) -> ObjectId {
+        self.object.upload()
     }
 
     /// Returns where the bytes are after `finish`.

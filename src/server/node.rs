@@ -272,6 +272,8 @@ impl<E: Env> Node<E> {
 }
 
 async fn leave<E: Env>(broker: &Broker<E>, wait_max: Duration) {
+    broker.backup().make_last_point(wait_max).await;
+
     let leaving = registration::controlled_shutdown(broker);
     match broker.env().clock().timeout(wait_max, leaving).await {
         Ok(Ok(())) => {}
@@ -391,6 +393,7 @@ async fn start_on<E: Env>(
         if !published.wait_until_published(at).await {
             return Err(RunError::Unpublished);
         }
+        super::restore::check_restore_id(&broker).await?;
         monitor.set_stage(Stage::Unfencing);
         let had_elr = broker.image().elr_enabled();
         serve_clients(&broker, &server, for_clients, (registration, interval)).await?;
@@ -584,6 +587,7 @@ fn registration_request<E: Env>(
         features: features::of_broker()
             .into_iter()
             .chain(config.object_store_url.as_ref().map(|_| features::object_store()))
+            .chain(config.object_store_url.as_ref().map(|_| features::backup(config.backup_enable)))
             .collect(),
         rack: config.broker_rack.as_deref().map(Text::new),
         log_dirs: disks

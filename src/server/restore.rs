@@ -3,7 +3,7 @@
 //!
 //! | Durable step | A start after it |
 //! |---|---|
-//! | 1. Each log directory is formatted, and gets the folder `restore.unfinished` | is refused |
+//! | 1. Each log directory is formatted, and gets the folder `restore.unfinished` and the file `restore.id` | is refused |
 //! | 2. The logs are written, the manifests in the new store, and the checkpoints | is refused |
 //! | 3. The metadata is written, as the bootstrap snapshot | is refused |
 //! | 4. The folders of step 1 are removed | serves |
@@ -12,17 +12,20 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::format::{self, FirstVoters};
+use crate::broker::Broker;
 use crate::config::builder::{ExpectedCluster, StartupConfig};
 use crate::controller::driver;
-use crate::directory::error::UNFINISHED_RESTORE;
+use crate::directory::error::{DirectoryError, UNFINISHED_RESTORE};
 use crate::directory::startup;
 use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::env::erased::{Boxed, DynEnv};
+use crate::log::atomic_write::{self, write_atomically};
 use crate::remote::bucket::{Bucket, RemoteError};
-use crate::remote::identity::{IDENTITY_KEY, StoreIdentity};
+use crate::remote::identity::{IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
 use crate::remote::parallel::try_at_once;
-use crate::remote::point_reader::PointReader;
+use crate::remote::point_reader::{PointReader, StoredLog};
+use crate::security::sasl::scram_argument;
 use crate::server::node::RunError;
 use crate::server::restore::layout::{RestoreLayout, RestoreOptions};
 use crate::server::restore::logs::{LogWriter, write_offset_files};
@@ -34,6 +37,7 @@ mod logs;
 
 /// Each holds about one object in memory.
 const LOGS_AT_ONCE: usize = 16;
+const ID_FILE: &str = "restore.id";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
@@ -60,6 +64,8 @@ pub struct Restored {
     pub cluster_id: String,
     /// The topics whose older records stay in the store.
     pub tiered_topics: usize,
+    /// The logs of this node that have holes.
+    pub damaged: Vec<StoredLog>,
 }
 
 /// Gets the bytes that were just downloaded, and about how many there are in all.
@@ -85,24 +91,16 @@ async fn write_directories(
     let (disk, paths, node) = (env.disk(), startup::paths(config), NodeId(config.node_id));
     paths.iter().try_for_each(|path| check_empty(disk, path))?;
     let own = Bucket::of_node(env, config)?;
-    let layout = RestoreLayout::new(&reader.point, &reader.image, options, config);
+    let sources: Vec<&str> =
+        reader.image.restore_source_urls().chain([reader.bucket.url()]).collect();
+    let layout = RestoreLayout::new(&reader.point, &reader.image, options, config)
+        .with_facts(config, &sources);
     let cluster_id = given_cluster_id(start).unwrap_or(&layout.id).to_owned();
-    let logs = reader
-        .logs(&|id| {
-            layout.image.partition(id.0, id.1).is_some_and(|it| it.replicas.contains(&node))
-        })
-        .await?;
+    let mut logs = find_logs(reader, &layout, options, node).await?;
     if let Some(own) = &own {
-        take_store(
-            own,
-            &reader.bucket,
-            StoreIdentity {
-                cluster_id: cluster_id.clone(),
-                store_id: layout.id.clone(),
-                is_used: false,
-            },
-        )
-        .await?;
+        let store_id = layout.id.clone();
+        let identity = StoreIdentity { cluster_id: cluster_id.clone(), store_id, is_used: false };
+        take_store(own, &reader.bucket, identity).await?;
     }
     let start =
         &StartupConfig { cluster: ExpectedCluster::Exactly(cluster_id.clone()), ..start.clone() };
@@ -112,6 +110,8 @@ async fn write_directories(
     for path in &paths {
         disk.create_dir_all(&path.join(UNFINISHED_RESTORE)).map_err(disk_error(path))?;
         disk.sync_dir(path).await.map_err(disk_error(path))?;
+        let written = write_atomically(disk, &path.join(ID_FILE), layout.id.as_bytes()).await;
+        written.map_err(|error| disk_error(path)(error.into_io()))?;
     }
     let total = logs.iter().map(|it| it.bytes_from(layout.local_start(it))).sum();
     let writer = LogWriter {
@@ -128,7 +128,11 @@ async fn write_directories(
         let offsets = try_at_once(LOGS_AT_ONCE, &logs, |log| writer.write(directory, log)).await?;
         write_offset_files(disk, directory, &offsets).await.map_err(disk_error(directory))?;
     }
-    let records = layout.records();
+    let mut records = layout.records();
+    // The passwords in the new files win over the restored ones. The format reports a malformed list.
+    records.extend(
+        scram_argument::first_users(&start.layers, || env.random_u64()).unwrap_or_default(),
+    );
     format::format_with(env, start, voters, &records).await?;
     // For static voters, and for brokers: logs without any metadata would look like a damaged node.
     let records = if start.membership.is_controller { &records[..] } else { &[] };
@@ -142,7 +146,57 @@ async fn write_directories(
             .map_err(disk_error(path))?;
         disk.sync_dir(path).await.map_err(disk_error(path))?;
     }
-    Ok(Restored { cluster_id, tiered_topics: layout.tiered.len() })
+    logs.retain(|log| !log.holes.is_empty());
+    Ok(Restored { cluster_id, tiered_topics: layout.tiered.len(), damaged: logs })
+}
+
+/// The logs of this node. A missing segment is noticed also if it would stay in the store.
+async fn find_logs(
+    reader: &PointReader<DynEnv>,
+    layout: &RestoreLayout,
+    options: &RestoreOptions,
+    node: NodeId,
+) -> Result<Vec<StoredLog>, RemoteError> {
+    let is_here = |(topic, index)| {
+        layout
+            .image
+            .partition(topic, index)
+            .is_some_and(|partition| partition.replicas.contains(&node))
+    };
+    let logs = reader.logs_with_holes(&is_here).await?;
+    try_at_once(LOGS_AT_ONCE, &logs, |log| check_log(reader, layout, options, log)).await
+}
+
+async fn check_log(
+    reader: &PointReader<DynEnv>,
+    layout: &RestoreLayout,
+    options: &RestoreOptions,
+    log: &StoredLog,
+) -> Result<StoredLog, RemoteError> {
+    let topic = reader.image.topic_by_id(log.id.0).expect("the layout has placed it");
+    if options.excluded.contains(&*topic.name) {
+        return Ok(StoredLog::empty(log.id, reader.point.partitions[&log.id].emptied().cut));
+    }
+    if options.skips_damaged {
+        return reader.salvage(log, layout.local_start(log)).await;
+    }
+
+    let missing = reader.bucket.missing_objects(log.id, &log.segments).await?;
+    let error = log.holes.first().map(|hole| &hole.error).or(missing.values().next());
+    error.map_or_else(|| Ok(log.clone()), |error| Err(error.clone()))
+}
+
+/// With `--cluster-id`, only this keeps the logs of one point from being served under the metadata of another.
+pub(super) async fn check_restore_id<E: Env>(broker: &Broker<E>) -> Result<(), DirectoryError> {
+    let Some(expected) = broker.image().restore_id().map(str::to_owned) else { return Ok(()) };
+    for path in startup::paths(&broker.settings().config) {
+        // A directory that was added later has no such file, and one that cannot be read is offline.
+        let found = atomic_write::read(broker.env().disk(), &path.join(ID_FILE)).await;
+        if found.ok().flatten().is_some_and(|found| found != expected) {
+            return Err(DirectoryError::OtherRestore { path });
+        }
+    }
+    Ok(())
 }
 
 fn check_empty(disk: &impl Disk, path: &Path) -> Result<(), RestoreError> {
@@ -167,6 +221,7 @@ async fn take_store<E: Env>(
         Some(found) => found,
         None => {
             own.check_conditions().await?;
+            own.put_reserve(RESERVE_KEY).await?;
             own.create_identity(&identity.cluster_id, identity.store_id.clone()).await?
         }
     };

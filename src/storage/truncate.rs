@@ -8,6 +8,7 @@
 //!
 //! Nothing is appended before step 3 is durable. After an earlier crash the follower finds the divergence again.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,11 +25,37 @@ use crate::partition::follower::ReplicaFetch;
 use crate::partition::replication::ReplicaTruncation;
 use crate::storage::Storage;
 use crate::storage::checkpoint::CheckpointOutcome;
+use crate::types::{LeaderEpoch, Offset};
 
 /// The pause when the log has changed during an attempt.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 impl<E: Env> Storage<E> {
+    /// Has a leader pass over the offsets after its log, which the object store has. The steps are the same. It may
+    /// change nothing, so the caller looks at the log again.
+    pub(crate) async fn skip_offsets(
+        &self,
+        partition: &Arc<Partition<E>>,
+        epoch: LeaderEpoch,
+        offsets: Range<Offset>,
+    ) {
+        let Some(directory) = self.partitions.directory_of((partition.topic_id, partition.index))
+        else {
+            return;
+        };
+        let _working = directory.work.read().await;
+        if !partition.begin_skip(epoch, offsets.start) {
+            return;
+        }
+
+        if self.write_recovery_checkpoints(&directory, &[]).await == CheckpointOutcome::Written
+            && let Err(error) = partition.skip_to(epoch, offsets.end).await
+        {
+            warn!(%partition, %error, "cannot truncate a replica");
+        }
+        partition.end_skip(epoch);
+    }
+
     /// Removes records that the leader does not have. First the checkpoints are prepared for a crash meanwhile.
     /// Returns the truncation if it has to wait for disk space.
     pub async fn truncate_replica(

@@ -1,4 +1,4 @@
-//! Makes a restore point every `backup.interval.ms` (decision 0062). The broker with the lowest id drives:
+//! Makes a restore point every `backup.interval.ms` (decision 0062). One broker drives:
 //!
 //! 1. All brokers hold their high watermarks, and are released when all have answered. Clients carry causes from one
 //!    partition to another, so offsets of different instants would not fit together.
@@ -24,12 +24,16 @@ use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::catalog::Catalog;
 use crate::remote::format::{ObjectId, PACKS, Stored, point_key};
 use crate::remote::parallel::try_at_once;
-use crate::remote::point::{PointId, RestorePoint, StoredMetadata};
+use crate::remote::point::{PartitionPoint, PointId, RestorePoint, StoredMetadata};
+use crate::tiers::backup::audit::PackDamage;
+use crate::tiers::backup::on_request::PointRequests;
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{NodeId, TopicIdPartition};
 
+mod audit;
+mod on_request;
 mod pack;
 
 const LOG_TARGET: &str = "ottla::broker::backup";
@@ -45,7 +49,11 @@ pub(crate) struct Backup<E: Env> {
     cluster: Arc<ClusterView<E>>,
     tiering: Arc<Tiering<E>>,
     last_complete: Mutex<Option<PointId>>,
+    damage: Mutex<PackDamage>,
+    requests: PointRequests,
 }
+
+type Report = (TopicIdPartition, PartitionPoint);
 
 /// The last metadata that this driver has stored.
 type LastMetadata = Option<(MetadataImage, ObjectId)>;
@@ -56,12 +64,17 @@ impl<E: Env> Backup<E> {
             cluster: tiering.cluster.clone(),
             tiering: tiering.clone(),
             last_complete: Mutex::default(),
+            damage: Mutex::default(),
+            requests: PointRequests::default(),
         })
     }
 
     pub(crate) fn start(self: &Arc<Self>) {
         if self.cluster.settings().config.backup_enable {
-            self.tiering.storage.track_task(self.cluster.env.spawn("backup", self.clone().run()));
+            let this = self.clone();
+            self.tiering.storage.track_task(self.cluster.env.spawn("backup", async move {
+                tokio::join!(this.run(), this.audit_periodically());
+            }));
         }
     }
 
@@ -108,6 +121,11 @@ impl<E: Env> Backup<E> {
                 PeerReply::Held { cut }
             }),
             BackupCall::Release { cut } => gate.release(cut).then_some(PeerReply::Done),
+            BackupCall::ExcludedEnds => Some(PeerReply::Packed(self.excluded_ends())),
+            BackupCall::Now => self.requests.wait_for_point().await.map(PeerReply::Point),
+            BackupCall::Retention => {
+                Some(PeerReply::RetentionMs(self.cluster.settings().config.backup_retention_ms))
+            }
             // The check of the store has its own warning.
             BackupCall::Pack { .. } if self.tiering.bucket().is_err() => None,
             BackupCall::Pack { cut, catalog } => {
@@ -121,30 +139,29 @@ impl<E: Env> Backup<E> {
         reply.unwrap_or(PeerReply::Refused)
     }
 
-    async fn run(self: Arc<Self>) {
+    async fn run(&self) {
         let (clock, interval) = (self.cluster.env.clock(), self.interval());
         let (mut metadata, mut warning) = (None, RetryWarning::default());
         let first_backoff = (interval / 10).min(Duration::from_secs(1));
         let (mut next, mut backoff) = (clock.now(), first_backoff);
         loop {
-            clock.sleep_until(next).await;
+            let requests = self.requests.take_by(clock, next).await;
             let begun = clock.now();
             next = begun.after(first_backoff);
-            let Some(bucket) = self.tiering.bucket().ok().filter(|_| self.tiering.is_driver())
+            let Some(bucket) =
+                self.tiering.writable_bucket().ok().filter(|_| self.tiering.is_driver())
             else {
                 continue;
             };
-            match self
-                .make_point(bucket, &mut metadata)
-                .await
-                .map(|it| (it.first().copied(), it.len()))
-            {
-                Ok((None, _)) => {
+            match self.make_point(bucket, &mut metadata).await {
+                Ok(point) if point.stale.is_empty() => {
+                    requests.into_iter().for_each(|request| _ = request.send(point.id));
                     warning.on_success();
                     (next, backoff) = (begun.after(interval), first_backoff);
                     continue;
                 }
-                Ok((Some((topic, index)), partitions)) => {
+                Ok(point) => {
+                    let (topic, index) = point.stale[0];
                     if let Some(time) = warning.on_failure(clock.now()) {
                         let topic =
                             self.cluster.image().topic_by_id(topic).map(|it| it.name.to_string());
@@ -152,7 +169,7 @@ impl<E: Env> Backup<E> {
                             target: LOG_TARGET,
                             topic,
                             index,
-                            partitions,
+                            partitions = point.stale.len(),
                             seconds = time.as_secs(),
                             "restore points are partial: partitions lack objects, or a leader that has backup.enable and keeps up"
                         );
@@ -164,39 +181,62 @@ impl<E: Env> Backup<E> {
         }
     }
 
-    /// Returns its stale partitions.
     async fn make_point(
         &self,
         bucket: &Bucket<E>,
         metadata: &mut LastMetadata,
-    ) -> Result<Vec<TopicIdPartition>, TierError> {
-        let (catalog, _) = bucket.own_catalog().await?;
-        let previous = last_point(bucket, catalog).await?;
+    ) -> Result<Arc<RestorePoint>, TierError> {
+        let (catalog, previous) = self.read_previous(bucket).await?;
         let present = self.announce(previous.last_complete).await;
         let id = PointId { number: catalog.end, time_ms: self.cluster.env.clock().wall_ms() };
-        let cuts = self.cut(present).await;
+        let cuts = self.cut(present.clone()).await;
+
+        let mut basis = catalog;
+        if self.damage().take_repack() {
+            // Without earlier points, the brokers pack all that their segments lack.
+            basis.first = catalog.end;
+            *metadata = None;
+        }
         let packs =
-            cuts.into_iter().map(|(node, cut)| (node, BackupCall::Pack { cut, catalog })).collect();
-        let (packed, image) = tokio::join!(
-            self.call_all(packs, 2 * self.pack_time_max()),
-            self.cluster.current_image()
-        );
-        let (image, mut reports) = (image?, Vec::new());
-        for (_, reply) in packed {
+            cuts.into_iter().map(|(node, cut)| (node, BackupCall::Pack { cut, catalog: basis }));
+        let (mut reports, image) =
+            tokio::join!(self.collect_reports(packs.collect()), self.cluster.current_image());
+        let image = image?;
+        self.damage().remove_spoiled(&mut reports);
+
+        if image.backup_exclude_topics().is_some() {
+            let calls = present.into_iter().map(|node| (node, BackupCall::ExcludedEnds)).collect();
+            let mut ends = self.collect_reports(calls).await;
+            ends.retain(|(id, _)| {
+                image
+                    .topic_by_id(id.0)
+                    .is_some_and(|topic| image.is_excluded_from_backup(&topic.name))
+            });
+            reports.extend(ends);
+        }
+
+        let mut point = RestorePoint::new(id, &previous, (&image, previous.metadata), reports);
+        if !point.stale.is_empty() && point.last_complete.is_some() {
+            // Such a point lets nothing expire, and would use up the reserve.
+            self.tiering.check_room()?;
+        }
+        point.metadata =
+            self.store_metadata(bucket, (&image, id.number), &previous, metadata).await?;
+
+        let point = Arc::new(point);
+        store_point(bucket, &point).await?;
+        self.announce(point.last_complete).await;
+        Ok(point)
+    }
+
+    async fn collect_reports(&self, calls: Vec<(NodeId, BackupCall)>) -> Vec<Report> {
+        let mut reports = Vec::new();
+        for reply in self.call_all(calls, 2 * self.pack_time_max()).await.into_values() {
             if let PeerReply::Packed(partitions) = reply {
                 reports.extend(partitions);
             }
         }
-        let object = self.store_metadata(bucket, (&image, id.number), &previous, metadata).await?;
-        let point = Arc::new(RestorePoint::new(id, &previous, (&image, object), reports));
-        let stored = bucket.swap(&point_key(id.number), &point, None).await;
-        // A driver that has died may have stored the point, and not the catalog.
-        if stored.as_ref().err().is_none_or(|it| it.is(&StoreError::PreconditionFailed)) {
-            add_to_catalog(bucket, id.number).await?;
-        }
-        stored?;
-        self.announce(point.last_complete).await;
-        Ok(point.stale.clone())
+        reports
     }
 
     /// Returns the brokers that have answered.
@@ -311,21 +351,21 @@ async fn last_point<E: Env>(
     }
 }
 
-async fn add_to_catalog<E: Env>(bucket: &Bucket<E>, number: u64) -> Result<(), RemoteError> {
-    // The expiry of old points changes the catalog, too.
-    let mut added = Ok(());
-    for _ in 0..2 {
-        added = match bucket.own_catalog().await? {
-            (catalog, version) if catalog.end == number || version.is_none() => {
-                bucket
-                    .swap_catalog(Catalog { end: catalog.end.max(number + 1), ..catalog }, version)
-                    .await
-            }
-            _ => Ok(()),
-        };
-        if added.is_ok() {
-            break;
+async fn store_point<E: Env>(
+    bucket: &Bucket<E>,
+    point: &Arc<RestorePoint>,
+) -> Result<(), RemoteError> {
+    let stored = bucket.swap(&point_key(point.id.number), point, None).await;
+    let mut end = point.id.number + 1;
+    match &stored {
+        Ok(_) => {}
+        // A driver that has died has stored the point and not the catalog, or an older catalog was put back.
+        Err(error) if error.is(&StoreError::PreconditionFailed) => {
+            end = end.max(bucket.checked_catalog().await?.end)
         }
+        Err(error) => return Err(error.clone()),
     }
-    added
+
+    bucket.raise_catalog(Catalog { first: 0, end }).await?;
+    stored.map(drop)
 }

@@ -1,11 +1,13 @@
 //! Keeps the manifests of the partitions that this broker leads, for tiers and for the backup.
 //!
-//! One task looks for work, and a few workers do it: `leader` claims and changes a manifest, `schedule` decides what
-//! `upload` sends, `garbage` deletes, and `audit` finds what is missing. `read` and `lookup` serve clients.
+//! One task looks for work, and a few workers do it: `claim` takes a manifest over, `leader` changes it, `schedule` decides
+//! what `upload` sends, `garbage` deletes, and `audit` finds and repairs damage. `read` and `lookup` serve clients. `attach`,
+//! `sweep` and `maintenance` look after the store as a whole, and `status` tells the operator.
 //!
 //! **Invariant.** Nothing waits for the store but a request for what only the store has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -13,32 +15,38 @@ use tokio::sync::{Notify, Semaphore};
 use tracing::{debug, warn};
 
 use crate::client::CallError;
-use crate::controller::features::OBJECT_STORE;
+use crate::controller::features::{BACKUP, OBJECT_STORE};
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::metadata::image::BrokerRegistration;
 use crate::partition::Partition;
 use crate::partition::fetch::FetchError;
 use crate::peers::cluster::ClusterView;
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::buffers::BlockBuffers;
+use crate::remote::deletion::Quarantine;
 use crate::replication::corrupt_batches::CorruptBatches;
 use crate::storage::Storage;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::tiers::tiering::cache::DownloadCache;
-use crate::tiers::tiering::garbage::Sweep;
 use crate::tiers::tiering::leader::LedManifest;
+use crate::tiers::tiering::sweep::Sweep;
 use crate::types::cold::ColdCollect;
-use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
+use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 
 mod attach;
 mod audit;
 mod cache;
+mod claim;
 mod garbage;
 pub(super) mod leader;
 mod lookup;
+mod maintenance;
 mod metrics;
 pub(crate) mod read;
 pub(super) mod schedule;
+mod status;
+mod sweep;
 mod upload;
 
 const LOG_TARGET: &str = "ottla::broker::tiering";
@@ -72,6 +80,17 @@ pub(crate) struct Tiering<E: Env> {
 struct TieringState<E: Env> {
     /// The id of the store, once it is known to be this cluster's.
     attached: Result<String, TierError>,
+    /// Whether the store has shown that it honours conditions. Until then it is only read and freed.
+    writable: Result<(), TierError>,
+    /// Why no records are uploaded: the store takes deletions, and no writes.
+    full: Option<RemoteError>,
+    /// Why no restore point expires.
+    catalog_damage: Option<TierError>,
+    /// Those that the metadata has had, until their objects are deleted.
+    known_topics: BTreeSet<TopicId>,
+    unknown_topics: Quarantine<TopicId>,
+    /// The store may have objects of later metadata than this broker's mark shows.
+    is_mark_due: bool,
     led: BTreeMap<TopicIdPartition, Arc<LedManifest<E>>>,
     sweep: Arc<Sweep>,
     /// When a call began that has shown the metadata to be current.
@@ -91,8 +110,34 @@ pub(crate) enum TierError {
     Local(#[from] FetchError),
     #[error("the log was compacted meanwhile")]
     Compacted,
-    #[error("the controller does not confirm it: {0}")]
+    #[error("the cluster does not confirm it: {0}")]
     Controller(String),
+    #[error(
+        "{0}; uploads wait until the store has room: enlarge it, lower a retention, or run `ottla backup delete`"
+    )]
+    Full(RemoteError),
+    #[error("{0}; put it back, or run `ottla backup repair`")]
+    NeedsRepair(RemoteError),
+    #[error(
+        "{manifest} ends at offset {}, and the disk begins at {}; nothing is deleted. Put the later objects back, or give up all earlier records with `ottla topic trim --before {}`",
+        offsets.start, offsets.end, offsets.end
+    )]
+    Gap { manifest: String, offsets: Range<Offset> },
+    #[error(
+        "{manifest} has leader epoch {}, which the partition has not reached; nothing is deleted. Stop any clone of this cluster, and restart the leader until its epoch is higher",
+        epoch.0
+    )]
+    LaterEpoch { manifest: String, epoch: LeaderEpoch },
+}
+
+impl TierError {
+    /// The store does not fit the cluster, and retries alone will not change that.
+    fn is_disagreement(&self) -> bool {
+        matches!(
+            self,
+            TierError::NeedsRepair(_) | TierError::Gap { .. } | TierError::LaterEpoch { .. }
+        )
+    }
 }
 
 impl From<CallError> for TierError {
@@ -119,6 +164,12 @@ impl<E: Env> Tiering<E> {
             bucket: Bucket::of_node(&cluster.env, config).ok().flatten(),
             state: Mutex::new(TieringState {
                 attached: Err(TierError::Slow),
+                writable: Err(TierError::Slow),
+                full: None,
+                catalog_damage: None,
+                known_topics: BTreeSet::new(),
+                unknown_topics: Quarantine::default(),
+                is_mark_due: true,
                 led,
                 sweep,
                 confirmed_at,
@@ -138,9 +189,10 @@ impl<E: Env> Tiering<E> {
     pub(crate) fn start(self: &Arc<Self>) {
         if self.bucket.is_some() {
             self.storage.track_task(self.cluster.env.spawn("tiering", self.clone().run()));
-            self.storage.track_task(
-                self.cluster.env.spawn("sweep-store", self.clone().sweep_periodically()),
-            );
+            let this = self.clone();
+            self.storage.track_task(self.cluster.env.spawn("sweep-store", async move {
+                tokio::join!(this.sweep_periodically(), this.scrub_periodically(), this.maintain());
+            }));
         }
     }
 
@@ -177,10 +229,13 @@ impl<E: Env> Tiering<E> {
         });
         for (partition, epoch) in all {
             let config = partition.peek_config();
+            // An empty log may be that of a new disk.
+            let may_be_behind = config.is_tiered() && epoch > LeaderEpoch(0);
             if (has_backup
                 || config.remote_storage_enable
                 || sweep.topics.contains(&partition.topic_id))
-                && let Some(gauges) = partition.gauges(true).filter(|it| it.end > Offset(0))
+                && let Some(gauges) =
+                    partition.gauges(true).filter(|it| it.end > Offset(0) || may_be_behind)
             {
                 let led = self.led(&partition, epoch);
                 due.extend(led.begin_work((gauges, config, sweep.number), now).then_some(led));
@@ -251,7 +306,17 @@ impl<E: Env> Tiering<E> {
 
     /// Whether this broker does the work that the cluster needs once. Two at a time do no harm.
     pub(super) fn is_driver(&self) -> bool {
-        self.brokers_with_store().first() == Some(&self.cluster.node)
+        self.driver() == Some(self.cluster.node)
+    }
+
+    /// The broker with the lowest id, if possible among those with a backup.
+    pub(super) fn driver(&self) -> Option<NodeId> {
+        let image = self.cluster.image();
+        let with_store =
+            image.brokers_alive().filter(|broker| broker.features.contains_key(OBJECT_STORE));
+        with_store
+            .min_by_key(|broker| (backup_switch(broker) == Some(false), broker.id))
+            .map(|broker| broker.id)
     }
 
     pub(super) fn brokers_with_store(&self) -> Vec<NodeId> {
@@ -263,8 +328,31 @@ impl<E: Env> Tiering<E> {
             .collect()
     }
 
+    /// One broker is enough, so that another one with a wrong file drops nothing.
     fn has_backup(&self) -> bool {
         self.cluster.settings().config.backup_enable
+            || self
+                .cluster
+                .image()
+                .brokers
+                .values()
+                .any(|broker| backup_switch(broker) == Some(true))
+    }
+
+    fn backs_up(&self, partition: &Partition<E>) -> bool {
+        self.has_backup() && !self.cluster.image().is_excluded_from_backup(&partition.topic)
+    }
+
+    fn all_led(&self) -> Vec<Arc<LedManifest<E>>> {
+        self.state().led.values().cloned().collect()
+    }
+
+    pub(super) fn sweep_interval(&self) -> Duration {
+        Duration::from_millis(self.cluster.settings().config.object_store_sweep_interval_ms as u64)
+    }
+
+    fn quarantine_time(&self) -> Duration {
+        Duration::from_millis(self.cluster.settings().layers.object_store_quarantine_ms())
     }
 
     fn interval(&self) -> Duration {
@@ -284,4 +372,9 @@ impl<E: Env> Tiering<E> {
     fn cache(&self) -> MutexGuard<'_, DownloadCache> {
         self.cache.lock().expect("nothing panics while it holds the cache")
     }
+}
+
+/// Its `backup.enable`, if it tells that.
+fn backup_switch(broker: &BrokerRegistration) -> Option<bool> {
+    broker.features.get(BACKUP).map(|levels| levels.max > 0)
 }

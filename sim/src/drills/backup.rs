@@ -52,7 +52,8 @@ impl Drills {
             })
             .cold_collect()
         });
-        if is_tiered || hits_manifest {
+        // The leader has a copy of the manifest, and of the records that are not tiered.
+        if is_tiered && !hits_manifest {
             within!(self, AUDIT_MS, newest(&bucket, id).await == Ok(Backed::Stale));
             self.world.store.with_objects(|all| all.extend(taken));
         }
@@ -81,5 +82,5 @@ async fn newest(bucket: &Bucket<DynEnv>, id: TopicIdPartition) -> Result<Backed,
     }
     let reader = PointReader::open(bucket, point).await?;
     let errors = reader.verify(&reader.logs(&|it| it == id).await?, &|_| ()).await?;
-    Ok(if errors == [None] { Backed::InSegments } else { Backed::Unreadable })
+    Ok(if errors.is_empty() { Backed::InSegments } else { Backed::Unreadable })
 }

@@ -9,7 +9,7 @@ use ottla::config::store::TIERED;
 use ottla::env::erased::DynEnv;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::records::build::Producer;
-use ottla::remote::format::{MANIFEST, folder_of};
+use ottla::remote::format::{MANIFEST, folder_of, manifest_key};
 use ottla::types::cold::ColdCollect;
 use ottla::types::{LeaderEpoch, Offset, ProducerId};
 
@@ -23,7 +23,7 @@ use super::expect;
 use super::text;
 use crate::check::state::replication::id_of;
 use crate::net::link::LinkFault;
-use crate::plan::store::STORE_URL;
+use crate::plan::store::{QUARANTINE, STORE_URL};
 use crate::store::{Objects, StoreFault, StoreFaultKind};
 use crate::world::Kill;
 use ottla::env::Env;
@@ -56,13 +56,7 @@ impl Drills {
             StoreFaultKind::SlowDown,
             StoreFaultKind::ExpiredCredentials,
         ]);
-        self.world.store.set_faults(vec![StoreFault {
-            at_ms: 0,
-            ms: 1 << 40,
-            node: None,
-            percent: 100,
-            kind,
-        }]);
+        self.break_store(kind);
         self.fill(nodes[0], 5, 10).await?;
         let leader = self.crash_and_return(nodes[0]).await?;
         for _ in 0..2 * TASKS_MAX {
@@ -164,11 +158,65 @@ impl Drills {
         self.read_whole(brokers[1], 5).await.map(drop)
     }
 
-    /// The elected log wins, also over what the store has.
-    pub(super) async fn unclean_election_with_tiers(&mut self) -> Outcome {
+    /// The manifest is put back from before the last uploads, with or without a restart. No record is lost.
+    pub(super) async fn older_manifest(&mut self) -> Outcome {
+        let node = self.any_broker();
+        self.create_offloaded(&[node]).await?;
+        let id = (self.topic_id()?, 0);
+        let url = format!("{STORE_URL}/{}", manifest_key(id));
+        let older = self.world.store.with_objects(|all| all[&url].clone());
+        self.fill(node, 5, 10).await?;
+        within!(self, PATIENCE_MS, self.listed(node, EARLIEST_LOCAL).await == Some(10));
+
+        self.checker.on_manifest_put_back(id);
+        self.world.store.with_objects(|all| all.insert(url, older));
+        if self.prng.happens(0.7) {
+            self.crash_and_return(node).await?;
+        }
+        self.fill(node, 1, 10).await?;
+        within!(self, PATIENCE_MS, self.listed(node, EARLIEST_LOCAL).await > Some(10));
+        self.world.sleep(2 * QUARANTINE).await;
+        self.read_whole(node, 11).await.map(drop)
+    }
+
+    /// A broker that starts while the store takes no writes serves the tiered records, and uploads again afterwards.
+    pub(super) async fn read_only_store(&mut self) -> Outcome {
+        let node = self.any_broker();
+        self.create_offloaded(&[node]).await?;
+        self.break_store(StoreFaultKind::Full);
+        self.crash_and_return(node).await?;
+        self.read_whole(node, 5).await?;
+
+        self.world.store.set_faults(vec![]);
+        within!(self, PATIENCE_MS, self.listed(node, EARLIEST_LOCAL).await > Some(5));
+        Ok(())
+    }
+
+    /// An unclean leader goes on at the end of the store, also if a producer is waiting for it.
+    pub(super) async fn leader_behind_store(&mut self) -> Outcome {
         let [leader, follower] = self.two_brokers();
+        self.leave_behind(leader, follower).await?;
+        let epochs = self.read_whole(leader, 10).await?;
+
+        self.world.kill(leader, Kill::Process);
+        self.world.start(follower);
+        within!(
+            self,
+            6 * PATIENCE_MS,
+            self.leader() == Some(follower) && self.takes_records(follower).await
+        );
+        expect("epochs", &self.read_whole(follower, 11).await?[..10], &epochs)?;
+
+        self.world.start(leader);
+        within!(self, PATIENCE_MS, self.is_healthy());
+        let next = self.crash_and_return(follower).await?;
+        expect("epochs on the former leader", &self.read_whole(next, 11).await?[..10], &epochs)
+    }
+
+    /// The store gets ten records, of which the stopped follower knows five. Returns the epochs of those.
+    async fn leave_behind(&mut self, leader: usize, follower: usize) -> Outcome<Vec<LeaderEpoch>> {
         self.create_offloaded(&[leader, follower]).await?;
-        let mut epochs = self.read_whole(leader, 5).await?;
+        let epochs = self.read_whole(leader, 5).await?;
         self.checker.ignore_topic(self.topic_id()?);
         self.set_topic_option(leader, "unclean.leader.election.enable", "true").await?;
         self.world.kill(follower, Kill::Process);
@@ -176,6 +224,14 @@ impl Drills {
         self.fill(leader, 5, 10).await?;
         within!(self, PATIENCE_MS, self.listed(leader, LATEST_TIERED).await == Some(9));
         self.sleep(self.prng.clone().between(0..4000)).await;
+        Ok(epochs)
+    }
+
+    /// An unclean leader takes records while the store is away. Then its log wins over what the store has.
+    pub(super) async fn unclean_election_with_tiers(&mut self) -> Outcome {
+        let [leader, follower] = self.two_brokers();
+        let mut epochs = self.leave_behind(leader, follower).await?;
+        self.break_store(StoreFaultKind::SlowDown);
         self.world.kill(leader, Kill::Process);
         self.world.start(follower);
         within!(
@@ -186,6 +242,7 @@ impl Drills {
         self.propagate().await?;
         epochs.extend(vec![self.partition().leader_epoch; *self.prng.pick(&[2, 5, 8])]);
         self.fill(follower, epochs.len() - 5, 10).await?;
+        self.world.store.set_faults(vec![]);
         if self.prng.happens(0.5) {
             within!(
                 self,
@@ -206,6 +263,16 @@ impl Drills {
         self.fill(nodes[0], 5, 10).await?;
         within!(self, PATIENCE_MS, self.listed(nodes[0], EARLIEST_LOCAL).await == Some(5));
         expect("the last tiered offset", self.listed(nodes[0], LATEST_TIERED).await, Some(4))
+    }
+
+    fn break_store(&self, kind: StoreFaultKind) {
+        self.world.store.set_faults(vec![StoreFault {
+            at_ms: 0,
+            ms: 1 << 40,
+            node: None,
+            percent: 100,
+            kind,
+        }]);
     }
 
     /// Returns the next leader.

@@ -1,5 +1,7 @@
 //! A cluster with an object store: tiers for its topics, a backup, or both, and what befalls the store.
 
+use std::time::Duration;
+
 use ottla::config::store::TIERED;
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +12,7 @@ use crate::prng::Prng;
 use crate::store::{StoreFault, StoreFaultKind};
 
 pub const STORE_URL: &str = "s3://bucket/first";
+pub const QUARANTINE: Duration = Duration::from_secs(8);
 const WITH_STORE: f64 = 0.3;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -142,6 +145,7 @@ impl Plan {
             LandsLate,
             CorruptBody,
             OldListing,
+            StoreFaultKind::Full,
         ]);
         let (at_ms, percent) = (prng.between(0..self.lasts_ms), *prng.pick(&[5, 30, 60, 100]));
         let ms = prng

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
+use ottla::client::store::{Finding, status_request};
 use ottla::client::{CallError, Client};
 use ottla::config::unit::duration;
 use ottla::env::tokio::TokioEnv;
@@ -12,6 +13,7 @@ use ottla::types::cold::ColdCollect;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use crate::cli::backup::still_needed;
 use crate::cli::config::batch;
 use crate::cli::escape::visible;
 use crate::cli::failure::Failure;
@@ -66,6 +68,8 @@ struct Report<'a> {
     partitions: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     backup_age_ms: Option<u64>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    needed_stores: &'a BTreeSet<String>,
     problems: &'a [Problem],
 }
 
@@ -73,6 +77,7 @@ struct Findings {
     survey: Survey,
     partitions: usize,
     backup_age_ms: Option<u64>,
+    needed_stores: BTreeSet<String>,
     problems: Vec<Problem>,
 }
 
@@ -179,7 +184,7 @@ async fn check(
 ) -> Result<(), Failure> {
     let began = Instant::now();
     let (mut fanout, bar) = (Fanout::default(), progress::waiting());
-    let Findings { survey, partitions, backup_age_ms, problems } = loop {
+    let Findings { survey, partitions, backup_age_ms, needed_stores, problems } = loop {
         let found = examine(&mut session, &mut fanout, stop).await;
         let reason = match &found {
             Ok(findings) => findings.problems.first().map(|problem| problem.detail.clone()),
@@ -199,6 +204,7 @@ async fn check(
         brokers_up: survey.up().count(),
         partitions,
         backup_age_ms,
+        needed_stores: &needed_stores,
         problems: &problems,
     };
     let [passed, not_passed] = verdicts;
@@ -210,6 +216,7 @@ async fn check(
         if let Some(age_ms) = backup_age_ms {
             session.output.text(&format!("the last restore point is {} s old", age_ms / 1000))?;
         }
+        needed_stores.iter().try_for_each(|url| session.output.text(&still_needed(url)))?;
         session.output.rows(&["problem", "detail"], &problems)?;
     }
     let line = format!("the check failed: {not_passed}");
@@ -253,12 +260,47 @@ async fn examine(
             "there is no recent complete restore point: see the warnings of the brokers".to_owned();
         problems.push(Problem { problem: "backup_behind", count: 1, detail });
     }
-    Ok(Findings {
+    let mut findings = Findings {
         survey,
         partitions: partitions.len(),
         backup_age_ms: cluster.backup_age_ms.try_into().ok(),
+        needed_stores: BTreeSet::new(),
         problems,
-    })
+    };
+    if stop.is_none() {
+        examine_store(session, fanout, &mut findings).await;
+    }
+    Ok(findings)
+}
+
+/// Each broker knows only of its own options, and of the partitions that it leads.
+async fn examine_store(session: &Session, fanout: &mut Fanout, findings: &mut Findings) {
+    let requests: Vec<_> =
+        findings.survey.up().map(|broker| (broker, status_request(broker))).collect();
+    for (broker, response) in fanout.call(&session.client, requests, session.timeout).await {
+        let mut report = |problem, line: &str| {
+            findings.problems.push(Problem {
+                problem,
+                count: 1,
+                detail: format!("broker {broker}: {line}"),
+            });
+        };
+        let response = response.inspect_err(|error| report("broker_down", &error.to_string()));
+
+        for entry in response
+            .into_iter()
+            .flat_map(|response| response.results)
+            .flat_map(|result| result.configs)
+        {
+            let line =
+                entry.value.as_deref().unwrap_or("(hidden without DescribeConfigs on the cluster)");
+            match Finding::parse(&entry.name) {
+                Some(Finding::NeededStore) => _ = findings.needed_stores.insert(line.to_owned()),
+                Some(finding) => report(finding.name(), line),
+                None => {}
+            }
+        }
+    }
 }
 
 fn quorum_problem(survey: &Survey) -> Option<Problem> {

@@ -1,28 +1,33 @@
 //! Produces the committed records of one topic of a restore point into a new topic. They keep their partitions,
 //! order, times and headers. Their offsets begin at 0, without gaps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ottla::client::producer::batch::Outcome;
 use ottla::client::producer::{Producer, ProducerOptions};
-use ottla::client::{CallError, Client, Topic};
+use ottla::client::{CallError, Topic, check_error_code};
 use ottla::config::store::TIERED;
 use ottla::env::erased::DynEnv;
 use ottla::env::tokio::TokioEnv;
 use ottla::metadata::image::ConfigResource;
 use ottla::protocol::error::ErrorCode;
+use ottla::protocol::messages::create_topics_request::{
+    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
 use ottla::protocol::records::batch::Batch;
 use ottla::protocol::records::build::NewRecord;
-use ottla::remote::point_reader::PointReader;
+use ottla::protocol::wire::Text;
+use ottla::remote::point_reader::{PointReader, StoredLog};
 use ottla::types::cold::ColdCollect;
 use serde_json::json;
 
 use crate::cli::backup::name_of;
 use crate::cli::failure::Failure;
 use crate::cli::partitions::plural;
-use crate::cli::progress;
-use crate::cli::refusal::{PARTLY_DONE, failed, refused};
+use crate::cli::refusal::{NOT_FOUND, PARTLY_DONE, failed, refused};
+use crate::cli::restore::missing::{fail_if_any, missing_records, with_remedy};
 use crate::cli::session::Session;
+use crate::cli::{output, progress};
 
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
 /// Before compression.
@@ -37,15 +42,39 @@ const OPTIONS: [(&str, &str); 3] = [
     ("message.timestamp.before.max.ms", "9223372036854775807"),
 ];
 
-pub async fn restore(
-    session: Session,
+pub async fn find_logs(
     reader: &PointReader<DynEnv>,
+    name: &str,
+    skips_damaged: bool,
+) -> Result<Vec<StoredLog>, Failure> {
+    if reader.image.is_excluded_from_backup(name) {
+        let line = format!(
+            "{} has no records of topic {name}: backup.exclude.topics names it",
+            name_of(reader.point.id)
+        );
+        return Err(Failure::Request { code: NOT_FOUND, line });
+    }
+
+    let topic = reader.image.topic(name).expect("the point was chosen for it").id;
+    if !skips_damaged {
+        return reader.logs(&|id| id.0 == topic).await.map_err(with_remedy);
+    }
+
+    let mut logs = reader.logs_with_holes(&|id| id.0 == topic).await?;
+    for log in &mut logs {
+        *log = reader.salvage(log, log.cut.start).await?;
+    }
+    Ok(logs)
+}
+
+pub async fn restore(
+    mut session: Session,
+    reader: &PointReader<DynEnv>,
+    logs: &[StoredLog],
     (old, new): (&str, &str),
 ) -> Result<(), Failure> {
-    let (Session { mut client, mut output, timeout, .. }, what) =
-        (session, &format!("topic {new} cannot be restored"));
+    let what = &format!("topic {new} cannot be restored");
     let stored = reader.image.topic(old).expect("the point was chosen for it");
-    let logs = reader.logs(&|id| id.0 == stored.id).await?;
     let overrides = reader
         .image
         .config(&ConfigResource::topic(old))
@@ -53,9 +82,8 @@ pub async fn restore(
         .map(|(name, value)| (&**name, &**value));
     let options: BTreeMap<_, _> =
         overrides.filter(|it| !it.0.ends_with(".throttled.replicas")).chain(OPTIONS).cold_collect();
-    create(&mut client, (new, stored.partition_count()), options.clone())
-        .await
-        .map_err(failed(what))?;
+    create(&mut session, new, stored, &options).await.map_err(failed(what))?;
+    let Session { mut client, mut output, timeout, .. } = session;
     let bytes_max = options
         .get("max.message.bytes")
         .and_then(|it| it.parse().ok())
@@ -78,7 +106,7 @@ pub async fn restore(
             records: 0,
         };
         writer.producer.init_producer_id().await.map_err(failed(what))?;
-        for log in &logs {
+        for log in logs {
             let (hidden, mut batches) =
                 (reader.uncommitted(log).await?, reader.batches(log, log.cut.start));
             while let Some(mut some) = batches.next().await? {
@@ -91,35 +119,66 @@ pub async fn restore(
     };
     let partly = |failure: Failure| Failure::Request {
         code: PARTLY_DONE,
-        line: format!("{failure}; delete the incomplete topic before the next attempt"),
+        line: format!("{}; delete the incomplete topic first", with_remedy(failure)),
     };
     let (records, id) = (copying.await.map_err(partly)?, reader.point.id);
     drop(bar);
-    match output.json {
-        true => output.object(
-            &json!({"point": id.number, "time_ms": id.time_ms, "topic": new, "records": records}),
-        ),
-        false => output.text(&format!(
-            "Restored {} of {} into topic {new}, with retention.ms=-1.",
-            plural(records, "record"),
-            name_of(id)
-        )),
+    let missing = missing_records(reader, logs, &BTreeSet::new());
+    if output.json {
+        output.object(&json!({"point": id.number, "time_ms": id.time_ms, "topic": new, "records": records, "missing": missing}))?;
     }
+    let restored = format!("{} of {}", plural(records, "record"), name_of(id));
+    output.text(&format!("Restored {restored} into topic {new}, with retention.ms=-1."))?;
+    fail_if_any(&missing)
 }
 
+/// With the replicas and the tiers of `stored`, as far as this cluster can have them.
 async fn create(
-    client: &mut Client<TokioEnv>,
-    (name, partitions): (&str, i32),
-    mut options: BTreeMap<&str, &str>,
+    session: &mut Session,
+    name: &str,
+    stored: &ottla::metadata::topic::Topic,
+    options: &BTreeMap<&str, &str>,
 ) -> Result<(), CallError> {
+    let replicas =
+        stored.partition(0).map_or(1, |first| first.replicas.len() - first.removing_replicas.len())
+            as i16;
+    let config = |(name, value): (&&str, &&str)| CreatableTopicConfig {
+        name: Text::new(name),
+        value: Some(Text::new(value)),
+    };
+    let mut topic = CreatableTopic {
+        name: Text::new(name),
+        num_partitions: stored.partition_count(),
+        replication_factor: replicas,
+        configs: options.iter().map(config).collect(),
+        ..CreatableTopic::default()
+    };
+
     loop {
-        match client.create_topic(name, partitions, &Vec::from_iter(options.clone())).await {
-            // This cluster may have no store.
-            Err(CallError::ErrorResponse { code: ErrorCode::InvalidConfig })
-                if options.remove(TIERED).is_some() => {}
-            created => return created.map(drop),
+        let request = CreateTopicsRequest {
+            topics: vec![topic.clone()],
+            timeout_ms: session.timeout_ms(),
+            validate_only: false,
+        };
+        let response = session.client.call(None, &request).await?;
+        let code = response.topics.first().ok_or(CallError::IncompleteResponse)?.error_code;
+        let tiers = topic.configs.iter().position(|option| &*option.name == TIERED);
+        match (ErrorCode::from_code(code), tiers) {
+            (Some(ErrorCode::InvalidConfig), Some(at)) => _ = topic.configs.remove(at),
+            (Some(ErrorCode::InvalidReplicationFactor), _) if topic.replication_factor > 1 => {
+                topic.replication_factor -= 1
+            }
+            _ => break check_error_code(code)?,
         }
     }
+
+    if topic.replication_factor < replicas {
+        output::warn(&format!(
+            "the topic had {replicas} replicas, and gets {}: there are too few brokers",
+            topic.replication_factor
+        ));
+    }
+    Ok(())
 }
 
 struct TopicWriter<'a> {

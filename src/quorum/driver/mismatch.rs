@@ -17,7 +17,7 @@ use crate::quorum::control::LogId;
 use crate::quorum::driver::{Quorum, Replica, Shared};
 use crate::quorum::raft::fetch::CommittedDiverges;
 use crate::types::cold::ColdCollect;
-use crate::types::{Instant, NodeId, Offset};
+use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A peer that was not asked for so long may have been repaired.
@@ -85,6 +85,11 @@ impl Refusals {
 }
 
 impl<E: Env> Quorum<E> {
+    /// Whether this log shows that `epoch` has ended before it reached `end`.
+    pub(crate) fn has_ended_before(&self, epoch: LeaderEpoch, end: Offset) -> bool {
+        self.shared.replica().log.end_offset_for(epoch).is_some_and(|found| found.end < end)
+    }
+
     /// Why this replica has stopped, if it does not belong to the others.
     pub(crate) fn mismatch(&self) -> Option<Mismatch> {
         self.shared.status.borrow().mismatch.clone()

@@ -3,10 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde::Serialize;
 use siphasher::sip128::SipHasher;
 
 use crate::config::broker::BrokerConfig;
-use crate::config::store::{RETENTION_PAUSED, STORE_ID, TIERED};
+use crate::config::store::{
+    CLUSTER_FACTS, RESTORE_ID, RESTORE_PRODUCER_ID_MIN, RESTORE_SOURCES, RETENTION_PAUSED,
+    STORE_ID, TIERED,
+};
 use crate::controller::features;
 use crate::metadata::image::{BrokerRegistration, ConfigOverrides, ConfigResource, MetadataImage};
 use crate::metadata::image_writer;
@@ -20,18 +24,22 @@ use crate::types::{BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, Topi
 /// Clients may know epochs and producer ids from after the restore point.
 const EPOCH_JUMP: i32 = 10_000;
 const PRODUCER_ID_JUMP: i64 = 1_000_000_000;
-/// They name the brokers or the store of the old cluster.
-const DROPPED_OPTIONS: [&str; 3] =
-    [STORE_ID, "leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+/// They name the brokers of the old cluster.
+const DROPPED_OPTIONS: [&str; 2] =
+    ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
 
 /// The same on each node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct RestoreOptions {
     pub brokers: BTreeSet<NodeId>,
     /// All records go to the disks, also if the new cluster has a store.
     pub downloads: bool,
     /// Only this topic, under the second name.
     pub topic: Option<(String, String)>,
+    /// These topics come back without their records.
+    pub excluded: BTreeSet<String>,
+    /// Records that cannot be read are left out.
+    pub skips_damaged: bool,
 }
 
 pub(super) struct RestoreLayout {
@@ -49,19 +57,10 @@ impl RestoreLayout {
         options: &RestoreOptions,
         config: &BrokerConfig,
     ) -> RestoreLayout {
-        let (RestoreOptions { brokers, downloads, topic: only }, store) =
-            (options, config.object_store_url.as_ref().map(|it| &it.0));
+        let RestoreOptions { brokers, downloads, topic: only, .. } = options;
+        let store = config.object_store_url.as_ref().map(|it| &it.0);
         assert!(!brokers.is_empty(), "a cluster has a broker");
-        let inputs = postcard::to_extend(
-            &(point.id, point.metadata, brokers, downloads, only, store),
-            Vec::new(),
-        )
-        .expect("a vector takes all");
-        let mut key = 0;
-        let id = Uuid::random(|| {
-            key += 1;
-            SipHasher::new_with_keys(key, 0).hash(&inputs).h1
-        });
+        let id = layout_id(point, options, store);
         let image = MetadataImage {
             brokers: brokers.iter().map(|&id| (id, Arc::new(awaited_broker(id)))).cold_collect(),
             controllers: BTreeMap::new(),
@@ -96,6 +95,7 @@ impl RestoreLayout {
             let is_tiered = store.is_some()
                 && !downloads
                 && has_segments
+                && !options.excluded.contains(&*topic.name)
                 && !is_compacted
                 && !Topic::is_internal(&name);
             layout.tiered.extend(is_tiered.then_some(topic.id));
@@ -118,6 +118,25 @@ impl RestoreLayout {
         layout
     }
 
+    /// Notes what the new cluster must know of its restore. `sources` are the stores that its segments may be in.
+    pub fn with_facts(mut self, config: &BrokerConfig, sources: &[&str]) -> RestoreLayout {
+        let cluster = ConfigResource::all_brokers();
+        let mut overrides = self.image.config(&cluster).clone();
+        let mut set = |name: &str, value: &str| overrides.insert(name.into(), value.into());
+
+        set(RESTORE_ID.name, &self.id);
+        set(RESTORE_PRODUCER_ID_MIN.name, &self.image.next_producer_id.to_string());
+        if config.object_store_url.is_some() {
+            set(STORE_ID, &self.id);
+        }
+        if !self.tiered.is_empty() {
+            set(RESTORE_SOURCES.name, &sources.join(", "));
+        }
+
+        self.image.configs.insert(cluster, Arc::new(overrides));
+        self
+    }
+
     /// `flag` is set to true, or removed.
     fn configure(
         &mut self,
@@ -127,7 +146,9 @@ impl RestoreLayout {
     ) {
         let mut overrides = old.clone();
         overrides.retain(|name, _| {
-            !DROPPED_OPTIONS.contains(&&**name) && flag.is_none_or(|it| *it.0 != **name)
+            !DROPPED_OPTIONS.contains(&&**name)
+                && !CLUSTER_FACTS.contains(&&**name)
+                && flag.is_none_or(|it| *it.0 != **name)
         });
         overrides.extend(flag.filter(|it| it.1).map(|it| (it.0.into(), "true".into())));
         self.image.configs.insert(resource, Arc::new(overrides));
@@ -146,6 +167,16 @@ impl RestoreLayout {
     pub fn local_start(&self, log: &StoredLog) -> Offset {
         if self.tiered.contains(&log.id.0) { log.decided_end() } else { log.cut.start }
     }
+}
+
+fn layout_id(point: &RestorePoint, options: &RestoreOptions, store: Option<&String>) -> Uuid {
+    let inputs = postcard::to_extend(&(point.id, point.metadata, options, store), Vec::new())
+        .expect("a vector takes all");
+    let mut key = 0;
+    Uuid::random(|| {
+        key += 1;
+        SipHasher::new_with_keys(key, 0).hash(&inputs).h1
+    })
 }
 
 /// A broker that the controller does not know would count as one that has lost its records.

@@ -5,23 +5,28 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use super::Backup;
-use super::last_point;
+use super::{Backup, Report, last_point};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::partition::Partition;
+use crate::partition::upload::LocalLog;
 use crate::remote::block::RemoteBlock;
 use crate::remote::bucket::RemoteError;
 use crate::remote::catalog::Catalog;
 use crate::remote::format::PACKS;
+use crate::remote::manifest::Manifest;
 use crate::remote::point::{CutOffsets, PartitionPoint, RestorePoint};
 use crate::remote::writer::ObjectWriter;
 use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::schedule::eager_bytes;
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::{Instant, LeaderEpoch, Offset, TopicIdPartition};
+use crate::types::{Instant, LeaderEpoch, Offset};
 
 const OBJECTS_IN_FLIGHT_MAX: usize = 4;
+/// On a slow link so many bytes become a segment. That is progress, and a pack that comes too late is none.
+const SLOW_EAGER_BYTES: u64 = 256 << 10;
+/// Records that were deleted since the cut get no segment any more. So many of one partition are packed.
+const DELETED_BYTES_MAX: u64 = 64 << 20;
 
 struct Packing<'a, E: Env> {
     tiering: &'a Arc<Tiering<E>>,
@@ -35,11 +40,7 @@ struct Packing<'a, E: Env> {
 
 impl<E: Env> Backup<E> {
     /// A partition that fails, is late or is damaged has no report, and makes the point partial.
-    pub(super) async fn pack(
-        &self,
-        cut: u64,
-        catalog: Catalog,
-    ) -> Result<Vec<(TopicIdPartition, PartitionPoint)>, TierError> {
+    pub(super) async fn pack(&self, cut: u64, catalog: Catalog) -> Result<Vec<Report>, TierError> {
         let (tiering, clock) = (&self.tiering, self.cluster.env.clock());
         let (bucket, begun, time_max) = (tiering.bucket()?, clock.now(), self.pack_time_max());
         let mut packing = Packing {
@@ -55,35 +56,62 @@ impl<E: Env> Backup<E> {
             uploads_due: begun.after(time_max / 2),
         };
         let (mut reports, mut changed) = (Vec::new(), Vec::new());
+        let image = self.cluster.image();
         for (partition, epoch) in tiering.led_partitions() {
+            if image.is_excluded_from_backup(&partition.topic) {
+                continue;
+            }
             if let Some(report) = packing.if_unchanged(&partition, epoch) {
                 reports.push(((partition.topic_id, partition.index), report));
                 continue;
             }
             let led = tiering.led(&partition, epoch);
             // This begins all claims at once.
-            if tiering.try_manifest(&led).is_ok() {
+            if let Ok(manifest) = tiering.try_claimed(&led) {
                 changed.extend(
                     partition
                         .offsets_at_cut(cut)
                         .filter(|it| it.leader_epoch == led.epoch)
-                        .map(|it| (led, it)),
+                        .map(|it| (led, it, manifest)),
                 );
             }
         }
         // If the time is too short for all, it is not always the same ones that miss it.
-        let first = self.cluster.env.random_u64() % changed.len().max(1) as u64;
-        changed.rotate_left(first as usize);
-        while let Some((led, cut)) = changed.pop()
+        let mut changed = tiering.rotated(changed);
+        while let Some((led, cut, manifest)) = changed.pop()
             && clock.now().since(begun) < time_max
         {
-            if let Some(plan) = packing.plan(&led, cut).await {
+            if let Some(plan) = packing.plan(&led, cut, manifest).await {
                 reports.extend(packing.add(&led, plan).await?.map(|it| (led.id(), it)));
             }
         }
         packing.writer.finish().await?;
         reports.retain(|(id, _)| !tiering.is_damaged(*id));
         Ok(reports)
+    }
+
+    pub(super) fn excluded_ends(&self) -> Vec<Report> {
+        let image = self.cluster.image();
+        let report = |(partition, leader_epoch): (Arc<Partition<E>>, LeaderEpoch)| {
+            let end = partition
+                .gauges(true)
+                .filter(|gauges| gauges.listed_in == Some(leader_epoch))?
+                .high_watermark;
+            let led = self.tiering.led(&partition, leader_epoch);
+            let revision = self.tiering.try_claimed(&led).ok()??.revision;
+
+            let cut = CutOffsets { leader_epoch, end, ..CutOffsets::default() };
+            let point = PartitionPoint {
+                cut,
+                revisions: (revision, revision),
+                ..PartitionPoint::default()
+            };
+            Some((led.id(), point.emptied()))
+        };
+        let led = self.tiering.led_partitions().into_iter();
+        led.filter(|(partition, _)| image.is_excluded_from_backup(&partition.topic))
+            .filter_map(report)
+            .collect()
     }
 }
 
@@ -122,21 +150,39 @@ impl<E: Env> Packing<'_, E> {
         point.has_packs() && self.numbers.0 >= point.first_pack + self.numbers.1 * 3 / 4
     }
 
-    async fn plan(&self, led: &Arc<LedManifest<E>>, cut: CutOffsets) -> Option<PartitionPoint> {
-        let (tiering, clock) = (self.tiering, self.tiering.cluster.env.clock());
-        let mut manifest = tiering.until(|| tiering.try_manifest(led)).await.ok()?;
+    /// `at_cut` is the manifest from just after the cut. DeleteRecords may have moved the start of a later one.
+    async fn plan(
+        &self,
+        led: &Arc<LedManifest<E>>,
+        cut: CutOffsets,
+        at_cut: Option<Arc<Manifest>>,
+    ) -> Option<PartitionPoint> {
+        let tiering = self.tiering;
+        let clock = tiering.cluster.env.clock();
+        let current = tiering.until(|| tiering.try_claimed(led)).await.ok()?;
+        let mut manifest = at_cut.filter(|_| current.start > cut.start).unwrap_or(current);
+
+        let previous = self.previous.partitions.get(&led.id());
+        if let Some(previous) = previous.filter(|previous| previous.revisions.1 > manifest.revision)
+        {
+            led.status().revision_min = previous.revisions.1;
+            tiering.request_upload(led, previous.segments_end);
+        }
+
         loop {
             let log = led.partition.local_log(led.epoch).await.ok()?;
-            let plan = PartitionPoint::plan(
-                self.numbers,
-                cut,
-                (&manifest, &log.epochs),
-                self.previous.partitions.get(&led.id()),
-            )?;
+            let plan = PartitionPoint::plan(self.numbers, cut, (&manifest, &log.epochs), previous)?;
+            let bytes_max = match tiering.bucket().ok()?.has_slow_uploads() {
+                _ if plan.packed_from < log.start => DELETED_BYTES_MAX,
+                true => SLOW_EAGER_BYTES,
+                false => eager_bytes(&manifest),
+            };
+
+            let log = LocalLog { start: log.readable_start, ..log };
             let is_offloaded = plan.packed_from < log.start.min(cut.end);
             let is_large =
                 led.partition.bytes_between(&log, plan.packed_from..cut.stable_end).await.ok()?
-                    >= eager_bytes(&manifest);
+                    >= bytes_max;
             if is_large || self.is_old(&plan) {
                 tiering.request_upload(led, cut.stable_end);
             }
@@ -146,6 +192,7 @@ impl<E: Env> Packing<'_, E> {
                     ..plan
                 });
             }
+
             let newer =
                 || led.status().manifest.clone().filter(|it| it.revision > manifest.revision);
             manifest = match is_offloaded {
@@ -165,6 +212,9 @@ impl<E: Env> Packing<'_, E> {
         mut point: PartitionPoint,
     ) -> Result<Option<PartitionPoint>, RemoteError> {
         let mut next = point.packed_from;
+        if next < point.cut.end && self.tiering.check_room().is_err() {
+            return Ok(None);
+        }
         while next < point.cut.end {
             let Some(read) = self
                 .tiering

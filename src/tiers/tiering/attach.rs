@@ -1,31 +1,50 @@
 //! Ties the store and the cluster to each other, before the broker uses it (`remote/identity`).
 //!
 //! 1. The store gets an id. 2. The metadata gets that id. 3. The store is marked as used.
+//!
+//! Each broker also keeps a mark of its metadata there. If a mark is ahead of the cluster, that runs on old disks. It then
+//! changes the id in its own metadata, so that all its brokers refuse the store until an operator deletes the mark.
 
 use std::sync::Arc;
 
 use crate::client::{CallError, check_error_code};
 use crate::config::store::STORE_ID;
 use crate::env::Env;
-use crate::metadata::image::ConfigResource;
+use crate::env::store::ObjectVersion;
+use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 use crate::protocol::wire::Text;
 use crate::remote::bucket::{Bucket, RemoteCause};
-use crate::remote::identity::{IDENTITY_KEY, StoreIdentity};
+use crate::remote::identity::{BROKERS, BrokerMark, IDENTITY_KEY, StoreIdentity};
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::Uuid;
+use crate::types::{Offset, Uuid};
+
+/// In `object.store.id`, between the id and the key of the mark that is ahead.
+const BEHIND: &str = ":behind:";
+/// The operations of IncrementalAlterConfigs.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
 
 impl<E: Env> Tiering<E> {
     /// The store, if it is known to be this cluster's.
     pub(in crate::tiers) fn bucket(&self) -> Result<&Bucket<E>, TierError> {
         let bucket = self.bucket.as_ref().ok_or(TierError::NoStore)?;
         let id = self.state().attached.clone()?;
-        match Some(id) == self.store_id() {
-            true => Ok(bucket),
-            false => Err(bucket.error("", RemoteCause::OtherStore).into()),
+        match self.store_id() {
+            Some(known) if known == id => Ok(bucket),
+            Some(known) if known.contains(BEHIND) => {
+                Err(bucket.error("", RemoteCause::LaterMetadata).into())
+            }
+            _ => Err(bucket.error("", RemoteCause::OtherStore).into()),
         }
+    }
+
+    /// The same for a write that relies on its condition.
+    pub(in crate::tiers) fn writable_bucket(&self) -> Result<&Bucket<E>, TierError> {
+        let bucket = self.bucket()?;
+        self.state().writable.clone().map(|()| bucket)
     }
 
     fn store_id(&self) -> Option<String> {
@@ -41,17 +60,35 @@ impl<E: Env> Tiering<E> {
                 .inspect_err(|error| self.warn("checking the store", error));
             self.state().attached = attached;
             self.progress.notify_waiters();
+        } else if let (Ok(bucket), Err(error)) = (self.bucket(), self.writable_bucket()) {
+            self.warn("checking the store", &error);
+            let checked = bucket.check_conditions().await;
+            self.state().writable = checked.map_err(TierError::from);
         }
         self.bucket().is_ok()
     }
 
     async fn try_attach(&self, bucket: &Bucket<E>) -> Result<String, TierError> {
         let refused = |cause| Err(bucket.error("", cause).into());
-        let (known, found) = (self.store_id(), bucket.identity(Some(&self.cluster_id)).await?);
-        if known.is_some() && known.as_ref() != found.as_ref().map(|it| &it.0.store_id) {
+        let known = self.store_id();
+        let found = bucket.identity(Some(&self.cluster_id)).await?;
+        let found_id = found.as_ref().map(|(identity, _)| identity.store_id.as_str());
+        let noted = known.as_deref().unwrap_or_default();
+        if let Some((id, mark)) = noted.split_once(BEHIND).filter(|(id, _)| Some(*id) == found_id) {
+            if bucket.exists(mark).await? {
+                return refused(RemoteCause::LaterMetadata);
+            }
+            self.set_cluster_option(STORE_ID, Some(id)).await?;
+            return Err(TierError::Slow);
+        }
+        if known.is_some() && known.as_deref() != found_id {
             return refused(RemoteCause::OtherStore);
         }
-        bucket.check_conditions().await?;
+
+        match bucket.check_conditions().await {
+            Err(error) if error.is_refusal() || known.is_none() => return Err(error.into()),
+            checked => self.state().writable = checked.map_err(TierError::from),
+        }
         let (identity, version) = match found {
             Some(found) => found,
             None => {
@@ -68,7 +105,7 @@ impl<E: Env> Tiering<E> {
         }
         match self.store_id() {
             None if identity.is_used => return refused(RemoteCause::UsedBefore),
-            None => self.set_store_id(&identity.store_id).await?,
+            None => self.set_cluster_option(STORE_ID, Some(&identity.store_id)).await?,
             Some(id) if id != identity.store_id => return refused(RemoteCause::OtherStore),
             Some(_) => {}
         }
@@ -83,14 +120,77 @@ impl<E: Env> Tiering<E> {
                 .filter(|it| it.0 == *used)
                 .ok_or(error)?;
         }
+        self.check_mark(bucket).await?;
         Ok(identity.store_id)
     }
 
-    async fn set_store_id(&self, id: &str) -> Result<(), CallError> {
+    fn mark_key(&self) -> String {
+        format!("{BROKERS}/{}", self.cluster.node.0)
+    }
+
+    /// Returns the version of this broker's mark.
+    async fn check_mark(&self, bucket: &Bucket<E>) -> Result<Option<ObjectVersion>, TierError> {
+        let key = self.mark_key();
+        let found = bucket.inspect::<BrokerMark>(&key).await?;
+        let Ok(mark) = found.value else { return Ok(found.version) };
+
+        // A process that was replaced sees the mark of its successor, and gets no current image.
+        if self.is_ahead(&mark, &self.cluster.image())
+            && self.is_ahead(&mark, &*self.cluster.current_image().await?)
+        {
+            if let Some(id) = self.store_id().filter(|id| !id.contains(BEHIND)) {
+                self.set_cluster_option(STORE_ID, Some(&format!("{id}{BEHIND}{key}"))).await?;
+            }
+            return Err(bucket.error("", RemoteCause::LaterMetadata).into());
+        }
+
+        if self.bucket().is_err() {
+            self.state().known_topics.extend(mark.topics);
+        }
+        Ok(found.version)
+    }
+
+    fn is_ahead(&self, mark: &BrokerMark, image: &MetadataImage) -> bool {
+        // The epoch of a broker is the offset of its registration, which follows all that earlier processes have known.
+        let end = match image.broker(self.cluster.node) {
+            Some(own) if own.incarnation != mark.incarnation => Offset(own.epoch.0),
+            _ => image.provenance.end,
+        };
+        mark.metadata_end > end
+            || mark.metadata_epoch > image.provenance.epoch
+            || self.cluster.quorum.has_ended_before(mark.metadata_epoch, mark.metadata_end)
+    }
+
+    pub(super) async fn write_mark(&self) -> Result<(), TierError> {
+        let bucket = self.writable_bucket()?;
+        let version = self.check_mark(bucket).await?;
+        if version.is_none() {
+            bucket.load::<StoreIdentity>(IDENTITY_KEY).await?;
+        }
+
+        let topics = self.state().known_topics.clone();
+        let image = self.cluster.image();
+        let own = image.broker(self.cluster.node).filter(|own| own.epoch == self.cluster.epoch());
+        let Some(own) = own else { return Ok(()) };
+        let mark = BrokerMark {
+            incarnation: own.incarnation,
+            metadata_end: image.provenance.end,
+            metadata_epoch: image.provenance.epoch,
+            topics,
+        };
+        bucket.swap(&self.mark_key(), &Arc::new(mark), version).await?;
+        Ok(())
+    }
+
+    pub(super) async fn set_cluster_option(
+        &self,
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<(), CallError> {
         let configs = vec![AlterableConfig {
-            name: Text::new(STORE_ID),
-            value: Some(Text::new(id)),
-            ..Default::default()
+            name: Text::new(name),
+            value: value.map(Text::new),
+            config_operation: if value.is_some() { SET } else { DELETE },
         }];
         let resources = vec![AlterConfigsResource {
             resource_type: ConfigResource::BROKER,

@@ -1,4 +1,4 @@
-//! The manifest of one partition in one leader epoch: its claim, and each later change.
+//! The manifest of one partition in one leader epoch, and each change of it.
 //!
 //! A swap that fails may still land. So it ends the claim, and the next claim fences it.
 
@@ -6,26 +6,23 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tracing::error;
 
 use crate::config::topic::TopicConfig;
 use crate::env::Env;
 use crate::env::clock::Clock;
-use crate::env::store::{ObjectVersion, StoreError};
+use crate::env::store::ObjectVersion;
 use crate::partition::Partition;
-use crate::partition::fetch::FetchError;
 use crate::partition::gauges::Gauges;
-use crate::partition::replica::LeadershipError;
 use crate::partition::tier::Tier;
 use crate::partition::upload::LocalLog;
-use crate::remote::bucket::{Bucket, RemoteError};
-use crate::remote::format::{folder_of, manifest_key};
-use crate::remote::identity::{IDENTITY_KEY, StoreIdentity};
+use crate::remote::bucket::Bucket;
+use crate::remote::deletion::Deletions;
+use crate::remote::format::manifest_key;
+use crate::remote::inspect::DamagedSegments;
 use crate::remote::manifest::Manifest;
+use crate::tiers::tiering::claim::GapAttempt;
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::{Instant, LeaderEpoch, Offset, TopicIdPartition};
-
-const LOG_TARGET: &str = "ottla::broker::tiering::leader";
 
 /// A client does not wait for a claim that has taken longer.
 const CLAIM_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -37,7 +34,7 @@ pub(crate) struct LedManifest<E: Env> {
     pub partition: Arc<Partition<E>>,
     pub epoch: LeaderEpoch,
     /// Held during a change. `None` until the manifest is claimed.
-    version: tokio::sync::Mutex<Option<ObjectVersion>>,
+    pub(super) version: tokio::sync::Mutex<Option<ObjectVersion>>,
     status: Mutex<ManifestStatus>,
 }
 
@@ -57,8 +54,21 @@ pub(crate) struct ManifestStatus {
     /// The number of the last sweep, and the revision then.
     pub(super) swept: (u64, u64),
     pub(super) may_have_orphans: bool,
-    /// The store lacks the manifest or a live object.
-    pub(super) is_damaged: bool,
+    pub(super) deletions: Deletions,
+    /// Readers get this while no claim has succeeded.
+    pub(super) unclaimed: Option<Arc<Manifest>>,
+    /// Why the manifest cannot be claimed.
+    pub(super) disagreement: Option<TierError>,
+    pub(super) failed_gap: Option<GapAttempt>,
+    /// DeleteRecords or retention has let go of the records below.
+    pub(super) deleted_end: Offset,
+    /// Of the live ones.
+    pub(super) damaged: DamagedSegments,
+    pub(super) is_repair_due: bool,
+    /// The records below may leave the disk.
+    pub(super) checked_end: Offset,
+    /// A restore point has this revision. A manifest with a lower one was put back.
+    pub revision_min: u64,
     pub(super) failure: Option<(TierError, Instant)>,
     seen: Option<Seen>,
     due_at: Option<Instant>,
@@ -73,7 +83,7 @@ pub(super) struct Claim<'a, E: Env> {
     pub bucket: &'a Bucket<E>,
     pub manifest: Arc<Manifest>,
     pub version: tokio::sync::MutexGuard<'a, Option<ObjectVersion>>,
-    progress: &'a Notify,
+    pub progress: &'a Notify,
 }
 
 impl<E: Env> LedManifest<E> {
@@ -89,6 +99,11 @@ impl<E: Env> LedManifest<E> {
         self.status.lock().expect("nothing panics while it holds the status")
     }
 
+    pub(super) fn on_deleted(&self, end: Offset) {
+        let mut status = self.status();
+        status.deleted_end = status.deleted_end.max(end);
+    }
+
     /// If this returns true, `Tiering::work` must follow.
     pub(super) fn begin_work(&self, seen: Seen, now: Instant) -> bool {
         let mut status = self.status();
@@ -98,7 +113,7 @@ impl<E: Env> LedManifest<E> {
             .is_some_and(|it| (it.0, it.2) == (seen.0, seen.2) && Arc::ptr_eq(&it.1, &seen.1));
         if status.is_working
             || status.backs_off(now)
-            || (is_same && status.due_at.is_none_or(|at| now < at))
+            || (is_same && !status.is_repair_due && status.due_at.is_none_or(|at| now < at))
         {
             return false;
         }
@@ -108,22 +123,49 @@ impl<E: Env> LedManifest<E> {
 }
 
 impl ManifestStatus {
+    fn on_confirmed(&mut self, manifest: &Arc<Manifest>) {
+        let mut damaged = std::mem::take(&mut self.damaged);
+        self.damaged.extend(
+            manifest.segments.iter().filter_map(|live| damaged.remove_entry(&live.upload())),
+        );
+        self.manifest = Some(manifest.clone());
+        self.unclaimed = None;
+    }
+
     fn backs_off(&self, now: Instant) -> bool {
         self.failure.as_ref().is_some_and(|(_, at)| now.since(*at) < RETRY_BACKOFF)
     }
 }
 
 impl<E: Env> Claim<'_, E> {
+    pub fn url(&self) -> String {
+        format!("{}/{}", self.bucket.url(), manifest_key(self.led.id()))
+    }
+
+    /// For a change that retires only segments whose records are on the disk.
+    pub async fn commit_replacement(&mut self, next: Manifest) -> Result<(), TierError> {
+        self.commit(next).await?;
+        let mut status = self.led.status();
+        for retired in self
+            .manifest
+            .retired
+            .iter()
+            .filter(|retired| retired.revision == self.manifest.revision)
+        {
+            status.deletions.on_redundant(retired.segment.upload());
+        }
+        Ok(())
+    }
+
     pub async fn commit(&mut self, next: Manifest) -> Result<(), TierError> {
-        assert_eq!(
-            (next.revision, next.leader_epoch),
-            (self.manifest.revision + 1, self.led.epoch),
-            "a swap follows the last one"
-        );
+        assert!(next.revision > self.manifest.revision, "a swap follows the last one");
+        assert_eq!(next.leader_epoch, self.led.epoch, "a swap fences earlier leaders");
+        self.led.status().deletions.on_swap(&self.manifest, &next);
+
         let (next, version) = (Arc::new(next), self.version.take());
         *self.version = Some(self.bucket.swap(&manifest_key(self.led.id()), &next, version).await?);
         self.led.partition.on_manifest(Tier::of(&next));
-        self.led.status().manifest = Some(next.clone());
+        self.led.status().on_confirmed(&next);
         self.led.partition.wake_readers();
         self.progress.notify_waiters();
         self.manifest = next;
@@ -132,7 +174,7 @@ impl<E: Env> Claim<'_, E> {
 
     /// Has the manifest follow the start and the options of the log, and delete the records below `deleted_end`.
     pub async fn follow(&mut self, log: &LocalLog, deleted_end: Offset) -> Result<(), TierError> {
-        let start = start_of(&self.manifest, log).max(deleted_end.min(log.start));
+        let start = start_of(&self.manifest, log).max(deleted_end.min(log.committed_end));
         if start <= self.manifest.start && self.manifest.is_tiered == log.config.is_tiered() {
             self.led.partition.on_manifest(Tier::of(&self.manifest));
             return Ok(());
@@ -148,60 +190,17 @@ fn start_of(manifest: &Manifest, log: &LocalLog) -> Offset {
 }
 
 impl<E: Env> Tiering<E> {
-    pub(super) async fn claim<'a>(
-        &'a self,
-        led: &'a LedManifest<E>,
-    ) -> Result<Claim<'a, E>, TierError> {
-        let (bucket, mut version) = (self.bucket()?, led.version.lock().await);
-        let (known, progress) = (led.status().manifest.clone(), &self.progress);
-        if let Some(manifest) = known.filter(|_| version.is_some()) {
-            return Ok(Claim { led, bucket, manifest, version, progress });
-        }
-        led.partition.led_epoch(led.epoch)?;
-        let (manifest, found) = self
-            .read_manifest(bucket, led)
-            .await
-            .inspect_err(|error| led.status().is_damaged |= error.is_damage())?;
-        if manifest.leader_epoch > led.epoch {
-            return Err(FetchError::from(LeadershipError::NotLeader(led.epoch)).into());
-        }
-        let (log, mut next) = (led.partition.local_log(led.epoch).await?, manifest.next());
-        if let Some(from) = next.claim(led.epoch, (log.start, log.end), &log.epochs) {
-            error!(
-                target: LOG_TARGET,
-                partition = %led.partition,
-                %from,
-                to = %manifest.end,
-                "removing records from the object store that the leader lacks"
-            );
-        }
-        next.raise_start(start_of(&next, &log));
-        next.is_tiered = log.config.is_tiered();
-        led.status().may_have_orphans |= found.is_some();
-        *version = found;
-        let mut claim = Claim { led, bucket, manifest: Arc::new(manifest), version, progress };
-        claim.commit(next).await.map(|()| claim)
-    }
-
-    /// A new manifest in place of a lost one would make consumers skip its records.
-    async fn read_manifest(
-        &self,
-        bucket: &Bucket<E>,
-        led: &LedManifest<E>,
-    ) -> Result<(Manifest, Option<ObjectVersion>), RemoteError> {
-        if let Some((manifest, version)) = bucket.find(&manifest_key(led.id())).await? {
-            return Ok((manifest, Some(version)));
-        }
-        bucket.load::<StoreIdentity>(IDENTITY_KEY).await?;
-        let has_objects = !bucket.list(&folder_of(led.id()), None).await?.names.is_empty();
-        match has_objects || led.status().manifest.is_some() {
-            true => Err(bucket.error(&manifest_key(led.id()), StoreError::NotFound)),
-            false => Ok((Manifest::empty(led.epoch), None)),
-        }
+    /// For a reader, to whom a manifest is of use also if the store takes no claim.
+    pub(super) fn try_manifest(
+        self: &Arc<Self>,
+        led: &Arc<LedManifest<E>>,
+    ) -> Result<Option<Arc<Manifest>>, TierError> {
+        let claimed = self.try_claimed(led);
+        led.status().unclaimed.clone().map_or(claimed, |unclaimed| Ok(Some(unclaimed)))
     }
 
     /// `None` while it is being claimed. The readers of the partition are woken afterwards.
-    pub(in crate::tiers) fn try_manifest(
+    pub(in crate::tiers) fn try_claimed(
         self: &Arc<Self>,
         led: &Arc<LedManifest<E>>,
     ) -> Result<Option<Arc<Manifest>>, TierError> {
@@ -270,24 +269,44 @@ impl<E: Env> Tiering<E> {
         let (partition, epoch) = (&led.partition, led.epoch);
         self.measure_lag(led).await?;
         let mut claim = self.claim(led).await?;
-        if partition.follow_manifest_start(epoch, claim.manifest.start) {
-            self.storage.make_log_starts_durable(std::slice::from_ref(partition)).await;
+        let revision_min = led.status().revision_min;
+        if claim.manifest.revision < revision_min {
+            claim.commit(Manifest { revision: revision_min + 1, ..claim.manifest.next() }).await?;
         }
+
+        self.follow_start(led, claim.manifest.start).await;
         let log = partition.local_log(epoch).await?;
         let retained_start = self.retained_start(&claim, &log).await?;
-        claim.follow(&log, retained_start).await?;
-        let mut has_more = false;
-        if self.has_backup() || log.config.remote_storage_enable {
-            has_more = self.upload(&mut claim, &log).await?;
-        } else {
-            if !claim.manifest.segments.is_empty() {
-                let mut next = claim.manifest.next();
-                next.restart_at(log.start);
-                claim.commit(next).await?;
-            }
-            partition.release_cleaner();
+        claim.follow(&log, retained_start.min(log.start)).await?;
+
+        // Before the upload, which fails in a full store. A store that refuses deletions still gets uploads.
+        if let Err(error) = Box::pin(self.collect_garbage(claim)).await {
+            self.warn("collecting garbage", &error);
         }
-        self.collect_garbage(claim).await.map(|()| has_more)
+
+        let mut claim = self.claim(led).await?;
+        let log = partition.local_log(epoch).await?;
+        claim.follow(&log, Offset(0)).await?;
+        Box::pin(self.repair_segments(&mut claim, &log)).await?;
+        self.check_before_offload(&claim, &log).await?;
+        if self.backs_up(partition) || log.config.remote_storage_enable {
+            return self.upload(&mut claim, &log).await;
+        }
+
+        if !claim.manifest.segments.is_empty() {
+            let mut next = claim.manifest.next();
+            next.restart_at(log.start);
+            claim.commit_replacement(next).await?;
+        }
+        partition.release_cleaner();
+        Ok(false)
+    }
+
+    /// Has the disk delete what the manifest has deleted.
+    pub(super) async fn follow_start(&self, led: &LedManifest<E>, start: Offset) {
+        if led.partition.follow_manifest_start(led.epoch, start) {
+            self.storage.make_log_starts_durable(std::slice::from_ref(&led.partition)).await;
+        }
     }
 
     async fn retained_start(

@@ -130,6 +130,10 @@ impl<E: Env> Tiering<E> {
                     return Ok(Some(found).filter(|it| it.offset < limit));
                 }
             }
+            // The record may be in a gap between the store and the disk.
+            if manifest.end.max(start) < local_start {
+                return Err(TierError::Local(FetchError::Damaged));
+            }
             Ok(local)
         };
         let found =
@@ -200,22 +204,34 @@ impl<E: Env> Tiering<E> {
         config.is_tiered() || (config.remote_log_delete_on_disable && self.bucket.is_some())
     }
 
-    /// To be called when the disks have deleted the records below `to`. Returns the start of the log.
+    /// Deletes the records below `to` in the manifest, and then on this disk. Returns the start of the log.
     pub async fn delete_records(
         self: &Arc<Self>,
         partition: &Arc<Partition<E>>,
         to: Offset,
     ) -> Result<Offset, FetchError> {
-        let epoch = self.manifest(partition, LeaderEpoch(-1)).await?.leader_epoch;
-        let led = self.led(partition, epoch);
-        let deleting = async {
+        let led = self.led(partition, partition.led_epoch(LeaderEpoch(-1))?);
+        self.manifest(partition, led.epoch).await?;
+        led.on_deleted(to);
+
+        let swapping = async {
             let mut claim = self.claim(&led).await?;
             claim
-                .follow(&partition.local_log(epoch).await?, to)
+                .follow(&partition.local_log(led.epoch).await?, to)
                 .await
                 .map(|()| claim.manifest.start)
         };
-        Ok(Box::pin(deleting).await.inspect_err(|error| self.warn("deleting records", error))?)
+        let start =
+            Box::pin(swapping).await.inspect_err(|error| self.warn("deleting records", error))?;
+
+        // A request that times out must not interrupt the checkpoint.
+        let this = self.clone();
+        let (done, deleted) = tokio::sync::oneshot::channel();
+        self.cluster.env.spawn("follow-manifest", async move {
+            this.follow_start(&led, start).await;
+            let _ = done.send(start);
+        });
+        deleted.await.map_err(|_| FetchError::Damaged)
     }
 }
 

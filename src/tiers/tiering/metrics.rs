@@ -6,8 +6,7 @@ use std::sync::Arc;
 use crate::env::Env;
 use crate::metrics::exposition::{Exposition, Kind, Labels};
 use crate::remote::bucket::Bucket;
-use crate::tiers::tiering::leader::LedManifest;
-use crate::tiers::tiering::{TierError, Tiering};
+use crate::tiers::tiering::Tiering;
 
 const PREFIX: &str = "kafka_server_brokertopicmetrics_remote";
 const OF_TOPICS: [(&str, &str); 6] = [
@@ -52,11 +51,12 @@ impl<E: Env> Tiering<E> {
             "Bytes read from the object store.",
             meters.get.bytes.get(),
         );
-        let (mut is_failing, mut uncopied) = (self.bucket().is_err(), 0);
+        let (mut is_failing, mut uncopied) = (self.failure().is_some(), 0);
         for led in self.all_led() {
             let status = led.status();
-            is_failing |= matches!(status.failure, Some((TierError::Remote(_), _)));
-            let segments = status.manifest.iter().flat_map(|it| it.all_segments());
+            is_failing |= status.disagreement.is_some();
+            let segments =
+                status.manifest.iter().chain(&status.unclaimed).flat_map(|it| it.all_segments());
             uncopied += segments.filter(|it| it.source.is_some()).map(|it| it.bytes).sum::<u64>();
         }
         out.gauge(
@@ -71,8 +71,8 @@ impl<E: Env> Tiering<E> {
         );
         out.gauge(
             "ottla_restore_uncopied_bytes",
-            "Bytes that only the store has from which this cluster was restored.",
-            uncopied,
+            "Bytes that only the store has from which this cluster was restored. At least 1 until all brokers have copied theirs.",
+            uncopied.max(self.cluster.image().restore_source_urls().next().is_some().into()),
         );
     }
 
@@ -104,9 +104,5 @@ impl<E: Env> Tiering<E> {
                 out.sample(&Labels::new().with("topic", topic), values[at])
             });
         }
-    }
-
-    fn all_led(&self) -> Vec<Arc<LedManifest<E>>> {
-        self.state().led.values().cloned().collect()
     }
 }

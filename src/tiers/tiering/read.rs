@@ -82,6 +82,11 @@ impl<E: Env> Tiering<E> {
         else {
             return Ok(None);
         };
+        if from >= manifest.end
+            && let Some(gap) = led.status().disagreement.clone()
+        {
+            return Err(gap);
+        }
         let limit = if params.read_committed { log.last_stable_offset } else { log.high_watermark };
         let is_sequential = led.status().read_ends.contains(&Some(from));
         let mut downloads = Downloads { tiering: self, led, cache: self.cache() };
@@ -295,6 +300,9 @@ impl<E: Env> Downloads<'_, E> {
                 };
                 let read =
                     read.await.inspect_err(|error| tiering.warn("reading", &error.clone().into()));
+                if let Err(error) = &read {
+                    led.on_unreadable(extent.object.upload(), error);
+                }
                 tiering.cache().finish(
                     extent,
                     read.unwrap_or_else(Download::Failed),

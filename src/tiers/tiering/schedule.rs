@@ -1,5 +1,6 @@
 //! Decides which records of a partition are uploaded next. Pure.
 
+use crate::log::{LogConfig, retention};
 use crate::partition::upload::LocalLog;
 use crate::remote::manifest::Manifest;
 use crate::remote::writer::OBJECT_BYTES;
@@ -11,7 +12,7 @@ const SEGMENT_BYTES: u64 = 256 << 20;
 const BYTES_PER_LISTED_SEGMENT: u64 = 8 << 10;
 
 fn bytes_min(manifest: &Manifest) -> u64 {
-    manifest.segments.len() as u64 * BYTES_PER_LISTED_SEGMENT
+    (manifest.segments.len() + manifest.retired.len()) as u64 * BYTES_PER_LISTED_SEGMENT
 }
 
 pub fn segment_bytes_max(manifest: &Manifest) -> u64 {
@@ -54,6 +55,14 @@ pub fn closed_end(manifest: &Manifest, log: &LocalLog, now_ms: i64) -> Option<Of
         end = Some(segment.end);
     }
     end
+}
+
+/// The end of the uploaded records that local retention would delete at this time.
+pub fn offloaded_end(manifest: &Manifest, log: &LocalLog, time_ms: i64) -> Option<Offset> {
+    let (retention_ms, retention_bytes) = log.config.local_retention();
+    let rules = LogConfig { retention_ms, retention_bytes, ..LogConfig::default() };
+    let count = retention::expired(&log.segments, &rules, log.start, manifest.end, time_ms);
+    log.segments[..count].last().filter(|_| manifest.is_tiered).map(|segment| segment.end)
 }
 
 #[cfg(test)]

@@ -3,26 +3,34 @@
 //! Compacted records never continue older segments, which may have the values of tombstones that are gone. Such a
 //! log is uploaded whole, and replaces them. So is one that compaction has halved.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
-
-use bytes::Bytes;
 
 use crate::env::Env;
 use crate::env::clock::Clock;
-use crate::env::store::PutCondition;
-use crate::log::epochs::EpochEntry;
 use crate::partition::fetch::FetchError;
 use crate::partition::upload::{LocalBatches, LocalLog};
-use crate::protocol::records::batch::BatchHeader;
-use crate::remote::block::{RemoteBlock, RemoteIndex};
+use crate::remote::block::{RemoteBlock, RemoteIndex, SegmentFooter};
+use crate::remote::bucket::split_damage;
 use crate::remote::format::{Stored, folder_of};
 use crate::remote::manifest::{Manifest, RemoteSegment};
+use crate::remote::parallel::try_each;
 use crate::remote::writer::ObjectWriter;
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::schedule::{closed_end, eager_bytes, segment_bytes_max};
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::Offset;
+
+/// After a restore, one swap notes at most so many copied segments.
+const COPIES_MAX: usize = 1024;
+
+/// What one segment is to have.
+pub(super) struct SegmentPlan {
+    pub offsets: Range<Offset>,
+    /// It ends earlier when it has so many bytes.
+    pub bytes_max: u64,
+    pub takes_compacted: bool,
+}
 
 impl<E: Env> Tiering<E> {
     /// Needs no store, so that the metric grows during an outage.
@@ -42,7 +50,8 @@ impl<E: Env> Tiering<E> {
         log: &LocalLog,
     ) -> Result<bool, TierError> {
         let (partition, manifest) = (&claim.led.partition, claim.manifest.clone());
-        let is_stopped = !self.has_backup() && log.config.remote_log_copy_disable;
+        self.check_room()?;
+        let is_stopped = !self.backs_up(partition) && log.config.remote_log_copy_disable;
         if is_stopped {
             partition.release_cleaner();
         } else if self.copy_throttle.is_exceeded(self.copy_rate(), self.now()) {
@@ -64,7 +73,7 @@ impl<E: Env> Tiering<E> {
         };
         // The next claim makes the objects of a failed upload garbage.
         let next = uploaded.inspect_err(|_| *claim.version = None)?;
-        claim.commit(next).await.map(|()| true)
+        claim.commit_replacement(next).await.map(|()| true)
     }
 
     async fn due_end(
@@ -74,14 +83,17 @@ impl<E: Env> Tiering<E> {
     ) -> Result<Option<Offset>, TierError> {
         let (manifest, wanted_end) = (&claim.manifest, claim.led.status().wanted_end);
         let closed = closed_end(manifest, log, self.cluster.env.clock().wall_ms());
-        if closed.is_some() || !self.has_backup() || manifest.end >= log.stable_end {
+        if closed.is_some()
+            || !self.backs_up(&claim.led.partition)
+            || manifest.end >= log.stable_end
+        {
             return Ok(closed);
         }
         let bytes = claim.led.partition.bytes_between(log, manifest.end..log.stable_end).await?;
         Ok((manifest.end < wanted_end || bytes >= eager_bytes(manifest)).then_some(log.stable_end))
     }
 
-    async fn replace_all(
+    pub(super) async fn replace_all(
         &self,
         claim: &Claim<'_, E>,
         log: &LocalLog,
@@ -110,52 +122,62 @@ impl<E: Env> Tiering<E> {
         limit: Offset,
         takes_compacted: bool,
     ) -> Result<Manifest, TierError> {
-        let (led, start) = (claim.led, next.end);
+        // A quota is kept between segments, so they are small under one.
+        let bytes_max = segment_bytes_max(&next)
+            .min(self.copy_rate().map_or(u64::MAX, |it| eager_bytes(&next).max(it as u64)));
+        let plan = SegmentPlan { offsets: next.end..limit, bytes_max, takes_compacted };
+        let segment = self.write_segment(claim, &mut next, plan).await?;
+        next.append(segment);
+        Ok(next)
+    }
+
+    /// Stores the objects of a segment that `next` may name.
+    pub(super) async fn write_segment(
+        &self,
+        claim: &Claim<'_, E>,
+        next: &mut Manifest,
+        plan: SegmentPlan,
+    ) -> Result<RemoteSegment, TierError> {
+        let led = claim.led;
+        let Range { start, end: limit } = plan.offsets;
         let mut writer = ObjectWriter::new(
             claim.bucket,
             folder_of(led.id()),
             next.revision,
             self.uploads.clone(),
         );
-        let (mut segment, mut blocks) =
-            (RemoteSegment { start, end: start, ..RemoteSegment::default() }, Vec::new());
-        // A quota is kept between segments, so they are small under one.
-        let bytes_max = segment_bytes_max(&next)
-            .min(self.copy_rate().map_or(u64::MAX, |it| eager_bytes(&next).max(it as u64)));
+        led.status().deletions.on_redundant(writer.upload());
+
+        let mut segment = RemoteSegment { start, end: start, ..RemoteSegment::default() };
+        let mut blocks = Vec::new();
         let mut has_compacted = false;
-        while segment.end < limit && segment.bytes < bytes_max {
+        while segment.end < limit && segment.bytes < plan.bytes_max {
             let LocalBatches { bytes, headers, is_compacted } =
                 self.read_block(led, segment.end..limit).await?;
             has_compacted |= is_compacted;
-            if is_compacted && !takes_compacted {
+            if is_compacted && !plan.takes_compacted {
                 return Err(TierError::Compacted);
             }
-            for header in &headers {
-                if segment.epochs.last().is_none_or(|it| it.epoch < header.leader_epoch()) {
-                    segment.epochs.push(EpochEntry {
-                        epoch: header.leader_epoch(),
-                        start: header.base_offset().max(start),
-                    });
-                }
-            }
-            segment.end = headers.last().map_or(limit, BatchHeader::next_offset);
-            segment.bytes += bytes.len() as u64;
-            if !headers.is_empty() {
+            if headers.is_empty() {
+                segment.end = limit;
+            } else {
+                segment.add_batches(&headers);
                 blocks.push(RemoteBlock::new(writer.add(bytes).await?, &headers));
             }
         }
         self.copy_throttle.record(segment.bytes, false, self.copy_rate(), self.now());
-        let largest = blocks.iter().map(|it| it.largest_timestamp_ms).max().filter(|ms| *ms >= 0);
-        segment.largest_timestamp_ms =
-            largest.unwrap_or_else(|| self.cluster.env.clock().wall_ms());
+
         let aborted = led.partition.aborted_between(led.epoch, start..segment.end).await?;
-        segment.index = writer.add_to_last(RemoteIndex { blocks, aborted }.to_object());
+        let index = RemoteIndex { blocks, aborted };
+        segment.largest_timestamp_ms =
+            index.largest_timestamp_ms().unwrap_or_else(|| self.cluster.env.clock().wall_ms());
+        segment.index =
+            writer.add_to_last(SegmentFooter { index, offsets: start..segment.end }.to_object());
         if has_compacted {
             next.compacted_to = led.partition.local_log(led.epoch).await?.committed_end;
         }
         writer.finish().await?;
-        next.append(segment);
-        Ok(next)
+        Ok(segment)
     }
 
     pub(in crate::tiers) async fn read_block(
@@ -171,33 +193,44 @@ impl<E: Env> Tiering<E> {
         read
     }
 
-    /// Copies one segment from the store that this cluster was restored from. Returns whether there was one.
+    /// Copies segments from the store that this cluster was restored from. Returns whether there were some.
     async fn copy_restored(&self, claim: &mut Claim<'_, E>) -> Result<bool, TierError> {
-        let (manifest, folder) = (claim.manifest.clone(), folder_of(claim.led.id()));
-        let Some(segment) = manifest.all_segments().find(|it| it.source.is_some()) else {
-            return Ok(false);
-        };
-        let (source, at) = (claim.bucket.of_source(segment.source.as_deref())?, segment.index);
-        let index = Arc::new(source.index(&folder, at).await?);
-        for object in segment.objects() {
-            let (key, index) = (object.key(&folder), index.clone());
-            let check = move |bytes: Bytes| {
-                index
-                    .blocks
-                    .iter()
-                    .filter(|it| it.extent.object == object)
-                    .try_for_each(|it| it.batches(0, &bytes).map(drop))?;
-                if object == at.object {
-                    RemoteIndex::from_object(&at.slice(0, &bytes)?)?;
-                }
-                Ok(bytes)
-            };
-            let (bytes, _) = source.get(&key, None, check).await?;
-            claim.bucket.put(&key, vec![bytes], PutCondition::Always).await?;
+        let Claim { led, bucket, .. } = *claim;
+        let mut due = Vec::new();
+        let mut bytes = 0;
+        for segment in claim.manifest.all_segments().filter(|segment| segment.source.is_some()) {
+            if due.len() < COPIES_MAX
+                && bytes < eager_bytes(&claim.manifest)
+                && !led.status().damaged.contains_key(&segment.upload())
+            {
+                bytes += segment.bytes;
+                due.push(segment.clone());
+            }
         }
-        self.copy_throttle.record(segment.bytes, false, self.copy_rate(), self.now());
-        let mut next = manifest.next();
-        next.on_copied(at);
+        if due.is_empty() {
+            return Ok(false);
+        }
+
+        let copies = try_each(&due, |segment| async move {
+            let _permit = self.uploads.acquire().await;
+            split_damage(bucket.read_segment(led.id(), segment, Some(bucket)).await)
+        });
+        let copies = copies.await?;
+        self.copy_throttle.record(bytes, false, self.copy_rate(), self.now());
+
+        let mut copied = BTreeSet::new();
+        for (segment, copy) in due.iter().zip(&copies) {
+            match copy {
+                Ok(()) => _ = copied.insert(segment.index),
+                Err(error) => led.on_unreadable(segment.upload(), error),
+            }
+        }
+        if copied.is_empty() {
+            copies[0].clone()?;
+        }
+
+        let mut next = claim.manifest.next();
+        next.on_copied(&copied);
         claim.commit(next).await.map(|()| true)
     }
 

@@ -12,7 +12,7 @@ use ottla::protocol::records::batch::Batch;
 use ottla::remote::block::RemoteIndex;
 use ottla::remote::catalog::{CATALOG_KEY, Catalog};
 use ottla::remote::format::{MANIFEST, ObjectId, PACKS, POINTS, Stored, folder_of, point_key};
-use ottla::remote::identity::IDENTITY_KEY;
+use ottla::remote::identity::{BROKERS, IDENTITY_KEY};
 use ottla::remote::manifest::{Manifest, RemoteSegment};
 use ottla::remote::point::{RestorePoint, StoredMetadata};
 use ottla::remote::point_reader::StoredLog;
@@ -36,6 +36,7 @@ use crate::plan::store::STORE_URL;
 use crate::store::Objects;
 use crate::world::World;
 
+mod gaps;
 mod model;
 mod settled;
 
@@ -54,6 +55,10 @@ pub struct StoredLogs {
     added_at: Duration,
     /// The latest that any node's clock has shown.
     wall_ms: i64,
+    /// A drill has put an older manifest back, so the next revision may be any.
+    put_back: BTreeSet<TopicIdPartition>,
+    /// The revisions of the manifests that ended before their leaders' logs at the last look.
+    gaps: BTreeMap<TopicIdPartition, u64>,
 }
 
 /// All that a topic's options have ever allowed: a node may know old ones.
@@ -112,7 +117,10 @@ impl StateChecker {
             None if key == CATALOG_KEY => {
                 stored.on_catalog(decoded(objects, key).expect("it is whole"), objects, world.now())
             }
-            _ if old.is_some_and(|it| it != objects[url]) && key != IDENTITY_KEY => {
+            _ if old.is_some_and(|it| it != objects[url])
+                && key != IDENTITY_KEY
+                && !key.starts_with(BROKERS) =>
+            {
                 broken(ManifestFenced, "it is overwritten".to_string())
             }
             _ => Ok(()),
@@ -196,14 +204,17 @@ impl StoredLogs {
             return Ok(());
         }
         let [before, after] = [&old, &new].map(|it| (it.revision, it.leader_epoch));
-        if after.0 != before.0 + 1 || after.1 < before.1 {
+        let follows = self.put_back.remove(&id) || after.0 == before.0 + 1 || adopts(&old, &new);
+        if !follows || after.1 < before.1 {
             return broken(ManifestFenced, format!("{after:?} replaces {before:?}"));
         }
         self.points.values().try_for_each(|point| check_segments_of(point, id, &new))?;
         let (Some(model), Some(rules)) = (self.logs.get_mut(&id), self.topics.get(&id.0)) else {
             return Ok(());
         };
-        for segment in new.segments.iter().filter(|it| it.added == new.revision) {
+        for segment in
+            new.segments.iter().filter(|it| old.segments_from(it.start).first() != Some(it))
+        {
             let read = read_segment(objects, id, segment).ok_or("an object is missing".to_string());
             let checked = read.and_then(|(batches, index)| {
                 model.check_segment(&batches, &index.aborted, segment.start..segment.end)
@@ -230,6 +241,13 @@ impl StoredLogs {
     fn on_catalog(&mut self, catalog: Catalog, objects: &Objects, now: Duration) -> Verdict {
         if self.points.keys().next_back().is_some_and(|last| *last >= catalog.end) {
             return broken(ManifestFenced, format!("it goes back to {catalog:?}"));
+        }
+        let last_complete = self.instants.keys().next_back();
+        if last_complete.is_some_and(|last| *last < catalog.first) {
+            return broken(
+                StoredObjectsComplete,
+                format!("{catalog:?} lacks the last complete point"),
+            );
         }
         self.points = self.points.split_off(&catalog.first);
         let Some(number) = catalog.last().filter(|it| !self.points.contains_key(it)) else {
@@ -282,6 +300,12 @@ impl StoredLogs {
         }
         Ok(from.0)
     }
+}
+
+/// A claim takes over the upload whose own swap never came, with its revision.
+fn adopts(old: &Manifest, new: &Manifest) -> bool {
+    new.revision == old.revision + 2
+        && new.all_segments().any(|segment| segment.added == old.revision + 1)
 }
 
 fn check_segments_of(point: &RestorePoint, id: TopicIdPartition, manifest: &Manifest) -> Verdict {

@@ -1,0 +1,223 @@
+"""An operator puts back old objects and disks, or gives brokers different options. Each remedy is that of the manual."""
+
+import shutil
+
+import pytest
+from clusters import wait_until
+from commands import metric, ottla, ottla_json, rows
+
+from .conftest import (
+    BACKUP,
+    LATEST_TIERED,
+    REMOTE,
+    TIERED,
+    URL,
+    consumed,
+    create,
+    leader,
+    listed,
+    next_point,
+    source,
+    wait_until_offloaded,
+)
+
+SWEEPS = {"object.store.sweep.interval.ms": 100}
+
+
+@pytest.fixture
+def root(tmp_path):
+    return tmp_path / "store"
+
+
+def offload(node, text, topic="t"):
+    ottla(node, "produce", topic, stdin=text)
+    wait_until_offloaded(node, topic)
+
+
+def with_tiers(node):
+    create(node.start(), "t", TIERED)
+    offload(node, "a\n")
+    return node
+
+
+def segments(root):
+    return sorted(root.glob("topics/*/0/0*"))
+
+
+def wait_for_sweeps(node):
+    listings = metric(node, REMOTE + "listrequests_total")
+    wait_until(lambda: metric(node, REMOTE + "listrequests_total") > listings + 15)
+
+
+def wait_for_problem(target, text):
+    wait_until(lambda: text in ottla(target, "cluster", "health", code=None).stdout)
+    ottla(target, "cluster", "health", code=10)
+
+
+def put_back(copy, path):
+    shutil.rmtree(path)
+    copy.rename(path)
+
+
+def test_an_older_manifest_gets_its_later_segments_back(new, folder, root):
+    node = with_tiers(new(folder | SWEEPS | BACKUP))
+    [manifest] = root.glob("topics/*/0/manifest")
+    older = manifest.read_bytes()
+    offload(node, "b\n")
+    offload(node, "c\n")
+    point = next_point(folder)
+    node.kill()
+
+    manifest.write_bytes(older)
+    wait_for_sweeps(node.start())
+    assert consumed(node, "t") == "a\nb\nc\n"
+    ottla(None, "backup", "verify", *source(folder), "--point", point["point"])
+    next_point(folder)
+
+
+def test_a_store_that_has_gone_back_loses_nothing_until_the_gap_is_trimmed(new, folder, root, tmp_path):
+    node = with_tiers(new(folder | SWEEPS))
+    shutil.copytree(root / "topics", tmp_path / "copy")
+    offload(node, "b\n")
+    node.kill()
+    put_back(tmp_path / "copy", root / "topics")
+
+    wait_for_problem(node.start(), "ottla topic trim --before 2")
+    ottla(node, "produce", "t", stdin="c\n")
+    wait_for_sweeps(node)
+    assert ottla(node, "consume", "t", "-e", "--timeout", "3s", code=5).stdout == "a\n"
+
+    ottla(node, "topic", "trim", "t:0", "--before", 2, "--yes")
+    ottla(node, "cluster", "health", "--wait", "60s")
+    assert consumed(node, "t") == "c\n"
+
+
+def test_a_node_on_an_older_disk_leaves_the_store_alone_until_it_is_accepted(new, folder, root, tmp_path):
+    node = with_tiers(new(folder | SWEEPS))
+    node.stop()
+    shutil.copytree(node.data, tmp_path / "snapshot")
+    create(node.start(), "later", TIERED)
+    offload(node, "b\n")
+    offload(node, "x\n", "later")
+    wait_for_sweeps(node)
+    node.kill()
+    before = segments(root)
+
+    put_back(tmp_path / "snapshot", node.data)
+    wait_for_problem(node.start(), "--accept-older-cluster")
+    create(node, "overtaking", {}, "-p", 20)
+    node.stop()
+    wait_for_problem(node.start(), "--accept-older-cluster")
+
+    ottla(None, "backup", "repair", *source(folder), "--accept-older-cluster")
+    wait_until(lambda: consumed(node, "t") == "a\nb\n")
+    wait_for_sweeps(node)
+    assert segments(root) == before and "topics that this broker never knew" in node.log.read_text()
+
+
+def test_the_only_replica_goes_on_from_the_store_on_a_new_disk(new, folder):
+    cluster = new(folder | BACKUP, 3).start()
+    ottla(cluster, "cluster", "health", "--wait", "60s")
+    create(cluster, "t", TIERED, "-r", 1)
+    node = cluster.nodes[leader(cluster, "t")]
+    offload(node, "a\nb\n")
+    node.kill()
+    shutil.rmtree(node.data)
+
+    cluster.start()
+    wait_until(lambda: ottla(node, "cluster", "elect", "t:0", "--unclean", "--yes", code=None).returncode == 0)
+    ottla(node, "produce", "t", stdin="c\n")
+    assert consumed(node, "t") == "a\nb\nc\n"
+    next_point(folder)
+
+
+def test_a_command_rebuilds_the_manifest_and_the_catalog(new, folder, root):
+    node = with_tiers(new(folder | BACKUP))
+    offload(node, "b\n")
+    next_point(folder)
+    node.stop()
+    assert not rows(None, "backup", "repair", *source(folder))
+
+    [manifest] = root.glob("topics/*/0/manifest")
+    manifest.unlink()
+    (root / "backup").write_bytes(b"not a catalog")
+    ottla(None, "backup", "repair", *source(folder), "--dry-run")
+    ottla(None, "backup", "verify", *source(folder), code=10)
+    wait_for_problem(node.start(), "ottla backup repair")
+
+    assert len(rows(None, "backup", "repair", *source(folder))) == 2
+    ottla(None, "backup", "verify", *source(folder))
+    ottla(node, "cluster", "health", "--wait", "60s")
+    assert consumed(node, "t") == "a\nb\n"
+
+
+@pytest.mark.parametrize("damage", ["lost", "corrupt"])
+def test_a_tiered_segment_is_uploaded_again_before_it_leaves_the_disk(new, folder, root, damage):
+    # No sweep comes in time to find the lost one.
+    node = new(folder | {"object.store.sweep.interval.ms": 3_600_000 if damage == "lost" else 100}).start()
+    create(node, "t", TIERED | {"local.retention.ms": -2, "segment.ms": 1})
+    for text in ("a\n", "b\n"):
+        ottla(node, "produce", "t", stdin=text)
+    wait_until(lambda: listed(node, "t", LATEST_TIERED) == 0)
+
+    [path] = segments(root)
+    if damage == "lost":
+        path.unlink()
+        assert str(path) in ottla(None, "backup", "verify", *source(folder), code=10).stderr
+    else:
+        path.write_bytes(path.read_bytes()[::-1])
+        wait_until(lambda: "the object store has lost records" in node.log.read_text())
+
+    ottla(node, "config", "set", "--topic", "t", "local.retention.ms=1")
+    wait_until_offloaded(node, "t")
+    assert consumed(node, "t") == "a\nb\n"
+    ottla(None, "backup", "verify", *source(folder))
+
+
+def test_new_points_do_not_build_on_a_lost_pack(new, folder, root):
+    node = new(folder | BACKUP).start()
+    ottla(node, "produce", "t", stdin="packed\n")
+    point = ottla_json(node, "backup", "now")["point"]
+    for path in root.glob("packs/*"):
+        if b"packed" in path.read_bytes():
+            path.unlink()
+
+    assert rows(None, "backup", "list", *source(folder), "--point", point)[0]["state"] == "damaged"
+    ottla(None, "backup", "verify", *source(folder), "--point", next_point(folder)["point"])
+
+
+def test_only_a_command_deletes_the_last_point(new, folder):
+    node = new(folder | SWEEPS | BACKUP | {"backup.retention.ms": 1000}).start()
+    ottla(node, "produce", "t", stdin="a\n")
+    next_point(folder)
+    node.stop()
+    node.settings["backup.enable"] = "false"
+    node.start()
+
+    wait_until(lambda: len(rows(None, "backup", "list", *source(folder))) == 1)
+    wait_for_sweeps(node)
+    ottla(node, "backup", "now", code=10)
+    ottla(None, "backup", "delete", *source(folder), "--all", code=2)
+    ottla(None, "backup", "verify", *source(folder))
+    ottla(None, "backup", "delete", *source(folder), "--all", "--yes")
+    ottla(None, "backup", "list", *source(folder), code=3)
+
+
+def test_one_broker_without_the_backup_does_not_stop_it(new, folder):
+    cluster = new(folder | BACKUP, 3)
+    with (cluster.nodes[1].directory / "server.properties").open("a") as properties:
+        properties.write("\nbackup.enable=false\n")
+
+    wait_for_problem(cluster.start().nodes[2], "broker 1: it lacks backup.enable")
+    next_point(folder)
+
+
+def test_health_fails_with_a_wrong_store_and_without_one(new, folder):
+    node = with_tiers(new(folder))
+    node.stop()
+    node.settings[URL] += "-typo"
+    wait_for_problem(node.start(), "check object.store.url")
+
+    node.stop()
+    del node.settings[URL]
+    wait_for_problem(node.start(), "set object.store.url")

@@ -1,0 +1,147 @@
+"""A restore on a bad day: clients run on, objects are lost, partitions have no leader, and nodes get different points."""
+
+import shutil
+
+import pytest
+from clusters import partitions, wait_until
+from commands import flags, metric, ottla, ottla_json, rows
+from confluent_kafka import KafkaException, Producer
+
+from .conftest import BACKUP, TIERED, URL, consumed, create, leader, next_point, source, wait_until_offloaded
+
+
+@pytest.mark.parametrize("begun", ["before", "after"])
+def test_a_producer_that_outlives_a_restore_is_fenced(new, folder, begun):
+    node = new(folder | BACKUP).start()
+    create(node, "t", {}, "-p", 2)
+    options = {"bootstrap.servers": node.address, "transactional.id": "pay", "transaction.timeout.ms": 600_000, "log_level": 0}
+    producer = Producer(options)
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    if begun == "before":
+        producer.produce("t", "in the point", partition=0)
+        assert producer.flush(60) == 0
+    point = next_point(folder)
+    producer.produce("t", "lost", partition=0)
+    assert producer.flush(60) == 0
+
+    node.kill()
+    shutil.rmtree(node.data)
+    node.settings[URL] += "-new"
+    ottla(None, "restore", *source(folder), "--point", point["point"], "--data-dir", node.data)
+    node.start()
+    wait_until(lambda: "Ongoing" not in ottla(node, "txn", "list").stdout)
+    producer.produce("t", "after the restore", partition=1)
+    with pytest.raises(KafkaException, match="FENCED"):
+        producer.commit_transaction(60)
+
+    successor = Producer(options)
+    successor.init_transactions(60)
+    successor.begin_transaction()
+    successor.produce("t", "whole", partition=0)
+    successor.commit_transaction(60)
+    wait_until(lambda: consumed(node, "t") == "whole\n")
+
+
+def test_a_restore_leaves_out_exactly_what_is_damaged_or_unwanted(new, folder, tmp_path):
+    old = new(folder | BACKUP).start()
+    create(old, "t", TIERED)
+    for text in ("a\n", "b\nc\n", "d\n"):
+        ottla(old, "produce", "t", stdin=text)
+        wait_until_offloaded(old, "t")
+    ottla(old, "produce", "unwanted", stdin="x\n")
+    next_point(folder)
+    old.kill()
+    sorted(tmp_path.glob("store/topics/*/0/0*"))[1].unlink()
+
+    own = {URL: folder[URL] + "-new"}
+    node = new(own | BACKUP)
+    restore = ["restore", *source(folder), "--data-dir", node.data, *flags("-D", own)]
+    assert "--skip-damaged" in ottla(None, *restore, code=65).stderr
+    missing = ottla_json(None, *restore, "--skip-damaged", "--exclude", "unwanted", code=7)["missing"]
+    assert [(gap["topic"], gap["start"], gap["end"]) for gap in missing] == [("unwanted", 0, 1), ("t", 1, 3)]
+    assert consumed(node.start(), "t") == "a\nd\n" and not consumed(node, "unwanted")
+
+    ottla(node, "restore", *source(folder), "--topic", "t", "--as", "copy", "--skip-damaged", code=7)
+    assert consumed(node, "copy") == "a\nd\n"
+    next_point(own)
+
+
+def test_a_clean_stop_makes_a_point_without_the_excluded_topics(new, folder):
+    old = new(folder | BACKUP | {"backup.interval.ms": 3_600_000}).start()
+    ottla(old, "config", "set", "--all-brokers", "backup.exclude.topics=scr*")
+    for topic in ("scratch", "t"):
+        ottla(old, "produce", topic, stdin="a\n")
+    old.stop()
+
+    node = new({})
+    assert "no records of topic scratch" in ottla(None, "restore", *source(folder), "--data-dir", node.data).stdout
+    assert consumed(node.start(), "t") == "a\n" and not consumed(node, "scratch")
+
+
+def test_a_restored_node_names_the_old_store_and_takes_no_empty_one_for_its_own(new, folder, tmp_path):
+    old = new(folder | BACKUP).start()
+    create(old, "t", TIERED)
+    ottla(old, "produce", "t", stdin="a\n")
+    wait_until_offloaded(old, "t")
+    old.stop()
+    own = {URL: folder[URL] + "-new"}
+    node = new(own)
+    ottla(None, "restore", *source(folder), "--data-dir", node.data, *flags("-D", own))
+    assert ottla_json(None, "backup", "verify", *source(own))["needed_stores"] == [folder[URL]]
+
+    (tmp_path / "store-new").rename(tmp_path / "unmounted")
+    assert ottla_json(node.start(), "cluster", "health", code=10)["needed_stores"] == [folder[URL]]
+    assert metric(node, "ottla_restore_uncopied_bytes") > 0
+
+    shutil.rmtree(tmp_path / "store-new", ignore_errors=True)
+    (tmp_path / "unmounted").rename(tmp_path / "store-new")
+    wait_until(lambda: metric(node, "ottla_restore_uncopied_bytes") == 0)
+    shutil.rmtree(tmp_path / "store")
+    assert consumed(node, "t") == "a\n" and "needed_stores" not in ottla_json(node, "cluster", "health")
+
+
+def test_a_topic_comes_back_with_its_replicas_while_another_has_no_leader(new, folder):
+    cluster = new(folder | BACKUP, 3).start()
+    ottla(cluster, "cluster", "health", "--wait", "60s")
+    create(cluster, "scratch", {}, "-r", 1)
+    next_point(folder)
+    cluster.nodes[leader(cluster, "scratch")].stop()
+    create(cluster, "t", {}, "-r", 2)
+    ottla(cluster, "produce", "t", stdin="a\n")
+    wait_until(lambda: rows(None, "backup", "list", "-n", 1, *source(folder))[0]["offsets"] == 1)
+
+    ottla(cluster, "restore", *source(folder), "--topic", "t", "--as", "back")
+    assert consumed(cluster, "back") == "a\n"
+    running = next(node for node in cluster.nodes.values() if node.runs())
+    assert len(partitions(running, "back")[0]["replica_nodes"]) == 2
+
+    ottla(cluster, "config", "set", "--all-brokers", "backup.exclude.topics=scratch")
+    next_point(folder)
+
+
+def test_the_restore_of_a_topic_that_was_created_again_tells_of_the_earlier_one(new, folder):
+    node = new(folder | BACKUP).start()
+    ottla(node, "produce", "t", stdin="old\n")
+    next_point(folder)
+    ottla(node, "topic", "delete", "t", "--yes")
+    ottla(node, "produce", "t", stdin="new\n")
+    next_point(folder)
+
+    restore = ["restore", *source(folder), "--topic", "t", "--as"]
+    point = ottla(node, *restore, "second").stderr.split("--point ")[1].split()[0]
+    ottla(node, *restore, "first", "--point", point)
+    assert consumed(node, "first") == "old\n"
+
+
+def test_a_node_of_another_point_does_not_start_in_the_cluster(new, folder):
+    new(folder | BACKUP).start()
+    first, second = next_point(folder), next_point(folder)
+    cluster = new({}, 3)
+    for node, point in zip(cluster.nodes.values(), [first, first, second], strict=True):
+        config = ["--config", node.directory / "server.properties"]
+        ottla(None, "restore", *source(folder), *config, "--point", point["point"], "--cluster-id", "one-id")
+
+    del cluster.nodes[3]
+    cluster.start()
+    assert "restored from another point" in ottla(None, "serve", *config, code=65).stderr

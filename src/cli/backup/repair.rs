@@ -1,0 +1,136 @@
+//! `ottla backup repair` and `ottla backup delete`: the commands that change a store.
+
+use clap::Args;
+use ottla::remote::catalog::CATALOG_KEY;
+use ottla::remote::format::manifest_key;
+use ottla::remote::identity::IDENTITY_KEY;
+use serde_json::json;
+
+use super::not_found;
+use super::source::{Points, Store, time};
+use crate::cli::failure::Failure;
+use crate::cli::partitions::plural;
+use crate::cli::progress;
+use crate::cli::refusal::PARTLY_DONE;
+use crate::cli::table::Printer;
+
+#[derive(Args, Clone, Debug)]
+pub struct Repair {
+    #[command(flatten)]
+    pub store: Store,
+    /// Also write a manifest that begins after a gap, and so gives up the records before it
+    #[arg(long)]
+    skip_damaged: bool,
+    /// Let a cluster use the store although its disks are older; topics that it lacks go after the quarantine
+    #[arg(long, conflicts_with = "dry_run")]
+    accept_older_cluster: bool,
+    /// Show what would be done, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON, one object a line
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Delete {
+    #[command(flatten)]
+    pub store: Store,
+    /// The points before the last complete one up to this time: 2026-01-31T08:00 (UTC) or -1h
+    #[arg(long, value_name = "TIME", value_parser = time, allow_hyphen_values = true)]
+    #[arg(required_unless_present = "all")]
+    before: Option<i64>,
+    /// All points, also the last one
+    #[arg(long, conflicts_with = "before")]
+    all: bool,
+    /// Delete them; without this they are only counted
+    #[arg(short, long)]
+    yes: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+impl Repair {
+    pub async fn run(
+        &self,
+        Points { bucket, .. }: &Points,
+        mut output: Printer,
+    ) -> Result<(), Failure> {
+        if !bucket.exists(IDENTITY_KEY).await? {
+            return Err(not_found(format!(
+                "{} is no store of a cluster: check the URL",
+                bucket.url()
+            )));
+        }
+
+        let bar = progress::waiting().with_message("reading");
+        let mut rows = Vec::new();
+        if let Some(repair) = bucket.plan_catalog_repair().await? {
+            if !self.dry_run {
+                bucket.swap_catalog(repair.catalog, repair.replaces).await?;
+            }
+            rows.push(json!({"object": CATALOG_KEY, "start": repair.catalog.first, "end": repair.catalog.end, "written": !self.dry_run}));
+        }
+
+        let mut lines = Vec::new();
+        for repair in bucket.plan_manifest_repairs().await? {
+            let key = manifest_key(repair.id);
+            let writes = !self.dry_run && (self.skip_damaged || !repair.leaves_out_segments);
+            if writes {
+                bucket.repair_manifest(&repair).await?;
+            }
+            if repair.leaves_out_segments {
+                let advice = if writes {
+                    "all earlier ones are given up"
+                } else {
+                    "put their objects back, or give up all earlier ones with --skip-damaged"
+                };
+                lines.push(format!(
+                    "{key}: the records just before offset {} are missing; {advice}",
+                    repair.offsets.start
+                ));
+            }
+            rows.push(json!({"object": key, "start": repair.offsets.start.0, "end": repair.offsets.end.0, "written": writes}));
+        }
+        drop(bar);
+
+        output.rows(&["object", "start", "end", "written"], &rows)?;
+        if self.accept_older_cluster {
+            bucket.accept_older_cluster().await?;
+            output.text("The store accepts its cluster as that is now.")?;
+        } else if rows.is_empty() {
+            output.text("The manifests and the list of points need no repair.")?;
+        }
+        if lines.is_empty() { Ok(()) } else { Err(Failure::Several { code: PARTLY_DONE, lines }) }
+    }
+}
+
+impl Delete {
+    pub async fn run(&self, points: &Points, mut output: Printer) -> Result<(), Failure> {
+        let Points { bucket, catalog } = points;
+        let oldest = points.oldest().await?;
+        let mut kept = None;
+        if let Some(time_ms) = self.before {
+            let last = bucket.point_at(*catalog, time_ms).await?.unwrap_or_else(|| oldest.clone());
+            kept = Some(bucket.complete_point(*catalog, &last).await?.unwrap_or(oldest));
+        }
+        assert_eq!(kept.is_none(), self.all, "only --all deletes the last point");
+
+        let count = kept.as_ref().map_or(catalog.end, |point| point.id.number) - catalog.first;
+        let deleted = plural(count as usize, "restore point");
+        if !self.yes {
+            return Err(Failure::Usage(format!(
+                "this deletes {deleted} for good: confirm with --yes"
+            )));
+        }
+
+        bucket.delete_points(*catalog, kept.as_ref()).await?;
+        match output.json {
+            true => output.object(&json!({"deleted": count})),
+            false => output.text(&format!(
+                "Deleted {deleted}. The brokers delete the segments that only those needed."
+            )),
+        }
+    }
+}

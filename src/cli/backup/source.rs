@@ -1,0 +1,291 @@
+//! The flags that name a store and a restore point, and the choice of that point.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use ottla::client::offsets::Position;
+use ottla::config::builder::StartupConfig;
+use ottla::config::store::StoreUrl;
+use ottla::env::erased::DynEnv;
+use ottla::env::tokio::TokioEnv;
+use ottla::remote::bucket::{Bucket, split_damage};
+use ottla::remote::catalog::Catalog;
+use ottla::remote::point::RestorePoint;
+use ottla::remote::point_reader::PointReader;
+use ottla::types::{TopicId, TopicIdPartition};
+
+use super::{name_of, not_found};
+use crate::cli::escape::quoted;
+use crate::cli::failure::Failure;
+use crate::cli::partitions::plural;
+use crate::cli::refusal::CONFLICT;
+use crate::cli::storage::Configuration;
+use crate::cli::{output, position, progress};
+
+/// A restore does not go further back for a complete point without being told to.
+const FALLBACK_MS_MAX: i64 = 15 * 60_000;
+/// So many partial points are searched for one that has the wanted topics.
+const PARTIAL_POINTS_MAX: usize = 100;
+const EXAMPLES_MAX: usize = 3;
+
+#[derive(Args, Clone, Debug)]
+pub struct Store {
+    /// The object.store.url of the cluster that made the backup
+    #[arg(long, value_name = "URL", value_parser = StoreUrl::parse)]
+    from: StoreUrl,
+    #[command(flatten)]
+    pub configuration: Configuration,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Source {
+    #[command(flatten)]
+    pub store: Store,
+    /// The last point up to this time: 2026-01-31T08:00 (UTC), -1h, or milliseconds since 1970 [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = time, allow_hyphen_values = true)]
+    at: Option<i64>,
+    /// The point with this number, also if it is partial
+    #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
+    point: Option<u64>,
+}
+
+/// The topics by which a point is judged.
+#[derive(Clone, Copy)]
+pub enum Wanted<'a> {
+    Topic(&'a str),
+    AllBut(&'a BTreeSet<String>),
+}
+
+/// The restore points of a store.
+pub struct Points {
+    pub bucket: Bucket<DynEnv>,
+    pub catalog: Catalog,
+}
+
+pub fn time(text: &str) -> Result<i64, String> {
+    match position::position(&format!("@{}", text.trim_start_matches('@'))) {
+        Ok(Position::Time { timestamp_ms }) => Ok(timestamp_ms),
+        _ => Err(format!("{} is not a time: use 2026-01-31T08:00 or -1h", quoted(text))),
+    }
+}
+
+pub fn partition_name(reader: &PointReader<DynEnv>, (topic, index): TopicIdPartition) -> String {
+    let name =
+        reader.image.topic_by_id(topic).map_or(topic.to_string(), |topic| topic.name.to_string());
+    format!("{name}:{index}")
+}
+
+impl Store {
+    pub async fn open(&self, env: &TokioEnv, start: &StartupConfig) -> Result<Points, Failure> {
+        let bucket = Bucket::open(&DynEnv::new(env.clone()), &self.from.0, &start.config)
+            .map_err(|error| Failure::Config(vec![error.to_string()]))?;
+        Ok(Points { catalog: bucket.checked_catalog().await?, bucket })
+    }
+}
+
+impl Source {
+    pub fn takes_newest(&self) -> bool {
+        self.at.is_none() && self.point.is_none()
+    }
+
+    /// The last point that the flags allow, which may be partial.
+    pub async fn find(&self, points: &Points) -> Result<RestorePoint, Failure> {
+        let Points { bucket, catalog } = points;
+        let found = match self.point {
+            Some(number) if (catalog.first..catalog.end).contains(&number) => {
+                Some(bucket.point(number).await?)
+            }
+            Some(_) => None,
+            None => bucket.point_at(*catalog, self.at.unwrap_or(i64::MAX)).await?,
+        };
+        let Some(point) = found else {
+            let oldest = name_of(points.oldest().await?.id);
+            return Err(not_found(format!(
+                "{} has no such restore point: it has those from {oldest} to point {}",
+                bucket.url(),
+                catalog.end - 1
+            )));
+        };
+
+        if self.takes_newest() && Some(point.id.number) < catalog.last() {
+            output::warn(&format!("the points after {} are missing or corrupt", name_of(point.id)));
+        }
+        Ok(point)
+    }
+
+    /// For a restore. Without a time or a number, a topic that was deleted is sought in earlier points.
+    pub async fn open(
+        &self,
+        env: &TokioEnv,
+        start: &StartupConfig,
+        wanted: Wanted<'_>,
+    ) -> Result<PointReader<DynEnv>, Failure> {
+        let points = self.store.open(env, start).await?;
+        let mut newest = self.find(&points).await?;
+        if let Wanted::Topic(name) = wanted
+            && self.takes_newest()
+        {
+            let found = points.last_with_topic(newest, name, None).await?;
+            let found = found.ok_or_else(|| {
+                not_found(format!("no restore point has a topic {}", quoted(name)))
+            })?;
+            points.warn_of_earlier_topic(&found, name).await?;
+            newest = found.point;
+        }
+
+        let newest_id = newest.id;
+        let reader = self.complete(&points, newest, wanted).await?;
+        let id = reader.point.id;
+        if newest_id.time_ms - id.time_ms > FALLBACK_MS_MAX {
+            let line = format!(
+                "the last complete point is {}, which is much older: choose --point {} or --point {}",
+                name_of(id),
+                id.number,
+                newest_id.number
+            );
+            return Err(Failure::Request { code: CONFLICT, line });
+        }
+
+        match wanted.names().into_iter().find(|name| reader.image.topic(name).is_none()) {
+            Some(name) => Err(not_found(format!("{} has no topic {}", name_of(id), quoted(name)))),
+            None => Ok(reader),
+        }
+    }
+
+    /// The last point up to this one that has all wanted partitions, unless the flags name the point.
+    pub async fn complete(
+        &self,
+        points: &Points,
+        point: RestorePoint,
+        wanted: Wanted<'_>,
+    ) -> Result<PointReader<DynEnv>, Failure> {
+        let reader = PointReader::open(&points.bucket, point).await?;
+        let is_wanted = |id: &TopicIdPartition| wanted.has(&reader, id.0);
+        let stale: Vec<String> = reader
+            .point
+            .stale
+            .iter()
+            .copied()
+            .filter(is_wanted)
+            .map(|id| partition_name(&reader, id))
+            .collect();
+        if stale.is_empty() {
+            return Ok(reader);
+        }
+
+        let partial = format!(
+            "{} is partial: it lacks the last records of {}, such as {}, and may tear transactions",
+            name_of(reader.point.id),
+            plural(stale.len(), "partition"),
+            stale[..stale.len().min(EXAMPLES_MAX)].join(", ")
+        );
+        if self.point.is_some() {
+            output::warn(&partial);
+            return Ok(reader);
+        }
+
+        let advice = format!("{partial}; --point {} takes it all the same", reader.point.id.number);
+        let earlier = points.last_without_stale(&reader.point, &is_wanted).await?;
+        let earlier = earlier.ok_or_else(|| not_found(advice.clone()))?;
+        output::warn(&advice);
+        Ok(PointReader::open(&points.bucket, earlier).await?)
+    }
+}
+
+impl<'a> Wanted<'a> {
+    fn names(self) -> Vec<&'a str> {
+        match self {
+            Wanted::Topic(name) => vec![name],
+            Wanted::AllBut(names) => names.iter().map(String::as_str).collect(),
+        }
+    }
+
+    fn has(self, reader: &PointReader<DynEnv>, id: TopicId) -> bool {
+        let name = reader.image.topic_by_id(id).map(|topic| &*topic.name);
+        match self {
+            Wanted::Topic(wanted) => name == Some(wanted),
+            Wanted::AllBut(names) => name.is_none_or(|name| !names.contains(name)),
+        }
+    }
+}
+
+impl Points {
+    pub async fn oldest(&self) -> Result<RestorePoint, Failure> {
+        let oldest =
+            self.bucket.readable_point(&mut (self.catalog.first..self.catalog.end)).await?;
+        oldest.ok_or_else(|| self.none())
+    }
+
+    pub fn none(&self) -> Failure {
+        not_found(format!(
+            "{} has no restore point: check the URL, and backup.enable of its cluster",
+            self.bucket.url()
+        ))
+    }
+
+    async fn last_without_stale(
+        &self,
+        partial: &RestorePoint,
+        is_wanted: &dyn Fn(&TopicIdPartition) -> bool,
+    ) -> Result<Option<RestorePoint>, Failure> {
+        let mut numbers = (self.catalog.first..partial.id.number).rev().take(PARTIAL_POINTS_MAX);
+        while let Some(point) = self.bucket.readable_point(&mut numbers).await? {
+            if !point.stale.iter().any(is_wanted) {
+                return Ok(Some(point));
+            }
+        }
+        Ok(self.bucket.complete_point(self.catalog, partial).await?)
+    }
+
+    /// Points share their metadata until it changes, so this reads few of them.
+    async fn last_with_topic(
+        &self,
+        from: RestorePoint,
+        name: &str,
+        other_than: Option<TopicId>,
+    ) -> Result<Option<PointReader<DynEnv>>, Failure> {
+        let bar = progress::items(self.catalog.end - self.catalog.first).with_message("searching");
+        let mut next = Some(from);
+        while let Some(point) = next {
+            let end = point.metadata.serial.min(point.id.number);
+            match split_damage(PointReader::open(&self.bucket, point).await)? {
+                Ok(reader)
+                    if reader
+                        .image
+                        .topic(name)
+                        .is_some_and(|topic| Some(topic.id) != other_than) =>
+                {
+                    return Ok(Some(reader));
+                }
+                Ok(_) => {}
+                Err(error) => output::warn(&format!("{error}; its points are passed over")),
+            }
+            bar.set_position(self.catalog.end - end);
+            next = self.bucket.point_before(self.catalog, end).await?;
+        }
+        Ok(None)
+    }
+
+    /// A client may have created a deleted topic again.
+    async fn warn_of_earlier_topic(
+        &self,
+        reader: &PointReader<DynEnv>,
+        name: &str,
+    ) -> Result<(), Failure> {
+        let id = reader.image.topic(name).map(|topic| topic.id);
+        let is_in_all_points =
+            self.oldest().await?.partitions.keys().any(|(topic, _)| Some(*topic) == id);
+        if !is_in_all_points
+            && let Some(earlier) = self.last_with_topic(reader.point.clone(), name, id).await?
+        {
+            let last = earlier.point.id;
+            output::warn(&format!(
+                "an earlier topic {} was deleted after {}; --point {} restores that one",
+                quoted(name),
+                name_of(last),
+                last.number
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,76 @@
+//! Tells exactly which records a restore has left out.
+
+use std::collections::BTreeSet;
+
+use ottla::env::erased::DynEnv;
+use ottla::remote::point_reader::{PointReader, StoredLog};
+use ottla::types::TopicId;
+use serde::Serialize;
+
+use crate::cli::failure::Failure;
+use crate::cli::refusal::PARTLY_DONE;
+
+#[derive(Serialize)]
+pub struct MissingRecords {
+    topic: String,
+    partition: i32,
+    start: i64,
+    /// The first offset that is not missing.
+    end: i64,
+    reason: String,
+}
+
+pub fn missing_records(
+    reader: &PointReader<DynEnv>,
+    logs: &[StoredLog],
+    excluded: &BTreeSet<String>,
+) -> Vec<MissingRecords> {
+    let name = |id: TopicId| {
+        reader.image.topic_by_id(id).map(|topic| topic.name.to_string()).unwrap_or_default()
+    };
+
+    let mut all = Vec::new();
+    for (&(id, partition), point) in &reader.point.partitions {
+        let topic = name(id);
+        if excluded.contains(&topic) && point.cut.start < point.cut.end {
+            let reason = "it is excluded".to_owned();
+            all.push(MissingRecords {
+                topic,
+                partition,
+                start: point.cut.start.0,
+                end: point.cut.end.0,
+                reason,
+            });
+        }
+    }
+    for log in logs {
+        all.extend(log.holes.iter().map(|hole| MissingRecords {
+            topic: name(log.id.0),
+            partition: log.id.1,
+            start: hole.offsets.start.0,
+            end: hole.offsets.end.0,
+            reason: hole.error.to_string(),
+        }));
+    }
+    all
+}
+
+pub fn fail_if_any(missing: &[MissingRecords]) -> Result<(), Failure> {
+    let line = |MissingRecords { topic, partition, start, end, reason }: &MissingRecords| {
+        format!("{topic}:{partition} lacks offsets {start} to {}: {reason}", end - 1)
+    };
+    match missing {
+        [] => Ok(()),
+        _ => Err(Failure::Several { code: PARTLY_DONE, lines: missing.iter().map(line).collect() }),
+    }
+}
+
+/// Adds the ways out to an error of damage.
+pub fn with_remedy(failure: impl Into<Failure>) -> Failure {
+    match failure.into() {
+        Failure::Data(line) => Failure::Data(format!(
+            "{line}; `ottla backup repair` rebuilds a manifest, `ottla backup list` shows the intact points, and --skip-damaged restores all that can be read"
+        )),
+        other => other,
+    }
+}

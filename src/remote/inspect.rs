@@ -1,0 +1,316 @@
+//! Finds out whether the store still has what its manifests and points name. It changes nothing.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use bytes::Bytes;
+
+use super::block::{RemoteBlock, RemoteIndex};
+use super::bucket::{Bucket, RemoteError, split_damage};
+use super::format::{
+    ObjectError, ObjectId, PACKS, Stored, TOMBSTONE, TOPICS, folder_of, manifest_key,
+};
+use super::manifest::{Manifest, RemoteSegment};
+use super::parallel::try_each;
+use super::point::{RestorePoint, StoredMetadata};
+use super::point_reader::StoredLog;
+use crate::env::Env;
+use crate::env::store::{PutCondition, StoreError};
+use crate::types::cold::ColdCollect;
+use crate::types::{Offset, TopicId, TopicIdPartition};
+
+/// By their uploads.
+pub type DamagedSegments = BTreeMap<ObjectId, RemoteError>;
+
+/// A point that is damaged, or one of its packs.
+#[derive(Clone, Debug)]
+pub(crate) struct PackLoss {
+    pub number: u64,
+    pub error: RemoteError,
+    /// Where the lost blocks of each partition end. `None` if that is not known.
+    pub ends: Option<BTreeMap<TopicIdPartition, Offset>>,
+}
+
+#[derive(Debug, Default)]
+pub struct TierReport {
+    pub partitions: usize,
+    pub damage: Vec<RemoteError>,
+    /// The other stores that have some of the segments.
+    pub sources: BTreeSet<String>,
+}
+
+impl PackLoss {
+    pub fn spoils(&self, point: &RestorePoint) -> bool {
+        point.partitions.iter().any(|(id, partition)| {
+            partition.has_packs()
+                && (partition.first_pack..=point.id.number).contains(&self.number)
+                && self
+                    .ends
+                    .as_ref()
+                    .is_none_or(|ends| ends.get(id) > Some(&partition.segments_end))
+        })
+    }
+}
+
+impl<E: Env> Bucket<E> {
+    pub(crate) async fn list_topics(&self) -> Result<BTreeSet<TopicId>, RemoteError> {
+        Ok(self
+            .list_all(TOPICS)
+            .await?
+            .iter()
+            .filter_map(|name| TopicId::parse(name))
+            .cold_collect())
+    }
+
+    pub(super) async fn list_partitions(&self) -> Result<Vec<TopicIdPartition>, RemoteError> {
+        let mut all = Vec::new();
+        for topic in self.list_topics().await? {
+            let names = self.list_all(&format!("{TOPICS}/{topic}")).await?;
+            all.extend(
+                names.iter().filter_map(|name| name.parse().ok()).map(|index| (topic, index)),
+            );
+        }
+        Ok(all)
+    }
+
+    pub(crate) async fn list_objects(
+        &self,
+        id: TopicIdPartition,
+    ) -> Result<BTreeSet<ObjectId>, RemoteError> {
+        Ok(self
+            .list_all(&folder_of(id))
+            .await?
+            .iter()
+            .filter_map(|name| ObjectId::parse(name))
+            .cold_collect())
+    }
+
+    pub(crate) async fn require(&self, key: &str) -> Result<(), RemoteError> {
+        self.exists(key).await?.then_some(()).ok_or_else(|| self.error(key, StoreError::NotFound))
+    }
+
+    /// Takes a listing of each store, and a call for each object that the listing lacks.
+    pub(crate) async fn missing_objects(
+        &self,
+        id: TopicIdPartition,
+        segments: &[RemoteSegment],
+    ) -> Result<DamagedSegments, RemoteError> {
+        let mut listings = BTreeMap::new();
+        let mut missing = DamagedSegments::new();
+        for segment in segments {
+            let bucket = self.of_source(segment.source.as_deref())?;
+            let listed = match listings.entry(&segment.source) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert(bucket.list_objects(id).await?),
+            };
+            if !segment.objects().all(|object| listed.contains(&object))
+                && let Err(error) = split_damage(self.look_up_segment(id, segment).await)?
+            {
+                missing.insert(segment.upload(), error);
+            }
+        }
+        Ok(missing)
+    }
+
+    pub(crate) async fn look_up_segment(
+        &self,
+        id: TopicIdPartition,
+        segment: &RemoteSegment,
+    ) -> Result<(), RemoteError> {
+        let bucket = self.of_source(segment.source.as_deref())?;
+        let keys: Vec<String> =
+            segment.objects().map(|object| object.key(&folder_of(id))).collect();
+        try_each(&keys, |key| bucket.require(key)).await.map(drop)
+    }
+
+    /// Checks every byte of a segment, and writes it to `target` if there is one.
+    pub(crate) async fn read_segment(
+        &self,
+        id: TopicIdPartition,
+        segment: &RemoteSegment,
+        target: Option<&Bucket<E>>,
+    ) -> Result<(), RemoteError> {
+        let source = self.of_source(segment.source.as_deref())?;
+        let folder = folder_of(id);
+        let footer = segment.index;
+        let index = Arc::new(source.index(&folder, footer).await?);
+
+        for object in segment.objects() {
+            let index = index.clone();
+            let check = move |bytes: Bytes| {
+                let mut blocks = index.blocks.iter().filter(|block| block.extent.object == object);
+                blocks.try_for_each(|block| block.batches(0, &bytes).map(drop))?;
+                if object == footer.object {
+                    RemoteIndex::from_object(&footer.slice(0, &bytes)?)?;
+                }
+                Ok(bytes)
+            };
+
+            let key = object.key(&folder);
+            let (bytes, _) = source.get(&key, None, check).await?;
+            if let Some(target) = target {
+                target.put(&key, vec![bytes], PutCondition::Always).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks at these points and their packs. It reads about `bytes` of the packs, and only looks up the others.
+    pub(crate) async fn pack_losses(
+        &self,
+        numbers: &[u64],
+        bytes: u64,
+    ) -> Result<Vec<PackLoss>, RemoteError> {
+        let budget = AtomicI64::new(bytes as i64);
+        Ok(try_each(numbers, |number| self.losses_of(*number, &budget)).await?.concat())
+    }
+
+    async fn losses_of(
+        &self,
+        number: u64,
+        budget: &AtomicI64,
+    ) -> Result<Vec<PackLoss>, RemoteError> {
+        let point = match split_damage(self.point(number).await)? {
+            Ok(point) => point,
+            Err(error) => return Ok(vec![PackLoss { number, error, ends: None }]),
+        };
+        let mut packs = BTreeMap::<ObjectId, Vec<(TopicIdPartition, RemoteBlock)>>::new();
+        for (id, partition) in point.partitions {
+            for block in partition.blocks {
+                packs.entry(block.extent.object).or_default().push((id, block));
+            }
+        }
+
+        let mut losses = Vec::new();
+        for (pack, blocks) in packs {
+            let key = pack.key(PACKS);
+            let ends = Some(blocks.iter().map(|(id, block)| (*id, block.end)).cold_collect());
+            let bytes = blocks.iter().map(|(_, block)| i64::from(block.extent.len)).sum();
+            let check = move |whole: Bytes| {
+                blocks.iter().try_for_each(|(_, block)| block.batches(0, &whole).map(drop))
+            };
+            let checked = match budget.fetch_sub(bytes, Ordering::Relaxed) > 0 {
+                true => self.get(&key, None, check).await.map(drop),
+                false => self.require(&key).await,
+            };
+            losses.extend(split_damage(checked)?.err().map(|error| PackLoss {
+                number,
+                error,
+                ends,
+            }));
+        }
+        Ok(losses)
+    }
+
+    /// By their numbers: an object that each of these points needs and lacks. No records are read.
+    pub async fn damaged_points(
+        &self,
+        points: &[RestorePoint],
+    ) -> Result<BTreeMap<u64, RemoteError>, RemoteError> {
+        let numbers: BTreeSet<u64> =
+            points.iter().flat_map(RestorePoint::packing_points).cold_collect();
+        let losses = self.pack_losses(&Vec::from_iter(numbers), 0).await?;
+
+        let mut damaged = BTreeMap::new();
+        for sharing in points.chunk_by(|a, b| a.metadata == b.metadata) {
+            let metadata = self.inspect::<StoredMetadata>(&sharing[0].metadata.key(PACKS)).await?;
+            for point in sharing {
+                let lost = losses.iter().find(|loss| loss.spoils(point)).map(|loss| &loss.error);
+                let error = lost.or(metadata.value.as_ref().err());
+                damaged.extend(error.map(|error| (point.id.number, error.clone())));
+            }
+        }
+
+        let partitions = points.iter().flat_map(|point| &point.partitions);
+        let ids: BTreeSet<_> = partitions
+            .filter(|(_, partition)| partition.has_segments())
+            .map(|(id, _)| *id)
+            .cold_collect();
+        let ids = Vec::from_iter(ids);
+        damaged.extend(
+            try_each(&ids, |id| self.lacking_segments(*id, points)).await?.into_iter().flatten(),
+        );
+        Ok(damaged)
+    }
+
+    async fn lacking_segments(
+        &self,
+        id: TopicIdPartition,
+        points: &[RestorePoint],
+    ) -> Result<BTreeMap<u64, RemoteError>, RemoteError> {
+        let key = manifest_key(id);
+        let manifest = self.inspect::<Manifest>(&key).await?.value;
+        let named: Vec<_> = manifest.iter().flat_map(Manifest::all_segments).cloned().collect();
+        let missing = self.missing_objects(id, &named).await?;
+
+        let damage = |point: &RestorePoint| {
+            let partition =
+                point.partitions.get(&id).filter(|partition| partition.has_segments())?;
+            let error = match manifest.as_ref().map(|manifest| partition.segments(manifest)) {
+                Ok(Some(segments)) => {
+                    segments.iter().find_map(|segment| missing.get(&segment.upload()))?.clone()
+                }
+                Ok(None) => self.error(&key, ObjectError::Corrupt),
+                Err(error) => error.clone(),
+            };
+            Some((point.id.number, error))
+        };
+        Ok(points.iter().filter_map(damage).cold_collect())
+    }
+
+    /// Reads all segments of tiered partitions, but for those that the `verified` logs have.
+    pub async fn verify_tiers(
+        &self,
+        verified: &[StoredLog],
+        on_read: &(dyn Fn(u64) + Sync),
+    ) -> Result<TierReport, RemoteError> {
+        let known =
+            verified.iter().flat_map(|log| &log.segments).map(RemoteSegment::upload).cold_collect();
+        let ids = self.list_partitions().await?;
+
+        let mut all = TierReport::default();
+        for report in try_each(&ids, |id| self.verify_tier(*id, &known, on_read)).await? {
+            all.partitions += report.partitions;
+            all.damage.extend(report.damage);
+            all.sources.extend(report.sources);
+        }
+        Ok(all)
+    }
+
+    async fn verify_tier(
+        &self,
+        id: TopicIdPartition,
+        verified: &BTreeSet<ObjectId>,
+        on_read: &(dyn Fn(u64) + Sync),
+    ) -> Result<TierReport, RemoteError> {
+        let mut report = TierReport::default();
+        if self.exists(&format!("{TOPICS}/{}/{TOMBSTONE}", id.0)).await? {
+            return Ok(report);
+        }
+        let manifest = match self.inspect::<Manifest>(&manifest_key(id)).await?.value {
+            Ok(manifest) if manifest.is_tiered => manifest,
+            other => return Ok(TierReport { damage: Vec::from_iter(other.err()), ..report }),
+        };
+
+        let mut damaged = DamagedSegments::new();
+        for segment in
+            manifest.segments.iter().filter(|segment| !verified.contains(&segment.upload()))
+        {
+            let read = split_damage(self.read_segment(id, segment, None).await)?;
+            damaged.extend(read.err().map(|error| (segment.upload(), error)));
+            on_read(segment.bytes);
+        }
+        if !damaged.is_empty() {
+            // Retention may have deleted them meanwhile.
+            let now: Manifest = self.load(&manifest_key(id)).await?;
+            report.damage.extend(
+                now.segments.iter().filter_map(|segment| damaged.remove(&segment.upload())),
+            );
+        }
+
+        report.sources.extend(manifest.all_segments().filter_map(|segment| segment.source.clone()));
+        Ok(TierReport { partitions: 1, ..report })
+    }
+}

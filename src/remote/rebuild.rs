@@ -1,0 +1,70 @@
+//! Makes a manifest of the segments that were found in a partition's folder. Pure.
+
+use std::collections::BinaryHeap;
+
+use super::manifest::{Manifest, RemoteSegment, RetiredSegment};
+use crate::types::Offset;
+use crate::types::cold::ColdSort;
+
+/// As `compacted_to`: nothing is known of the log but its segments.
+const UNKNOWN: Offset = Offset(i64::MAX);
+
+impl Manifest {
+    /// Its start and its kind are guesses, until a leader has compared it with its log.
+    pub fn is_rebuilt(&self) -> bool {
+        self.compacted_to == UNKNOWN
+    }
+
+    /// This manifest with the segments that were `found`, at the revision of the last one. Those that do not lead up to
+    /// the newest without a gap are retired, so restore points still find them.
+    pub fn rebuilt(&self, found: Vec<RemoteSegment>) -> Manifest {
+        let revision = found.iter().map(|segment| segment.added).fold(self.revision, u64::max);
+        let mut all = [self.segments.clone(), found].concat();
+        all.cold_sort_by_key(|segment| segment.end);
+
+        let mut next = Manifest {
+            revision,
+            is_tiered: true,
+            segments: chain(&all, self.start),
+            ..self.clone()
+        };
+        if let (Some(first), Some(last)) = (next.segments.first(), next.segments.last()) {
+            next.start = self.start.max(first.start);
+            next.end = last.end;
+            next.leader_epoch =
+                self.leader_epoch.max(last.epoch_before(last.end).unwrap_or_default());
+        }
+        if !self.is_tiered || next.start > self.start {
+            next.compacted_to = UNKNOWN;
+        }
+
+        all.retain(|segment| next.segments_from(segment.start).first() != Some(segment));
+        let retire =
+            |segment| RetiredSegment { segment, revision: revision + 1, is_expired: false };
+        next.retired.extend(all.into_iter().map(retire));
+        next
+    }
+}
+
+/// Goes back from the last record of the latest epoch. Where segments overlap, the later upload counts: its leader has
+/// compared the earlier one with its log. `all` are sorted by their ends.
+fn chain(all: &[RemoteSegment], start: Offset) -> Vec<RemoteSegment> {
+    let newest = all.iter().max_by_key(|segment| (segment.epoch_before(segment.end), segment.end));
+    let mut end = newest.map_or(start, |segment| segment.end);
+    let mut earlier = all.iter().enumerate().rev().peekable();
+    let mut reaching = BinaryHeap::new();
+
+    let mut chain = Vec::new();
+    while end > start {
+        while let Some((at, segment)) = earlier.next_if(|(_, segment)| segment.end >= end) {
+            reaching.push((segment.index.object.serial, at));
+        }
+        let Some((_, at)) = reaching.pop() else { break };
+        if all[at].start < end {
+            chain.push(all[at].cut_at(end));
+            end = all[at].start;
+        }
+    }
+    chain.reverse();
+    chain
+}

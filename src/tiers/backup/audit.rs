@@ -1,0 +1,118 @@
+//! Each restore point builds on earlier ones and their packs. When one of those is lost or corrupt, the next point packs
+//! its records again from the disks.
+
+use std::sync::MutexGuard;
+
+use tracing::warn;
+
+use super::{Backup, Report, last_point};
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::remote::bucket::{Bucket, RemoteError, split_damage};
+use crate::remote::catalog::Catalog;
+use crate::remote::format::PACKS;
+use crate::remote::point::{RestorePoint, StoredMetadata};
+
+const LOG_TARGET: &str = "ottla::broker::backup";
+
+/// An audit looks at no more than so many points for each new one, however short the sweeps are.
+const AUDITED_PER_POINT: u64 = 4;
+
+#[derive(Default)]
+pub(super) struct PackDamage {
+    /// No point may build on one below this number.
+    end: u64,
+    must_repack: bool,
+}
+
+impl PackDamage {
+    pub fn take_repack(&mut self) -> bool {
+        std::mem::take(&mut self.must_repack)
+    }
+
+    /// These come from a leader that has missed the repacking.
+    pub fn remove_spoiled(&mut self, reports: &mut Vec<Report>) {
+        let count = reports.len();
+        reports.retain(|(_, report)| !report.has_packs() || report.first_pack >= self.end);
+        self.must_repack |= reports.len() < count;
+    }
+}
+
+impl<E: Env> Backup<E> {
+    /// Returns the catalog, and its last point that can be read.
+    pub(super) async fn read_previous(
+        &self,
+        bucket: &Bucket<E>,
+    ) -> Result<(Catalog, RestorePoint), RemoteError> {
+        let (stored, _) = bucket.own_catalog().await?;
+        // The numbers go back in a new store, and in a rebuilt catalog.
+        let end = self.damage().end.min(stored.end);
+        self.damage().end = end;
+
+        match split_damage(last_point(bucket, stored).await)? {
+            Ok(previous) => Ok((stored, previous)),
+            Err(error) => {
+                let catalog = bucket.checked_catalog().await?;
+                self.on_damage(catalog.end, &error);
+                Ok((catalog, bucket.point_before(catalog, catalog.end).await?.unwrap_or_default()))
+            }
+        }
+    }
+
+    pub(super) async fn audit_periodically(&self) {
+        let mut audited = None;
+        loop {
+            self.cluster.env.clock().sleep(self.tiering.sweep_interval()).await;
+            if let Some(bucket) = self.tiering.bucket().ok().filter(|_| self.tiering.is_driver())
+                && let Err(error) = self.audit(bucket, &mut audited).await
+            {
+                self.tiering.warn("checking restore points", &error.into());
+            }
+        }
+    }
+
+    /// `audited` is the newest point of the last audit.
+    async fn audit(
+        &self,
+        bucket: &Bucket<E>,
+        audited: &mut Option<u64>,
+    ) -> Result<(), RemoteError> {
+        let (catalog, _) = bucket.own_catalog().await?;
+        let Some(last) = catalog.last() else { return Ok(()) };
+        let point = bucket.point(last).await?;
+        let numbers: Vec<u64> = point.packing_points().collect();
+        if audited.is_some_and(|audited| {
+            audited.abs_diff(last) * AUDITED_PER_POINT < numbers.len() as u64
+        }) {
+            return Ok(());
+        }
+
+        if let Err(error) =
+            bucket.inspect::<StoredMetadata>(&point.metadata.key(PACKS)).await?.value
+        {
+            self.on_damage(point.metadata.serial + 1, &error);
+        }
+        let bytes = self.cluster.settings().layers.object_store_check_bytes();
+        let losses = bucket.pack_losses(&self.tiering.rotated(numbers), bytes).await?;
+        if let Some(loss) =
+            losses.iter().filter(|loss| loss.spoils(&point)).max_by_key(|loss| loss.number)
+        {
+            self.on_damage(loss.number + 1, &loss.error);
+        }
+        *audited = Some(last);
+        Ok(())
+    }
+
+    fn on_damage(&self, end: u64, error: &RemoteError) {
+        let mut damage = self.damage();
+        if end > damage.end {
+            warn!(target: LOG_TARGET, %error, "restore points are damaged; the next one does not build on them");
+            damage.end = end;
+        }
+        damage.must_repack = true;
+    }
+
+    pub(super) fn damage(&self) -> MutexGuard<'_, PackDamage> {
+        self.damage.lock().expect("nothing panics while it holds the damage")
+    }
+}

@@ -1,0 +1,234 @@
+//! Takes over the manifest of a partition, as `remote/reconcile` decides.
+//!
+//! A manifest that has gone back is brought forward from what is at hand: this leader's own copy, or the later objects.
+//! If that fails, the partition uploads and deletes nothing, and serves what the manifest has.
+
+use std::sync::Arc;
+
+use tracing::{error, warn};
+
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::store::ObjectVersion;
+use crate::partition::fetch::FetchError;
+use crate::partition::tier::Tier;
+use crate::partition::upload::LocalLog;
+use crate::remote::bucket::{Bucket, Inspected};
+use crate::remote::format::manifest_key;
+use crate::remote::identity::{IDENTITY_KEY, StoreIdentity};
+use crate::remote::manifest::Manifest;
+use crate::remote::reconcile::{LeaderLog, Reconciled, reconcile};
+use crate::tiers::tiering::leader::{Claim, LedManifest};
+use crate::tiers::tiering::{TierError, Tiering};
+use crate::types::Offset;
+
+const LOG_TARGET: &str = "ottla::broker::tiering::leader";
+
+/// What was there when a gap could not be closed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct GapAttempt {
+    revision: u64,
+    objects: usize,
+    sweep: u64,
+}
+
+struct FoundManifest {
+    manifest: Arc<Manifest>,
+    /// Of the object that the claim replaces.
+    version: Option<ObjectVersion>,
+}
+
+impl<E: Env> Tiering<E> {
+    pub(super) async fn claim<'a>(
+        &'a self,
+        led: &'a LedManifest<E>,
+    ) -> Result<Claim<'a, E>, TierError> {
+        let bucket = self.bucket()?;
+        let version = led.version.lock().await;
+        let manifest = led.status().manifest.clone().unwrap_or_default();
+        let mut claim = Claim { led, bucket, manifest, version, progress: &self.progress };
+        if claim.version.is_some() {
+            return Ok(claim);
+        }
+
+        let taken = Box::pin(self.take_over(&mut claim)).await;
+        if taken.as_ref().err().is_none_or(TierError::is_disagreement) {
+            led.status().disagreement = taken.clone().err();
+        }
+        taken.map(|()| claim)
+    }
+
+    async fn take_over(&self, claim: &mut Claim<'_, E>) -> Result<(), TierError> {
+        let led = claim.led;
+        led.partition.led_epoch(led.epoch)?;
+        let FoundManifest { mut manifest, version } = self.read_manifest(claim.bucket, led).await?;
+        if manifest.leader_epoch > led.epoch {
+            self.confirm_leader(led).await?;
+            return Err(TierError::LaterEpoch {
+                manifest: claim.url(),
+                epoch: manifest.leader_epoch,
+            });
+        }
+
+        let mut log = led.partition.local_log(led.epoch).await?;
+        match compare(led, &manifest, &log) {
+            Reconciled::Gap(_) => manifest = self.close_gap(claim, manifest, &log).await?,
+            Reconciled::LogBehind(end) => {
+                warn!(target: LOG_TARGET, partition = %led.partition, from = %log.end, to = %end,
+                    "the log is behind the object store, and goes on at its end");
+                self.skip_offsets(led, log.end, end).await;
+                log = led.partition.local_log(led.epoch).await?;
+            }
+            Reconciled::Claim { .. } => {}
+        }
+
+        let (next, cut_at) = match compare(led, &manifest, &log) {
+            Reconciled::Claim { next, cut_at } => (next, cut_at),
+            Reconciled::LogBehind(_) => return Err(FetchError::Damaged.into()),
+            Reconciled::Gap(offsets) => {
+                serve_unclaimed(led, manifest, &log);
+                return Err(TierError::Gap { manifest: claim.url(), offsets });
+            }
+        };
+
+        let end = manifest.end;
+        led.status().may_have_orphans |= version.is_some();
+        let swapped = async {
+            self.writable_bucket()?;
+            claim.manifest = manifest;
+            *claim.version = version;
+            claim.commit(next.clone()).await
+        };
+        swapped.await.inspect_err(|_| serve_unclaimed(led, Arc::new(next), &log))?;
+
+        if let Some(from) = cut_at {
+            error!(target: LOG_TARGET, partition = %led.partition, %from, to = %end,
+                "removing records from the object store that the leader lacks");
+        }
+        let mut state = self.state();
+        state.known_topics.insert(led.partition.topic_id);
+        state.is_mark_due = true;
+        Ok(())
+    }
+
+    /// A new manifest in place of a lost one would make consumers skip its records.
+    async fn read_manifest(
+        &self,
+        bucket: &Bucket<E>,
+        led: &LedManifest<E>,
+    ) -> Result<FoundManifest, TierError> {
+        let key = manifest_key(led.id());
+        let Inspected { value, version } = bucket.inspect::<Manifest>(&key).await?;
+        if version.is_none() {
+            bucket.load::<StoreIdentity>(IDENTITY_KEY).await?;
+        }
+
+        let confirmed = led.status().manifest.clone();
+        let manifest = match (value, confirmed) {
+            (Ok(stored), None) => Arc::new(stored),
+            (Ok(stored), Some(own)) if stored.revision >= own.revision => Arc::new(stored),
+            (stored, Some(own)) => {
+                self.confirm_leader(led).await?;
+                let error = stored.map_or_else(
+                    |error| error.to_string(),
+                    |_| format!("{key}: the object has gone back"),
+                );
+                warn!(target: LOG_TARGET, partition = %led.partition, error, "the leader writes its manifest again");
+                own
+            }
+            (Err(error), None) => {
+                if version.is_some() || !bucket.list_objects(led.id()).await?.is_empty() {
+                    return Err(TierError::NeedsRepair(error));
+                }
+                Arc::new(Manifest::empty(led.epoch))
+            }
+        };
+        Ok(FoundManifest { manifest, version })
+    }
+
+    /// Adds the segments of later revisions. Without such, the total retention may explain the gap: it needs no store.
+    async fn close_gap(
+        &self,
+        claim: &Claim<'_, E>,
+        mut manifest: Arc<Manifest>,
+        log: &LocalLog,
+    ) -> Result<Arc<Manifest>, TierError> {
+        let led = claim.led;
+        let listed = claim.bucket.list_objects(led.id()).await?;
+        // The claim is repeated often, and the objects may be large.
+        let attempt = GapAttempt {
+            revision: manifest.revision,
+            objects: listed.len(),
+            sweep: self.state().sweep.number,
+        };
+        if led.status().failed_gap == Some(attempt) {
+            return Ok(manifest);
+        }
+
+        let later = claim.bucket.find_segments(led.id(), &listed, manifest.revision).await?;
+        self.confirm_leader(led).await?;
+        let retention = led.partition.config().total_retention();
+        let local_bytes = log.segments.iter().map(|segment| segment.bytes).sum();
+        let has_expired = |manifest: &Manifest| {
+            let now_ms = self.cluster.env.clock().wall_ms();
+            retention != (None, None)
+                && manifest.retained_start(retention, local_bytes, now_ms) == manifest.end
+        };
+
+        let rebuilt = manifest.rebuilt(later);
+        if rebuilt.end > manifest.end
+            && rebuilt.leader_epoch <= led.epoch
+            && (rebuilt.start == manifest.start || has_expired(&manifest))
+        {
+            warn!(target: LOG_TARGET, partition = %led.partition, from = %manifest.end, to = %rebuilt.end,
+                "the manifest lacks segments that the object store has, and gets them back");
+            manifest = Arc::new(rebuilt);
+        }
+
+        if manifest.end < log.start {
+            match has_expired(&manifest) {
+                true => led.on_deleted(log.start),
+                false => led.status().failed_gap = Some(attempt),
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// Fails if the cluster has deposed this leader, or deleted its topic.
+    async fn confirm_leader(&self, led: &LedManifest<E>) -> Result<(), TierError> {
+        self.cluster.current_image().await?;
+        led.partition.led_epoch(led.epoch)?;
+        Ok(())
+    }
+
+    /// In a task of its own, because a request that claims may be dropped at any time.
+    async fn skip_offsets(&self, led: &LedManifest<E>, from: Offset, to: Offset) {
+        let storage = self.storage.clone();
+        let partition = led.partition.clone();
+        let epoch = led.epoch;
+        let (done, ended) = tokio::sync::oneshot::channel();
+        self.cluster.env.spawn("skip-offsets", async move {
+            storage.skip_offsets(&partition, epoch, from..to).await;
+            let _ = done.send(());
+        });
+        let _ = ended.await;
+    }
+}
+
+fn compare<E: Env>(led: &LedManifest<E>, manifest: &Manifest, log: &LocalLog) -> Reconciled {
+    let own = LeaderLog {
+        epoch: led.epoch,
+        offsets: log.start..log.end,
+        epochs: &log.epochs,
+        is_tiered: log.config.is_tiered(),
+        deleted_end: led.status().deleted_end.max(log.known_start.unwrap_or_default()),
+    };
+    reconcile(manifest, &own)
+}
+
+fn serve_unclaimed<E: Env>(led: &LedManifest<E>, manifest: Arc<Manifest>, log: &LocalLog) {
+    if log.config.is_tiered() && led.status().manifest.is_none() {
+        led.partition.on_manifest(Tier::unclaimed(&manifest, led.epoch, log.start));
+        led.status().unclaimed = Some(manifest);
+    }
+}

@@ -1,0 +1,125 @@
+//! Small duties that must not wait for a sweep: the broker's mark, the reserve, and the end of the copying after a restore.
+//!
+//! Most deletions need a small write first. So the store has a reserve, which goes when it takes no more writes. No
+//! records are uploaded until there is room for it again.
+
+use std::time::Duration;
+
+use crate::config::store::RESTORE_SOURCES;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::remote::bucket::{Bucket, RemoteError};
+use crate::remote::format::manifest_key;
+use crate::remote::identity::{IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
+use crate::remote::manifest::Manifest;
+use crate::tiers::tiering::{TICK_MAX, TICK_MIN, TierError, Tiering};
+use crate::types::cold::ColdSort;
+use crate::types::{Instant, TopicIdPartition};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const ROOM_PROBE_KEY: &str = "reserve-probe";
+
+#[derive(Default)]
+struct RoomProbe {
+    due_at: Instant,
+    /// How many writes had failed after the last one.
+    put_errors: Option<u64>,
+}
+
+impl<E: Env> Tiering<E> {
+    pub(super) async fn maintain(&self) {
+        let mut probe = RoomProbe::default();
+        let mut copied_up_to = None;
+        loop {
+            let image = self.cluster.image();
+            self.state().known_topics.extend(image.topics.values().map(|topic| topic.id));
+            drop(image);
+
+            if let Ok(bucket) = self.bucket() {
+                let outcomes = [
+                    self.keep_mark().await,
+                    self.keep_reserve(bucket, &mut probe).await.map_err(TierError::from),
+                    self.release_sources(bucket, &mut copied_up_to).await,
+                ];
+                outcomes
+                    .into_iter()
+                    .filter_map(Result::err)
+                    .for_each(|error| self.warn("checking the store", &error));
+            }
+            self.cluster.env.clock().sleep(self.interval().clamp(TICK_MIN, TICK_MAX)).await;
+        }
+    }
+
+    pub(in crate::tiers) fn check_room(&self) -> Result<(), TierError> {
+        self.state().full.clone().map_or(Ok(()), |error| Err(TierError::Full(error)))
+    }
+
+    async fn keep_mark(&self) -> Result<(), TierError> {
+        if !std::mem::take(&mut self.state().is_mark_due) {
+            return Ok(());
+        }
+        self.write_mark().await.inspect_err(|_| self.state().is_mark_due = true)
+    }
+
+    async fn keep_reserve(
+        &self,
+        bucket: &Bucket<E>,
+        probe: &mut RoomProbe,
+    ) -> Result<(), RemoteError> {
+        let errors = bucket.meters.put.errors.get();
+        if self.now() < probe.due_at
+            || (probe.put_errors == Some(errors) && self.check_room().is_ok())
+        {
+            return Ok(());
+        }
+        probe.due_at = self.now().after(PROBE_INTERVAL);
+
+        if errors > 0 {
+            bucket.load::<StoreIdentity>(IDENTITY_KEY).await?;
+            let written = async {
+                bucket.put_reserve(RESERVE_KEY).await?;
+                bucket.put_reserve(ROOM_PROBE_KEY).await
+            };
+            let refusal = written.await.err();
+            bucket.delete(if refusal.is_some() { RESERVE_KEY } else { ROOM_PROBE_KEY }).await?;
+            self.state().full = refusal;
+        } else if !bucket.exists(RESERVE_KEY).await? {
+            bucket.put_reserve(RESERVE_KEY).await?;
+        }
+        probe.put_errors = Some(bucket.meters.put.errors.get());
+        Ok(())
+    }
+
+    /// Notes in the metadata that no manifest names another store. It asks the store, because a partition may have no leader.
+    async fn release_sources(
+        &self,
+        bucket: &Bucket<E>,
+        copied_up_to: &mut Option<TopicIdPartition>,
+    ) -> Result<(), TierError> {
+        let image = self.cluster.image();
+        if image.restore_source_urls().next().is_none() || !self.is_driver() {
+            return Ok(());
+        }
+
+        let mut ids = Vec::new();
+        for topic in image.topics.values().filter(|topic| image.has_remote_storage(&topic.name)) {
+            ids.extend(topic.partitions.iter().map(|(&index, _)| (topic.id, index)));
+        }
+        ids.retain(|id| Some(*id) > *copied_up_to);
+        ids.cold_sort();
+
+        for id in ids {
+            match bucket.find::<Manifest>(&manifest_key(id)).await? {
+                Some((manifest, _))
+                    if manifest.all_segments().any(|segment| segment.source.is_some()) =>
+                {
+                    return Ok(());
+                }
+                Some(_) => {}
+                None => bucket.require(IDENTITY_KEY).await?,
+            }
+            *copied_up_to = Some(id);
+        }
+        Ok(self.set_cluster_option(RESTORE_SOURCES.name, None).await?)
+    }
+}
