@@ -16,6 +16,7 @@ use self::queue::Queue;
 use self::quorum::Quorum;
 use self::replicas::Partition;
 use self::search::{Limits, Outcome, World, search};
+use self::store::TieredLog;
 use self::transactions::Cluster;
 use crate::run::Kind;
 
@@ -69,6 +70,7 @@ mod quorum;
 mod replicas;
 mod search;
 mod steps;
+mod store;
 mod transactions;
 
 #[derive(Args)]
@@ -97,6 +99,9 @@ pub struct Arguments {
     /// Only this scope of transactions, such as `version=2,producers=2,transactions=2,repeats=1`
     #[arg(long)]
     transactions: Option<transactions::Scope>,
+    /// Only this scope of a tiered partition, such as `writes=3,elections=1,put_backs=1`
+    #[arg(long)]
+    store: Option<store::Scope>,
 }
 
 /// Each of them looks closely at one thing. The last one has it all, and takes minutes.
@@ -137,6 +142,8 @@ const SCOPES_OF_TRANSACTIONS: [&str; 4] = [
     "version=2,producers=2,transactions=2,aborts=1",
     "version=2,producers=2,transactions=2,repeats=1,timeouts=1",
 ];
+const SCOPES_OF_STORE: [&str; 2] =
+    ["writes=3,elections=1,put_backs=1,trims=1", "writes=3,elections=2,losses=1,failures=1,days=1"];
 
 /// A scope to explore: its name, its minimum of states, and how.
 type Task = (String, usize, Box<dyn Fn(Limits) -> Outcome>);
@@ -169,6 +176,7 @@ fn tasks(arguments: &Arguments) -> Vec<Task> {
     let worlds = [
         tasks_of("--elections", elections, (&["replicas=3"], usize::MAX), Elections::new),
         tasks_of("--transactions", transactions, (&SCOPES_OF_TRANSACTIONS, 50_000), Cluster::new),
+        tasks_of("--store", arguments.store, (&SCOPES_OF_STORE, 25_000), TieredLog::new),
         tasks_of("--groups", groups, (&SCOPES_OF_GROUPS, 25_000), Group::new),
         tasks_of("--queue", queue, (&SCOPES_OF_QUEUE, 25_000), Queue::new),
         tasks_of("--quorum", quorum, (&SCOPES_OF_QUORUM, 150_000), Quorum::new),
