@@ -61,6 +61,8 @@ pub struct CleanShutdown {
 
 pub(super) const LOCK: &str = ".lock";
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
+/// The logs were written under metadata that the quorum does not have.
+const DIVERGED: &str = "metadata-diverged";
 /// In the directory of a log whose copy is complete.
 const MOVED: &str = "moved-to-another-log-directory";
 
@@ -265,6 +267,39 @@ impl<E: Env> DirectoryFiles<E> {
         offsets: &Offsets,
     ) -> Result<(), DirectoryError> {
         self.replace(which.file_name(), &offset_checkpoint::render_offsets(offsets)).await
+    }
+
+    /// Two histories may use the same leader epochs, so replicas could not find out where they differ.
+    pub(crate) async fn mark_diverged(&self) {
+        if self.is_formatted()
+            && let Err(error) = self.replace(DIVERGED, "").await
+        {
+            warn!(%error, "cannot note that the metadata has diverged");
+        }
+    }
+
+    /// To be called before the metadata log is replaced with that of the quorum.
+    pub(crate) fn check_not_diverged(&self) -> Result<(), DirectoryError> {
+        if !self.is_marked_diverged() {
+            return Ok(());
+        }
+
+        let why = "its records were written under metadata that the quorum does not have, and may be the only \
+                   copy. Put its metadata log back, or move all log directories aside, and start with new ones";
+        Err(io_error("use", &self.path)(io::Error::other(why)))
+    }
+
+    /// To be called when the quorum has accepted the metadata log.
+    pub(crate) fn unmark_diverged(&self) {
+        if self.is_marked_diverged()
+            && let Err(error) = self.env.disk().remove(&self.path.join(DIVERGED))
+        {
+            warn!(%error, directory = %self.path.display(), "cannot remove the file {DIVERGED}");
+        }
+    }
+
+    fn is_marked_diverged(&self) -> bool {
+        self.env.disk().exists(&self.path.join(DIVERGED)).unwrap_or(false)
     }
 
     /// Writes `.kafka_cleanshutdown`, and releases the lock. To be called when every log is closed and

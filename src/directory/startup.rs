@@ -453,7 +453,7 @@ impl<E: Env> LogDirectories<E> {
         let why = format!(
             "the quorum's metadata ends at offset {end}, and this node has applied it up to {recorded}. \
              Its disks may have the only copy of newer records. Put its metadata log back; to join \
-             without it, delete metadata-offset-checkpoint and .kafka_cleanshutdown in each log directory"
+             without it, move all log directories aside, and start with new ones"
         );
         Err(io_error("replace", &path.join(METADATA_LOG))(std::io::Error::other(why)))
     }

@@ -43,6 +43,7 @@ use crate::protocol::messages::broker_registration_request::BrokerRegistrationRe
 use crate::protocol::wire::Text;
 use crate::quorum::driver::Quorum;
 use crate::quorum::driver::error::QuorumError;
+use crate::quorum::driver::mismatch::Mismatch;
 use crate::quorum::raft;
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint};
 use crate::types::address::format_address;
@@ -217,6 +218,9 @@ impl Running {
             info!("stopping");
             self.monitor.set_stage(Stage::Stopping);
             let mismatch = self.node.quorum.mismatch();
+            if let Some(mismatch) = &mismatch {
+                mark_diverged(self.node.broker.directories(), mismatch).await;
+            }
 
             self.node.stop(failure.is_none()).await;
             info!("stopped");
@@ -365,7 +369,7 @@ async fn start_on<E: Env>(
     monitor.on_broker(&broker);
     let server = Server::new(env, broker.clone(), limits, logins);
     let [early, late, for_clients] = by_opening_time(bound, &broker.settings().config);
-    refuse_twin(&quorum, id).await?;
+    check_may_join(&quorum, &disks, id).await?;
     server.accept(early)?;
     audit::count_repeats(&broker, &listeners);
     let caught_up = unless_twin_leads(&quorum, id, catch_up(env, &mut controller, &quorum)).await?;
@@ -477,8 +481,21 @@ impl Ready {
     }
 }
 
-async fn refuse_twin<E: Env>(quorum: &Quorum<E>, id: NodeId) -> Result<(), RegisterError> {
-    if quorum.has_twin_at_address().await { Err(RegisterError::IdInUse(id)) } else { Ok(()) }
+async fn check_may_join<E: Env>(
+    quorum: &Quorum<E>,
+    disks: &LogDirectories<E>,
+    id: NodeId,
+) -> Result<(), RunError> {
+    let diverged = quorum.refetched_in().and_then(|_| {
+        disks.directories.iter().find_map(|directory| directory.files.check_not_diverged().err())
+    });
+    if let Some(error) = diverged {
+        // With a complete log the next start would pass.
+        quorum.close().await.map_err(driver::StartError::from)?;
+        return Err(error.into());
+    }
+
+    if quorum.has_twin_at_address().await { Err(RegisterError::IdInUse(id).into()) } else { Ok(()) }
 }
 
 /// A node whose id the leader of the quorum has would wait for ever.
@@ -536,6 +553,7 @@ async fn check_directories<E: Env>(
         if let Some(path) = quorum.refetched_in() {
             disks.check_metadata_end(path, image.provenance.end)?;
         }
+        disks.directories.iter().for_each(|directory| directory.files.unmark_diverged());
         disks.check_and_format(registered, assigned).await
     };
     if let Err(error) = checked.await {
@@ -546,6 +564,14 @@ async fn check_directories<E: Env>(
     Ok(())
 }
 
+async fn mark_diverged<E: Env>(directories: &[Arc<LogDirectory<E>>], mismatch: &Mismatch) {
+    if matches!(mismatch, Mismatch::Log { .. } | Mismatch::Committed(_)) {
+        for directory in directories {
+            directory.files.mark_diverged().await;
+        }
+    }
+}
+
 /// If a start fails for good, the directories are restored to their previous state.
 async fn restore_on_failure<E: Env, T>(
     disks: &LogDirectories<E>,
@@ -554,6 +580,9 @@ async fn restore_on_failure<E: Env, T>(
     if let Err(error) = &done
         && error.is_unrecoverable()
     {
+        if let driver::StartError::Quorum(QuorumError::Mismatch(mismatch)) = error {
+            mark_diverged(&disks.directories, mismatch).await;
+        }
         disks.restore_clean_shutdown().await;
     }
     done

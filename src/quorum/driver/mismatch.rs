@@ -26,8 +26,7 @@ const REFUSAL_AGE_MAX: Duration = Duration::from_secs(10);
 pub(super) const CONTROLLER_ENDPOINTS: i8 = 2;
 
 const REJOIN: &str = "Do not empty this node's disks: they may have the only copy of some records. To \
-    join the others instead, move only __cluster_metadata-0 out of its log directory; records that \
-    they lack are then kept in directories that end in -stray";
+    join the others instead, move all its log directories aside, keep them, and start with new ones";
 
 /// Why a replica does not belong to the quorum that it has found.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,6 +1,7 @@
 //! Lost disks and wrong ids: one cluster id stays one cluster, and committed metadata is kept.
 
 use super::*;
+use crate::env::disk::Disk;
 use crate::server::recover_quorum::{RecoverError, recover_quorum};
 
 pub(super) const SEGMENT: &str = "/disk/data/__cluster_metadata-0/00000000000000000000.log";
@@ -57,6 +58,15 @@ fn a_survivor_stops_beside_a_new_log_with_its_cluster_id() {
         assert!(error.contains("a different metadata log with the same cluster id"), "{error}");
         assert_eq!(survivor.contents(Path::new(SEGMENT)).unwrap(), before);
         cluster.create_on("later", &[2, 3]).await;
+
+        // Without its metadata log it must not bring its replicas into the other history.
+        sleep(Duration::from_secs(20)).await;
+        survivor.remove_dir_all(Path::new(SEGMENT).parent().unwrap()).unwrap();
+        for _ in 0..2 {
+            cluster.start_node(1, survivor.clone());
+            let (error, _) = cluster.wait_for_refusal(1).await;
+            assert!(error.contains("metadata that the quorum does not have"), "{error}");
+        }
     });
 }
 
