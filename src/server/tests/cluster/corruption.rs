@@ -115,14 +115,33 @@ fn the_scrubber_repairs_a_batch_that_nobody_reads() {
 #[test]
 fn the_scrubber_keeps_replicas_of_which_none_is_intact() {
     run(async {
-        let (cluster, old) = scrubbed_topic(&[1, 2]).await;
-        cluster.corrupt(1, 70);
-        cluster.corrupt(2, 70);
+        let (cluster, old) = scrubbed_topic(&[1, 2, 3]).await;
+        for id in 1..=3 {
+            cluster.corrupt(id, 70);
+        }
         let corrupt = cluster.segment(1);
 
         sleep(Duration::from_secs(5)).await;
 
-        assert!((1..=2).all(|id| cluster.segment(id) == corrupt));
+        assert!((1..=3).all(|id| cluster.segment(id) == corrupt));
+        cluster.wait_for_isr(&old, 3).await;
+    });
+}
+
+#[test]
+fn the_scrubber_waits_until_writes_can_do_without_the_replica() {
+    run(async {
+        let (mut cluster, old) = scrubbed_topic(&[1, 2, 3]).await;
+        let disk = cluster.stop(3).await;
         cluster.wait_for_isr(&old, 2).await;
+        let intact = cluster.segment(2);
+        cluster.corrupt(2, 70);
+        let corrupt = cluster.segment(2);
+
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(cluster.segment(2), corrupt);
+
+        cluster.start_node(3, disk);
+        wait_until("it is copied again", || cluster.segment(2).starts_with(&intact)).await;
     });
 }
