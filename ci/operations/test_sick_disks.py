@@ -48,6 +48,8 @@ def test_blocked_writes_stop_no_other_request(disks):
         disks.keep_writing("sick")
         wait_until(lambda: names_other_leader(disks.nodes[1]))
         wait_until(lambda: disks.write("well") and disks.state("well") == (1, ALL))
+        described = ask(disks.nodes[1], "DescribeLogDirs", 2, {"topics": None})
+        assert [directory["error_code"] for directory in described["results"]] == [0, 56]
     wait_until(lambda: disks.write("sick") and disks.state("sick")[1] == ALL)
 
 

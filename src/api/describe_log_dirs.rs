@@ -38,7 +38,7 @@ async fn describe<E: Env>(
     request: &DescribeLogDirsRequest,
 ) -> DescribeLogDirsResult {
     let log_dir = Text::from(directory.files.path().display().to_string());
-    if directory.flusher.offline().is_some() {
+    if directory.flusher.offline().is_some() || directory.condition().is_blocked() {
         let error_code = ErrorCode::KafkaStorageError.code();
         return DescribeLogDirsResult { error_code, log_dir, ..Default::default() };
     }

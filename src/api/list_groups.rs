@@ -18,6 +18,10 @@ pub async fn handle<E: Env>(
     access: Access,
 ) -> ListGroupsResponse {
     let coordinator = ctx.broker.groups();
+    if coordinator.has_blocked_shard() {
+        let error_code = ErrorCode::CoordinatorLoadInProgress.code();
+        return ListGroupsResponse { error_code, ..ListGroupsResponse::default() };
+    }
     let mut response = ListGroupsResponse::default();
     for partition in coordinator.led().into_keys() {
         let listed = coordinator.read(Some(partition), |groups, _| {

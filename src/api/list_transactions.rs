@@ -38,6 +38,9 @@ pub async fn handle<E: Env>(
         duration_ms: Some(request.duration_filter).filter(|&duration_ms| duration_ms >= 0),
     };
     let (coordinator, now_ms) = (ctx.broker.transactions(), ctx.broker.env().clock().wall_ms());
+    if coordinator.has_blocked_shard() {
+        return failed(ErrorCode::CoordinatorLoadInProgress);
+    }
     let mut transaction_states = Vec::new();
     for partition in coordinator.led().into_keys() {
         let listed = coordinator.decide(Some(partition), |it, _| it.list(&filter, now_ms));

@@ -14,7 +14,11 @@ use crate::security::budget::Spender;
 pub(super) async fn run<E: Env>(broker: Arc<Broker<E>>) {
     loop {
         broker.groups().wait_for_work().await;
-        broker.groups().led().into_keys().for_each(|partition| start_work(&broker, partition));
+        broker
+            .groups()
+            .responsive()
+            .into_iter()
+            .for_each(|partition| start_work(&broker, partition));
     }
 }
 

@@ -133,7 +133,7 @@ impl<E: Env> Coordinators<E> {
         let warned = Arc::new(LastWarning::default());
         loop {
             self.transactions().wait_for_work().await;
-            for partition in self.transactions().led().into_keys() {
+            for partition in self.transactions().responsive() {
                 let taken = self.transactions().begin(Some(partition), |it, _| it.take_work());
                 let Ok((work, taken)) = taken else { continue };
                 let taken = Arc::new(taken);

@@ -36,6 +36,9 @@ use crate::types::{Instant, LeaderEpoch, Offset, VerificationGuard};
 mod notices;
 mod warnings;
 
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// For the timers of a shard whose disk is blocked.
+const BLOCKED_RETRY: Duration = Duration::from_secs(1);
 const LOAD_RETRY: Duration = Duration::from_secs(1);
 /// How long a shard that can serve reads without it waits for the commit of its log before it is loaded.
 const LOAD_COMMIT_WAIT: Duration = Duration::from_secs(1);
@@ -319,6 +322,10 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         self.env.spawn("end-shard", async move { *led.lock(&disk) = State::Ended });
     }
 
+    pub(crate) fn has_blocked_shard(&self) -> bool {
+        self.read_shards().values().any(|led| led.log.is_blocked())
+    }
+
     /// The partitions that this node coordinates, without those whose disk is blocked.
     pub(crate) fn responsive(&self) -> Vec<i32> {
         let shards = self.read_shards();
@@ -585,15 +592,34 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         }
     }
 
+    /// Waits until the lock of the shard is free, without blocking the thread. False if its disk is blocked.
+    async fn is_responsive(&self, led: &Led<S, L>) -> bool {
+        while !led.log.is_blocked() {
+            if led.state.try_lock().is_ok() {
+                return true;
+            }
+            self.env.clock().sleep(LOCK_POLL_INTERVAL).await;
+        }
+        false
+    }
+
     async fn measure_memory(&self) {
         let mut warnings = MemoryWarnings::default();
         loop {
             self.measurement_due.notified().await;
+            let shards: Vec<Arc<Led<S, L>>> = self.read_shards().values().cloned().collect();
+            for led in shards {
+                // A write that has just begun to hang shows only after a moment.
+                self.is_responsive(&led).await;
+            }
+
             let usage = self.memory.measure(|| {
                 let shards: Vec<Arc<Led<S, L>>> = self.read_shards().values().cloned().collect();
-                let sizes = shards.into_iter().map(|led| match &*led.lock(self.env.disk()) {
-                    State::Active(active) => active.shard.machine().size_bytes(),
-                    State::Loading | State::Ended => 0,
+                let sizes = shards.into_iter().filter(|led| !led.log.is_blocked()).map(|led| {
+                    match &*led.lock(self.env.disk()) {
+                        State::Active(active) => active.shard.machine().size_bytes(),
+                        State::Loading | State::Ended => 0,
+                    }
                 });
                 sizes.sum()
             });
@@ -608,6 +634,11 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
             self.wakes_at.store(u64::MAX, Ordering::Release);
             let mut next: Option<Instant> = None;
             for led in shards {
+                if !self.is_responsive(&led).await {
+                    next =
+                        next.into_iter().chain([self.env.clock().now().after(BLOCKED_RETRY)]).min();
+                    continue;
+                }
                 let now = self.env.clock().now();
                 let is_due = |at: Instant| at <= now;
                 let deadline = |state: &State<S>| match state {

@@ -55,7 +55,7 @@ struct TopicOffsets {
 pub(super) fn collect<E: Env>(broker: &Broker<E>) -> (GroupOffsets, Remote) {
     let (image, mut found) = (broker.image(), GroupOffsets::default());
     let series_max = broker.settings().config.metrics_series_max as usize;
-    for shard in broker.groups().led().into_keys() {
+    for shard in broker.groups().responsive() {
         // One that is loading has no series yet.
         let _ = broker.groups().read(Some(shard), |it, end| found.add(it, end, &image, series_max));
     }
