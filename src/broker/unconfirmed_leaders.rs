@@ -62,13 +62,22 @@ async fn report_until_confirmed<E: Env>(broker: &Broker<E>) {
             warn_of(&waits);
         }
         if !waits.unreported.is_empty() {
+            let has_more = waits.unreported.len() == REPORTS_MAX;
             let request = AlterPartitionRequest {
                 broker_id: broker.node().0,
                 broker_epoch: broker.epoch().0,
                 topics: waits.unreported,
             };
             // What fails is still unreported in the next round.
-            let _ = broker.controller().commit(request).await;
+            let response = broker.controller().handle(request).await;
+            let is_accepted = response
+                .topics
+                .iter()
+                .flat_map(|topic| &topic.partitions)
+                .any(|result| result.error_code == 0);
+            if has_more && is_accepted {
+                continue;
+            }
         }
         clock.sleep(CHECK_INTERVAL).await;
     }

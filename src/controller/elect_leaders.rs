@@ -13,7 +13,9 @@ use crate::controller::context::Context;
 use crate::controller::elections::BrokerPresence;
 use crate::controller::partition_change::{Election, Target};
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
-use crate::metadata::topic::{DIRECTORY_UNASSIGNED, PartitionRegistration, Topic};
+use crate::metadata::topic::{
+    DIRECTORY_UNASSIGNED, LeaderRecoveryState, PartitionRegistration, Topic,
+};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
@@ -205,6 +207,7 @@ fn give_up_peers(
         partition_id,
         leader: leader.0,
         isr: Some(vec![leader.0]),
+        leader_recovery_state: LeaderRecoveryState::Recovered.to_wire(),
         eligible_leader_replicas: (!partition.elr.is_empty()).then(Vec::new),
         ..PartitionChangeRecord::default()
     }

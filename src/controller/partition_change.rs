@@ -102,12 +102,10 @@ impl PartitionChangeBuilder<'_> {
         let is_in_sync = |leader| elected.isr.contains(&leader);
         assert!(elected.leader.is_none_or(is_in_sync), "a leader is in its own ISR");
         assert!(!elected.elr.iter().copied().any(is_in_sync), "the ELR is outside the ISR");
+        let ends_wait = elected.leader != was.leader || elected.isr.len() + elected.elr.len() == 1;
         let recovery = match elected.unclean {
             true => LeaderRecoveryState::Recovering,
-            // The wait was that of the former leader.
-            false if was.awaits_peer() && elected.leader != was.leader => {
-                LeaderRecoveryState::Recovered
-            }
+            false if was.awaits_peer() && ends_wait => LeaderRecoveryState::Recovered,
             false => target.leader_recovery_state,
         };
         let unchanged =

@@ -249,7 +249,12 @@ impl Images<'_> {
         event: impl Fn(&'static str) -> Event,
     ) -> Option<Event> {
         if old.leader == new.leader {
-            return None;
+            let gives_up_peers = old.awaits_peer() && new.complete_replicas().count() == 1;
+            return gives_up_peers.then(|| Event {
+                is_warning: true,
+                ..event("leader waits no more")
+                    .why("the other replicas were given up: records may be lost".to_owned())
+            });
         }
         let is_unclean =
             new.leader.is_some_and(|leader| !old.complete_replicas().any(|it| it == leader))
