@@ -98,12 +98,7 @@ impl<E: Env> Broker<E> {
             settings: Arc::new(ArcSwap::from_pointee(Settings { layers, config, quotas })),
         });
         Arc::new_cyclic(|broker: &Weak<Broker<E>>| {
-            let broker = broker.clone();
-            let on_change: OnChange<E> = Box::new(move |change| {
-                if let Some(broker) = broker.upgrade() {
-                    broker.on_storage_change(change);
-                }
-            });
+            let on_change = Broker::storage_listener(broker.clone());
             let (metadata, settings) = (cluster.metadata.clone(), cluster.settings.clone());
             let storage = Storage::new(env, disks, metadata, settings, on_change);
             let (corrupt_batches, meters): (Arc<CorruptBatches>, Arc<Meters>) = Default::default();
@@ -214,21 +209,21 @@ impl<E: Env> Broker<E> {
                 clock.sleep_until(retry_at).await;
             };
             let next = tokio::select! {
-                            biased;
-                            // Images may follow each other faster than this.
-                            () = retry => {
-                                let _locked = self.storage.lock_replicas().await;
-                                self.storage.update_outdated(&self.image()).await;
-            self.repair.replace_damaged().await;
-                                self.storage.retry_deletions().await;
-                                self.storage.retry_opening().await;
-                                self.storage.warn_of_unopened(&mut warning);
-                                self.coordinators.follow_coordinators(&self.image());
-                                retry_at = clock.now().after(DISK_FULL_RETRY_INTERVAL);
-                                continue;
-                            }
-                            next = updates.next() => next,
-                        };
+                biased;
+                // Images may follow each other faster than this.
+                () = retry => {
+                    let _locked = self.storage.lock_replicas().await;
+                    self.storage.update_outdated(&self.image()).await;
+                    self.repair.replace_damaged().await;
+                    self.storage.retry_deletions().await;
+                    self.storage.retry_opening().await;
+                    self.storage.warn_of_unopened(&mut warning);
+                    self.coordinators.follow_coordinators(&self.image());
+                    retry_at = clock.now().after(DISK_FULL_RETRY_INTERVAL);
+                    continue;
+                }
+                next = updates.next() => next,
+            };
             let Some((delta, image)) = next else { return };
             if registration::check_replaced(&self, &image) {
                 return;
@@ -279,6 +274,14 @@ impl<E: Env> Broker<E> {
         {
             self.wait_recorded.notify_one();
         }
+    }
+
+    fn storage_listener(broker: Weak<Broker<E>>) -> OnChange<E> {
+        Box::new(move |change| {
+            if let Some(broker) = broker.upgrade() {
+                broker.on_storage_change(change);
+            }
+        })
     }
 
     fn on_storage_change(&self, change: Change<'_, E>) {
