@@ -360,7 +360,6 @@ async fn start_on<E: Env>(
             .await?;
     let Started { controller: handle, metadata: published, publisher, mut updates, quorum, .. } =
         started;
-    let interval = registration::heartbeat_interval(&config);
     let broker = {
         let (metadata, controller, quorum) = (published.clone(), handle.clone(), quorum.clone());
         let parts = BrokerDeps { layers, config, metadata, controller, quorum, tls, peer_security };
@@ -400,7 +399,7 @@ async fn start_on<E: Env>(
         super::restore::check_restore_id(&broker).await?;
         monitor.set_stage(Stage::Unfencing);
         let had_elr = broker.image().elr_enabled();
-        serve_clients(&broker, &server, for_clients, (registration, interval)).await?;
+        serve_clients(&broker, &server, for_clients, registration).await?;
         broker.storage().resume_moves(unfinished_moves);
         broker.start_uploads();
         let assigning = broker.repair().clone().assign_directories(had_elr);
@@ -448,18 +447,19 @@ async fn restore_trust<E: Env>(
     Ok(())
 }
 
-/// Has the broker unfenced, opens its listeners, and begins to send heartbeats at `interval`.
+/// Has the broker unfenced, opens its listeners, and begins to send heartbeats.
 async fn serve_clients<E: Env>(
     broker: &Arc<Broker<E>>,
     server: &Server<E>,
     mut listeners: Vec<BoundListener<E>>,
-    (registration, interval): (BrokerRegistrationRequest, Duration),
+    registration: BrokerRegistrationRequest,
 ) -> Result<(), RunError> {
     registration::wait_for_controller(broker).await?;
     // Others learn that this broker is unfenced as soon as it does, and must not be refused then.
     listeners.iter_mut().try_for_each(BoundListener::listen)?;
     registration::unfence(broker, &registration).await?;
     server.accept(listeners)?;
+    let interval = registration::heartbeat_interval(&broker.settings().config);
     let heartbeats = registration::send_heartbeats(broker.clone(), interval, registration);
     broker.track_task(broker.env().spawn("heartbeats", never_blocking(heartbeats)));
     Ok(())
