@@ -187,7 +187,7 @@ impl<E: Env> Bucket<E> {
     ) -> Result<Option<RestorePoint>, RemoteError> {
         let last = later.number - 1;
         let steps = (0..u32::BITS).map(|power| first + (1 << power) - 1);
-        let numbers: Vec<u64> = steps.filter(|number| *number < last).chain([last]).collect();
+        let numbers: Vec<u64> = steps.filter(|number| *number < last).collect();
 
         let mut numbers = numbers.into_iter();
         while let Some(point) = self.readable_point(&mut numbers).await? {
@@ -195,7 +195,10 @@ impl<E: Env> Bucket<E> {
                 return Ok(Some(point));
             }
         }
-        Ok(None)
+
+        let previous =
+            self.point_before(Catalog { first, end: later.number }, later.number).await?;
+        Ok(previous.filter(|point| point.id.time_ms <= later.time_ms))
     }
 
     /// The last complete point up to this one that can be read.
