@@ -92,6 +92,33 @@ def test_a_store_that_has_gone_back_loses_nothing_until_the_gap_is_trimmed(new, 
     assert consumed(node, "t") == "c\n"
 
 
+def test_a_manifest_from_before_the_topic_was_tiered_gets_the_later_segments(new, folder, root):
+    node = new(folder | BACKUP).start()
+    ottla(node, "produce", "t", stdin="a\n")
+    next_point(folder)
+    [manifest] = root.glob("topics/*/0/manifest")
+    older = manifest.read_bytes()
+    ottla(node, "config", "set", "--topic", "t", *(f"{key}={value}" for key, value in TIERED.items()))
+    offload(node, "b\n")
+    node.kill()
+
+    manifest.write_bytes(older)
+    assert consumed(node.start(), "t") == "a\nb\n"
+
+
+def test_a_missing_folder_is_not_taken_for_expired_records(new, folder, root, tmp_path):
+    node = new(folder | SWEEPS).start()
+    create(node, "t", TIERED | {"retention.ms": 86_400_000})
+    offload(node, "a\n")
+    wait_for_sweeps(node)
+    node.kill()
+
+    (root / "topics").rename(tmp_path / "away")
+    wait_for_problem(node.start(), "ends at offset 0")
+    (tmp_path / "away").rename(root / "topics")
+    assert consumed(node, "t") == "a\n"
+
+
 def test_a_node_on_an_older_disk_leaves_the_store_alone_until_it_is_accepted(new, folder, root, tmp_path):
     node = with_tiers(new(folder | SWEEPS))
     node.stop()

@@ -3,7 +3,7 @@
 //! The store names its cluster, and the cluster's metadata names the store. So neither an empty bucket nor an
 //! empty cluster passes for the old one: the first would make consumers skip, the second would collect all as garbage.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use super::bucket::{Bucket, RemoteCause, RemoteError};
 use super::format::{Stored, object_header};
 use crate::env::Env;
 use crate::env::store::{ObjectVersion, PutCondition, StoreError};
-use crate::types::{IncarnationId, LeaderEpoch, Offset, TopicId};
+use crate::types::{IncarnationId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 
 pub const IDENTITY_KEY: &str = "cluster";
 const PROBE_KEY: &str = "probe";
@@ -41,6 +41,8 @@ pub(crate) struct BrokerMark {
     pub metadata_epoch: LeaderEpoch,
     /// If later metadata lacks one of these, its log has the deletion.
     pub topics: BTreeSet<TopicId>,
+    /// Of the tiered manifests that it has written.
+    pub revisions: BTreeMap<TopicIdPartition, u64>,
 }
 
 impl Stored for BrokerMark {
@@ -72,6 +74,18 @@ impl<E: Env> Bucket<E> {
             Ok(version) => Ok((new, version)),
             Err(error) => self.identity(Some(cluster_id)).await?.ok_or(error),
         }
+    }
+
+    /// The highest revision of this manifest that a broker has noted, or 0.
+    pub(crate) async fn marked_revision(&self, id: TopicIdPartition) -> Result<u64, RemoteError> {
+        let mut highest = 0;
+        for name in self.list_all(BROKERS).await? {
+            if let Ok(mark) = self.inspect::<BrokerMark>(&format!("{BROKERS}/{name}")).await?.value
+            {
+                highest = mark.revisions.get(&id).copied().unwrap_or(0).max(highest);
+            }
+        }
+        Ok(highest)
     }
 
     /// Its bytes take their room also in a store that compresses.

@@ -105,6 +105,13 @@ impl Manifest {
         Manifest { revision: u64::from(epoch.0.unsigned_abs()) << 32, ..Manifest::default() }
     }
 
+    /// Whether `later` began empty in place of this one, and lacks records that only the store has.
+    pub(crate) fn was_given_up_for(&self, later: &Manifest) -> bool {
+        self.is_tiered
+            && self.revision >> 32 < later.revision >> 32
+            && self.start < later.start.min(self.end)
+    }
+
     /// The copy that the next swap writes.
     pub fn next(&self) -> Manifest {
         Manifest { revision: self.revision + 1, ..self.clone() }

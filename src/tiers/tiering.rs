@@ -128,6 +128,10 @@ pub(crate) enum TierError {
         epoch.0
     )]
     LaterEpoch { manifest: String, epoch: LeaderEpoch },
+    #[error(
+        "{0} was put back after the leader had begun a new one; nothing is deleted. Restart the leader"
+    )]
+    EarlierManifest(String),
 }
 
 impl TierError {
@@ -135,7 +139,10 @@ impl TierError {
     fn is_disagreement(&self) -> bool {
         matches!(
             self,
-            TierError::NeedsRepair(_) | TierError::Gap { .. } | TierError::LaterEpoch { .. }
+            TierError::NeedsRepair(_)
+                | TierError::EarlierManifest(_)
+                | TierError::Gap { .. }
+                | TierError::LaterEpoch { .. }
         )
     }
 }

@@ -10,13 +10,12 @@ use std::sync::Arc;
 use crate::client::{CallError, check_error_code};
 use crate::config::store::STORE_ID;
 use crate::env::Env;
-use crate::env::store::ObjectVersion;
 use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 use crate::protocol::wire::Text;
-use crate::remote::bucket::{Bucket, RemoteCause};
+use crate::remote::bucket::{Bucket, Inspected, RemoteCause};
 use crate::remote::identity::{BROKERS, BrokerMark, IDENTITY_KEY, StoreIdentity};
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::{Offset, Uuid};
@@ -128,15 +127,15 @@ impl<E: Env> Tiering<E> {
         format!("{BROKERS}/{}", self.cluster.node.0)
     }
 
-    /// Returns the version of this broker's mark.
-    async fn check_mark(&self, bucket: &Bucket<E>) -> Result<Option<ObjectVersion>, TierError> {
+    /// Returns this broker's mark, unless that is ahead.
+    async fn check_mark(&self, bucket: &Bucket<E>) -> Result<Inspected<BrokerMark>, TierError> {
         let key = self.mark_key();
         let found = bucket.inspect::<BrokerMark>(&key).await?;
-        let Ok(mark) = found.value else { return Ok(found.version) };
+        let Ok(mark) = &found.value else { return Ok(found) };
 
         // A process that was replaced sees the mark of its successor, and gets no current image.
-        if self.is_ahead(&mark, &self.cluster.image())
-            && self.is_ahead(&mark, &*self.cluster.current_image().await?)
+        if self.is_ahead(mark, &self.cluster.image())
+            && self.is_ahead(mark, &*self.cluster.current_image().await?)
         {
             if let Some(id) = self.store_id().filter(|id| !id.contains(BEHIND)) {
                 self.set_cluster_option(STORE_ID, Some(&format!("{id}{BEHIND}{key}"))).await?;
@@ -145,9 +144,9 @@ impl<E: Env> Tiering<E> {
         }
 
         if self.bucket().is_err() {
-            self.state().known_topics.extend(mark.topics);
+            self.state().known_topics.extend(&mark.topics);
         }
-        Ok(found.version)
+        Ok(found)
     }
 
     fn is_ahead(&self, mark: &BrokerMark, image: &MetadataImage) -> bool {
@@ -163,12 +162,19 @@ impl<E: Env> Tiering<E> {
 
     pub(super) async fn write_mark(&self) -> Result<(), TierError> {
         let bucket = self.writable_bucket()?;
-        let version = self.check_mark(bucket).await?;
+        let Inspected { value: earlier, version } = self.check_mark(bucket).await?;
         if version.is_none() {
             bucket.load::<StoreIdentity>(IDENTITY_KEY).await?;
         }
 
         let topics = self.state().known_topics.clone();
+        let mut revisions = earlier.map(|mark| mark.revisions).unwrap_or_default();
+        revisions.retain(|id, _| topics.contains(&id.0));
+        for led in self.all_led() {
+            let tiered = led.status().manifest.clone().filter(|manifest| manifest.is_tiered);
+            revisions.extend(tiered.map(|manifest| (led.id(), manifest.revision)));
+        }
+
         let image = self.cluster.image();
         let own = image.broker(self.cluster.node).filter(|own| own.epoch == self.cluster.epoch());
         let Some(own) = own else { return Ok(()) };
@@ -177,6 +183,7 @@ impl<E: Env> Tiering<E> {
             metadata_end: image.provenance.end,
             metadata_epoch: image.provenance.epoch,
             topics,
+            revisions,
         };
         bucket.swap(&self.mark_key(), &Arc::new(mark), version).await?;
         Ok(())

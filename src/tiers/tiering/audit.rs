@@ -73,6 +73,9 @@ impl<E: Env> Tiering<E> {
             return Ok(());
         };
 
+        let is_first = led.status().checked_end == Offset(0);
+        self.state().is_mark_due |= is_first;
+
         let later = claim.manifest.segments_from(from);
         for segment in &later[..later.partition_point(|segment| segment.start < end)] {
             if let Err(error) = split_damage(claim.bucket.look_up_segment(led.id(), segment).await)?

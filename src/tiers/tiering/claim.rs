@@ -71,6 +71,11 @@ impl<E: Env> Tiering<E> {
         }
 
         let mut log = led.partition.local_log(led.epoch).await?;
+        let may_be_gap = log.config.is_tiered() && !manifest.is_tiered && manifest.end < log.start;
+        if may_be_gap && is_outdated(claim, &manifest).await? {
+            // It is from before the topic was tiered, or stands for a folder that is missing.
+            Arc::make_mut(&mut manifest).is_tiered = true;
+        }
         match compare(led, &manifest, &log) {
             Reconciled::Gap(_) => manifest = self.close_gap(claim, manifest, &log).await?,
             Reconciled::LogBehind(end) => {
@@ -127,6 +132,9 @@ impl<E: Env> Tiering<E> {
         let manifest = match (value, confirmed) {
             (Ok(stored), None) => Arc::new(stored),
             (Ok(stored), Some(own)) if stored.revision >= own.revision => Arc::new(stored),
+            (Ok(stored), Some(own)) if stored.was_given_up_for(&own) => {
+                return Err(TierError::EarlierManifest(format!("{}/{key}", bucket.url())));
+            }
             (stored, Some(own)) => {
                 self.confirm_leader(led).await?;
                 let error = stored.map_or_else(
@@ -185,11 +193,15 @@ impl<E: Env> Tiering<E> {
             manifest = Arc::new(rebuilt);
         }
 
-        if manifest.end < log.start {
-            match has_expired(&manifest) {
-                true => led.on_deleted(log.start),
-                false => led.status().failed_gap = Some(attempt),
-            }
+        if manifest.end >= log.start {
+            return Ok(manifest);
+        }
+        if !is_outdated(claim, &manifest).await? && has_expired(&manifest) {
+            warn!(target: LOG_TARGET, partition = %led.partition, from = %manifest.end, to = %log.start,
+                "neither the disk nor the object store has these records; they count as expired");
+            led.on_deleted(log.start);
+        } else {
+            led.status().failed_gap = Some(attempt);
         }
         Ok(manifest)
     }
@@ -213,6 +225,16 @@ impl<E: Env> Tiering<E> {
         });
         let _ = ended.await;
     }
+}
+
+/// Whether the mark of a broker, or the name of an object, shows that there was a later manifest.
+async fn is_outdated<E: Env>(claim: &Claim<'_, E>, manifest: &Manifest) -> Result<bool, TierError> {
+    let id = claim.led.id();
+    let is_new = manifest.revision == Manifest::empty(claim.led.epoch).revision;
+    let revision = if is_new { 0 } else { manifest.revision };
+
+    let last_serial = claim.bucket.list_objects(id).await?.last().map_or(0, |object| object.serial);
+    Ok(last_serial > revision + 1 || claim.bucket.marked_revision(id).await? > revision)
 }
 
 fn compare<E: Env>(led: &LedManifest<E>, manifest: &Manifest, log: &LocalLog) -> Reconciled {
