@@ -132,6 +132,7 @@ def test_a_node_on_an_older_disk_leaves_the_store_alone_until_it_is_accepted(new
 
     put_back(tmp_path / "snapshot", node.data)
     wait_for_problem(node.start(), "--accept-older-cluster")
+    assert ottla(node, "produce", "t", "--timeout", "1s", stdin="reuses an offset\n", code=None).returncode != 0
     create(node, "overtaking", {}, "-p", 20)
     node.stop()
     wait_for_problem(node.start(), "--accept-older-cluster")

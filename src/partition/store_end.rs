@@ -15,14 +15,21 @@ use crate::partition::replication::PendingTruncation;
 use crate::partition::{Partition, State};
 use crate::types::{Instant, LeaderEpoch, Offset};
 
-/// An unclean election prefers availability to records, also while the store is away.
+/// An unclean election prefers availability to records, also while the store is away. An empty log would cut off
+/// all that the store has, so it waits without a limit.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl<E: Env> State<E> {
     /// To be called before the replica gets the registration.
     pub(super) fn await_store_end(&mut self, registration: &PartitionRegistration, now: Instant) {
+        if registration.leader_epoch <= self.replica.leader_epoch() {
+            return;
+        }
+
+        if let Some(remote) = &mut self.remote {
+            remote.awaited_until = None;
+        }
         if self.config.is_tiered()
-            && registration.leader_epoch > self.replica.leader_epoch()
             && registration.leader_recovery_state == LeaderRecoveryState::Recovering
             && !registration.awaits_peer()
         {
@@ -37,14 +44,26 @@ impl<E: Env> State<E> {
         };
         let epoch = self.replica.leader_epoch();
 
-        let waits = self.tier().is_none()
-            && remote.awaited_until.is_some_and(|end| self.log.env().clock().now() < end);
+        let waits = self.config.is_tiered()
+            && self.tier().is_none()
+            && remote.awaited_until.is_some_and(|end| {
+                self.log.end() == Offset(0) || self.log.env().clock().now() < end
+            });
         let skips = self.truncation.as_ref().is_some_and(|pending| pending.leader_epoch == epoch);
         if waits || skips { Err(LeadershipError::NotLeader(epoch)) } else { Ok(()) }
     }
 }
 
 impl<E: Env> Partition<E> {
+    /// To be called again and again while the store is known to be ahead of this cluster.
+    pub(crate) fn await_store(&self) {
+        let mut state = self.lock();
+        if state.config.is_tiered() {
+            state.remote.get_or_insert_default().awaited_until =
+                Some(self.env.clock().now().after(WAIT_MAX));
+        }
+    }
+
     /// Stops all appends, if the log still ends at `end`. The checkpoints must be written before `skip_to`, and
     /// `end_skip` must follow.
     pub(crate) fn begin_skip(self: &Arc<Self>, leader_epoch: LeaderEpoch, end: Offset) -> bool {

@@ -52,6 +52,10 @@ impl<E: Env> Tiering<E> {
 
     /// Returns whether the store may be used.
     pub(super) async fn attach(&self) -> bool {
+        if self.store_id().is_some_and(|id| id.contains(BEHIND)) {
+            self.hold_tiered_partitions();
+        }
+
         if let Some(bucket) = self.bucket.as_ref().filter(|_| self.bucket().is_err()) {
             let attached = self
                 .try_attach(bucket)
@@ -65,6 +69,17 @@ impl<E: Env> Tiering<E> {
             self.state().writable = checked.map_err(TierError::from);
         }
         self.bucket().is_ok()
+    }
+
+    /// New records would get offsets, and even epochs, that those in the store have.
+    fn hold_tiered_partitions(&self) {
+        for (partition, epoch) in self.led_partitions() {
+            // A partition in its first epoch was created on these disks.
+            if epoch.0 > 0 && !partition.disk().is_blocked() && partition.peek_config().is_tiered()
+            {
+                partition.await_store();
+            }
+        }
     }
 
     async fn try_attach(&self, bucket: &Bucket<E>) -> Result<String, TierError> {
@@ -137,6 +152,7 @@ impl<E: Env> Tiering<E> {
         if self.is_ahead(mark, &self.cluster.image())
             && self.is_ahead(mark, &*self.cluster.current_image().await?)
         {
+            self.hold_tiered_partitions();
             if let Some(id) = self.store_id().filter(|id| !id.contains(BEHIND)) {
                 self.set_cluster_option(STORE_ID, Some(&format!("{id}{BEHIND}{key}"))).await?;
             }

@@ -64,6 +64,7 @@ impl<E: Env> Tiering<E> {
         let FoundManifest { mut manifest, version } = self.read_manifest(claim.bucket, led).await?;
         if manifest.leader_epoch > led.epoch {
             self.confirm_leader(led).await?;
+            led.partition.await_store();
             return Err(TierError::LaterEpoch {
                 manifest: claim.url(),
                 epoch: manifest.leader_epoch,
@@ -79,9 +80,7 @@ impl<E: Env> Tiering<E> {
         match compare(led, &manifest, &log) {
             Reconciled::Gap(_) => manifest = self.close_gap(claim, manifest, &log).await?,
             Reconciled::LogBehind(end) => {
-                warn!(target: LOG_TARGET, partition = %led.partition, from = %log.end, to = %end,
-                    "the log is behind the object store, and goes on at its end");
-                self.skip_offsets(led, log.end, end).await;
+                self.skip_offsets(claim, &manifest, &log, end).await?;
                 log = led.partition.local_log(led.epoch).await?;
             }
             Reconciled::Claim { .. } => {}
@@ -107,6 +106,7 @@ impl<E: Env> Tiering<E> {
         swapped.await.inspect_err(|_| serve_unclaimed(led, Arc::new(next), &log))?;
 
         if let Some(from) = cut_at {
+            led.status().cut_off = log.config.is_tiered().then_some(from..end);
             error!(target: LOG_TARGET, partition = %led.partition, %from, to = %end,
                 "removing records from the object store that the leader lacks");
         }
@@ -213,8 +213,26 @@ impl<E: Env> Tiering<E> {
         Ok(())
     }
 
-    /// In a task of its own, because a request that claims may be dropped at any time.
-    async fn skip_offsets(&self, led: &LedManifest<E>, from: Offset, to: Offset) {
+    async fn skip_offsets(
+        &self,
+        claim: &Claim<'_, E>,
+        manifest: &Manifest,
+        log: &LocalLog,
+        to: Offset,
+    ) -> Result<(), TierError> {
+        let led = claim.led;
+        let from = log.end;
+        let later = manifest.segments_from(log.start);
+        let on_disk = &later[..later.partition_point(|segment| segment.start < from)];
+        if let Some((_, error)) = claim.bucket.missing_objects(led.id(), on_disk).await?.pop_first()
+        {
+            // The disk has the last copy.
+            return Err(error.into());
+        }
+        warn!(target: LOG_TARGET, partition = %led.partition, %from, %to,
+            "the log is behind the object store, and goes on at its end");
+
+        // In a task of its own, because a request that claims may be dropped at any time.
         let storage = self.storage.clone();
         let partition = led.partition.clone();
         let epoch = led.epoch;
@@ -224,6 +242,7 @@ impl<E: Env> Tiering<E> {
             let _ = done.send(());
         });
         let _ = ended.await;
+        Ok(())
     }
 }
 

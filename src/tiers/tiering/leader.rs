@@ -2,6 +2,7 @@
 //!
 //! A swap that fails may still land. So it ends the claim, and the next claim fences it.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -60,6 +61,8 @@ pub(crate) struct ManifestStatus {
     /// Why the manifest cannot be claimed.
     pub(super) disagreement: Option<TierError>,
     pub(super) failed_gap: Option<GapAttempt>,
+    /// The tiered records that this leader has removed from the manifest, because its log has others.
+    pub(super) cut_off: Option<Range<Offset>>,
     /// DeleteRecords or retention has let go of the records below.
     pub(super) deleted_end: Offset,
     /// Of the live ones.

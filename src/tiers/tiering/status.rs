@@ -69,6 +69,12 @@ fn damage_of<E: Env>(led: &LedManifest<E>) -> Option<String> {
     if let Some(error) = &status.disagreement {
         return Some(format!("{}: {error}", led.partition));
     }
+    if let Some(cut) = &status.cut_off {
+        return Some(format!(
+            "{}: an election has cut off the stored records from offset {} to {}; restore the topic with --at, or save its folder within object.store.quarantine.ms. Then restart the leader",
+            led.partition, cut.start, cut.end
+        ));
+    }
 
     let mut segments = status.manifest.as_ref()?.segments.iter().rev();
     let (end, error) = segments.find_map(|segment| {
