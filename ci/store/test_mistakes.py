@@ -179,6 +179,21 @@ def test_a_command_rebuilds_the_manifest_and_the_catalog(new, folder, root):
     assert consumed(node, "t") == "a\nb\n"
 
 
+def test_a_repair_gives_up_records_only_when_it_is_told_to(new, folder, root):
+    node = with_tiers(new(folder | BACKUP))
+    offload(node, "b\n")
+    next_point(folder)
+    node.kill()
+    [manifest] = root.glob("topics/*/0/manifest")
+    manifest.unlink()
+    segments(root)[0].unlink()
+
+    ottla(None, "backup", "repair", *source(folder), code=7)
+    assert not manifest.exists()
+    ottla(None, "backup", "repair", *source(folder), "--skip-damaged", code=7)
+    assert consumed(node.start(), "t") == "b\n"
+
+
 @pytest.mark.parametrize("damage", ["lost", "corrupt"])
 def test_a_tiered_segment_is_uploaded_again_before_it_leaves_the_disk(new, folder, root, damage):
     # No sweep comes in time to find the lost one.

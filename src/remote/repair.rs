@@ -22,7 +22,7 @@ pub struct ManifestRepair {
     pub id: TopicIdPartition,
     /// Those that the new manifest has.
     pub offsets: Range<Offset>,
-    /// A gap separates intact segments from `offsets`.
+    /// Segments before `offsets` are intact, or the newest point needs them.
     pub leaves_out_segments: bool,
     manifest: Arc<Manifest>,
     replaces: Option<ObjectVersion>,
@@ -79,8 +79,9 @@ impl<E: Env> Bucket<E> {
         let manifest = Arc::new(base.rebuilt(found).next());
 
         let deleted_end = base.start.max(point.cut.start);
+        let needed_start = if point.has_segments() { Some(point.cut.start) } else { least_start };
         let leaves_out_segments =
-            least_start.is_some_and(|start| start.max(deleted_end) < manifest.start);
+            needed_start.is_some_and(|start| start.max(deleted_end) < manifest.start);
         let offsets = manifest.start..manifest.end;
         Ok(Some(ManifestRepair { id, offsets, leaves_out_segments, manifest, replaces: version }))
     }
@@ -152,8 +153,9 @@ impl<E: Env> Bucket<E> {
     ) -> Result<(), RemoteError> {
         self.delete_points_below(kept.map_or(catalog.end, RestorePoint::first_needed)).await?;
 
-        // The point that is being made builds on the deleted ones.
-        let first = kept.map_or(catalog.end + 1, |point| point.id.number);
+        // The points that were begun meanwhile build on the deleted ones.
+        let (now, _) = self.catalog().await?;
+        let first = kept.map_or(catalog.end.max(now.end) + 1, |point| point.id.number);
         self.raise_catalog(Catalog { first, end: first }).await
     }
 }
