@@ -217,8 +217,9 @@ def test_a_tiered_segment_is_uploaded_again_before_it_leaves_the_disk(new, folde
     ottla(None, "backup", "verify", *source(folder))
 
 
-def test_new_points_do_not_build_on_a_lost_pack(new, folder, root):
-    node = new(folder | BACKUP).start()
+@pytest.mark.parametrize("finder", ["sweep", "request"])
+def test_new_points_do_not_build_on_a_lost_pack(new, folder, root, finder):
+    node = new(folder | BACKUP | {"object.store.sweep.interval.ms": 1000 if finder == "sweep" else 3_600_000}).start()
     ottla(node, "produce", "t", stdin="packed\n")
     point = ottla_json(node, "backup", "now")["point"]
     for path in root.glob("packs/*"):
@@ -226,7 +227,8 @@ def test_new_points_do_not_build_on_a_lost_pack(new, folder, root):
             path.unlink()
 
     assert rows(None, "backup", "list", *source(folder), "--point", point)[0]["state"] == "damaged"
-    ottla(None, "backup", "verify", *source(folder), "--point", next_point(folder)["point"])
+    later = next_point(folder) if finder == "sweep" else ottla_json(node, "backup", "now")
+    ottla(None, "backup", "verify", *source(folder), "--point", later["point"])
 
 
 def test_only_a_command_deletes_the_last_point(new, folder):

@@ -155,7 +155,9 @@ impl<E: Env> Backup<E> {
             };
             match self.make_point(bucket, &mut metadata).await {
                 Ok(point) if point.stale.is_empty() => {
-                    requests.into_iter().for_each(|request| _ = request.send(point.id));
+                    if !requests.is_empty() && self.has_all_packs(bucket).await {
+                        requests.into_iter().for_each(|request| _ = request.send(point.id));
+                    }
                     warning.on_success();
                     (next, backoff) = (begun.after(interval), first_backoff);
                     continue;

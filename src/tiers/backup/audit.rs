@@ -61,21 +61,28 @@ impl<E: Env> Backup<E> {
 
     pub(super) async fn audit_periodically(&self) {
         let mut audited = None;
+        let bytes = self.cluster.settings().layers.object_store_check_bytes();
         loop {
             self.cluster.env.clock().sleep(self.tiering.sweep_interval()).await;
             if let Some(bucket) = self.tiering.bucket().ok().filter(|_| self.tiering.is_driver())
-                && let Err(error) = self.audit(bucket, &mut audited).await
+                && let Err(error) = self.audit(bucket, &mut audited, bytes).await
             {
                 self.tiering.warn("checking restore points", &error.into());
             }
         }
     }
 
-    /// `audited` is the newest point of the last audit.
+    /// Whoever asks for a point may give up the disks next, so its packs are looked up at once.
+    pub(super) async fn has_all_packs(&self, bucket: &Bucket<E>) -> bool {
+        self.audit(bucket, &mut None, 0).await.is_ok() && !self.damage().must_repack
+    }
+
+    /// `audited` is the newest point of the last audit. About `bytes` of the packs are read.
     async fn audit(
         &self,
         bucket: &Bucket<E>,
         audited: &mut Option<u64>,
+        bytes: u64,
     ) -> Result<(), RemoteError> {
         let (catalog, _) = bucket.own_catalog().await?;
         let Some(last) = catalog.last() else { return Ok(()) };
@@ -92,7 +99,6 @@ impl<E: Env> Backup<E> {
         {
             self.on_damage(point.metadata.serial + 1, &error);
         }
-        let bytes = self.cluster.settings().layers.object_store_check_bytes();
         let losses = bucket.pack_losses(&self.tiering.rotated(numbers), bytes).await?;
         if let Some(loss) =
             losses.iter().filter(|loss| loss.spoils(&point)).max_by_key(|loss| loss.number)
