@@ -139,11 +139,14 @@ fn restore_node(
     let (bytes, id, node) = (bar.position(), reader.point.id, start.config.node_id);
     drop(bar);
     let missing = missing_records(&reader, &damaged, &options.excluded);
+    let mut not_backed_up: Vec<&str> =
+        reader.image.topics.values().map(|topic| &*topic.name).collect();
+    not_backed_up.retain(|topic| reader.image.is_excluded_from_backup(topic));
     let mut output = Printer::new(flags.json, Box::new(io::stdout()));
     if output.json {
         output.object(&json!({
             "point": id.number, "time_ms": id.time_ms, "cluster_id": cluster_id, "node_id": node, "bytes": bytes, "tiered_topics": tiered_topics,
-            "missing": missing,
+            "missing": missing, "not_backed_up": not_backed_up,
         }))?;
     }
     output.text(&format!(
@@ -155,15 +158,9 @@ fn restore_node(
         let (url, topics) = (reader.bucket.url(), plural(tiered_topics, "topic"));
         output.text(&format!("The older records of {topics} are read from {url}. Keep it until ottla_restore_uncopied_bytes is 0."))?;
     }
-    for topic in reader
-        .image
-        .topics
-        .values()
-        .filter(|topic| reader.image.is_excluded_from_backup(&topic.name))
-    {
+    for topic in not_backed_up {
         output.text(&format!(
-            "The backup has no records of topic {} (backup.exclude.topics).",
-            topic.name
+            "The backup has no records of topic {topic} (backup.exclude.topics)."
         ))?;
     }
     output.text(&format!("Retention by time is paused. To resume it: ottla config unset --all-brokers {RETENTION_PAUSED}"))?;
