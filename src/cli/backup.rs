@@ -218,18 +218,13 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
             reader.verify(&logs, &|bytes| bar.inc(bytes)).await?.iter().map(ToString::to_string),
         );
         let topics = plural(reader.image.topics.len(), "topic");
-        verified.push(format!(
-            "{} is intact: {topics}, {}",
-            name_of(reader.point.id),
-            size(bar.position())
-        ));
+        let name = name_of(reader.point.id);
+        verified.push(format!("{name} is intact: {topics}, {}", size(bar.position())));
     }
 
-    let mut needed: BTreeSet<String> = logs
-        .iter()
-        .flat_map(|log| &log.segments)
-        .filter_map(|segment| segment.source.clone())
-        .cold_collect();
+    let segments = logs.iter().flat_map(|log| &log.segments);
+    let mut needed: BTreeSet<_> =
+        segments.flat_map(|segment| &segment.source).cloned().cold_collect();
     if source.takes_newest() {
         let tiers = points.bucket.verify_tiers(&logs, &|bytes| bar.inc(bytes)).await?;
         problems.extend(tiers.damage.iter().map(ToString::to_string));
