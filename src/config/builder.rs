@@ -250,7 +250,7 @@ impl ConfigBuilder {
     fn note_overrides(&mut self, before: &BTreeMap<String, Setting>) {
         for name in WARNED_IF_OVERRIDDEN {
             if let Some((old, new)) = before.get(name).zip(self.settings.get(name))
-                && old.value.trim() != new.value.trim()
+                && !is_part_of(&new.value, &old.value)
             {
                 self.overrides.push(format!(
                     "{name} of {} is ignored: {} replaces it",
@@ -535,6 +535,14 @@ fn entries(
         }
     };
     Ok(found.into_iter().map(entry).collect())
+}
+
+/// Whether a list has only items of another one. Listeners count by their names, which decide their protection.
+fn is_part_of(list: &str, other: &str) -> bool {
+    let known = split_list(other);
+    split_list(list)
+        .iter()
+        .all(|item| known.iter().any(|known| known.split("://").next() == item.split("://").next()))
 }
 
 fn is_option(name: &str) -> bool {

@@ -296,7 +296,7 @@ fn the_defaults_of_an_image_rank_below_every_other_source() {
 
 #[test]
 fn a_variable_that_replaces_the_listeners_of_a_file_is_named() {
-    let warnings = new_node(CLEAN, "KAFKA_LISTENERS=PLAINTEXT://a:2").unwrap().warnings;
+    let warnings = new_node(CLEAN, "KAFKA_LISTENERS=PLAINTEXT://a:2,SSL://a:3").unwrap().warnings;
     assert!(warnings[0].contains("line 3 is ignored: environment variable KAFKA_LISTENERS"));
 }
 
