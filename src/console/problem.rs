@@ -39,10 +39,8 @@ impl Problem {
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, line)
     }
 
-    pub fn busy(what: &str, Limit { all, each }: Limit) -> Problem {
-        let line = format!(
-            "this node serves {each} {what} at a time for one user, and {all} for all: try again in a moment"
-        );
+    pub fn busy(what: &str, limit: Limit) -> Problem {
+        let line = format!("this node runs {} {what} at a time: try again in a moment", limit.each);
         Problem::new(StatusCode::TOO_MANY_REQUESTS, line)
     }
 
