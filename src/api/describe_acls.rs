@@ -23,8 +23,8 @@ pub async fn handle<E: Env>(
         return failed(&no_authorizer());
     }
     let acls = authorizer.acls().unwrap_or_default();
-    // A filter reads all ACLs.
-    ctx.broker.request_turns(ctx.client.spender()).run(move || describe(&acls, &request)).await
+    // A filter reads all ACLs. As a listing, the request has a thread of its own.
+    describe(&acls, &request)
 }
 
 fn describe(acls: &Acls, request: &DescribeAclsRequest) -> DescribeAclsResponse {

@@ -32,32 +32,23 @@ pub async fn handle<E: Env>(
         return failed(ErrorCode::DelegationTokenAuthDisabled);
     };
     let image = ctx.broker.image();
-    let describe_all = move || {
-        let owners = request.owners.as_ref().map(|owners| {
-            let named =
-                owners.iter().map(|it| Principal::new(&it.principal_type, &it.principal_name));
-            named.cold_collect::<std::collections::BTreeSet<_>>()
-        });
-        let is_requested = |token: &DelegationTokenRecord| {
-            let mut named = token.renewers.iter().chain([&token.owner, &token.requester]);
-            owners
-                .as_ref()
-                .is_none_or(|owners| named.any(|it| owners.contains(&delegation::principal(it))))
-        };
-        let is_visible = |token: &DelegationTokenRecord| {
-            delegation::concerns(token, &caller)
-                || access.allows(
-                    Operation::Describe,
-                    ResourceType::DelegationToken,
-                    &token.token_id,
-                )
-                || access.allows(Operation::DescribeTokens, ResourceType::User, &token.owner)
-        };
-        let tokens =
-            image.credentials.tokens.values().filter(|it| is_requested(it) && is_visible(it));
-        tokens.map(|token| describe(token, &settings)).collect()
+    let owners = request.owners.as_ref().map(|owners| {
+        let named = owners.iter().map(|it| Principal::new(&it.principal_type, &it.principal_name));
+        named.cold_collect::<std::collections::BTreeSet<_>>()
+    });
+    let is_requested = |token: &DelegationTokenRecord| {
+        let mut named = token.renewers.iter().chain([&token.owner, &token.requester]);
+        owners
+            .as_ref()
+            .is_none_or(|owners| named.any(|it| owners.contains(&delegation::principal(it))))
     };
-    let tokens = ctx.broker.request_turns(ctx.client.spender()).run(describe_all).await;
+    let is_visible = |token: &DelegationTokenRecord| {
+        delegation::concerns(token, &caller)
+            || access.allows(Operation::Describe, ResourceType::DelegationToken, &token.token_id)
+            || access.allows(Operation::DescribeTokens, ResourceType::User, &token.owner)
+    };
+    let tokens = image.credentials.tokens.values().filter(|it| is_requested(it) && is_visible(it));
+    let tokens = tokens.map(|token| describe(token, &settings)).collect();
     DescribeDelegationTokenResponse { tokens, ..Default::default() }
 }
 

@@ -11,7 +11,8 @@ pub(crate) struct Turns<'a, E: Env> {
 }
 
 impl<E: Env> Turns<'_, E> {
-    /// The turn lasts as long as the work, also if the peer leaves.
+    /// The turn lasts as long as the work, also if the peer leaves. A future that `poll_offloaded` runs must not call
+    /// this with the same budget: it would be given the turn that its next poll needs.
     pub async fn run<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
         let turn = self.budget.take(&self.spender).await;
         let work = move || {
