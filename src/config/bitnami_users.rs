@@ -86,7 +86,7 @@ fn options(
     sasl: &[String],
 ) -> Result<Vec<(String, String)>, String> {
     if sasl.is_empty() {
-        return Err("no listener asks for a login: give one SASL_SSL or SASL_PLAINTEXT in listener.security.protocol.map".to_owned());
+        return Err("it is not supported while no listener asks for a login: give one SASL_SSL or SASL_PLAINTEXT in listener.security.protocol.map".to_owned());
     }
     let clients = CLIENTS.take(settings)?;
     let brokers = BROKERS.take(settings)?;
