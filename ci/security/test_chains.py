@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID as Use
 
+from .conftest import ottla
 from .test_tls import is_admitted
 
 Oid, name_of = x509.ObjectIdentifier, x509.Name.from_rfc4514_string
@@ -138,6 +139,15 @@ def test_the_certificates_of_company_authorities_are_admitted(one):
         ("PSS with the longest salt", rsa.generate_private_key(65537, 2048), {"salt": 222}),
     ]:
         assert not is_admitted(one, issue(pki.Identity(key, cases[case].chain[1:], one.directory), "CN=app", **options)), case
+
+
+def test_a_node_may_have_a_certificate_with_critical_policies(new_cluster):
+    cluster = new_cluster()
+    names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))])
+    own = issue(cluster.authority, "CN=node", (policies("1.2.3"), True), (names, False))
+    cluster.configure({"ssl.keystore.location": own.pem})
+    stores = [f"-Xssl.keystore.location={own.pem}", f"-Xssl.ca.location={cluster.authority.certificate_file}"]
+    assert ottla("acl", "list", "-b", cluster.start().at("SSL"), "-Xsecurity.protocol=SSL", *stores, code=None).returncode == 0
 
 
 def test_a_client_may_have_an_rsa_pss_key(one):

@@ -1,5 +1,6 @@
 //! What rustls asks about a peer: its chain, its host name, and its signature of the handshake.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -7,7 +8,7 @@ use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use webpki::{EndEntityCert, RawPublicKeyEntity};
+use webpki::RawPublicKeyEntity;
 use x509_parser::prelude::GeneralName;
 
 use super::algorithms::{further_handshake_scheme, further_handshake_schemes};
@@ -93,31 +94,41 @@ fn check_name(
     name: &ServerName<'_>,
     names: Names,
 ) -> Result<(), CertificateError> {
-    let der = CertificateDer::from(leaf.der);
-    if EndEntityCert::try_from(&der)
-        .is_ok_and(|it| it.verify_is_valid_for_subject_name(name).is_ok())
-    {
+    if leaf.alternative_names().into_iter().any(|own| is_name_of(own, name)) {
         return Ok(());
     }
     let mut hosts = leaf.hosts();
     let has_names = leaf.alternative_names().iter().any(|it| matches!(it, GeneralName::DNSName(_)));
     let common = leaf.x509.subject.iter_common_name().last().and_then(|it| it.as_str().ok());
     if let Some(common) = common.filter(|_| !has_names && names == Names::Free) {
-        if let ServerName::DnsName(host) = name {
-            let host = host.as_ref();
-            let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
-            if [host]
-                .into_iter()
-                .chain(wildcard.as_deref())
-                .any(|it| it.eq_ignore_ascii_case(common))
-            {
-                return Ok(());
-            }
+        if is_name_of(&GeneralName::DNSName(common), name) {
+            return Ok(());
         }
         hosts.insert(format!("CN={common}"));
     }
     let hosts = Vec::from_iter(hosts).join(", ");
     Err(refused(format!("it is not valid for {}, only for [{hosts}]", name.to_str())))
+}
+
+/// A wildcard stands for one whole label, the first.
+fn is_name_of(own: &GeneralName<'_>, wanted: &ServerName<'_>) -> bool {
+    match (own, wanted) {
+        (GeneralName::DNSName(own), ServerName::DnsName(host)) => {
+            let host: &str = host.as_ref();
+            let host = host.trim_end_matches('.');
+            match own.strip_prefix("*.").zip(host.split_once('.')) {
+                Some((domain, (_, rest))) => domain.eq_ignore_ascii_case(rest),
+                None => own.eq_ignore_ascii_case(host),
+            }
+        }
+        (GeneralName::IPAddress(own), ServerName::IpAddress(address)) => {
+            match IpAddr::from(*address) {
+                IpAddr::V4(address) => own[..] == address.octets(),
+                IpAddr::V6(address) => own[..] == address.octets(),
+            }
+        }
+        _ => false,
+    }
 }
 
 impl ClientCertVerifier for Verifier {
@@ -204,5 +215,20 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes().into_iter().chain(further_handshake_schemes()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_stands_for_one_label_and_a_host_name_for_no_address() {
+        let fits = |own, host: &'static str| {
+            is_name_of(&GeneralName::DNSName(own), &ServerName::try_from(host).unwrap())
+        };
+        assert!(fits("*.shop.test", "A.shop.test") && fits("shop.test", "shop.test."));
+        assert!(!fits("*.shop.test", "shop.test") && !fits("*.shop.test", "a.b.shop.test"));
+        assert!(!fits("127.0.0.1", "127.0.0.1"));
     }
 }
