@@ -20,14 +20,19 @@ const MARKS: [&str; 3] = ["-----BEGIN", "LoginModule ", "password="];
 /// A key that is no option, if it looks like the name of one. For any other the line number must do.
 pub(super) fn key(name: &str, settings: &BTreeMap<String, Setting>) -> String {
     let setting = &settings[name];
-    if line_of(setting).is_none() || is_known(name) {
+    if line_of(setting).is_none() {
         return name.escape_debug().to_string();
     }
 
     // Without its equals sign, a line is all key.
-    let mut marks = secret_options().chain(["password"]);
+    let mut marks = secret_options().chain([".password"]);
     if let Some(mark) = marks.find(|mark| name.contains(mark) && !name.ends_with(mark)) {
         return format!("{mark}{HIDDEN}");
+    }
+
+    // Only now, because every key that begins with `ssl.` is known.
+    if is_known(name) {
+        return name.escape_debug().to_string();
     }
 
     let words = words(name);
