@@ -2,8 +2,9 @@
 
 import brokers
 import pytest
+from clusters import Cluster
 from commands import flags, ottla, ottla_json
-from store.conftest import BACKUP, FREQUENT, TIERED, URL, consumed, lines, next_point, source, wait_until_offloaded
+from store.conftest import BACKUP, FREQUENT, TIERED, URL, consumed, leader, lines, next_point, source, wait_until_offloaded
 
 from .builds import RELEASED, TODAY, output
 
@@ -57,3 +58,24 @@ def test_an_upgraded_node_goes_on_in_its_store(killed, store, new_broker):
     next_point(store)
     node.stop()
     check(restore(store, new_broker()), 2000)
+
+
+@pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1)])
+def test_tiers_and_backup_go_on_during_a_rolling_upgrade(keep, store, tmp_path, order):
+    cluster = keep(Cluster(tmp_path / "cluster", ["ottla"] * 3, options=FREQUENT | BACKUP | store))
+    for node in cluster.nodes.values():
+        node.binary = RELEASED
+    ottla(cluster.start(), "cluster", "health", "--wait", "60s")
+    ottla(cluster, "topic", "create", "t", "-r", 3, *flags("-c", TIERED))
+
+    for step, upgraded in enumerate(order):
+        cluster.nodes[upgraded].stop()
+        cluster.nodes[upgraded].binary = TODAY
+        ottla(cluster.start(), "cluster", "health", "--wait", "60s")
+        ottla(cluster, "produce", "t", stdin=lines(step, step + 1))
+        wait_until_offloaded(cluster.nodes[leader(cluster, "t")], "t")
+
+        next_point(store)
+        assert consumed(cluster, "t") == lines(0, step + 1)
+        for binary in (RELEASED, TODAY):
+            output(binary, "backup", "verify", *source(store))
