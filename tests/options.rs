@@ -247,7 +247,7 @@ fn code() -> BTreeSet<String> {
                 continue;
             }
             let text = fs::read_to_string(&path).unwrap();
-            let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or("");
+            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or("");
             for rest in code.split('.').skip(1) {
                 names.insert(
                     rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect(),
