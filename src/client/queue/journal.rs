@@ -81,7 +81,7 @@ impl Journal {
             if client.offset_at(topic, 0, Position::Start).await? > 0 {
                 let why = format!(
                     "topic '{}' has lost records, so it is unknown which letters were sent back. \
-         Delete it to count all of them as not sent",
+                     Delete it to count all of them as not sent",
                     topic.name
                 );
                 return Err(io::Error::other(why).into());
