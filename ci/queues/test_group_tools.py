@@ -70,7 +70,7 @@ def test_our_tools_know_both_kinds(successor):
     node, api = successor, Api(successor)
     assert [(it["type"], it["state"]) for it in ottla(node, "list")] == [("streams", "Stable"), ("share", "Stable")]
     count, queue = ottla(node, "describe", "count", "queue")
-    assert [(it["active"], it["standby"], it["partitions"]) for it in count["members"]] == [(["0_0"], ["1_0"], ["jobs:0"]), (["1_0"], [], ["count-words:0"])]
+    assert [(it["active"], it["standby"], it["partitions"]) for it in count["members"]] == [(["1_0"], [], ["count-words:0"]), (["0_0"], ["1_0"], ["jobs:0"])]
     assert queue["members"][0]["partitions"] == ["jobs:0"]
     metrics = api.open("GET", "/metrics").read().decode()
     assert 'ottla_sharegroup_lag{consumergroup="queue",topic="jobs",partition="0"} 6' in metrics
