@@ -11,6 +11,7 @@ use crate::metrics::exposition::{Exposition, Kind, Labels};
 use crate::partition::gauges::Gauges;
 use crate::storage::replicas::HostedPartition;
 use crate::types::TopicIdPartition;
+use crate::types::cold::ColdSort;
 
 pub(super) struct Replica {
     pub id: TopicIdPartition,
@@ -87,9 +88,10 @@ pub(super) fn collect<E: Env>(broker: &Broker<E>, image: &MetadataImage) -> Vec<
             registration,
         })
     };
-    let replicas: Vec<Replica> =
+    let mut replicas: Vec<Replica> =
         broker.storage.partitions.all().into_iter().filter_map(replica).collect();
-    assert!(replicas.is_sorted_by_key(|replica| replica.id), "groups search them by id");
+    // They come directory by directory, and groups search them by id.
+    replicas.cold_sort_by_key(|replica| replica.id);
     replicas
 }
 
