@@ -4,7 +4,18 @@ import brokers
 import pytest
 from clusters import Cluster
 from commands import flags, ottla, ottla_json
-from store.conftest import BACKUP, FREQUENT, TIERED, URL, consumed, leader, lines, next_point, source, wait_until_offloaded
+from store.conftest import (
+    BACKUP,
+    FREQUENT,
+    TIERED,
+    URL,
+    consumed,
+    leader,
+    lines,
+    next_point,
+    source,
+    wait_until_offloaded,
+)
 
 from .builds import RELEASED, TODAY, output
 
@@ -62,7 +73,7 @@ def test_an_upgraded_node_goes_on_in_its_store(killed, store, new_broker):
 
 @pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1)])
 def test_tiers_and_backup_go_on_during_a_rolling_upgrade(keep, store, tmp_path, order):
-    cluster = keep(Cluster(tmp_path / "cluster", ["ottla"] * 3, options=FREQUENT | BACKUP | store))
+    cluster = keep(Cluster(tmp_path, ["ottla"] * 3, options=FREQUENT | BACKUP | store))
     for node in cluster.nodes.values():
         node.binary = RELEASED
     ottla(cluster.start(), "cluster", "health", "--wait", "60s")
