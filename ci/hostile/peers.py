@@ -159,7 +159,7 @@ def misbehave(act: Act, threads: int, count: Any) -> None:
                 count.value += 1
 
     # Real peers have cores of their own.
-    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+    os.nice(5)
     for _ in range(threads - 1):
         threading.Thread(target=repeat, daemon=True).start()
     repeat()
