@@ -76,9 +76,7 @@ class Operator:
 class Load(threading.Thread):
     def __init__(self, client):
         super().__init__(daemon=True)
-        # If a batch overtakes a refused one, librdkafka takes a new epoch, and repeats in it what may be written already.
-        exactly_once = {"enable.idempotence": True, "max.in.flight": 1}
-        self.producer = Producer({**client, **exactly_once, "reconnect.backoff.max.ms": 200, "log_level": 0})
+        self.producer = Producer({**client, "enable.idempotence": True, "reconnect.backoff.max.ms": 200, "log_level": 0})
         self.acknowledged, self.errors, self.is_over = [], [], threading.Event()
         self.start()
 
