@@ -388,14 +388,10 @@ async fn start_on<E: Env>(
     if membership.is_broker {
         let (epoch, at) = registration::register(env, &handle, registration.clone()).await?;
         // With older metadata, logs of newer topics would look stray.
-        if !updates.wait_until_committed(at).await {
-            return Err(RunError::Unpublished);
-        }
+        require_published(updates.wait_until_committed(at).await)?;
         monitor.set_stage(Stage::RecoveringLogs);
         broker.start(Some(epoch), updates, publisher, disks.logs);
-        if !published.wait_until_published(at).await {
-            return Err(RunError::Unpublished);
-        }
+        require_published(published.wait_until_published(at).await)?;
         super::restore::check_restore_id(&broker).await?;
         monitor.set_stage(Stage::Unfencing);
         let had_elr = broker.image().elr_enabled();
@@ -412,6 +408,10 @@ async fn start_on<E: Env>(
     }
     let leave_max = LEAVE_MAX.min(shutdown_grace / 6);
     Ok(Node { ready, metadata, membership, quorum, broker, server, leave_max })
+}
+
+fn require_published(has_arrived: bool) -> Result<(), RunError> {
+    if has_arrived { Ok(()) } else { Err(RunError::Unpublished) }
 }
 
 /// Puts the stores of the dynamic options in place before any client is admitted, and begins to watch their files.
