@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY};
 use hyper::{Method, StatusCode};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 use self::cluster::Cluster;
 use self::guard::Guard;
+use self::parameters::Parameters;
 use self::problem::{Outcome, Problem};
 use self::sessions::{Proof, Sessions, User};
 use crate::api::console::{Call, Reply};
@@ -33,6 +34,7 @@ mod export;
 mod groups;
 pub(crate) mod guard;
 mod page;
+mod parameters;
 mod problem;
 mod records;
 mod search;
@@ -86,6 +88,27 @@ pub(crate) struct Facts {
     pub takes_passwords: bool,
     pub takes_tokens: bool,
 }
+
+#[derive(Serialize)]
+struct Session {
+    needs_login: bool,
+    takes_passwords: bool,
+    takes_tokens: bool,
+    node: Option<SessionNode>,
+}
+
+#[derive(Serialize)]
+struct SessionNode {
+    user: String,
+    cluster_id: String,
+    node_id: i32,
+    version: &'static str,
+    is_current: bool,
+    is_read_only: bool,
+}
+
+/// Its arguments are read, and it has not begun.
+type Handler<'a> = Boxed<'a, Outcome<Response>>;
 
 pub(crate) struct Console {
     guard: Guard,
@@ -169,75 +192,85 @@ impl Console {
         if self.guard.is_read_only && !only_reads {
             return Err(Problem::forbidden("this console is read-only: see console.read.only"));
         }
-        let value = match (method.as_str(), path) {
-            ("GET", "overview") => brokers::overview(cluster).await,
-            ("GET", "traffic") => brokers::traffic(cluster).await,
-            ("GET", "brokers") => brokers::list(cluster).await,
-            ("GET", "reassignments") => brokers::reassignments(cluster, query(request)?).await,
-            ("GET", "topics") => topics::list(cluster, query(request)?).await,
-            ("POST", "topics") => topics::create(cluster, body(request)?).await,
-            ("GET", "topic") => topics::describe(cluster, query(request)?, query(request)?).await,
-            ("PATCH", "topic") => topics::alter(cluster, query(request)?, body(request)?).await,
-            ("DELETE", "topic") => topics::delete(cluster, query(request)?).await,
-            ("GET", "topic/options") => topics::options(cluster, query(request)?).await,
-            ("POST", "records") => records::produce(cluster, body(request)?).await,
-            ("POST", "search") => {
-                search::serve(cluster, &self.searches, query(request)?, body(request)?).await
-            }
-            ("GET", "export") => {
-                let (selection, options) = (query(request)?, query(request)?);
-                return export::serve(cluster, &self.exports, selection, options).await;
-            }
-            ("GET", "groups") => groups::list(cluster, query(request)?).await,
-            ("GET", "group") => groups::describe(cluster, query(request)?, query(request)?).await,
-            ("DELETE", "group") => groups::delete(cluster, query(request)?).await,
-            ("GET", "group/members") => {
-                groups::members(cluster, query(request)?, query(request)?).await
-            }
-            ("POST", "group/preview") => groups::reset(cluster, body(request)?, false).await,
-            ("POST", "group/reset") => groups::reset(cluster, body(request)?, true).await,
-            ("GET", "transactions") => transactions::list(cluster, query(request)?).await,
-            ("GET", "users") => access::users(cluster, query(request)?).await,
-            ("PUT", "users") => access::set_user(cluster, body(request)?).await,
-            ("DELETE", "users") => access::delete_user(cluster, query(request)?).await,
-            ("GET", "acls") => access::acls(cluster, query(request)?).await,
-            ("POST", "acls") => access::add_acl(cluster, body(request)?).await,
-            ("DELETE", "acls") => access::delete_acl(cluster, query(request)?).await,
-            ("GET", "quotas") => access::quotas(cluster, query(request)?).await,
-            ("PUT", "quotas") => access::set_quota(cluster, body(request)?).await,
-            _ => Err(Problem::not_found("the API has no such method and path")),
-        };
-        Ok(ok(&value?))
+
+        let mut query = Parameters::new(request.head.uri.query().unwrap_or_default());
+        let handler = self.handler(cluster, request, &mut query)?;
+        query.check_all_known()?;
+        handler.await
+    }
+
+    fn handler<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+        request: &Request,
+        query: &mut Parameters<'_>,
+    ) -> Outcome<Handler<'a>> {
+        let handler: Handler<'a> =
+            match (request.head.method.as_str(), &request.path()["/api/".len()..]) {
+                ("GET", "overview") => json(brokers::overview(cluster)),
+                ("GET", "traffic") => json(brokers::traffic(cluster)),
+                ("GET", "brokers") => json(brokers::list(cluster)),
+                ("GET", "reassignments") => json(brokers::reassignments(cluster, query.read()?)),
+                ("GET", "topics") => json(topics::list(cluster, query.read()?)),
+                ("POST", "topics") => json(topics::create(cluster, body(request)?)),
+                ("GET", "topic") => json(topics::describe(cluster, query.read()?, query.read()?)),
+                ("PATCH", "topic") => json(topics::alter(cluster, query.read()?, body(request)?)),
+                ("DELETE", "topic") => json(topics::delete(cluster, query.read()?)),
+                ("GET", "topic/options") => json(topics::options(cluster, query.read()?)),
+                ("POST", "records") => json(records::produce(cluster, body(request)?)),
+                ("POST", "search") => {
+                    json(search::serve(cluster, &self.searches, query.read()?, body(request)?))
+                }
+                ("GET", "export") => {
+                    Box::pin(export::serve(cluster, &self.exports, query.read()?, query.read()?))
+                }
+                ("GET", "groups") => json(groups::list(cluster, query.read()?)),
+                ("GET", "group") => json(groups::describe(cluster, query.read()?, query.read()?)),
+                ("DELETE", "group") => json(groups::delete(cluster, query.read()?)),
+                ("GET", "group/members") => {
+                    json(groups::members(cluster, query.read()?, query.read()?))
+                }
+                ("POST", "group/preview") => json(groups::reset(cluster, body(request)?, false)),
+                ("POST", "group/reset") => json(groups::reset(cluster, body(request)?, true)),
+                ("GET", "transactions") => json(transactions::list(cluster, query.read()?)),
+                ("GET", "users") => json(access::users(cluster, query.read()?)),
+                ("PUT", "users") => json(access::set_user(cluster, body(request)?)),
+                ("DELETE", "users") => json(access::delete_user(cluster, query.read()?)),
+                ("GET", "acls") => json(access::acls(cluster, query.read()?)),
+                ("POST", "acls") => json(access::add_acl(cluster, body(request)?)),
+                ("DELETE", "acls") => json(access::delete_acl(cluster, query.read()?)),
+                ("GET", "quotas") => json(access::quotas(cluster, query.read()?)),
+                ("PUT", "quotas") => json(access::set_quota(cluster, body(request)?)),
+                _ => return Err(Problem::not_found("the API has no such method and path")),
+            };
+        Ok(handler)
     }
 
     /// Who has not logged in learns only how to.
-    fn describe(&self, facts: &Facts, user: Option<&Principal>) -> Value {
-        let node = user.map(|user| {
-            json!({
-                "user": user.to_string(),
-                "cluster_id": facts.cluster_id,
-                "node_id": facts.node_id,
-                "version": env!("CARGO_PKG_VERSION"),
-                "is_current": facts.is_current,
-                "is_read_only": self.guard.is_read_only,
-            })
+    fn describe(&self, facts: &Facts, user: Option<&Principal>) -> Session {
+        let node = user.map(|user| SessionNode {
+            user: user.to_string(),
+            cluster_id: facts.cluster_id.clone(),
+            node_id: facts.node_id,
+            version: env!("CARGO_PKG_VERSION"),
+            is_current: facts.is_current,
+            is_read_only: self.guard.is_read_only,
         });
-        json!({
-            "needs_login": facts.gate.needs_login,
-            "takes_passwords": facts.takes_passwords,
-            "takes_tokens": facts.takes_tokens,
-            "node": node,
-        })
+        Session {
+            needs_login: facts.gate.needs_login,
+            takes_passwords: facts.takes_passwords,
+            takes_tokens: facts.takes_tokens,
+            node,
+        }
     }
 }
 
-fn ok(value: &Value) -> Response {
+fn ok(value: &impl Serialize) -> Response {
     message::json(StatusCode::OK, value)
 }
 
-fn query<T: DeserializeOwned>(request: &Request) -> Outcome<T> {
-    serde_urlencoded::from_str(request.head.uri.query().unwrap_or_default())
-        .map_err(|error| Problem::invalid(format!("the query of the URL is invalid: {error}")))
+fn json<'a, T: Serialize>(work: impl Future<Output = Outcome<T>> + Send + 'a) -> Handler<'a> {
+    Box::pin(async move { work.await.map(|value| ok(&value)) })
 }
 
 fn body<T: DeserializeOwned>(request: &Request) -> Outcome<T> {

@@ -8,8 +8,8 @@ use hyper::StatusCode;
 use hyper::header::{COOKIE, HeaderValue, SET_COOKIE};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
-use serde_json::json;
 
+use super::page::Done;
 use super::problem::{Outcome, Problem};
 use super::{Backend, body, ok};
 use crate::http::gate;
@@ -141,7 +141,7 @@ fn hash(value: &str) -> Vec<u8> {
 fn with_cookie(request: &Request, value: &str) -> Response {
     let secure = if request.is_tls { "; Secure" } else { "" };
     let cookie = format!("{}{value}; HttpOnly; SameSite=Strict{secure}", cookie_name(request));
-    let mut response = ok(&json!({}));
+    let mut response = ok(&Done {});
     response.headers_mut().insert(SET_COOKIE, HeaderValue::try_from(cookie).expect("it is ASCII"));
     response
 }
