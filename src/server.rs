@@ -28,6 +28,7 @@ use self::memory::RequestMemory;
 use self::shutdown::Shutdown;
 
 mod audit;
+mod catch_up;
 mod close_reason;
 mod connection;
 mod connection_rates;

@@ -1,6 +1,6 @@
 //! `/livez` and `/readyz`: whether the process answers, and whether the node serves, with the reasons if not.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use hyper::StatusCode;
 use serde_json::json;
@@ -24,8 +24,14 @@ pub(super) enum Stage {
 /// Tells what keeps the node from serving, besides its stage.
 pub(super) type Problems = Arc<dyn Fn(Stage) -> Vec<String> + Send + Sync>;
 
+/// Says what a broker that serves still has to catch up with.
+pub(super) type CatchUpCheck = Box<dyn Fn() -> Option<String> + Send + Sync>;
+
 #[derive(Default)]
-pub(super) struct Health(Mutex<(Stage, Option<Problems>)>);
+pub(super) struct Health {
+    state: Mutex<(Stage, Option<Problems>)>,
+    catch_up: OnceLock<CatchUpCheck>,
+}
 
 impl Stage {
     fn reason(self) -> Option<&'static str> {
@@ -51,6 +57,10 @@ impl Health {
         self.state().1 = Some(problems);
     }
 
+    pub(super) fn set_catch_up(&self, check: CatchUpCheck) {
+        self.catch_up.get_or_init(|| check);
+    }
+
     pub(super) fn stage(&self) -> Stage {
         self.state().0
     }
@@ -70,17 +80,31 @@ impl Health {
     }
 
     pub(super) fn readyz(&self, request: &Request) -> Response {
+        request.refuse_unless_get().unwrap_or_else(|| readiness(&self.reasons()))
+    }
+
+    /// As `readyz`, for a broker that must also have caught up since its start.
+    pub(super) fn caught_up(&self, request: &Request) -> Response {
         request.refuse_unless_get().unwrap_or_else(|| {
-            let reasons = self.reasons();
-            let (code, status) = match reasons.is_empty() {
-                true => (StatusCode::OK, "ready"),
-                false => (StatusCode::SERVICE_UNAVAILABLE, "not ready"),
-            };
-            json(code, &json!({ "status": status, "reasons": reasons }))
+            let mut reasons = self.reasons();
+            if reasons.is_empty() {
+                let check = self.catch_up.get().expect("it is set before the node runs");
+                reasons.extend(check());
+            }
+
+            readiness(&reasons)
         })
     }
 
     fn state(&self) -> MutexGuard<'_, (Stage, Option<Problems>)> {
-        self.0.lock().expect("nobody panics while holding it")
+        self.state.lock().expect("nobody panics while holding it")
     }
+}
+
+fn readiness(reasons: &[String]) -> Response {
+    let (code, status) = match reasons.is_empty() {
+        true => (StatusCode::OK, "ready"),
+        false => (StatusCode::SERVICE_UNAVAILABLE, "not ready"),
+    };
+    json(code, &json!({ "status": status, "reasons": reasons }))
 }

@@ -4,13 +4,14 @@
 
 use std::future::ready;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::mpsc;
 use tracing::warn;
 
+use super::catch_up::CatchUp;
 use super::console::{self, ConsoleSettings, NodeBackend};
-use super::health::{Health, Stage};
+use super::health::{CatchUpCheck, Health, Stage};
 use super::logins::Logins;
 use super::node::Ready;
 use super::scrape::Scraper;
@@ -132,6 +133,8 @@ impl<E: Env> Monitor<E> {
             (self.health.clone(), self.health.clone(), self.scraper.clone());
         self.router.add("/livez", move |request| ready(live.livez(&request)));
         self.router.add("/readyz", move |request| ready(health.readyz(&request)));
+        let health = self.health.clone();
+        self.router.add("/readyz/caught-up", move |request| ready(health.caught_up(&request)));
         self.router.add("/metrics", move |request| scraper.clone().respond(request));
         self.server
             .get_or_init(|| HttpServer::start(&self.env, bound.sockets, self.router.clone(), tls));
@@ -151,6 +154,7 @@ impl<E: Env> Monitor<E> {
         self.set_stage(Stage::WaitingForQuorum);
         if self.server.get().is_some() {
             self.scraper.set_broker(broker);
+            self.health.set_catch_up(catch_up_check(broker.clone()));
             let broker = broker.clone();
             self.health.set_problems(Arc::new(move |stage| problems(&broker, stage)));
         }
@@ -177,6 +181,17 @@ impl<E: Env> Monitor<E> {
         }
         self.set_stage(Stage::Running);
     }
+}
+
+/// The first probe lists the replicas that are behind, so a node that nobody probes keeps no list.
+fn catch_up_check<E: Env>(broker: Arc<Broker<E>>) -> CatchUpCheck {
+    let state: Mutex<Option<CatchUp>> = Mutex::new(None);
+
+    Box::new(move || {
+        let mut catch_up = state.lock().expect("nobody panics while holding it");
+        let image = broker.image();
+        catch_up.get_or_insert_with(|| CatchUp::new(broker.node(), &image)).on_image(&image)
+    })
 }
 
 /// What keeps a node from serving. The state of single partitions does not: a restart would not help them, and

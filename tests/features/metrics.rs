@@ -13,6 +13,7 @@ fn a_scrape_shows_the_traffic_the_offsets_and_the_lag() {
 
     assert_eq!(machine.get("/livez").status, 200);
     assert_eq!(machine.get("/readyz").status, 200);
+    assert_eq!(machine.get("/readyz/caught-up").status, 200);
     let metrics = machine.get("/metrics").body;
     for sample in [
         "ottla_ready 1",
