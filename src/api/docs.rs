@@ -43,13 +43,15 @@ pub fn page() -> String {
         )
         .expect("writing to a string does not fail");
     }
-    page.push_str(MISSING_HEAD);
     let is_missing =
         |key: &ApiKey| !key.is_retired() && key.on_broker() && Api::find(key.code()).is_none();
     let missing: Vec<String> =
         ApiKey::all().filter(is_missing).map(|key| key.to_string()).collect();
-    page.push_str(&missing.join(", "));
-    page.push('\n');
+    if !missing.is_empty() {
+        page.push_str(MISSING_HEAD);
+        page.push_str(&missing.join(", "));
+        page.push('\n');
+    }
     page
 }
 

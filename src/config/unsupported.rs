@@ -56,7 +56,7 @@ pub const UNSUPPORTED_KEYS: &[UnsupportedKey] = &[
         "alter.log.dirs.replication.quota.*",
         "replication is throttled over windows of one second",
     ),
-    key("auto.include.jmx.reporter", NO_JVM),
+    key("auto.include.jmx.reporter", "there is no JMX; the metrics are at /metrics"),
     key("background.threads", NO_JVM),
     key("broker.id.generation.enable", REMOVED),
     key("compression.lz4.level", "lz4 has one level here"),
