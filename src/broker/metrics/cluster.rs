@@ -43,7 +43,7 @@ pub(super) fn write_totals(image: &MetadataImage, is_controller: bool, out: &mut
         ),
         (
             "preferredreplicaimbalancecount",
-            "Partitions that another than their first replica leads.",
+            "Partitions whose leader is not the preferred one.",
             partitions(|it| !has_preferred_leader(it)),
         ),
     ] {
@@ -53,7 +53,7 @@ pub(super) fn write_totals(image: &MetadataImage, is_controller: bool, out: &mut
         return;
     }
     out.gauge("kafka_brokers", "Brokers that are not fenced.", active);
-    out.family("kafka_broker_info", Kind::Gauge, "Each of them, with its first address.");
+    out.family("kafka_broker_info", Kind::Gauge, "An active broker and its first address.");
     for broker in image.brokers_alive() {
         let address = broker.endpoints.first().map(|it| format_address(&it.host, it.port));
         let labels = Labels::new().with("address", &address.unwrap_or_default());

@@ -27,9 +27,9 @@ const TRAFFIC: [(Traffic, &str, &str); 8] = [
     (Traffic::BytesOut, "bytesout", "Bytes of records to consumers."),
     (Traffic::BytesRejected, "bytesrejected", "Bytes of batches that were too large."),
     (Traffic::Produces, "totalproducerequests", "Partitions in Produce requests."),
-    (Traffic::FailedProduces, "failedproducerequests", "Those whose records were not appended."),
+    (Traffic::FailedProduces, "failedproducerequests", "Appends to a partition that failed."),
     (Traffic::Fetches, "totalfetchrequests", "Partitions in Fetch responses."),
-    (Traffic::FailedFetches, "failedfetchrequests", "Those with an error."),
+    (Traffic::FailedFetches, "failedfetchrequests", "Reads of a partition that failed."),
 ];
 
 pub(super) fn write<E: Env>(broker: &Broker<E>, history: &mut History, out: &mut Exposition) {
@@ -80,11 +80,11 @@ fn write_usage(usage: &Usage, idle: f64, out: &mut Exposition) {
     for (name, help, value) in [
         ("process_resident_memory_bytes", "Resident memory.", usage.resident_bytes),
         ("process_open_fds", "Open file descriptors.", usage.open_descriptors),
-        ("process_max_fds", "Their limit.", usage.descriptors_max),
-        ("kafka_server_kafkaserver_linux_disk_read_bytes", "From devices.", usage.disk_read_bytes),
+        ("process_max_fds", "The limit of file descriptors.", usage.descriptors_max),
+        ("kafka_server_kafkaserver_linux_disk_read_bytes", "Bytes read.", usage.disk_read_bytes),
         (
             "kafka_server_kafkaserver_linux_disk_write_bytes",
-            "To devices.",
+            "Bytes written.",
             usage.disk_written_bytes,
         ),
     ] {

@@ -115,18 +115,22 @@ pub(super) fn write_totals<E: Env>(
         ("leadercount", "Partitions that this broker leads.", count(|it| it.leads)),
         (
             "underreplicatedpartitions",
-            "Those whose ISR lacks a replica.",
+            "Led partitions whose ISR lacks a replica.",
             count(Replica::is_under_replicated),
         ),
         (
             "underminisrpartitioncount",
-            "Those below min.insync.replicas.",
+            "Led partitions below min.insync.replicas.",
             count(Replica::is_under_min_isr),
         ),
-        ("atminisrpartitioncount", "Those at min.insync.replicas.", count(Replica::is_at_min_isr)),
+        (
+            "atminisrpartitioncount",
+            "Led partitions at min.insync.replicas.",
+            count(Replica::is_at_min_isr),
+        ),
         (
             "reassigningpartitions",
-            "Those that move.",
+            "Led partitions that are being reassigned.",
             count(|it| it.leads && it.registration.is_reassigning()),
         ),
         ("offlinereplicacount", "Replicas that are corrupt, or whose disk has failed.", offline),

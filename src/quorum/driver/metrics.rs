@@ -105,7 +105,7 @@ impl<E: Env> Quorum<E> {
             ("commit_latency_avg", "Recent milliseconds to a commit.", commits.mean_ms().into()),
             (
                 "commit_latency_max",
-                "The longest of them, estimated.",
+                "The longest recent commit in milliseconds, estimated.",
                 commits.quantile_ms(1.0).into(),
             ),
             ("append_records_rate", "Records a second that this leader appends.", appended.into()),

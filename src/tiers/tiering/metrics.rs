@@ -16,7 +16,7 @@ const OF_TOPICS: [(&str, &str); 6] = [
         "deletelagbytes",
         "Bytes in the store that wait for their deletion, or that restore points need.",
     ),
-    ("deletelagsegments", "The segments of those."),
+    ("deletelagsegments", "Segments in the store that wait for their deletion."),
     ("logsizebytes", "Bytes of the log in the store."),
     ("logmetadatacount", "Segments of the log in the store."),
 ];
