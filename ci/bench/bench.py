@@ -1,6 +1,6 @@
 """Ottla beside Apache Kafka on this machine, in turn, driven by the same clients.
 
-Prints medians, spreads and ratios; with --write they replace all of docs/benchmark.md and the table in README.md.
+Prints medians, spreads and ratios; with --write they replace the scenarios in docs/benchmark.md and the table in README.md.
 """
 
 import argparse
@@ -106,6 +106,7 @@ def main():
         everyone = {label: everyone[label] for label in only.split(",")}
     # Before the first page is written, which makes the checkout dirty.
     facts = {"Command": f"`{shlex.join(['ci/bench/run', *sys.argv[1:]])}`", "Commit": machine.commit()} | machine.facts()
+    facts["Disk"] = machine.disk(args.dir)
     generator.build()
     go_programs.built("load")
     directory = Path(args.dir)
@@ -180,7 +181,8 @@ def method(scenario, repetitions, scale):
 def write(facts, measured, sections):
     page, readme = ROOT / "docs/benchmark.md", ROOT / "README.md"
     in_order = [sections[s.number] for s in SCENARIOS if s.number in sections]
-    page.write_text(report.document(facts, in_order, [s for s in SCENARIOS if s.number not in sections]))
+    scenarios = report.document(facts, in_order, [s for s in SCENARIOS if s.number not in sections])
+    page.write_text(report.with_generated(page.read_text(), scenarios))
     readme.write_text(report.with_headlines(readme.read_text(), measured))
 
 

@@ -1,4 +1,4 @@
-"""What the console costs, and how fast its pages and searches are. Prints the figures of docs/console.md."""
+"""What the console costs, and how fast its pages and searches are. Prints the figures of docs/benchmark.md."""
 
 import contextlib
 import gzip

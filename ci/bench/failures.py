@@ -1,4 +1,4 @@
-"""How long writes with acks=all pause when one disk or one machine of three fails. Prints the figures of docs/limits.md."""
+"""How long writes with acks=all pause when one disk or one machine of three fails. Prints the figures of docs/benchmark.md."""
 
 import signal
 import time

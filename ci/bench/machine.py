@@ -4,8 +4,10 @@ import os
 import platform
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
+from statistics import median
 
 from brokers import ROOT, TICKS_PER_SECOND
 
@@ -32,6 +34,23 @@ def facts():
         "Linux": platform.release(),
         "Java": java[0] if java else "none",
     }
+
+
+def disk(directory: str) -> str:
+    """The name of a virtual device says little, so the time of a durable append is measured, too."""
+    Path(directory).mkdir(parents=True, exist_ok=True)
+    mounts = subprocess.check_output(["findmnt", "-no", "FSTYPE,SOURCE", "-T", directory], text=True)
+    file_system, device = mounts.splitlines()[-1].split(maxsplit=1)
+
+    seconds = []
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+        for _ in range(200):
+            began = time.monotonic()
+            file.write(bytes(4096))
+            os.fdatasync(file.fileno())
+            seconds.append(time.monotonic() - began)
+
+    return f"{file_system} on {device}; an append of 4 KiB with fdatasync takes {median(seconds) * 1000:.2f} ms (median)"
 
 
 def memory(field):

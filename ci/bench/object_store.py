@@ -1,4 +1,4 @@
-"""What tiers and a backup cost, with MinIO on this machine. Prints the figures of docs/tiers.md."""
+"""What tiers and a backup cost, with MinIO on this machine. Prints the figures of docs/benchmark.md."""
 
 import argparse
 import contextlib

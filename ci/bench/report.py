@@ -60,7 +60,7 @@ A scenario's number is its name on the command line: `ci/bench/run 1 4`. [ci/REA
 
 
 def document(facts, sections, not_run):
-    parts = ["# Benchmark\n", "All figures are from one run.\n", "| | |\n|---|---|"]
+    parts = ["| | |\n|---|---|"]
     parts += [f"| {name} | {value} |" for name, value in facts.items()]
     parts += ["", METHOD, *sections]
     if not_run:
@@ -89,4 +89,9 @@ def with_headlines(readme, measured):
         if "Ottla" in results and "Kafka" in results:
             cells = [number(median(results[label][figure])) for label in ("Ottla", "Kafka")]
             lines.append("| " + " | ".join([title, *cells]) + " |")
-    return "\n".join([readme[: readme.index(BEGIN)] + BEGIN, *lines, readme[readme.index(END) :]])
+    return with_generated(readme, "\n".join(lines))
+
+
+def with_generated(page: str, text: str) -> str:
+    """The page with `text` between its two markers."""
+    return "\n".join([page[: page.index(BEGIN)] + BEGIN, text, page[page.index(END) :]])
