@@ -17,7 +17,7 @@ use crate::env::erased::Boxed;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
-use crate::protocol::messages::metadata_response::MetadataResponseTopic;
+use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
 use crate::protocol::records::batch::BatchError;
 use crate::protocol::records::record::RecordError;
 use crate::protocol::wire::{DecodeError, EncodeError, Request, Text};
@@ -44,6 +44,7 @@ pub mod queue;
 pub mod retry;
 pub mod security;
 pub mod share;
+pub(crate) mod shared;
 #[doc(hidden)]
 pub mod store;
 pub(crate) mod web;
@@ -364,6 +365,11 @@ impl<E: Env> Client<E> {
         let request =
             MetadataRequest { topics, allow_auto_topic_creation, ..MetadataRequest::default() };
         let response = self.call(None, &request).await?;
+        self.learn_brokers(&response);
+        Ok(response.topics)
+    }
+
+    fn learn_brokers(&mut self, response: &MetadataResponse) {
         for broker in &response.brokers {
             let port = u16::try_from(broker.port).unwrap_or_default();
             let (id, address) = (NodeId(broker.node_id), (broker.host.as_str().to_string(), port));
@@ -371,7 +377,6 @@ impl<E: Env> Client<E> {
                 self.connections.remove(&Some(id));
             }
         }
-        Ok(response.topics)
     }
 }
 

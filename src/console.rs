@@ -26,6 +26,7 @@ use crate::http::gate::Gate;
 use crate::http::message::{self, Body, Request, Response};
 use crate::security::budget::{self, Budget, Spender};
 use crate::security::principal::Principal;
+use crate::types::Instant;
 
 mod access;
 mod brokers;
@@ -56,6 +57,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 /// The node of a console.
 pub(crate) trait Backend: Send + Sync {
     fn facts(&self) -> Facts;
+    fn now(&self) -> Instant;
     fn now_ms(&self) -> i64;
     fn random_text(&self) -> String;
     fn sleep(&self, time: Duration) -> Boxed<'_, ()>;

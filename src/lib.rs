@@ -39,6 +39,8 @@
 extern crate self as ottla;
 
 #[doc(hidden)]
+pub mod admin;
+#[doc(hidden)]
 pub mod api;
 #[doc(hidden)]
 pub mod broker;

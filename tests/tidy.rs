@@ -15,7 +15,7 @@ const LAYERS: &[&[&str]] = &[
     &["env", "protocol", "config"],
     &["security", "delivery"],
     &["log", "metadata", "client", "search"],
-    &["directory", "remote"],
+    &["directory", "remote", "admin"],
     &["quorum"],
     &["partition", "controller", "coordinator"],
     &["storage", "peers"],

@@ -146,7 +146,8 @@ enum Acks {
 }
 
 pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> {
-    let Session { mut client, mut output, input, input_is_file, timeout, is_interactive } = session;
+    let Session { mut client, mut output, input, input_is_file, timeout, is_interactive, .. } =
+        session;
     let framing = arguments.framing()?;
     let names = arguments.names(&framing);
     let (sources, is_finite) = arguments.sources(input, input_is_file)?;

@@ -3,6 +3,7 @@
 
 use std::io;
 
+use ottla::admin;
 use ottla::client::offsets::Partitions;
 use ottla::client::{CallError, Topic};
 use ottla::protocol::error::ErrorCode;
@@ -64,6 +65,30 @@ pub fn failed(what: &str) -> impl FnOnce(CallError) -> Failure {
         }
         _ => Failure::Request { code: OTHER, line: format!("{what}: {error}") },
     }
+}
+
+/// For the results of `admin`.
+pub trait OrFail<T> {
+    /// `what` says what was not done.
+    fn or_fail(self, what: &str) -> Result<T, Failure>;
+}
+
+impl<T> OrFail<T> for Result<T, admin::Error> {
+    fn or_fail(self, what: &str) -> Result<T, Failure> {
+        self.map_err(|error| not_done(what, error))
+    }
+}
+
+pub fn not_done(what: &str, error: admin::Error) -> Failure {
+    let (code, why) = match error {
+        admin::Error::Call { source, .. } => return failed(what)(source),
+        admin::Error::Refused { code, message } => return refused(what, code, message.as_ref()),
+        admin::Error::NotFound(why) => (NOT_FOUND, why),
+        admin::Error::Conflict(why) => (CONFLICT, why),
+        admin::Error::Unavailable(why) => (NO_ANSWER, why),
+        admin::Error::NotAllowed(why) => (NOT_ALLOWED, why),
+    };
+    Failure::Request { code, line: format!("{what}: {why}") }
 }
 
 /// Names the first of `partitions` that `topic` does not have.

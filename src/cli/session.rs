@@ -8,8 +8,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use super::client_properties;
-use super::refusal::failed;
+use super::refusal::OrFail;
 use clap::Args;
+use ottla::admin::Admin;
 use ottla::client::pool::Address;
 use ottla::client::security::ClientSecurity;
 use ottla::client::{Client, ClientOptions};
@@ -91,6 +92,7 @@ impl Caution {
 /// The client and the output of a command.
 pub struct Session {
     pub client: Client<TokioEnv>,
+    pub admin: Admin,
     pub output: Printer,
     pub input: Box<dyn Read + Send>,
     /// Whether `input` is a regular file, and so has an end.
@@ -117,8 +119,10 @@ impl Session {
             request_timeout_ms: u64::try_from(flags.timeout.as_millis()).unwrap_or(u64::MAX),
             ..default
         };
+        let client = Client::new(env, options).with_failover();
         Session {
-            client: Client::new(env, options).with_failover(),
+            admin: Admin::new(&client),
+            client,
             output: Printer::new(flags.json, output),
             input,
             input_is_file: false,
@@ -138,10 +142,7 @@ impl Session {
         request: &R,
         what: &str,
     ) -> Result<R::Response, Failure> {
-        self.client
-            .retry(async |client| client.call(None, request).await)
-            .await
-            .map_err(failed(what))
+        self.admin.ask(None, request).await.or_fail(what)
     }
 
     /// Asks for the confirmation of an operation that cannot be undone.
@@ -187,6 +188,7 @@ fn open(flags: &Flags) -> Result<(Runtime, Session), Failure> {
     let security = security.map_err(|error| Failure::Config(vec![error.to_string()]))?;
     let mut session = Session::new(env, &flags, Box::new(io::stdin()), Box::new(io::stdout()));
     session.client = session.client.with_security(security);
+    session.admin = Admin::new(&session.client);
     session.is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     let stdin = io::stdin().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).metadata());
     session.input_is_file = stdin.is_ok_and(|metadata| metadata.is_file());

@@ -60,6 +60,11 @@ impl<R: Request> AnyRequest for R {
 }
 
 impl AnyResponse {
+    /// `None` if it responds to another request.
+    pub fn body<R: Request>(&self) -> Option<&R::Response> {
+        self.body.downcast_ref()
+    }
+
     pub fn into_body<R: Request>(self) -> R::Response {
         *self.body.downcast().expect("a response has the type of its request")
     }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::Boxed;
-use super::cluster::{CHANGE_MS, Cluster, Place, join_all};
+use super::cluster::{CHANGE_MS, Cluster, Place};
 use super::page::Paging;
 use super::problem::{Outcome, Problem, check, only};
+use crate::admin::join_all;
 use crate::api::console::{Answer, Call};
 use crate::broker::console::{SAMPLE_INTERVAL, Sample};
 use crate::protocol::error::ErrorCode;

@@ -1,14 +1,13 @@
 //! The cluster, as the user of one request sees it.
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
-use std::task::Poll;
 use std::time::Duration;
 
 use super::problem::{Outcome, Problem, check, only};
 use super::{Backend, Boxed};
+use crate::admin::{Admin, Error, Limits, Transport, join_all};
 use crate::api::console::{Answer, CLIENT_ID, Call};
 use crate::api::table::Api;
 use crate::client::CallError;
@@ -23,6 +22,7 @@ use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataRes
 use crate::protocol::wire::{Request, Text};
 use crate::security::budget::Spender;
 use crate::security::principal::Principal;
+use crate::types::Instant;
 use crate::types::cold::ColdSort;
 
 /// A page does without a broker that takes longer.
@@ -42,13 +42,22 @@ pub(super) struct Cluster {
     pub backend: Arc<dyn Backend>,
     caller: Caller,
     /// Brokers that have not answered. They are not waited for twice.
-    silent: Arc<Mutex<BTreeMap<i32, Problem>>>,
+    silent: Arc<Mutex<BTreeMap<i32, String>>>,
 }
 
 impl Cluster {
     pub fn new(backend: Arc<dyn Backend>, user: &Principal, host: IpAddr) -> Cluster {
         let caller = Caller::new(user, host, Some(Text::from(CLIENT_ID)));
         Cluster { backend, caller, silent: Arc::default() }
+    }
+
+    /// Retries nothing: a page says what is missing, and is loaded again.
+    pub fn admin(&self) -> Admin {
+        let change = Duration::from_millis(CHANGE_MS as u64) + READ_TIME_MAX;
+        Admin::over(
+            Arc::new(self.clone()),
+            Limits { read: READ_TIME_MAX, change, retry: Duration::ZERO },
+        )
     }
 
     pub fn caller(&self) -> &Caller {
@@ -65,10 +74,10 @@ impl Cluster {
 
     /// A line for each broker that has not answered.
     pub fn warnings(&self) -> Vec<String> {
-        self.silent().values().map(|problem| problem.line.clone()).collect()
+        self.silent().values().cloned().collect()
     }
 
-    fn silent(&self) -> std::sync::MutexGuard<'_, BTreeMap<i32, Problem>> {
+    fn silent(&self) -> std::sync::MutexGuard<'_, BTreeMap<i32, String>> {
         self.silent.lock().expect("nothing panics while it holds them")
     }
 
@@ -82,8 +91,17 @@ impl Cluster {
         call: Call,
         limit: Duration,
     ) -> Outcome<Answer> {
-        if let Some(problem) = node.and_then(|node| self.silent().get(&node).cloned()) {
-            return Err(problem);
+        Ok(self.deliver(node, call, limit).await?)
+    }
+
+    async fn deliver(
+        &self,
+        node: Option<i32>,
+        call: Call,
+        limit: Duration,
+    ) -> Result<Answer, Error> {
+        if let Some(line) = node.and_then(|node| self.silent().get(&node).cloned()) {
+            return Err(Error::Unavailable(line));
         }
         // A call to this node may never wait, and a long search would keep the thread.
         self.backend.yield_now().await;
@@ -92,12 +110,13 @@ impl Cluster {
             sent = self.backend.send(node, &self.caller, call) => sent,
             () = self.backend.sleep(limit) => Err(CallError::Io(std::io::ErrorKind::TimedOut.into())),
         };
-        let reply = sent.map_err(|error| {
-            let has_answered = matches!(error, CallError::ErrorResponse { .. });
-            let problem = Problem::of_call(node, error);
-            self.silent()
-                .extend(node.filter(|_| !has_answered).map(|node| (node, problem.clone())));
-            problem
+        let reply = sent.map_err(|error| match Error::of_call(node, error) {
+            Error::Call { node: Some(node), source } => {
+                let line = Problem::of_call(Some(node), source).line;
+                self.silent().insert(node, line.clone());
+                Error::Unavailable(line)
+            }
+            other => other,
         })?;
         if reply.pause_ms > 0 {
             self.backend.sleep(Duration::from_millis(reply.pause_ms as u64).min(PAUSE_MAX)).await;
@@ -107,36 +126,11 @@ impl Cluster {
 
     /// Sends a request that only reads, to `node` or to any broker.
     pub async fn call<R: Request>(&self, node: Option<i32>, request: &R) -> Outcome<R::Response> {
-        Ok(self.call_any(node, request, READ_TIME_MAX).await?.into_body::<R>())
+        Ok(self.admin().call(node, request).await?)
     }
 
     pub async fn change<R: Request>(&self, node: Option<i32>, request: &R) -> Outcome<R::Response> {
-        let limit = Duration::from_millis(CHANGE_MS as u64) + READ_TIME_MAX;
-        Ok(self.call_any(node, request, limit).await?.into_body::<R>())
-    }
-
-    fn call_any<'a>(
-        &'a self,
-        node: Option<i32>,
-        request: &'a dyn AnyRequest,
-        limit: Duration,
-    ) -> Boxed<'a, Outcome<AnyResponse>> {
-        let version = match request.api() {
-            // The last versions that name topics.
-            ApiKey::Produce => 12,
-            ApiKey::OffsetCommit | ApiKey::OffsetFetch => 9,
-            api => *Api::find(api.code()).expect("a console sends what is served").versions.end(),
-        };
-
-        Box::pin(async move {
-            let failed = |error: CallError| Problem::of_call(node, error);
-            let call = Call::Kafka(self.caller.encode(request, version).map_err(failed)?.to_vec());
-
-            let Answer::Kafka(frame) = self.send_within(node, call, limit).await? else {
-                return Err(failed(CallError::IncompleteResponse));
-            };
-            request.decode_response(frame.into(), version).map_err(|error| failed(error.into()))
-        })
+        Ok(self.admin().change(node, request).await?)
     }
 
     /// Sends each request to its broker, all at once. Brokers that do not answer are left out, and in `warnings`.
@@ -217,6 +211,48 @@ impl Cluster {
     }
 }
 
+impl Transport for Cluster {
+    fn exchange<'a>(
+        &'a self,
+        node: Option<i32>,
+        request: &'a dyn AnyRequest,
+        limit: Duration,
+    ) -> Boxed<'a, Result<AnyResponse, Error>> {
+        let version = match request.api() {
+            // The last versions that name topics.
+            ApiKey::Produce => 12,
+            ApiKey::OffsetCommit | ApiKey::OffsetFetch => 9,
+            api => *Api::find(api.code()).expect("a console sends what is served").versions.end(),
+        };
+
+        Box::pin(async move {
+            let failed = |error: CallError| Error::of_call(node, error);
+            let call = Call::Kafka(self.caller.encode(request, version).map_err(failed)?.to_vec());
+
+            let Answer::Kafka(frame) = self.deliver(node, call, limit).await? else {
+                return Err(failed(CallError::IncompleteResponse));
+            };
+            request.decode_response(frame.into(), version).map_err(|error| failed(error.into()))
+        })
+    }
+
+    fn has_connected(&self) -> bool {
+        true
+    }
+
+    fn now(&self) -> Instant {
+        self.backend.now()
+    }
+
+    fn wall_ms(&self) -> i64 {
+        self.backend.now_ms()
+    }
+
+    fn sleep(&self, time: Duration) -> Boxed<'_, ()> {
+        self.backend.sleep(time)
+    }
+}
+
 pub(super) fn leaders_of(topics: &[MetadataResponseTopic]) -> Leaders {
     let mut leaders = Leaders::new();
     for topic in topics {
@@ -234,19 +270,4 @@ pub(super) fn by_leader(leaders: &Leaders) -> BTreeMap<i32, BTreeMap<Text, Vec<i
         all.entry(*leader).or_default().entry(topic.clone()).or_default().push(*index);
     }
     all
-}
-
-/// The results, in the order of the futures.
-pub(super) async fn join_all<T>(mut futures: Vec<Boxed<'_, T>>) -> Vec<T> {
-    let mut results: Vec<Option<T>> = futures.iter().map(|_| None).collect();
-    poll_fn(|cx| {
-        for (future, result) in futures.iter_mut().zip(&mut results).filter(|it| it.1.is_none()) {
-            if let Poll::Ready(value) = future.as_mut().poll(cx) {
-                *result = Some(value);
-            }
-        }
-        if results.iter().all(Option::is_some) { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    results.into_iter().flatten().collect()
 }

@@ -7,10 +7,11 @@ use serde_json::{Value, json};
 
 use self::kinds::{SHARE, reset_share, share_offsets};
 use super::Boxed;
-use super::cluster::{Cluster, Leaders, Place, join_all, leaders_of};
+use super::cluster::{Cluster, Leaders, Place, leaders_of};
 use super::page::{Named, Paging};
 use super::problem::{Outcome, Problem, check, only};
 use super::records::{position, resolve};
+use crate::admin::join_all;
 use crate::api::console::{Answer, Call};
 use crate::client::group::assignor::decode_assignment;
 use crate::client::group::share_offsets::ShareOffsets;

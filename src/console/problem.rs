@@ -3,6 +3,7 @@
 use hyper::StatusCode;
 use serde_json::json;
 
+use crate::admin;
 use crate::client::CallError;
 use crate::http::gate::Closed;
 use crate::http::message::{self, Response};
@@ -93,6 +94,19 @@ impl Problem {
 
     pub fn into_response(self) -> Response {
         message::json(self.status, &json!({ "error": self.line }))
+    }
+}
+
+impl From<admin::Error> for Problem {
+    fn from(error: admin::Error) -> Problem {
+        match error {
+            admin::Error::Call { node, source } => Problem::of_call(node, source),
+            admin::Error::Refused { code, message } => Problem::of_code(code, message.as_ref()),
+            admin::Error::NotFound(line) => Problem::not_found(line),
+            admin::Error::Conflict(line) => Problem::new(StatusCode::CONFLICT, line),
+            admin::Error::Unavailable(line) => Problem::unavailable(line),
+            admin::Error::NotAllowed(line) => Problem::forbidden(line),
+        }
     }
 }
 

@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Boxed;
-use super::cluster::{Cluster, Leaders, join_all, leaders_of};
+use super::cluster::{Cluster, Leaders, leaders_of};
 use super::problem::{Outcome, Problem, check};
 use super::records::{self, position, resolve};
+use crate::admin::join_all;
 use crate::api::console::scan::{Found, GROUPS_MAX, Range, ScanRequest, Scanned, Totals};
 use crate::api::console::{Answer, Call};
 use crate::client::offsets::Position;

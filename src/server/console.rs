@@ -198,6 +198,10 @@ impl<E: Env> Backend for NodeBackend<E> {
         }
     }
 
+    fn now(&self) -> Instant {
+        self.broker.env().clock().now()
+    }
+
     fn now_ms(&self) -> i64 {
         self.broker.env().clock().wall_ms()
     }

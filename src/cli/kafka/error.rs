@@ -1,5 +1,6 @@
 //! How a tool fails. An error of a broker names Java's exception, because scripts search for that name.
 
+use ottla::admin;
 use ottla::client::CallError;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::wire::Text;
@@ -51,6 +52,16 @@ impl From<CallError> for Error {
             CallError::Unsupported { .. } => {
                 Error::refused(ErrorCode::UnsupportedVersion, Some(&error.to_string()))
             }
+            other => Error::Other(other.to_string()),
+        }
+    }
+}
+
+impl From<admin::Error> for Error {
+    fn from(error: admin::Error) -> Error {
+        match error {
+            admin::Error::Call { source, .. } => source.into(),
+            admin::Error::Refused { code, message } => Error::refused(code, message.as_deref()),
             other => Error::Other(other.to_string()),
         }
     }

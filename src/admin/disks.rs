@@ -1,0 +1,78 @@
+//! What brokers have on their disks: their log directories, and the size of each replica.
+
+use std::collections::BTreeMap;
+
+use super::cluster::{PartitionId, by_topic};
+use super::{Admin, Error, check};
+use crate::protocol::messages::describe_log_dirs_request::{
+    DescribableLogDirTopic, DescribeLogDirsRequest,
+};
+use crate::protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
+
+#[derive(Default)]
+pub struct LogDirs {
+    /// By broker.
+    pub dirs: BTreeMap<i32, Vec<DescribeLogDirsResult>>,
+    /// The bytes of each partition on each broker.
+    pub sizes: BTreeMap<PartitionId, BTreeMap<i32, u64>>,
+    /// The brokers that gave no description.
+    pub errors: BTreeMap<i32, Error>,
+}
+
+impl LogDirs {
+    /// With the sizes of these partitions, or of all.
+    pub async fn describe(
+        admin: &Admin,
+        brokers: &[i32],
+        partitions: Option<&[PartitionId]>,
+    ) -> LogDirs {
+        let request = DescribeLogDirsRequest { topics: partitions.map(requested_topics) };
+        let requests = brokers.iter().map(|&node| (node, request.clone())).collect();
+
+        let mut found = LogDirs::default();
+        for (node, response) in admin.call_each::<DescribeLogDirsRequest>(requests).await {
+            match response
+                .and_then(|response| check(response.error_code, None).map(|()| response.results))
+            {
+                Ok(dirs) => found.add(node, dirs),
+                Err(error) => drop(found.errors.insert(node, error)),
+            }
+        }
+        found
+    }
+
+    fn add(&mut self, node: i32, dirs: Vec<DescribeLogDirsResult>) {
+        for topic in dirs.iter().flat_map(|dir| &dir.topics) {
+            for replica in topic.partitions.iter().filter(|replica| !replica.is_future_key) {
+                let id = (topic.name.as_str().to_owned(), replica.partition_index);
+                let bytes = replica.partition_size.max(0) as u64;
+                self.sizes.entry(id).or_default().insert(node, bytes);
+            }
+        }
+        self.dirs.insert(node, dirs);
+    }
+
+    /// The size of the largest replica.
+    pub fn size(&self, id: &PartitionId) -> Option<u64> {
+        self.sizes.get(id)?.values().copied().max()
+    }
+
+    pub fn is_cordoned(&self, node: i32) -> bool {
+        let dirs = self.dirs.get(&node).map_or(&[][..], Vec::as_slice);
+        !dirs.is_empty() && dirs.iter().all(|dir| dir.is_cordoned || dir.error_code != 0)
+    }
+}
+
+/// The bytes of all replicas in `dir`.
+pub fn used_bytes(dir: &DescribeLogDirsResult) -> u64 {
+    let replicas = dir.topics.iter().flat_map(|topic| &topic.partitions);
+    replicas.map(|replica| replica.partition_size.max(0) as u64).sum()
+}
+
+fn requested_topics(partitions: &[PartitionId]) -> Vec<DescribableLogDirTopic> {
+    let topics = by_topic(partitions.iter().map(|(topic, index)| (topic.as_str(), *index)));
+    topics
+        .into_iter()
+        .map(|(topic, partitions)| DescribableLogDirTopic { topic, partitions })
+        .collect()
+}

@@ -1,0 +1,22 @@
+//! Pieces of the sentences that operators read.
+
+/// `1,2,3`
+pub fn joined<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
+}
+
+/// `1 partition`, `2 partitions`
+pub fn plural(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// The first few names: `a-0, a-1, a-2, ...`
+pub fn examples(names: impl IntoIterator<Item = String>) -> String {
+    const SHOWN_MAX: usize = 3;
+
+    let mut shown: Vec<String> = names.into_iter().take(SHOWN_MAX + 1).collect();
+    if let Some(more) = shown.get_mut(SHOWN_MAX) {
+        *more = "...".to_owned();
+    }
+    shown.join(", ")
+}

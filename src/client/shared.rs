@@ -1,0 +1,100 @@
+//! A client for calls that run side by side. Each call borrows the connection to its broker, or opens one.
+
+use std::io;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use super::any_request::{AnyRequest, AnyResponse};
+use super::{CallError, Client};
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::protocol::messages::metadata_request::MetadataRequest;
+use crate::types::NodeId;
+
+pub(crate) struct SharedClient<E: Env> {
+    clock: E::Clock,
+    /// Has the addresses of the brokers, and the connections that no call uses.
+    idle: Mutex<Client<E>>,
+}
+
+impl<E: Env> SharedClient<E> {
+    pub fn new(client: &Client<E>) -> SharedClient<E> {
+        SharedClient { clock: client.env.clock().clone(), idle: Mutex::new(client.duplicate()) }
+    }
+
+    pub fn clock(&self) -> &E::Clock {
+        &self.clock
+    }
+
+    pub fn request_timeout(&self) -> Duration {
+        self.idle().options.request_timeout()
+    }
+
+    pub fn knows_a_broker(&self) -> bool {
+        let idle = self.idle();
+        !idle.brokers.is_empty() || !idle.connections.is_empty()
+    }
+
+    /// For one particular broker, `limit` includes the time to connect.
+    pub async fn call(
+        &self,
+        node: Option<NodeId>,
+        request: &dyn AnyRequest,
+        limit: Duration,
+    ) -> Result<AnyResponse, CallError> {
+        let Some(broker) = node else { return self.send(None, request, limit).await };
+
+        let has_address = self.idle().brokers.contains_key(&broker);
+        if !has_address {
+            let brokers =
+                MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
+            self.send(None, &brokers, limit).await?;
+        }
+
+        tokio::select! {
+            biased;
+            response = self.send(node, request, limit) => response,
+            () = self.clock.sleep(limit) => {
+                let message = format!("no response within {}s", limit.as_secs_f64());
+                Err(io::Error::new(io::ErrorKind::TimedOut, message).into())
+            }
+        }
+    }
+
+    async fn send(
+        &self,
+        node: Option<NodeId>,
+        request: &dyn AnyRequest,
+        limit: Duration,
+    ) -> Result<AnyResponse, CallError> {
+        let mut client = self.lend(node);
+        let response = client.call_any(node, request, limit).await?;
+
+        let mut idle = self.idle();
+        idle.connections.extend(client.connections);
+        if node.is_none() {
+            idle.any_peer = client.any_peer;
+        }
+        if let Some(metadata) = response.body::<MetadataRequest>() {
+            idle.learn_brokers(metadata);
+        }
+        Ok(response)
+    }
+
+    fn lend(&self, node: Option<NodeId>) -> Client<E> {
+        let mut idle = self.idle();
+        let mut client = idle.duplicate();
+        client.any_peer.clone_from(&idle.any_peer);
+
+        if let Some(mut connection) = idle.connections.remove(&node)
+            && !connection.is_closed()
+        {
+            client.put_back(node, connection);
+        }
+        client
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Client<E>> {
+        self.idle.lock().expect("nothing panics while it holds the client")
+    }
+}
