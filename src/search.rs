@@ -4,19 +4,26 @@
 //! the slots of one record when they are first read, so that only the named parts of a JSON value are built.
 //! **Invariant.** The time and the memory for one record are bounded by its size and by `WORK_MAX`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cel::{Context, ExecutionError, IdedExpr, Value};
 
+use self::compare::{Met, mismatch};
 use self::compile::Compiler;
 use self::fields::{Fields, Slots};
+use self::text::Words;
 use crate::protocol::records::record::Record;
 
+mod compare;
 mod compile;
 mod fields;
+mod functions;
+mod syntax;
 #[cfg(test)]
 mod tests;
+mod text;
 
 /// What the expressions may spend on one record: bytes read or built, and an estimate for each loop iteration.
 const WORK_MAX: u64 = 64 << 20;
@@ -44,7 +51,22 @@ pub enum Verdict {
 
 /// Why a record was skipped. [`Query::explain`] puts it in words.
 #[derive(Debug)]
-pub struct Skip(Option<Box<ExecutionError>>);
+pub struct Skip(Cause);
+
+#[derive(Debug)]
+enum Cause {
+    /// Names the key or the value.
+    NotJson(&'static str),
+    NotBoolean,
+    Failed(Box<ExecutionError>),
+}
+
+impl Skip {
+    /// Whether the filter names a field of a key or a value that is no JSON.
+    pub fn is_not_json(&self) -> bool {
+        matches!(self.0, Cause::NotJson(_))
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -76,6 +98,7 @@ impl Work {
 }
 
 pub struct Query {
+    words: Option<Words>,
     filter: Option<IdedExpr>,
     count_by: Option<IdedExpr>,
     slots: Slots,
@@ -83,6 +106,8 @@ pub struct Query {
     work: Work,
     /// The charge for one iteration of a loop; `None` without loops.
     iteration_cost: Option<usize>,
+    /// By the name of the field.
+    met: BTreeMap<String, Arc<Met>>,
 }
 
 impl Query {
@@ -93,12 +118,36 @@ impl Query {
         now_ms: i64,
     ) -> Result<Query, InvalidExpression> {
         let mut compiler = Compiler::new(now_ms);
-        let filter = filter.map(|text| compiler.compile(text)).transpose()?;
+        let filter = filter.map(|text| compiler.compile_filter(text)).transpose()?.flatten();
         let count_by = count_by.map(|text| compiler.compile(text)).transpose()?;
-        Ok(compiler.finish(filter, count_by))
+
+        let query = compiler.finish(filter, count_by);
+        let is_constant = query.slots.is_empty() && query.iteration_cost.is_none();
+        if let Some(filter) = query.filter.as_ref().filter(|_| is_constant)
+            && !matches!(Value::resolve(filter, &query.functions), Ok(Value::Bool(true)))
+        {
+            let line = "the filter can never match: it names no part of a record, such as value.id without quotes";
+            return Err(InvalidExpression(line.to_owned()));
+        }
+        Ok(query)
+    }
+
+    /// Whether the filter is a text to look for, and no expression.
+    pub fn is_text_search(&self) -> bool {
+        self.words.is_some()
+    }
+
+    /// Describes a comparison whose two sides have had different types in all records so far.
+    pub fn type_mismatch(&self) -> Option<String> {
+        self.met
+            .iter()
+            .find_map(|(subject, met)| Some(cut(mismatch(subject, met.only_mismatch()?))))
     }
 
     pub fn evaluate(&mut self, candidate: Candidate<'_>) -> Result<Verdict, TooCostly> {
+        if self.words.as_ref().is_some_and(|words| !words.are_in(candidate.record)) {
+            return Ok(Verdict::NoMatch);
+        }
         if self.filter.is_none() && self.count_by.is_none() {
             return Ok(Verdict::Match(None));
         }
@@ -116,8 +165,12 @@ impl Query {
                 let group = self.count_by.as_ref().map(|it| Value::resolve(it, &scope));
                 Verdict::Match(group.and_then(Result::ok).map(|value| group_name(&value)))
             }
-            Some(Ok(Value::Bool(false))) => Verdict::NoMatch,
-            Some(other) => Verdict::Skipped(Skip(other.err().map(Box::new))),
+            Some(result) => match (fields.not_json.get().copied(), result) {
+                (Some(part), _) => Verdict::Skipped(Skip(Cause::NotJson(part))),
+                (None, Ok(Value::Bool(_))) => Verdict::NoMatch,
+                (None, Ok(_)) => Verdict::Skipped(Skip(Cause::NotBoolean)),
+                (None, Err(error)) => Verdict::Skipped(Skip(Cause::Failed(Box::new(error)))),
+            },
         };
         let Candidate { partition, offset, .. } = candidate;
         if work.charge(0) { Ok(verdict) } else { Err(TooCostly { partition, offset }) }
@@ -125,7 +178,11 @@ impl Query {
 
     /// The crate's own messages have debug output of whole values.
     pub fn explain(&self, skip: &Skip) -> String {
-        let Some(error) = &skip.0 else { return "the filter is neither true nor false".into() };
+        let error = match &skip.0 {
+            Cause::NotJson(part) => return format!("the {part} is no JSON"),
+            Cause::NotBoolean => return "the filter is neither true nor false".into(),
+            Cause::Failed(error) => error,
+        };
         let text = match &**error {
             ExecutionError::UndeclaredReference(slot) => {
                 format!("{} is missing", self.slots.describe(slot))

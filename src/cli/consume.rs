@@ -72,7 +72,7 @@ pub struct Arguments {
     /// Also print records of open and aborted transactions (isolation.level=read_uncommitted)
     #[arg(long)]
     uncommitted: bool,
-    /// Print only the records for which this CEL expression is true; see below
+    /// Print only the records with these words, or for which this CEL expression is true; see below
     #[arg(long = "where", value_name = "EXPRESSION", value_parser = filter::checked)]
     filter: Option<String>,
     /// The output format of a record; see below
@@ -176,6 +176,9 @@ pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> 
             Err(failure) => break Err(failure),
         };
     };
+    if let Some(filter) = filter {
+        filter.finish();
+    }
     let closed = source.close(done.is_ok()).await;
     done.and(closed)
 }

@@ -1,58 +1,95 @@
 //! `--where`: keeps the records for which an expression is true.
 
+use std::sync::LazyLock;
+
 use ottla::client::consumer::ConsumedRecord;
-use ottla::search::{Candidate, Query, TooCostly, Verdict};
+use ottla::search::{Candidate, Query, Skip, TooCostly, Verdict};
 
 use super::output;
+use super::partitions::plural;
 use super::position::now_ms;
 
-pub const HELP: &str = r#"Expressions (CEL):
+pub const HELP: &str = r#"Filters (words, or CEL):
+  Smith                     this text in the key, the value or a header, in any letter case
   value.user.id == 7        a field of a JSON value; records without it do not match
   key == "a" && headers.source != "test"
   text.contains("error")    the value as text; also startsWith, endsWith, matches
   timestamp > now - duration("1h")                    also topic, partition, offset"#;
 
+/// The value of `now`.
+static START_MS: LazyLock<i64> = LazyLock::new(now_ms);
+
 /// For clap, so that a wrong expression is a usage error.
 pub fn checked(text: &str) -> Result<String, String> {
-    Query::compile(Some(text), None, 0).map(|_| text.to_owned()).map_err(|error| error.to_string())
+    Query::compile(Some(text), None, *START_MS)
+        .map(|_| text.to_owned())
+        .map_err(|error| error.to_string())
 }
 
 pub struct Filter {
     query: Query,
-    has_warned: bool,
+    read: usize,
+    not_json: usize,
+    /// Skipped for any other reason.
+    without_result: usize,
+    has_warned_of_types: bool,
 }
 
 impl Filter {
     /// `text` has passed [`checked`].
     pub fn new(text: &str) -> Filter {
-        let query = Query::compile(Some(text), None, now_ms()).expect("it was checked");
-        Filter { query, has_warned: false }
+        let query = Query::compile(Some(text), None, *START_MS).expect("it was checked");
+        Filter { query, read: 0, not_json: 0, without_result: 0, has_warned_of_types: false }
     }
 
-    /// Warns of the first record that the expression has no result for: a misspelt field matches nothing.
     pub fn apply(&mut self, records: &mut Vec<ConsumedRecord>) -> Result<(), TooCostly> {
-        for it in std::mem::take(records) {
-            let (topic, partition, offset) = (&*it.topic, it.partition as i32, it.offset.0);
-            let (timestamp_ms, record) = (it.timestamp_ms, &it.record);
+        for consumed in std::mem::take(records) {
+            self.read += 1;
             match self.query.evaluate(Candidate {
-                topic,
-                partition,
-                offset,
-                timestamp_ms,
-                record,
+                topic: &consumed.topic,
+                partition: consumed.partition as i32,
+                offset: consumed.offset.0,
+                timestamp_ms: consumed.timestamp_ms,
+                record: &consumed.record,
             })? {
-                Verdict::Match(_) => records.push(it),
-                Verdict::Skipped(skip) if !self.has_warned => {
-                    self.has_warned = true;
-                    output::warn(&format!(
-                        "skipping offset {offset} of {topic}-{partition}, and other records that \
-                         --where has no result for: {}",
-                        self.query.explain(&skip)
-                    ));
-                }
-                Verdict::Skipped(_) | Verdict::NoMatch => {}
+                Verdict::Match(_) => records.push(consumed),
+                Verdict::Skipped(skip) => self.on_skipped(&consumed, &skip),
+                Verdict::NoMatch => {}
             }
         }
+
+        if !self.has_warned_of_types
+            && let Some(line) = self.query.type_mismatch()
+        {
+            self.has_warned_of_types = true;
+            output::warn(&format!("--where: {line}"));
+        }
         Ok(())
+    }
+
+    /// Says how many records were skipped, if the warnings so far have not named them all.
+    pub fn finish(self) {
+        if self.not_json.max(self.without_result) > 1 {
+            let skipped = self.not_json + self.without_result;
+            let read = plural(self.read, "record");
+            output::warn(&format!(
+                "--where had no result for {skipped} of {read}; {} of them had no JSON",
+                self.not_json
+            ));
+        }
+    }
+
+    /// Warns of the first one at once: a misspelt field matches nothing.
+    fn on_skipped(&mut self, consumed: &ConsumedRecord, skip: &Skip) {
+        let count = if skip.is_not_json() { &mut self.not_json } else { &mut self.without_result };
+        *count += 1;
+
+        if *count == 1 {
+            let ConsumedRecord { topic, partition, offset, .. } = consumed;
+            output::warn(&format!(
+                "skipping offset {offset} of {topic}-{partition}, and other records that --where has no result for: {}",
+                self.query.explain(skip)
+            ));
+        }
     }
 }

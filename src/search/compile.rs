@@ -3,27 +3,27 @@
 //! Paths into the record become slots. Patterns, times and durations are converted once. Each read of a loop
 //! variable is charged by its size, because a few loops could otherwise double a value until memory ends.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cel::common::ast::{CallExpr, EntryExpr, Expr, LiteralValue, operators};
-use cel::common::types::{CelBool, CelString, DYN_TYPE, STRING_TYPE};
+use cel::common::types::{CelBool, DYN_TYPE, STRING_TYPE};
 use cel::common::value::CowVal;
-use cel::parser::PrattParser;
 use cel::{Context, ExecutionError, IdedExpr};
 use regex_syntax::hir::{Hir, HirKind};
 
-use super::fields::{Slot, Slots, size_of};
+use super::compare::{EQUALITIES, Met, ORDERINGS, Untyped, mismatch};
+use super::fields::{Slot, Slots};
+use super::functions::{self, ARITHMETIC, CHARGE, TEXT_TESTS, TIMES, text_of};
+use super::syntax::{self, DEPTH_MAX, class_of, is_untyped, literal, name_of, path};
+use super::text::{Words, in_any_spelling, is_meant_as_expression};
 use super::{InvalidExpression, Query, Work};
 use crate::types::date::{duration_ms, timestamp_ms};
 
-const TEXT_BYTES_MAX: usize = 4096;
-/// Evaluation recurses, on a stack of 2 MiB.
-const DEPTH_MAX: u16 = 24;
 const PATTERNS_MAX: usize = 8;
 const PATTERN_MEMORY_MAX: usize = 1 << 20;
 /// The charge for each node of the expression, in each iteration of a loop.
 const NODE_COST: usize = 32;
-const CHARGE: &str = "@charge";
 /// These read `value` as text, also if it is JSON.
 const TEXT_FUNCTIONS: [&str; 6] =
     ["contains", "startsWith", "endsWith", "matches", "lowerAscii", "upperAscii"];
@@ -37,6 +37,9 @@ pub(super) struct Compiler {
     has_loops: bool,
     cost: usize,
     patterns: usize,
+    comparisons: usize,
+    met: BTreeMap<String, Arc<Met>>,
+    words: Option<Words>,
 }
 
 fn invalid<T>(message: String) -> Result<T, InvalidExpression> {
@@ -45,51 +48,54 @@ fn invalid<T>(message: String) -> Result<T, InvalidExpression> {
 
 impl Compiler {
     pub fn new(now_ms: i64) -> Compiler {
-        let (mut functions, work) = (cel::Env::stdlib(), Work::default());
-        let charged = work.clone();
-        let declared = [
-            functions.add_overload_with(CHARGE, CHARGE, vec![DYN_TYPE], move |mut arguments| {
-                let value = arguments.remove(0);
-                let is_within = charged.charge(size_of(value.as_ref()));
-                if is_within { Ok(value) } else { Err(ExecutionError::Interrupted) }
-            }),
-            functions.add_member_overload("lowerAscii", "lower", STRING_TYPE, vec![], |it| {
-                Ok(CowVal::owned(CelString::from(text_of(&it).to_ascii_lowercase())))
-            }),
-            functions.add_member_overload("upperAscii", "upper", STRING_TYPE, vec![], |it| {
-                Ok(CowVal::owned(CelString::from(text_of(&it).to_ascii_uppercase())))
-            }),
-        ];
-        assert!(declared.iter().all(Result::is_ok), "the standard library lacks these names");
-        let (slots, loop_variables) = (Slots::default(), Vec::new());
-        let (has_loops, cost, patterns) = (false, 0, 0);
-        Compiler { now_ms, functions, slots, work, loop_variables, has_loops, cost, patterns }
+        let work = Work::default();
+        Compiler {
+            now_ms,
+            functions: functions::library(work.clone()),
+            slots: Slots::default(),
+            work,
+            loop_variables: Vec::new(),
+            has_loops: false,
+            cost: 0,
+            patterns: 0,
+            comparisons: 0,
+            met: BTreeMap::new(),
+            words: None,
+        }
+    }
+
+    /// `None` if it is plain words, which the query then looks for.
+    pub fn compile_filter(&mut self, text: &str) -> Result<Option<IdedExpr>, InvalidExpression> {
+        syntax::check_length(text)?;
+        let parsed = syntax::parse(text);
+
+        let quoted = parsed.as_ref().ok().and_then(literal);
+        let bare = Some(text.trim()).filter(|text| !is_meant_as_expression(text));
+        if let Ok(IdedExpr { expr: Expr::Literal(LiteralValue::Bytes(bytes)), .. }) = &parsed {
+            self.words = Some(Words::Bytes(bytes.inner().to_vec()));
+        } else {
+            self.words = quoted.or(bare).map(Words::new);
+        }
+        if self.words.is_some() {
+            return Ok(None);
+        }
+
+        syntax::check_satisfiable(&parsed?)?;
+        self.compile(text).map(Some)
     }
 
     pub fn compile(&mut self, text: &str) -> Result<IdedExpr, InvalidExpression> {
-        if text.len() > TEXT_BYTES_MAX {
-            let len = text.len();
-            return invalid(format!(
-                "the expression has {len} bytes, the limit is {TEXT_BYTES_MAX}"
-            ));
-        }
-        let parser = PrattParser::new().max_recursion_depth(DEPTH_MAX);
-        let mut expression =
-            parser.enable_ident_escape_syntax(true).parse(text).map_err(|all| {
-                let first = all.errors.first();
-                let (column, message) = first.map_or((0, "syntax error"), |it| (it.pos.1, &it.msg));
-                InvalidExpression(format!("{message} (at column {column} of the expression)"))
-            })?;
+        let mut expression = syntax::parse(text)?;
         self.cost += text.len();
         self.rewrite(&mut expression, 0)?;
         Ok(expression)
     }
 
     pub fn finish(self, filter: Option<IdedExpr>, count_by: Option<IdedExpr>) -> Query {
-        let Compiler { functions, slots, work, has_loops, cost, .. } = self;
+        let Compiler { functions, slots, work, has_loops, cost, met, words, .. } = self;
         let functions = Context::with_env(Arc::new(functions));
         let iteration_cost = has_loops.then_some(cost);
-        Query { filter, count_by, slots, functions, work, iteration_cost }
+        Query { words, filter, count_by, slots, functions, work, iteration_cost, met }
     }
 
     fn rewrite(&mut self, node: &mut IdedExpr, depth: u16) -> Result<(), InvalidExpression> {
@@ -195,15 +201,16 @@ impl Compiler {
         {
             target.expr = Expr::Ident("text".into());
         }
+
+        if let Some(replacement) = self.replacement(call)? {
+            call.func_name = replacement;
+            if let Some(target) = call.target.take() {
+                call.args.insert(0, *target);
+            }
+        }
+
         let name = &call.func_name;
-        if name == "matches" {
-            let (Some(pattern), Some(target)) = (only_literal(call), &call.target) else {
-                return invalid("matches takes one pattern in quotes: key.matches(\"^a\")".into());
-            };
-            let (func_name, args) = (self.pattern(pattern)?, vec![(**target).clone()]);
-            *call = CallExpr { func_name, target: None, args };
-        } else if !name.starts_with(['_', '!', '-', '@']) && self.functions.function(name).is_none()
-        {
+        if !name.starts_with(['_', '!', '-', '@']) && self.functions.function(name).is_none() {
             return invalid(format!(
                 "there is no function {name}. Common ones are contains, startsWith, endsWith, \
                  matches, lowerAscii, size, has, exists, int, double and string"
@@ -213,8 +220,80 @@ impl Compiler {
         operands.into_iter().try_for_each(|operand| self.rewrite(operand, depth))
     }
 
+    /// The name of our own function for this call, if there is one.
+    fn replacement(&mut self, call: &mut CallExpr) -> Result<Option<String>, InvalidExpression> {
+        let name = call.func_name.as_str();
+        let has_escapes =
+            call.target.as_deref().is_some_and(|target| is_untyped(target, &self.loop_variables));
+
+        if name == "matches" {
+            let (Some(pattern), Some(_)) = (only_literal(call), &call.target) else {
+                return invalid("matches takes one pattern in quotes: key.matches(\"^a\")".into());
+            };
+            let function = self.pattern(pattern, has_escapes)?;
+            call.args.clear();
+            return Ok(Some(function));
+        }
+        if let Some(operator) =
+            EQUALITIES.into_iter().chain(ORDERINGS).find(|operator| *operator == name)
+            && let [lhs, rhs] = &mut call.args[..]
+        {
+            return self.comparison(operator, lhs, rhs);
+        }
+
+        // The library appends to the result of a loop without a copy.
+        let accumulates =
+            call.args.first().and_then(path).is_some_and(|path| path[0].starts_with('@'));
+        let is_replaced = TIMES.contains(&name)
+            || (ARITHMETIC.contains(&name) && !accumulates)
+            || (TEXT_TESTS.contains(&name) && has_escapes);
+        Ok(is_replaced.then(|| format!("@{name}")))
+    }
+
+    /// Declares a function for this comparison, unless that of the library hides no mistake.
+    fn comparison(
+        &mut self,
+        operator: &'static str,
+        lhs: &mut IdedExpr,
+        rhs: &IdedExpr,
+    ) -> Result<Option<String>, InvalidExpression> {
+        let hidden = &self.loop_variables;
+        let subject = name_of(lhs).or_else(|| name_of(rhs)).unwrap_or_else(|| "a value".to_owned());
+        let classes = class_of(lhs, hidden).zip(class_of(rhs, hidden));
+        if let Some((one, other)) = classes.filter(|_| operator != operators::IN) {
+            return if one == other { Ok(None) } else { invalid(mismatch(&subject, [one, other])) };
+        }
+
+        let mut untyped = Untyped { lhs: is_untyped(lhs, hidden), rhs: is_untyped(rhs, hidden) };
+        if ORDERINGS.contains(&operator) && !untyped.lhs && !untyped.rhs {
+            return Ok(None);
+        }
+
+        let is_whole_value = subject == "value" && !hidden.contains(&subject);
+        if is_whole_value && literal(rhs).is_some() {
+            lhs.expr = Expr::Ident(self.slots.add(Slot::ValueAsString, false));
+        }
+        untyped.lhs |= is_whole_value && matches!(rhs.expr, Expr::Literal(_));
+
+        self.comparisons += 1;
+        let name = format!("@compare{}", self.comparisons);
+        let met = self.met.entry(subject).or_default().clone();
+        let declared = self.functions.add_overload_with(
+            &name,
+            &name,
+            vec![DYN_TYPE, DYN_TYPE],
+            move |arguments| {
+                let holds =
+                    met.compare(operator, untyped, arguments[0].as_ref(), arguments[1].as_ref())?;
+                Ok(CowVal::owned(CelBool::from(holds)))
+            },
+        );
+        declared.expect("each comparison has a name of its own");
+        Ok(Some(name))
+    }
+
     /// Declares a function that matches this pattern, and returns its name.
-    fn pattern(&mut self, pattern: &str) -> Result<String, InvalidExpression> {
+    fn pattern(&mut self, pattern: &str, has_escapes: bool) -> Result<String, InvalidExpression> {
         self.patterns += 1;
         if self.patterns > PATTERNS_MAX {
             return invalid(format!("an expression may have {PATTERNS_MAX} patterns at most"));
@@ -228,37 +307,16 @@ impl Compiler {
         let declared =
             self.functions.add_overload_with(&name, &name, vec![STRING_TYPE], move |it| {
                 let text = text_of(&it);
-                match work.charge(text.len().saturating_mul(weight)) {
-                    true => Ok(CowVal::owned(CelBool::from(regex.is_match(text)))),
-                    false => Err(ExecutionError::Interrupted),
+                if !work.charge(text.len().saturating_mul(weight)) {
+                    return Err(ExecutionError::Interrupted);
                 }
+
+                let test = |text: &str| regex.is_match(text);
+                let holds = if has_escapes { in_any_spelling(text, &test) } else { test(text) };
+                Ok(CowVal::owned(CelBool::from(holds)))
             });
         declared.expect("each pattern has a name of its own");
         Ok(name)
-    }
-}
-
-/// `a.b["c"]` is `[a, b, c]`.
-fn path(node: &IdedExpr) -> Option<Vec<&str>> {
-    let (mut fields, mut node) = (Vec::new(), node);
-    loop {
-        let (operand, field) = match &node.expr {
-            Expr::Ident(name) => return Some([name.as_str()].into_iter().chain(fields).collect()),
-            Expr::Select(select) if !select.test => (&*select.operand, select.field.as_str()),
-            Expr::Call(CallExpr { func_name, args, .. }) if func_name == operators::INDEX => {
-                (args.first()?, literal(args.get(1)?)?)
-            }
-            _ => return None,
-        };
-        fields.insert(0, field);
-        node = operand;
-    }
-}
-
-fn literal(node: &IdedExpr) -> Option<&str> {
-    match &node.expr {
-        Expr::Literal(LiteralValue::String(text)) => Some(text.inner()),
-        _ => None,
     }
 }
 
@@ -269,6 +327,10 @@ fn only_literal(call: &CallExpr) -> Option<&str> {
 /// The milliseconds of `timestamp("…")` and `duration("…")`.
 fn constant(call: &CallExpr) -> Result<Option<i64>, InvalidExpression> {
     let text = only_literal(call);
+    if text.is_none() && call.args.len() == 1 {
+        return Ok(None);
+    }
+
     let (ms, example) = match call.func_name.as_str() {
         "timestamp" => (text.and_then(timestamp_ms), "2026-01-31T08:00:00Z"),
         "duration" => (text.and_then(duration_ms), "1h30m"),
@@ -279,11 +341,6 @@ fn constant(call: &CallExpr) -> Result<Option<i64>, InvalidExpression> {
         || invalid(format!("write {name} like this: {name}(\"{example}\")")),
         |ms| Ok(Some(ms)),
     )
-}
-
-/// The first argument of a function that was declared for strings.
-fn text_of<'a>(arguments: &'a [CowVal<'_, '_>]) -> &'a str {
-    arguments[0].downcast_ref::<CelString>().map_or("", CelString::inner)
 }
 
 /// How many states of a pattern can be active at once. Matching takes that many steps for a byte at most.

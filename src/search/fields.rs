@@ -25,6 +25,8 @@ type Boxed<'a> = Box<dyn Val + 'a>;
 pub(super) enum Slot {
     /// A path into the value; empty for all of it.
     Value(Vec<String>),
+    /// The content of a JSON string. Any other value as it is, so that `value == "7"` finds 7.
+    ValueAsString,
     Key,
     KeyField(Vec<String>),
     Text,
@@ -64,6 +66,10 @@ impl Slots {
             self.all.push(slot);
         }
         format!("{}{index}", if is_test { '?' } else { '@' })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
     }
 
     /// What the user has written for this name.
@@ -114,11 +120,20 @@ pub(super) struct Fields<'a> {
     work: &'a Work,
     in_value: OnceLock<Option<Found<'a>>>,
     in_key: OnceLock<Option<Found<'a>>>,
+    /// The part that was asked for a field, and is no JSON.
+    pub not_json: OnceLock<&'static str>,
 }
 
 impl<'a> Fields<'a> {
     pub fn new(slots: &'a Slots, candidate: Candidate<'a>, work: &'a Work) -> Fields<'a> {
-        Fields { slots, candidate, work, in_value: OnceLock::new(), in_key: OnceLock::new() }
+        Fields {
+            slots,
+            candidate,
+            work,
+            in_value: OnceLock::new(),
+            in_key: OnceLock::new(),
+            not_json: OnceLock::new(),
+        }
     }
 
     fn get<'b>(&'b self, index: usize) -> Option<CowVal<'b, 'b>> {
@@ -130,11 +145,23 @@ impl<'a> Fields<'a> {
                 match self.in_value.get_or_init(|| self.read_json(value?, &self.slots.value)) {
                     Some(found) => return field(found),
                     None if path.is_empty() => plain(value),
-                    None => return None,
+                    None => {
+                        self.note_not_json("value", value);
+                        return None;
+                    }
+                }
+            }
+            Slot::ValueAsString => {
+                match value.and_then(|bytes| serde_json::from_slice::<String>(bytes).ok()) {
+                    Some(content) => Box::new(CelString::from(content)),
+                    None => plain(value),
                 }
             }
             Slot::KeyField(_) => {
                 let found = self.in_key.get_or_init(|| self.read_json(key?, &self.slots.key));
+                if found.is_none() {
+                    self.note_not_json("key", key);
+                }
                 return field(found.as_ref()?);
             }
             Slot::Key => plain(key),
@@ -162,9 +189,16 @@ impl<'a> Fields<'a> {
         Some(CowVal::Owned(owned))
     }
 
+    /// A null just lacks all fields.
+    fn note_not_json(&self, part: &'static str, bytes: Option<&[u8]>) {
+        if bytes.is_some() {
+            self.not_json.get_or_init(|| part);
+        }
+    }
+
     /// `None` if the bytes are no JSON, or a wanted part nests deeper than 128 levels.
     fn read_json(&self, bytes: &'a [u8], wanted: &Wanted) -> Option<Found<'a>> {
-        let text = std::str::from_utf8(bytes).ok()?;
+        let text = std::str::from_utf8(without_schema_id(bytes)).ok()?;
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut found: Found<'a> = self.slots.all.iter().map(|_| None).collect();
         let mut json = serde_json::Deserializer::from_str(text);
@@ -186,8 +220,16 @@ impl VariableResolver for Fields<'_> {
     }
 }
 
+/// The serializers of a schema registry write a zero and an id of four bytes first.
+fn without_schema_id(bytes: &[u8]) -> &[u8] {
+    match bytes {
+        [0, _, _, _, _, b'{' | b'[', ..] => &bytes[5..],
+        _ => bytes,
+    }
+}
+
 /// Much faster than `from_utf8_lossy` for valid text.
-fn lossy(bytes: &[u8]) -> Cow<'_, str> {
+pub(super) fn lossy(bytes: &[u8]) -> Cow<'_, str> {
     std::str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 

@@ -1,4 +1,5 @@
 use bytes::Bytes;
+use proptest::prelude::{Strategy, any, prop_oneof, proptest};
 
 use super::*;
 use crate::protocol::records::record::Header;
@@ -52,6 +53,9 @@ fn a_filter_sees_every_part_of_a_record() {
         "value.contains('\"total\"') && text.lowerAscii().contains('ad')",
         "value.user.name.matches('(?i)^ad.le$') && matches(topic, 't')",
         "headers.a == '2' && headers['trace-id'] == null && 'a' in headers && !has(headers.b)",
+        "headers.a == 2 && headers.a > 1.5 && 3 > headers.a && headers.a in [1, 2] && headers.a == partition",
+        "value.total * 2 == 39 && value.id + 0.5 == 7.5 && value.id / 2 == 3 && topic + 's' == 'ts'",
+        "value.contains('Adéle') && text.matches('Ad.le') && text.lowerAscii().contains('adé')",
         "topic == 't' && partition == 2 && offset == 40",
         "timestamp > now - duration('5m') && timestamp < timestamp('2026-01-31T08:00:00Z')",
     ] {
@@ -67,9 +71,11 @@ fn what_is_no_json_is_text_or_bytes_or_null() {
     assert_eq!(filter(r"key == b'\xff\x00' && value.endsWith('ok')", &binary), "match");
     assert_eq!(filter("key == null && value == null && text == ''", &Record::default()), "match");
     assert_eq!(filter("value.id == 1", &record(b"", "\u{feff}{\"id\":1}\r\n".as_bytes())), "match");
-    for broken in [&b"{\"id\":1"[..], b"{\"id\":1} x", b"[1]", b""] {
-        assert_eq!(filter("value.id == 1", &record(b"", broken)), "value.id is missing");
+    for broken in [&b"{\"id\":1"[..], b"{\"id\":1} x", b""] {
+        assert_eq!(filter("value.id == 1", &record(b"", broken)), "the value is no JSON");
+        assert_eq!(filter("has(value.id)", &record(b"", broken)), "the value is no JSON");
     }
+    assert_eq!(filter("value.id == 1", &record(b"", b"[1]")), "value.id is missing");
 }
 
 #[test]
@@ -90,8 +96,8 @@ fn a_skipped_record_has_a_reason_without_its_content() {
 
 #[test]
 fn a_wrong_expression_is_refused_with_advice() {
-    let deep = format!("{}1{}", "[".repeat(100), "]".repeat(100));
-    let chain = format!("1{}", "+1".repeat(1000));
+    let deep = format!("key == {}1{}", "[".repeat(100), "]".repeat(100));
+    let chain = format!("offset == 1{}", "+1".repeat(1000));
     let path = format!("value{}", ".a".repeat(1000));
     for (text, advice) in [
         ("value.id = 7", "column 10"),
@@ -103,6 +109,12 @@ fn a_wrong_expression_is_refused_with_advice() {
         ("offset.x == 1", "offset has no field x"),
         ("Order{id: 1} == 1", "no message types"),
         ("", "column"),
+        ("status = paid", "put it in quotes"),
+        ("text contains 'a'", "column"),
+        ("partition == '0'", "compares a number with a string"),
+        ("timestamp > '2026-01-31'", "write timestamp("),
+        ("'value.id' == '7'", "can never match"),
+        ("key == 'a' && offset > 1 && key == 'b'", "join them with ||"),
         (&"1".repeat(5000), "the limit is 4096"),
         (&deep, "24"),
         (&chain, "24"),
@@ -145,7 +157,7 @@ fn deep_json_is_skipped_over_and_never_built() {
     let nested = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
     let deep = record(b"", format!(r#"{{"deep":{nested},"id":1}}"#).as_bytes());
     assert_eq!(filter("value.id == 1", &deep), "match");
-    assert_eq!(filter("size(value.deep) == 1", &deep), "value.deep is missing");
+    assert_eq!(filter("size(value.deep) == 1", &deep), "the value is no JSON");
 }
 
 #[test]
@@ -162,4 +174,90 @@ fn records_are_grouped_by_any_value() {
     }
     let long = record("é".repeat(1000).as_bytes(), b"");
     assert_eq!(run(None, Some("key"), &long), "é".repeat(128) + "…");
+}
+
+#[test]
+fn plain_words_are_found_in_any_part_and_letter_case() {
+    let order = record("ОШИБКА in a@b.example".as_bytes(), ORDER.as_bytes());
+    for words in
+        ["ADÉLE", "'adéle'", " ошибка in a@b.example ", "19.5", "trace-id", r#""sku": "y""#]
+    {
+        assert_eq!(filter(words, &order), "match", "{words}");
+        assert_eq!(filter(words, &Record::default()), "no match", "{words}");
+    }
+}
+
+#[test]
+fn a_field_is_read_as_a_time() {
+    let times = record(
+        b"",
+        br#"{"all": ["2026-01-31T09:00:00+01:00", 1769846400, 1769846400000], "ttl": "1m"}"#,
+    );
+    assert_eq!(
+        filter("value.all.all(at, timestamp(at) - duration(value.ttl) == timestamp)", &times),
+        "match"
+    );
+    assert!(filter("timestamp(value.ttl) > 0", &times).contains("no time"));
+}
+
+#[test]
+fn a_comparison_that_never_meets_its_type_is_reported() {
+    let record = &record(b"k", br#"{"id": "7", "ids": ["7"], "none": null}"#);
+    for (text, is_reported) in [
+        ("value.id == 7", true),
+        ("value.id != 7", true),
+        ("value.id in [7, 8]", true),
+        ("7 in value.ids", true),
+        ("value.ids.exists(id, id == 7)", true),
+        ("key == 7", true),
+        ("value.id == 8 || value.id == '8'", false),
+        ("value.none == 7 || value.id == null", false),
+    ] {
+        let mut query = Query::compile(Some(text), None, 0).unwrap();
+        query
+            .evaluate(Candidate { topic: "t", partition: 0, offset: 0, timestamp_ms: 0, record })
+            .unwrap();
+        assert_eq!(query.type_mismatch().is_some(), is_reported, "{text}");
+    }
+}
+
+fn numbers() -> impl Strategy<Value = String> {
+    let fractions = any::<f64>().prop_filter("JSON has no others", |number| number.is_finite());
+    prop_oneof![
+        fractions.prop_map(|number| serde_json::json!(number).to_string()),
+        "-?[1-9][0-9]{0,24}",
+        "-?[0-9]\\.[0-9]{1,20}([eE][+-]?[0-9]{1,2})?",
+    ]
+}
+
+proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(48))]
+
+    #[test]
+    fn any_value_of_a_record_finds_it(
+        number in numbers(), text in "(?s).{0,12}", is_escaped: bool, schema_id: Option<u32>,
+    ) {
+        let shown = serde_json::json!(text).to_string();
+        let escapes = Vec::from_iter(text.encode_utf16().map(|unit| format!("\\u{unit:04x}"))).concat();
+        let stored = if is_escaped { format!("\"{escapes}\"") } else { shown.clone() };
+
+        let mut value = schema_id.map_or(vec![], |id| [&[0][..], &id.to_be_bytes()[..]].concat());
+        value.extend(format!("{{{stored}: [{number}, {stored}]}}").bytes());
+        let json = record(number.as_bytes(), &value);
+        let fields = format!("value[{shown}][0] == {number} && value[{shown}][1] == {shown}");
+        for copied in [&number, &shown, &format!("{fields} && key == {number} && text.contains({shown})")] {
+            assert_eq!(filter(copied, &json), "match", "{copied}");
+        }
+
+        let plain = record(text.as_bytes(), number.as_bytes());
+        assert_eq!(filter(&format!("key == {shown} && value == '{number}'"), &plain), "match");
+    }
+
+    #[test]
+    fn any_bytes_find_their_record(bytes: Vec<u8>) {
+        let escapes = Vec::from_iter(bytes.iter().map(|byte| format!("\\x{byte:02x}"))).concat();
+        for copied in [format!("b'{escapes}'"), format!("key == b'{escapes}'")] {
+            assert_eq!(filter(&copied, &record(&bytes, b"")), "match", "{copied}");
+        }
+    }
 }
