@@ -162,7 +162,9 @@ def test_a_limited_authority_cannot_name_a_principal_outside_of_its_hosts(one):
     team = issue(one.authority, "CN=team", AUTHORITY, (x509.NameConstraints([TEAM], None), True))
     assert is_admitted(one, issue(team, "CN=a.team.test"))
     assert not is_admitted(one, issue(team, "CN=broker.test"))
-    assert not is_admitted(one, issue(team, "CN=broker.test", (x509.SubjectAlternativeName([TEAM]), False)))
+    for subject in ("CN=broker.test", "CN=*.other.test", "CN=kafka_1.test", "CN=a.team.test,CN=broker.test"):
+        assert not is_admitted(one, issue(team, subject, (x509.SubjectAlternativeName([TEAM]), False))), subject
+    assert is_admitted(one, issue(team, "CN=*.team.test"))
     wait_until(lambda: "the nameConstraints of CN=team" in one.logs())
 
 

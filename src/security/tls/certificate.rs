@@ -72,11 +72,14 @@ impl<'a> Certificate<'a> {
         })
     }
 
-    /// The most specific one, in any encoding that a principal is read from.
-    pub fn common_name(&self) -> Option<String> {
-        let value = self.x509.subject.iter_common_name().last()?.attr_value();
-        let tag = u8::try_from(value.tag().0).ok()?;
-        name::text(der::first(&wrap(tag, &[value.data]))?)
+    /// In any encoding that a principal is read from; any other gives an empty one. The most specific is last.
+    pub fn common_names(&self) -> Vec<String> {
+        let texts = self.x509.subject.iter_common_name().map(|attribute| {
+            let value = attribute.attr_value();
+            let encoded = wrap(u8::try_from(value.tag().0).ok()?, &[value.data]);
+            name::text(der::first(&encoded)?)
+        });
+        texts.map(Option::unwrap_or_default).collect()
     }
 
     pub fn alternative_names(&self) -> Vec<&GeneralName<'a>> {

@@ -22,6 +22,12 @@ pub(super) struct CommonName {
     pub as_principal: bool,
 }
 
+/// A common name, read as the name or the address of a host.
+struct Host {
+    text: String,
+    octets: Option<Vec<u8>>,
+}
+
 pub(super) fn check(
     authority: &Certificate<'_>,
     below: &Certificate<'_>,
@@ -45,20 +51,14 @@ pub(super) fn check(
         names.push(GeneralName::DirectoryName(subject.clone()));
     }
 
-    let common = below.common_name().unwrap_or_default();
-    let octets = common.parse().ok().map(|address| match address {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
-    });
-    let host = octets
-        .as_deref()
-        .map(GeneralName::IPAddress)
-        .or(is_host(&common).then_some(GeneralName::DNSName(&common)));
-    let host = host.filter(|host| {
-        (rule.as_principal && common.contains('.'))
-            || (rule.as_fallback && !names.iter().any(|name| is_same_kind(name, host)))
-    });
-    names.extend(host);
+    let common = Vec::from_iter(below.common_names().into_iter().map(Host::new));
+    let fallback = common.last().filter(|host| rule.as_fallback && host.is_valid()).map(Host::name);
+    let fallback = fallback.filter(|host| !names.iter().any(|name| is_same_kind(name, host)));
+    names.extend(fallback);
+    // A mapping rule may pick any of them.
+    names.extend(
+        common.iter().filter(|host| rule.as_principal && host.looks_qualified()).map(Host::name),
+    );
 
     if below.x509.subject_alternative_name().is_err()
         || names.len() * (permitted.len() + excluded.len()) > COMPARISONS_MAX
@@ -170,10 +170,32 @@ fn is_wildcard_for(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
         .is_some_and(|(_, domain)| name.eq_ignore_ascii_case(&format!("*.{domain}")))
 }
 
-fn is_host(text: &str) -> bool {
-    text.split('.').all(|label| {
-        !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
-    })
+impl Host {
+    fn new(text: String) -> Host {
+        let octets = text.parse().ok().map(|address| match address {
+            IpAddr::V4(address) => address.octets().to_vec(),
+            IpAddr::V6(address) => address.octets().to_vec(),
+        });
+        Host { text, octets }
+    }
+
+    fn name(&self) -> GeneralName<'_> {
+        self.octets.as_deref().map_or(GeneralName::DNSName(&self.text), GeneralName::IPAddress)
+    }
+
+    /// By Java's syntax.
+    fn is_valid(&self) -> bool {
+        let is_label = |label: &str| {
+            !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+        };
+        self.octets.is_some() || self.text.split('.').all(is_label)
+    }
+
+    /// Operators also give rights to names that are not valid, such as `*.example.com`.
+    fn looks_qualified(&self) -> bool {
+        self.text.trim_matches('.').contains('.')
+            && self.text.chars().all(|c| c.is_alphanumeric() || "-_*.:".contains(c))
+    }
 }
 
 #[cfg(test)]
@@ -210,5 +232,15 @@ mod tests {
             &[],
             &[GeneralSubtree { base: DNSName("team.test") }]
         ));
+    }
+
+    #[test]
+    fn a_common_name_is_taken_for_a_host_also_if_it_is_no_valid_one() {
+        let is_host = |text: &str| Host::new(text.to_owned()).looks_qualified();
+        assert_eq!(
+            ["a.test", "*.a.test", "kafka_1.a.test", "a.test.", "10.0.0.1"].map(is_host),
+            [true; 5]
+        );
+        assert_eq!(["admin", "Inc.", "John Q. Public", "john@a.test"].map(is_host), [false; 4]);
     }
 }
