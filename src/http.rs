@@ -9,17 +9,19 @@ use std::time::Duration;
 use tracing::debug;
 
 use crate::env::clock::Clock;
-use crate::env::net::TlsServer;
 use crate::env::net::{Conn, Listener, Net};
 use crate::env::{ConnOf, Env, Task};
+use crate::metadata::authorizer::Authorizer;
 
 use self::activity::{Activity, Connections, TICK};
+use self::handshake::{Accepted, Handshakes};
 use self::message::Peer;
 use self::router::Router;
 
 mod activity;
 mod connection;
 pub(crate) mod gate;
+pub(crate) mod handshake;
 pub mod message;
 pub mod router;
 
@@ -34,6 +36,7 @@ pub(crate) struct HttpServer {
     router: Router,
     connections: Arc<Connections>,
     accepting: Vec<Box<dyn Task>>,
+    tls: Option<Arc<Handshakes>>,
 }
 
 impl HttpServer {
@@ -42,7 +45,7 @@ impl HttpServer {
         env: &E,
         sockets: Vec<<E::Net as Net>::Listener>,
         router: Router,
-        tls: Option<TlsServer>,
+        tls: Option<Arc<Handshakes>>,
     ) -> HttpServer {
         let connections_max = (env.conns_max() / 16).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
         let connections = Arc::new(Connections::new(connections_max));
@@ -52,7 +55,13 @@ impl HttpServer {
             Box::new(env.spawn("http-accept", accepting)) as Box<dyn Task>
         };
         let accepting = sockets.into_iter().map(spawn).collect();
-        HttpServer { router, connections, accepting }
+        HttpServer { router, connections, accepting, tls }
+    }
+
+    pub(crate) fn audit_with(&self, authorizer: &Arc<Authorizer>) {
+        if let Some(handshakes) = &self.tls {
+            handshakes.audit_with(authorizer);
+        }
     }
 
     pub(crate) fn close_connections(&self) {
@@ -71,7 +80,7 @@ impl Drop for HttpServer {
 
 async fn accept<E: Env>(
     env: E,
-    (socket, tls): (<E::Net as Net>::Listener, Option<TlsServer>),
+    (socket, tls): (<E::Net as Net>::Listener, Option<Arc<Handshakes>>),
     router: Router,
     connections: Arc<Connections>,
 ) {
@@ -96,15 +105,15 @@ async fn accept<E: Env>(
 
 async fn serve<E: Env>(
     env: E,
-    (conn, tls): (ConnOf<E>, Option<TlsServer>),
+    (conn, tls): (ConnOf<E>, Option<Arc<Handshakes>>),
     router: Router,
     activity: Arc<Activity>,
 ) {
     let address = conn.peer();
     let serving = async {
-        let (conn, certificate) = match &tls {
-            Some(server) => conn.accept_tls(server).await?,
-            None => (conn, None),
+        let Accepted { conn, certificate } = match &tls {
+            Some(handshakes) => handshakes.accept(&env, conn).await?,
+            None => Accepted::<E> { conn, certificate: None },
         };
         let peer = Peer { address, local: conn.local(), is_tls: tls.is_some(), certificate };
         let (reader, writer) = conn.split();

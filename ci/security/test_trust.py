@@ -66,7 +66,21 @@ def test_the_console_wants_the_certificate_and_the_password_that_its_listener_wa
     (tmp_path / "crl").write_bytes(cluster.authority.revocation_list(own))
     assert set_option(cluster.login(), "listener.name.both.ssl.crl.location", tmp_path / "crl")["error_code"] == 0
     with pytest.raises(OSError):
-        wait_until(lambda: not api.get("users"))
+        wait_until(lambda: not api.open("GET", "/livez"))
+    wait_until(lambda: any("Listener:http" in line and "revoked" in line for line in cluster.logs().splitlines()))
+
+
+def test_a_certificate_for_monitoring_gets_the_metrics_and_not_the_console(new_cluster, tmp_path):
+    trusted, monitoring = tmp_path / "trusted.pem", pki.make(tmp_path, "CN=monitoring", is_authority=True)
+    own = {"listener.name.http.ssl.client.auth": "required", "listener.name.http.ssl.truststore.location": trusted}
+    cluster = new_cluster({**HTTPS, **own, "http.client.listener": "SSL"})
+    trusted.write_text(monitoring.certificate_file.read_text() + cluster.authority.certificate_file.read_text())
+    node, authority = cluster.start().nodes[1], cluster.authority.certificate_file
+
+    scraper = Api(node, tls_context(authority, monitoring.issue("CN=node").pem))
+    assert [scraper.open("GET", path).status for path in ("/metrics", "/livez", "/api/session")] == [200, 200, 403]
+    user = cluster.authority.issue("CN=team", is_authority=True).issue("CN=a")
+    assert Api(node, tls_context(authority, user.pem)).get("session")["node"]["user"] == "User:CN=a"
 
 
 def test_a_certificate_logs_in_to_the_console_of_a_listener_with_certificates(new_cluster):

@@ -101,6 +101,13 @@ impl NodeTls {
         Some(self.listeners.get(listener)?.credentials.load_full())
     }
 
+    /// Those of the listener that the HTTP listener stands for, if that asks for certificates.
+    pub(crate) fn credentials_behind_http(&self) -> Option<Arc<Credentials>> {
+        let model = self.listeners.get(HTTP)?.usage.model.as_ref()?;
+        self.credentials(&model.name)
+            .filter(|stores| stores.settings.client_auth != ClientAuth::None)
+    }
+
     /// The user of a certificate that the listener has verified.
     pub(crate) fn principal(
         &self,
@@ -271,9 +278,8 @@ impl ListenerTls {
 
     /// A broken keystore must not hold back a revocation.
     async fn reload_trust<E: Env>(&self, env: &E, layers: &Layers, listener: &str) {
-        let Ok(stores) = Stores::of(layers, listener, &self.usage) else { return };
-        let stores = Stores { own: stores.own.without_keystore(), ..stores };
-        if let Ok(new) = stores.open(env).await
+        let Ok(settings) = settings(layers, listener, &self.usage) else { return };
+        if let Ok(new) = open_stores(env, settings.without_keystore()).await
             && self.replace(new.with_keystore_of(&self.credentials.load())).is_ok()
         {
             info!(listener, "reloaded the truststore and the revocation lists");
@@ -358,57 +364,31 @@ async fn load<E: Env>(
     listener: &str,
     usage: &Usage,
 ) -> Result<Credentials, TlsError> {
-    Stores::of(layers, listener, usage)?.open(env).await
+    open_stores(env, settings(layers, listener, usage)?).await
 }
 
 async fn checksums<E: Env>(env: &E, layers: &Layers, listener: &str, usage: &Usage) -> Checksums {
+    let Ok(settings) = settings(layers, listener, usage) else { return Vec::new() };
+    let paths = Vec::from_iter(settings.named_paths());
+
     let mut found = Vec::new();
-    for path in Stores::of(layers, listener, usage).map(|stores| stores.paths()).unwrap_or_default()
-    {
-        found.push(checksum_of(env, &path).await);
+    for path in paths {
+        found.push(checksum_of(env, path).await);
     }
     found
 }
 
-/// The stores that a listener needs.
-struct Stores {
-    own: TlsSettings,
-    /// Those of its model, if that asks for certificates.
-    of_model: Option<TlsSettings>,
-}
+fn settings(layers: &Layers, listener: &str, usage: &Usage) -> Result<TlsSettings, TlsError> {
+    let Some(model) = &usage.model else {
+        return TlsSettings::of_listener(layers, listener, usage.has_login);
+    };
 
-impl Stores {
-    fn of(layers: &Layers, listener: &str, usage: &Usage) -> Result<Stores, TlsError> {
-        let Some(model) = &usage.model else {
-            return Ok(Stores {
-                own: TlsSettings::of_listener(layers, listener, usage.has_login)?,
-                of_model: None,
-            });
-        };
-        let of_model = TlsSettings::of_listener(layers, &model.name, model.has_login)?;
-        Ok(Stores {
-            own: TlsSettings::of_listener_like(layers, listener, &model.name)?,
-            of_model: (of_model.client_auth != ClientAuth::None)
-                .then(|| of_model.without_keystore()),
-        })
+    let of_model = TlsSettings::of_listener(layers, &model.name, model.has_login)?;
+    let mut own = TlsSettings::of_listener_like(layers, listener, &model.name)?;
+    if own.client_auth == ClientAuth::None && of_model.client_auth != ClientAuth::None {
+        own.client_auth = ClientAuth::Requested;
     }
-
-    fn paths(&self) -> Vec<String> {
-        self.of_model
-            .iter()
-            .chain([&self.own])
-            .flat_map(TlsSettings::named_paths)
-            .map(str::to_owned)
-            .collect()
-    }
-
-    async fn open<E: Env>(self, env: &E) -> Result<Credentials, TlsError> {
-        let own = open_stores(env, self.own).await?;
-        match self.of_model {
-            Some(settings) => Ok(own.limited_by(&open_stores(env, settings).await?)),
-            None => Ok(own),
-        }
-    }
+    Ok(own)
 }
 
 /// Warns of what will make handshakes fail, or protects less than it seems.

@@ -91,6 +91,11 @@ pub trait Conn: Send + 'static {
         async { Err(no_tls()) }
     }
 
+    /// The certificates in DER that the peer has sent behind its own. Only some of them may have been verified.
+    fn peer_intermediates(&self) -> Vec<Vec<u8>> {
+        Vec::new()
+    }
+
     /// The client's side of a TLS handshake with `host`. It may hang. If the server refuses the client's
     /// certificate, that may show only at the first read.
     fn connect_tls(

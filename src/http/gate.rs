@@ -27,7 +27,7 @@ pub(crate) enum Closed {
     )]
     NoTls,
     #[error(
-        "the listener for clients requires a certificate, and so does this port: use --http https://HOST:PORT and show one"
+        "the listener for clients requires a certificate, and so does this port: use --http https://HOST:PORT and show one that this listener trusts"
     )]
     NoCertificate,
     #[error(

@@ -97,6 +97,21 @@ impl Audit {
         }
     }
 
+    pub(crate) fn refused_handshake(
+        &self,
+        now: Instant,
+        listener: &str,
+        host: IpAddr,
+        reason: &str,
+    ) {
+        let principal = &Principal::anonymous().to_string();
+        let resource = &format!("Listener:{listener}");
+        self.refused(
+            now,
+            &Refusal { principal, host, api: "TLS", operation: LOGIN, resource, reason },
+        );
+    }
+
     /// All refusals since the start of the node.
     pub fn refusals(&self) -> u64 {
         self.state().total

@@ -110,6 +110,13 @@ impl Budget {
         Budget { all: Arc::new(Semaphore::new(all)), each, shares: Shares::default() }
     }
 
+    /// One peer leaves a core free. There are more threads than cores, so that the system shares these out while
+    /// several peers have long work.
+    pub fn of_threads(cores: usize) -> Budget {
+        let each = cores.saturating_sub(1).max(1);
+        Budget::new(Limit { all: 2 * each + 2, each })
+    }
+
     pub async fn take(&self, spender: &Spender) -> Turn {
         let of_share = self.share(spender).acquire_owned().await.expect(NEVER_CLOSED);
         let of_all = self.all.clone().acquire_owned().await.expect(NEVER_CLOSED);
@@ -151,11 +158,8 @@ impl<T> Shares<T> {
 }
 
 impl Threads {
-    /// One peer leaves a core free. There are more threads than cores, so that the system shares these out while
-    /// several peers have long work.
     pub fn new(cores: usize) -> Threads {
-        let each = cores.saturating_sub(1).max(1);
-        let budget = || Budget::new(Limit { all: 2 * each + 2, each });
+        let budget = || Budget::of_threads(cores);
         Threads {
             requests: budget(),
             logins: budget(),

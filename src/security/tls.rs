@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS12;
@@ -65,8 +65,6 @@ pub struct Credentials {
     pub settings: TlsSettings,
     own: Option<Arc<CertifiedKey>>,
     trust: Arc<Trust>,
-    /// The certificate of a client must satisfy this one, too.
-    second_trust: Option<Arc<Trust>>,
 }
 
 /// What a node's own certificate says.
@@ -110,20 +108,12 @@ impl Credentials {
         let trust = Trust::new(&trusted, revoked);
         match settings.trusted.first() {
             Some(source) if trust.is_empty() => Err(source.error("it has no trusted certificate")),
-            _ => Ok(Credentials { settings, own, trust: Arc::new(trust), second_trust: None }),
+            _ => Ok(Credentials { settings, own, trust: Arc::new(trust) }),
         }
     }
 
     pub(crate) fn with_keystore_of(self, other: &Credentials) -> Credentials {
         Credentials { own: other.own.clone(), ..self }
-    }
-
-    /// Asks clients for a certificate, and takes only one that `other` takes, too.
-    pub(crate) fn limited_by(mut self, other: &Credentials) -> Credentials {
-        if self.settings.client_auth == ClientAuth::None {
-            self.settings.client_auth = ClientAuth::Requested;
-        }
-        Credentials { second_trust: Some(other.trust.clone()), ..self }
     }
 
     pub fn server_config(&self) -> Result<ServerConfig, TlsError> {
@@ -171,7 +161,7 @@ impl Credentials {
 
     /// Whether a node with these credentials would accept one with `other`, apart from its host name.
     pub fn accepts(&self, other: &Credentials, now_ms: i64) -> bool {
-        let now = UnixTime::since_unix_epoch(Duration::from_millis(now_ms.max(0) as u64));
+        let now = unix_time(now_ms);
         let Some((leaf, chain)) = other.own.as_ref().and_then(|own| own.cert.split_first()) else {
             return false;
         };
@@ -179,6 +169,18 @@ impl Credentials {
         let is_valid = |role| self.trust.verify(&leaf, chain, role, now).is_ok();
         is_valid(Role::Server)
             && (self.settings.client_auth == ClientAuth::None || is_valid(Role::Client))
+    }
+
+    /// Judges a client's chain as a handshake would. Another handshake must have proved that it has the key.
+    pub(crate) fn trusts_client(
+        &self,
+        leaf: &[u8],
+        intermediates: Vec<Vec<u8>>,
+        now_ms: i64,
+    ) -> bool {
+        let Some(leaf) = Certificate::parse(leaf) else { return false };
+        let others = Vec::from_iter(intermediates.into_iter().map(CertificateDer::from));
+        self.trust.verify(&leaf, &others, Role::Client, unix_time(now_ms)).is_ok()
     }
 
     fn provider(&self) -> Arc<CryptoProvider> {
@@ -191,7 +193,6 @@ impl Credentials {
     fn verifier(&self) -> Arc<Verifier> {
         Arc::new(Verifier {
             trust: self.trust.clone(),
-            second_trust: self.second_trust.clone(),
             algorithms: default_provider().signature_verification_algorithms,
             requires_certificate: self.settings.client_auth == ClientAuth::Required,
             server_check: self.settings.server_check,
@@ -205,6 +206,10 @@ impl Credentials {
 )]
 fn default_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
+}
+
+fn unix_time(ms: i64) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(ms.max(0) as u64))
 }
 
 /// A line for each certificate of a kind that a handshake would refuse.

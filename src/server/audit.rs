@@ -12,6 +12,7 @@ use crate::security::audit::INTERVAL;
 pub(super) fn count_repeats<E: Env>(broker: &Arc<Broker<E>>, listeners: &Listeners) {
     let mut all = listeners.clients.iter().chain(&listeners.controllers);
     if !broker.authorizer().is_enabled()
+        && broker.tls().is_empty()
         && all.all(|it| listeners.protocol(&it.listener) == SecurityProtocol::Plaintext)
     {
         return;

@@ -15,7 +15,6 @@ use crate::api::{ClientInfo, ListenerInfo};
 use crate::env::clock::Clock;
 use crate::env::net::{Closer, Conn};
 use crate::env::{ConnOf, Env};
-use crate::security::audit::Refusal;
 use crate::security::budget::Spender;
 use crate::security::principal::Principal;
 
@@ -82,10 +81,12 @@ async fn encrypt<E: Env>(
         return Ok((conn, Principal::anonymous()));
     };
     let refuse = |reason: &str| {
-        let (principal, resource) =
-            (&Principal::anonymous().to_string(), &format!("Listener:{}", listener.name));
-        let refusal = Refusal { principal, host, api: "TLS", operation: "Login", resource, reason };
-        shared.broker.audit().refused(shared.env.clock().now(), &refusal);
+        shared.broker.audit().refused_handshake(
+            shared.env.clock().now(),
+            &listener.name,
+            host,
+            reason,
+        );
         CloseReason::Refused
     };
 

@@ -17,15 +17,15 @@ use super::node::Ready;
 use super::scrape::Scraper;
 use super::{ListenError, bind};
 use crate::broker::Broker;
-use crate::broker::tls::{self, NodeTls};
+use crate::broker::tls::NodeTls;
 use crate::config::builder::StartupConfig;
 use crate::config::http::HttpListener;
 use crate::config::layers::Layers;
 use crate::config::listener::{Endpoint, ListenerRole, Listeners};
 use crate::console::Console;
 use crate::env::Env;
-use crate::env::net::TlsServer;
 use crate::http::HttpServer;
+use crate::http::handshake::Handshakes;
 use crate::http::router::Router;
 
 /// In a `ListenError`. The names of Kafka's listeners are in upper case.
@@ -94,7 +94,7 @@ impl<E: Env> Monitor<E> {
     pub(super) async fn listen(
         &self,
         start: &StartupConfig,
-        stores: &NodeTls,
+        stores: &Arc<NodeTls>,
     ) -> Result<(), ListenError> {
         let configured = start.config.http_listener.as_ref();
         let listener = configured.or(self.supervisor.default_http.as_ref());
@@ -105,7 +105,8 @@ impl<E: Env> Monitor<E> {
             self.console.get_or_init(|| (console.clone(), ConsoleSettings::of(start, stores)));
             self.router.add_prefix("/", move |request| console.clone().respond(request));
         }
-        match self.listen_at(&start.listeners, &at, stores.server(tls::HTTP)).await {
+        let tls = Handshakes::new(stores, self.env.cores()).map(Arc::new);
+        match self.listen_at(&start.listeners, &at, tls).await {
             Err(error) if configured.is_none() => {
                 self.default_failure.get_or_init(|| error);
                 Ok(())
@@ -118,7 +119,7 @@ impl<E: Env> Monitor<E> {
         &self,
         listeners: &Listeners,
         at: &Endpoint,
-        tls: Option<TlsServer>,
+        tls: Option<Arc<Handshakes>>,
     ) -> Result<(), ListenError> {
         // Kafka's listeners do not listen yet, so the system may not refuse their ports.
         let mut others = listeners.clients.iter().chain(&listeners.controllers);
@@ -152,7 +153,8 @@ impl<E: Env> Monitor<E> {
     /// To be called when the broker exists, before it has any metadata.
     pub(super) fn on_broker(&self, broker: &Arc<Broker<E>>) {
         self.set_stage(Stage::WaitingForQuorum);
-        if self.server.get().is_some() {
+        if let Some(server) = self.server.get() {
+            server.audit_with(broker.authorizer());
             self.scraper.set_broker(broker);
             self.health.set_catch_up(catch_up_check(broker.clone()));
             let broker = broker.clone();

@@ -103,6 +103,10 @@ impl Conn for DynConn {
         self.0.split_closable()
     }
 
+    fn peer_intermediates(&self) -> Vec<Vec<u8>> {
+        self.0.peer_intermediates()
+    }
+
     async fn accept_tls(self, server: &TlsServer) -> Accepted {
         self.0.accept_tls(server).await
     }
@@ -163,6 +167,7 @@ trait ConnObject: Send {
     fn split(self: Box<Self>) -> (DynReader, DynWriter);
     fn split_closable(self: Box<Self>) -> (DynReader, DynWriter, Option<Closer>);
     fn accept_tls(self: Box<Self>, server: &TlsServer) -> Boxed<'_, Accepted>;
+    fn peer_intermediates(&self) -> Vec<Vec<u8>>;
     fn connect_tls<'a>(
         self: Box<Self>,
         client: &'a TlsClient,
@@ -187,6 +192,10 @@ impl<C: Conn> ConnObject for Erased<C> {
     fn split_closable(self: Box<Self>) -> (DynReader, DynWriter, Option<Closer>) {
         let (reader, writer, closer) = self.0.split_closable();
         (Box::new(reader), Box::new(writer), closer)
+    }
+
+    fn peer_intermediates(&self) -> Vec<Vec<u8>> {
+        self.0.peer_intermediates()
     }
 
     fn accept_tls(self: Box<Self>, server: &TlsServer) -> Boxed<'_, Accepted> {

@@ -162,6 +162,13 @@ impl Conn for TokioConn {
         Ok((TokioConn { stream: Half::Tls(session), ..self }, certificate))
     }
 
+    fn peer_intermediates(&self) -> Vec<Vec<u8>> {
+        match &self.stream {
+            Half::Plain(_) => Vec::new(),
+            Half::Tls(session) => session.peer_intermediates(),
+        }
+    }
+
     async fn connect_tls(self, client: &TlsClient, host: &str) -> io::Result<TokioConn> {
         let session = Session::connect(self.stream.into_plain(), client, host).await?;
         Ok(TokioConn { stream: Half::Tls(session), ..self })

@@ -101,6 +101,18 @@ impl Session {
         self.state().tls.peer_certificates()?.first().map(|der| der.to_vec())
     }
 
+    pub fn peer_intermediates(&self) -> Vec<Vec<u8>> {
+        let state = self.state();
+        state
+            .tls
+            .peer_certificates()
+            .into_iter()
+            .flatten()
+            .skip(1)
+            .map(|der| der.to_vec())
+            .collect()
+    }
+
     /// An end without TLS's closing message is an ordinary end: frames have lengths, and many clients send none.
     pub fn poll_read(&self, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut state = self.state();

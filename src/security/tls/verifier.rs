@@ -19,7 +19,6 @@ use super::trust::{Names, Role, Trust, refused};
 #[derive(Debug)]
 pub(super) struct Verifier {
     pub trust: Arc<Trust>,
-    pub second_trust: Option<Arc<Trust>>,
     pub algorithms: WebPkiSupportedAlgorithms,
     pub requires_certificate: bool,
     pub server_check: ServerCheck,
@@ -146,10 +145,7 @@ impl ClientCertVerifier for Verifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let leaf = parse(leaf)?;
-        for trust in [&self.trust].into_iter().chain(&self.second_trust) {
-            trust.verify(&leaf, others, Role::Client, now)?;
-        }
+        self.trust.verify(&parse(leaf)?, others, Role::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
