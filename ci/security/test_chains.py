@@ -150,6 +150,14 @@ def test_a_node_may_have_a_certificate_with_critical_policies(new_cluster):
     assert ottla("acl", "list", "-b", cluster.start().at("SSL"), "-Xsecurity.protocol=SSL", *stores, code=None).returncode == 0
 
 
+def test_a_node_warns_of_its_own_certificate_if_others_will_refuse_it(new_cluster):
+    cluster = new_cluster()
+    for_servers = x509.UnrecognizedExtension(Oid("2.16.840.1.113730.1.1"), b"\3\2\6\x40")
+    cluster.configure({"ssl.keystore.location": issue(cluster.authority, "CN=node", (for_servers, False)).pem})
+    cluster.start()
+    wait_until(lambda: "other nodes will refuse this certificate" in cluster.logs())
+
+
 def test_a_client_may_have_an_rsa_pss_key(one):
     own = one.authority.issue("CN=replaced")
     signer = ["-CA", one.authority.certificate_file, "-CAkey", one.authority.key_file]

@@ -1,6 +1,7 @@
 """Trust that is taken away stays away, at every port and over a restart."""
 
 import json
+import ssl
 
 import pki
 import pytest
@@ -33,6 +34,41 @@ def test_changed_files_are_noticed_without_a_signal(new_cluster, tmp_path):
     wait_until(lambda: cluster.connect().bearer(token)["error_code"] != 0)
     link.symlink_to(renewed.pem)
     wait_until(lambda: serial(cluster) == renewed.chain[0].serial_number)
+
+
+def test_a_broken_file_holds_back_no_change_of_another(new_cluster, tmp_path):
+    trusted, revoked, other = tmp_path / "trusted.pem", tmp_path / "crl", pki.make(tmp_path, "CN=other", is_authority=True)
+    cluster = new_cluster({"listener.name.ssl.ssl.truststore.location": trusted, "ssl.crl.location": revoked})
+    first, second, stranger = cluster.authority.issue("CN=a"), cluster.authority.issue("CN=b"), other.issue("CN=c")
+    trusted.write_text(cluster.authority.certificate_file.read_text() + other.certificate_file.read_text())
+    revoked.write_bytes(cluster.authority.revocation_list(first))
+    assert is_admitted(cluster.start(), stranger)
+
+    revoked.write_text("")
+    trusted.write_text(cluster.authority.certificate_file.read_text())
+    wait_until(lambda: not is_admitted(cluster, stranger))
+    assert not is_admitted(cluster, first) and is_admitted(cluster, second)
+
+    trusted.unlink()
+    revoked.write_bytes(cluster.authority.revocation_list(first, second))
+    wait_until(lambda: not is_admitted(cluster, second))
+    assert not is_admitted(cluster, stranger) and is_admitted(cluster, cluster.node_identity)
+
+
+def test_a_keystore_that_other_nodes_would_refuse_waits_for_the_truststore(new_cluster, tmp_path):
+    own, trusted, other = tmp_path / "own.pem", tmp_path / "trusted.pem", pki.make(tmp_path, "CN=other", is_authority=True)
+    cluster = new_cluster({"ssl.keystore.location": own, "ssl.truststore.location": trusted})
+    own.write_text(cluster.node_identity.pem.read_text())
+    trusted.write_text(cluster.authority.certificate_file.read_text())
+    address = ("127.0.0.1", cluster.start().listeners[1]["BOTH"])
+    before = ssl.get_server_certificate(address)
+
+    own.write_text(other.issue("CN=node").pem.read_text())
+    wait_until(lambda: "would refuse it" in cluster.logs())
+    assert ssl.get_server_certificate(address) == before
+
+    trusted.write_text(cluster.authority.certificate_file.read_text() + other.certificate_file.read_text())
+    wait_until(lambda: ssl.get_server_certificate(address) != before)
 
 
 def test_a_revocation_at_run_time_takes_effect_or_fails_also_over_a_restart(new_cluster, tmp_path):

@@ -1,15 +1,15 @@
 //! The certificates of a node: read at its start, and again when their options or their files change.
 //!
-//! A reload reaches new connections only. If it fails, the listener keeps what it has; a start fails instead.
+//! A reload reaches new connections only. A broken store keeps its last content; a start fails instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use tracing::{info, warn};
 
-use crate::client::security::{checksum_of, open_stores};
+use crate::client::security::{checksum_of, open_stores, reopen_stores};
 use crate::config::builder::StartupConfig;
 use crate::config::http::HttpListener;
 use crate::config::layers::Layers;
@@ -20,7 +20,7 @@ use crate::env::clock::Clock;
 use crate::env::net::{TlsClient, TlsServer};
 use crate::security::principal::Principal;
 use crate::security::tls::settings::{ClientAuth, TlsSettings};
-use crate::security::tls::{Credentials, TlsError};
+use crate::security::tls::{Credentials, Reopened, TlsError};
 
 /// The name of the HTTP listener here and in its options. Those of Kafka's listeners are in upper case.
 pub(crate) const HTTP: &str = "http";
@@ -43,8 +43,18 @@ struct ListenerTls {
     credentials: ArcSwap<Credentials>,
     /// From before the last load, whether that has succeeded or not.
     checksums: ArcSwap<Checksums>,
+    /// The stores of the files, while their keystore is not used because other nodes would refuse it.
+    staged: ArcSwapOption<Credentials>,
     server: Option<TlsServer>,
     client: Option<TlsClient>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// The operator has asked for it, by an option or a signal.
+    Request,
+    /// The file may have reached all nodes at once, and be meant for later.
+    ChangedFile,
 }
 
 #[derive(Default)]
@@ -84,7 +94,11 @@ impl NodeTls {
             let client = usage.connects.then(|| TlsClient::new(credentials.client_config()));
             report(&name, &usage, &credentials, env.clock().wall_ms());
             let credentials = ArcSwap::from_pointee(credentials);
-            listeners.insert(name, ListenerTls { usage, credentials, checksums, server, client });
+            let staged = ArcSwapOption::empty();
+            listeners.insert(
+                name,
+                ListenerTls { usage, credentials, checksums, staged, server, client },
+            );
         }
         Ok(NodeTls { listeners, loaded: start.layers.clone().into() })
     }
@@ -137,7 +151,7 @@ impl NodeTls {
         let mut has_changed = false;
         for (name, tls) in &self.listeners {
             if layers.broker().keys().any(|key| self.is_key_of(name, key)) {
-                tls.reload(env, layers, name)
+                tls.reload(env, layers, name, Cause::Request)
                     .await
                     .map_err(|error| ListenerTlsError { listener: name.clone(), error })?;
                 has_changed = true;
@@ -160,9 +174,14 @@ impl NodeTls {
             for (name, tls) in &self.listeners {
                 let seen = checksums(env, &layers, name, &tls.usage).await;
                 let is_steady = last_seen.insert(name, seen.clone()).as_ref() == Some(&seen);
-                if is_steady && seen != *tls.checksums.load_full() {
+                // With time, a staged certificate becomes valid or the old one expires.
+                let is_ripe = tls
+                    .staged
+                    .load_full()
+                    .is_some_and(|new| !tls.would_cut_off(&new, env.clock().wall_ms()));
+                if is_steady && (is_ripe || seen != *tls.checksums.load_full()) {
                     let loaded = self.loaded.lock().await;
-                    self.replace(env, &loaded, |due| due == name).await;
+                    self.replace(env, &loaded, Cause::ChangedFile, |due| due == name).await;
                 }
             }
         }
@@ -172,7 +191,7 @@ impl NodeTls {
     pub(crate) async fn reload<E: Env>(&self, env: &E, layers: &Layers) -> bool {
         let mut loaded = self.loaded.lock().await;
         *loaded = layers.clone();
-        self.replace(env, layers, |_| true).await
+        self.replace(env, layers, Cause::Request, |_| true).await
     }
 
     /// Reads the stores of the listeners whose dynamic options have changed, or are among `renewed`.
@@ -185,7 +204,10 @@ impl NodeTls {
         let keys = old.broker().keys().chain(layers.broker().keys());
         let changed = keys.filter(|key| old.broker().get(*key) != layers.broker().get(*key));
         let changed: Vec<&String> = changed.chain(renewed).collect();
-        self.replace(env, layers, |name| changed.iter().any(|key| self.is_key_of(name, key))).await;
+        self.replace(env, layers, Cause::Request, |name| {
+            changed.iter().any(|key| self.is_key_of(name, key))
+        })
+        .await;
     }
 
     /// Whether the listeners that `keys` belong to could follow `layers`. Kafka's rules guard against the wrong
@@ -238,6 +260,7 @@ impl NodeTls {
         &self,
         env: &E,
         layers: &Layers,
+        cause: Cause,
         is_due: impl Fn(&str) -> bool,
     ) -> bool {
         let mut is_complete = true;
@@ -245,9 +268,8 @@ impl NodeTls {
             if !is_due(listener) {
                 continue;
             }
-            if let Err(error) = tls.reload(env, layers, listener).await {
-                warn!(listener, %error, "cannot reload the certificates; the old ones stay in use");
-                tls.reload_trust(env, layers, listener).await;
+            if let Err(error) = tls.reload(env, layers, listener, cause).await {
+                warn!(listener, %error, "cannot reload the certificates; that store stays as it was");
                 is_complete = false;
             }
         }
@@ -256,34 +278,52 @@ impl NodeTls {
 }
 
 impl ListenerTls {
+    /// After an error, the stores that it does not concern are in use all the same.
     async fn reload<E: Env>(
         &self,
         env: &E,
         layers: &Layers,
         listener: &str,
+        cause: Cause,
     ) -> Result<(), TlsError> {
         let seen = checksums(env, layers, listener, &self.usage).await;
         self.checksums.store(Arc::new(seen));
+        self.staged.store(None);
 
-        let new = load(env, layers, listener, &self.usage).await?;
+        let settings = settings(layers, listener, &self.usage)?;
+        let old = self.credentials.load_full();
+        let Reopened { credentials: mut new, mut errors } =
+            reopen_stores(env, settings, old.clone()).await;
+
+        let now_ms = env.clock().wall_ms();
+        if cause == Cause::ChangedFile && self.would_cut_off(&new, now_ms) {
+            self.staged.store(Some(Arc::new(new.clone())));
+            new = new.with_keystore_of(&old);
+            errors.push(TlsError::new(
+                "the new keystore",
+                "nodes with this truststore would refuse it; first add its authority to all \
+                 truststores, or send SIGHUP to use it now",
+            ));
+        }
+
         self.replace(new.clone())?;
+        report(listener, &self.usage, &new, now_ms);
+        if let Some(error) = errors.into_iter().reduce(TlsError::and) {
+            return Err(error);
+        }
         info!(
             listener,
             subject = new.summary().map(|own| own.subject),
             "reloaded the certificates"
         );
-        report(listener, &self.usage, &new, env.clock().wall_ms());
         Ok(())
     }
 
-    /// A broken keystore must not hold back a revocation.
-    async fn reload_trust<E: Env>(&self, env: &E, layers: &Layers, listener: &str) {
-        let Ok(settings) = settings(layers, listener, &self.usage) else { return };
-        if let Ok(new) = open_stores(env, settings.without_keystore()).await
-            && self.replace(new.with_keystore_of(&self.credentials.load())).is_ok()
-        {
-            info!(listener, "reloaded the truststore and the revocation lists");
-        }
+    /// Whether other nodes would accept the present keystore, and not that of `new`. They are taken to have its trust.
+    fn would_cut_off(&self, new: &Credentials, now_ms: i64) -> bool {
+        self.usage.connects
+            && !new.accepts(new, now_ms)
+            && new.accepts(&self.credentials.load(), now_ms)
     }
 
     fn replace(&self, new: Credentials) -> Result<(), TlsError> {
@@ -400,6 +440,16 @@ fn report(listener: &str, usage: &Usage, credentials: &Credentials, now_ms: i64)
     }
     if usage.accepts && settings.client_auth != ClientAuth::None && !settings.has_truststore() {
         warn!(listener, "there is no truststore: every public authority may certify clients");
+    }
+    if usage.connects
+        && settings.client_auth != ClientAuth::None
+        && credentials.is_only_for_servers()
+    {
+        warn!(
+            listener,
+            "other nodes will refuse this certificate: its extendedKeyUsage, keyUsage or \
+             nsCertType is not for clients"
+        );
     }
     match credentials.summary().map(|it| (it.expires_at - now_ms / 1000).div_euclid(DAY)) {
         Some(..0) => warn!(listener, "the certificate has expired"),

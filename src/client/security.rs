@@ -99,13 +99,37 @@ pub(crate) async fn open_stores<E: Env>(
     env: &E,
     settings: TlsSettings,
 ) -> Result<tls::Credentials, TlsError> {
-    let mut files = BTreeMap::new();
-    for path in settings.paths() {
-        let bytes = env.disk().read_foreign(Path::new(path), FILE_BYTES_MAX + 1).await;
-        files.insert(path.to_owned(), bytes.map(Secret::new).map_err(|error| error.to_string()));
+    let files = StoreFiles::read(env, &settings).await;
+    env.offload(move || tls::Credentials::open(settings, &|path| files.get(path))).await
+}
+
+/// As `open_stores`. A store that is broken stays as it is in `old`.
+pub(crate) async fn reopen_stores<E: Env>(
+    env: &E,
+    settings: TlsSettings,
+    old: Arc<tls::Credentials>,
+) -> tls::Reopened {
+    let files = StoreFiles::read(env, &settings).await;
+    env.offload(move || old.reopen(settings, &|path| files.get(path))).await
+}
+
+/// The content or the error of each path.
+struct StoreFiles(BTreeMap<String, Result<Secret, String>>);
+
+impl StoreFiles {
+    async fn read<E: Env>(env: &E, settings: &TlsSettings) -> StoreFiles {
+        let mut files = BTreeMap::new();
+        for path in settings.paths() {
+            let bytes = env.disk().read_foreign(Path::new(path), FILE_BYTES_MAX + 1).await;
+            files
+                .insert(path.to_owned(), bytes.map(Secret::new).map_err(|error| error.to_string()));
+        }
+        StoreFiles(files)
     }
-    let read = move |path: &str| files[path].clone().map_err(io::Error::other);
-    env.offload(move || tls::Credentials::open(settings, &read)).await
+
+    fn get(&self, path: &str) -> io::Result<Secret> {
+        self.0[path].clone().map_err(io::Error::other)
+    }
 }
 
 /// A number that changes with the content of a file. Its times do not always, when a link is turned to another one.

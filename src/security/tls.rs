@@ -54,6 +54,10 @@ impl TlsError {
     pub(crate) fn new(key: &str, problem: impl Into<String>) -> TlsError {
         TlsError { what: key.to_owned(), problem: problem.into() }
     }
+
+    pub(crate) fn and(self, other: TlsError) -> TlsError {
+        TlsError { what: self.what, problem: format!("{}; {other}", self.problem) }
+    }
 }
 
 /// Gives the content of one of `TlsSettings::paths`.
@@ -67,6 +71,12 @@ pub struct Credentials {
     trust: Arc<Trust>,
 }
 
+pub(crate) struct Reopened {
+    pub credentials: Credentials,
+    /// Of the stores that stay as they were.
+    pub errors: Vec<TlsError>,
+}
+
 /// What a node's own certificate says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
@@ -78,38 +88,49 @@ pub struct Summary {
 
 impl Credentials {
     /// Takes some milliseconds for each encrypted store.
-    pub fn open(mut settings: TlsSettings, read: ReadFile<'_>) -> Result<Credentials, TlsError> {
-        let store = settings.store_password.as_ref().map(Secret::expose_text);
-        let key = settings.key_password.as_ref().map(Secret::expose_text);
-        let own = read_stores(&settings.own, Passwords { store, key, needs_keys: true }, read)?;
-        let identity = |source: &Source| certificate::identity(&own).map_err(|it| source.error(it));
-        let own = settings.own.last().map(identity).transpose()?.map(Arc::new);
+    pub fn open(settings: TlsSettings, read: ReadFile<'_>) -> Result<Credentials, TlsError> {
+        let own = read_identity(&settings, read)?;
+        let trusted = read_trusted(&settings, read)?;
+        let revoked = read_revoked(&settings, read)?;
+        Ok(Credentials::new(settings, own, &trusted, revoked))
+    }
 
-        let store = settings.trust_password.as_ref().map(Secret::expose_text);
-        let passwords = Passwords { store, ..Passwords::default() };
-        let mut trusted = read_stores(&settings.trusted, passwords, read)?;
-        let mut of_system = settings.system_authorities().iter();
-        let of_system =
-            of_system.find_map(|it| Store::read(read(it).ok()?.expose(), passwords).ok());
-        trusted.append(of_system.unwrap_or_default());
-        let revoked = match &settings.revoked {
-            Some(source) => {
-                Revoked::read(content(source, read)?.expose()).map_err(|it| source.error(it))?
-            }
-            None => Revoked::default(),
-        };
-        let trusted =
-            Vec::from_iter(trusted.trusted.iter().filter_map(|der| Certificate::parse(der)));
+    /// Each store that is broken keeps its last content, so that it holds back no change of the others.
+    pub(crate) fn reopen(&self, settings: TlsSettings, read: ReadFile<'_>) -> Reopened {
+        let own = read_identity(&settings, read);
+        let trusted = read_trusted(&settings, read);
+        let revoked = read_revoked(&settings, read);
+        let errors = [own.as_ref().err(), trusted.as_ref().err(), revoked.as_ref().err()];
+        let errors = errors.into_iter().flatten().cloned().collect();
+
+        let own = own.unwrap_or_else(|_| self.own.clone());
+        let trusted = trusted.unwrap_or_else(|_| self.trust.certificates());
+        let revoked = revoked.unwrap_or_else(|_| self.trust.revoked().clone());
+        Reopened { credentials: Credentials::new(settings, own, &trusted, revoked), errors }
+    }
+
+    fn new(
+        mut settings: TlsSettings,
+        own: Option<Arc<CertifiedKey>>,
+        trusted: &[CertificateDer<'_>],
+        revoked: Revoked,
+    ) -> Credentials {
+        let trusted = Vec::from_iter(trusted.iter().filter_map(|der| Certificate::parse(der)));
         let chain = own.iter().flat_map(|own| &own.cert).filter_map(|der| Certificate::parse(der));
         settings.warnings.extend(unsupported("keystore", &Vec::from_iter(chain)));
         if settings.has_truststore() {
             settings.warnings.extend(unsupported("truststore", &trusted));
         }
-        let trust = Trust::new(&trusted, revoked);
-        match settings.trusted.first() {
-            Some(source) if trust.is_empty() => Err(source.error("it has no trusted certificate")),
-            _ => Ok(Credentials { settings, own, trust: Arc::new(trust) }),
-        }
+
+        Credentials { settings, own, trust: Arc::new(Trust::new(&trusted, revoked)) }
+    }
+
+    /// Whether the extensions of the own certificate forbid a client to show it.
+    pub(crate) fn is_only_for_servers(&self) -> bool {
+        let leaf = self.own.as_ref().and_then(|own| Certificate::parse(own.cert.first()?));
+        leaf.is_some_and(|leaf| {
+            !leaf.x509.is_ca() && path::check_purpose(&leaf, Role::Client).is_err()
+        })
     }
 
     pub(crate) fn with_keystore_of(self, other: &Credentials) -> Credentials {
@@ -229,6 +250,44 @@ fn unsupported(store: &str, certificates: &[Certificate<'_>]) -> Vec<String> {
             format!("in the {store}, {problem}; peers with such certificates are refused")
         })
         .collect()
+}
+
+fn read_identity(
+    settings: &TlsSettings,
+    read: ReadFile<'_>,
+) -> Result<Option<Arc<CertifiedKey>>, TlsError> {
+    let Some(source) = settings.own.last() else { return Ok(None) };
+    let store = settings.store_password.as_ref().map(Secret::expose_text);
+    let key = settings.key_password.as_ref().map(Secret::expose_text);
+
+    let own = read_stores(&settings.own, Passwords { store, key, needs_keys: true }, read)?;
+    let identity = certificate::identity(&own).map_err(|problem| source.error(problem))?;
+    Ok(Some(Arc::new(identity)))
+}
+
+fn read_trusted(
+    settings: &TlsSettings,
+    read: ReadFile<'_>,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let store = settings.trust_password.as_ref().map(Secret::expose_text);
+    let passwords = Passwords { store, ..Passwords::default() };
+    let Some(source) = settings.trusted.first() else {
+        let mut paths = settings.system_authorities().iter();
+        let of_system =
+            paths.find_map(|path| Store::read(read(path).ok()?.expose(), passwords).ok());
+        return Ok(of_system.unwrap_or_default().trusted);
+    };
+
+    let trusted = read_stores(&settings.trusted, passwords, read)?.trusted;
+    if trusted.iter().all(|der| Certificate::parse(der).is_none()) {
+        return Err(source.error("it has no trusted certificate"));
+    }
+    Ok(trusted)
+}
+
+fn read_revoked(settings: &TlsSettings, read: ReadFile<'_>) -> Result<Revoked, TlsError> {
+    let Some(source) = &settings.revoked else { return Ok(Revoked::default()) };
+    Revoked::read(content(source, read)?.expose()).map_err(|problem| source.error(problem))
 }
 
 fn read_stores(

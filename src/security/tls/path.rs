@@ -98,7 +98,7 @@ pub(super) fn check_extensions(certificate: &Certificate<'_>) -> Result<(), Stri
 }
 
 /// As in Java, the purposes of an authority do not limit those of its leaves.
-fn check_purpose(leaf: &Certificate<'_>, role: Role) -> Result<(), CertificateError> {
+pub(super) fn check_purpose(leaf: &Certificate<'_>, role: Role) -> Result<(), CertificateError> {
     let is_meant =
         leaf.x509.extensions().iter().all(|extension| match (extension.parsed_extension(), role) {
             (ParsedExtension::ExtendedKeyUsage(usage), Role::Client) => {

@@ -182,10 +182,6 @@ impl TlsSettings {
         self.own.iter().chain(&self.trusted).chain(&self.revoked).filter_map(Source::path)
     }
 
-    pub(crate) fn without_keystore(self) -> TlsSettings {
-        TlsSettings { own: Vec::new(), ..self }
-    }
-
     pub fn has_truststore(&self) -> bool {
         !self.trusted.is_empty()
     }

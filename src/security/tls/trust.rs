@@ -50,7 +50,7 @@ pub(super) enum Names {
 
 /// Issuers and serial numbers. The lists are the operator's files and can only take trust away, so neither their
 /// signatures nor their dates are checked.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Revoked(BTreeSet<(String, Vec<u8>)>);
 
 impl Revoked {
@@ -131,8 +131,12 @@ impl Trust {
         Trust { anchors, certificates, revoked, hints }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.certificates.is_empty()
+    pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
+        self.certificates.iter().cloned().map(CertificateDer::from).collect()
+    }
+
+    pub fn revoked(&self) -> &Revoked {
+        &self.revoked
     }
 
     pub fn verify(
