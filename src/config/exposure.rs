@@ -71,10 +71,12 @@ impl StartupConfig {
                 .find(|name| name.eq_ignore_ascii_case(named));
         }
 
+        let is_exposed = matches!(&self.config.http_listener, Some(HttpListener::On { at, .. }) if !is_loopback(at));
         let rank = |at: &&Endpoint| {
             let name = at.listener.as_str();
             [
                 !self.authenticates(name),
+                is_exposed && is_loopback(at),
                 name == listeners.inter_broker(),
                 is_loopback(at),
                 !listeners.protocol(name).has_sasl(),

@@ -326,3 +326,12 @@ fn the_http_listener_stands_for_a_listener_of_clients() {
     );
     assert_refused(file, "OTTLA_HTTP_CLIENT_LISTENER=other", "listeners has no other");
 }
+
+#[test]
+fn an_http_listener_on_the_network_does_not_stand_for_one_on_loopback() {
+    let file = "listeners=LOCAL://127.0.0.1:1,ALL://a:2\ninter.broker.listener.name=ALL\n\
+        listener.security.protocol.map=LOCAL:SASL_PLAINTEXT,ALL:SASL_SSL";
+    assert_eq!(new_node(file, "").unwrap().listener_behind_http(), Some("LOCAL"));
+    let exposed = new_node(file, "OTTLA_HTTP_LISTENER=https://0.0.0.0:3").unwrap();
+    assert_eq!(exposed.listener_behind_http(), Some("ALL"));
+}

@@ -16,6 +16,8 @@ pub(crate) struct Gate {
     pub certificate_names_user: bool,
     /// Nobody is served as anonymous.
     pub needs_login: bool,
+    /// The operator has chosen that listener, so its logins count at any address, and no other listener has a say.
+    pub is_named: bool,
     /// Where that listener is bound.
     pub addresses: Vec<IpAddr>,
 }
@@ -31,7 +33,7 @@ pub(crate) enum Closed {
     )]
     NoCertificate,
     #[error(
-        "without logins this port serves only the addresses of this node's Kafka listeners for clients"
+        "this port serves only the addresses of this node's Kafka listener for clients, unless http.client.listener names one with a login"
     )]
     OtherAddress,
 }
@@ -56,7 +58,10 @@ impl Gate {
         let local = request.local.ip().to_canonical();
         let is_bound =
             self.addresses.iter().any(|at| at.is_unspecified() || at.to_canonical() == local);
-        if !self.needs_login && !local.is_loopback() && !is_bound {
+        let is_local = !self.addresses.is_empty()
+            && self.addresses.iter().all(|at| at.to_canonical().is_loopback());
+        let takes_logins = self.needs_login && (self.is_named || !is_local);
+        if !takes_logins && !local.is_loopback() && !is_bound {
             return Err(Closed::OtherAddress);
         }
 
@@ -122,9 +127,17 @@ mod tests {
         };
         assert!(!is_served("10.0.0.1:1", "127.0.0.1", false));
         assert!(!is_served("10.0.0.1:1", "10.9.9.9", false));
-        assert!(is_served("10.0.0.1:1", "127.0.0.1", true));
+        assert!(!is_served("10.0.0.1:1", "127.0.0.1", true));
+        assert!(is_served("10.0.0.1:1", "10.9.9.9", true));
         assert!(is_served("[::ffff:10.0.0.1]:1", "10.0.0.1", false));
         assert!(is_served("10.0.0.1:1", "0.0.0.0", false));
         assert!(is_served("127.0.0.1:1", "10.0.0.1", false));
+    }
+
+    #[test]
+    fn accounts_of_a_listener_on_loopback_count_on_the_network_if_it_is_named() {
+        let addresses = vec![[127, 0, 0, 1].into()];
+        let gate = Gate { needs_login: true, is_named: true, addresses, ..Gate::default() };
+        assert_eq!(admit(&gate, "10.0.0.1:1", None, Some("a")), Ok(Some("a".to_owned())));
     }
 }

@@ -48,8 +48,6 @@ pub(super) struct ConsoleSettings {
     is_broker: bool,
     /// The listener that the HTTP listener stands for.
     listener: Option<String>,
-    /// The operator has chosen it, so no other listener has a say.
-    is_named: bool,
     gate: Gate,
 }
 
@@ -98,12 +96,12 @@ impl ConsoleSettings {
             needs_login: all
                 .filter(|name| !is_named || Some(*name) == listener)
                 .any(|name| start.authenticates(name)),
+            is_named,
             addresses: Vec::new(),
         };
         ConsoleSettings {
             is_broker: start.membership.is_broker,
             listener: listener.map(str::to_owned),
-            is_named,
             gate,
         }
     }
@@ -118,6 +116,12 @@ impl<E: Env> NodeBackend<E> {
     ) -> NodeBackend<E> {
         let for_clients = bound.iter().filter(|(name, _)| settings.listener.as_ref() == Some(name));
         settings.gate.addresses = for_clients.map(|(_, at)| at.ip()).collect();
+        if settings.gate.needs_login {
+            tracing::info!(
+                listener = settings.listener.as_deref(),
+                "the console has the logins of this listener"
+            );
+        }
         NodeBackend {
             broker: broker.clone(),
             logins: logins.clone(),
@@ -176,7 +180,7 @@ impl<E: Env> NodeBackend<E> {
 
 impl<E: Env> Backend for NodeBackend<E> {
     fn facts(&self) -> Facts {
-        let ConsoleSettings { is_broker, is_named, .. } = self.settings;
+        let is_broker = self.settings.is_broker;
         // Other brokers may protect more than this node does. Whether TLS needs a certificate, only they know.
         let protects = |code: i16| match is_broker {
             true => code >= SecurityProtocol::SaslPlaintext.code(),
@@ -185,7 +189,7 @@ impl<E: Env> Backend for NodeBackend<E> {
         let image = self.broker.image();
         let mut endpoints = image.brokers.values().flat_map(|broker| &broker.endpoints);
         let mut gate = self.settings.gate.clone();
-        gate.needs_login |= !is_named && endpoints.any(|at| protects(at.security_protocol));
+        gate.needs_login |= !gate.is_named && endpoints.any(|at| protects(at.security_protocol));
         let mechanisms = || self.accounts().into_iter().flat_map(|it| &it.settings.mechanisms);
         Facts {
             cluster_id: self.broker.cluster_id().to_owned(),
