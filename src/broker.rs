@@ -13,7 +13,6 @@ use self::open_connections::OpenConnections;
 use self::recently_fenced::RecentlyFenced;
 use self::telemetry::Telemetry;
 use self::tls::NodeTls;
-use self::turns::Turns;
 use crate::client::envelope::Caller;
 use crate::config::settings;
 use crate::controller::handle::ControllerHandle;
@@ -32,6 +31,7 @@ use crate::partition::Partition;
 use crate::peers::cluster::ClusterView;
 use crate::peers::meters::Meters;
 use crate::peers::on_demand::OnDemandTopics;
+use crate::peers::turns::Turns;
 use crate::queues::Queues;
 use crate::queues::share_partitions::SharePartitions;
 use crate::quorum::driver::Quorum;
@@ -60,7 +60,6 @@ pub mod registration;
 pub(crate) mod reload;
 pub(crate) mod telemetry;
 pub mod tls;
-pub(crate) mod turns;
 mod unconfirmed_leaders;
 
 #[deprecated = "use `coordination::coordinators`"]
@@ -176,6 +175,10 @@ impl<E: Env> Broker<E> {
 
     pub(crate) fn request_turns(&self, spender: Spender) -> Turns<'_, E> {
         Turns { env: self.env(), budget: &self.threads.requests, spender }
+    }
+
+    pub(crate) fn record_turns(&self, spender: Spender) -> Turns<'_, E> {
+        self.cluster.record_turns(spender)
     }
 
     pub(crate) fn login_turns(&self, address: IpAddr) -> Turns<'_, E> {

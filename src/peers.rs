@@ -7,3 +7,4 @@ pub(crate) mod contacts;
 pub(crate) mod meters;
 pub(crate) mod on_demand;
 pub(crate) mod peer_call;
+pub(crate) mod turns;

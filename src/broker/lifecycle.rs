@@ -43,7 +43,7 @@ use crate::replication::damaged_replicas::ReplicaRepair;
 use crate::replication::isr::IsrUpdates;
 use crate::replication::replica_fetchers::ReplicaFetchers;
 use crate::replication::scrubber;
-use crate::security::budget::Threads;
+use crate::security::budget::{Budget, Threads};
 use crate::storage::maintenance::DISK_FULL_RETRY_INTERVAL;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::storage::{Change, OnChange, Storage};
@@ -91,6 +91,7 @@ impl<E: Env> Broker<E> {
             node: NodeId(config.node_id),
             epoch: AtomicI64::new(-1),
             contacts: Mutex::default(),
+            record_threads: Budget::of_threads(env.cores()),
             metadata,
             controller,
             quorum,

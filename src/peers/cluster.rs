@@ -15,7 +15,9 @@ use crate::env::clock::Clock;
 use crate::metadata::handle::MetadataHandle;
 use crate::metadata::image::MetadataImage;
 use crate::peers::contacts::Contacts;
+use crate::peers::turns::Turns;
 use crate::quorum::driver::Quorum;
+use crate::security::budget::{Budget, Spender};
 use crate::types::{BrokerEpoch, NodeId};
 
 pub(crate) struct ClusterView<E: Env> {
@@ -30,6 +32,7 @@ pub(crate) struct ClusterView<E: Env> {
     pub peers: ConnectionPool<E>,
     pub settings: Arc<ArcSwap<Settings>>,
     pub contacts: Mutex<Contacts>,
+    pub record_threads: Budget,
 }
 
 impl<E: Env> ClusterView<E> {
@@ -44,6 +47,11 @@ impl<E: Env> ClusterView<E> {
 
     pub fn epoch(&self) -> BrokerEpoch {
         BrokerEpoch(self.epoch.load(Ordering::Relaxed))
+    }
+
+    /// For work on users' stored records, which must not hold up the node's own.
+    pub fn record_turns(&self, spender: Spender) -> Turns<'_, E> {
+        Turns { env: &self.env, budget: &self.record_threads, spender }
     }
 
     /// Whether this node is the only one of its cluster.

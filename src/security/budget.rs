@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::principal::Principal;
-use crate::types::Instant;
+use crate::types::{Instant, TopicId};
 
 /// Messages of a login above 8 KiB.
 pub(crate) const LARGE_LOGIN_FRAMES: Limit = Limit { all: 48, each: 16 };
@@ -52,6 +52,8 @@ pub(crate) enum Spender {
     Address(IpAddr),
     /// The assignments and patterns of groups, which belong to no single member.
     Groups,
+    /// The decoding of stored records, whose cost their writers decide.
+    Topic(TopicId),
 }
 
 pub(crate) struct Budget {

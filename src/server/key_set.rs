@@ -9,11 +9,11 @@ use arc_swap::ArcSwap;
 use tokio::sync::Mutex;
 use tracing::{info, warn};
 
-use crate::broker::turns::Turns;
 use crate::client::web::Resource;
 use crate::config::encoding;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::peers::turns::Turns;
 use crate::security::sasl::jwt::{Jwt, KeySet, Verified};
 use crate::security::sasl::settings::{BearerSettings, KEY_SET_URL};
 use crate::security::sasl::{LoginError, SettingError};

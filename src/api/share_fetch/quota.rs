@@ -53,7 +53,7 @@ pub(super) async fn acquire<E: Env>(
     let mut bytes = 0;
     for (_, result) in &mut results {
         if let Ok(delivered) = result {
-            delivered.trim(broker.env()).await;
+            delivered.trim(broker.record_turns(sender.ctx.client.spender())).await;
             bytes += delivered.bytes.end - delivered.bytes.start;
         }
     }

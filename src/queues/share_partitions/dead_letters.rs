@@ -33,6 +33,7 @@ use crate::protocol::messages::produce_request::{
 use crate::protocol::records::compression::Codec;
 use crate::protocol::wire::{Records, Text};
 use crate::queues::Queues;
+use crate::security::budget::Spender;
 use crate::types::Instant;
 use crate::types::cold::ColdCollect;
 
@@ -180,7 +181,8 @@ impl<'a, E: Env> LetterWriter<'a, E> {
         } else {
             let origin = origin.clone();
             let letters = letters.to_vec();
-            queues.env().offload(move || origin.batch(&letters, codec)).await
+            let turns = queues.cluster.record_turns(Spender::Topic(self.task.share.key.topic));
+            turns.run(move || origin.batch(&letters, codec)).await
         };
 
         // A broker closes the connection of too large a request, which would look like a passing failure.

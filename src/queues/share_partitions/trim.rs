@@ -12,6 +12,7 @@ use crate::delivery::window::acquire::Acquired;
 use crate::env::Env;
 use crate::log::read::FileSlice;
 use crate::partition::fetch::read_bytes;
+use crate::peers::turns::Turns;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions};
 
@@ -22,7 +23,7 @@ const SURPLUS_SHARE: i64 = 50;
 
 impl<E: Env> Delivered<E> {
     /// Changes nothing if the batches cannot be read. The member then finds the damage.
-    pub async fn trim(&mut self, env: &E) {
+    pub async fn trim(&mut self, turns: Turns<'_, E>) {
         let offsets = self.offsets.end - self.offsets.start;
         let surplus = offsets - acquired_among(&self.ranges, self.offsets.clone());
         let Range { start, end } = self.bytes;
@@ -45,7 +46,7 @@ impl<E: Env> Delivered<E> {
         let Ok(whole) = whole else { return };
 
         let ranges = self.ranges.clone();
-        let trimmed = env.offload(move || trim_batches(whole, &ranges)).await;
+        let trimmed = turns.run(move || trim_batches(whole, &ranges)).await;
         if let Some(trimmed) = trimmed.filter(|trimmed| (trimmed.len() as u64) < end - start) {
             self.bytes = 0..trimmed.len() as u64;
             self.source = BatchSource::Memory(trimmed);

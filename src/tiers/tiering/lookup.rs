@@ -16,6 +16,7 @@ use crate::partition::replica::LeadershipError;
 use crate::protocol::records::batch::Batch;
 use crate::remote::format::folder_of;
 use crate::remote::manifest::{Manifest, RemoteSegment};
+use crate::security::budget::Spender;
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::cold::ColdSort;
 use crate::types::{Instant, LeaderEpoch, Offset};
@@ -171,8 +172,8 @@ impl<E: Env> Tiering<E> {
                 .retain(|it| it.max_timestamp_ms() >= time_ms && it.next_offset() <= segment.end);
             if let Some(found) = self
                 .cluster
-                .env
-                .offload(move || batches.iter().find_map(|it| first_record(it, time_ms, start)))
+                .record_turns(Spender::Topic(partition.topic_id))
+                .run(move || batches.iter().find_map(|it| first_record(it, time_ms, start)))
                 .await
             {
                 return Ok(Some(found.into()));

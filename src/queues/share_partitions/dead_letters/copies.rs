@@ -10,6 +10,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::record::{Header, Record};
 use crate::queues::share_partitions::task::Task;
+use crate::security::budget::Spender;
 use crate::tiers::tiering::read::Wanted;
 use crate::types::Offset;
 
@@ -45,7 +46,8 @@ pub(super) async fn read<E: Env>(task: &Task<E>, offsets: Vec<i64>) -> Result<Co
 
     // A former leader may have truncated the file meanwhile.
     partition.end_offset_for(task.share.latest_epoch(), task.share.epoch).map_err(not_served)?;
-    Ok(task.queues.env().offload(move || decode(bytes, &offsets)).await)
+    let turns = task.queues.cluster.record_turns(Spender::Topic(partition.topic_id));
+    Ok(turns.run(move || decode(bytes, &offsets)).await)
 }
 
 fn decode(bytes: Bytes, offsets: &[i64]) -> Copies {
