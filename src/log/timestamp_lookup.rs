@@ -12,9 +12,10 @@ use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::FileKind;
 use crate::protocol::records::batch::Batch;
+use crate::protocol::records::iter::RecordTime;
 use crate::types::{LeaderEpoch, Offset};
 
-/// If a batch is larger after decompression, the result is its first offset.
+/// If the record lies further within its decompressed batch, the result is the first offset of that.
 const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 const BATCH_BYTES_MAX: u32 = 128 << 20;
 
@@ -168,19 +169,18 @@ pub(crate) fn first_record(
     timestamp_ms: i64,
     start: Offset,
 ) -> Option<OffsetAndTimestamp> {
-    let leader_epoch = batch.leader_epoch();
-    for record in batch.records(DECOMPRESSED_BYTES_MAX) {
-        let Ok(record) = record else {
-            // The records cannot be read, so the result is the beginning of the batch.
-            let (offset, timestamp_ms) = (batch.base_offset(), batch.max_timestamp_ms());
-            return Some(OffsetAndTimestamp { offset, timestamp_ms, leader_epoch });
-        };
-        let (offset, at_ms) = (batch.offset_of(&record), batch.timestamp_ms_of(&record));
-        if at_ms >= timestamp_ms && offset >= start {
-            return Some(OffsetAndTimestamp { offset, timestamp_ms: at_ms, leader_epoch });
-        }
-    }
-    None
+    let is_wanted =
+        |record: RecordTime| record.timestamp_ms >= timestamp_ms && record.offset >= start;
+    // If the records cannot be read, the result is the beginning of the batch.
+    let beginning =
+        RecordTime { offset: batch.base_offset(), timestamp_ms: batch.max_timestamp_ms() };
+
+    let found = batch.find_time(DECOMPRESSED_BYTES_MAX, &is_wanted).unwrap_or(Some(beginning))?;
+    Some(OffsetAndTimestamp {
+        offset: found.offset,
+        timestamp_ms: found.timestamp_ms,
+        leader_epoch: batch.leader_epoch(),
+    })
 }
 
 /// The largest timestamp of a closed segment, from the last entry of its time index. `None` if the index is

@@ -10,6 +10,7 @@ use super::batch::Batch;
 use super::compression::{Codec, CompressionError, Decompressor, decompress};
 use super::record::{Record, RecordError};
 use super::varint::{read_varint, read_varlong};
+use crate::types::Offset;
 
 /// The records of one batch, in order. Ends after the first error.
 pub struct RecordIter {
@@ -62,6 +63,44 @@ impl Iterator for RecordIter {
             self.state = State::Reading;
         }
         Some(result)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RecordTime {
+    pub offset: Offset,
+    pub timestamp_ms: i64,
+}
+
+impl Batch {
+    /// The first record that is wanted. Unlike `records`, it holds only a chunk of the batch in memory.
+    pub(crate) fn find_time(
+        &self,
+        decompressed_bytes_max: usize,
+        is_wanted: &dyn Fn(RecordTime) -> bool,
+    ) -> Result<Option<RecordTime>, RecordError> {
+        // Compaction leaves headers without records behind.
+        if self.record_count() == 0 {
+            return Ok(None);
+        }
+
+        let codec = self.codec().map_err(CompressionError::from)?;
+        let bytes_max = decompressed_bytes_max.max(self.body().len());
+        let mut source =
+            CompressedSource::new(Decompressor::new(codec, self.body(), bytes_max)?, u32::MAX);
+        for _ in 0..self.record_count() {
+            let summary = source.read_summary()?;
+            let record = RecordTime {
+                offset: Offset(
+                    self.base_offset().0.saturating_add(i64::from(summary.offset_delta)),
+                ),
+                timestamp_ms: self.timestamp_ms(summary.timestamp_delta),
+            };
+            if is_wanted(record) {
+                return Ok(Some(record));
+            }
+        }
+        Ok(None)
     }
 }
 
