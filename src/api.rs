@@ -124,6 +124,7 @@ pub struct ClientInfo {
     pub(crate) heartbeat: Mutex<Option<HeartbeatGuard>>,
     pub(crate) throttle: ConnectionThrottle,
     pub(crate) share_sessions: share_member::ConnectionSessions,
+    refused_batches: Mutex<produce::refusals::Refusals>,
     /// It never changes: a second login must be that of the same principal.
     principal: Principal,
 }
@@ -131,7 +132,16 @@ pub struct ClientInfo {
 impl ClientInfo {
     pub fn new(peer: SocketAddr, listener: ListenerInfo, principal: Principal) -> ClientInfo {
         let (software, heartbeat, throttle, share_sessions) = Default::default();
-        ClientInfo { peer, listener, software, heartbeat, throttle, share_sessions, principal }
+        ClientInfo {
+            peer,
+            listener,
+            software,
+            heartbeat,
+            throttle,
+            share_sessions,
+            refused_batches: Mutex::default(),
+            principal,
+        }
     }
 
     pub(crate) fn spender(&self) -> Spender {

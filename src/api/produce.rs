@@ -24,6 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::decompression::InlineStep;
+use self::refusals::Sequences;
 use super::authorization::TopicRef;
 use super::error::{self, ProduceFailure, versions};
 use super::{ReceivedRequest, RequestContext, RequestError, Response, ResponseEncoder, Stage};
@@ -56,6 +57,7 @@ use crate::types::TopicId;
 use crate::types::{Instant, ProducerId, ProducerIdAndEpoch};
 
 mod decompression;
+pub(super) mod refusals;
 
 /// Only this client may write to Kafka's internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
@@ -74,7 +76,8 @@ pub(super) fn handle<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
     let mut pending = submit(&ctx, request);
     // The client id shares memory with the frame, which must be freed for the next requests.
     let ctx = RequestContext { client_id: None, ..ctx };
-    let next = move |ctx: RequestContext<E>, pending: PendingProduce<E>| {
+    let next = move |ctx: RequestContext<E>, mut pending: PendingProduce<E>| {
+        pending.excuse_gaps(&ctx);
         pending.count(ctx.broker.meters());
         match has_response {
             true => {
@@ -138,6 +141,7 @@ struct PendingPartition<E: Env> {
     index: i32,
     /// Of its records.
     bytes: u32,
+    sequences: Option<Sequences>,
     outcome: Outcome<E>,
 }
 
@@ -273,16 +277,18 @@ impl<E: Env> Submission<'_, E> {
         let partitions = requested
             .into_iter()
             .map(|partition| {
-                let bytes = match &partition.records {
-                    Some(Records::Bytes(bytes)) => bytes.len() as u32,
-                    Some(Records::Placeholder(_)) | None => 0,
+                let records: &[u8] = match &partition.records {
+                    Some(Records::Bytes(bytes)) => bytes,
+                    Some(Records::Placeholder(_)) | None => &[],
                 };
+                let bytes = records.len() as u32;
+                let sequences = Sequences::of(records);
                 let outcome = found
                     .map_err(ProduceFailure::from)
                     .and_then(|topic| self.partition(topic, partition.index, partition.records));
                 let outcome =
                     outcome.unwrap_or_else(|failure| Outcome::Failed(Box::new(failure), None));
-                PendingPartition { index: partition.index, bytes, outcome }
+                PendingPartition { index: partition.index, bytes, sequences, outcome }
             })
             .collect();
         let response = TopicProduceResponse {
@@ -369,6 +375,23 @@ impl<E: Env> PendingProduce<E> {
                 traffic.add(Traffic::Produces, topic.partitions.len() as u64);
                 topic.partitions.iter().for_each(|partition| partition.count(traffic));
             });
+        }
+    }
+
+    /// To be called when all records are appended or refused, and before the next request of the connection.
+    fn excuse_gaps(&mut self, ctx: &RequestContext<E>) {
+        let mut refusals =
+            ctx.client.refused_batches.lock().expect("nothing panics while it holds them");
+        for topic in &mut self.topics {
+            for partition in &mut topic.partitions {
+                let Some((id, batch)) = topic.id.zip(partition.sequences) else { continue };
+                let code =
+                    partition.outcome.failure().map_or(ErrorCode::None, |failure| failure.code);
+                let code = refusals.on_batch((id, partition.index), batch, code);
+                if let Outcome::Failed(failure, _) = &mut partition.outcome {
+                    failure.code = code;
+                }
+            }
         }
     }
 
