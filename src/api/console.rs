@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use self::scan::{ScanRequest, Scanned};
+use self::scan::{Details, ScanRequest, Scanned};
 use super::meter;
 use super::offloaded::poll_offloaded;
 use super::{
@@ -91,6 +91,7 @@ pub(crate) enum Call {
     /// The times of the batches at these topics, partitions and offsets.
     Times(Vec<(String, i32, i64)>),
     Samples,
+    DetailedScan(ScanRequest),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -106,6 +107,7 @@ pub(crate) enum Answer {
     Scan(Scanned),
     Times(Vec<Option<i64>>),
     Samples(Vec<Sample>),
+    DetailedScan(Scanned, Details),
 }
 
 impl Call {
@@ -137,7 +139,12 @@ pub(crate) async fn serve<E: Env>(
             let (response, pause_ms) = respond(broker, caller, frame).await?;
             return Ok(Reply { pause_ms, answer: Answer::Kafka(response.into()) });
         }
-        Call::Scan(request) => return scan::serve(broker, caller, request).await,
+        Call::Scan(request) => {
+            return scan::serve(broker, caller, request, |scanned, _| Answer::Scan(scanned)).await;
+        }
+        Call::DetailedScan(request) => {
+            return scan::serve(broker, caller, request, Answer::DetailedScan).await;
+        }
         Call::Times(places) => {
             let (access, mut times) = (access("Console"), Vec::with_capacity(places.len()));
             for (topic, index, offset) in places {

@@ -1,6 +1,7 @@
 //! The results of a search as a file: whole records, or counts.
 //!
 //! **Invariant.** A file that lacks something ends with a broken connection, so no browser takes it for complete.
+//! What is known to be left out before it begins, as behind an open transaction, is in its name and in a header.
 
 use std::io;
 use std::time::Duration;
@@ -23,6 +24,9 @@ mod format;
 
 const RECORDS_PER_STEP: usize = 10_000;
 const CHUNK_BYTES: usize = 256 << 10;
+/// For so long the response waits for a first record, so that an error can still have a status.
+const HEAD_WAIT_MS: i64 = 5000;
+const WARNING_HEADER: &str = "ottla-warning";
 /// The pause after a step that a quota has kept empty.
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -51,13 +55,24 @@ pub(super) async fn serve(
         (Format::Csv, None) => "\u{feff}topic,partition,offset,timestamp,key,value,headers\r\n",
         (Format::Csv, Some(_)) => "\u{feff}value,count\r\n",
     };
-    // The error of the first step still gets a status.
+
+    let ends_ms = cluster.backend.now_ms() + HEAD_WAIT_MS;
     export.step(&*cluster.backend).await?;
+    while export.search.records.is_empty()
+        && !export.is_done()
+        && cluster.backend.now_ms() < ends_ms
+    {
+        export.step(&*cluster.backend).await?;
+    }
+
+    let warnings = export.warnings();
+    let mark = if export.search.notes.is_empty() { "" } else { ".partial" };
     let (kind, extension) = match format {
         Format::Jsonl => ("application/jsonl", "jsonl"),
         Format::Csv => ("text/csv; charset=utf-8", "csv"),
     };
-    let name = format!("attachment; filename=\"{}.{extension}\"", export.search.selection.topic);
+    let name =
+        format!("attachment; filename=\"{}{mark}.{extension}\"", export.search.selection.topic);
     let ((chunks, body), backend) = (Body::channel(), cluster.backend.clone());
     cluster.backend.spawn(
         cluster.spender(),
@@ -73,6 +88,9 @@ pub(super) async fn serve(
     let mut response = response(StatusCode::OK, kind, body);
     let name = HeaderValue::try_from(name).expect("the name of a topic that exists is ASCII");
     response.headers_mut().insert(CONTENT_DISPOSITION, name);
+    for line in warnings.into_iter().filter_map(|line| HeaderValue::try_from(line).ok()) {
+        response.headers_mut().append(WARNING_HEADER, line);
+    }
     Ok(response)
 }
 
@@ -104,6 +122,19 @@ impl Output<'_> {
 }
 
 impl Export {
+    fn is_done(&self) -> bool {
+        self.remaining == 0 || self.search.is_done()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let Search { notes, totals, .. } = &self.search;
+        let skipped = totals
+            .skip_reason
+            .iter()
+            .map(|reason| format!("the filter has no result for some records: {reason}"));
+        notes.iter().chain(&totals.type_mismatch).cloned().chain(skipped).collect()
+    }
+
     /// The first step is done.
     async fn send(&mut self, mut output: Output<'_>, backend: &dyn Backend) {
         loop {
@@ -111,7 +142,7 @@ impl Export {
                 output.write(self.format.record(&self.search.selection.topic, &found)).await;
             }
             output.flush().await;
-            if self.remaining == 0 || self.search.is_done() {
+            if self.is_done() {
                 break;
             }
             if let Err(problem) = self.step(backend).await {
@@ -136,6 +167,15 @@ impl Export {
             backend.sleep(RETRY).await;
         }
         self.remaining -= search.records.len();
-        Ok(())
+
+        // An empty file would say that no record matches.
+        let totals = &search.totals;
+        let unjudged = totals.skip_reason.as_ref().filter(|_| totals.skipped == totals.read);
+        match unjudged.or(totals.type_mismatch.as_ref()) {
+            Some(why) if search.is_done() && totals.matched == 0 => {
+                Err(Problem::invalid(format!("the filter could match no record: {why}")))
+            }
+            _ => Ok(()),
+        }
     }
 }

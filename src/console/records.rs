@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use super::cluster::{CHANGE_MS, Cluster, Leaders, Place};
 use super::problem::{Outcome, Problem, check, only};
+use crate::api::console::scan::transactions::TransactionState;
 use crate::api::console::scan::{Field, Found};
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::client::offsets::Position;
@@ -28,10 +28,50 @@ use crate::types::cold::ColdCollect;
 pub(super) struct Produce {
     topic: String,
     partition: Option<i32>,
-    key: Option<String>,
-    value: Option<String>,
+    key: Option<Content>,
+    value: Option<Content>,
     #[serde(default)]
-    headers: Vec<(String, String)>,
+    headers: Vec<(Content, Option<Content>)>,
+}
+
+/// As a download writes it.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "a key, a value or a header is a string, or an object with base64")]
+enum Content {
+    Text(String),
+    Binary { base64: String },
+}
+
+#[derive(Serialize)]
+pub(super) struct Produced {
+    partition: i32,
+    offset: i64,
+}
+
+#[derive(Serialize)]
+pub(super) struct Record {
+    partition: i32,
+    offset: i64,
+    timestamp_ms: i64,
+    key: Option<ShownField>,
+    value: Option<ShownField>,
+    headers: Vec<ShownHeader>,
+    header_count: usize,
+    /// `None` if it is committed, or of no transaction.
+    transaction: Option<TransactionState>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum ShownField {
+    Text { size: usize, text: String },
+    Binary { size: usize, base64: String },
+}
+
+#[derive(Serialize)]
+struct ShownHeader {
+    name: ShownField,
+    value: Option<ShownField>,
 }
 
 pub(super) fn position(text: &str) -> Outcome<Position> {
@@ -85,29 +125,57 @@ pub(super) fn text_of(field: &Field) -> Option<&str> {
     }
 }
 
-pub(super) fn to_json(found: &Found) -> Value {
-    let field = |field: &Field| match text_of(field) {
-        Some(text) => json!({ "size": field.size, "text": text }),
-        None => json!({ "size": field.size, "base64": STANDARD.encode(&field.bytes) }),
-    };
-    let header = |(name, value): &(Field, Option<Field>)| json!({ "name": field(name), "value": value.as_ref().map(field) });
-    json!({
-        "partition": found.partition,
-        "offset": found.offset,
-        "timestamp_ms": found.timestamp_ms,
-        "key": found.key.as_ref().map(field),
-        "value": found.value.as_ref().map(field),
-        "headers": Vec::from_iter(found.headers.iter().map(header)),
-        "header_count": found.header_count,
-    })
+impl Record {
+    pub fn new(found: &Found, transaction: Option<TransactionState>) -> Record {
+        let show = |field: &Field| match text_of(field) {
+            Some(text) => ShownField::Text { size: field.size, text: text.to_owned() },
+            None => ShownField::Binary { size: field.size, base64: STANDARD.encode(&field.bytes) },
+        };
+        let headers = found
+            .headers
+            .iter()
+            .map(|(name, value)| ShownHeader { name: show(name), value: value.as_ref().map(show) });
+
+        Record {
+            partition: found.partition,
+            offset: found.offset,
+            timestamp_ms: found.timestamp_ms,
+            key: found.key.as_ref().map(show),
+            value: found.value.as_ref().map(show),
+            headers: headers.collect(),
+            header_count: found.header_count,
+            transaction,
+        }
+    }
 }
 
-pub(super) async fn produce(cluster: &Cluster, form: Produce) -> Outcome<Value> {
+impl Content {
+    fn into_bytes(self) -> Outcome<Bytes> {
+        match self {
+            Content::Text(text) => Ok(text.into()),
+            Content::Binary { base64 } => STANDARD
+                .decode(base64)
+                .map(Bytes::from)
+                .map_err(|error| Problem::invalid(format!("the base64 is invalid: {error}"))),
+        }
+    }
+}
+
+pub(super) async fn produce(cluster: &Cluster, form: Produce) -> Outcome<Produced> {
+    let key = form.key.map(Content::into_bytes).transpose()?;
+    let value = form.value.map(Content::into_bytes).transpose()?;
+    let mut headers = Vec::new();
+    for (name, value) in form.headers {
+        headers.push(Header {
+            key: name.into_bytes()?,
+            value: value.map(Content::into_bytes).transpose()?,
+        });
+    }
+
     let (partitions, now_ms) =
         (cluster.topic(&form.topic).await?.partitions, cluster.backend.now_ms());
     let count = partitions.len().max(1) as u32;
-    let chosen =
-        form.key.as_ref().map_or(now_ms as u32 % count, |key| partition_of(key.as_bytes(), count));
+    let chosen = key.as_deref().map_or(now_ms as u32 % count, |key| partition_of(key, count));
     let index = form.partition.unwrap_or(chosen as i32);
     let partition = partitions.iter().find(|it| it.partition_index == index);
     let leader = partition
@@ -116,15 +184,9 @@ pub(super) async fn produce(cluster: &Cluster, form: Produce) -> Outcome<Value> 
     if leader < 0 {
         return Err(Problem::unavailable(format!("partition {index} has no leader")));
     }
-    let header =
-        |(key, value): (String, String)| Header { key: key.into(), value: Some(value.into()) };
+
     let mut batch = BatchBuilder::new(BatchOptions::default());
-    batch.push(NewRecord {
-        timestamp_ms: now_ms,
-        key: form.key.map(Bytes::from),
-        value: form.value.map(Bytes::from),
-        headers: form.headers.into_iter().map(header).collect(),
-    });
+    batch.push(NewRecord { timestamp_ms: now_ms, key, value, headers });
     let partition_data =
         vec![PartitionProduceData { index, records: Some(Records::Bytes(batch.build())) }];
     let topic_data = vec![TopicProduceData {
@@ -137,5 +199,5 @@ pub(super) async fn produce(cluster: &Cluster, form: Produce) -> Outcome<Value> 
     let responses = cluster.change(Some(leader), &request).await?.responses;
     let result = only(responses.into_iter().flat_map(|it| it.partition_responses))?;
     check(result.error_code, result.error_message.as_ref())?;
-    Ok(json!({ "partition": index, "offset": result.base_offset }))
+    Ok(Produced { partition: index, offset: result.base_offset })
 }

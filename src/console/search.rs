@@ -6,35 +6,34 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
-use super::Boxed;
+use self::cursor::Cursor;
 use super::cluster::{Cluster, Leaders, leaders_of};
-use super::problem::{Outcome, Problem, check};
-use super::records::{self, position, resolve};
-use crate::admin::join_all;
-use crate::api::console::scan::{Found, GROUPS_MAX, Range, ScanRequest, Scanned, Totals};
-use crate::api::console::{Answer, Call};
-use crate::client::offsets::Position;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::wire::Text;
+use super::problem::{Outcome, Problem};
+use super::records::Record;
+use crate::api::console::scan::Found;
+use crate::api::console::scan::transactions::Uncommitted;
 use crate::search::Query;
 use crate::security::budget::{Budget, CONSOLE_SEARCHES};
 use crate::types::cold::ColdSort;
+
+mod cursor;
+mod newest;
+mod ranges;
+mod step;
 
 /// How long a step waits for its turn.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(1);
 /// A response leaves after so long, so that the page shows progress.
 const RESPONSE_MS: i64 = 250;
-const SCAN_TIME_MAX: Duration = Duration::from_secs(10);
+/// A response with so many bytes of records takes no further step.
+const RESPONSE_BYTES: usize = 512 << 10;
 const RECORDS_DEFAULT: usize = 100;
 const RECORDS_MAX: usize = 1000;
 const FIELD_BYTES_DEFAULT: usize = 2 << 10;
 const FIELD_BYTES_MAX: usize = 1 << 20;
-/// Without a position, the partitions share so many of their last offsets.
-const NEWEST: usize = 100;
+const WARNINGS_MAX: usize = 10;
 
 #[derive(Deserialize)]
 pub(super) struct Selection {
@@ -45,6 +44,9 @@ pub(super) struct Selection {
     pub count_by: Option<String>,
     #[serde(default)]
     pub follow: bool,
+    /// A tail that is behind passes over records.
+    #[serde(default)]
+    skip_ahead: bool,
     #[serde(default)]
     uncommitted: bool,
     pub limit: Option<usize>,
@@ -57,25 +59,65 @@ pub(super) struct Continuation {
     cursor: Option<Cursor>,
 }
 
-#[derive(Deserialize, Serialize)]
-struct Cursor {
-    now_ms: i64,
-    /// Those that were read last are at the end.
-    ranges: Vec<Range>,
+#[derive(Serialize)]
+pub(super) struct Step {
+    records: Vec<Record>,
+    counts: Vec<Count>,
+    totals: Totals,
+    #[serde(flatten)]
+    progress: Progress,
+    remaining: i64,
+    /// Nothing could be read, so the client should pause.
+    is_idle: bool,
+    is_text_search: bool,
+    warnings: Vec<String>,
+    cursor: Option<Cursor>,
+    /// Begins the next page back.
+    older: Option<Cursor>,
+}
+
+#[derive(Serialize)]
+struct Count {
+    value: String,
+    count: u64,
+}
+
+#[derive(Default, Serialize)]
+pub(super) struct Totals {
+    pub read: u64,
+    read_bytes: u64,
+    pub matched: u64,
+    pub skipped: u64,
+    not_json: u64,
+    pub skip_reason: Option<String>,
+    pub type_mismatch: Option<String>,
+}
+
+/// In offsets.
+#[derive(Default, Serialize)]
+struct Progress {
+    advanced: i64,
+    passed_over: i64,
+    /// Behind open transactions.
+    held_back: i64,
 }
 
 pub(super) struct Search {
     cluster: Cluster,
     pub selection: Selection,
+    is_text_search: bool,
     cursor: Cursor,
+    older: Option<Cursor>,
     leaders: Leaders,
     pub records: Vec<Found>,
+    uncommitted: Uncommitted,
     pub counts: BTreeMap<String, u64>,
-    totals: Totals,
-    /// The offsets that were passed.
-    advanced: i64,
+    pub totals: Totals,
+    progress: Progress,
     /// Why partitions were not read.
     pub warnings: Vec<String>,
+    /// What the result lacks although nothing has failed.
+    pub notes: Vec<String>,
 }
 
 pub(super) async fn serve(
@@ -83,7 +125,7 @@ pub(super) async fn serve(
     searches: &Budget,
     selection: Selection,
     Continuation { cursor }: Continuation,
-) -> Outcome<Value> {
+) -> Outcome<Step> {
     let spender = cluster.spender();
     let _turn = tokio::select! {
         biased;
@@ -92,209 +134,136 @@ pub(super) async fn serve(
             return Err(Problem::busy("searches", CONSOLE_SEARCHES));
         }
     };
-    let (limit, bytes) = (
-        selection.limit.unwrap_or(RECORDS_DEFAULT),
-        selection.field_bytes.unwrap_or(FIELD_BYTES_DEFAULT),
-    );
+
+    let limit = selection.limit.unwrap_or(RECORDS_DEFAULT);
+    let bytes = selection.field_bytes.unwrap_or(FIELD_BYTES_DEFAULT);
     if !(1..=RECORDS_MAX).contains(&limit) || bytes > FIELD_BYTES_MAX {
         let line =
             format!("limit is from 1 to {RECORDS_MAX}, and field_bytes at most {FIELD_BYTES_MAX}");
         return Err(Problem::invalid(line));
     }
+
     let ends_ms = cluster.backend.now_ms() + RESPONSE_MS;
-    let mut search = Search::open(cluster, selection, cursor).await?;
-    // Records leave at once, so that a response has those of one step at most.
-    while search.step(limit, Some(bytes)).await?
-        && search.records.is_empty()
-        && cluster.backend.now_ms() < ends_ms
-    {}
-    search.records.cold_sort_by_key(|it| (it.timestamp_ms, it.partition, it.offset));
-    let ranges = search.cursor.ranges.iter();
-    let remaining =
-        ranges.filter_map(|it| it.end?.checked_sub(it.offset)).fold(0, i64::saturating_add);
-    Ok(json!({
-        "records": Vec::from_iter(search.records.iter().map(records::to_json)),
-        "counts": Vec::from_iter(search.counts.iter().map(|(value, count)| json!({ "value": value, "count": count }))),
-        "totals": search.totals,
-        "advanced": search.advanced,
-        "remaining": remaining,
-        "warnings": search.warnings,
-        "cursor": (!search.is_done()).then_some(&search.cursor),
-    }))
+    let mut search = Search::new(cluster, selection).await?;
+    match cursor {
+        Some(cursor) => search.resume(cursor, limit).await,
+        None => search.find_ranges(Some(limit)).await?,
+    }
+    search.replace_done_ranges();
+
+    let mut is_idle = true;
+    while search.step(limit.saturating_sub(search.records.len()), Some(bytes)).await? {
+        is_idle = false;
+        if search.has_response(limit) || cluster.backend.now_ms() >= ends_ms {
+            break;
+        }
+    }
+    Ok(search.into_step(is_idle))
 }
 
 impl Search {
+    /// Without a position and a limit, it reads all.
     pub async fn begin(cluster: &Cluster, selection: Selection) -> Outcome<Search> {
-        Search::open(cluster, selection, None).await
-    }
+        let limit = selection.limit;
+        let mut search = Search::new(cluster, selection).await?;
 
-    async fn open(
-        cluster: &Cluster,
-        mut selection: Selection,
-        cursor: Option<Cursor>,
-    ) -> Outcome<Search> {
-        selection.filter.take_if(|text| text.trim().is_empty());
-        selection.count_by.take_if(|text| text.trim().is_empty());
-        let now_ms = cluster.backend.now_ms();
-        Query::compile(selection.filter.as_deref(), selection.count_by.as_deref(), now_ms)
-            .map_err(|error| Problem::invalid(error.to_string()))?;
-        let mut leaders = leaders_of(&[cluster.topic(&selection.topic).await?]);
-        leaders.retain(|(_, index), _| selection.partition.is_none_or(|it| it == *index));
-        if leaders.is_empty() {
-            return Err(Problem::not_found("the topic has no such partition"));
-        }
-        let mut search = Search {
-            cluster: cluster.clone(),
-            selection,
-            cursor: Cursor { now_ms, ranges: vec![] },
-            leaders,
-            records: vec![],
-            counts: BTreeMap::new(),
-            totals: Totals::default(),
-            advanced: 0,
-            warnings: vec![],
-        };
-        match cursor {
-            Some(cursor) => search.cursor = cursor,
-            None => search.find_ranges().await?,
-        }
+        search.find_ranges(limit).await?;
+        search.replace_done_ranges();
         Ok(search)
-    }
-
-    async fn find_ranges(&mut self) -> Outcome<()> {
-        let Selection { from, follow, uncommitted, .. } = &self.selection;
-        let from = from.as_deref().map(position).transpose()?;
-        let found =
-            resolve(&self.cluster, &self.leaders, from.unwrap_or(Position::Start), !uncommitted)
-                .await;
-        let share =
-            NEWEST.div_ceil(found.values().filter(|(start, end)| start < end).count().max(1));
-        for (&(_, partition), &(start, end)) in &found {
-            let offset = if from.is_some() { start } else { start.max(end - share as i64) };
-            self.cursor.ranges.push(Range { partition, offset, end: (!follow).then_some(end) });
-        }
-        self.cursor.ranges.retain(|range| !range.is_done());
-        let mut missing = self.leaders.keys().filter(|place| !found.contains_key(place));
-        if let Some((_, first)) = missing.next() {
-            let more = match missing.count() {
-                0 => String::new(),
-                count => format!(" and {count} more"),
-            };
-            self.warnings
-                .push(format!("left out, because no leader answers: partition {first}{more}"));
-        }
-        Ok(())
     }
 
     pub fn is_done(&self) -> bool {
         self.cursor.ranges.is_empty()
     }
 
-    /// Lets each leader read once, and take its share of `limit`. Returns whether one of them got further.
-    pub async fn step(&mut self, limit: usize, field_bytes_max: Option<usize>) -> Outcome<bool> {
-        let topic = Text::new(&self.selection.topic);
-        let mut by_leader = BTreeMap::<i32, Vec<Range>>::new();
-        for range in &self.cursor.ranges {
-            let leader = self.leaders.get(&(topic.clone(), range.partition));
-            let leader =
-                *leader.ok_or_else(|| Problem::invalid("the cursor is that of another search"))?;
-            by_leader.entry(leader).or_default().push(*range);
+    async fn new(cluster: &Cluster, mut selection: Selection) -> Outcome<Search> {
+        selection.filter.take_if(|text| text.trim().is_empty());
+        selection.count_by.take_if(|text| text.trim().is_empty());
+        if selection.skip_ahead && (!selection.follow || selection.count_by.is_some()) {
+            return Err(Problem::invalid("skip_ahead needs follow, and no count_by"));
         }
-        if let Some(ranges) = by_leader.remove(&-1) {
-            self.warn(format!("partition {} has no leader", ranges[0].partition));
+
+        let now_ms = cluster.backend.now_ms();
+        let is_text_search =
+            Query::compile(selection.filter.as_deref(), selection.count_by.as_deref(), now_ms)
+                .map(|query| query.is_text_search())
+                .map_err(|error| Problem::invalid(error.to_string()))?;
+
+        let mut leaders = leaders_of(&[cluster.topic(&selection.topic).await?]);
+        leaders.retain(|(_, index), _| selection.partition.is_none_or(|wanted| wanted == *index));
+        if leaders.is_empty() {
+            return Err(Problem::not_found("the topic has no such partition"));
         }
-        let (count, cluster) = (by_leader.len(), self.cluster.clone());
-        let mut calls: Vec<Boxed<'_, _>> = Vec::new();
-        for (at, (leader, ranges)) in by_leader.into_iter().enumerate().take(limit) {
-            let request = ScanRequest {
-                topic: self.selection.topic.clone(),
-                ranges,
-                filter: self.selection.filter.clone(),
-                count_by: self.selection.count_by.clone(),
-                now_ms: self.cursor.now_ms,
-                records_max: limit / count + usize::from(at < limit % count),
-                field_bytes_max,
-                read_committed: !self.selection.uncommitted,
-            };
-            calls.push(Box::pin(cluster.send_within(
-                Some(leader),
-                Call::Scan(request),
-                SCAN_TIME_MAX,
-            )));
-        }
-        let mut reached = BTreeMap::new();
-        for answer in join_all(calls).await {
-            match answer {
-                Ok(Answer::Scan(scanned)) => self.add(scanned, &mut reached).await?,
-                Ok(_) => {
-                    return Err(Problem::unavailable("a broker runs another version of Ottla"));
-                }
-                Err(problem) => self.warn(problem.line),
-            }
-        }
-        for range in &mut self.cursor.ranges {
-            let offset = reached.get(&range.partition).copied().unwrap_or(range.offset);
-            let passed = offset.min(range.end.unwrap_or(offset)).saturating_sub(range.offset);
-            (self.advanced, range.offset) = (self.advanced.saturating_add(passed), offset);
-        }
-        self.cursor.ranges.retain(|range| !range.is_done());
-        self.cursor.ranges.cold_sort_by_key(|range| reached.contains_key(&range.partition));
-        Ok(!reached.is_empty() && !self.is_done())
+
+        Ok(Search {
+            cluster: cluster.clone(),
+            selection,
+            is_text_search,
+            cursor: Cursor { now_ms, ranges: Vec::new(), backward: None },
+            older: None,
+            leaders,
+            records: Vec::new(),
+            uncommitted: Uncommitted::new(),
+            counts: BTreeMap::new(),
+            totals: Totals::default(),
+            progress: Progress::default(),
+            warnings: Vec::new(),
+            notes: Vec::new(),
+        })
     }
 
-    async fn add(&mut self, scanned: Scanned, reached: &mut BTreeMap<i32, i64>) -> Outcome<()> {
-        if let Some(failure) = scanned.failure {
-            return Err(Problem::invalid(failure));
+    async fn resume(&mut self, cursor: Cursor, limit: usize) {
+        self.cursor = cursor;
+        let begins_page = self.is_done();
+
+        match &mut self.cursor.backward {
+            Some(backward) if begins_page => backward.newest.wanted = limit,
+            None if self.selection.skip_ahead => self.catch_up(limit).await,
+            _ => {}
         }
-        let mut out_of_range = Leaders::new();
-        for (partition, result) in scanned.reached {
-            let place = (Text::new(&self.selection.topic), partition);
-            match result.map_err(|code| (code, check(code, None))) {
-                Ok(offset) => drop(reached.insert(partition, offset)),
-                Err((code, _)) if code == ErrorCode::OffsetOutOfRange.code() => {
-                    out_of_range
-                        .extend(self.leaders.get(&place).map(|leader| (place.clone(), *leader)));
-                }
-                Err((_, Err(problem))) if problem.status != StatusCode::SERVICE_UNAVAILABLE => {
-                    return Err(problem);
-                }
-                Err(_) => self.warn(format!("partition {partition} is not served at the moment")),
-            }
-        }
-        for ((_, partition), (start, _)) in
-            resolve(&self.cluster, &out_of_range, Position::Start, false).await
-        {
-            if self.cursor.ranges.iter().all(|it| it.partition != partition || it.offset >= start) {
-                return Err(Problem::invalid(format!(
-                    "partition {partition} was truncated: search again"
-                )));
-            }
-            // Retention has overtaken the search.
-            reached.insert(partition, start);
-        }
-        self.records.extend(scanned.records);
-        scanned
-            .counts
-            .into_iter()
-            .for_each(|(value, count)| *self.counts.entry(value).or_default() += count);
-        if self.counts.len() > GROUPS_MAX {
-            let line = format!(
-                "there are more than {GROUPS_MAX} different values: count by something coarser"
-            );
-            return Err(Problem::invalid(line));
-        }
-        let Totals { read, read_bytes, matched, skipped, skip_reason } = scanned.totals;
-        let sums = &mut self.totals;
-        (sums.read, sums.read_bytes) = (sums.read + read, sums.read_bytes + read_bytes);
-        (sums.matched, sums.skipped) = (sums.matched + matched, sums.skipped + skipped);
-        sums.skip_reason = sums.skip_reason.take().or(skip_reason);
-        Ok(())
     }
 
-    /// A page shows a few.
+    /// Forward, records leave at once. A page of the newest ones takes many small steps.
+    fn has_response(&self, limit: usize) -> bool {
+        if self.cursor.backward.is_none() {
+            return self.is_done() || !self.records.is_empty();
+        }
+        self.records.len() >= limit
+            || self.records.iter().map(Found::bytes).sum::<usize>() >= RESPONSE_BYTES
+    }
+
+    fn into_step(mut self, is_idle: bool) -> Step {
+        self.records.cold_sort_by_key(|found| (found.timestamp_ms, found.partition, found.offset));
+        let record = |found: &Found| {
+            Record::new(found, self.uncommitted.get(&(found.partition, found.offset)).copied())
+        };
+        let goes_on = !self.is_done();
+
+        Step {
+            records: self.records.iter().map(record).collect(),
+            counts: self.counts.into_iter().map(|(value, count)| Count { value, count }).collect(),
+            totals: self.totals,
+            progress: self.progress,
+            remaining: self.cursor.remaining(),
+            is_idle,
+            is_text_search: self.is_text_search,
+            warnings: [self.warnings, self.notes].concat(),
+            cursor: goes_on.then_some(self.cursor),
+            older: self.older,
+        }
+    }
+
     fn warn(&mut self, line: String) {
-        if self.warnings.len() < 3 && !self.warnings.contains(&line) {
-            self.warnings.push(line);
-        }
+        add_line(&mut self.warnings, line);
+    }
+
+    fn note(&mut self, line: String) {
+        add_line(&mut self.notes, line);
+    }
+}
+
+fn add_line(lines: &mut Vec<String>, line: String) {
+    if lines.len() < WARNINGS_MAX && !lines.contains(&line) {
+        lines.push(line);
     }
 }

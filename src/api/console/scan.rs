@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::transactions::{TransactionState, Uncommitted};
 use super::{Answer, CLIENT_ID, Reply, respond};
 use crate::api::meter;
 use crate::broker::Broker;
@@ -26,6 +27,8 @@ use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{Records, Text};
 use crate::search::{Candidate, Query, Verdict};
 use crate::types::cold::ColdCollect;
+
+pub(crate) mod transactions;
 
 /// The last version that names topics.
 const FETCH_VERSION: i16 = 12;
@@ -80,6 +83,18 @@ pub(crate) struct Scanned {
     pub failure: Option<String>,
 }
 
+/// Apart from `Scanned`, whose encoding older releases rely on.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Details {
+    /// Of the records that were read, by partition.
+    pub latest_ms: BTreeMap<i32, i64>,
+    /// A part of the skipped records.
+    pub not_json: u64,
+    pub type_mismatch: Option<String>,
+    /// Of the records that a page shows.
+    pub uncommitted: Uncommitted,
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Totals {
     pub read: u64,
@@ -108,6 +123,15 @@ pub(crate) struct Field {
     pub size: usize,
 }
 
+impl Found {
+    /// About its memory.
+    pub fn bytes(&self) -> usize {
+        let headers = self.headers.iter().flat_map(|(name, value)| [Some(name), value.as_ref()]);
+        let fields = headers.chain([self.key.as_ref(), self.value.as_ref()]).flatten();
+        ITEM_BYTES + fields.map(|field| field.bytes.len() + ITEM_BYTES).sum::<usize>()
+    }
+}
+
 impl Range {
     pub fn is_done(&self) -> bool {
         self.end.is_some_and(|end| self.offset >= end)
@@ -118,14 +142,47 @@ pub(super) async fn serve<E: Env>(
     broker: &Arc<Broker<E>>,
     caller: &Caller,
     request: ScanRequest,
+    answer: fn(Scanned, Details) -> Answer,
 ) -> Result<Reply, ErrorCode> {
+    let (partitions, mut pause_ms) = fetch(broker, caller, &request).await?;
+    let (scanned, mut details) = scan_in_time(broker, caller, &request, partitions, pause_ms > 0);
+
+    if !details.uncommitted.is_empty() {
+        let ranges = transactions::ranges_of(&details.uncommitted);
+        let committed = ScanRequest { ranges, read_committed: true, ..request };
+        let (partitions, next_pause_ms) = fetch(broker, caller, &committed).await?;
+
+        pause_ms = pause_ms.max(next_pause_ms);
+        for data in &partitions {
+            transactions::settle(&mut details.uncommitted, data);
+        }
+    }
+    Ok(Reply { pause_ms, answer: answer(scanned, details) })
+}
+
+/// Also returns the pause that a quota asks for.
+async fn fetch<E: Env>(
+    broker: &Arc<Broker<E>>,
+    caller: &Caller,
+    request: &ScanRequest,
+) -> Result<(Vec<PartitionData>, i32), ErrorCode> {
     let client_id = Some(Text::from(CLIENT_ID));
     let frame = encode_request(&mut Writer::new(), FETCH_VERSION, 0, client_id, &request.fetch());
     let frame = frame.map_err(|_| ErrorCode::InvalidRequest)?.to_bytes().slice(LENGTH_BYTES..);
+
     let (response, pause_ms) = respond(broker, caller, frame).await?;
     let (_, response) = decode_response::<FetchRequest>(response, FETCH_VERSION)
         .map_err(|_| ErrorCode::UnknownServerError)?;
-    let partitions = response.responses.into_iter().flat_map(|topic| topic.partitions).collect();
+    Ok((response.responses.into_iter().flat_map(|topic| topic.partitions).collect(), pause_ms))
+}
+
+fn scan_in_time<E: Env>(
+    broker: &Broker<E>,
+    caller: &Caller,
+    request: &ScanRequest,
+    partitions: Vec<PartitionData>,
+    is_throttled: bool,
+) -> (Scanned, Details) {
     let clock = broker.env().clock();
     let (ends_at, yields_at) = (clock.now().after(TIME_MAX), Cell::new(clock.now()));
     let is_late = || {
@@ -137,14 +194,14 @@ pub(super) async fn serve<E: Env>(
         now >= ends_at
     };
     let begun = clock.now();
-    let scanned = scan(&request, partitions, pause_ms > 0, &is_late);
+    let scanned = scan(request, partitions, is_throttled, &is_late);
     meter::on_worked(
         broker.client_throttle(),
         (caller.principal().name(), CLIENT_ID),
         begun,
         clock.now(),
     );
-    Ok(Reply { pause_ms, answer: Answer::Scan(scanned) })
+    scanned
 }
 
 impl ScanRequest {
@@ -183,18 +240,29 @@ fn scan(
     partitions: Vec<PartitionData>,
     is_throttled: bool,
     is_late: &dyn Fn() -> bool,
-) -> Scanned {
+) -> (Scanned, Details) {
     let (filter, count_by) = (request.filter.as_deref(), request.count_by.as_deref());
     let query = match Query::compile(filter, count_by, request.now_ms) {
         Ok(query) => query,
-        Err(error) => return Scanned { failure: Some(error.to_string()), ..Scanned::default() },
+        Err(error) => {
+            let failed = Scanned { failure: Some(error.to_string()), ..Scanned::default() };
+            return (failed, Details::default());
+        }
     };
     let ranges: BTreeMap<i32, Range> =
         request.ranges.iter().map(|it| (it.partition, *it)).cold_collect();
     let with_records = partitions.iter().filter(|it| !records_of(it).is_empty()).count();
     let share = request.records_max.div_ceil(with_records.max(1));
     let out = Scanned::default();
-    let mut scan = Scan { request, query, is_late, out, found_bytes: 0, is_over: false };
+    let mut scan = Scan {
+        request,
+        query,
+        is_late,
+        out,
+        details: Details::default(),
+        found_bytes: 0,
+        is_over: false,
+    };
     for data in &partitions {
         let Some(mut range) = ranges.get(&data.partition_index).copied() else { continue };
         if data.error_code != ErrorCode::None.code() {
@@ -216,7 +284,8 @@ fn scan(
             scan.out.reached.push((range.partition, Ok(range.offset)));
         }
     }
-    scan.out
+    scan.details.type_mismatch = scan.query.type_mismatch();
+    (scan.out, scan.details)
 }
 
 struct Scan<'a> {
@@ -224,6 +293,7 @@ struct Scan<'a> {
     query: Query,
     is_late: &'a dyn Fn() -> bool,
     out: Scanned,
+    details: Details,
     found_bytes: usize,
     is_over: bool,
 }
@@ -251,6 +321,9 @@ impl Scan<'_> {
             let header = batch.header();
             if aborted.is_committed(header) && !header.is_control() {
                 batch.verify_crc().map_err(|it| corrupt(range.offset, &it))?;
+                let is_in_doubt = header.is_transactional()
+                    && !request.read_committed
+                    && request.field_bytes_max > Some(0);
                 for record in batch.records(DECOMPRESSED_BYTES_MAX) {
                     let record = record.map_err(|it| corrupt(range.offset, &it))?;
                     let offset = header.offset_of(&record).0;
@@ -262,6 +335,7 @@ impl Scan<'_> {
                         return Ok(());
                     }
                     let (topic, timestamp_ms) = (&request.topic, header.timestamp_ms_of(&record));
+                    let kept = self.out.records.len();
                     self.take(Candidate {
                         topic,
                         partition,
@@ -269,6 +343,11 @@ impl Scan<'_> {
                         timestamp_ms,
                         record: &record,
                     })?;
+                    if is_in_doubt && self.out.records.len() > kept {
+                        self.details
+                            .uncommitted
+                            .insert((partition, offset), TransactionState::Pending);
+                    }
                 }
             }
             range.offset = range.offset.max(header.next_offset().0);
@@ -277,6 +356,9 @@ impl Scan<'_> {
     }
 
     fn take(&mut self, candidate: Candidate<'_>) -> Result<(), String> {
+        let latest_ms = self.details.latest_ms.entry(candidate.partition).or_insert(i64::MIN);
+        *latest_ms = candidate.timestamp_ms.max(*latest_ms);
+
         let totals = &mut self.out.totals;
         totals.read += 1;
         totals.read_bytes += candidate.record.size_bytes() as u64;
@@ -284,8 +366,13 @@ impl Scan<'_> {
         match self.query.evaluate(candidate).map_err(|error| error.to_string())? {
             Verdict::NoMatch => {}
             Verdict::Skipped(skip) => {
+                // What is no JSON has its own count, so any other reason says more.
+                let is_first_other = !skip.is_not_json() && totals.skipped == self.details.not_json;
+                if totals.skipped == 0 || is_first_other {
+                    totals.skip_reason = Some(self.query.explain(&skip));
+                }
                 totals.skipped += 1;
-                totals.skip_reason.get_or_insert_with(|| self.query.explain(&skip));
+                self.details.not_json += u64::from(skip.is_not_json());
             }
             Verdict::Match(group) if self.request.count_by.is_some() => {
                 totals.matched += 1;
@@ -319,20 +406,17 @@ impl Scan<'_> {
     fn keep(&mut self, candidate: Candidate<'_>) {
         let Candidate { partition, offset, timestamp_ms, record, .. } = candidate;
         let bytes_max = self.request.field_bytes_max;
-        let mut field = |bytes: &Bytes| {
+        let field = |bytes: &Bytes| {
             let kept = bytes.len().min(bytes_max.unwrap_or(usize::MAX));
-            self.found_bytes += kept + ITEM_BYTES;
             Field { bytes: bytes[..kept].to_vec(), size: bytes.len() }
         };
-        let (key, value) =
-            (record.key.as_ref().map(&mut field), record.value.as_ref().map(&mut field));
+        let (key, value) = (record.key.as_ref().map(field), record.value.as_ref().map(field));
         let headers = record.headers.iter();
         let header_count = headers.len();
         let headers = headers.take(bytes_max.map_or(usize::MAX, |_| HEADERS_MAX));
-        let headers =
-            headers.map(|it| (field(&it.key), it.value.as_ref().map(&mut field))).collect();
-        self.found_bytes += ITEM_BYTES;
+        let headers = headers.map(|it| (field(&it.key), it.value.as_ref().map(field))).collect();
         let found = Found { partition, offset, timestamp_ms, key, value, headers, header_count };
+        self.found_bytes += found.bytes();
         self.out.records.push(found);
     }
 }
@@ -382,7 +466,7 @@ mod tests {
             let mut found = vec![];
             while !request.ranges.is_empty() {
                 let partitions = request.ranges.iter().map(|it| fetched(it.partition, it.offset));
-                let step = scan(&request, partitions.collect(), false, &|| is_late);
+                let (step, _) = scan(&request, partitions.collect(), false, &|| is_late);
                 assert!(step.records.len() <= records_max && (from >= end || !step.reached.is_empty()));
                 found.extend(step.records.iter().map(|it| (it.partition, it.offset)));
                 for (partition, offset) in step.reached {

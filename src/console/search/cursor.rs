@@ -1,0 +1,69 @@
+//! The state of a search, which the client keeps. Pure.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::newest::{Newest, Pass};
+use crate::api::console::scan::Range;
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Cursor {
+    pub now_ms: i64,
+    /// Those that were read last are at the end.
+    pub ranges: Vec<Range>,
+    /// As JSON it would not fit into a request, with thousands of partitions.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "pack",
+        deserialize_with = "unpack"
+    )]
+    pub backward: Option<Backward>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Backward {
+    pub newest: Newest,
+    pub then: Then,
+}
+
+/// What comes after the page.
+#[derive(Deserialize, Serialize)]
+pub(super) enum Then {
+    OfferOlder,
+    Follow(Vec<Range>),
+    /// A live tail that is behind passes over the older records.
+    JumpTo(Vec<Range>),
+}
+
+impl Cursor {
+    /// `None` while it reads forward.
+    pub fn pass(&self) -> Option<Pass> {
+        self.backward.as_ref().map(|backward| backward.newest.pass)
+    }
+
+    pub fn remaining(&self) -> i64 {
+        let before = self.backward.as_ref().map_or(0, |backward| backward.newest.remaining());
+        before.saturating_add(offsets_in(&self.ranges))
+    }
+}
+
+pub(super) fn offsets_in(ranges: &[Range]) -> i64 {
+    ranges
+        .iter()
+        .filter_map(|range| range.end?.checked_sub(range.offset))
+        .fold(0, i64::saturating_add)
+}
+
+fn pack<S: Serializer>(backward: &Option<Backward>, out: S) -> Result<S::Ok, S::Error> {
+    let bytes = postcard::to_extend(backward, Vec::<u8>::new()).expect("a vector takes all");
+    out.serialize_str(&STANDARD.encode(bytes))
+}
+
+fn unpack<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Backward>, D::Error> {
+    let bytes = STANDARD.decode(String::deserialize(json)?).unwrap_or_default();
+    postcard::from_bytes(&bytes)
+        .map_err(|_| D::Error::custom("the cursor was changed: search again"))
+}
