@@ -6,11 +6,12 @@ use std::time::Duration;
 use clap::Args;
 use ottla::client::consumer::{ConsumedRecord, Consumer};
 use ottla::client::group::member::GroupConsumer;
-use ottla::client::offsets::{Isolation, PartitionOffsets, Partitions, Position};
-use ottla::client::{CallError, Client, Topic};
+use ottla::client::offsets::{PartitionOffsets, Partitions, Position};
+use ottla::client::{CallError, Client};
 use ottla::env::tokio::TokioEnv;
 use ottla::types::{Offset, TopicId};
 
+use self::ends::Bounds;
 use super::failure::Failure;
 use super::filter::{self, Filter};
 use super::output;
@@ -21,6 +22,7 @@ use super::session::{Flags, Session};
 use super::stop::StopSignals;
 use super::table::Printer;
 
+mod ends;
 mod share;
 
 /// How long one poll waits for records.
@@ -34,6 +36,7 @@ Examples:
   ottla consume greetings -e                             up to the current end
   ottla consume orders -o -10 -e -f '%p:%o %k %s\\n'      the last ten of each partition
   ottla consume orders -o @2026-01-31T08:00 --json       since a time, one JSON object a line
+  ottla consume orders -o @-2h --until @-1h              the hour before the last
   ottla consume orders -e --where 'value.total > 100'    only the records that match
   ottla consume orders payments -g billing               in a consumer group, from its committed offsets
   ottla consume jobs -g workers --share                  from a queue: each record goes to one member";
@@ -51,7 +54,7 @@ pub struct Arguments {
     group: Option<String>,
     /// The group is a share group: accept the printed records. Its options say where it starts
     #[arg(long, requires = "group")]
-    #[arg(conflicts_with_all = ["offset", "from_beginning", "partition", "uncommitted", "filter"])]
+    #[arg(conflicts_with_all = ["offset", "from_beginning", "partition", "uncommitted", "filter", "until"])]
     share: bool,
     /// Where to start; with --group, only in partitions without a committed offset
     #[arg(short, long, value_name = "POSITION", default_value = "start", value_parser = position)]
@@ -63,6 +66,9 @@ pub struct Arguments {
     /// Stop at the current end of each partition, instead of waiting for new records
     #[arg(short, long)]
     exit_at_end: bool,
+    /// Stop before this position in each partition, or at its current end if that comes first
+    #[arg(long, value_name = "POSITION", value_parser = position, allow_hyphen_values = true)]
+    until: Option<Position>,
     /// Stop after this many records
     #[arg(short, long, value_name = "N", short_alias = 'n', alias = "max-messages")]
     count: Option<u64>,
@@ -198,13 +204,19 @@ fn render(records: &[ConsumedRecord], format: &RecordFormat, is_json: bool) -> V
 
 impl Arguments {
     async fn open(&self, mut client: Client<TokioEnv>) -> Result<Source, Failure> {
+        ends::check_order(self.start(), self.until.unwrap_or(Position::End))?;
+
         let (mut assigned, mut ends) = (Vec::new(), Positions::new());
         for name in &self.topics {
             let what = format!("no records of topic '{name}'");
             let topic = client.retry(async |client| client.topic(name).await).await;
             has_partitions(&what, &topic.map_err(failed(&what))?, self.partitions())?;
-            let (topic, starts, topic_ends) =
-                self.find(&mut client, name).await.map_err(failed(&what))?;
+
+            let bounds = client.retry(async |client| Bounds::find(client, self, name).await).await;
+            let bounds = bounds.map_err(failed(&what))?;
+            bounds.warn_if_held_back();
+
+            let Bounds { topic, starts, ends: topic_ends, .. } = bounds;
             self.warn_if_out_of_range(name, &starts);
             ends.extend(topic_ends.into_iter().map(|(index, end)| ((topic.id, index), end)));
             assigned.push((topic, starts));
@@ -222,28 +234,10 @@ impl Arguments {
         if self.uncommitted {
             source.consumer().read_uncommitted();
         }
-        if self.exit_at_end {
+        if self.exit_at_end || self.until.is_some() {
             source.consumer().stop_at(ends);
         }
         Ok(source)
-    }
-
-    /// The topic, where to start in it, and where it ends.
-    async fn find(
-        &self,
-        client: &mut Client<TokioEnv>,
-        name: &str,
-    ) -> Result<(Topic, PartitionOffsets, PartitionOffsets), CallError> {
-        let isolation =
-            if self.uncommitted { Isolation::ReadUncommitted } else { Isolation::ReadCommitted };
-        let wanted = self.partitions();
-        let found = client.retry(async |client| {
-            let topic = client.topic(name).await?;
-            let starts = client.resolve_with(&topic, wanted, self.start(), isolation).await?;
-            let ends = client.resolve_with(&topic, wanted, Position::End, isolation).await?;
-            Ok((topic, starts, ends))
-        });
-        found.await
     }
 
     fn warn_if_out_of_range(&self, topic: &str, starts: &PartitionOffsets) {

@@ -46,6 +46,17 @@ async fn a_group_commits_only_what_was_printed() {
     assert_eq!(broker.run("consume t -g export -e").await, "late\nlate\n");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn reading_stops_before_the_end_position() {
+    let broker = Broker::start().await;
+    broker.write("produce t", "a\nb\nc\nd\n").await;
+
+    assert_eq!(broker.run("consume t -o 1 --until 3").await, "b\nc\n");
+    assert_eq!(broker.run("consume t --until @-1h").await, "");
+    assert_eq!(broker.run("consume t -g export --until -1").await, "a\nb\nc\n");
+    assert_eq!(broker.run("consume t -g export --until 99").await, "d\n");
+}
+
 async fn open_transaction(broker: &Broker, topic: &str) {
     let id = Text::from("open");
     let find = FindCoordinatorRequest {
@@ -96,6 +107,7 @@ async fn an_open_transaction_hides_records_from_committed_reads_only() {
     open_transaction(&broker, "t").await;
     broker.write("produce t", "a\nb\n").await;
     assert_eq!(broker.run("consume t -e -g billing").await, "before\n");
+    assert_eq!(broker.run("consume t --until 3").await, "before\n");
     assert_eq!(broker.run("consume t -e -o 3").await, "");
     assert_eq!(
         broker.run("consume t -e --uncommitted --from-beginning").await,
