@@ -167,7 +167,15 @@ pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> 
         // Every returned record that matches is printed, because the commit covers all of them.
         let mut records = match polled {
             Ok(records) => records,
-            Err(error) => break Err(failed(&what())(error)),
+            Err(error) => {
+                let what = source.consumer().damaged_at().map_or_else(what, |at| {
+                    format!(
+                        "reading {}-{} stopped at offset {}",
+                        at.name, at.partition, at.fetch_offset
+                    )
+                });
+                break Err(failed(&what)(error));
+            }
         };
         if let Some(Err(error)) = filter.as_mut().map(|filter| filter.apply(&mut records)) {
             break Err(Failure::Other(format!("{}: {error}", what())));

@@ -24,6 +24,7 @@ use crate::env::clock::Clock;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::fetch_response::FetchResponse;
+use crate::protocol::records::batch::Batch;
 use crate::protocol::records::record::Record;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicId};
 
@@ -62,6 +63,7 @@ pub struct Consumer<E: Env> {
     records: VecDeque<ConsumedRecord>,
     /// The batches of the last response whose timestamps the broker has set.
     log_append_batches: Vec<((TopicId, u32), Range<Offset>)>,
+    damaged_at: Option<FetchTarget>,
     needs_metadata_refresh: bool,
     failing_since: Option<Instant>,
     backoff: Backoff,
@@ -89,6 +91,7 @@ impl<E: Env> Consumer<E> {
             fetches: Vec::new(),
             records: VecDeque::new(),
             log_append_batches: Vec::new(),
+            damaged_at: None,
             needs_metadata_refresh: false,
             failing_since: None,
             backoff: Backoff::default(),
@@ -180,6 +183,11 @@ impl<E: Env> Consumer<E> {
         let key = (record.topic_id, record.partition);
         let mut batches = self.log_append_batches.iter();
         batches.any(|(partition, offsets)| *partition == key && offsets.contains(&record.offset))
+    }
+
+    /// Where the batch is for which `poll` has last returned [`CallError::Batch`] or [`CallError::Record`].
+    pub fn damaged_at(&self) -> Option<&FetchTarget> {
+        self.damaged_at.as_ref()
     }
 
     fn may_pass(&mut self, error: &CallError, now: Instant) -> bool {
@@ -339,10 +347,32 @@ impl<E: Env> Consumer<E> {
             self.last_epochs.remove(&target.key());
             return Ok(());
         }
+
+        let mut reached = target.fetch_offset;
+        let read = self.read_batches(target, fetched, &mut reached);
+        self.damaged_at =
+            read.is_err().then(|| FetchTarget { fetch_offset: reached, ..target.clone() });
+        read
+    }
+
+    /// `reached` is moved to each batch before that is read.
+    fn read_batches(
+        &mut self,
+        target: &FetchTarget,
+        fetched: &Fetched,
+        reached: &mut Offset,
+    ) -> Result<(), CallError> {
         let topic: Arc<str> = target.name.as_str().into();
         let mut aborted = AbortedTransactions::new(&fetched.aborted);
         let end = self.end_of(&target.key());
-        for batch in fetched.batches()? {
+        for (index, batch) in Batch::split_all(fetched.records.clone())?.into_iter().enumerate() {
+            *reached = batch.header().base_offset();
+            match batch.verify_crc() {
+                // The intact records come first. The next fetch begins with this batch.
+                Err(_) if index > 0 => break,
+                checked => checked?,
+            }
+
             self.positions.insert(target.key(), batch.header().next_offset().min(end));
             self.last_epochs.insert(target.key(), batch.header().leader_epoch());
             if !aborted.is_committed(batch.header()) || batch.header().is_control() {
