@@ -40,13 +40,18 @@ def write(topic: str, *records: bytes) -> dict[str, Any]:
     return {"acks": -1, "timeout_ms": 30_000, "topic_data": topics}
 
 
+def framed(request: bytes) -> bytes:
+    return struct.pack(">i", len(request)) + request
+
+
 def repeated(cluster: SecureCluster, api: str, version: int, body: dict[str, Any]) -> Act:
     flexible = version >= wire.APIS[api].flexible
-    frame = wire.request_header(wire.APIS[api].key, version, 1, "a", flexible) + wire.encode(api, version, body)
+    header = wire.request_header(wire.APIS[api].key, version, 1, "a", flexible)
+    frame = framed(header + wire.encode(api, version, body))
 
     def act() -> None:
         with contextlib.closing(cluster.login("bob")) as peer:
-            peer.send_frame(frame)
+            peer.send_bytes(frame)
             peer.receive_frame()
 
     return act
@@ -71,6 +76,23 @@ def large_batches(cluster: SecureCluster) -> Act:
 
 def many_batches(cluster: SecureCluster) -> Act:
     return repeated(cluster, "Produce", 9, write("bobs", *[compressed(900_000)] * 500))
+
+
+def large_requests(cluster: SecureCluster) -> Act:
+    return repeated(cluster, "Produce", 9, write("bobs", bytes(95 << 20)))
+
+
+def cheap_requests(cluster: SecureCluster) -> Act:
+    """Thousands at once, without a wait for their responses."""
+    frame = wire.request_header(3, 1, 1, "a", False) + wire.encode("Metadata", 1, {"topics": [{"name": "bobs"}]})
+    frames = framed(frame) * 2000
+
+    def act() -> None:
+        with contextlib.closing(cluster.login("bob")) as peer:
+            peer.send_bytes(frames)
+            peer.exactly((4 + len(peer.receive_frame())) * 1999)
+
+    return act
 
 
 def lookups(cluster: SecureCluster) -> Act:
@@ -119,7 +141,7 @@ def waiting(port: int, first_bytes: bytes) -> Act:
 def large_frames(cluster: SecureCluster) -> Act:
     body = wire.encode("ApiVersions", 3, {"client_software_name": "a", "client_software_version": "1"})
     frame = wire.request_header(18, 3, 1, "a", True) + body + bytes(500_000)
-    return waiting(cluster.listeners[1]["SASL"], struct.pack(">i", len(frame)) + frame)
+    return waiting(cluster.listeners[1]["SASL"], framed(frame))
 
 
 def handshakes(cluster: SecureCluster) -> Act:
@@ -142,6 +164,8 @@ SCENARIOS = {
     denied_topics: 32,
     large_batches: 32,
     many_batches: 32,
+    large_requests: 32,
+    cheap_requests: 32,
     lookups: 32,
     downloads: 8,
     console_logins: 160,

@@ -36,6 +36,11 @@ pub(crate) const STEP_TIME_MAX: Duration = Duration::from_millis(5);
 const DEMOTION_FACTOR: u32 = 100;
 const DEMOTION_MAX: Duration = Duration::from_secs(60);
 
+/// After this time on its thread, a connection lets the others run.
+pub(crate) const SLICE_TIME: Duration = Duration::from_micros(200);
+/// Each round costs a poll, so a longer pause would cost more than a part of the slice.
+const PAUSE_ROUNDS_MAX: usize = 32;
+
 const NEVER_CLOSED: &str = "nobody closes the semaphore";
 
 #[derive(Clone, Copy, Debug)]
@@ -86,6 +91,16 @@ pub(crate) struct Threads {
     demoted: Mutex<BTreeMap<Spender, Instant>>,
     /// The latest of these times in nanoseconds, which spares most requests the lock.
     demoted_until: AtomicU64,
+    cores: usize,
+    /// Each `Pause` holds a reference.
+    pauses: Shares<()>,
+}
+
+/// Of a connection that has used up its slice. It counts for its peer until it is dropped.
+pub(crate) struct Pause {
+    /// How often all other tasks of its thread run first.
+    pub rounds: usize,
+    _share: Arc<()>,
 }
 
 impl Spender {
@@ -168,7 +183,16 @@ impl Threads {
             nodes: budget(),
             demoted: Mutex::default(),
             demoted_until: AtomicU64::new(0),
+            cores: cores.max(1),
+            pauses: Shares::default(),
         }
+    }
+
+    /// In one round, the busy connections of a peer together get about one slice of each core.
+    pub fn pause(&self, spender: &Spender) -> Pause {
+        let share = self.pauses.get(spender, || ());
+        let rounds = Arc::strong_count(&share).div_ceil(self.cores).min(PAUSE_ROUNDS_MAX);
+        Pause { rounds, _share: share }
     }
 
     /// To be called after a step on a thread that serves connections. A request's size does not always show its cost.
@@ -241,5 +265,16 @@ mod tests {
             !threads.is_demoted(|| user("quick"), at(11))
                 && !threads.is_demoted(|| user("slow"), at(1010))
         );
+    }
+
+    #[test]
+    fn a_pause_grows_with_the_pausing_connections_of_its_own_peer() {
+        let threads = Threads::new(2);
+        let pauses = [(); 5].map(|()| threads.pause(&user("greedy")));
+        assert_eq!(pauses.each_ref().map(|pause| pause.rounds), [1, 1, 2, 2, 3]);
+        assert_eq!(threads.pause(&user("modest")).rounds, 1);
+
+        drop(pauses);
+        assert_eq!(threads.pause(&user("greedy")).rounds, 1);
     }
 }

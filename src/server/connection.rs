@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
+use self::slices::Slice;
 use super::Shared;
 use super::close_reason::CloseReason;
 use super::handshake::Established;
@@ -37,6 +38,7 @@ use crate::types::Instant;
 
 mod mute;
 mod renewal;
+mod slices;
 mod threads;
 
 /// The smallest buffer for a read. It grows while reads fill it, and shrinks again.
@@ -94,6 +96,7 @@ pub struct Connection<E: Env> {
     in_flight: VecDeque<InFlight<E>>,
     /// Taken for the answers that are being written.
     unsent_permits: Vec<MemoryPermit>,
+    slice: Slice,
     /// Counts this connection in the metrics.
     _metered: Arc<()>,
 }
@@ -166,12 +169,18 @@ impl<E: Env> Connection<E> {
             peer_finished: false,
             in_flight: VecDeque::new(),
             unsent_permits: Vec::new(),
+            slice: Slice::default(),
         }
     }
 
     /// Serves the peer until one side closes the connection.
     pub async fn run(mut self) -> CloseReason {
-        let Err(reason) = self.serve().await;
+        let slice = self.slice.clone();
+        let shared = self.shared.clone();
+        let Err(reason) = {
+            let serving = pin!(self.serve());
+            slice.time(shared.env.clock(), serving).await
+        };
         if reason.is_failure_of_peer() && !self.shared.shutdown.is_set() {
             self.client.share_sessions.close(EndedBy::Member);
         }
@@ -351,7 +360,7 @@ impl<E: Env> Connection<E> {
                 return Ok(WaitsFor::Memory);
             }
             if !incoming.is_whole() {
-                return Ok(WaitsFor::Bytes(incoming.missing(), incoming.readable()));
+                return Ok(self.prepare_read(incoming).await);
             }
             let IncomingFrame { size, class, .. } = incoming;
             if !self.may_begin(class) {
@@ -380,6 +389,10 @@ impl<E: Env> Connection<E> {
                     BytesMut::with_capacity(self.read_bytes),
                 );
                 self.wire.buffer.extend_from_slice(&rest);
+            }
+            // A client that waits for each small response gives its thread away by itself.
+            if incoming.is_large() || !self.wire.buffer.is_empty() {
+                self.share_thread().await;
             }
             self.frames += 1;
             self.last_frame_size = size;
@@ -521,9 +534,11 @@ impl<E: Env> Connection<E> {
     }
 
     async fn write_file_slice(&mut self, slice: api::FileSlice<E>) -> Result<(), CloseReason> {
-        let (env, held) = (&self.shared.env, self.held_memory());
+        let held = self.held_memory();
         let (mut at, end) = (slice.at, slice.at + slice.len);
         while at < end {
+            self.share_thread().await;
+            let env = &self.shared.env;
             let sending = env.send_file(&mut self.wire.writer, &slice.file, at, end - at);
             at += until_stalled(env, &self.memory, held, sending).await?;
         }
