@@ -311,6 +311,7 @@ impl ConfigBuilder {
         self.apply_image_defaults();
         let mut errors = self.convert_units();
         bitnami_users::translate(&mut self.settings).map_err(|error| vec![error])?;
+        security::remove_fulfilled_protocol(&mut self.settings, machine);
         for name in self.settings.keys() {
             match check_setting(name, &self.settings) {
                 Ok(None) => {}

@@ -4,6 +4,11 @@
 //! A key is recognized by its words, so that it cannot slip through by its prefix, its letter case or a typing
 //! error. Values that ask for nothing are accepted, and so are Kafka's defaults.
 
+use std::collections::BTreeMap;
+
+use super::broker::BrokerConfig;
+use super::layers::{Layers, Setting};
+use super::listener::{Listeners, SecurityProtocol};
 use super::sasl::OF_JAVA_LOGINS;
 use super::spelling::{trimmed, words};
 use super::suggest::distance;
@@ -64,6 +69,23 @@ pub(super) fn refusal(key: &str, value: &str) -> Option<&'static str> {
     let words = if is_of_listener { &words[3..] } else { &words[..] };
     let why = reason(words).or_else(|| reason_of_value(value))?;
     (!asks_for_nothing(&words.join("."), trimmed(value))).then_some(why)
+}
+
+/// `security.protocol` is a key of clients, which Kafka's own examples give to brokers. It asks for nothing more if
+/// all listeners for clients have that protocol.
+pub(super) fn remove_fulfilled_protocol(settings: &mut BTreeMap<String, Setting>, machine: &str) {
+    const KEY: &str = "security.protocol";
+    let wanted = settings.get(KEY).and_then(|setting| SecurityProtocol::parse(&setting.value));
+    let Some(wanted) = wanted.filter(|wanted| *wanted != SecurityProtocol::Plaintext) else {
+        return;
+    };
+    let Ok(config) = BrokerConfig::resolve(&Layers::new(settings.clone())) else { return };
+    let Ok(listeners) = Listeners::of(&config, machine) else { return };
+
+    let clients = &listeners.clients;
+    if !clients.is_empty() && clients.iter().all(|at| listeners.protocol(&at.listener) == wanted) {
+        settings.remove(KEY);
+    }
 }
 
 /// Whether a key that is no option was meant as one of TLS or SASL, and not for a plug-in.

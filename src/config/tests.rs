@@ -295,6 +295,19 @@ fn the_defaults_of_an_image_rank_below_every_other_source() {
 }
 
 #[test]
+fn a_security_protocol_is_accepted_only_if_all_listeners_for_clients_have_it() {
+    let file = "listeners=IN://a:1,OUT://a:2\ninter.broker.listener.name=IN\n\
+        listener.security.protocol.map=IN:SSL,OUT:SSL";
+    let variable = "KAFKA_SECURITY_PROTOCOL=SSL";
+    assert_eq!(new_node(file, variable).unwrap().config, new_node(file, "").unwrap().config);
+    assert_refused(
+        file.replace("OUT:SSL", "OUT:PLAINTEXT").as_str(),
+        variable,
+        "gets its protocol",
+    );
+}
+
+#[test]
 fn a_variable_that_replaces_the_listeners_of_a_file_is_named() {
     let warnings = new_node(CLEAN, "KAFKA_LISTENERS=PLAINTEXT://a:2,SSL://a:3").unwrap().warnings;
     assert!(warnings[0].contains("line 3 is ignored: environment variable KAFKA_LISTENERS"));
