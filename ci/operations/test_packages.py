@@ -146,6 +146,14 @@ def test_the_variables_of_kafkas_images_replace_those_of_ours(tmp_path, start):
     assert (tmp_path / "logs/meta.properties").exists() and not (tmp_path / "only").exists()
 
 
+def test_the_image_reads_a_file_where_that_of_kafka_does(tmp_path, start):
+    (tmp_path / "server.properties").write_text(f"log.dirs={tmp_path}/logs\n")
+    containers = Containers(["only"], tmp_path, start)
+    containers.start("only", {}, [("/mnt/shared/config", str(tmp_path))])
+    containers.execute("only", "ottla", "cluster", "health", "--wait", "60s")
+    assert (tmp_path / "logs/meta.properties").exists()
+
+
 def test_the_compose_file_makes_a_cluster(tmp_path, start):
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
     containers = Containers(services, tmp_path, start)

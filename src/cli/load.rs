@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 use std::net::{IpAddr, ToSocketAddrs};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use ottla::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
@@ -41,7 +41,7 @@ pub fn unset_empty_variables() {
 /// The configuration that the command line asks for, checked.
 pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
     let mut settings = ConfigBuilder::default();
-    if let Some(path) = &arguments.config {
+    if let Some(path) = &arguments.config.clone().or_else(mounted_file) {
         let name = path.display().to_string();
         let bytes = read(path).map_err(|error| {
             Failure::Config(vec![format!("cannot read the configuration {name}: {error}")])
@@ -85,6 +85,14 @@ pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
     let of_image = of_image.map(|id| id.trim_matches(['"', '\'']).to_owned());
     start.cluster = cluster_id(arguments.cluster_id.clone(), of_image)?;
     Ok(start)
+}
+
+/// The file that an image reads if its user has mounted one. One that cannot be read must stop the start.
+fn mounted_file() -> Option<PathBuf> {
+    let path = PathBuf::from(variable("OTTLA_IMAGE_CONFIG")?);
+    let is_absent =
+        path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+    (!is_absent).then_some(path)
 }
 
 fn is_formatted(dir: &Path) -> bool {

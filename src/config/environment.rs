@@ -8,13 +8,14 @@ use super::option::split_list;
 use super::sasl::JAAS_FILE;
 
 /// Variables of ours that are flags of the command line, not options.
-const FLAGS: [&str; 11] = [
+const FLAGS: [&str; 12] = [
     "BROKERS",
     "CLUSTER_ID",
     "COMMAND_CONFIG",
     "CONFIG",
     "DATA_DIR",
     "HTTP",
+    "IMAGE_CONFIG",
     "LISTEN",
     "LOG_FORMAT",
     "PORTS_FILE",
