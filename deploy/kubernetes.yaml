@@ -1,5 +1,6 @@
 # Three nodes, for Kubernetes 1.28 or newer. Set the image, the size of the volumes, and a cluster id of your own
-# (ottla storage random-uuid). Clients use ottla:9092. Nobody has to log in: see docs/security.md.
+# (ottla storage random-uuid). Clients use ottla:9092. Nobody has to log in.
+# The Helm chart adds racks, outside clients and security: see docs/kubernetes.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -67,6 +68,14 @@ spec:
         - name: ottla
           image: ottla
           imagePullPolicy: IfNotPresent
+          # Pods after the third are only brokers.
+          command:
+            - sh
+            - -c
+            - |
+              [ "$OTTLA_NODE_ID" -lt 3 ] || export OTTLA_PROCESS_ROLES=broker OTTLA_LISTENERS=PLAINTEXT://0.0.0.0:9092
+              exec ottla serve "$@"
+            - ottla
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -96,10 +105,11 @@ spec:
           livenessProbe:
             httpGet: { path: /livez, port: http }
             timeoutSeconds: 5
+          # The update and the disruption budget wait for this.
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: /readyz/caught-up, port: http }
             periodSeconds: 5
-          # A pod is ready before its replicas have caught up, so the next one of an update waits here.
+          # For a replica of another pod that fell behind after that pod got ready.
           lifecycle:
             preStop:
               exec:

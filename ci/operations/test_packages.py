@@ -14,6 +14,7 @@ import pytest
 import yaml
 from clusters import wait_until
 from commands import BINARY, get
+from pods import image_variables
 
 DEPLOY = brokers.ROOT / "deploy"
 
@@ -85,10 +86,6 @@ def test_the_deb_installs_and_its_service_serves_reloads_and_stops(tmp_path, sta
         assert manager.recv(100).strip() == b"STOPPING=1" and node.wait(60) == 0
     run(*dpkg, "--purge", "ottla")
     assert (data / "orders-0").exists() and not (root / "usr/bin/ottla").exists()
-
-
-def image_variables():
-    return dict(re.findall(r"^ENV (\w+)=(.*)", (DEPLOY / "Containerfile").read_text(), re.MULTILINE))
 
 
 class Containers:
@@ -164,37 +161,3 @@ def test_the_compose_file_makes_a_cluster(tmp_path, start):
     containers.execute("ottla-3", *services["ottla-3"]["healthcheck"]["test"][1:-2])
     if shutil.which("docker") and subprocess.run(["docker", "compose", "version"], check=False, capture_output=True).returncode == 0:
         run("docker", "compose", "-f", DEPLOY / "compose.yaml", "config", "--quiet")
-
-
-def test_the_kubernetes_manifests_make_a_cluster_that_survives_an_update(tmp_path, start):
-    kinds = {it["kind"]: it for it in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
-    stateful, budget = kinds["StatefulSet"]["spec"], kinds["PodDisruptionBudget"]["spec"]
-    assert budget["maxUnavailable"] == 1 and budget["selector"]["matchLabels"] == stateful["template"]["metadata"]["labels"]
-    [container] = stateful["template"]["spec"]["containers"]
-    names = [f"ottla-{index}.{stateful['serviceName']}.shop.svc" for index in range(stateful["replicas"])]
-    containers, ports = Containers(names, tmp_path, start), {it["name"]: it["containerPort"] for it in container["ports"]}
-
-    def start_pod(index):
-        fields = {"metadata.name": f"ottla-{index}", "metadata.namespace": "shop", "metadata.labels['apps.kubernetes.io/pod-index']": str(index)}
-        variables = {}
-        for entry in container["env"]:
-            value = entry.get("value") or fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
-            variables[entry["name"]] = re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], value)
-        return containers.start(names[index], variables)
-
-    def probe(index, kind):
-        request = container[kind]["httpGet"]
-        return get(f"http://{containers.hosts[names[index]]}:{ports[request['port']]}{request['path']}")[0]
-
-    pods = [start_pod(0)]
-    wait_until(lambda: probe(0, "livenessProbe") == 200)
-    assert probe(0, "readinessProbe") == 503
-    pods += [start_pod(1), start_pod(2)]
-    containers.check_three_copies(names[0], containers.hosts[names[1]])
-    for index in (2, 1, 0):
-        containers.execute(names[index], *container["lifecycle"]["preStop"]["exec"]["command"])
-        pods[index].terminate()
-        assert pods[index].wait(60) == 0
-        start_pod(index)
-        wait_until(lambda index=index: probe(index, "readinessProbe") == 200)
-    assert containers.execute(names[0], "ottla", "consume", "orders", "-c", "1") == "hello\n"

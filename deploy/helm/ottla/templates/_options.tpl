@@ -1,0 +1,85 @@
+{{/* Copies the map .from to .into as texts. `--set config.num.partitions=6` makes nested maps. */}}
+{{- define "ottla.flatten" }}
+{{- range $key, $value := .from }}
+  {{- $name := print $.prefix $key }}
+  {{- if kindIs "map" $value }}
+    {{- include "ottla.flatten" (dict "from" $value "into" $.into "prefix" (print $name ".")) }}
+  {{- else if hasKey $.into $name }}
+    {{- fail (printf "config has %s twice, with dots and nested: in --set, write each of its dots as \\." $name) }}
+  {{- else if kindIs "slice" $value }}
+    {{- $_ := set $.into $name (join "," $value) }}
+  {{- else if kindIs "string" $value }}
+    {{- $_ := set $.into $name $value }}
+  {{- else if not (kindIs "invalid" $value) }}
+    {{- /* Any other way prints 604800000 as 6.048e+08. */}}
+    {{- $_ := set $.into $name (toJson $value) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The options that `config` may override. */}}
+{{- define "ottla.defaultOptions" }}
+{{- $replicas := min 3 (int .Values.brokers) }}
+{{- $inSync := ternary 2 1 (eq $replicas 3) }}
+default.replication.factor: {{ $replicas }}
+offsets.topic.replication.factor: {{ $replicas }}
+transaction.state.log.replication.factor: {{ $replicas }}
+share.coordinator.state.topic.replication.factor: {{ $replicas }}
+min.insync.replicas: {{ $inSync }}
+transaction.state.log.min.isr: {{ $inSync }}
+share.coordinator.state.topic.min.isr: {{ $inSync }}
+{{- if .Values.security.enabled }}
+sasl.enabled.mechanisms: SCRAM-SHA-512,SCRAM-SHA-256
+{{- end }}
+{{- end }}
+
+{{/* The options that the Services, probes and volumes rely on. */}}
+{{- define "ottla.fixedOptions" }}
+# Below the mount point, which may have a lost+found.
+log.dirs: /var/lib/ottla/data
+http.listener: 0.0.0.0:8092
+controller.listener.names: CONTROLLER
+inter.broker.listener.name: INTERNAL
+{{- with .Values.security }}
+{{- if .enabled }}
+listener.security.protocol.map: CLIENT:SASL_SSL,EXTERNAL:SASL_SSL,CONTROLLER:SSL,INTERNAL:SSL
+ssl.keystore.type: PEM
+ssl.keystore.location: /etc/ottla/tls/tls.crt
+ssl.key.location: /etc/ottla/tls/tls.key
+ssl.truststore.type: PEM
+ssl.truststore.location: /etc/ottla/tls/ca.crt
+# A listener with SASL does not read this key.
+ssl.client.auth: required
+authorizer.class.name: org.apache.kafka.metadata.authorizer.StandardAuthorizer
+super.users: {{ concat (list "User:admin" (print "User:" .nodeSubject)) .superUsers | join ";" | quote }}
+initial.scram.users: SCRAM-SHA-512=[name=admin,password="${env:ADMIN_PASSWORD}"]
+{{- else }}
+listener.security.protocol.map: CLIENT:PLAINTEXT,EXTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT,INTERNAL:PLAINTEXT
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "ottla.properties" }}
+{{- $own := dict }}
+{{- include "ottla.flatten" (dict "from" .Values.config "into" $own "prefix" "") }}
+{{- $fixed := include "ottla.fixedOptions" . | fromYaml }}
+{{- $options := merge (include "ottla.defaultOptions" . | fromYaml) $fixed }}
+{{- $ofPod := list "node.id" "broker.id" "broker.rack" "process.roles" "listeners" "advertised.listeners" "log.dir" }}
+{{- $reserved := concat (keys $fixed) $ofPod (list "controller.quorum.voters" "controller.quorum.bootstrap.servers") }}
+
+{{- range $name, $value := $own }}
+  {{- if not (regexMatch "^[A-Za-z0-9._-]+$" $name) }}
+    {{- fail (printf "config has the key %q: write each option as `name: value`" $name) }}
+  {{- end }}
+  {{- /* The broker takes a key in any of these spellings. */}}
+  {{- $canonical := $name | lower | replace "_" "." | replace "-" "." }}
+  {{- if has $canonical $reserved }}
+    {{- fail (printf "the chart sets %s from its other values: remove it from config" $name) }}
+  {{- end }}
+  {{- $_ := set (unset $options $canonical) $name $value }}
+{{- end }}
+
+{{- range $name, $value := $options }}
+{{ $name }}={{ toString $value | trim | replace "\\" "\\\\" | replace "\n" "\\n" | replace "\r" "\\r" }}
+{{- end }}
+{{- end }}
