@@ -49,20 +49,24 @@ class TwoDisks(Cluster):
         wait_until(lambda: self.write(topic))
         return time.monotonic() - began
 
-    @contextlib.contextmanager
-    def fault(self, node: int, name: str, everywhere: bool = False) -> Iterator[None]:
+    def fault(self, node: int, name: str, everywhere: bool = False) -> contextlib.AbstractContextManager[None]:
         """Strikes the segment of `sick`, or all files of the node."""
-        (calls, action), pid = FAULTS[name], self.nodes[node].process.pid
         [segment] = self.nodes[node].directory.glob("second/sick-0/*.log")
-        only = [] if everywhere else ["-P", str(segment)]
-        options = ["-e", f"trace={calls}", "-e", f"inject={calls}:{action}", *only]
-        tracer = subprocess.Popen(["strace", "-f", "-qq", "-o", "/dev/null", "-p", str(pid), *options])
-        try:
-            wait_until(lambda: is_traced(pid))
-            yield
-        finally:
-            tracer.kill()
-            tracer.wait()
+        return injected(self.nodes[node].process.pid, *FAULTS[name], None if everywhere else segment)
+
+
+@contextlib.contextmanager
+def injected(pid: int, calls: str, action: str, file: Path | None) -> Iterator[None]:
+    """Strikes these calls of a process: those on one file, or all."""
+    only = ["-P", str(file)] if file else []
+    options = ["-e", f"trace={calls}", "-e", f"inject={calls}:{action}", *only]
+    tracer = subprocess.Popen(["strace", "-f", "-qq", "-o", "/dev/null", "-p", str(pid), *options])
+    try:
+        wait_until(lambda: is_traced(pid))
+        yield
+    finally:
+        tracer.kill()
+        tracer.wait()
 
 
 def is_traced(pid: int) -> bool:

@@ -6,18 +6,18 @@ import signal
 import socket
 import subprocess
 import time
-import urllib.parse
 
 import brokers
 import kafka_jars
+import metrics_page
 import pki
 import pytest
 import yaml
 from clusters import ask, leaders, wait_until
 from commands import get, http_url, ottla, rows
 from confluent_kafka import Consumer, Producer
+from prometheus_server import MONITORING, Prometheus
 
-MONITORING = brokers.ROOT / "deploy/monitoring"
 HTTP = {"http.listener": "127.0.0.1:0"}
 TOPICS, REPLICAS, CONTROLLER = "kafka_server_brokertopicmetrics_", "kafka_server_replicamanager_", "kafka_controller_kafkacontroller_"
 HOSTILE = 'a"} 1\nkafka_brokers 99\x1b[2J\\\u202e'
@@ -53,35 +53,12 @@ def commit(node, group, topic, offsets):
     return all(it["error_code"] == 0 for it in ask(node, "OffsetCommit", 2, body)["topics"][0]["partitions"])
 
 
-class Prometheus:
-    def __init__(self, directory, nodes):
-        self.url = f"http://127.0.0.1:{brokers.free_port()}"
-        targets = [http_url(node).removeprefix("http://") for node in nodes]
-        job = {"job_name": "ottla", "static_configs": [{"targets": targets}]}
-        config = {"global": {"scrape_interval": "1s", "evaluation_interval": "1s"}, "rule_files": [str(MONITORING / "alerts.yml")], "scrape_configs": [job]}
-        (directory / "prometheus.yml").write_text(json.dumps(config))
-        flags = [f"--config.file={directory}/prometheus.yml", f"--storage.tsdb.path={directory}/data", f"--web.listen-address={self.url[7:]}"]
-        self.process = subprocess.Popen(["prometheus", *flags], stderr=subprocess.DEVNULL)
-
-    def values(self, query):
-        status, text = get(f"{self.url}/api/v1/query?{urllib.parse.urlencode({'query': query})}")
-        assert status in (None, 200, 503), f"{query}: {text}"
-        return sorted(float(it["value"][1]) for it in json.loads(text)["data"]["result"]) if status == 200 else []
-
-    def wait_for(self, query, *expected):
-        deadline = time.monotonic() + 60
-        while (found := self.values(query)) != list(expected):
-            assert time.monotonic() < deadline, f"{query} is {found}"
-            time.sleep(0.1)
-
-
 @pytest.fixture
 def watched(new_cluster, tmp_path):
     cluster = new_cluster(options={**HTTP, "offsets.topic.num.partitions": 3, "min.insync.replicas": 2}).start()
     prometheus = Prometheus(tmp_path, cluster.nodes.values())
     yield cluster, prometheus
-    prometheus.process.kill()
-    prometheus.process.wait()
+    prometheus.stop()
 
 
 def test_prometheus_sees_known_traffic_and_faults_and_answers_the_dashboard(watched):
@@ -148,6 +125,16 @@ def test_each_alert_fires_when_it_should():
     rules = yaml.safe_load((MONITORING / "alerts.yml").read_text())["groups"][0]["rules"]
     tested = set(re.findall(r"alertname: (\w+)", (MONITORING / "alerts.test.yml").read_text()))
     assert {rule["alert"] for rule in rules} == tested
+
+
+def test_the_list_of_metrics_is_what_a_node_with_all_features_reports():
+    listed = metrics_page.PAGE.read_text()
+    assert metrics_page.generate() == listed, f"run {metrics_page.COMMAND}"
+
+    sources = [path for path in (brokers.ROOT / "src").rglob("*.rs") if "tests" not in str(path.relative_to(brokers.ROOT))]
+    writers = [code for path in sources if "Exposition" in (code := path.read_text().partition("#[cfg(test)]\nmod tests {")[0])]
+    names = {name for code in writers for name in re.findall(r'"((?:ottla|kafka|process)_\w+)', code)}
+    assert len(names) > 50 and [name for name in names if f"`{name}" not in listed] == [], "metrics_page.py must use their feature"
 
 
 def test_series_are_bounded_and_totals_outlive_their_topics(new_broker):

@@ -133,7 +133,7 @@ tests:
         alertname: OttlaCertificateExpires
         exp_alerts:
           - exp_labels: { severity: warning, job: ottla, instance: a }
-            exp_annotations: { summary: "A certificate expires within 14 days. Renew it, and send SIGHUP." }
+            exp_annotations: { summary: "A certificate expires within 14 days. Renew it." }
   - interval: 1m
     input_series:
       - { series: 'kafka_server_kafkarequesthandlerpool_requesthandleravgidle_percent{job="ottla",instance="a"}', values: 0.5x9 0.1x30 }
@@ -154,7 +154,7 @@ tests:
         alertname: OttlaFewDescriptors
         exp_alerts:
           - exp_labels: { severity: warning, job: ottla, instance: a }
-            exp_annotations: { summary: "Over 80 % of the file descriptors are in use." }
+            exp_annotations: { summary: "The node is running out of file descriptors." }
   - interval: 1m
     input_series:
       - { series: 'ottla_metrics_series_dropped{job="ottla",instance="a"}', values: 0x9 5x30 }
@@ -195,3 +195,53 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: ottla, instance: a }
             exp_annotations: { summary: "There is no recent complete restore point. Run ottla cluster health." }
+  - interval: 1m
+    input_series:
+      - { series: 'ottla_trouble{job="ottla",instance="a",kind="store_damaged"}', values: 0x9 1x30 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: OttlaObjectStoreDamaged }
+      - eval_time: 25m
+        alertname: OttlaObjectStoreDamaged
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ottla, instance: a, kind: store_damaged }
+            exp_annotations: { summary: "Objects in the store are lost or corrupt. Run ottla cluster health." }
+  - interval: 1m
+    input_series:
+      - { series: 'ottla_trouble{job="ottla",instance="a",kind="backup_options"}', values: 0x9 1x30 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: OttlaBackupMisconfigured }
+      - eval_time: 25m
+        alertname: OttlaBackupMisconfigured
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ottla, instance: a, kind: backup_options }
+            exp_annotations: { summary: "The brokers differ in their options for the backup. Run ottla cluster health." }
+  - interval: 1m
+    input_series:
+      - { series: 'ottla_trouble{job="ottla",instance="a",kind="replica_damaged"}', values: 0x9 1x30 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: OttlaReplicaDamaged }
+      - eval_time: 25m
+        alertname: OttlaReplicaDamaged
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ottla, instance: a, kind: replica_damaged }
+            exp_annotations: { summary: "A replica is corrupt, and was not repaired. Run ottla cluster health." }
+  - interval: 1m
+    input_series:
+      - { series: 'ottla_trouble{job="ottla",instance="a",kind="compaction_failing"}', values: 0x9 1x30 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: OttlaCompactionFails }
+      - eval_time: 25m
+        alertname: OttlaCompactionFails
+        exp_alerts:
+          - exp_labels: { severity: warning, job: ottla, instance: a, kind: compaction_failing }
+            exp_annotations: { summary: "A partition cannot be compacted, and grows. Run ottla cluster health." }
+  - interval: 1m
+    input_series:
+      - { series: 'ottla_trouble{job="ottla",instance="a",kind="transaction_blocked"}', values: 0x9 1x30 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: OttlaTransactionBlocked }
+      - eval_time: 25m
+        alertname: OttlaTransactionBlocked
+        exp_alerts:
+          - exp_labels: { severity: critical, job: ottla, instance: a, kind: transaction_blocked }
+            exp_annotations: { summary: "A transaction does not end, and read_committed consumers wait. Run ottla cluster health." }

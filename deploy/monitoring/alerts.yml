@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. They expect the nodes of a cluster in the job "ottla".
+# Alert rules for Prometheus. They expect the nodes of a cluster in the job "ottla". docs/alerts.md says what to do for each.
 groups:
   - name: ottla
     rules:
@@ -13,7 +13,8 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "A node does not serve. Its /readyz says why." }
       - alert: OttlaNoActiveController
-        expr: sum by (job) (kafka_controller_kafkacontroller_activecontrollercount) != 1
+        # Nodes that wait for the quorum at their start do not have the series yet.
+        expr: (sum by (job) (kafka_controller_kafkacontroller_activecontrollercount) or 0 * count by (job) (up{job="ottla"})) != 1
         for: 1m
         labels: { severity: critical }
         annotations: { summary: "The quorum has no leader. Run ottla cluster health." }
@@ -41,7 +42,7 @@ groups:
         labels: { severity: critical }
         annotations: { summary: "A disk has failed. Run ottla cluster disks." }
       - alert: OttlaDiskFull
-        expr: ottla_disk_reserve_intact == 0
+        expr: ottla_disk_reserve_intact == 0 or on (job, instance) ottla_trouble{kind="disk_full"} > 0
         labels: { severity: critical }
         annotations: { summary: "A disk is full, and records are refused." }
       - alert: OttlaDiskFillsUp
@@ -50,7 +51,7 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "A disk has less than 15 % free." }
       - alert: OttlaSlowDisk
-        expr: ottla_slow_disk == 1
+        expr: ottla_slow_disk == 1 or on (job, instance) ottla_trouble{kind="disk_slow"} > 0
         for: 3m
         labels: { severity: warning }
         annotations: { summary: "An fsync takes over a second again and again." }
@@ -62,17 +63,22 @@ groups:
       - alert: OttlaCertificateExpires
         expr: ottla_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
-        annotations: { summary: "A certificate expires within 14 days. Renew it, and send SIGHUP." }
+        annotations: { summary: "A certificate expires within 14 days. Renew it." }
       - alert: OttlaBusy
         expr: kafka_server_kafkarequesthandlerpool_requesthandleravgidle_percent < 0.2
         for: 10m
         labels: { severity: warning }
         annotations: { summary: "The threads that serve are idle for less than a fifth of the time." }
       - alert: OttlaFewDescriptors
-        expr: process_open_fds{job="ottla"} / process_max_fds > 0.8
+        # Connections can run out first: half of the descriptors, at most 8,192, are kept for files.
+        expr: >
+          process_open_fds{job="ottla"} / process_max_fds > 0.8
+          or on (job, instance)
+          sum by (job, instance) (kafka_server_socket_server_metrics_connection_count)
+            > on (job, instance) 0.6 * (process_max_fds - clamp_max(process_max_fds / 2, 8192))
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "Over 80 % of the file descriptors are in use." }
+        annotations: { summary: "The node is running out of file descriptors." }
       - alert: OttlaMetricsCut
         expr: ottla_metrics_series_dropped > 0
         for: 10m
@@ -84,7 +90,7 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "A share group cannot write its dead letters. The broker's log says why." }
       - alert: OttlaObjectStoreFails
-        expr: ottla_object_store_failing > 0
+        expr: ottla_object_store_failing > 0 or on (job, instance) ottla_trouble{kind="store_unusable"} > 0
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "Uploads fail, and records stay on the disks. The broker's log says why." }
@@ -93,3 +99,28 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "There is no recent complete restore point. Run ottla cluster health." }
+      - alert: OttlaObjectStoreDamaged
+        expr: ottla_trouble{kind="store_damaged"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "Objects in the store are lost or corrupt. Run ottla cluster health." }
+      - alert: OttlaBackupMisconfigured
+        expr: ottla_trouble{kind="backup_options"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "The brokers differ in their options for the backup. Run ottla cluster health." }
+      - alert: OttlaReplicaDamaged
+        expr: ottla_trouble{kind="replica_damaged"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "A replica is corrupt, and was not repaired. Run ottla cluster health." }
+      - alert: OttlaCompactionFails
+        expr: ottla_trouble{kind="compaction_failing"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "A partition cannot be compacted, and grows. Run ottla cluster health." }
+      - alert: OttlaTransactionBlocked
+        expr: ottla_trouble{kind="transaction_blocked"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "A transaction does not end, and read_committed consumers wait. Run ottla cluster health." }
