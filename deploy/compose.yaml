@@ -4,7 +4,7 @@ name: ottla
 
 x-node: &node
   image: ottla
-  build: { context: .., dockerfile: deploy/Containerfile }
+  pull_policy: never
   stop_grace_period: 45s
   healthcheck:
     test: [CMD, ottla, cluster, health, --timeout, 4s]
@@ -27,6 +27,9 @@ x-options: &options
 services:
   ottla-1:
     <<: *node
+    # Only here: several builds of one tag collide.
+    build: { context: .., dockerfile: deploy/Containerfile }
+    pull_policy: build
     environment:
       <<: *options
       OTTLA_NODE_ID: "1"

@@ -126,6 +126,17 @@ def test_the_variables_of_the_image_start_one_node(tmp_path, start):
     assert get(f"http://{containers.hosts['only']}:8092/readyz")[0] == 200 and (tmp_path / "only/meta.properties").exists()
 
 
+def test_the_image_links_kafkas_tools(tmp_path):
+    (tmp_path / "ottla").symlink_to(os.path.realpath(BINARY))
+    step = re.search(r"^RUN (for tool.*?done)", (DEPLOY / "Containerfile").read_text(), re.MULTILINE | re.DOTALL)[1]
+    run("sh", "-ec", step.replace("/usr/bin", str(tmp_path)))
+
+    tools = list(tmp_path.glob("kafka-*"))
+    assert len(tools) == 22
+    for tool in tools:
+        assert tool.stem in run(tool, "--help")
+
+
 def test_the_variables_of_kafkas_images_replace_those_of_ours(tmp_path, start):
     """As in the compose files of Kafka's examples: a listener for the host, one for the network, and another directory."""
     containers = Containers(["only"], tmp_path, start)
@@ -153,6 +164,7 @@ def test_the_image_reads_a_file_where_that_of_kafka_does(tmp_path, start):
 
 def test_the_compose_file_makes_a_cluster(tmp_path, start):
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
+    assert sum("build" in service for service in services.values()) == 1
     containers = Containers(services, tmp_path, start)
     for name, service in services.items():
         ports = [entry.split(":")[1:] for entry in service["ports"]]
