@@ -28,6 +28,7 @@ use crate::types::partition_map::PartitionMap;
 
 mod batch_sync;
 pub(crate) mod condition;
+pub(crate) mod delays;
 pub(crate) mod disk_errors;
 pub mod error;
 pub mod files;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::directory::delays::Delays;
 use crate::directory::health::Health;
 use crate::types::Instant;
 
@@ -54,6 +55,15 @@ impl Drop for RunningCall<'_> {
 }
 
 impl DiskCondition {
+    /// By the clock. Reads are not timed.
+    pub fn delays(&self, now: Instant) -> Delays {
+        Delays {
+            blocking: self.appends.longest(now),
+            sync: self.syncs.longest(now),
+            read: Duration::ZERO,
+        }
+    }
+
     pub fn on_full(&self) {
         self.was_full.store(true, Ordering::Relaxed);
     }

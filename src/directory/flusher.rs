@@ -313,8 +313,7 @@ impl<E: Env> Flusher<E> {
 
     /// How long the oldest sync or append has taken so far.
     pub(crate) fn waiting_for(&self) -> Duration {
-        let (condition, now) = (self.condition(), self.shared.env.clock().now());
-        condition.syncs.longest(now).max(condition.appends.longest(now))
+        self.condition().delays(self.shared.env.clock().now()).longest()
     }
 
     /// Runs a sync of a few bytes, whose time shows the health of the disk.

@@ -19,6 +19,7 @@ use std::future::Future;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
@@ -42,6 +43,12 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// then go on.
     fn run_detached(&self, calls: Box<dyn FnOnce() + Send>) -> impl Future<Output = ()> + Send {
         async { calls() }
+    }
+
+    /// The calls below the locked directory `dir` that wait for the device now. This one never does. `None` if that
+    /// is unknown: all the time that a call takes then counts as the disk's.
+    fn sleeping_calls(&self, _dir: &Path) -> Option<SleepingCalls> {
+        None
     }
 
     /// Creates `path` and its missing parents; no error when it exists.
@@ -190,4 +197,14 @@ pub struct Space {
     pub usable_bytes: u64,
     /// The number of files that can still be created.
     pub usable_files: u64,
+}
+
+/// For each kind of call, the age of the oldest one whose thread is neither running nor waiting for a core.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SleepingCalls {
+    /// Those that are not `async`.
+    pub blocking: Option<Duration>,
+    pub sync: Option<Duration>,
+    pub read: Option<Duration>,
 }

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use self::clock::{ManualClock, MemoryClock};
 use self::net::MemoryNet;
 use self::scheduler::Process;
-use super::disk::{Disk, Entry, File, Open, Space};
+use super::disk::{Disk, Entry, File, Open, SleepingCalls, Space};
 use super::tokio::TokioEnv;
 use super::{Env, Task};
 
@@ -61,6 +61,7 @@ struct State {
     /// Every other read that must not wait says that it would.
     cold: AtomicBool,
     reads: AtomicU64,
+    sleeping: Mutex<Option<SleepingCalls>>,
     pub writes: AtomicU64,
     /// The time of the last write that every file reports.
     modified_ms: AtomicI64,
@@ -252,6 +253,10 @@ impl MemoryDisk {
 
     pub fn set_modified_ms(&self, modified_ms: i64) {
         self.0.modified_ms.store(modified_ms, Ordering::Relaxed);
+    }
+
+    pub fn set_sleeping_calls(&self, calls: SleepingCalls) {
+        *self.0.sleeping.lock().unwrap() = Some(calls);
     }
 
     pub fn set_cold(&self, cold: bool) {
@@ -478,6 +483,10 @@ impl Contents {
 impl Disk for MemoryDisk {
     type File = MemoryFile;
     type Lock = MemoryLock;
+
+    fn sleeping_calls(&self, _dir: &Path) -> Option<SleepingCalls> {
+        *self.0.sleeping.lock().unwrap()
+    }
 
     fn open(&self, path: &Path, how: Open) -> io::Result<MemoryFile> {
         self.on_call(if how == Open::Existing { Call::Read } else { Call::Write })?;

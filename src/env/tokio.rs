@@ -23,6 +23,7 @@ use super::store::{Store, StoreError, StoreOptions};
 use super::{Env, Task};
 
 mod blocking;
+mod calls;
 pub mod clock;
 pub mod disk;
 pub(crate) mod embedded;

@@ -7,10 +7,11 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::directory::LogDirectory;
+use crate::directory::delays::DelayFilter;
 use crate::directory::health::{HANGING, Health, HealthTracker, SLOW};
 use crate::env::Env;
 use crate::env::clock::Clock;
-use crate::env::disk::Space;
+use crate::env::disk::{Disk, Space};
 use crate::storage::{Change, Storage};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -55,6 +56,7 @@ impl<E: Env> Storage<E> {
         let (clock, condition) = (self.env.clock(), directory.condition());
         let path = directory.files.path().display();
         let (mut tracker, mut is_full) = (HealthTracker::default(), false);
+        let mut filter = DelayFilter::default();
         let mut interval = SAMPLE_INTERVAL;
         let mut has_reported_block = false;
         while directory.flusher.offline().is_none() {
@@ -64,8 +66,16 @@ impl<E: Env> Storage<E> {
                 // The process was paused. Calls that have returned meanwhile must not count as slow.
                 clock.sleep(BUSY_SAMPLE_INTERVAL).await;
             }
+
+            let by_clock = condition.delays(clock.now());
+            let sleeping = self.env.disk().sleeping_calls(directory.files.path());
+            let delays = filter.on_sample(by_clock, sleeping, interval);
+            let waiting = delays.longest();
+            interval =
+                if by_clock.longest().is_zero() { SAMPLE_INTERVAL } else { BUSY_SAMPLE_INTERVAL };
+
             let limit = Duration::from_millis(self.settings().config.log_dir_impaired_ms as u64);
-            let (before, waiting) = (condition.health(), directory.flusher.waiting_for());
+            let before = condition.health();
             is_full = condition.take_full() || (is_full && !has_room(&directory));
             let health = tracker.on_sample(waiting, is_full, limit, clock.now());
             let is_stalled = is_full || waiting >= HANGING || condition.is_stalled();
@@ -73,15 +83,16 @@ impl<E: Env> Storage<E> {
             let is_slow = !limit.is_zero()
                 && health != Health::Healthy
                 && (waiting >= SLOW || condition.is_slow());
-            condition
-                .set((health, is_slow), is_slow && condition.appends.longest(clock.now()) >= SLOW);
+            condition.set((health, is_slow), is_slow && delays.blocking >= SLOW);
+
             // Once for each impairment: a disk that stalls again and again must not keep all clients reconnecting.
             has_reported_block &= health == Health::Impaired;
-            if health == Health::Impaired && condition.is_blocked() && !has_reported_block {
+            let holds_requests = condition.is_blocked() || !delays.read.is_zero();
+            if health == Health::Impaired && holds_requests && !has_reported_block {
                 has_reported_block = true;
                 self.report(Change::Blocked);
             }
-            interval = if waiting.is_zero() { SAMPLE_INTERVAL } else { BUSY_SAMPLE_INTERVAL };
+
             match (before, health) {
                 _ if before == health => continue,
                 (_, Health::Impaired) => {

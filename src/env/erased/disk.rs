@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::{Boxed, Erased};
-use crate::env::disk::{Disk, Entry, File, Open, Space};
+use crate::env::disk::{Disk, Entry, File, Open, SleepingCalls, Space};
 
 #[derive(Clone)]
 pub struct DynDisk(Arc<dyn DiskObject>);
@@ -114,6 +114,10 @@ impl Disk for DynDisk {
         self.0.has_syncfs(dir)
     }
 
+    fn sleeping_calls(&self, dir: &Path) -> Option<SleepingCalls> {
+        self.0.sleeping_calls(dir)
+    }
+
     async fn sync_all(&self, dir: &Path) -> io::Result<()> {
         self.0.sync_all(dir).await
     }
@@ -177,6 +181,7 @@ trait DiskObject: Send + Sync {
     fn foreign_dirs(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
     fn sync_dir<'a>(&'a self, dir: &'a Path) -> Boxed<'a, io::Result<()>>;
     fn has_syncfs(&self, dir: &Path) -> bool;
+    fn sleeping_calls(&self, dir: &Path) -> Option<SleepingCalls>;
     fn sync_all<'a>(&'a self, dir: &'a Path) -> Boxed<'a, io::Result<()>>;
 }
 
@@ -255,6 +260,10 @@ impl<D: Disk> DiskObject for Erased<D> {
 
     fn has_syncfs(&self, dir: &Path) -> bool {
         self.0.has_syncfs(dir)
+    }
+
+    fn sleeping_calls(&self, dir: &Path) -> Option<SleepingCalls> {
+        self.0.sleeping_calls(dir)
     }
 
     fn sync_all<'a>(&'a self, dir: &'a Path) -> Boxed<'a, io::Result<()>> {

@@ -18,7 +18,7 @@ use tokio::runtime;
 
 use super::files::{CloseRecent, Files, Handle};
 use super::lock::TokioLock;
-use crate::env::disk::{Disk, Entry, File, Open, Space, write_zeroes};
+use crate::env::disk::{Disk, Entry, File, Open, SleepingCalls, Space, write_zeroes};
 
 /// Holds the names of a whole log, mostly.
 const LISTING_BYTES: usize = 4096;
@@ -62,20 +62,24 @@ impl Disk for TokioDisk {
         super::offload(&self.files.runtime, calls).await;
     }
 
+    fn sleeping_calls(&self, dir: &Path) -> Option<SleepingCalls> {
+        self.files.root_above(dir).map(|root| root.permits.sleeping_calls())
+    }
+
     fn open(&self, path: &Path, how: Open) -> io::Result<TokioFile> {
-        self.may_block(|| self.files.open(path, how)).map(TokioFile)
+        self.files.call(path, || self.files.open(path, how)).map(TokioFile)
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.may_block(|| fs::create_dir_all(path))
+        self.files.call(path, || fs::create_dir_all(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.may_block(|| self.files.rename(from, to))
+        self.files.call(from, || self.files.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.may_block(|| self.files.remove(path, |path| fs::remove_file(path))).map(|_| ())
+        self.files.call(path, || self.files.remove(path, |path| fs::remove_file(path))).map(|_| ())
     }
 
     async fn remove_large(&self, path: &Path) -> io::Result<()> {
@@ -91,19 +95,19 @@ impl Disk for TokioDisk {
                 self.remove(&entry.path())?;
             }
         }
-        self.may_block(|| fs::remove_dir(path))
+        self.files.call(path, || fs::remove_dir(path))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
-        self.may_block(|| list(dir))
+        self.files.call(dir, || list(dir))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.may_block(|| path.try_exists())
+        self.files.call(path, || path.try_exists())
     }
 
     fn len(&self, path: &Path) -> io::Result<u64> {
-        Ok(self.may_block(|| fs::metadata(path))?.len())
+        Ok(self.files.call(path, || fs::metadata(path))?.len())
     }
 
     /// Past the handles: a start reads tens of thousands of small files. Their one block is read on this
@@ -134,7 +138,7 @@ impl Disk for TokioDisk {
 
     fn modified_ms(&self, path: &Path) -> io::Result<i64> {
         let ms = |age: std::time::Duration| i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-        let modified = self.may_block(|| fs::metadata(path))?.modified()?;
+        let modified = self.files.call(path, || fs::metadata(path))?.modified()?;
         Ok(match modified.duration_since(UNIX_EPOCH) {
             Ok(after) => ms(after),
             Err(before) => -ms(before.duration()),
@@ -142,7 +146,7 @@ impl Disk for TokioDisk {
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
-        let found = self.may_block(|| rustix::fs::statvfs(dir))?;
+        let found = self.files.call(dir, || rustix::fs::statvfs(dir))?;
         Ok(Space {
             total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
             usable_bytes: found.f_bavail.saturating_mul(found.f_frsize),
@@ -267,18 +271,15 @@ impl File for TokioFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let descriptor = self.0.descriptor_to_write()?;
-        let outcome = self.0.files().blocking.run(|| descriptor.set_len(len));
+        let outcome = self.0.call(|| descriptor.set_len(len));
         self.0.wrote(descriptor);
         outcome
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         let descriptor = self.0.descriptor_to_write()?;
-        let allocated = self
-            .0
-            .files()
-            .blocking
-            .run(|| rustix::fs::fallocate(&descriptor, FallocateFlags::empty(), 0, len));
+        let allocated =
+            self.0.call(|| rustix::fs::fallocate(&descriptor, FallocateFlags::empty(), 0, len));
         self.0.wrote(descriptor);
         match allocated {
             Err(Errno::OPNOTSUPP) => write_zeroes(self, len),
@@ -288,7 +289,7 @@ impl File for TokioFile {
 
     fn write_at(&self, at: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
         let descriptor = self.0.descriptor_to_write()?;
-        let outcome = self.0.files().blocking.run(|| write_all(&descriptor, at, parts));
+        let outcome = self.0.call(|| write_all(&descriptor, at, parts));
         self.0.wrote(descriptor);
         outcome
     }

@@ -379,7 +379,13 @@ impl Files {
         directory
     }
 
-    fn root_above(&self, path: &Path) -> Option<Arc<Root>> {
+    /// Makes a call on `path` that may block its thread.
+    pub(super) fn call<R>(&self, path: &Path, call: impl FnOnce() -> R) -> R {
+        let root = self.root_above(path);
+        self.blocking.run(|| self.permits(root.as_deref()).blocking.run(call))
+    }
+
+    pub(super) fn root_above(&self, path: &Path) -> Option<Arc<Root>> {
         let roots = self.roots.lock().expect(NO_PANIC);
         path.ancestors().find_map(|above| roots.get(above)).cloned()
     }
@@ -545,7 +551,7 @@ impl Handle {
         if let Some(descriptor) = &self.state().descriptor {
             return Ok(descriptor.clone());
         }
-        self.files.blocking.run(|| self.reopen())
+        self.call(|| self.reopen())
     }
 
     fn reopen(self: &Arc<Handle>) -> io::Result<Arc<fs::File>> {
@@ -608,8 +614,9 @@ impl Handle {
         Ok(())
     }
 
-    pub fn files(&self) -> &Arc<Files> {
-        &self.files
+    /// Makes a call on this file that may block its thread.
+    pub(super) fn call<R>(&self, call: impl FnOnce() -> R) -> R {
+        self.files.blocking.run(|| self.permits().blocking.run(call))
     }
 
     pub(super) fn permits(&self) -> &Permits {

@@ -5,7 +5,7 @@ use crate::client::fetch::{Fetched, fetched_partitions};
 use crate::client::fetch_session::request_without_session;
 use crate::controller::features;
 use crate::directory::meta_properties::MetaProperties;
-use crate::env::disk::Disk;
+use crate::env::disk::{Disk, SleepingCalls};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::protocol::messages::broker_registration_request::{BrokerRegistrationRequest, Listener};
@@ -381,5 +381,22 @@ fn the_only_copy_is_never_set_aside() {
             let left = node.disk.contents(Path::new(KEPT)).unwrap();
             assert!(!left.is_empty(), "an operator may still save what is left");
         }
+    });
+}
+
+#[test]
+fn a_leader_whose_reads_hang_hands_over_and_returns() {
+    run(async {
+        let cluster = Cluster::start().await;
+        let topic = cluster.create_topic("read").await;
+        let leader = cluster.leader(&topic).await;
+        let disk = &cluster.nodes[leader - 1].as_ref().unwrap().disk;
+
+        disk.set_sleeping_calls(SleepingCalls { read: Some(PATIENCE), ..Default::default() });
+        cluster.wait_for_isr(&topic, 2).await;
+        assert_ne!(cluster.leader(&topic).await, leader);
+
+        disk.set_sleeping_calls(SleepingCalls::default());
+        cluster.wait_for_isr(&topic, 3).await;
     });
 }
