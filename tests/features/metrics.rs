@@ -24,3 +24,16 @@ fn a_scrape_shows_the_traffic_the_offsets_and_the_lag() {
         assert!(metrics.lines().any(|line| line == sample), "{sample} is not in:\n{metrics}");
     }
 }
+
+#[test]
+fn a_scrape_has_the_partitions_of_all_log_directories() {
+    let mut machine = Machine::new();
+    let flags = format!("--listen {} -D log.dirs=first,second", machine.address());
+    machine.serve(&flags);
+    machine.connect().create("orders", 4, &[]);
+    machine.run("group seek billing --topic orders --to end");
+
+    let metrics = machine.get("/metrics").body;
+    let lags = metrics.lines().filter(|line| line.starts_with("kafka_consumergroup_lag{"));
+    assert_eq!(lags.count(), 4, "{metrics}");
+}
