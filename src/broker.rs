@@ -52,6 +52,7 @@ pub(crate) mod console;
 mod epoch_check;
 pub mod fetch_sessions;
 mod group_jobs;
+mod isolation;
 pub mod lifecycle;
 pub(crate) mod metrics;
 pub(crate) mod open_connections;
@@ -213,9 +214,10 @@ impl<E: Env> Broker<E> {
         &self.open_connections
     }
 
-    /// Whether this broker cannot follow the metadata, and knows that leaders have changed meanwhile.
+    /// Whether this broker cannot follow the metadata, and must assume that leaders have changed meanwhile.
     pub(crate) fn has_outdated_image(&self) -> bool {
-        self.storage.ended_epochs.outdates(&self.image())
+        self.storage.is_isolated.load(Ordering::Relaxed)
+            || self.storage.ended_epochs.outdates(&self.image())
     }
 
     pub fn recently_fenced(&self) -> MutexGuard<'_, RecentlyFenced> {

@@ -93,6 +93,8 @@ pub(crate) struct Storage<E: Env> {
     pub directories: Vec<Arc<LogDirectory<E>>>,
     pub partitions: Replicas<E>,
     pub ended_epochs: EndedEpochs,
+    /// This broker reaches no other node, so any epoch may have ended.
+    pub is_isolated: AtomicBool,
     pub isr_changes: Arc<IsrChanges<E>>,
     /// Set with a backup.
     pub cuts: Option<Arc<CutGate<E>>>,
@@ -132,6 +134,7 @@ impl<E: Env> Storage<E> {
             directories: disks.directories.clone(),
             partitions: Replicas::new(&disks.directories),
             ended_epochs: EndedEpochs::default(),
+            is_isolated: AtomicBool::new(false),
             isr_changes: Arc::default(),
             deletions: Deletions::default(),
             cleaner_turn: tokio::sync::Mutex::default(),
@@ -148,7 +151,8 @@ impl<E: Env> Storage<E> {
     pub fn partition(&self, topic: &Topic, index: i32) -> Result<Arc<Partition<E>>, NotHosted> {
         let registered = topic.partition(index).ok_or(NotHosted::UnknownPartition)?;
         let id = (topic.id, index);
-        if self.ended_epochs.contains(id, registered.leader_epoch) {
+        let is_in_doubt = self.is_isolated.load(Ordering::Relaxed) && registered.has_successor();
+        if is_in_doubt || self.ended_epochs.contains(id, registered.leader_epoch) {
             return Err(NotHosted::Elsewhere);
         }
         match self.partitions.get(id) {

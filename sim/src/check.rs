@@ -150,7 +150,7 @@ invariants! {
     ProgressDuringFault "I54"
         "while one node of three stays full, dead or cut off, the others change metadata and take records",
     DeposedLeaderStops "I130"
-        "seconds after it was replaced, a leader that reaches a peer neither acknowledges nor names itself",
+        "seconds after it was replaced, a leader neither acknowledges nor names itself",
     NothingLeaked "I53"
         "a broker keeps nothing of clients that are gone",
     NoErrorsWithoutFaults "I55"

@@ -144,7 +144,7 @@ pub async fn run(env: DynEnv, scene: Scene) {
         () = prober.run_rounds() => {}
         () = keep_full, if kind == Lasting::KeptFull => {}
     }
-    if !matches!(kind, Lasting::CutOff | Lasting::Frozen | Lasting::Dead) && is_on(&plan, SILENCE) {
+    if !matches!(kind, Lasting::Frozen | Lasting::Dead) && is_on(&plan, SILENCE) {
         prober.expect_no_former_leader(node).await;
     }
     if kind == Lasting::CorruptBatches {

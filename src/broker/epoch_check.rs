@@ -10,6 +10,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::broker::Broker;
+use crate::broker::isolation::IsolationCheck;
 use crate::directory::name::TopicPartition;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -32,11 +33,13 @@ pub(super) struct EpochCheck<E: Env> {
     broker: Arc<Broker<E>>,
     /// The peers for which a task is running.
     busy_peers: NodeMutex<BTreeSet<NodeId>>,
+    isolation: Arc<IsolationCheck<E>>,
 }
 
 impl<E: Env> EpochCheck<E> {
     pub fn new(broker: Arc<Broker<E>>) -> Arc<EpochCheck<E>> {
-        Arc::new(EpochCheck { broker, busy_peers: NodeMutex::default() })
+        let isolation = IsolationCheck::new(broker.clone());
+        Arc::new(EpochCheck { broker, busy_peers: NodeMutex::default(), isolation })
     }
 
     /// Runs `work`. From `due` on, the peers are asked meanwhile.
@@ -45,12 +48,17 @@ impl<E: Env> EpochCheck<E> {
         due: Option<Instant>,
         work: impl Future<Output = T>,
     ) -> T {
-        let Some(mut due) = due else { return work.await };
         let clock = self.broker.env().clock();
+        if due.is_none_or(|due| clock.now() < due) {
+            self.isolation.on_contact();
+        }
+
+        let Some(mut due) = due else { return work.await };
         let mut work = std::pin::pin!(work);
         loop {
             if clock.now() >= due {
                 self.ask_all_peers();
+                self.isolation.on_metadata_overdue();
                 due = clock.now().after(INTERVAL);
             }
             tokio::select! {

@@ -87,6 +87,11 @@ impl PartitionRegistration {
         self.isr.iter().chain(&self.elr).copied()
     }
 
+    /// Whether a clean election could replace the leader.
+    pub(crate) fn has_successor(&self) -> bool {
+        self.complete_replicas().any(|id| Some(id) != self.leader)
+    }
+
     /// Whether the leader has restarted, and says that it waits for another complete replica. After an unclean
     /// election, which also leaves it recovering, there is none.
     pub(crate) fn awaits_peer(&self) -> bool {

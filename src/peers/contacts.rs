@@ -20,6 +20,10 @@ impl Contacts {
         self.0.insert(broker, now);
     }
 
+    pub fn has_heard_any(&self, within: Duration, now: Instant) -> bool {
+        self.0.values().any(|at| now.since(*at) < within)
+    }
+
     /// The ids of the brokers that were heard within `timeout`, and of those that were not.
     pub fn heard_and_silent(&mut self, timeout: Duration, now: Instant) -> (Vec<i32>, Vec<i32>) {
         self.0.retain(|_, at| now.since(*at) < REMEMBERED_TIMEOUTS * timeout);
