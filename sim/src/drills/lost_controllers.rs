@@ -1,5 +1,7 @@
 //! Drills in which controllers lose their disks, or the space on them.
 
+use std::time::Duration;
+
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use ottla::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
@@ -10,6 +12,7 @@ use super::{Drills, Outcome, PATIENCE_MS, expect, expect_code};
 use crate::broker::{CLUSTER_ID, CLUSTER_ID_FLAG, RECOVER_QUORUM_FLAG};
 use crate::disk::power_loss::SurvivingWrites;
 use crate::disk::volume::Volume;
+use crate::net::link::LinkFault;
 use crate::world::Kill;
 
 /// A tick of the leader, a fetch timeout, and two rounds of an election.
@@ -102,6 +105,50 @@ impl Drills {
         within!(self, 5000, self.checker.controller_elections() > elections);
         within!(self, PATIENCE_MS, voters.iter().all(|node| self.world.is_serving(*node)));
         self.operator.set_options(&[]);
+        Ok(())
+    }
+
+    /// A second process with the id of a voter ends at its start. If it cannot reach the first one, it runs, and
+    /// makes no majority with a leader that is cut off from the real voters.
+    pub(super) async fn twin_voter(&mut self) -> Outcome {
+        let voters = self.all_voters().await?;
+        let leader = voters[0];
+        let hardware = &self.plan.nodes[voters[1]].hardware;
+        let twin = self.world.add_node("twin-voter", hardware, self.world.program(voters[1]));
+        self.world.set_watched(twin, false);
+
+        self.operator.set_options(&[("controller.quorum.restart.wait.ms", "45000")]);
+        self.world.start(twin);
+        within!(self, PATIENCE_MS, !self.world.is_running(twin));
+        self.operator.set_options(&[]);
+        let line = self.world.exits(twin).pop().and_then(Result::err).unwrap_or_default();
+        expect(&format!("the reason in `{line}`"), line.contains("another running process"), true)?;
+
+        // The leader must hear both before the twin acknowledges a record: until then it looks like a new disk.
+        let cut = LinkFault::Cut { port: None };
+        let distant =
+            LinkFault::Slow { latency: Duration::from_millis(200), bytes_per_second: 1 << 20 };
+        self.set_sync_ms(&voters, Some(1));
+        self.world.network.with_links(|links| {
+            for node in 0..self.plan.nodes.len() {
+                let fault = if node == leader { &distant } else { &cut };
+                links.add_fault(0, twin, node, fault.clone());
+            }
+        });
+        self.world.start(twin);
+        self.sleep(15_000).await;
+        expect("the twin runs", self.world.is_running(twin), true)?;
+
+        // The checkers see it if the former leader commits anything now.
+        self.break_links(leader, &cut, true);
+        within!(self, HANDOVER_MS, self.controller() != leader);
+        self.sleep(5000).await;
+
+        self.world.kill(twin, Kill::Process);
+        self.heal_links();
+        self.set_sync_ms(&voters, None);
+        self.all_voters().await?;
+        within!(self, PATIENCE_MS, self.is_healthy());
         Ok(())
     }
 

@@ -110,6 +110,7 @@ macro_rules! drill_table {
             CatchingUp [TwoSpares] catching_up,
             UnsyncedFollower [TwoSpares] unsynced_follower,
             SlowElection [ThreeControllers] slow_election,
+            TwinVoter [ThreeControllers, StaticVoters] twin_voter,
             // New drills go above this line. These three delete all topics.
             OldVoter [ThreeControllers] old_voter,
             EmptyVoter [ThreeControllers] empty_voter,
