@@ -105,16 +105,19 @@ pub struct Arguments {
 }
 
 /// Each of them looks closely at one thing. The last one has it all, and takes minutes.
-const SCOPES_OF_QUORUM: [&str; 4] = [
+const SCOPES_OF_QUORUM: [&str; 6] = [
+    "epochs=1,timeouts=1,writes=1,twins=1",
     "epochs=1,timeouts=1,writes=1,overtaking=1",
     "epochs=1,timeouts=1,voter_changes=1,overtaking=1",
     "epochs=2,timeouts=2",
+    "epochs=2,timeouts=2,writes=1,rollbacks=1",
     "epochs=2,timeouts=2,voter_changes=1,overtaking=1",
 ];
 /// Raft's classic mistakes, such as to commit the records of a former leader by counting replicas, need three
 /// elections.
 const SCOPES_OF_THREE_ELECTIONS: [&str; 1] = ["epochs=3,timeouts=3"];
-const SCOPES_OF_REPLICAS: [&str; 8] = [
+const SCOPES_OF_REPLICAS: [&str; 9] = [
+    "brokers=2,writes=2,lags=1,crashes=1,narrow=1,isr_min=1",
     "writes=1,lags=1,overtaking=1,isr_min=1",
     "brokers=2,writes=2,crashes=1,fencings=1,isr_min=1",
     "writes=1,fencings=1,terms=1,isr_min=2",
@@ -179,9 +182,9 @@ fn tasks(arguments: &Arguments) -> Vec<Task> {
         tasks_of("--store", arguments.store, (&SCOPES_OF_STORE, 25_000), TieredLog::new),
         tasks_of("--groups", groups, (&SCOPES_OF_GROUPS, 25_000), Group::new),
         tasks_of("--queue", queue, (&SCOPES_OF_QUEUE, 25_000), Queue::new),
-        tasks_of("--quorum", quorum, (&SCOPES_OF_QUORUM, 150_000), Quorum::new),
+        tasks_of("--quorum", quorum, (&SCOPES_OF_QUORUM, 100_000), Quorum::new),
         tasks_of("--quorum", None, (&SCOPES_OF_THREE_ELECTIONS, 1_500_000), Quorum::new),
-        tasks_of("--replicas", replicas, (&SCOPES_OF_REPLICAS, 250_000), Partition::new),
+        tasks_of("--replicas", replicas, (&SCOPES_OF_REPLICAS, 220_000), Partition::new),
     ];
     let (chosen, usual): (Vec<_>, Vec<_>) = worlds.into_iter().unzip();
     let chosen: Vec<Task> = chosen.into_iter().flatten().collect();

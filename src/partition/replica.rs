@@ -638,7 +638,7 @@ impl Replica {
     }
 
     /// With `is_ahead` it does not wait for a sync, and acknowledges only `durable_end`.
-    pub(crate) fn begin_fetch_with(
+    pub fn begin_fetch_with(
         &mut self,
         is_ahead: bool,
         log_start: Offset,

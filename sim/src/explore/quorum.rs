@@ -11,7 +11,7 @@ use ottla::quorum::raft::Role;
 use ottla::quorum::raft::messages::Request;
 
 use self::fingerprint::{NAMINGS, add_entry, of_message, of_node};
-use self::node::{Action, Body, Entry, NODES, Node, Run, Value, node_of};
+use self::node::{Action, Body, Entry, NODES, Node, Run, Value, key_of, node_of};
 use super::network::{Arrival, Network};
 use super::search::{Fingerprint, World, add_faults_left};
 use super::steps::{Identity, Interner, Step, Steps};
@@ -29,6 +29,10 @@ scope! {
         pub writes: u8,
         /// Voters that are removed or added.
         pub voter_changes: u8,
+        /// Power cuts of all, after which one voter has an old copy of its disk. Two of them may lose records.
+        pub rollbacks: u8,
+        /// Second processes with the id of a follower.
+        pub twins: u8,
         /// With 1, a request may still arrive after later ones of its kind, as from an abandoned connection.
         pub overtaking: u8,
     }
@@ -75,7 +79,9 @@ impl Message {
             }
             // An earlier process asked for this vote, with records that it lost. Its connections are gone.
             Body::Response(Request::Vote(vote), ..) => {
-                receiver.vote.is_some_and(|ours| ours.epoch == vote.epoch && ours != vote)
+                let has_lost_records = vote.log_end > receiver.raft.log().end;
+                (receiver.has_restart_wait && has_lost_records)
+                    || receiver.vote.is_some_and(|ours| ours.epoch == vote.epoch && ours != vote)
             }
             _ => false,
         }
@@ -218,6 +224,8 @@ impl Quorum {
             Event::Act(_, Action::Timeout) | Event::TimeoutThenPowerLoss(..) => left.timeouts -= 1,
             Event::Act(_, Action::Write(_)) => left.writes -= 1,
             Event::Act(_, Action::ChangeVoter(_)) => left.voter_changes -= 1,
+            Event::Act(_, Action::RollBack { .. }) => left.rollbacks -= 1,
+            Event::Act(_, Action::TwinStarts(_)) => left.twins -= 1,
             _ => {}
         }
     }
@@ -295,6 +303,40 @@ impl Quorum {
         let has_fetched = matches!(node.raft.role(), Role::Follower { has_fetched: true, .. });
         add(has_fetched && node.fetch.is_some(), Action::LoseLeader);
         (0..=unsynced).for_each(|kept| add(true, Action::PowerLoss { kept }));
+
+        if left.rollbacks > 0 {
+            for len in 1..node.durable_len {
+                let leader =
+                    self.leaders[node.log[len - 1].epoch.0 as usize].expect("it wrote the record");
+                add(true, Action::RollBack { len: len as u8, leader });
+            }
+        }
+
+        if let Some(twin) = node.twin {
+            add(twin.has_overlapped, Action::TwinCatchesUp);
+        } else if left.twins > 0
+            && let Role::Leader { progress, .. } = node.raft.role()
+        {
+            for voter in 0..NODES {
+                add(progress.find(key_of(voter)).is_some(), Action::TwinStarts(voter));
+            }
+        }
+    }
+
+    /// No message survives that.
+    fn cut_power_of_others(&mut self, id: u8) -> Result<(), String> {
+        let others = (0..NODES).filter(|other| *other != id);
+        let starts = others.map(|other| self.step(Event::Act(other, Action::PowerCut)));
+        let starts: Vec<_> = starts.collect::<Result<_, _>>()?;
+
+        self.network = Network::new();
+        for start in &starts {
+            self.nodes[usize::from(start.after.id)] = start.after.clone();
+        }
+        for start in &starts {
+            self.send(start.after.id, &start.output.sent);
+        }
+        Ok(())
     }
 }
 
@@ -326,6 +368,9 @@ impl World for Quorum {
         }
         self.count(event);
         self.nodes[usize::from(node.id)] = node.clone();
+        if let Event::Act(id, Action::RollBack { .. }) = event {
+            self.cut_power_of_others(id)?;
+        }
         if let Some(len) = output.committed_len {
             self.commit(node, len)?;
         }
@@ -339,8 +384,8 @@ impl World for Quorum {
         let of_nodes = |at: usize| self.nodes.iter().fold(0, |all, it| all ^ it.fingerprints[at]);
         let (nodes, naming) = (0..6).map(|at| (of_nodes(at), at)).min().expect("there are six");
         choices.extend(self.network.messages().map(|it| it.fingerprints[naming] as u32));
-        let Scope { timeouts, writes, voter_changes, .. } = self.left;
-        add_faults_left(choices, &[timeouts, voter_changes]);
+        let Scope { timeouts, writes, voter_changes, rollbacks, twins, .. } = self.left;
+        add_faults_left(choices, &[timeouts, voter_changes, rollbacks, twins]);
         let (mut hash, names) = (Fingerprint::default(), &NAMINGS[naming]);
         hash.add(nodes);
         hash.add(writes.into());
@@ -353,10 +398,14 @@ impl World for Quorum {
 
     fn counts(&self) -> Vec<(&'static str, usize)> {
         let changes = self.committed.iter().filter(|it| matches!(it.value, Value::Voters(_)));
+        let restarted = self.nodes.iter().filter(|node| node.has_restart_wait);
+        let twins = self.nodes.iter().filter_map(|node| node.twin);
         vec![
             ("elections won", self.leaders.iter().flatten().count()),
             ("committed records", self.committed.len()),
             ("committed voter changes", changes.count()),
+            ("leaders after a rollback", restarted.filter(|node| node.raft.is_leader()).count()),
+            ("doubled voters", twins.filter(|twin| twin.has_overlapped).count()),
         ]
     }
 

@@ -1,7 +1,7 @@
 //! One partition on two or three brokers: the production cores of the replicas and the decisions of the
 //! production controller.
 //!
-//! The controller's log is taken for granted: `quorum` explores that. Each broker reads it at its own pace.
+//! The controller's log is taken for granted: `quorum` explores that. Each broker reads it at its own pace, or never.
 //! Time does not pass: a session may end at any moment, and a replica may be found to lag whenever it has
 //! not everything. A proposal may arrive at any time and any number of times, a fetch until the next one is sent.
 
@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use ottla::config::topic::TopicConfig;
 use ottla::metadata::topic::PartitionRegistration;
+use ottla::partition::replica::LeadershipError;
 use ottla::types::NodeId;
 
 use self::broker::{Broker, Handled, Output};
@@ -41,6 +42,8 @@ scope! {
         pub terms: u8,
         /// With 1, a fetch may still arrive after later ones, also after those of the broker's next process.
         pub overtaking: u8,
+        /// With 1, links have little bandwidth: one record fills a response, and followers fetch ahead of their syncs.
+        pub narrow: u8,
         /// With 1, records count before they are synced. Then `isr_min` crashes or more may lose some.
         pub relaxed: u8,
         /// `min.insync.replicas`; 1 unless it is given.
@@ -174,7 +177,11 @@ impl Partition {
         let shared = Rc::new(Shared { config, ..Shared::default() });
         let controller = shared.controllers.states.intern(Controller::new(count, &shared.config));
         let ids = (1..=count.into()).map(NodeId);
-        let broker = |id| shared.brokers.states.intern(Broker::new(id, &shared.config));
+        let broker = |id| {
+            let mut broker = Broker::new(id, &shared.config);
+            broker.has_narrow_link = scope.narrow > 0;
+            shared.brokers.states.intern(broker)
+        };
         let brokers = ids.clone().map(broker).collect();
         let unread = controller.metadata().into_iter().map(Rc::new).collect();
         let (left, network, committed) = (scope, Network::new(), Rc::default());
@@ -339,6 +346,24 @@ impl Partition {
         self.read(id)
     }
 
+    /// A leader that cannot apply the metadata asks its peers. Each that has applied it must say whether the epoch is
+    /// over, whatever its own role is, and none may end an epoch that goes on.
+    fn check_deposed(&self) -> Result<(), String> {
+        for leader in self.brokers.iter().filter(|broker| broker.replica.is_leader()) {
+            let epoch = leader.replica.leader_epoch();
+            let is_over = epoch < self.controller.partition.leader_epoch;
+
+            for peer in &self.brokers {
+                let answer = peer.replica.check_leader(epoch);
+                let says_over = matches!(answer, Err(LeadershipError::FencedEpoch { .. }));
+                if says_over != is_over && (says_over || self.next_unread(peer.id).is_none()) {
+                    return Err(format!("broker {} answers {answer:?} for {epoch:?}", peer.id.0));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// The clean election of a replica that lacks committed records would lose them. One may lack them while it is
     /// unconfirmed, if its disk has gone back or it does not sync, and another one has them.
     fn check_electable(&self) -> Result<(), String> {
@@ -417,6 +442,7 @@ impl World for Partition {
             }
         }
         self.check_electable()?;
+        self.check_deposed()?;
         Ok(true)
     }
 

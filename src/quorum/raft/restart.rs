@@ -22,16 +22,20 @@ pub(super) struct RestartWait {
 
 impl Raft {
     /// To be called before the start. An empty log has the rules of `catch_up`.
-    pub(crate) fn wait_after_restart(&mut self, limit: Duration) {
+    pub fn wait_after_restart(&mut self, limit: Duration) {
         let waits = !limit.is_zero() && self.log.end > Offset(0) && !self.voters().is_only(self.me);
         self.restart = waits.then_some(RestartWait { limit, since: None });
     }
 
     /// To be called when this replica is current, or a voter that has kept running has granted its pre-vote.
-    pub(crate) fn end_restart_wait(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    pub fn end_restart_wait(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if self.restart.take().is_some() {
             self.count_votes(now, effects);
         }
+    }
+
+    pub fn waits_after_restart(&self) -> bool {
+        self.restart.is_some()
     }
 
     /// The voters without which a pre-vote that has a majority is not won yet.

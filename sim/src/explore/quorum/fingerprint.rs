@@ -32,6 +32,12 @@ pub fn of_node(node: &Node, names: &[u8], may_add_voter: bool) -> u64 {
     hash.add(Fingerprint::of(&(log.end, log.durable_end, log.last_epoch)));
     hash.add(raft.voters().keys().map(|key| 1 << name_of(Some(key.id), names)).sum());
     hash.add(raft.high_watermark().0 as u64);
+    if node.has_restart_wait {
+        hash.add(10 + u64::from(raft.waits_after_restart()));
+    }
+    if let Some(twin) = node.twin {
+        hash.add(Fingerprint::of(&(names[usize::from(twin.voter)], twin.has_overlapped)));
+    }
     match raft.role() {
         Role::Unattached { .. } => hash.add(1),
         Role::Prospective { tally, .. } | Role::Candidate { tally, .. } => {

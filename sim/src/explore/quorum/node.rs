@@ -14,7 +14,7 @@ use ottla::quorum::raft::voter_changes::VoterChange;
 use ottla::quorum::raft::{Effect, LogEnd, Options, Raft, Role};
 use ottla::quorum::state::QuorumState;
 use ottla::quorum::voters::{ReplicaKey, Voter, VoterSet};
-use ottla::types::{Instant, LeaderEpoch, NodeId, Offset};
+use ottla::types::{DirectoryId, Instant, LeaderEpoch, NodeId, Offset};
 
 const OPTIONS: Options = Options {
     election_timeout: Duration::from_millis(10),
@@ -68,6 +68,25 @@ pub enum Action {
     PowerLoss {
         kept: u8,
     },
+    /// It starts again together with all others, and from now on waits for them after each start.
+    PowerCut,
+    /// The same with a copy of its disk from when it had so many records, and this leader.
+    RollBack {
+        len: u8,
+        leader: u8,
+    },
+    /// A second process with the id of this voter fetches from it, with an empty disk.
+    TwinStarts(u8),
+    /// That process acknowledges all records.
+    TwinCatchesUp,
+}
+
+/// A second process with the id of a voter. It only fetches.
+#[derive(Clone, Copy)]
+pub struct Twin {
+    pub voter: u8,
+    /// The first process has fetched since. Until then, nothing tells the twin from a new disk.
+    pub has_overlapped: bool,
 }
 
 #[derive(Clone)]
@@ -83,6 +102,9 @@ pub struct Node {
     pub fetch: Option<FetchRequest>,
     /// What it has sent as a candidate, while it is one.
     pub vote: Option<VoteRequest>,
+    pub has_restart_wait: bool,
+    /// The one that fetches from it, while it leads.
+    pub twin: Option<Twin>,
     /// For each naming of the nodes.
     pub fingerprints: [u64; 6],
 }
@@ -123,7 +145,19 @@ impl Node {
     pub fn new(id: u8) -> Node {
         let (now, state, log, fingerprints) = Default::default();
         let raft = open(id, &[]);
-        Node { id, raft, now, state, log, durable_len: 0, fetch: None, vote: None, fingerprints }
+        Node {
+            id,
+            raft,
+            now,
+            state,
+            log,
+            durable_len: 0,
+            fetch: None,
+            vote: None,
+            has_restart_wait: false,
+            twin: None,
+            fingerprints,
+        }
     }
 
     fn end(&self) -> Offset {
@@ -205,11 +239,47 @@ impl<'a> Run<'a> {
                 node.durable_len += usize::from(kept);
                 node.log.truncate(node.durable_len);
                 node.raft = open(node.id, &node.log);
+                if node.has_restart_wait {
+                    node.raft.wait_after_restart(Duration::MAX);
+                }
                 let state = node.state.clone();
                 self.effects.clear();
                 self.decide(|raft, now, effects| raft.on_start(state, now, effects));
             }
+            Action::PowerCut => {
+                node.has_restart_wait = true;
+                self.act(Action::PowerLoss { kept: 0 });
+            }
+            Action::RollBack { len, leader } => {
+                node.durable_len = len.into();
+                let epoch = node.log[node.durable_len - 1].epoch;
+                node.state =
+                    QuorumState { epoch, leader: Some(key_of(leader).id), ..Default::default() };
+                self.act(Action::PowerCut);
+            }
+            Action::TwinStarts(voter) => {
+                node.twin = Some(Twin { voter, has_overlapped: false });
+                self.on_twin_fetch(0);
+            }
+            Action::TwinCatchesUp => self.on_twin_fetch(self.node.log.len()),
         }
+    }
+
+    fn on_twin_fetch(&mut self, len: usize) {
+        let twin = self.node.twin.expect("it has started");
+        let fetch = FetchRequest {
+            id: 0,
+            replica: ReplicaKey { directory: Some(DirectoryId([7; 16])), ..key_of(twin.voter) },
+            epoch: self.node.raft.epoch(),
+            offset: Offset(len as i64),
+            last_epoch: self.node.log[..len].last().map_or(LeaderEpoch(0), |entry| entry.epoch),
+            high_watermark: Offset(0),
+        };
+
+        self.decide(|raft, now, effects| {
+            raft.on_fetch(0, fetch, FetchCheck::Agrees, (now, 0), effects)
+        });
+        self.effects.retain(|effect| !matches!(effect, Effect::Respond { .. }));
     }
 
     pub fn receive(&mut self, from: u8, body: &Body) -> Result<(), String> {
@@ -248,6 +318,9 @@ impl<'a> Run<'a> {
             }
             _ => FetchCheck::Agrees,
         };
+        if let (Request::Fetch(fetch), Some(twin)) = (request, &mut self.node.twin) {
+            twin.has_overlapped |= twin.voter == from && fetch.epoch == self.node.raft.epoch();
+        }
         self.request = Some((from, request.clone()));
         self.decide(|raft, now, effects| match request.clone() {
             Request::Vote(vote) => raft.on_vote_request(0, vote, me, now, effects),
@@ -268,6 +341,9 @@ impl<'a> Run<'a> {
             FetchCheck::Agrees => {
                 records.iter().for_each(|entry| self.append(*entry));
                 self.decide(|raft, now, effects| raft.on_fetched(id, high_watermark, now, effects));
+                if high_watermark.is_some_and(|end| end <= self.node.end()) {
+                    self.decide(Raft::end_restart_wait);
+                }
                 Ok(())
             }
             FetchCheck::Diverges(theirs) => {
@@ -296,6 +372,7 @@ impl<'a> Run<'a> {
         }
         self.node.fetch = self.node.fetch_id().and(self.node.fetch);
         self.node.vote.take_if(|_| !matches!(self.node.raft.role(), Role::Candidate { .. }));
+        self.node.twin.take_if(|_| !self.node.raft.is_leader());
     }
 
     fn carry_out(&mut self, effect: Effect) {

@@ -27,6 +27,8 @@ pub struct Broker {
     pub durable_len: usize,
     /// The fetch whose response it waits for.
     fetch: Option<ReplicaFetch>,
+    /// See `Scope::narrow`.
+    pub has_narrow_link: bool,
     pub partition_epoch: i32,
     /// Of all but the partition epoch.
     pub fingerprint: u64,
@@ -63,6 +65,7 @@ impl Broker {
             epochs: LeaderEpochs::default(),
             durable_len: 0,
             fetch: None,
+            has_narrow_link: false,
             partition_epoch: -1,
             fingerprint: 0,
         };
@@ -100,6 +103,7 @@ impl Broker {
             // The checkpoint may be as old as the log.
             Some(kept) => (kept, Offset(0)),
         };
+        self.has_narrow_link = before.has_narrow_link;
         self.append(&before.log[..len]);
         (self.durable_len, self.epoch) = (len, BrokerEpoch(before.epoch.0 + 1));
         self.replica = Replica::new(self.id, config, high_watermark, self.end());
@@ -140,7 +144,18 @@ impl Broker {
 
     pub fn look_for_lag(&mut self) -> Handled {
         self.now = self.now.after(Duration::from_millis(1));
-        self.run(&[], |it, effects| it.replica.on_tick(Duration::ZERO, it.now, effects))
+        let output =
+            self.run(&[], |it, effects| it.replica.on_tick(Duration::ZERO, it.now, effects))?;
+
+        // No further record may come, so each follower that holds a commit up must be on its way out.
+        let replica = &self.replica;
+        if replica.high_watermark() < replica.acked_end()
+            && replica.check_isr().is_ok()
+            && replica.is_isr_settled(self.partition_epoch)
+        {
+            return Err(format!("broker {} neither commits nor shrinks the ISR", self.id.0));
+        }
+        Ok(output)
     }
 
     pub fn receive(&mut self, body: &Body) -> Handled {
@@ -148,11 +163,20 @@ impl Broker {
             Body::Fetch(request) => self.on_fetch(request),
             Body::Parked(request) => Ok(self.answer(request)),
             Body::Fetched { request, result, records } if request.epoch == self.epoch => {
+                // A replica that has restarted may have to compare its log first.
+                let must_gain = self.awaits(request) && self.replica.unconfirmed().is_none();
+                let expected_len = self.log.len() + records.len();
+
                 let fetch =
                     self.fetch.take_if(|it| is_equal(it, &request.fetch)).unwrap_or(request.fetch);
-                self.run(records, |it, effects| {
+                let output = self.run(records, |it, effects| {
                     it.replica.on_fetch_response(&fetch, result, &it.epochs, it.now, effects);
-                })
+                })?;
+
+                if must_gain && !records.is_empty() && self.log.len() != expected_len {
+                    return Err(format!("broker {} gets records, and its lag stays", self.id.0));
+                }
+                Ok(output)
             }
             Body::Altered { request, result } if request.epoch == self.epoch => {
                 self.run(&[], |it, effects| {
@@ -210,8 +234,11 @@ impl Broker {
             fetched(result, records.to_vec())
         };
         let (offset, mut sent) = (request.fetch.fetch_offset, vec![]);
-        if offset < self.end() || high_watermark > log_start {
-            sent.push(with(&self.log[offset.0 as usize..]));
+        let is_ahead = request.fetch.durable_end < offset;
+        if offset < self.end() || high_watermark > log_start || is_ahead {
+            let rest = &self.log[offset.0 as usize..];
+            let len = if self.has_narrow_link { rest.len().min(1) } else { rest.len() };
+            sent.push(with(&rest[..len]));
         }
         // Other partitions may fill the response. That matters only to a follower that has restarted.
         if offset < self.end() && request.epoch > BrokerEpoch(1) {
@@ -292,7 +319,10 @@ impl Broker {
         }
         self.fetch.take_if(|fetch| fetch.leader_epoch != self.replica.leader_epoch());
         // The driver sends the next fetch as soon as it may.
-        if let Some(fetch) = self.replica.begin_fetch(Offset(0), &self.epochs, self.now) {
+        let is_ahead = self.has_narrow_link && !received.is_empty();
+        if let Some(fetch) =
+            self.replica.begin_fetch_with(is_ahead, Offset(0), &self.epochs, self.now)
+        {
             self.fetch = Some(fetch);
             output.sent.push(Body::Fetch(Fetch { from, epoch, fetch }));
         }
