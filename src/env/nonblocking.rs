@@ -33,11 +33,13 @@ pub(crate) fn assert_may_block() {
 /// Runs a task that must go on while a disk hangs.
 pub(crate) async fn never_blocking<T>(task: impl Future<Output = T>) -> T {
     let mut task = Box::pin(task);
-    poll_fn(|context| {
-        let _section = Section::open();
-        task.as_mut().poll(context)
-    })
-    .await
+    poll_fn(|context| without_blocking(|| task.as_mut().poll(context))).await
+}
+
+/// Runs a function that must return while a disk hangs.
+pub(crate) fn without_blocking<T>(function: impl FnOnce() -> T) -> T {
+    let _section = Section::open();
+    function()
 }
 
 impl Section {

@@ -327,16 +327,6 @@ impl<E: Env> Quorum<E> {
         let _ = status.wait_for(|status| status.leader != Some(leader)).await;
     }
 
-    /// Voters that do not answer, and why, for the operator.
-    pub fn unreachable_voters(&self) -> Vec<String> {
-        let replica = self.shared.replica();
-        let line = |(id, why): (&NodeId, &String)| match id.0 {
-            0.. => format!("{}: {why}", id.0),
-            _ => format!("bootstrap server: {why}"),
-        };
-        replica.unreachable.iter().map(line).collect()
-    }
-
     /// The log directory, if its metadata log replaces one that was lost.
     pub(crate) fn refetched_in(&self) -> Option<&Path> {
         self.shared.is_refetched.then_some(&*self.shared.options.metadata_dir)

@@ -24,6 +24,7 @@ use crate::config::layers::Layers;
 use crate::config::listener::{Endpoint, ListenerRole, Listeners};
 use crate::console::Console;
 use crate::env::Env;
+use crate::env::nonblocking::without_blocking;
 use crate::http::HttpServer;
 use crate::http::handshake::Handshakes;
 use crate::http::router::Router;
@@ -158,7 +159,8 @@ impl<E: Env> Monitor<E> {
             self.scraper.set_broker(broker);
             self.health.set_catch_up(catch_up_check(broker.clone()));
             let broker = broker.clone();
-            self.health.set_problems(Arc::new(move |stage| problems(&broker, stage)));
+            self.health
+                .set_problems(Arc::new(move |stage| without_blocking(|| problems(&broker, stage))));
         }
     }
 

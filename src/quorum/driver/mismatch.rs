@@ -140,6 +140,7 @@ impl<E: Env> Shared<E> {
         replica.refusals.peers.retain(|_, (_, at)| now.since(*at) < REFUSAL_AGE_MAX);
         replica.refusals.peers.insert(peer.id, (theirs, now));
         replica.unreachable.insert(peer.id, why.clone());
+        self.publish_view(replica);
         match self.mismatch_with_majority(replica) {
             Some(mismatch) => self.stop_for(replica, mismatch),
             None if replica.refusals.is_warning_due(now) => {

@@ -165,6 +165,9 @@ impl<E: Env> Shared<E> {
                         replica.unreachable.insert(id, error.to_string())
                     }
                 };
+                if answer.is_err() {
+                    self.publish_view(replica);
+                }
             }
         }
         let answer =

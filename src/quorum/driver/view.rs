@@ -1,5 +1,7 @@
 //! What the rest of the node may know of this replica without its lock, which a write that hangs may hold.
 
+use std::collections::BTreeMap;
+
 use crate::client::pool::{Address, Peer};
 use crate::directory::condition::DiskCondition;
 use crate::env::Env;
@@ -13,6 +15,7 @@ pub(super) struct View {
     other_leader: Option<(NodeId, Option<Address>)>,
     has_reachable_leader: bool,
     other_voters: Vec<Peer>,
+    unreachable: BTreeMap<NodeId, String>,
     durable_end: Offset,
     kraft_level: i16,
 }
@@ -38,6 +41,7 @@ impl<E: Env> Shared<E> {
                 .filter(is_other)
                 .filter_map(peer)
                 .collect(),
+            unreachable: replica.unreachable.clone(),
             durable_end: replica.log.durable_end(),
             kraft_level: raft.control().kraft_version(),
         };
@@ -57,6 +61,16 @@ impl<E: Env> Quorum<E> {
     /// Whether this replica leads, or follows a leader that answers.
     pub(crate) fn has_reachable_leader(&self) -> bool {
         self.shared.view.lock().has_reachable_leader
+    }
+
+    /// Voters that do not answer, and why, for the operator.
+    pub fn unreachable_voters(&self) -> Vec<String> {
+        let view = self.shared.view.lock();
+        let line = |(id, why): (&NodeId, &String)| match id.0 {
+            0.. => format!("{}: {why}", id.0),
+            _ => format!("bootstrap server: {why}"),
+        };
+        view.unreachable.iter().map(line).collect()
     }
 
     pub(crate) fn other_voters(&self) -> Vec<Peer> {
