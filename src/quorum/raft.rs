@@ -56,6 +56,8 @@ pub struct Raft {
     /// Set from a start with an empty log until this replica has all committed records.
     catch_up: Option<CatchUp>,
     restart: Option<restart::RestartWait>,
+    /// The latest epoch that this replica has led while two processes had the id of that voter.
+    doubled_in: BTreeMap<NodeId, LeaderEpoch>,
     disk: DiskState,
     /// The id of the latest fetch.
     last_fetch_id: u64,
@@ -195,6 +197,7 @@ impl Raft {
             committed_before: committed,
             catch_up: None,
             restart: None,
+            doubled_in: BTreeMap::new(),
             disk: DiskState::default(),
             last_fetch_id: 0,
             leader_searches: 0,

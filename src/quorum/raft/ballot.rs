@@ -8,7 +8,7 @@ use crate::quorum::raft::messages::{Request, RequestError, ResponseBody, VoteReq
 use crate::quorum::raft::{Effect, Raft, Role, VoteTally};
 use crate::quorum::voters::ReplicaKey;
 use crate::types::cold::ColdCollect;
-use crate::types::{Instant, NodeId};
+use crate::types::{Instant, LeaderEpoch, NodeId};
 
 const BACKOFF_BASE_MS: u64 = 100;
 /// So many elections in a row may fail by chance.
@@ -52,6 +52,10 @@ impl Raft {
             self.enter_epoch(epoch, None, now, effects);
         }
         self.check_addressee(epoch, voter)?;
+        // The other process may be part of another majority. A later record shows that the election is over.
+        if self.doubled_in(candidate.id).is_some_and(|doubled| last_epoch <= doubled) {
+            return Ok(false);
+        }
         if pre_vote {
             return Ok(self.would_grant(&vote) && self.may_support(&vote));
         }
@@ -72,6 +76,10 @@ impl Raft {
             }
         }
         Ok(granted)
+    }
+
+    pub fn doubled_in(&self, voter: NodeId) -> Option<LeaderEpoch> {
+        self.doubled_in.get(&voter).copied()
     }
 
     /// Handles the response of a voter.

@@ -73,6 +73,9 @@ impl Raft {
             };
             let fetched = (check == FetchCheck::Agrees).then_some(fetch.offset);
             progress.on_fetch(fetch.replica, fetched, log_end, voters, (now, wall_ms));
+            if progress.doubled_voters().contains(&fetch.replica.id) {
+                self.doubled_in.insert(fetch.replica.id, self.epoch);
+            }
             self.advance(now, effects);
             ResponseBody::Fetch { high_watermark: self.advertised_high_watermark(), check }
         });

@@ -683,3 +683,34 @@ fn elections_that_keep_timing_out_get_more_time() {
         assert!((least..2 * least).contains(&timeout), "{timeout:?} with factor {factor}");
     }
 }
+
+#[test]
+fn a_leader_that_has_seen_a_twin_elects_neither_process_as_its_successor() {
+    let static_voter = |id| Voter {
+        key: ReplicaKey { id: NodeId(id), directory: None },
+        endpoints: vec![],
+        kraft_versions: 0..=1,
+    };
+    let mut raft = leader_of_three();
+    raft.control = ControlState::new((1..=3).map(static_voter).collect());
+
+    let twin = ReplicaKey { id: NodeId(2), ..key(9) };
+    for replica in [key(2), twin, key(2)] {
+        let fetch = FetchRequest {
+            id: 0,
+            replica,
+            epoch: raft.epoch(),
+            offset: LOG.end,
+            last_epoch: LOG.last_epoch,
+            high_watermark: Offset(0),
+        };
+        raft.on_fetch(7, fetch, FetchCheck::Agrees, (START, 0), &mut vec![]);
+    }
+
+    for (candidate, granted) in [(twin, false), (key(2), false), (key(3), true)] {
+        let vote = VoteRequest { candidate, epoch: LeaderEpoch(6), ..vote_of(&raft, false) };
+        let mut effects = vec![];
+        raft.on_vote_request(7, vote, None, START, &mut effects);
+        assert_eq!(response(&mut effects), Ok(ResponseBody::Vote { granted }));
+    }
+}

@@ -38,6 +38,11 @@ pub fn of_node(node: &Node, names: &[u8], may_add_voter: bool) -> u64 {
     if let Some(twin) = node.twin {
         hash.add(Fingerprint::of(&(names[usize::from(twin.voter)], twin.has_overlapped)));
     }
+    for voter in by_name {
+        if let Some(epoch) = raft.doubled_in(key_of(voter).id) {
+            hash.add(Fingerprint::of(&(names[usize::from(voter)], epoch)));
+        }
+    }
     match raft.role() {
         Role::Unattached { .. } => hash.add(1),
         Role::Prospective { tally, .. } | Role::Candidate { tally, .. } => {
