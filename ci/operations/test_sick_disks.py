@@ -1,4 +1,4 @@
-"""One disk of three real nodes fills, hangs or is slow. The times are in ci/bench/failures.py."""
+"""One disk of three real nodes fills, hangs or is slow. ci/chaos/matrix measures the times."""
 
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,0 +1,51 @@
+"""What the outcome of a cell means: the verdict on Ottla, and a row of the table in docs/limits.md."""
+
+from cells import Cell
+from trial import Outcome
+
+CLIENTS = ("acks=all", "acks=1", "group")
+# A change of the leader may cost acks=1 the records of a moment. These are those of five seconds.
+LOST_WITH_ONE_ACK_MAX = 40
+
+TABLE_HEAD = """| Fault | Place | Cluster | Ottla: pause s | lost | health | Kafka: pause s | lost | health |
+|---|---|---|---|---|---|---|---|---|"""
+
+
+def losses(cell: Cell, outcome: Outcome) -> list[str]:
+    lost = outcome.lost["acks=all"]
+    return [f"{cell.name}: {lost} records with acks=all are lost"] if lost else []
+
+
+def delays(cell: Cell, outcome: Outcome) -> list[str]:
+    """What a slow machine or a short fault can cause, too."""
+    stalled = set(outcome.stalled)
+    if cell.fault.silences:
+        # No other node can end a request that waits on a silent connection.
+        stalled -= set(CLIENTS)
+    if cell.fault.name == "syncs-slow" and cell.replicas == 2:
+        # The last follower stays in the ISR, so each commit takes seconds.
+        stalled -= {"acks=all", "group", "probe"}
+
+    found = [f"{client} stands still" for client in sorted(stalled)]
+    found += [f"the health check passes while {trouble}" for trouble in outcome.unreported]
+    if outcome.lost["acks=1"] > LOST_WITH_ONE_ACK_MAX:
+        found.append(f"{outcome.lost['acks=1']} records with acks=1 are lost")
+    return [f"{cell.name}: {finding}" for finding in found]
+
+
+def table_row(cell: Cell, ottla: Outcome | None, kafka: Outcome | None) -> str:
+    names = [cell.fault.name, cell.place.value, f"{cell.roles.value}, {cell.replicas}"]
+    return f"| {' | '.join([*names, *columns(ottla), *columns(kafka)])} |"
+
+
+def columns(outcome: Outcome | None) -> list[str]:
+    if outcome is None:
+        return ["no result", "", ""]
+
+    longest = max(CLIENTS, key=lambda client: outcome.pauses[client])
+    pause = f"{outcome.pauses[longest]:.1f}"
+    if longest in outcome.stalled and outcome.pauses[longest] > outcome.fault_seconds / 2:
+        pause = "stalls" if "probe" in outcome.stalled else f"stalls ({outcome.pauses['probe']:.1f})"
+
+    lost = f"{outcome.lost['acks=all']} / {outcome.lost['acks=1']}"
+    return [pause, lost, "wrong" if outcome.unreported else "right"]

@@ -1,0 +1,41 @@
+"""The cells of the fault matrix, and its verdict."""
+
+import dataclasses
+import itertools
+import sys
+from pathlib import Path
+
+import pytest
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "chaos"))
+import cells
+import findings
+from trial import Outcome
+
+HARMLESS = Outcome(14, {}, [], {}, {"acks=all": 0, "acks=1": 1}, [], [])
+
+
+def pairs(some):
+    return {pair for cell in some for pair in itertools.combinations(cell.name.split("."), 2)}
+
+
+def test_the_cells_have_all_pairs_of_values():
+    assert pairs(cells.pairwise()) == pairs(cells.every())
+
+
+@pytest.mark.parametrize(
+    ("change", "losses", "delays"),
+    [
+        ({}, 0, 0),
+        ({"lost": {"acks=all": 1, "acks=1": 0}}, 1, 0),
+        ({"lost": {"acks=all": 0, "acks=1": 300}}, 0, 1),
+        ({"stalled": ["group"]}, 0, 1),
+        ({"unreported": ["writes stall"]}, 0, 1),
+    ],
+)
+def test_each_kind_of_harm_is_a_finding(change, losses, delays):
+    killed_leader = cells.pairwise()[0]
+    outcome = dataclasses.replace(HARMLESS, **change)
+
+    assert len(findings.losses(killed_leader, outcome)) == losses
+    assert len(findings.delays(killed_leader, outcome)) == delays
