@@ -23,6 +23,7 @@ pub mod identity;
 pub mod inspect;
 mod link;
 pub mod manifest;
+pub mod merge;
 pub(crate) mod parallel;
 pub mod point;
 pub mod point_reader;

@@ -129,6 +129,7 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
     set("log.dir.impaired.ms", "0");
     set("log.scrub.interval.ms", "0");
     set("controller.quorum.restart.wait.ms", "0");
+    set("object.store.merge.segments", "0");
     // A run waits until the store has no garbage.
     set("object.store.quarantine.ms", &crate::plan::store::QUARANTINE.as_millis().to_string());
     if !is_alone {

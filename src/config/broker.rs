@@ -27,6 +27,7 @@ options! {
         SAFEGUARDS[2],
         super::store::QUARANTINE_MS,
         super::store::CHECK_BYTES,
+        super::store::MERGE_SEGMENTS,
         super::store::EXCLUDED_TOPICS,
         super::store::RESTORE_ID,
         super::store::RESTORE_PRODUCER_ID_MIN,

@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::broker::BrokerConfig;
 use super::layers::Layers;
-use super::option::{Dynamic, Kind, Opt, OptionValue, at_least};
+use super::option::{Dynamic, Kind, Opt, OptionValue, Range, at_least};
 use super::topic::TopicConfig;
 
 /// The option in which a cluster keeps the id of its store.
@@ -21,6 +21,9 @@ pub(super) const QUARANTINE_MS: Opt = Opt::new("object.store.quarantine.ms", Kin
 pub(super) const CHECK_BYTES: Opt = Opt::new("object.store.check.bytes", Kind::Long, "67108864")
     .range(at_least(0))
     .doc("About how many bytes of segments a broker reads back in each sweep, to find corrupt ones. One broker reads as many of packs.");
+pub(super) const MERGE_SEGMENTS: Opt = Opt::new("object.store.merge.segments", Kind::Int, "16")
+    .range(Range::IntOr { min: 2, max: 256, or: 0 })
+    .doc("So many small segments in a row are merged into one in the store. With 0 none are.");
 pub(crate) const EXCLUDED_TOPICS: Opt = Opt::new("backup.exclude.topics", Kind::String, "null")
     .verify(check_patterns)
     .dynamic(Dynamic::ClusterWide)
@@ -49,10 +52,17 @@ impl Layers {
         self.store_number(&CHECK_BYTES)
     }
 
+    pub(crate) fn object_store_merge_segments(&self) -> usize {
+        self.store_number(&MERGE_SEGMENTS) as usize
+    }
+
     fn store_number(&self, option: &'static Opt) -> u64 {
-        let text = self.startup(option.name).map_or(option.default_text(), |set| Some(&set.value));
-        let checked = text.and_then(|text| option.check(text).ok()?.parse().ok());
-        checked.expect("the start has checked it")
+        self.store_value::<i64>(option).expect("the start has checked it") as u64
+    }
+
+    /// `None` if it is not set, and has no default.
+    fn store_value<T: OptionValue>(&self, option: &'static Opt) -> Option<T> {
+        T::from_text(Some(&self.effective(option).ok()??))
     }
 }
 

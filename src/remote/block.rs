@@ -63,6 +63,17 @@ impl Stored for SegmentFooter {
     const KIND: u8 = RemoteIndex::KIND;
 }
 
+/// That of a merged segment also has the revision of its first source.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MergedFooter {
+    pub footer: SegmentFooter,
+    pub added: u64,
+}
+
+impl Stored for MergedFooter {
+    const KIND: u8 = RemoteIndex::KIND;
+}
+
 /// A whole object with records, read without knowing where its blocks are.
 pub(super) struct ScannedObject {
     pub headers: Vec<BatchHeader>,

@@ -75,6 +75,11 @@ impl Deletions {
         self.justified.insert(upload);
     }
 
+    /// A merged segment has all its records. A restore that has begun may still read it `until` then.
+    pub fn on_merged(&mut self, upload: ObjectId, until: Instant) {
+        self.quarantine.0.insert(upload, until);
+    }
+
     /// To be called before the swap from `old` to `next`, which may land although it fails.
     pub fn on_swap(&mut self, old: &Manifest, next: &Manifest) {
         if next.retired.len() < old.retired.len() {

@@ -160,7 +160,7 @@ impl Manifest {
         if local.entries().is_empty() { start.min(self.end) } else { self.start }
     }
 
-    fn truncate(&mut self, end: Offset) {
+    pub(super) fn truncate(&mut self, end: Offset) {
         let kept = self.segments.partition_point(|it| it.end <= end);
         let removed = self.segments.split_off(kept);
         let rest = removed.first().filter(|it| it.start.max(self.start) < end);
@@ -242,7 +242,8 @@ impl Manifest {
     }
 
     /// The segments with `start..end` as they were at `revision`, when the manifest ended at `end`. Those that
-    /// expired after the revision `since` count, too. `None` if some are missing.
+    /// expired after the revision `since` count, too. `None` if some are missing. The last one goes on after `end`
+    /// if it was merged since.
     pub fn segments_at(
         &self,
         (since, revision): (u64, u64),
@@ -258,7 +259,14 @@ impl Manifest {
             .filter(|it| it.added <= revision)
             .collect();
         all.sort_by_key(|it| (it.end, it.added));
-        let (mut found, mut next) = (Vec::new(), end);
+
+        let has_end = |segment: &RemoteSegment| {
+            segment.end == end
+                || (segment.is_rewritten() && segment.start < end && end < segment.end)
+        };
+        let last = all.iter().find(|segment| start < end && has_end(segment));
+        let mut next = last.map_or(end, |segment| segment.end);
+        let mut found = Vec::new();
         for segment in all.into_iter().rev() {
             if next > start && segment.end == next {
                 next = segment.start;

@@ -1,6 +1,6 @@
 //! Makes a manifest of the segments that were found in a partition's folder. Pure.
 
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 
 use super::manifest::{Manifest, RemoteSegment, RetiredSegment};
 use crate::types::Offset;
@@ -18,9 +18,11 @@ impl Manifest {
     /// This manifest with the segments that were `found`, at the revision of the last one. Those that do not lead up to
     /// the newest without a gap are retired, so restore points still find them.
     pub fn rebuilt(&self, found: Vec<RemoteSegment>) -> Manifest {
-        let revision = found.iter().map(|segment| segment.added).fold(self.revision, u64::max);
+        let revision =
+            found.iter().map(|segment| segment.index.object.serial).fold(self.revision, u64::max);
         let mut all = [self.segments.clone(), found].concat();
         all.cold_sort_by_key(|segment| segment.end);
+        remove_merged_sources(&mut all);
 
         let mut next = Manifest {
             revision,
@@ -44,6 +46,18 @@ impl Manifest {
         next.retired.extend(all.into_iter().map(retire));
         next
     }
+}
+
+/// Their objects may be gone, so no restore point must find them. `all` are sorted by their ends.
+fn remove_merged_sources(all: &mut Vec<RemoteSegment>) {
+    let mut sources = BTreeSet::new();
+    for merged in all.iter().filter(|segment| segment.is_rewritten()) {
+        let later = &all[all.partition_point(|segment| segment.end <= merged.start)..];
+        let within = later.iter().take_while(|segment| segment.end <= merged.end);
+        sources
+            .extend(within.filter(|segment| merged.supersedes(segment)).map(RemoteSegment::upload));
+    }
+    all.retain(|segment| !sources.contains(&segment.upload()));
 }
 
 /// Goes back from the last record of the latest epoch. Where segments overlap, the later upload counts: its leader has

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::block::{Extent, RemoteIndex, ScannedObject, SegmentFooter};
+use super::block::{Extent, MergedFooter, RemoteIndex, ScannedObject, SegmentFooter};
 use super::bucket::{Bucket, Inspected, RemoteError, split_damage};
 use super::catalog::{CATALOG_KEY, Catalog};
 use super::format::{ObjectError, ObjectId, Stored, folder_of, manifest_key};
@@ -114,7 +114,7 @@ impl<E: Env> Bucket<E> {
         mut object: ObjectId,
     ) -> Result<RemoteSegment, RemoteError> {
         let folder = folder_of(id);
-        let mut segment = RemoteSegment { added: object.serial, ..RemoteSegment::default() };
+        let mut segment = RemoteSegment::default();
         let last = loop {
             let (scanned, _) = self.get(&object.key(&folder), None, ScannedObject::of).await?;
             segment.add_batches(&scanned.headers);
@@ -137,7 +137,9 @@ impl<E: Env> Bucket<E> {
         let largest_timestamp_ms =
             index.largest_timestamp_ms().unwrap_or(self.env.clock().wall_ms());
         let index = Extent { object, at: last.footer_at, len: last.footer.len() as u32 };
-        Ok(RemoteSegment { start, end, largest_timestamp_ms, index, ..segment })
+        let added =
+            MergedFooter::from_object(&last.footer).map_or(object.serial, |footer| footer.added);
+        Ok(RemoteSegment { start, end, largest_timestamp_ms, index, added, ..segment })
     }
 
     /// Has the store forget how far the metadata was, so that a cluster with older disks may use it.

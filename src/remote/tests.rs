@@ -9,6 +9,7 @@ use super::catalog::Catalog;
 use super::deletion::{Deletions, KeptRevisions};
 use super::format::{ObjectError, ObjectId, Stored};
 use super::manifest::{Manifest, RemoteSegment};
+use super::merge::{MergeRules, bytes_of};
 use super::point::{CutOffsets, PartitionPoint};
 use super::reconcile::{LeaderLog, Reconciled, reconcile};
 use crate::log::epochs::{EpochEntry, LeaderEpochs};
@@ -34,6 +35,18 @@ fn grown(manifest: &Manifest, epoch: i32) -> Manifest {
 
 fn manifest(epochs: &[i32]) -> Manifest {
     epochs.iter().fold(Manifest::default(), |it, epoch| grown(&it, *epoch))
+}
+
+const MERGES: MergeRules =
+    MergeRules { segments_min: 16, retention_ms: None, retention_bytes: None };
+
+fn merged(manifest: &Manifest, rules: MergeRules) -> Manifest {
+    let mut next = manifest.next();
+    for (random, sources) in (1..).zip(rules.plan(manifest)) {
+        let object = ObjectId { serial: next.revision, random, part: 0 };
+        next.on_merged(&RemoteSegment::merged(sources, Extent { object, ..Extent::default() }));
+    }
+    next
 }
 
 fn epochs(entries: &[(i32, i64)]) -> LeaderEpochs {
@@ -192,7 +205,72 @@ fn an_index_whose_blocks_overlap_is_invalid() {
     assert_eq!([9, 10, 11].map(is_valid), [false, true, false]);
 }
 
+#[test]
+fn a_quiet_year_leaves_a_segment_a_week_and_writes_each_byte_a_few_times() {
+    let mut manifest = Manifest::default();
+    let mut rewritten = 0;
+    for upload in 0..11_680 {
+        manifest = grown(&manifest, 1);
+        manifest.segments.last_mut().unwrap().largest_timestamp_ms = upload * 45 * 60_000;
+        let due: u64 = MERGES.plan(&manifest).into_iter().map(bytes_of).sum();
+        if due > 0 {
+            rewritten += due;
+            manifest = merged(&manifest, MERGES);
+        }
+    }
+
+    assert!((52..52 + 32).contains(&manifest.segments.len()), "{}", manifest.segments.len());
+    assert!(rewritten < 6 * manifest.bytes(), "{rewritten}");
+}
+
+#[test]
+fn a_merge_holds_up_retention_by_an_eighth_at_most() {
+    let longest =
+        |rules: MergeRules| rules.plan(&manifest(&[1; 20])).into_iter().map(<[_]>::len).max();
+    assert_eq!(longest(MERGES), Some(20));
+    assert_eq!(longest(MergeRules { retention_ms: Some(400), ..MERGES }), Some(5));
+    assert_eq!(longest(MergeRules { retention_bytes: Some(2400), ..MERGES }), Some(3));
+    assert_eq!(longest(MergeRules { retention_bytes: Some(0), ..MERGES }), None);
+}
+
+#[test]
+fn a_manifest_from_before_a_merge_is_rebuilt_without_the_sources() {
+    let old = manifest(&[1; 5]);
+    let found = merged(&manifest(&[1; 16]), MERGES).segments;
+    let rebuilt = old.rebuilt(found.clone());
+    assert_eq!(rebuilt.segments_at((0, old.revision), (old.start, old.end)), Some(vec![&found[0]]));
+}
+
 proptest! {
+    #[test]
+    fn merges_change_no_record_of_an_earlier_revision(steps in any::<[(u8, u8); 16]>()) {
+        // Each upload has an epoch of its own, which stands for its records.
+        let records = |manifest: &Manifest, old: &Manifest| {
+            let found = manifest.segments_at((0, old.revision), (old.start, old.end)).unwrap();
+            let epoch = |end| found.iter().find(|segment| segment.end >= end).unwrap().epoch_before(end);
+            Vec::from_iter((old.start.0 + 1..=old.end.0).map(Offset).map(epoch))
+        };
+
+        let mut all = vec![Manifest::default()];
+        for (epoch, (step, place)) in (1..).zip(steps) {
+            let last = all.last().unwrap();
+            let at = Offset(last.start.0 + i64::from(place) % (last.end.0 - last.start.0 + 1));
+            let mut next = last.next();
+            match step % 10 {
+                0 => next.raise_start(at),
+                1 => next.restart_at(at),
+                2 if at > last.start => next.truncate(at),
+                3..=5 => next = merged(last, MergeRules { segments_min: 2, ..MERGES }),
+                _ => next = grown(last, epoch),
+            }
+            assert!(next.is_valid());
+            all.push(next);
+        }
+        for old in &all {
+            assert_eq!(records(all.last().unwrap(), old), records(old, old));
+        }
+    }
+
     #[test]
     fn a_manifest_knows_the_segments_of_each_earlier_revision(steps in any::<[(u8, u8); 20]>()) {
         let mut all = vec![Manifest::default()];

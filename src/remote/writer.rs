@@ -7,11 +7,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::block::{Extent, RECORDS_KIND};
+use super::block::{BLOCK_BYTES, Extent, RECORDS_KIND, RemoteBlock};
 use super::bucket::{Bucket, RemoteError};
 use super::format::{ObjectId, object_header};
 use crate::env::Env;
 use crate::env::store::{PutCondition, StoreError};
+use crate::protocol::records::batch::Batch;
 
 /// An object ends with the block that reaches this size.
 pub const OBJECT_BYTES: u32 = 8 << 20;
@@ -58,6 +59,28 @@ impl<E: Env> ObjectWriter<E> {
             self.send().await?;
         }
         Ok(self.add_to_last(bytes))
+    }
+
+    /// Adds the batches of one partition, in as few blocks as their size allows.
+    pub async fn add_batches(
+        &mut self,
+        mut batches: &[Batch],
+    ) -> Result<Vec<RemoteBlock>, RemoteError> {
+        let mut blocks = Vec::new();
+        while !batches.is_empty() {
+            let mut bytes = Vec::new();
+            let mut headers = Vec::new();
+            while let Some((batch, rest)) = batches.split_first()
+                && bytes.len() < BLOCK_BYTES as usize
+            {
+                bytes.extend_from_slice(&batch.header().encode());
+                bytes.extend_from_slice(batch.body());
+                headers.push(*batch.header());
+                batches = rest;
+            }
+            blocks.push(RemoteBlock::new(self.add(bytes.into()).await?, &headers));
+        }
+        Ok(blocks)
     }
 
     /// For a few bytes that are not worth another object.

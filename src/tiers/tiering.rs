@@ -1,7 +1,7 @@
 //! Keeps the manifests of the partitions that this broker leads, for tiers and for the backup.
 //!
 //! One task looks for work, and a few workers do it: `claim` takes a manifest over, `leader` changes it, `schedule` decides
-//! what `upload` sends, `garbage` deletes, and `audit` finds and repairs damage. `read` and `lookup` serve clients. `attach`,
+//! what `upload` sends, `merge` joins small segments, `garbage` deletes, and `audit` finds and repairs damage. `read` and `lookup` serve clients. `attach`,
 //! `sweep` and `maintenance` look after the store as a whole, and `status` tells the operator.
 //!
 //! **Invariant.** Nothing waits for the store but a request for what only the store has.
@@ -42,6 +42,7 @@ mod garbage;
 pub(super) mod leader;
 mod lookup;
 mod maintenance;
+mod merge;
 mod metrics;
 pub(crate) mod read;
 pub(super) mod schedule;
@@ -344,6 +345,13 @@ impl<E: Env> Tiering<E> {
                 .brokers
                 .values()
                 .any(|broker| backup_switch(broker) == Some(true))
+    }
+
+    /// Release 0.2 can neither restore nor check a point whose segments were merged, or whose predecessors were thinned out.
+    fn has_old_broker(&self) -> bool {
+        self.cluster.image().brokers.values().any(|broker| {
+            broker.features.contains_key(OBJECT_STORE) && backup_switch(broker).is_none()
+        })
     }
 
     fn backs_up(&self, partition: &Partition<E>) -> bool {

@@ -165,7 +165,13 @@ impl RestoreLayout {
 
     /// The disks have all open transactions, and all after them.
     pub fn local_start(&self, log: &StoredLog) -> Offset {
-        if self.tiered.contains(&log.id.0) { log.decided_end() } else { log.cut.start }
+        if !self.tiered.contains(&log.id.0) {
+            return log.cut.start;
+        }
+
+        // A merged segment may go on with records from after the point, which the new store must not get.
+        let merged = log.segments.last().filter(|last| last.is_rewritten());
+        log.decided_end().min(merged.map_or(log.cut.end, |last| last.start.max(log.cut.start)))
     }
 }
 

@@ -124,8 +124,10 @@ impl<E: Env> LogWriter<'_, E> {
             RemoteSegment { source: Some(source.to_owned()), ..segment.cut_at(end) }
         };
         let segments = stored.segments.iter().filter(|it| it.start < end).map(foreign).collect();
-        let (revision, start) =
-            (self.reader.point.partitions[&stored.id].revisions.1, stored.cut.start);
+        let start = stored.cut.start;
+        // Segments may have been merged or repaired after the point.
+        let serials = stored.segments.iter().map(|segment| segment.index.object.serial);
+        let revision = serials.fold(self.reader.point.partitions[&stored.id].revisions.1, u64::max);
         let manifest = Arc::new(Manifest {
             revision,
             is_tiered: true,

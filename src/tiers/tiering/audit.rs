@@ -109,7 +109,7 @@ impl<E: Env> Tiering<E> {
                 repaired.inspect_err(|_| led.status().is_repair_due = true)?;
             }
         }
-        Ok(())
+        self.adopt_merged(claim).await
     }
 
     async fn repair_segment(

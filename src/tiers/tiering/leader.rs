@@ -293,7 +293,8 @@ impl<E: Env> Tiering<E> {
         Box::pin(self.repair_segments(&mut claim, &log)).await?;
         self.check_before_offload(&claim, &log).await?;
         if self.backs_up(partition) || log.config.remote_storage_enable {
-            return self.upload(&mut claim, &log).await;
+            return Ok(self.upload(&mut claim, &log).await?
+                || Box::pin(self.merge(&mut claim, &log)).await?);
         }
 
         if !claim.manifest.segments.is_empty() {

@@ -24,6 +24,11 @@ pub fn eager_bytes(manifest: &Manifest) -> u64 {
     bytes_min(manifest).max(OBJECT_BYTES.into())
 }
 
+/// One swap notes about so many copied or merged segments. So a few swaps are enough for all.
+pub fn rewrites_max(manifest: &Manifest) -> usize {
+    (manifest.segments.len() / 4).max(1024)
+}
+
 /// The end of the closed segments that are due for one upload.
 pub fn closed_end(manifest: &Manifest, log: &LocalLog, now_ms: i64) -> Option<Offset> {
     let config = &log.config;

@@ -17,12 +17,9 @@ use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::remote::parallel::try_each;
 use crate::remote::writer::ObjectWriter;
 use crate::tiers::tiering::leader::{Claim, LedManifest};
-use crate::tiers::tiering::schedule::{closed_end, eager_bytes, segment_bytes_max};
+use crate::tiers::tiering::schedule::{closed_end, eager_bytes, rewrites_max, segment_bytes_max};
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::Offset;
-
-/// After a restore, one swap notes at most so many copied segments.
-const COPIES_MAX: usize = 1024;
 
 /// What one segment is to have.
 pub(super) struct SegmentPlan {
@@ -199,7 +196,7 @@ impl<E: Env> Tiering<E> {
         let mut due = Vec::new();
         let mut bytes = 0;
         for segment in claim.manifest.all_segments().filter(|segment| segment.source.is_some()) {
-            if due.len() < COPIES_MAX
+            if due.len() < rewrites_max(&claim.manifest)
                 && bytes < eager_bytes(&claim.manifest)
                 && !led.status().damaged.contains_key(&segment.upload())
             {
@@ -234,7 +231,7 @@ impl<E: Env> Tiering<E> {
         claim.commit(next).await.map(|()| true)
     }
 
-    fn copy_rate(&self) -> Option<i64> {
+    pub(super) fn copy_rate(&self) -> Option<i64> {
         Some(self.cluster.settings().config.remote_log_manager_copy_max_bytes_per_second)
             .filter(|it| *it < i64::MAX)
     }
