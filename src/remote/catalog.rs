@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::bucket::{Bucket, RemoteError, split_damage};
 use super::format::{ObjectId, PACKS, POINTS, Stored, point_key};
 use super::identity::{IDENTITY_KEY, StoreIdentity};
+use super::parallel::try_each;
 use super::point::{PointId, RestorePoint};
 use crate::env::Env;
 use crate::env::store::ObjectVersion;
@@ -217,12 +218,37 @@ impl<E: Env> Bucket<E> {
 
     /// Deletes the points below this number, and their packs.
     pub(crate) async fn delete_points_below(&self, end: u64) -> Result<(), RemoteError> {
-        self.delete_if(POINTS, &mut |name| name.parse().is_ok_and(|number: u64| number < end))
-            .await?;
-        self.delete_if(PACKS, &mut |name| {
-            ObjectId::parse(name).is_some_and(|pack| pack.serial < end)
-        })
-        .await
+        for folder in [POINTS, PACKS] {
+            let mut keys = self.list_below(folder, end).await?;
+            keys.iter_mut().for_each(|name| *name = format!("{folder}/{name}"));
+            try_each(&keys, |key| self.delete(key)).await?;
+        }
+        Ok(())
+    }
+
+    /// The names of the points or packs below this number. A store that lists in order is not asked for the later ones.
+    pub(super) async fn list_below(
+        &self,
+        folder: &str,
+        end: u64,
+    ) -> Result<Vec<String>, RemoteError> {
+        let number =
+            |name: &String| ObjectId::parse(name).map(|pack| pack.serial).or(name.parse().ok());
+        let mut names = Vec::new();
+        let mut next = None;
+        loop {
+            let page = self.list(folder, next).await?;
+            let has_passed =
+                page.names.is_sorted() && page.names.last().and_then(number) >= Some(end);
+            names.extend(
+                page.names.into_iter().filter(|name| number(name).is_some_and(|own| own < end)),
+            );
+
+            next = page.next;
+            if has_passed || next.is_none() {
+                return Ok(names);
+            }
+        }
     }
 }
 

@@ -76,13 +76,16 @@ impl<E: Env> Bucket<E> {
         }
     }
 
-    /// The highest revision of this manifest that a broker has noted, or 0.
-    pub(crate) async fn marked_revision(&self, id: TopicIdPartition) -> Result<u64, RemoteError> {
-        let mut highest = 0;
+    /// The highest revision of each manifest that a broker has noted.
+    pub(crate) async fn marked_revisions(
+        &self,
+    ) -> Result<BTreeMap<TopicIdPartition, u64>, RemoteError> {
+        let mut highest = BTreeMap::new();
         for name in self.list_all(BROKERS).await? {
-            if let Ok(mark) = self.inspect::<BrokerMark>(&format!("{BROKERS}/{name}")).await?.value
-            {
-                highest = mark.revisions.get(&id).copied().unwrap_or(0).max(highest);
+            let mark = self.inspect::<BrokerMark>(&format!("{BROKERS}/{name}")).await?.value;
+            for (id, revision) in mark.map(|mark| mark.revisions).unwrap_or_default() {
+                let known = highest.entry(id).or_insert(revision);
+                *known = revision.max(*known);
             }
         }
         Ok(highest)

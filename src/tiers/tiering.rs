@@ -29,6 +29,7 @@ use crate::replication::corrupt_batches::CorruptBatches;
 use crate::storage::Storage;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::tiers::tiering::cache::DownloadCache;
+use crate::tiers::tiering::claim::CachedMarks;
 use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::sweep::Sweep;
 use crate::types::cold::ColdCollect;
@@ -68,6 +69,7 @@ pub(crate) struct Tiering<E: Env> {
     bucket: Option<Bucket<E>>,
     state: Mutex<TieringState<E>>,
     cache: Mutex<DownloadCache>,
+    marks: tokio::sync::Mutex<CachedMarks>,
     buffers: BlockBuffers,
     work_due: Notify,
     /// A manifest was stored, or a download has ended.
@@ -184,6 +186,7 @@ impl<E: Env> Tiering<E> {
                 warned_at,
             }),
             cache: Mutex::new(DownloadCache::new(config.object_store_cache_bytes as u64)),
+            marks: Default::default(),
             buffers: BlockBuffers::default(),
             work_due: Notify::new(),
             progress: Notify::new(),

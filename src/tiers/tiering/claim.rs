@@ -3,7 +3,9 @@
 //! A manifest that has gone back is brought forward from what is at hand: this leader's own copy, or the later objects.
 //! If that fails, the partition uploads and deletes nothing, and serves what the manifest has.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tracing::{error, warn};
 
@@ -20,9 +22,18 @@ use crate::remote::manifest::Manifest;
 use crate::remote::reconcile::{LeaderLog, Reconciled, reconcile};
 use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::{TierError, Tiering};
-use crate::types::Offset;
+use crate::types::{Instant, Offset, TopicIdPartition};
 
 const LOG_TARGET: &str = "ottla::broker::tiering::leader";
+
+const MARKS_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// The marks have all partitions, so the claims of one moment share one reading.
+#[derive(Default)]
+pub(super) struct CachedMarks {
+    revisions: BTreeMap<TopicIdPartition, u64>,
+    fresh_until: Instant,
+}
 
 /// What was there when a gap could not be closed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,7 +84,7 @@ impl<E: Env> Tiering<E> {
 
         let mut log = led.partition.local_log(led.epoch).await?;
         let may_be_gap = log.config.is_tiered() && !manifest.is_tiered && manifest.end < log.start;
-        if may_be_gap && is_outdated(claim, &manifest).await? {
+        if may_be_gap && self.is_outdated(claim, &manifest).await? {
             // It is from before the topic was tiered, or stands for a folder that is missing.
             Arc::make_mut(&mut manifest).is_tiered = true;
         }
@@ -196,7 +207,7 @@ impl<E: Env> Tiering<E> {
         if manifest.end >= log.start {
             return Ok(manifest);
         }
-        if !is_outdated(claim, &manifest).await? && has_expired(&manifest) {
+        if !self.is_outdated(claim, &manifest).await? && has_expired(&manifest) {
             warn!(target: LOG_TARGET, partition = %led.partition, from = %manifest.end, to = %log.start,
                 "neither the disk nor the object store has these records; they count as expired");
             led.on_deleted(log.start);
@@ -244,16 +255,30 @@ impl<E: Env> Tiering<E> {
         let _ = ended.await;
         Ok(())
     }
-}
 
-/// Whether the mark of a broker, or the name of an object, shows that there was a later manifest.
-async fn is_outdated<E: Env>(claim: &Claim<'_, E>, manifest: &Manifest) -> Result<bool, TierError> {
-    let id = claim.led.id();
-    let is_new = manifest.revision == Manifest::empty(claim.led.epoch).revision;
-    let revision = if is_new { 0 } else { manifest.revision };
+    /// Whether the mark of a broker, or the name of an object, shows that there was a later manifest.
+    async fn is_outdated(
+        &self,
+        claim: &Claim<'_, E>,
+        manifest: &Manifest,
+    ) -> Result<bool, TierError> {
+        let id = claim.led.id();
+        let is_new = manifest.revision == Manifest::empty(claim.led.epoch).revision;
+        let revision = if is_new { 0 } else { manifest.revision };
 
-    let last_serial = claim.bucket.list_objects(id).await?.last().map_or(0, |object| object.serial);
-    Ok(last_serial > revision + 1 || claim.bucket.marked_revision(id).await? > revision)
+        let last_serial =
+            claim.bucket.list_objects(id).await?.last().map_or(0, |object| object.serial);
+        if last_serial > revision + 1 {
+            return Ok(true);
+        }
+
+        let mut marks = self.marks.lock().await;
+        if marks.fresh_until <= self.now() {
+            marks.revisions = claim.bucket.marked_revisions().await?;
+            marks.fresh_until = self.now().after(MARKS_AGE_MAX);
+        }
+        Ok(marks.revisions.get(&id) > Some(&revision))
+    }
 }
 
 fn compare<E: Env>(led: &LedManifest<E>, manifest: &Manifest, log: &LocalLog) -> Reconciled {

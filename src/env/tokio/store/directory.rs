@@ -23,7 +23,8 @@ use crate::env::tokio::offload;
 /// A mount that hangs takes no more threads.
 const CALLS_MAX: usize = 32;
 /// Each page reads the whole folder.
-const PAGE_NAMES_MAX: usize = if cfg!(test) { 10 } else { 100_000 };
+const FIRST_PAGE_NAMES: usize = if cfg!(test) { 10 } else { 100_000 };
+const PAGE_GROWTH: usize = 32;
 const LOCKS: u32 = 64;
 const LOCKS_FOLDER: &str = ".locks";
 const UNFINISHED_FOLDER: &str = ".unfinished";
@@ -97,11 +98,16 @@ impl Store for DirectoryStore {
                 if_found(fs::read_dir(root.join(folder))).map_err(failed)?.into_iter().flatten()
             {
                 let name = entry.map_err(failed)?.file_name().into_string().ok();
-                names.extend(name.filter(|name| Some(name) > page.as_ref()));
+                names.extend(name);
             }
+            let count = names.len();
+            names.retain(|name| Some(name) > page.as_ref());
+
+            // Each page reads the whole folder, so later ones are longer.
+            let limit = (PAGE_GROWTH * (count - names.len())).max(FIRST_PAGE_NAMES);
             names.sort_unstable();
-            names.truncate(PAGE_NAMES_MAX);
-            Ok(ListedPage { next: names.get(PAGE_NAMES_MAX - 1).cloned(), names })
+            names.truncate(limit);
+            Ok(ListedPage { next: names.get(limit - 1).cloned(), names })
         })
     }
 
@@ -216,6 +222,6 @@ mod tests {
     async fn a_directory_keeps_the_promises_of_a_store() {
         let dir = tempfile::tempdir().unwrap();
         let store = DirectoryStore::new(Handle::current(), &dir.path().join("new/store"));
-        conformance::check(&store, PAGE_NAMES_MAX + 1).await.unwrap();
+        conformance::check(&store, FIRST_PAGE_NAMES + 1).await.unwrap();
     }
 }
