@@ -33,5 +33,6 @@ pub mod repair;
 mod salvage;
 #[cfg(test)]
 mod tests;
+pub(crate) mod thinning;
 pub mod uncommitted;
 pub(crate) mod writer;

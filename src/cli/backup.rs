@@ -150,11 +150,13 @@ async fn read_points(
     last: RestorePoint,
     limit: usize,
 ) -> Result<Vec<RestorePoint>, Failure> {
-    let mut numbers = (points.catalog.first..=last.id.number).rev().take(limit);
-    let bar = progress::items(numbers.clone().count() as u64).with_message("reading");
+    let mut numbers = (points.catalog.first..=last.id.number).rev();
+    let bar = progress::items(numbers.clone().take(limit).count() as u64).with_message("reading");
 
     let mut all = Vec::new();
-    while let Some(point) = points.bucket.readable_point(&mut numbers).await? {
+    while all.len() < limit
+        && let Some(point) = points.bucket.readable_point(&mut numbers).await?
+    {
         all.push(point);
         bar.inc(1);
     }
@@ -189,7 +191,7 @@ async fn list(
     if let Some((number, error)) = damage.as_ref().and_then(BTreeMap::last_key_value) {
         output.text(&format!("point {number} needs {error}"))?;
     }
-    let count = plural((points.catalog.end - points.catalog.first) as usize, "restore point");
+    let count = plural(points.bucket.count_points(points.catalog).await?, "restore point");
     output.text(&format!("{count}; the oldest is {}", name_of(points.oldest().await?.id)))
 }
 

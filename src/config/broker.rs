@@ -28,6 +28,8 @@ options! {
         super::store::QUARANTINE_MS,
         super::store::CHECK_BYTES,
         super::store::MERGE_SEGMENTS,
+        super::store::THIN_AFTER_MS,
+        super::store::THIN_INTERVAL_MS,
         super::store::EXCLUDED_TOPICS,
         super::store::RESTORE_ID,
         super::store::RESTORE_PRODUCER_ID_MIN,

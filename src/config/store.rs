@@ -24,6 +24,12 @@ pub(super) const CHECK_BYTES: Opt = Opt::new("object.store.check.bytes", Kind::L
 pub(super) const MERGE_SEGMENTS: Opt = Opt::new("object.store.merge.segments", Kind::Int, "16")
     .range(Range::IntOr { min: 2, max: 256, or: 0 })
     .doc("So many small segments in a row are merged into one in the store. With 0 none are.");
+pub(super) const THIN_AFTER_MS: Opt = Opt::new("backup.thin.after.ms", Kind::Long, "-1")
+    .range(Range::IntOr { min: 1000, max: i64::MAX, or: -1 })
+    .doc("Restore points of this age are thinned out, if all running brokers have the option. With -1 all stay.");
+pub(super) const THIN_INTERVAL_MS: Opt = Opt::new("backup.thin.interval.ms", Kind::Long, "3600000")
+    .range(at_least(1000))
+    .doc("Where restore points are thinned out, the first one of each such interval stays.");
 pub(crate) const EXCLUDED_TOPICS: Opt = Opt::new("backup.exclude.topics", Kind::String, "null")
     .verify(check_patterns)
     .dynamic(Dynamic::ClusterWide)
@@ -54,6 +60,14 @@ impl Layers {
 
     pub(crate) fn object_store_merge_segments(&self) -> usize {
         self.store_number(&MERGE_SEGMENTS) as usize
+    }
+
+    pub(crate) fn backup_thin_after_ms(&self) -> Option<i64> {
+        self.store_value::<i64>(&THIN_AFTER_MS).filter(|ms| *ms >= 0)
+    }
+
+    pub(crate) fn backup_thin_interval_ms(&self) -> i64 {
+        self.store_number(&THIN_INTERVAL_MS) as i64
     }
 
     fn store_number(&self, option: &'static Opt) -> u64 {

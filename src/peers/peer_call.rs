@@ -14,6 +14,7 @@ use crate::peers::cluster::ClusterView;
 use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
 use crate::remote::catalog::Catalog;
+use crate::remote::deletion::Thinning;
 use crate::remote::point::{PartitionPoint, PointId};
 use crate::types::{Offset, TopicIdPartition};
 
@@ -49,6 +50,8 @@ pub(crate) enum BackupCall {
     Now,
     /// Asks for `backup.retention.ms`.
     Retention,
+    /// Asks for `backup.thin.after.ms` and `backup.thin.interval.ms`.
+    Thinning,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,6 +63,7 @@ pub(crate) enum PeerReply {
     Packed(Vec<(TopicIdPartition, PartitionPoint)>),
     Point(PointId),
     RetentionMs(i64),
+    Thinning(Option<Thinning>),
 }
 
 impl<E: Env> ClusterView<E> {

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::OnceCell;
 
 use super::block::{Extent, RemoteBlock, RemoteIndex};
 use super::format::{ObjectError, ObjectId, Stored};
@@ -85,6 +86,8 @@ pub struct Bucket<E: Env> {
     /// The stores of restored segments.
     sources: Arc<Mutex<BTreeMap<String, Arc<dyn Store>>>>,
     timeout: Duration,
+    /// See `with_one_listing`.
+    pub(super) listed_points: Option<Arc<OnceCell<Arc<[u64]>>>>,
 }
 
 /// An object that may have to be replaced.
@@ -142,7 +145,15 @@ impl<E: Env> Bucket<E> {
         });
         let timeout = Duration::from_millis(config.object_store_request_timeout_ms as u64);
         let (store, (meters, sources)) = (open_store(env, &options)?, Default::default());
-        Ok(Bucket { env: env.clone(), meters, store, options, sources, timeout })
+        Ok(Bucket {
+            env: env.clone(),
+            meters,
+            store,
+            options,
+            sources,
+            timeout,
+            listed_points: None,
+        })
     }
 
     /// The store of the node with this configuration, if it has one.

@@ -1,5 +1,5 @@
-//! Which restore points a store keeps. They are numbered in a row, so finding one needs no listing. A point that is
-//! lost or corrupt is passed over.
+//! Which restore points a store keeps. They are numbered in a row, so finding one needs no listing. Only where points
+//! are thinned out, lost or corrupt, a listing shows the next one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,11 +13,13 @@ use super::parallel::try_each;
 use super::point::{PointId, RestorePoint};
 use crate::env::Env;
 use crate::env::store::ObjectVersion;
-use crate::types::cold::ColdCollect;
+use crate::types::cold::{ColdCollect, ColdSort};
 
 pub const CATALOG_KEY: &str = "backup";
+/// After so many absent points in a row, a listing is cheaper than more tries.
+const MISSES_MAX: usize = 3;
 
-/// The points `first..end` can be restored. Both numbers only rise. Point `end` may be stored, too, and no later one.
+/// The points `first..end` can be restored, unless they are thinned out. Both numbers only rise. Point `end` may be stored, too, and no later one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
     pub first: u64,
@@ -67,8 +69,14 @@ impl<E: Env> Bucket<E> {
         let Ok((stored, _)) = split_damage(self.catalog().await)? else {
             return self.rebuild_catalog().await;
         };
-        let has_first = stored.last().is_none() || self.exists(&point_key(stored.first)).await?;
-        if has_first && !self.exists(&point_key(stored.end + 1)).await? {
+        // In an old catalog the first point may have expired, and the last ones may be thinned out.
+        let mut has_ends = true;
+        for number in
+            (stored.first..stored.end).take(1).chain((stored.first..stored.end).rev().take(2))
+        {
+            has_ends &= self.exists(&point_key(number)).await?;
+        }
+        if has_ends && !self.exists(&point_key(stored.end + 1)).await? {
             return Ok(stored);
         }
 
@@ -130,12 +138,51 @@ impl<E: Env> Bucket<E> {
         self.load(&point_key(number)).await
     }
 
+    /// For one command or sweep: it lists the points at most once.
+    pub fn with_one_listing(&self) -> Bucket<E> {
+        let mut bucket = self.clone();
+        bucket.listed_points.get_or_insert_default();
+        bucket
+    }
+
+    /// In order.
+    pub(crate) async fn list_points(&self) -> Result<Arc<[u64]>, RemoteError> {
+        let listed = self.listed_points.clone().unwrap_or_default();
+        let list = || async {
+            let names = self.list_all(POINTS).await?;
+            let mut numbers: Vec<u64> = names.iter().filter_map(|name| name.parse().ok()).collect();
+            numbers.cold_sort();
+            Ok::<Arc<[u64]>, RemoteError>(numbers.into())
+        };
+        listed.get_or_try_init(list).await.cloned()
+    }
+
+    /// How many points of the catalog are left. Thinning begins with the oldest, so those show whether it takes a listing.
+    pub async fn count_points(&self, catalog: Catalog) -> Result<usize, RemoteError> {
+        let numbers = catalog.first..catalog.end;
+        for number in numbers.clone().skip(1).take(MISSES_MAX) {
+            if !self.exists(&point_key(number)).await? {
+                let listed = self.list_points().await?;
+                return Ok(listed.iter().filter(|&number| numbers.contains(number)).count());
+            }
+        }
+        Ok((catalog.end - catalog.first) as usize)
+    }
+
     /// The first of these points that can be read.
     pub async fn readable_point(
         &self,
         numbers: &mut (dyn Iterator<Item = u64> + Send),
     ) -> Result<Option<RestorePoint>, RemoteError> {
-        for number in numbers {
+        let mut listed = None;
+        for (misses, number) in numbers.enumerate() {
+            if misses == MISSES_MAX {
+                listed = Some(self.list_points().await?);
+            }
+            if listed.as_ref().is_some_and(|listed| listed.binary_search(&number).is_err()) {
+                continue;
+            }
+
             if let Ok(point) = self.inspect(&point_key(number)).await?.value {
                 return Ok(Some(point));
             }
@@ -163,11 +210,12 @@ impl<E: Env> Bucket<E> {
             newest => return Ok(newest),
         };
 
+        let bucket = self.with_one_listing();
         let mut first = catalog.first;
         let mut found = None;
         while first < later.number {
             let middle = first.midpoint(later.number);
-            match self.point_in_order(middle, later).await? {
+            match bucket.point_in_order(middle, later).await? {
                 Some(point) if point.id.time_ms <= time_ms => {
                     first = point.id.number + 1;
                     found = Some(point);
@@ -186,20 +234,27 @@ impl<E: Env> Bucket<E> {
         first: u64,
         later: PointId,
     ) -> Result<Option<RestorePoint>, RemoteError> {
-        let last = later.number - 1;
-        let steps = (0..u32::BITS).map(|power| first + (1 << power) - 1);
-        let numbers: Vec<u64> = steps.filter(|number| *number < last).collect();
+        let is_earlier = |point: &RestorePoint| point.id.time_ms <= later.time_ms;
+        if let Some(point) = self.readable_point(&mut (first..=first)).await?.filter(is_earlier) {
+            return Ok(Some(point));
+        }
+
+        let listed = self.list_points().await?;
+        let from = listed.partition_point(|number| *number <= first);
+        let between = &listed[from..listed.partition_point(|number| *number < later.number)];
+        let numbers: Vec<u64> = (0..u32::BITS)
+            .map_while(|power| between.get((1_usize << power) - 1))
+            .chain(between.last())
+            .copied()
+            .collect();
 
         let mut numbers = numbers.into_iter();
         while let Some(point) = self.readable_point(&mut numbers).await? {
-            if point.id.time_ms <= later.time_ms {
+            if is_earlier(&point) {
                 return Ok(Some(point));
             }
         }
-
-        let previous =
-            self.point_before(Catalog { first, end: later.number }, later.number).await?;
-        Ok(previous.filter(|point| point.id.time_ms <= later.time_ms))
+        Ok(None)
     }
 
     /// The last complete point up to this one that can be read.

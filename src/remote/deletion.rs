@@ -7,9 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::format::ObjectId;
 use super::manifest::{Manifest, RemoteSegment};
-use super::point::PointId;
+use super::point::{PointId, RestorePoint};
 use crate::types::Instant;
 use crate::types::cold::ColdCollect;
 
@@ -37,6 +39,13 @@ pub(crate) struct PointRetention {
     pub ms: i64,
     /// So many points stay, so that a wrong clock deletes nothing early.
     pub count: u64,
+}
+
+/// Which of the points within the retention they want to keep.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Thinning {
+    pub after_ms: i64,
+    pub interval_ms: i64,
 }
 
 impl<K: Copy + Ord> Quarantine<K> {
@@ -127,6 +136,33 @@ impl PointRetention {
     /// complete one up to that. So the last point never expires, nor the last complete one.
     pub fn first_kept(self, old: PointId, complete: Option<PointId>, end: u64) -> u64 {
         complete.unwrap_or(old).number.min(end.saturating_sub(self.count))
+    }
+}
+
+impl Thinning {
+    /// Keeps as much as either of the two.
+    pub fn gentler(self, other: Thinning) -> Thinning {
+        Thinning {
+            after_ms: self.after_ms.max(other.after_ms),
+            interval_ms: self.interval_ms.min(other.interval_ms),
+        }
+    }
+
+    pub fn is_same_interval(self, a: PointId, b: PointId) -> bool {
+        a.time_ms / self.interval_ms == b.time_ms / self.interval_ms
+    }
+
+    /// Whether `point` is the next one after `kept` that stays: the first of an interval, its first complete one, or the
+    /// last complete one of all.
+    pub fn keeps(
+        self,
+        kept: &RestorePoint,
+        point: &RestorePoint,
+        last_complete: Option<PointId>,
+    ) -> bool {
+        !self.is_same_interval(kept.id, point.id)
+            || (point.stale.is_empty() && !kept.stale.is_empty())
+            || Some(point.id) == last_complete
     }
 }
 

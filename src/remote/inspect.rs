@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
 
-use super::block::{RemoteBlock, RemoteIndex};
+use super::block::RemoteIndex;
 use super::bucket::{Bucket, RemoteError, split_damage};
 use super::format::{
     ObjectError, ObjectId, PACKS, Stored, TOMBSTONE, TOPICS, folder_of, manifest_key,
@@ -16,6 +16,7 @@ use super::manifest::{Manifest, RemoteSegment};
 use super::parallel::try_each;
 use super::point::{RestorePoint, StoredMetadata};
 use super::point_reader::StoredLog;
+use super::thinning::blocks_by_pack;
 use crate::env::Env;
 use crate::env::store::{PutCondition, StoreError};
 use crate::types::cold::ColdCollect;
@@ -164,7 +165,23 @@ impl<E: Env> Bucket<E> {
         bytes: u64,
     ) -> Result<Vec<PackLoss>, RemoteError> {
         let budget = AtomicI64::new(bytes as i64);
-        Ok(try_each(numbers, |number| self.losses_of(*number, &budget)).await?.concat())
+        let mut losses =
+            try_each(numbers, |number| self.losses_of(*number, &budget)).await?.concat();
+
+        // The points before a self-contained one may be thinned out.
+        let absent: BTreeSet<u64> =
+            losses.iter().filter(|loss| loss.ends.is_none()).map(|loss| loss.number).cold_collect();
+        let mut unneeded = BTreeSet::new();
+        for &number in absent.iter().rev() {
+            let is_unneeded = match absent.contains(&(number + 1)) {
+                true => unneeded.contains(&(number + 1)),
+                false => split_damage(self.point(number + 1).await)?
+                    .is_ok_and(|next| next.is_self_contained()),
+            };
+            unneeded.extend(is_unneeded.then_some(number));
+        }
+        losses.retain(|loss| !unneeded.contains(&loss.number));
+        Ok(losses)
     }
 
     async fn losses_of(
@@ -176,15 +193,9 @@ impl<E: Env> Bucket<E> {
             Ok(point) => point,
             Err(error) => return Ok(vec![PackLoss { number, error, ends: None }]),
         };
-        let mut packs = BTreeMap::<ObjectId, Vec<(TopicIdPartition, RemoteBlock)>>::new();
-        for (id, partition) in point.partitions {
-            for block in partition.blocks {
-                packs.entry(block.extent.object).or_default().push((id, block));
-            }
-        }
 
         let mut losses = Vec::new();
-        for (pack, blocks) in packs {
+        for (pack, blocks) in blocks_by_pack(&point) {
             let key = pack.key(PACKS);
             let ends = Some(blocks.iter().map(|(id, block)| (*id, block.end)).cold_collect());
             let bytes = blocks.iter().map(|(_, block)| i64::from(block.extent.len)).sum();

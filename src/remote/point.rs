@@ -134,6 +134,11 @@ impl RestorePoint {
         self.metadata.serial.min(*self.packing_points().start())
     }
 
+    /// It lists all its blocks itself. Then later points need no earlier one either.
+    pub(crate) fn is_self_contained(&self) -> bool {
+        *self.packing_points().start() == self.id.number
+    }
+
     /// The points that list its blocks.
     pub(crate) fn packing_points(&self) -> RangeInclusive<u64> {
         let packed = self.partitions.values().filter(|partition| partition.has_packs());

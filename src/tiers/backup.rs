@@ -126,6 +126,7 @@ impl<E: Env> Backup<E> {
             BackupCall::Retention => {
                 Some(PeerReply::RetentionMs(self.cluster.settings().config.backup_retention_ms))
             }
+            BackupCall::Thinning => Some(PeerReply::Thinning(self.tiering.own_thinning())),
             // The check of the store has its own warning.
             BackupCall::Pack { .. } if self.tiering.bucket().is_err() => None,
             BackupCall::Pack { cut, catalog } => {

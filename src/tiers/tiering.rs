@@ -2,7 +2,7 @@
 //!
 //! One task looks for work, and a few workers do it: `claim` takes a manifest over, `leader` changes it, `schedule` decides
 //! what `upload` sends, `merge` joins small segments, `garbage` deletes, and `audit` finds and repairs damage. `read` and `lookup` serve clients. `attach`,
-//! `sweep` and `maintenance` look after the store as a whole, and `status` tells the operator.
+//! `sweep`, `thinning` and `maintenance` look after the store as a whole, and `status` tells the operator.
 //!
 //! **Invariant.** Nothing waits for the store but a request for what only the store has.
 
@@ -49,6 +49,7 @@ pub(crate) mod read;
 pub(super) mod schedule;
 mod status;
 mod sweep;
+mod thinning;
 mod upload;
 
 const LOG_TARGET: &str = "ottla::broker::tiering";
@@ -96,6 +97,8 @@ struct TieringState<E: Env> {
     is_mark_due: bool,
     led: BTreeMap<TopicIdPartition, Arc<LedManifest<E>>>,
     sweep: Arc<Sweep>,
+    /// This broker has thinned out the restore points below.
+    thinned_end: u64,
     /// When a call began that has shown the metadata to be current.
     confirmed_at: Option<Instant>,
     warned_at: BTreeMap<&'static str, Instant>,
@@ -180,6 +183,7 @@ impl<E: Env> Tiering<E> {
                 known_topics: BTreeSet::new(),
                 unknown_topics: Quarantine::default(),
                 is_mark_due: true,
+                thinned_end: 0,
                 led,
                 sweep,
                 confirmed_at,

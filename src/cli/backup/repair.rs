@@ -1,7 +1,7 @@
 //! `ottla backup repair` and `ottla backup delete`: the commands that change a store.
 
 use clap::Args;
-use ottla::remote::catalog::CATALOG_KEY;
+use ottla::remote::catalog::{CATALOG_KEY, Catalog};
 use ottla::remote::format::manifest_key;
 use ottla::remote::identity::IDENTITY_KEY;
 use serde_json::json;
@@ -117,8 +117,9 @@ impl Delete {
         }
         assert_eq!(kept.is_none(), self.all, "only --all deletes the last point");
 
-        let count = kept.as_ref().map_or(catalog.end, |point| point.id.number) - catalog.first;
-        let deleted = plural(count as usize, "restore point");
+        let end = kept.as_ref().map_or(catalog.end, |point| point.id.number);
+        let count = bucket.count_points(Catalog { end, ..*catalog }).await?;
+        let deleted = plural(count, "restore point");
         if !self.yes {
             return Err(Failure::Usage(format!(
                 "this deletes {deleted} for good: confirm with --yes"

@@ -79,7 +79,7 @@ impl Store {
     pub async fn open(&self, env: &TokioEnv, start: &StartupConfig) -> Result<Points, Failure> {
         let bucket = Bucket::open(&DynEnv::new(env.clone()), &self.from.0, &start.config)
             .map_err(|error| Failure::Config(vec![error.to_string()]))?;
-        Ok(Points { catalog: bucket.checked_catalog().await?, bucket })
+        Ok(Points { catalog: bucket.checked_catalog().await?, bucket: bucket.with_one_listing() })
     }
 }
 
@@ -93,7 +93,7 @@ impl Source {
         let Points { bucket, catalog } = points;
         let found = match self.point {
             Some(number) if (catalog.first..catalog.end).contains(&number) => {
-                Some(bucket.point(number).await?)
+                Some(points.numbered(number).await?)
             }
             Some(_) => None,
             None => bucket.point_at(*catalog, self.at.unwrap_or(i64::MAX)).await?,
@@ -214,6 +214,14 @@ impl Points {
         let oldest =
             self.bucket.readable_point(&mut (self.catalog.first..self.catalog.end)).await?;
         oldest.ok_or_else(|| self.none())
+    }
+
+    async fn numbered(&self, number: u64) -> Result<RestorePoint, Failure> {
+        split_damage(self.bucket.point(number).await)?.map_err(|error| {
+            Failure::Data(format!(
+                "{error}; old points may be thinned out, and --at takes one that is left"
+            ))
+        })
     }
 
     pub fn none(&self) -> Failure {

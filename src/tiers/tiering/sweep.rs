@@ -10,6 +10,7 @@ use tracing::warn;
 use crate::client::CallError;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::store::StoreError;
 use crate::peers::peer_call::{BackupCall, PeerCall, PeerReply};
 use crate::remote::bucket::{Bucket, RemoteCause, RemoteError, split_damage};
 use crate::remote::catalog::Catalog;
@@ -88,7 +89,7 @@ impl<E: Env> Tiering<E> {
             };
             self.cluster.env.clock().sleep(self.sweep_interval().min(limit)).await;
             if let Ok(bucket) = self.bucket()
-                && let Err(error) = self.sweep(bucket).await
+                && let Err(error) = self.sweep(&bucket.with_one_listing()).await
             {
                 self.warn("collecting garbage", &error);
             }
@@ -97,7 +98,7 @@ impl<E: Env> Tiering<E> {
 
     async fn sweep(&self, bucket: &Bucket<E>) -> Result<(), TierError> {
         let topics = bucket.list_topics().await?;
-        let points = split_damage(self.read_points(bucket).await)?;
+        let points = split_damage(self.read_kept_points(bucket).await)?;
         let damage = match &points {
             Ok(_) => None,
             Err(error) if bucket.exists(IDENTITY_KEY).await? => {
@@ -130,15 +131,16 @@ impl<E: Env> Tiering<E> {
             bucket.delete_points_below(sweep.points.first_needed).await?;
         }
         let expired = self.expire_points(bucket, sweep.points.catalog).await;
-        self.delete_topics(bucket, &sweep).await.and(expired)
+        self.delete_topics(bucket, &sweep).await.and(expired)?;
+        Box::pin(self.thin_points(bucket)).await
     }
 
-    async fn read_points(&self, bucket: &Bucket<E>) -> Result<KeptPoints, RemoteError> {
+    async fn read_kept_points(&self, bucket: &Bucket<E>) -> Result<KeptPoints, RemoteError> {
         let is_off = !self.has_backup();
         let (catalog, _) = bucket.own_catalog().await?;
         let mut kept = KeptPoints { catalog, first_needed: catalog.first, ..KeptPoints::default() };
         if catalog.last().is_some() {
-            let oldest = bucket.point(catalog.first).await?;
+            let oldest = self.oldest_point(bucket, catalog).await?;
             kept.first_needed = oldest.first_needed();
             kept.oldest = oldest
                 .partitions
@@ -160,6 +162,21 @@ impl<E: Env> Tiering<E> {
             );
         }
         Ok(kept)
+    }
+
+    /// A point may become the first one while another broker thins it out.
+    async fn oldest_point(
+        &self,
+        bucket: &Bucket<E>,
+        catalog: Catalog,
+    ) -> Result<RestorePoint, RemoteError> {
+        match bucket.point(catalog.first).await {
+            Err(error) if error.is(&StoreError::NotFound) && self.own_thinning().is_some() => {
+                let next = bucket.readable_point(&mut (catalog.first..catalog.end)).await?;
+                next.filter(RestorePoint::is_self_contained).ok_or(error)
+            }
+            found => found,
+        }
     }
 
     async fn expire_points(&self, bucket: &Bucket<E>, catalog: Catalog) -> Result<(), TierError> {
@@ -187,9 +204,11 @@ impl<E: Env> Tiering<E> {
         Ok(())
     }
 
-    /// The longest that a running broker has.
-    async fn point_retention(&self) -> Result<PointRetention, CallError> {
-        let config = &self.cluster.settings().config;
+    /// The replies of the other running brokers with a backup.
+    pub(super) async fn ask_for_options(
+        &self,
+        call: BackupCall,
+    ) -> Result<Vec<PeerReply>, CallError> {
         let image = self.cluster.image();
         let peers: Vec<_> = image
             .brokers_alive()
@@ -197,10 +216,21 @@ impl<E: Env> Tiering<E> {
             .filter_map(|broker| self.cluster.address_of(broker.id))
             .collect();
 
-        let mut ms = config.backup_retention_ms;
+        let call = PeerCall::Backup(call);
+        let mut replies = Vec::new();
         for peer in &peers {
-            let call = PeerCall::Backup(BackupCall::Retention);
-            match self.cluster.call_peer(peer, "backup-retention", call, PEER_WAIT_MAX).await? {
+            replies
+                .push(self.cluster.call_peer(peer, "backup-retention", call, PEER_WAIT_MAX).await?);
+        }
+        Ok(replies)
+    }
+
+    /// The longest that a running broker has.
+    async fn point_retention(&self) -> Result<PointRetention, CallError> {
+        let config = &self.cluster.settings().config;
+        let mut ms = config.backup_retention_ms;
+        for reply in self.ask_for_options(BackupCall::Retention).await? {
+            match reply {
                 PeerReply::RetentionMs(theirs) => ms = ms.max(theirs),
                 _ => return Err(CallError::IncompleteResponse),
             }
