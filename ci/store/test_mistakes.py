@@ -55,7 +55,7 @@ def wait_for_problem(target, text):
 
 
 def put_back(copy, path):
-    shutil.rmtree(path)
+    shutil.rmtree(path, ignore_errors=True)
     copy.rename(path)
 
 
@@ -266,3 +266,32 @@ def test_health_fails_with_a_wrong_store_and_without_one(new, folder):
     node.stop()
     del node.settings[URL]
     wait_for_problem(node.start(), "set object.store.url")
+
+
+@pytest.mark.parametrize("own", ["x\n", "x\ny\nz\n"], ids=["shorter", "longer"])
+def test_records_that_an_old_disk_took_under_a_used_epoch_are_neither_dropped_nor_mixed(new, folder, root, tmp_path, own):
+    node = with_tiers(new(folder | SWEEPS | BACKUP))
+    node.stop()
+    shutil.copytree(node.data, tmp_path / "snapshot")
+    offload(node.start(), "b\nc\n")
+    create(node, "later", {}, "-p", 50)
+    wait_for_sweeps(node)
+    node.kill()
+
+    put_back(tmp_path / "snapshot", node.data)
+    root.rename(tmp_path / "away")
+    ottla(node.start(), "produce", "t", stdin=own)
+    put_back(tmp_path / "away", root)
+    wait_for_problem(node, "--accept-older-cluster")
+    ottla(None, "backup", "repair", *source(folder), "--accept-older-cluster")
+
+    wait_for_problem(node, "cut off the stored records from offset 1 to 3")
+    wait_until_offloaded(node, "t")
+    assert consumed(node, "t") == "a\n" + own
+    next_point(folder)
+    ottla(node, "restore", *source(folder), "--topic", "t", "--as", "copy")
+    assert consumed(node, "copy") == "a\n" + own
+
+    node.stop()
+    ottla(node.start(), "cluster", "health", "--wait", "60s")
+    ottla(node, "config", "unset", "--all-brokers", "object.store.compare.records")

@@ -30,6 +30,7 @@ options! {
         super::store::MERGE_SEGMENTS,
         super::store::THIN_AFTER_MS,
         super::store::THIN_INTERVAL_MS,
+        super::store::COMPARE_RECORDS,
         super::store::EXCLUDED_TOPICS,
         super::store::RESTORE_ID,
         super::store::RESTORE_PRODUCER_ID_MIN,

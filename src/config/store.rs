@@ -34,6 +34,9 @@ pub(crate) const EXCLUDED_TOPICS: Opt = Opt::new("backup.exclude.topics", Kind::
     .verify(check_patterns)
     .dynamic(Dynamic::ClusterWide)
     .doc("The topics whose records the backup leaves out, with commas between them. A name may have one *. Set it for all brokers, at run time.");
+pub(crate) const COMPARE_RECORDS: Opt = Opt::new("object.store.compare.records", Kind::Boolean, "false")
+    .dynamic(Dynamic::ClusterWide)
+    .doc("A cluster sets this when its old disks were accepted. Each new leader then compares records with the store, and not only epochs.");
 pub(crate) const RESTORE_ID: Opt = Opt::new("restore.id", Kind::String, "null")
     .dynamic(Dynamic::ClusterWide)
     .doc("A restore sets this. A node that was restored from another point, or with other flags, does not start.");
@@ -46,8 +49,13 @@ pub(crate) const RESTORE_SOURCES: Opt = Opt::new("restore.source.urls", Kind::St
     .doc("A restore sets this to the stores that the cluster still needs. The cluster removes it when all is copied.");
 
 /// What a cluster notes about itself. It is no choice of a user.
-pub(crate) const CLUSTER_FACTS: [&str; 4] =
-    [STORE_ID, RESTORE_ID.name, RESTORE_PRODUCER_ID_MIN.name, RESTORE_SOURCES.name];
+pub(crate) const CLUSTER_FACTS: [&str; 5] = [
+    STORE_ID,
+    COMPARE_RECORDS.name,
+    RESTORE_ID.name,
+    RESTORE_PRODUCER_ID_MIN.name,
+    RESTORE_SOURCES.name,
+];
 
 impl Layers {
     pub(crate) fn object_store_quarantine_ms(&self) -> u64 {

@@ -1,7 +1,8 @@
 //! The options of backups and restores on which all nodes must agree. Only the metadata has them. Pure.
 
 use crate::config::store::{
-    EXCLUDED_TOPICS, RESTORE_ID, RESTORE_PRODUCER_ID_MIN, RESTORE_SOURCES, RETENTION_PAUSED, TIERED,
+    COMPARE_RECORDS, EXCLUDED_TOPICS, RESTORE_ID, RESTORE_PRODUCER_ID_MIN, RESTORE_SOURCES,
+    RETENTION_PAUSED, TIERED,
 };
 use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::metadata::topic::Topic;
@@ -15,6 +16,10 @@ impl MetadataImage {
     pub fn is_excluded_from_backup(&self, topic: &str) -> bool {
         self.backup_exclude_topics().is_some_and(|list| is_listed(list, topic))
             && !Topic::is_internal(topic)
+    }
+
+    pub(crate) fn object_store_compare_records(&self) -> bool {
+        self.cluster_option(COMPARE_RECORDS.name).is_some_and(is_true)
     }
 
     pub(crate) fn restore_id(&self) -> Option<&str> {

@@ -18,6 +18,8 @@ pub struct LeaderLog<'a> {
     pub is_tiered: bool,
     /// Retention or DeleteRecords lets go of the records below.
     pub deleted_end: Offset,
+    /// Its batch at this offset is not that of the store, whatever their epochs say.
+    pub diverges_at: Option<Offset>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -40,7 +42,7 @@ pub fn reconcile(found: &Manifest, log: &LeaderLog<'_>) -> Reconciled {
     let has_written =
         log.epochs.entries().last().is_some_and(|last| last.epoch == log.epoch && last.start < end);
     let is_prefix = start == end || found.common_end((start, end), log.epochs) >= end;
-    if is_one_log && end < found.end && is_prefix && !has_written {
+    if is_one_log && end < found.end && is_prefix && !has_written && log.diverges_at.is_none() {
         return Reconciled::LogBehind(found.end);
     }
 
@@ -53,7 +55,11 @@ pub fn reconcile(found: &Manifest, log: &LeaderLog<'_>) -> Reconciled {
         }
     }
 
-    let cut_at = next.claim(log.epoch, (start, end), log.epochs);
+    let diverges_at = log.diverges_at.filter(|offset| *offset < next.end);
+    if let Some(offset) = diverges_at {
+        next.truncate(offset);
+    }
+    let cut_at = next.claim(log.epoch, (start, end), log.epochs).or(diverges_at);
     if cut_at.is_some() && next.end < start {
         next.restart_at(start);
     }

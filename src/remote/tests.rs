@@ -114,6 +114,7 @@ fn neither_a_gap_nor_a_short_log_removes_records_from_the_store() {
             epochs: &epochs(local),
             is_tiered: true,
             deleted_end: Offset(deleted_end),
+            diverges_at: None,
         };
         reconcile(&found, &log)
     };

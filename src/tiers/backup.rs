@@ -152,6 +152,7 @@ impl<E: Env> Backup<E> {
             let Some(bucket) =
                 self.tiering.writable_bucket().ok().filter(|_| self.tiering.is_driver())
             else {
+                self.damage().has_own_packs = false;
                 continue;
             };
             match self.make_point(bucket, &mut metadata).await {

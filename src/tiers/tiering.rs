@@ -39,6 +39,7 @@ mod attach;
 mod audit;
 mod cache;
 mod claim;
+mod divergence;
 mod garbage;
 pub(super) mod leader;
 mod lookup;

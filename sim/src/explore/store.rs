@@ -114,6 +114,7 @@ impl TieredLog {
                 epochs: &epochs,
                 is_tiered: true,
                 deleted_end: Offset(0),
+                diverges_at: None,
             },
         )
     }

@@ -23,6 +23,8 @@ pub(super) struct PackDamage {
     /// No point may build on one below this number.
     end: u64,
     must_repack: bool,
+    /// Since the store was last refused, a point has begun without the earlier ones.
+    pub has_own_packs: bool,
 }
 
 impl PackDamage {
@@ -48,6 +50,11 @@ impl<E: Env> Backup<E> {
         // The numbers go back in a new store, and in a rebuilt catalog.
         let end = self.damage().end.min(stored.end);
         self.damage().end = end;
+
+        // After old disks were accepted, the packs may have other records with the same offsets and epochs.
+        if self.cluster.image().object_store_compare_records() && !self.damage().has_own_packs {
+            *self.damage() = PackDamage { end: stored.end, must_repack: true, has_own_packs: true };
+        }
 
         match split_damage(last_point(bucket, stored).await)? {
             Ok(previous) => Ok((stored, previous)),

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use crate::client::{CallError, check_error_code};
-use crate::config::store::STORE_ID;
+use crate::config::store::{COMPARE_RECORDS, STORE_ID};
 use crate::env::Env;
 use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::protocol::messages::incremental_alter_configs_request::{
@@ -92,6 +92,7 @@ impl<E: Env> Tiering<E> {
             if bucket.exists(mark).await? {
                 return refused(RemoteCause::LaterMetadata);
             }
+            self.set_cluster_option(COMPARE_RECORDS.name, Some("true")).await?;
             self.set_cluster_option(STORE_ID, Some(id)).await?;
             return Err(TierError::Slow);
         }

@@ -88,16 +88,16 @@ impl<E: Env> Tiering<E> {
             // It is from before the topic was tiered, or stands for a folder that is missing.
             Arc::make_mut(&mut manifest).is_tiered = true;
         }
-        match compare(led, &manifest, &log) {
-            Reconciled::Gap(_) => manifest = self.close_gap(claim, manifest, &log).await?,
-            Reconciled::LogBehind(end) => {
-                self.skip_offsets(claim, &manifest, &log, end).await?;
-                log = led.partition.local_log(led.epoch).await?;
-            }
-            Reconciled::Claim { .. } => {}
+        if let Reconciled::Gap(_) = compare(led, &manifest, &log, None) {
+            manifest = self.close_gap(claim, manifest, &log).await?;
+        }
+        let diverges_at = self.compare_records(claim, &manifest, &log).await?;
+        if let Reconciled::LogBehind(end) = compare(led, &manifest, &log, diverges_at) {
+            self.skip_offsets(claim, &manifest, &log, end).await?;
+            log = led.partition.local_log(led.epoch).await?;
         }
 
-        let (next, cut_at) = match compare(led, &manifest, &log) {
+        let (next, cut_at) = match compare(led, &manifest, &log, diverges_at) {
             Reconciled::Claim { next, cut_at } => (next, cut_at),
             Reconciled::LogBehind(_) => return Err(FetchError::Damaged.into()),
             Reconciled::Gap(offsets) => {
@@ -125,6 +125,28 @@ impl<E: Env> Tiering<E> {
         state.known_topics.insert(led.partition.topic_id);
         state.is_mark_due = true;
         Ok(())
+    }
+
+    /// Before the disk gives up its records for those of the store, and in a cluster that has run on old disks.
+    async fn compare_records(
+        &self,
+        claim: &Claim<'_, E>,
+        manifest: &Manifest,
+        log: &LocalLog,
+    ) -> Result<Option<Offset>, TierError> {
+        let is_behind = matches!(compare(claim.led, manifest, log, None), Reconciled::LogBehind(_));
+        let is_first_claim = claim.led.status().manifest.is_none();
+        let distrusts_epochs =
+            is_first_claim && self.cluster.image().object_store_compare_records();
+        if !is_behind && !distrusts_epochs {
+            return Ok(None);
+        }
+
+        match self.find_divergence(claim, manifest, log).await {
+            // The audit uploads that segment again from the disk.
+            Err(TierError::Remote(error)) if error.is_damage() && !is_behind => Ok(None),
+            found => found,
+        }
     }
 
     /// A new manifest in place of a lost one would make consumers skip its records.
@@ -281,13 +303,19 @@ impl<E: Env> Tiering<E> {
     }
 }
 
-fn compare<E: Env>(led: &LedManifest<E>, manifest: &Manifest, log: &LocalLog) -> Reconciled {
+fn compare<E: Env>(
+    led: &LedManifest<E>,
+    manifest: &Manifest,
+    log: &LocalLog,
+    diverges_at: Option<Offset>,
+) -> Reconciled {
     let own = LeaderLog {
         epoch: led.epoch,
         offsets: log.start..log.end,
         epochs: &log.epochs,
         is_tiered: log.config.is_tiered(),
         deleted_end: led.status().deleted_end.max(log.known_start.unwrap_or_default()),
+        diverges_at,
     };
     reconcile(manifest, &own)
 }
