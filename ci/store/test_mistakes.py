@@ -295,3 +295,23 @@ def test_records_that_an_old_disk_took_under_a_used_epoch_are_neither_dropped_no
     node.stop()
     ottla(node.start(), "cluster", "health", "--wait", "60s")
     ottla(node, "config", "unset", "--all-brokers", "object.store.compare.records")
+
+
+def test_a_whole_store_that_has_gone_back_is_not_taken_for_retention(new, folder, root, tmp_path):
+    node = new(folder | SWEEPS).start()
+    create(node, "t", TIERED | {"retention.ms": 86_400_000, "local.retention.ms": 3_600_000})
+    ottla(node, "produce", "t", stdin="a\n")
+    wait_until(lambda: list(root.glob("topics/*/0/manifest")))
+    node.stop()
+    shutil.copytree(root, tmp_path / "early")
+    ottla(node.start(), "config", "set", "--topic", "t", "local.retention.ms=1")
+    wait_until_offloaded(node, "t")
+    node.kill()
+
+    root.rename(tmp_path / "newest")
+    put_back(tmp_path / "early", root)
+    wait_for_problem(node.start(), "ends at offset 0")
+    ottla(node, "consume", "t", "-e", "--timeout", "1s", code=5)
+    node.kill()
+    put_back(tmp_path / "newest", root)
+    assert consumed(node.start(), "t") == "a\n"

@@ -21,6 +21,7 @@ use crate::remote::identity::{IDENTITY_KEY, StoreIdentity};
 use crate::remote::manifest::Manifest;
 use crate::remote::reconcile::{LeaderLog, Reconciled, reconcile};
 use crate::tiers::tiering::leader::{Claim, LedManifest};
+use crate::tiers::tiering::schedule::gap_expiry_ms;
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::{Instant, Offset, TopicIdPartition};
 
@@ -41,6 +42,7 @@ pub(super) struct GapAttempt {
     revision: u64,
     objects: usize,
     sweep: u64,
+    is_expired: bool,
 }
 
 struct FoundManifest {
@@ -196,11 +198,14 @@ impl<E: Env> Tiering<E> {
     ) -> Result<Arc<Manifest>, TierError> {
         let led = claim.led;
         let listed = claim.bucket.list_objects(led.id()).await?;
+        let now_ms = self.cluster.env.clock().wall_ms();
+        let seen_ms = *led.status().gap_seen_ms.get_or_insert(now_ms);
         // The claim is repeated often, and the objects may be large.
         let attempt = GapAttempt {
             revision: manifest.revision,
             objects: listed.len(),
             sweep: self.state().sweep.number,
+            is_expired: gap_expiry_ms(log, seen_ms) <= now_ms,
         };
         if led.status().failed_gap == Some(attempt) {
             return Ok(manifest);
@@ -211,7 +216,6 @@ impl<E: Env> Tiering<E> {
         let retention = led.partition.config().total_retention();
         let local_bytes = log.segments.iter().map(|segment| segment.bytes).sum();
         let has_expired = |manifest: &Manifest| {
-            let now_ms = self.cluster.env.clock().wall_ms();
             retention != (None, None)
                 && manifest.retained_start(retention, local_bytes, now_ms) == manifest.end
         };
@@ -229,7 +233,10 @@ impl<E: Env> Tiering<E> {
         if manifest.end >= log.start {
             return Ok(manifest);
         }
-        if !self.is_outdated(claim, &manifest).await? && has_expired(&manifest) {
+        if !self.is_outdated(claim, &manifest).await?
+            && has_expired(&manifest)
+            && attempt.is_expired
+        {
             warn!(target: LOG_TARGET, partition = %led.partition, from = %manifest.end, to = %log.start,
                 "neither the disk nor the object store has these records; they count as expired");
             led.on_deleted(log.start);

@@ -61,6 +61,8 @@ pub(crate) struct ManifestStatus {
     /// Why the manifest cannot be claimed.
     pub(super) disagreement: Option<TierError>,
     pub(super) failed_gap: Option<GapAttempt>,
+    /// When this leader first saw a gap between the store and the disk.
+    pub(super) gap_seen_ms: Option<i64>,
     /// The tiered records that this leader has removed from the manifest, because its log has others.
     pub(super) cut_off: Option<Range<Offset>>,
     /// DeleteRecords or retention has let go of the records below.
@@ -133,6 +135,7 @@ impl ManifestStatus {
         );
         self.manifest = Some(manifest.clone());
         self.unclaimed = None;
+        self.gap_seen_ms = None;
     }
 
     fn backs_off(&self, now: Instant) -> bool {

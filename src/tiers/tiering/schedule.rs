@@ -70,6 +70,21 @@ pub fn offloaded_end(manifest: &Manifest, log: &LocalLog, time_ms: i64) -> Optio
     log.segments[..count].last().filter(|_| manifest.is_tiered).map(|segment| segment.end)
 }
 
+/// When the records just before the start of the disk have expired for certain. Until then a store that lacks them may have
+/// gone back. They were missing at `seen_ms`.
+pub fn gap_expiry_ms(log: &LocalLog, seen_ms: i64) -> i64 {
+    let (ms, bytes) = log.config.total_retention();
+    let local_bytes: u64 = log.segments.iter().map(|segment| segment.bytes).sum();
+    let disk_keeps_all = log.config.local_retention() == (ms, bytes);
+    if disk_keeps_all || bytes.is_some_and(|max| local_bytes >= max) {
+        return i64::MIN;
+    }
+
+    let next = log.segments.first().filter(|segment| segment.bytes > 0);
+    let newest_ms = next.map_or(seen_ms, |segment| segment.largest_timestamp_ms.min(seen_ms));
+    ms.map_or(i64::MAX, |ms| newest_ms.saturating_add_unsigned(ms))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
