@@ -315,3 +315,23 @@ def test_a_whole_store_that_has_gone_back_is_not_taken_for_retention(new, folder
     node.kill()
     put_back(tmp_path / "newest", root)
     assert consumed(node.start(), "t") == "a\n"
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_trim_frees_the_disk_while_the_store_is_away(new, folder, root, tmp_path, restarts):
+    node = with_tiers(new(folder))
+    root.rename(tmp_path / "away")
+    ottla(node, "produce", "t", stdin="unwanted\n")
+    trim = ["topic", "trim", "t:0", "--before", 2, "--yes"]
+    assert ottla(node, *trim, "--timeout", "3s", code=None).returncode != 0
+    wait_until(lambda: not (node.data / f"t-0/{1:020}.log").exists())
+
+    if restarts:
+        node.kill()
+        put_back(tmp_path / "away", root)
+        wait_for_problem(node.start(), "ottla topic trim --before 2")
+        ottla(node, *trim)
+    else:
+        shutil.copytree(tmp_path / "away", root, dirs_exist_ok=True)
+    offload(node, "c\n")
+    assert consumed(node, "t") == "c\n"

@@ -50,9 +50,14 @@ impl<E: Env> Tiering<E> {
         self.cluster.settings().config.object_store_id.clone()
     }
 
+    /// The cluster runs on old disks, which no operator has accepted yet.
+    pub(super) fn is_behind_store(&self) -> bool {
+        self.store_id().is_some_and(|id| id.contains(BEHIND))
+    }
+
     /// Returns whether the store may be used.
     pub(super) async fn attach(&self) -> bool {
-        if self.store_id().is_some_and(|id| id.contains(BEHIND)) {
+        if self.is_behind_store() {
             self.hold_tiered_partitions();
         }
 

@@ -17,9 +17,13 @@ use crate::protocol::records::batch::Batch;
 use crate::remote::format::folder_of;
 use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::security::budget::Spender;
+use crate::tiers::tiering::leader::LedManifest;
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::cold::ColdSort;
 use crate::types::{Instant, LeaderEpoch, Offset};
+
+/// DeleteRecords waits so long for the store before it frees the disk.
+const TRIM_WAIT_MAX: Duration = Duration::from_secs(2);
 
 type Listed = Result<Option<ListedOffset>, ListOffsetsError>;
 
@@ -206,26 +210,45 @@ impl<E: Env> Tiering<E> {
     }
 
     /// Deletes the records below `to` in the manifest, and then on this disk. Returns the start of the log.
+    ///
+    /// During an outage the disk is freed all the same, and the request fails. A leader that first reads the
+    /// manifest afterwards reports a gap until the request is repeated.
     pub async fn delete_records(
         self: &Arc<Self>,
         partition: &Arc<Partition<E>>,
         to: Offset,
     ) -> Result<Offset, FetchError> {
         let led = self.led(partition, partition.led_epoch(LeaderEpoch(-1))?);
-        self.manifest(partition, led.epoch).await?;
-        led.on_deleted(to);
+        let mut swapping = Box::pin(async {
+            self.manifest(partition, led.epoch).await?;
+            led.on_deleted(to);
 
-        let swapping = async {
             let mut claim = self.claim(&led).await?;
-            claim
-                .follow(&partition.local_log(led.epoch).await?, to)
-                .await
-                .map(|()| claim.manifest.start)
-        };
-        let start =
-            Box::pin(swapping).await.inspect_err(|error| self.warn("deleting records", error))?;
+            claim.follow(&partition.local_log(led.epoch).await?, to).await?;
+            Ok::<Offset, TierError>(claim.manifest.start)
+        });
 
-        // A request that times out must not interrupt the checkpoint.
+        let early = self.cluster.env.clock().timeout(TRIM_WAIT_MAX, &mut swapping).await;
+        // These offsets may be of another history than the store's, which the disk must still be compared with.
+        let disagrees = self.is_behind_store() || led.status().disagreement.is_some();
+        if !matches!(early, Ok(Ok(_))) && !disagrees {
+            self.trim_disk(led.clone(), to).await?;
+        }
+        let swapped = match early {
+            Ok(swapped) => swapped,
+            Err(_) => swapping.await,
+        };
+
+        let start = swapped.inspect_err(|error| self.warn("deleting records", error))?;
+        self.trim_disk(led.clone(), start).await
+    }
+
+    /// In a task of its own, because a request that times out must not interrupt the checkpoint.
+    async fn trim_disk(
+        self: &Arc<Self>,
+        led: Arc<LedManifest<E>>,
+        start: Offset,
+    ) -> Result<Offset, FetchError> {
         let this = self.clone();
         let (done, deleted) = tokio::sync::oneshot::channel();
         self.cluster.env.spawn("follow-manifest", async move {
