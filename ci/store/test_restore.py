@@ -75,7 +75,7 @@ def test_a_clean_stop_makes_a_point_without_the_excluded_topics(new, folder):
     old.stop()
 
     node = new({})
-    assert "no records of topic scratch" in ottla(None, "restore", *source(folder), "--data-dir", node.data).stdout
+    assert "scratch:0 lacks offsets 0 to 0" in ottla(None, "restore", *source(folder), "--data-dir", node.data, code=7).stderr
     assert consumed(node.start(), "t") == "a\n" and not consumed(node, "scratch")
 
 

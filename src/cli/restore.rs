@@ -15,7 +15,7 @@ use ottla::types::NodeId;
 use ottla::types::cold::ColdCollect;
 use serde_json::json;
 
-use self::missing::{fail_if_any, missing_records, with_remedy};
+use self::missing::{fail_if_any, missing_records, with_remedy, without_backup};
 use super::backup::name_of;
 use super::backup::source::{Source, Wanted};
 use super::failure::Failure;
@@ -138,10 +138,12 @@ fn restore_node(
         runtime.block_on(restore(&reader, (&start, &voters), &options, &on_progress))?;
     let (bytes, id, node) = (bar.position(), reader.point.id, start.config.node_id);
     drop(bar);
-    let missing = missing_records(&reader, &damaged, &options.excluded);
+    let mut missing = missing_records(&reader, &damaged, &options.excluded);
     let mut not_backed_up: Vec<&str> =
         reader.image.topics.values().map(|topic| &*topic.name).collect();
     not_backed_up.retain(|topic| reader.image.is_excluded_from_backup(topic));
+    not_backed_up.retain(|name| topic.as_deref().is_none_or(|only| only == *name));
+    missing.extend(without_backup(&reader, &not_backed_up));
     let mut output = Printer::new(flags.json, Box::new(io::stdout()));
     if output.json {
         output.object(&json!({

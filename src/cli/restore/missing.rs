@@ -55,6 +55,23 @@ pub fn missing_records(
     all
 }
 
+/// The records of the topics that `backup.exclude.topics` names. The point does not know where those began.
+pub fn without_backup(reader: &PointReader<DynEnv>, topics: &[&str]) -> Vec<MissingRecords> {
+    let mut all = Vec::new();
+    for topic in topics.iter().filter_map(|name| reader.image.topic(name)) {
+        let partitions = reader.point.partitions.range((topic.id, 0)..=(topic.id, i32::MAX));
+        let written = partitions.filter(|(_, point)| point.cut.end.0 > 0);
+        all.extend(written.map(|(&(_, partition), point)| MissingRecords {
+            topic: topic.name.to_string(),
+            partition,
+            start: 0,
+            end: point.cut.end.0,
+            reason: "backup.exclude.topics names it".to_owned(),
+        }));
+    }
+    all
+}
+
 pub fn fail_if_any(missing: &[MissingRecords]) -> Result<(), Failure> {
     let line = |MissingRecords { topic, partition, start, end, reason }: &MissingRecords| {
         format!("{topic}:{partition} lacks offsets {start} to {}: {reason}", end - 1)
