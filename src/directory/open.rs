@@ -9,7 +9,7 @@ use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::types::{DirectoryId, NodeId, Uuid};
 
-use super::error::{DirectoryError, io_error, malformed};
+use super::error::{DirectoryError, UNFINISHED_RESTORE, io_error, malformed};
 use super::files::{DirectoryFiles, IGNORED, LOCK, read_text};
 
 /// The node that opens the directories.
@@ -137,7 +137,9 @@ fn check_empty<D: Disk>(disk: &D, path: &Path) -> Result<(), DirectoryError> {
     let entries = disk.list(path).map_err(io_error("list", path))?;
     let leftover = format!("{}.tmp", meta_properties::FILE_NAME);
     let other = entries.into_iter().find(|entry| {
-        let ignored = entry.is_dir && IGNORED.contains(&&*entry.name);
+        // A restore marks a directory before it formats it. The search for logs refuses that mark.
+        let ignored =
+            entry.is_dir && (IGNORED.contains(&&*entry.name) || entry.name == UNFINISHED_RESTORE);
         let hidden = !entry.is_dir && entry.name.starts_with('.');
         !ignored && !hidden && entry.name != leftover
     });

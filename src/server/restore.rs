@@ -3,7 +3,7 @@
 //!
 //! | Durable step | A start after it |
 //! |---|---|
-//! | 1. Each log directory is formatted, and gets the folder `restore.unfinished` and the file `restore.id` | is refused |
+//! | 1. Each log directory gets the folder `restore.unfinished`, is formatted, and gets the file `restore.id` | is refused |
 //! | 2. The logs are written, the manifests in the new store, and the checkpoints | is refused |
 //! | 3. The metadata is written, as the bootstrap snapshot | is refused |
 //! | 4. The folders of step 1 are removed | serves |
@@ -104,12 +104,15 @@ async fn write_directories(
     }
     let start =
         &StartupConfig { cluster: ExpectedCluster::Exactly(cluster_id.clone()), ..start.clone() };
+    // Formatted first, a directory would start as an empty cluster after a crash.
+    for path in &paths {
+        disk.create_dir_all(&path.join(UNFINISHED_RESTORE)).map_err(disk_error(path))?;
+        disk.sync_dir(path).await.map_err(disk_error(path))?;
+    }
     startup::format(env, config, &start.cluster, voters.directory_of(node))
         .await
         .map_err(RunError::from)?;
     for path in &paths {
-        disk.create_dir_all(&path.join(UNFINISHED_RESTORE)).map_err(disk_error(path))?;
-        disk.sync_dir(path).await.map_err(disk_error(path))?;
         let written = write_atomically(disk, &path.join(ID_FILE), layout.id.as_bytes()).await;
         written.map_err(|error| disk_error(path)(error.into_io()))?;
     }

@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use crate::config::builder::{ExpectedCluster, StartupConfig};
+use crate::directory::error::UNFINISHED_RESTORE;
 use crate::directory::meta_properties::{self, MetaProperties};
 use crate::directory::startup;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::disk::Disk;
 use crate::log::atomic_write;
 use crate::remote::bucket::{Bucket, RemoteCause, RemoteError};
 
@@ -42,8 +44,14 @@ pub(super) async fn check<E: Env>(env: &E, start: &StartupConfig) -> Result<(), 
             _ => bucket.check_conditions().await,
         }
     };
+
+    // The start refuses such a directory with better advice.
+    let is_unfinished = || {
+        let paths = startup::paths(&start.config);
+        paths.iter().any(|path| env.disk().list(&path.join(UNFINISHED_RESTORE)).is_ok())
+    };
     match env.clock().timeout(WAIT_MAX, Box::pin(checking)).await {
-        Ok(Err(error)) if error.is_refusal() => Err(error),
+        Ok(Err(error)) if error.is_refusal() && !is_unfinished() => Err(error),
         _ => Ok(()),
     }
 }
