@@ -13,6 +13,7 @@
 //!
 //! **Invariant.** An object is stored before anything names it, and deleted only as `deletion` decides.
 
+mod access;
 pub mod block;
 pub mod bucket;
 pub(crate) mod buffers;

@@ -1,4 +1,4 @@
-//! The conformance test of a store against the S3 server of `ci/store/run`.
+//! The conformance test of a store against a server of `ci/store/run`, on the loopback address.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use ottla::env::store::{
 use ottla::env::tokio::TokioEnv;
 
 fn main() {
-    let port: u16 =
-        std::env::args().nth(1).and_then(|it| it.parse().ok()).expect("the port of the server");
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [url, endpoint, id, secret] =
+        <[String; 4]>::try_from(arguments).expect("URL ENDPOINT KEY_ID SECRET");
+    assert!(endpoint.starts_with("http://127.0.0.1:"), "a test reaches no cloud");
+
     let options = StoreOptions {
-        url: "s3://bucket/conformance".into(),
-        endpoint: Some(format!("http://127.0.0.1:{port}")),
+        url,
+        endpoint: Some(endpoint),
         region: "us-east-1".into(),
-        credentials: Some(StoreCredentials::Keys {
-            id: "test".into(),
-            secret: "testtest".to_owned().into(),
-        }),
+        credentials: Some(StoreCredentials::Keys { id, secret: secret.into() }),
     };
     let runtime = TokioEnv::runtime().unwrap();
     let store = TokioEnv::new(runtime.handle().clone()).store(&options).unwrap();

@@ -1,11 +1,14 @@
 //! Boots the node that production runs, on a simulated machine.
 
 use crate::plan::logins::{LoginPlan, NODE_USER, USERS};
+use crate::plan::store::STORE_URL;
 use crate::plan::tenants::LOGIN_PORT;
 use ottla::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
 use ottla::config::layers::Origin;
 use ottla::config::quorum::InitialController;
 use ottla::env::Env;
+use ottla::env::erased::DynEnv;
+use ottla::remote::bucket::Bucket;
 use ottla::server::format::{self, FirstVoters};
 use ottla::server::node;
 use ottla::server::recover_quorum::recover_quorum;
@@ -90,6 +93,12 @@ fn first_controller(node: usize) -> InitialController {
 /// What clients bootstrap from.
 pub fn addresses(plan: &Plan) -> Vec<(String, u16)> {
     plan.brokers().map(|node| (address_of(node).to_string(), BROKER_PORT)).collect()
+}
+
+/// The store of the first cluster, as a command opens it.
+pub fn source(env: &DynEnv, plan: &Plan) -> Result<Bucket<DynEnv>, String> {
+    let start = settings(plan, 0)?;
+    Bucket::open(env, STORE_URL, &start.config, &start.layers).map_err(|error| error.to_string())
 }
 
 pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {

@@ -13,7 +13,7 @@ use ottla::server::format::FirstVoters;
 use ottla::server::restore::layout::RestoreOptions;
 use ottla::types::cold::{ColdCollect, ColdFromIter};
 
-use crate::broker;
+use crate::broker::{self, source};
 use crate::budget::Budget;
 use crate::check::state::StateChecker;
 use crate::check::state::replication::id_of;
@@ -140,7 +140,7 @@ pub async fn restore_and_check(
         Arc::new(move |env| -> Running {
             let (checker, found, plan) = (verifying.clone(), found.clone(), given.clone());
             Box::pin(async move {
-                let point = verify_and_choose(&source(&env, &plan)?, &checker)
+                let point = verify_and_choose(&source(&DynEnv::new(env), &plan)?, &checker)
                     .await
                     .map_err(|it| it.to_string())?;
                 point.into_iter().for_each(|point| _ = found.set(point));
@@ -192,11 +192,6 @@ fn second_plan(first: &Plan, restore: &RestorePlan) -> Plan {
     plan
 }
 
-fn source(env: &SimEnv, plan: &Plan) -> Result<Bucket<DynEnv>, String> {
-    let env = DynEnv::new(env.clone());
-    Bucket::open(&env, STORE_URL, &broker::settings(plan, 0)?.config).map_err(|it| it.to_string())
-}
-
 /// Reads the oldest point, the newest, and a random complete one, which it returns.
 async fn verify_and_choose(
     bucket: &Bucket<DynEnv>,
@@ -229,8 +224,9 @@ async fn restore_and_serve(
     node: usize,
     point: RestorePoint,
 ) -> Result<(), String> {
-    let reader =
-        PointReader::open(&source(&env, &plan)?, point).await.map_err(|it| it.to_string())?;
+    let reader = PointReader::open(&source(&DynEnv::new(env.clone()), &plan)?, point)
+        .await
+        .map_err(|it| it.to_string())?;
     let options = RestoreOptions {
         brokers: plan.brokers().map(id_of).cold_collect(),
         ..RestoreOptions::default()

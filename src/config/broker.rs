@@ -35,6 +35,11 @@ options! {
         super::store::RESTORE_ID,
         super::store::RESTORE_PRODUCER_ID_MIN,
         super::store::RESTORE_SOURCES,
+        super::store::SOURCE_ENDPOINT,
+        super::store::SOURCE_REGION,
+        super::store::SOURCE_CREDENTIALS,
+        super::store::SOURCE_KEY_ID,
+        super::store::SOURCE_SECRET,
     ];
 
     /// The id of this node in its cluster. It is stored in the data directory.
@@ -595,23 +600,24 @@ options! {
     transactional_id_expiration_ms: i32 = "604800000" in at_least(1),
         "transactional.id.expiration.ms", ReadOnly;
 
-    /// The store for tiers and backups, the same on all brokers: s3://BUCKET/PREFIX or file:///PATH.
+    /// The store for tiers and backups, the same on all brokers: s3://BUCKET/PREFIX, az://CONTAINER/PREFIX,
+    /// gs://BUCKET/PREFIX or file:///PATH.
     object_store_url: Option<StoreUrl> = "null" in any(),
         "object.store.url", ReadOnly;
-    /// The address of the S3 server, such as https://minio:9000. Default: Amazon's.
+    /// The address of the server, such as https://minio:9000. Default: that of the cloud.
     object_store_endpoint: Option<StoreEndpoint> = "null" in any(),
         "object.store.endpoint", ReadOnly;
-    /// The region of the bucket.
+    /// The region of an S3 bucket.
     object_store_region: String = "us-east-1" in any(),
         "object.store.region", ReadOnly;
-    /// Where the keys for S3 come from. options: the next two. environment: AWS_ACCESS_KEY_ID and the like.
+    /// Where the keys come from. options: the next two. environment: AWS_ACCESS_KEY_ID and the like.
     /// role: that of the pod, task or instance, from the cloud's services.
     object_store_credentials: CredentialSource = "options" in any(),
         "object.store.credentials", ReadOnly;
-    /// The id of the key for S3.
+    /// The id of the key for S3, or the storage account of Azure.
     object_store_access_key_id: Option<String> = "null" in any(),
         "object.store.access.key.id", ReadOnly;
-    /// Its secret.
+    /// Its secret. For Google: the JSON key of a service account, or the path of its file.
     object_store_secret_access_key: Option<SecretKey> = "null" in any(),
         "object.store.secret.access.key", ReadOnly;
     /// How long one call to the store may take. Most have at most 9 MiB. On a slow link large ones take

@@ -14,6 +14,8 @@ pub const TIERED: &str = "remote.storage.enable";
 pub const RETENTION_PAUSED: &str = "log.retention.time.paused";
 /// A local retention with this value is the total one.
 const AS_TOTAL: i64 = -2;
+const NO_REGION: &str = "write a name such as eu-west-1";
+const NO_KEY_ID: &str = "it is no id of a key";
 
 pub(super) const QUARANTINE_MS: Opt = Opt::new("object.store.quarantine.ms", Kind::Long, "259200000")
     .range(at_least(1000))
@@ -47,6 +49,28 @@ pub(crate) const RESTORE_PRODUCER_ID_MIN: Opt = Opt::new("restore.producer.id.mi
 pub(crate) const RESTORE_SOURCES: Opt = Opt::new("restore.source.urls", Kind::String, "null")
     .dynamic(Dynamic::ClusterWide)
     .doc("A restore sets this to the stores that the cluster still needs. The cluster removes it when all is copied.");
+pub(super) const SOURCE_ENDPOINT: Opt = Opt::new("restore.source.endpoint", Kind::String, "null")
+    .verify(StoreEndpoint::check_text)
+    .doc("In place of object.store.endpoint, for the store that a cluster is restored from.");
+pub(super) const SOURCE_REGION: Opt = Opt::new("restore.source.region", Kind::String, "null")
+    .verify(check_region)
+    .doc("In place of object.store.region, for the store that a cluster is restored from.");
+pub(super) const SOURCE_CREDENTIALS: Opt =
+    Opt::new("restore.source.credentials", Kind::String, "null")
+        .words(CredentialSource::WORDS)
+        .doc(
+            "In place of object.store.credentials, for the store that a cluster is restored from.",
+        );
+pub(super) const SOURCE_KEY_ID: Opt =
+    Opt::new("restore.source.access.key.id", Kind::String, "null").verify(check_key_id).doc(
+        "In place of object.store.access.key.id, for the store that a cluster is restored from.",
+    );
+pub(super) const SOURCE_SECRET: Opt = Opt::new(
+    "restore.source.secret.access.key",
+    Kind::Password,
+    "null",
+)
+.doc("In place of object.store.secret.access.key, for the store that a cluster is restored from.");
 
 /// What a cluster notes about itself. It is no choice of a user.
 pub(crate) const CLUSTER_FACTS: [&str; 5] = [
@@ -76,6 +100,26 @@ impl Layers {
 
     pub(crate) fn backup_thin_interval_ms(&self) -> i64 {
         self.store_number(&THIN_INTERVAL_MS) as i64
+    }
+
+    pub(crate) fn restore_source_endpoint(&self) -> Option<StoreEndpoint> {
+        self.store_value(&SOURCE_ENDPOINT)
+    }
+
+    pub(crate) fn restore_source_region(&self) -> Option<String> {
+        self.store_value(&SOURCE_REGION)
+    }
+
+    pub(crate) fn restore_source_credentials(&self) -> Option<CredentialSource> {
+        self.store_value(&SOURCE_CREDENTIALS)
+    }
+
+    pub(crate) fn restore_source_access_key_id(&self) -> Option<String> {
+        self.store_value(&SOURCE_KEY_ID)
+    }
+
+    pub(crate) fn restore_source_secret_access_key(&self) -> Option<SecretKey> {
+        self.store_value(&SOURCE_SECRET)
     }
 
     fn store_number(&self, option: &'static Opt) -> u64 {
@@ -111,12 +155,12 @@ impl StoreUrl {
         let is_plain = |path: &str| path.split('/').all(|part| !["", ".", ".."].contains(&part));
         let is_valid = match text.split_once("://") {
             Some(("file", path)) => path.strip_prefix('/').is_some_and(is_plain),
-            Some(("s3", path)) => is_plain(path) && has_only(path, "/-_.="),
+            Some(("s3" | "az" | "gs", path)) => is_plain(path) && has_only(path, "/-_.="),
             _ => false,
         };
         is_valid
             .then(|| StoreUrl(text.to_owned()))
-            .ok_or_else(|| "write s3://BUCKET/PREFIX or file:///PATH".to_owned())
+            .ok_or_else(|| "write s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, gs://BUCKET/PREFIX or file:///PATH".to_owned())
     }
 }
 
@@ -128,6 +172,14 @@ fn check_patterns(list: &str) -> Result<(), String> {
             Err("write names of topics, each with at most one *: scratch,*-repartition".to_owned())
         }
     }
+}
+
+fn check_region(name: &str) -> Result<(), String> {
+    has_only(name, "-_").then_some(()).ok_or_else(|| NO_REGION.to_owned())
+}
+
+fn check_key_id(id: &str) -> Result<(), String> {
+    has_only(id, "-_.@+=:").then_some(()).ok_or_else(|| NO_KEY_ID.to_owned())
 }
 
 fn has_only(text: &str, signs: &str) -> bool {
@@ -220,15 +272,11 @@ pub(super) fn unusable_option(
             EXCLUDED_TOPICS.name,
             "all brokers must agree on it: set it with `ottla config set --all-brokers`",
         ),
+        (check_region(&config.object_store_region).is_err(), "object.store.region", NO_REGION),
         (
-            !has_only(&config.object_store_region, "-_"),
-            "object.store.region",
-            "write a name such as eu-west-1",
-        ),
-        (
-            key_id.is_some_and(|it| !has_only(it, "-_.@+=:")),
+            key_id.is_some_and(|id| check_key_id(id).is_err()),
             "object.store.access.key.id",
-            "it is no id of a key",
+            NO_KEY_ID,
         ),
         (
             key_id.is_some() && has_other_source,
@@ -336,7 +384,7 @@ mod tests {
             "s3://k:s@b",
             "s3://b//p",
             "s3://b/../p",
-            "gs://b",
+            "ftp://b",
         ] {
             assert!(StoreUrl::parse(text).is_err(), "{text}");
         }

@@ -47,7 +47,7 @@ pub trait Store: Send + Sync + 'static {
 /// No larger object is read into memory.
 pub const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
-/// An ETag.
+/// An ETag, or Google's generation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObjectVersion(pub String);
 
@@ -80,12 +80,12 @@ pub enum StoreError {
 
 #[derive(Clone)]
 pub struct StoreOptions {
-    /// `s3://bucket/prefix` or `file:///path`, without a slash at the end.
+    /// `s3://bucket/prefix`, `az://container/prefix`, `gs://bucket/prefix` or `file:///path`, without a slash at the end.
     pub url: String,
-    /// `None` for Amazon's.
+    /// `None` for the cloud's own.
     pub endpoint: Option<String>,
     pub region: String,
-    /// An S3 store needs them.
+    /// All stores but a directory need them.
     pub credentials: Option<StoreCredentials>,
 }
 
@@ -95,7 +95,7 @@ pub enum StoreCredentials {
         id: String,
         secret: Zeroizing<String>,
     },
-    /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`.
+    /// The cloud's usual variables, such as `AWS_ACCESS_KEY_ID`.
     Environment,
     /// The role of the pod, task or instance. Only this source asks the cloud's metadata service.
     Role,

@@ -8,17 +8,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
+use super::access::StoreAccess;
 use super::block::{Extent, RemoteBlock, RemoteIndex};
 use super::format::{ObjectError, ObjectId, Stored};
 use super::link::{Link, SLOW_PATIENCE};
 use super::writer::OBJECT_BYTES;
 use crate::config::broker::BrokerConfig;
-use crate::config::store::CredentialSource;
+use crate::config::layers::Layers;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::store::{
-    ListedPage, ObjectVersion, PutCondition, Store, StoreCall, StoreCredentials, StoreError,
-    StoreOptions,
+    ListedPage, ObjectVersion, PutCondition, Store, StoreCall, StoreError, StoreOptions,
 };
 use crate::metrics::Counter;
 
@@ -83,6 +83,7 @@ pub struct Bucket<E: Env> {
     pub meters: Arc<StoreMeters>,
     store: Arc<dyn Store>,
     options: Arc<StoreOptions>,
+    access: Arc<StoreAccess>,
     /// The stores of restored segments.
     sources: Arc<Mutex<BTreeMap<String, Arc<dyn Store>>>>,
     timeout: Duration,
@@ -125,24 +126,15 @@ impl RemoteError {
 }
 
 impl<E: Env> Bucket<E> {
-    /// The endpoint and the credentials are those of `config`. This makes no call.
-    pub fn open(env: &E, url: &str, config: &BrokerConfig) -> Result<Bucket<E>, RemoteError> {
-        let keys = config
-            .object_store_access_key_id
-            .clone()
-            .zip(config.object_store_secret_access_key.clone());
-        let options = Arc::new(StoreOptions {
-            url: url.to_owned(),
-            endpoint: config.object_store_endpoint.clone().map(|it| it.0),
-            region: config.object_store_region.clone(),
-            credentials: match config.object_store_credentials {
-                CredentialSource::Options => {
-                    keys.map(|(id, secret)| StoreCredentials::Keys { id, secret: secret.0.into() })
-                }
-                CredentialSource::Environment => Some(StoreCredentials::Environment),
-                CredentialSource::Role => Some(StoreCredentials::Role),
-            },
-        });
+    /// This makes no call.
+    pub fn open(
+        env: &E,
+        url: &str,
+        config: &BrokerConfig,
+        layers: &Layers,
+    ) -> Result<Bucket<E>, RemoteError> {
+        let mut access = StoreAccess::new(config, layers);
+        let options = Arc::new(access.for_named(url));
         let timeout = Duration::from_millis(config.object_store_request_timeout_ms as u64);
         let (store, (meters, sources)) = (open_store(env, &options)?, Default::default());
         Ok(Bucket {
@@ -150,6 +142,7 @@ impl<E: Env> Bucket<E> {
             meters,
             store,
             options,
+            access: Arc::new(access),
             sources,
             timeout,
             listed_points: None,
@@ -157,14 +150,22 @@ impl<E: Env> Bucket<E> {
     }
 
     /// The store of the node with this configuration, if it has one.
-    pub fn of_node(env: &E, config: &BrokerConfig) -> Result<Option<Bucket<E>>, RemoteError> {
-        config.object_store_url.as_ref().map(|url| Bucket::open(env, &url.0, config)).transpose()
+    pub fn of_node(
+        env: &E,
+        config: &BrokerConfig,
+        layers: &Layers,
+    ) -> Result<Option<Bucket<E>>, RemoteError> {
+        config
+            .object_store_url
+            .as_ref()
+            .map(|url| Bucket::open(env, &url.0, config, layers))
+            .transpose()
     }
 
     /// The store that has the objects of a segment with this `source`.
     pub fn of_source(&self, source: Option<&str>) -> Result<Bucket<E>, RemoteError> {
         let Some(url) = source else { return Ok(self.clone()) };
-        let options = Arc::new(StoreOptions { url: url.to_owned(), ..(*self.options).clone() });
+        let options = Arc::new(self.access.for_source(url));
         let mut sources = self.sources.lock().expect("nothing panics while it holds them");
         if !sources.contains_key(url) {
             sources.insert(url.to_owned(), open_store(&self.env, &options)?);

@@ -319,7 +319,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let env = DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
         let url = format!("file://{}", dir.path().display());
-        let bucket = Bucket::open(&env, &url, &BrokerConfig::default()).unwrap();
+        let bucket =
+            Bucket::open(&env, &url, &BrokerConfig::default(), &Default::default()).unwrap();
         for (number, time_ms) in
             [(0, 0), (1, 10), (3, 30), (4, 9000), (5, 9010), (6, 60), (8, 80), (9, 90)]
         {

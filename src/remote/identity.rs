@@ -102,7 +102,10 @@ impl<E: Env> Bucket<E> {
 
     /// Sends two writes that the store must refuse.
     pub async fn check_conditions(&self) -> Result<(), RemoteError> {
-        let wrong = ObjectVersion(format!("\"{:032}\"", 0));
+        // Google's versions are numbers, and there 0 stands for an absent object.
+        let is_google = self.url().starts_with("gs:");
+        let wrong =
+            ObjectVersion(if is_google { "1".to_owned() } else { format!("\"{:032}\"", 0) });
         for (condition, must_fail) in [
             (PutCondition::IfAbsent, false),
             (PutCondition::IfAbsent, true),

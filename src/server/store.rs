@@ -17,7 +17,8 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Changes nothing on the disks.
 pub(super) async fn check<E: Env>(env: &E, start: &StartupConfig) -> Result<(), RemoteError> {
-    let Some(bucket) = Bucket::of_node(env, &start.config)?.filter(|_| start.membership.is_broker)
+    let Some(bucket) =
+        Bucket::of_node(env, &start.config, &start.layers)?.filter(|_| start.membership.is_broker)
     else {
         return Ok(());
     };

@@ -175,7 +175,9 @@ impl<E: Env> Tiering<E> {
             cluster_id: cluster_id.to_owned(),
             corrupt_batches: corrupt_batches.clone(),
             // An error has stopped the start already.
-            bucket: Bucket::of_node(&cluster.env, config).ok().flatten(),
+            bucket: Bucket::of_node(&cluster.env, config, &cluster.settings().layers)
+                .ok()
+                .flatten(),
             state: Mutex::new(TieringState {
                 attached: Err(TierError::Slow),
                 writable: Err(TierError::Slow),

@@ -8,8 +8,8 @@ use ottla::remote::point_reader::PointReader;
 use ottla::types::cold::ColdCollect;
 use ottla::types::{Offset, TopicIdPartition};
 
-use super::{Drills, Outcome, PATIENCE_MS, expect, text};
-use crate::broker;
+use super::{Drills, Outcome, PATIENCE_MS, expect};
+use crate::broker::source;
 use crate::plan::store::STORE_URL;
 use crate::store::Objects;
 
@@ -40,8 +40,8 @@ impl Drills {
             self.create(&[node], &[("min.insync.replicas", "1")]).await?;
             self.fill(node, 5, 10).await?;
         }
-        let (id, config) = ((self.topic_id()?, 0), broker::settings(&self.plan, node)?.config);
-        let bucket = Bucket::open(&self.env, STORE_URL, &config).map_err(text)?;
+        let id = (self.topic_id()?, 0);
+        let bucket = source(&self.env, &self.plan)?;
         within!(self, AUDIT_MS, newest(&bucket, id).await == Ok(Backed::InSegments));
 
         let (folder, hits_manifest) =

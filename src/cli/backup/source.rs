@@ -77,8 +77,9 @@ pub fn partition_name(reader: &PointReader<DynEnv>, (topic, index): TopicIdParti
 
 impl Store {
     pub async fn open(&self, env: &TokioEnv, start: &StartupConfig) -> Result<Points, Failure> {
-        let bucket = Bucket::open(&DynEnv::new(env.clone()), &self.from.0, &start.config)
-            .map_err(|error| Failure::Config(vec![error.to_string()]))?;
+        let bucket =
+            Bucket::open(&DynEnv::new(env.clone()), &self.from.0, &start.config, &start.layers)
+                .map_err(|error| Failure::Config(vec![error.to_string()]))?;
         Ok(Points { catalog: bucket.checked_catalog().await?, bucket: bucket.with_one_listing() })
     }
 }

@@ -1,0 +1,176 @@
+//! The stores of the clouds, and the servers that speak their protocols, through `object_store`.
+//!
+//! **Invariant.** Without keys the library asks the cloud's metadata service. Only `Role` builds a client without them.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::path::Path;
+use object_store::{
+    Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig, UpdateVersion,
+};
+
+use super::connections::ChecksumHeader;
+use crate::env::store::{
+    ListedPage, OBJECT_BYTES_MAX, ObjectVersion, PutCondition, Store, StoreCall, StoreError,
+};
+
+const PAGE_NAMES_MAX: usize = 1000;
+const MESSAGE_CHARS_MAX: usize = 300;
+
+pub(super) trait CloudClient: ObjectStore + PaginatedListStore {}
+
+impl<T: ObjectStore + PaginatedListStore> CloudClient for T {}
+
+/// What differs between the clouds.
+pub(super) trait Provider: Send + Sync + 'static {
+    fn client(&self) -> &dyn CloudClient;
+
+    /// `None` if the library sends one.
+    fn checksum(&self, parts: &[Bytes]) -> Option<ChecksumHeader>;
+
+    /// The one that conditions compare.
+    fn version(&self, versions: UpdateVersion) -> Option<String> {
+        versions.e_tag
+    }
+
+    /// Whether this cause of `AlreadyExists` shows that the object is there.
+    fn proves_existence(&self, _cause: &(dyn std::error::Error + Send + Sync + 'static)) -> bool {
+        true
+    }
+}
+
+pub(super) struct CloudStore {
+    pub provider: Box<dyn Provider>,
+    pub prefix: String,
+}
+
+/// They are the caller's.
+pub(super) fn no_retries() -> RetryConfig {
+    RetryConfig { max_retries: 0, ..RetryConfig::default() }
+}
+
+pub(super) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+pub(super) fn required_variable(name: &str) -> Result<String, StoreError> {
+    variable(name).ok_or_else(|| {
+        StoreError::Unknown(format!("the credentials need the environment: set {name}"))
+    })
+}
+
+impl CloudStore {
+    fn path(&self, key: &str) -> Result<Path, StoreError> {
+        Path::parse(format!("{}/{key}", self.prefix)).map_err(|error| failed(error.into()))
+    }
+
+    fn version(&self, e_tag: Option<String>, version: Option<String>) -> ObjectVersion {
+        ObjectVersion(self.provider.version(UpdateVersion { e_tag, version }).unwrap_or_default())
+    }
+}
+
+impl Store for CloudStore {
+    fn put<'a>(
+        &'a self,
+        key: &'a str,
+        parts: Vec<Bytes>,
+        condition: PutCondition,
+    ) -> StoreCall<'a, ObjectVersion> {
+        let creates = condition == PutCondition::IfAbsent;
+        let mut options = PutOptions::from(match condition {
+            PutCondition::Always => PutMode::Overwrite,
+            PutCondition::IfAbsent => PutMode::Create,
+            PutCondition::IfVersion(ObjectVersion(version)) => PutMode::Update(UpdateVersion {
+                e_tag: Some(version.clone()),
+                version: Some(version),
+            }),
+        });
+        if let Some(checksum) = self.provider.checksum(&parts) {
+            options.extensions.insert(checksum);
+        }
+
+        Box::pin(async move {
+            let path = self.path(key)?;
+            match self.provider.client().put_opts(&path, parts.into_iter().collect(), options).await
+            {
+                Ok(stored) => Ok(self.version(stored.e_tag, stored.version)),
+                Err(Error::AlreadyExists { source, .. })
+                    if creates && self.provider.proves_existence(&*source) =>
+                {
+                    Err(StoreError::PreconditionFailed)
+                }
+                Err(Error::NotFound { .. }) => {
+                    Err(StoreError::Unknown("the bucket does not exist".to_owned()))
+                }
+                Err(error) => Err(failed(error)),
+            }
+        })
+    }
+
+    fn get<'a>(
+        &'a self,
+        key: &'a str,
+        range: Option<Range<u64>>,
+    ) -> StoreCall<'a, (Bytes, ObjectVersion)> {
+        Box::pin(async move {
+            let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
+            let found =
+                self.provider.client().get_opts(&self.path(key)?, options).await.map_err(failed)?;
+            if found.range.end - found.range.start > OBJECT_BYTES_MAX {
+                return Err(StoreError::Unknown("the object is too large".to_owned()));
+            }
+            let version = self.version(found.meta.e_tag.clone(), found.meta.version.clone());
+            Ok((found.bytes().await.map_err(failed)?, version))
+        })
+    }
+
+    fn list<'a>(&'a self, folder: &'a str, page: Option<String>) -> StoreCall<'a, ListedPage> {
+        Box::pin(async move {
+            let options = PaginatedListOptions {
+                delimiter: Some("/".into()),
+                page_token: page,
+                max_keys: Some(PAGE_NAMES_MAX),
+                ..Default::default()
+            };
+            let prefix = format!("{}/", self.path(folder)?);
+            let page = self
+                .provider
+                .client()
+                .list_paginated(Some(&prefix), options)
+                .await
+                .map_err(failed)?;
+            let paths = page
+                .result
+                .objects
+                .iter()
+                .map(|it| &it.location)
+                .chain(&page.result.common_prefixes);
+            let names = paths.filter_map(Path::filename).map(str::to_owned).collect();
+            Ok(ListedPage { names, next: page.page_token.filter(|token| !token.is_empty()) })
+        })
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> StoreCall<'a, ()> {
+        Box::pin(async move {
+            match self.provider.client().delete(&self.path(key)?).await {
+                Err(Error::NotFound { .. }) => Ok(()),
+                deleted => deleted.map_err(failed),
+            }
+        })
+    }
+}
+
+pub(super) fn failed(error: Error) -> StoreError {
+    // The innermost cause says the most. It may quote the server.
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
+    let text = causes.last().map(ToString::to_string).unwrap_or_default();
+    let text = text.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS_MAX).collect();
+    match error {
+        Error::NotFound { .. } => StoreError::NotFound,
+        Error::Precondition { .. } => StoreError::PreconditionFailed,
+        Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => StoreError::Denied(text),
+        _ => StoreError::Unknown(text),
+    }
+}
