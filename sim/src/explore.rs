@@ -145,8 +145,11 @@ const SCOPES_OF_TRANSACTIONS: [&str; 4] = [
     "version=2,producers=2,transactions=2,aborts=1",
     "version=2,producers=2,transactions=2,repeats=1,timeouts=1",
 ];
-const SCOPES_OF_STORE: [&str; 2] =
-    ["writes=3,put_backs=1,trims=1", "writes=2,elections=1,losses=1,failures=1,days=1"];
+const SCOPES_OF_STORE: [&str; 3] = [
+    "writes=3,put_backs=1,trims=1",
+    "writes=2,elections=1,losses=1,failures=1,days=1",
+    "writes=3,merges=1,put_backs=1",
+];
 
 /// A scope to explore: its name, its minimum of states, and how.
 type Task = (String, usize, Box<dyn Fn(Limits) -> Outcome>);

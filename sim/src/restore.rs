@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ottla::env::erased::DynEnv;
 use ottla::remote::bucket::{Bucket, RemoteError};
+use ottla::remote::format::point_key;
 use ottla::remote::point::RestorePoint;
 use ottla::remote::point_reader::PointReader;
 use ottla::server::format::FirstVoters;
@@ -23,12 +24,14 @@ use crate::harness::SimHarness;
 use crate::history::Entry;
 use crate::net::link::Link;
 use crate::plan::clients::TransactorPlan;
-use crate::plan::store::{RestorePlan, STORE_URL};
+use crate::plan::store::RestorePlan;
 use crate::plan::{NodePlan, NodeRole, Plan};
 use crate::store::Objects;
 use crate::workload::{self, Role, Workload};
 use crate::world::{Kill, Program, Running, World, client_program};
 use ottla::env::Env;
+
+mod interrupted;
 
 /// The restore points expire, and a full sweep follows.
 const SETTLE_MAX: Duration = Duration::from_secs(400);
@@ -45,6 +48,7 @@ pub type Remains = Arc<Mutex<Option<Objects>>>;
 pub fn watch_store(world: &World, plan: &Plan, checker: &Arc<StateChecker>) -> Remains {
     let remains = Remains::default();
     let Some(planned) = &plan.store else { return remains };
+    checker.allow_thinning(plan);
     for look in 1..=GAP_LOOKS {
         let later = world.clone();
         let checker = checker.clone();
@@ -111,27 +115,8 @@ pub async fn restore_and_check(
         first.set_frozen(node, true);
         first.kill(node, Kill::Process);
     }
-    let (world, plan) = (first.beside(), Arc::new(second_plan(plan, planned)));
-    world.network.with_links(|links| links.set_usual(Link::FAST));
-    world.store.with_objects(|it| *it = objects);
-    world.store.set_observer(Some(Arc::new(|url, _, _| {
-        if !url.starts_with(SECOND_URL) {
-            inconsistent(format!("the restored cluster changes {url}")).raise();
-        }
-    })));
-    let chosen = Arc::new(OnceLock::new());
-    for node in 0..plan.nodes.len() {
-        let (given, chosen) = (plan.clone(), chosen.clone());
-        let program = move |env| -> Running {
-            Box::pin(restore_and_serve(
-                env,
-                given.clone(),
-                node,
-                chosen.get().cloned().expect("it is chosen first"),
-            ))
-        };
-        world.add_node(&format!("restored-{node}"), &plan.nodes[node].hardware, Arc::new(program));
-    }
+    let second = SecondCluster::new(first, plan, planned, objects);
+    let SecondCluster { world, plan, chosen } = second.clone();
     let (verifying, found, given) = (checker.clone(), chosen.clone(), plan.clone());
     run_to_end(
         &world,
@@ -152,7 +137,7 @@ pub async fn restore_and_check(
     let Some(instant) = chosen.get().and_then(|it| checker.instant_of(it.id.number)) else {
         return Ok(false);
     };
-    (0..plan.nodes.len()).for_each(|node| world.start(node));
+    second.start().await?;
     let earlier = history.iter().take_while(|it| u128::from(it.at) < instant.as_nanos()).cloned();
 
     let whole: Vec<Entry> = earlier.chain(run_clients(&world, &plan).await?).collect();
@@ -160,6 +145,99 @@ pub async fn restore_and_check(
         inconsistent(format!("restored as of {instant:?}: {:?}: {}", it.invariant, it.evidence))
     })?;
     Ok(true)
+}
+
+/// In a world of its own, with a copy of the store.
+#[derive(Clone)]
+pub struct SecondCluster {
+    pub world: World,
+    pub plan: Arc<Plan>,
+    /// To be set before the start.
+    pub chosen: Arc<OnceLock<RestorePoint>>,
+}
+
+impl SecondCluster {
+    pub fn new(
+        first: &World,
+        plan: &Plan,
+        planned: &RestorePlan,
+        objects: Objects,
+    ) -> SecondCluster {
+        let world = first.beside();
+        world.network.with_links(|links| links.set_usual(Link::FAST));
+        world.store.with_objects(|all| *all = objects);
+        world.store.set_observer(Some(Arc::new(|url, _, _| {
+            if !url.starts_with(SECOND_URL) {
+                inconsistent(format!("the restored cluster changes {url}")).raise();
+            }
+        })));
+
+        let plan = Arc::new(second_plan(plan, planned));
+        let second = SecondCluster { world, plan, chosen: Arc::default() };
+        for (node, planned) in second.plan.nodes.iter().enumerate() {
+            let given = second.clone();
+            let program =
+                move |env| -> Running { Box::pin(given.clone().restore_and_serve(env, node)) };
+            second.world.add_node(
+                &format!("restored-{node}"),
+                &planned.hardware,
+                Arc::new(program),
+            );
+        }
+        second
+    }
+
+    /// Restores all nodes, and waits until they serve.
+    pub async fn start(&self) -> Result<(), Violation> {
+        for &micros in &self.planned().interruptions_micros {
+            self.interrupt_restore(Duration::from_micros(micros)).await?;
+        }
+
+        let SecondCluster { world, plan, .. } = self;
+        (0..plan.nodes.len()).for_each(|node| world.start(node));
+        wait_until(world, plan.nodes.len(), "the start", || {
+            plan.brokers().all(|node| world.is_serving(node))
+        })
+        .await
+    }
+
+    pub async fn run_client(&self, name: &str, program: Program) -> Result<(), Violation> {
+        run_to_end(&self.world, &self.plan, name, program).await
+    }
+
+    fn planned(&self) -> &RestorePlan {
+        self.plan
+            .store
+            .as_ref()
+            .and_then(|store| store.restore.as_ref())
+            .expect("it was made for that")
+    }
+
+    async fn restore_and_serve(self, env: SimEnv, node: usize) -> Result<(), String> {
+        let begun = env.scheduler().now();
+        let point = self.chosen.get().cloned().expect("it is chosen first");
+        let bucket = source(&DynEnv::new(env.clone()), &self.plan)?;
+        let reader = PointReader::open(&bucket, point).await.map_err(|error| error.to_string())?;
+        let options = RestoreOptions {
+            brokers: self.plan.brokers().map(id_of).cold_collect(),
+            downloads: self.planned().downloads,
+            ..RestoreOptions::default()
+        };
+
+        let start = broker::settings(&self.plan, node)?;
+        ottla::server::restore::restore(
+            &reader,
+            (&start, &FirstVoters::Configured),
+            &options,
+            &|_, _| (),
+        )
+        .await
+        .map_err(|error| error.to_string())?;
+
+        // All nodes are restored before one starts.
+        env.scheduler().sleep_until(begun + Duration::from_secs(30)).await;
+        Box::pin(broker::run(env, &self.plan, node, false)).await
+    }
 }
 
 fn inconsistent(evidence: String) -> Violation {
@@ -192,19 +270,26 @@ fn second_plan(first: &Plan, restore: &RestorePlan) -> Plan {
     plan
 }
 
-/// Reads the oldest point, the newest, and a random complete one, which it returns.
+/// Reads the two oldest points, the newest, and a random complete one, which it returns.
 async fn verify_and_choose(
     bucket: &Bucket<DynEnv>,
     checker: &StateChecker,
 ) -> Result<Option<RestorePoint>, RemoteError> {
     let (catalog, _) = bucket.catalog().await?;
+    let mut kept = Vec::new();
+    for number in catalog.first..catalog.end {
+        // The checker of the store has judged the thinning.
+        if bucket.exists(&point_key(number)).await? {
+            kept.push(number);
+        }
+    }
     let complete: Vec<u64> =
-        (catalog.first..catalog.end).filter(|it| checker.instant_of(*it).is_some()).collect();
+        kept.iter().copied().filter(|it| checker.instant_of(*it).is_some()).collect();
     let (number, mut chosen) =
         (complete.get(bucket.env.random_u64() as usize % complete.len().max(1)).copied(), None);
-    for at in BTreeSet::cold_from_iter(
-        catalog.last().into_iter().flat_map(|last| [catalog.first, last]).chain(number),
-    ) {
+    for at in
+        BTreeSet::cold_from_iter(kept.iter().take(2).copied().chain(catalog.last()).chain(number))
+    {
         let reader = PointReader::open(bucket, bucket.point(at).await?).await?;
         for log in reader.logs(&|_| true).await? {
             let (mut batches, mut all) = (reader.batches(&log, log.cut.start), Vec::new());
@@ -218,39 +303,7 @@ async fn verify_and_choose(
     Ok(chosen)
 }
 
-async fn restore_and_serve(
-    env: SimEnv,
-    plan: Arc<Plan>,
-    node: usize,
-    point: RestorePoint,
-) -> Result<(), String> {
-    let reader = PointReader::open(&source(&DynEnv::new(env.clone()), &plan)?, point)
-        .await
-        .map_err(|it| it.to_string())?;
-    let options = RestoreOptions {
-        brokers: plan.brokers().map(id_of).cold_collect(),
-        ..RestoreOptions::default()
-    };
-    let (start, begun) = (broker::settings(&plan, node)?, env.scheduler().now());
-    ottla::server::restore::restore(
-        &reader,
-        (&start, &FirstVoters::Configured),
-        &options,
-        &|_, _| (),
-    )
-    .await
-    .map_err(|it| it.to_string())?;
-    // All nodes are restored before one starts.
-    env.scheduler().sleep_until(begun + Duration::from_secs(30)).await;
-    Box::pin(broker::run(env, &plan, node, false)).await
-}
-
 async fn run_clients(world: &World, plan: &Arc<Plan>) -> Result<Vec<Entry>, Violation> {
-    wait_until(world, plan.nodes.len(), "the start", || {
-        plan.brokers().all(|node| world.is_serving(node))
-    })
-    .await?;
-
     let harness =
         SimHarness { world: world.clone(), budget: Budget::of(plan), checker: Arc::default() };
     let workload = Workload::new(plan.clone(), broker::addresses(plan), Box::new(harness));

@@ -1,5 +1,5 @@
-//! One tiered partition and its store, with the real `reconcile`, `rebuild` and `deletion`. Manifests are put back, disks
-//! lose their ends, and swaps fail. Each segment has one record, which is known by its offset and its epoch.
+//! One tiered partition and its store, with the real `reconcile`, `rebuild`, `merge` and `deletion`. Manifests are put back, disks
+//! lose their ends, and swaps fail. Each upload has one record, which is known by its offset and its epoch.
 //!
 //! No consumer skips a record or gets another one, and an object that a manifest has named goes only after DeleteRecords
 //! or the quarantine.
@@ -12,6 +12,7 @@ use ottla::remote::block::Extent;
 use ottla::remote::deletion::{Deletions, KeptRevisions};
 use ottla::remote::format::ObjectId;
 use ottla::remote::manifest::{Manifest, RemoteSegment};
+use ottla::remote::merge::MergeRules;
 use ottla::remote::reconcile::{LeaderLog, Reconciled, reconcile};
 use ottla::types::cold::ColdCollect;
 use ottla::types::{Instant, LeaderEpoch, Offset};
@@ -30,6 +31,7 @@ scope! {
         pub trims: u8,
         /// Uploads that end before their swap.
         pub failures: u8,
+        pub merges: u8,
         /// The quarantine lasts one.
         pub days: u8,
     }
@@ -42,6 +44,7 @@ pub enum Event {
     Upload,
     FailedUpload,
     Offload,
+    Merge,
     Trim,
     Sweep,
     Election,
@@ -72,6 +75,10 @@ pub struct TieredLog {
 
 fn take(left: &mut u8) -> bool {
     left.checked_sub(1).map(|rest| *left = rest).is_some()
+}
+
+fn epoch_at(segment: &RemoteSegment, offset: i64) -> Option<LeaderEpoch> {
+    segment.epochs.iter().rfind(|entry| entry.start.0 <= offset).map(|entry| entry.epoch)
 }
 
 impl TieredLog {
@@ -122,8 +129,10 @@ impl TieredLog {
     fn claim(&mut self) -> Result<(), String> {
         let mut outcome = self.compare(&self.manifest);
         if let Reconciled::Gap(_) = outcome {
-            let later =
-                self.objects.values().filter(|segment| segment.added > self.manifest.revision);
+            let later = self
+                .objects
+                .values()
+                .filter(|segment| segment.index.object.serial > self.manifest.revision);
             outcome = self.compare(&self.manifest.rebuilt(later.cloned().collect()));
         }
 
@@ -136,8 +145,10 @@ impl TieredLog {
                 self.is_claimed = true;
             }
             Reconciled::LogBehind(end) => {
-                let stored = self.manifest.segments_from(self.end());
-                self.records.extend(stored.iter().map(|segment| segment.epochs[0].epoch));
+                let offsets = self.end().0.max(self.manifest.start.0)..end.0;
+                let stored =
+                    |offset| epoch_at(&self.manifest.segments_from(Offset(offset))[0], offset);
+                self.records.extend(offsets.filter_map(stored));
                 self.local_start = end.min(self.end());
             }
             Reconciled::Gap(gap) if gap.end > self.trimmed_end => {
@@ -165,6 +176,28 @@ impl TieredLog {
         segment
     }
 
+    /// Returns whether one was due.
+    fn merge(&mut self) -> bool {
+        let rules = MergeRules { segments_min: 2, retention_ms: None, retention_bytes: None };
+        let Some(sources) = rules.plan(&self.manifest).pop().map(<[_]>::to_vec) else {
+            return false;
+        };
+
+        self.uploads += 1;
+        let mut next = self.manifest.next();
+        let object = ObjectId { serial: next.revision, random: self.uploads, part: 0 };
+        let merged = RemoteSegment::merged(&sources, Extent { object, ..Extent::default() });
+        next.on_merged(&merged);
+        self.deletions.on_redundant(object);
+        self.objects.insert(object, merged);
+        self.swap(next);
+
+        for source in sources {
+            self.deletions.on_merged(source.upload(), self.now.after(DAY));
+        }
+        true
+    }
+
     fn sweep(&mut self) -> Result<(), String> {
         if let Some(next) = KeptRevisions::NONE.prune(&self.manifest, u64::MAX) {
             self.swap(next);
@@ -183,9 +216,14 @@ impl TieredLog {
 
     fn check_readable(&self) -> Result<(), String> {
         for offset in (self.trimmed_end.0..self.local_start.0).filter(|_| self.is_claimed) {
-            let named = self.manifest.segments.iter().find(|segment| segment.start.0 == offset);
+            let named = self
+                .manifest
+                .segments
+                .iter()
+                .find(|segment| (segment.start.0..segment.end.0).contains(&offset));
             let stored = named.and_then(|segment| self.objects.get(&segment.index.object));
-            if stored.map(|segment| segment.epochs[0].epoch) != Some(self.records[offset as usize])
+            if stored.and_then(|segment| epoch_at(segment, offset))
+                != Some(self.records[offset as usize])
             {
                 return Err(format!("a consumer does not get offset {offset}"));
             }
@@ -212,6 +250,7 @@ impl World for TieredLog {
                 Event::FailedUpload,
                 Event::Offload,
                 Event::Trim,
+                Event::Merge,
                 Event::Sweep,
             ]),
             false => events.push(Event::Claim),
@@ -239,6 +278,7 @@ impl World for TieredLog {
                 next.raise_start(self.trimmed_end);
                 self.swap(next);
             }
+            Event::Merge if take(&mut self.left.merges) && self.merge() => {}
             Event::Sweep => self.sweep()?,
             Event::Election if take(&mut self.left.elections) => self.elect(),
             Event::UncleanElection

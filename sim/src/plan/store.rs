@@ -1,5 +1,6 @@
 //! A cluster with an object store: tiers for its topics, a backup, or both, and what befalls the store.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use ottla::config::store::TIERED;
@@ -13,6 +14,7 @@ use crate::store::{StoreFault, StoreFaultKind};
 
 pub const STORE_URL: &str = "s3://bucket/first";
 pub const QUARANTINE: Duration = Duration::from_secs(8);
+const INTERRUPTED: Range<Duration> = Duration::from_micros(100)..Duration::from_secs(1);
 const WITH_STORE: f64 = 0.3;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -28,6 +30,11 @@ pub struct RestorePlan {
     pub at_ms: u64,
     pub nodes: usize,
     pub has_store: bool,
+    #[serde(default)]
+    pub downloads: bool,
+    /// Earlier attempts on the first node lose their power so long after their first write.
+    #[serde(default)]
+    pub interruptions_micros: Vec<u64>,
 }
 
 impl Plan {
@@ -73,7 +80,18 @@ impl Plan {
             at_ms: prng.between(self.lasts_ms / 3..self.lasts_ms * 4 / 3),
             nodes: *prng.pick(&[1, 1, 3]),
             has_store: prng.happens(0.7),
+            downloads: prng.happens(0.2),
+            interruptions_micros: (0..prng.between(0..4))
+                .map(|_| prng.log_duration(INTERRUPTED).as_micros() as u64)
+                .collect(),
         };
+        for (name, values) in [
+            ("object.store.merge.segments", &[2, 4, 16][..]),
+            ("backup.thin.after.ms", &[-1, 1000, 3000]),
+            ("backup.thin.interval.ms", &[3000, 7000]),
+        ] {
+            self.options.insert(name.to_string(), prng.pick(values).to_string());
+        }
         self.store = Some(StorePlan { faults, restore: has_backup.then_some(restore) });
         // The other drills count on a cluster that is idle, and some change its id.
         let own = Drill::ALL

@@ -19,6 +19,7 @@ use ottla::remote::point_reader::StoredLog;
 use ottla::types::{Offset, TopicId, TopicIdPartition};
 
 use self::model::LogModel;
+use self::points::PointHistory;
 use super::Log;
 use super::State;
 use super::StateChecker;
@@ -38,6 +39,7 @@ use crate::world::World;
 
 mod gaps;
 mod model;
+mod points;
 mod settled;
 
 #[derive(Default)]
@@ -49,6 +51,7 @@ pub struct StoredLogs {
     manifests: BTreeMap<TopicIdPartition, Manifest>,
     /// Those of the catalog.
     points: BTreeMap<u64, RestorePoint>,
+    history: PointHistory,
     /// Of each complete point: a time at which exactly its records were committed.
     instants: BTreeMap<u64, Duration>,
     /// When the last point was added.
@@ -117,6 +120,11 @@ impl StateChecker {
             None if key == CATALOG_KEY => {
                 stored.on_catalog(decoded(objects, key).expect("it is whole"), objects, world.now())
             }
+            None if key.starts_with(POINTS) => stored.history.on_written(
+                decoded(objects, key).expect("it is whole"),
+                old.is_some(),
+                objects,
+            ),
             _ if old.is_some_and(|it| it != objects[url])
                 && key != IDENTITY_KEY
                 && !key.starts_with(BROKERS) =>
@@ -177,9 +185,7 @@ impl StoredLogs {
                 self.is_needed(id, image)
                     && ObjectId::parse(name).is_none_or(|object| named.any(|it| it == object))
             }
-            (_, Some((POINTS | PACKS, name))) => name[..12]
-                .parse()
-                .is_ok_and(|number| self.points.values().any(|it| it.first_needed() <= number)),
+            (_, Some((POINTS | PACKS, name))) => return self.on_point_or_pack_deleted(name),
             _ => false,
         };
         if is_needed {
