@@ -82,6 +82,7 @@ mod queues;
 mod refusals;
 mod replicas;
 mod requests;
+mod restored;
 mod segments;
 pub mod tally;
 mod tiers;
@@ -117,6 +118,7 @@ pub struct Cluster {
     pub tally: Arc<Mutex<Tally>>,
 }
 
+#[derive(Clone)]
 struct Drills {
     env: DynEnv,
     world: World,

@@ -1,4 +1,4 @@
-//! A drill of a backup from which something else deletes objects.
+//! Drills of a backup: something else deletes its objects, or one broker has other options.
 
 use ottla::env::erased::DynEnv;
 use ottla::remote::bucket::{Bucket, RemoteError};
@@ -8,7 +8,7 @@ use ottla::remote::point_reader::PointReader;
 use ottla::types::cold::ColdCollect;
 use ottla::types::{Offset, TopicIdPartition};
 
-use super::{Drills, Outcome, PATIENCE_MS, expect};
+use super::{Drills, Outcome, PATIENCE_MS, expect, text};
 use crate::broker::source;
 use crate::plan::store::STORE_URL;
 use crate::store::Objects;
@@ -28,6 +28,48 @@ enum Backed {
 }
 
 impl Drills {
+    /// The broker that drives the backup restarts with a wrong file. Points are still made, and none goes early.
+    pub(super) async fn differing_backup_options(&mut self) -> Outcome {
+        let driver = self.plan.brokers().next().ok_or("no broker")?;
+        if !self.plan.has_backup() || !self.plan.spare_brokers().contains(&driver) {
+            return self.skip("the plan has no backup, or its driver is the only controller");
+        }
+        let retention_ms = self.option("backup.retention.ms").ok_or("no retention")?;
+        let kept = retention_ms / self.option("backup.interval.ms").ok_or("no interval")?;
+        let bucket = source(&self.env, &self.plan)?;
+        let (before, _) = bucket.catalog().await.map_err(text)?;
+
+        let wrong: [&[(&str, &str)]; 3] = [
+            &[("backup.enable", "false"), ("backup.retention.ms", "1000")],
+            &[("backup.retention.ms", "1000")],
+            &[("backup.thin.after.ms", "1000"), ("backup.thin.interval.ms", "20000")],
+        ];
+        let wrong = *self.prng.pick(&wrong);
+        self.restart_one_with(driver, wrong).await?;
+        within!(self, AUDIT_MS, {
+            let (now, _) = bucket.catalog().await.map_err(text)?;
+            expect(
+                "the points have stayed",
+                now.first == before.first || now.end - now.first >= kept,
+                true,
+            )?;
+            now.end > before.end + kept + 10
+        });
+        self.restart_one_with(driver, &[]).await
+    }
+
+    async fn restart_one_with(
+        &self,
+        node: usize,
+        options: &[(&'static str, &'static str)],
+    ) -> Outcome {
+        self.operator.set_options(options);
+        self.stopped(node).await?;
+        self.world.start(node);
+        within!(self, PATIENCE_MS, self.is_healthy());
+        Ok(())
+    }
+
     /// The backup is repaired, or its points are partial until the objects are back.
     pub(super) async fn damaged_backup(&mut self) -> Outcome {
         if !self.plan.has_backup() {

@@ -315,7 +315,7 @@ impl Drills {
         Ok((response.producer_id, response.producer_epoch))
     }
 
-    async fn transaction_coordinator(&self, node: usize) -> Outcome<usize> {
+    pub(super) async fn transaction_coordinator(&self, node: usize) -> Outcome<usize> {
         let (key_type, coordinator_keys) = (TRANSACTIONAL_ID, vec![self.topic.clone()]);
         let request = FindCoordinatorRequest { key_type, coordinator_keys, ..Default::default() };
         let found = self.call(node, &request).await?.coordinators.pop().ok_or("no coordinator")?;

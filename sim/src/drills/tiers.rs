@@ -21,6 +21,7 @@ use super::SMALL_SEGMENTS;
 use super::batch;
 use super::expect;
 use super::text;
+use crate::broker::source;
 use crate::check::state::replication::id_of;
 use crate::net::link::LinkFault;
 use crate::plan::store::{QUARANTINE, STORE_URL};
@@ -177,6 +178,45 @@ impl Drills {
         within!(self, PATIENCE_MS, self.listed(node, EARLIEST_LOCAL).await > Some(10));
         self.world.sleep(2 * QUARANTINE).await;
         self.read_whole(node, 11).await.map(drop)
+    }
+
+    /// A clone of an earlier disk runs beside the node, and then the node itself gets that disk. The store loses nothing, and
+    /// serves all its records when the operator accepts the disk.
+    pub(super) async fn old_disk_with_store(&mut self) -> Outcome {
+        self.create_offloaded(&[0]).await?;
+        let snapshot = self.stopped(0).await?;
+        self.crash_and_return(0).await?;
+        self.fill(0, 4, 10).await?;
+        within!(self, PATIENCE_MS, self.listed(0, EARLIEST_LOCAL).await >= Some(10));
+        let epochs = self.read_whole(0, 10).await?;
+        self.world.sleep(QUARANTINE).await;
+
+        let clone =
+            self.world.add_node("clone", &self.plan.nodes[0].hardware, self.world.program(0));
+        self.start_unwatched(clone, snapshot.clone());
+        within!(self, PATIENCE_MS, self.world.is_serving(clone));
+        self.world.sleep(2 * QUARANTINE).await;
+        self.world.kill(clone, Kill::Process);
+        expect("epochs beside a clone", &self.read_whole(0, 10).await?, &epochs)?;
+
+        self.stopped(0).await?;
+        self.world.scheduler.sleep_until(self.world.store.landed_at()).await;
+        let before = self.world.store.with_objects(|all| all.clone());
+        self.start_unwatched(0, snapshot);
+        within!(self, PATIENCE_MS, self.world.is_serving(0));
+        self.world.sleep(2 * QUARANTINE).await;
+        expect("the old disk takes records", self.takes_records(0).await, false)?;
+        expect(
+            "the store is as it was",
+            self.world.store.with_objects(|all| *all == before),
+            true,
+        )?;
+
+        self.world.store.set_observer(None);
+        source(&self.env, &self.plan)?.accept_older_cluster().await.map_err(text)?;
+        within!(self, PATIENCE_MS, self.takes_records(0).await);
+        self.world.sleep(2 * QUARANTINE).await;
+        expect("epochs on the old disk", &self.read_whole(0, 11).await?[..10], &epochs)
     }
 
     /// A broker that starts while the store takes no writes serves the tiered records, and uploads again afterwards.

@@ -107,6 +107,8 @@ macro_rules! drill_table {
             OlderManifest [Store] older_manifest,
             ReadOnlyStore [Store] read_only_store,
             LeaderBehindStore [Store, TwoSpares] leader_behind_store,
+            DifferingBackupOptions [Store, TwoSpares] differing_backup_options,
+            RestoredCluster [Store, Transactions] restored_cluster,
             CatchingUp [TwoSpares] catching_up,
             UnsyncedFollower [TwoSpares] unsynced_follower,
             SlowElection [ThreeControllers] slow_election,
@@ -118,6 +120,8 @@ macro_rules! drill_table {
             // These two come after those that count on all voters.
             KraftUpgrade [StaticVoters] kraft_upgrade,
             QuorumRecovery [ThreeControllers] quorum_recovery,
+            // It ends a run: the checkers watch neither the node nor the store afterwards.
+            OldDiskWithStore [Store, OneNode] old_disk_with_store,
             // It ends a run: the checkers do not watch its leader afterwards.
             DamagedLeader [TwoPureBrokers] damaged_leader,
             // It ends a run: the cluster does not recover.
