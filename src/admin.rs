@@ -22,11 +22,14 @@ use crate::protocol::wire::{Request, Text};
 use crate::types::cold::ColdCollect;
 use crate::types::{Instant, NodeId};
 
+pub mod acls;
 pub mod cluster;
 pub mod disks;
 pub mod options;
 pub mod quorum;
+pub mod quotas;
 pub mod survey;
+pub mod users;
 pub mod words;
 
 #[derive(Debug, thiserror::Error)]
@@ -140,6 +143,8 @@ pub type Responses<T> = BTreeMap<i32, Result<T, Error>>;
 pub struct Admin {
     transport: Arc<dyn Transport>,
     limits: Limits,
+    /// Gets the requests that any broker can serve.
+    pinned: Option<i32>,
 }
 
 impl Admin {
@@ -151,14 +156,20 @@ impl Admin {
     }
 
     pub(crate) fn over(transport: Arc<dyn Transport>, limits: Limits) -> Admin {
-        Admin { transport, limits }
+        Admin { transport, limits, pinned: None }
     }
 
     /// The same cluster, with reads and retries that end after `limit` at the latest.
     pub fn within(&self, limit: Duration) -> Admin {
         let read = self.limits.read.min(limit);
         let retry = self.limits.retry.min(limit);
-        Admin::over(self.transport.clone(), Limits { read, retry, ..self.limits })
+        Admin { limits: Limits { read, retry, ..self.limits }, ..self.clone() }
+    }
+
+    /// The cluster as this broker knows it now. Nothing is retried.
+    pub fn at(&self, node: i32) -> Admin {
+        let limits = Limits { retry: Duration::ZERO, ..self.limits };
+        Admin { limits, pinned: Some(node), ..self.clone() }
     }
 
     /// For requests that have a timeout.
@@ -184,6 +195,7 @@ impl Admin {
         node: Option<i32>,
         request: &R,
     ) -> Result<R::Response, Error> {
+        let node = node.or(self.pinned);
         Ok(self.transport.exchange(node, request, self.limits.read).await?.into_body::<R>())
     }
 
@@ -193,6 +205,7 @@ impl Admin {
         node: Option<i32>,
         request: &R,
     ) -> Result<R::Response, Error> {
+        let node = node.or(self.pinned);
         Ok(self.transport.exchange(node, request, self.limits.change).await?.into_body::<R>())
     }
 
@@ -202,7 +215,7 @@ impl Admin {
         node: Option<i32>,
         request: &R,
     ) -> Result<R::Response, Error> {
-        Ok(self.ask_any(node, request).await?.into_body::<R>())
+        Ok(self.ask_any(node.or(self.pinned), request).await?.into_body::<R>())
     }
 
     fn ask_any<'a>(
@@ -219,6 +232,16 @@ impl Admin {
                 }
             }
         })
+    }
+
+    /// Sends a change that is safe to repeat, until `read` finds no transient error in the response.
+    async fn submit<R: Request, T>(
+        &self,
+        node: Option<i32>,
+        request: &R,
+        read: fn(R::Response) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.retry(|| async { read(self.change(node, request).await?) }).await
     }
 
     /// Sends each request to its broker, once and side by side, so that a silent broker delays no other.

@@ -3,23 +3,20 @@
 use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
-use ottla::config::authorizer::SuperUsers;
+use ottla::admin::acls::{self, ShownPolicy};
 use ottla::metadata::acls::{Acls, Subject};
-use ottla::metadata::authorizer::{Policy, Verdict};
+use ottla::metadata::authorizer::Verdict;
 use ottla::security::acl::{
     Acl, AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD,
 };
 use ottla::security::principal::Principal;
 use ottla::types::Uuid;
-use ottla::types::cold::ColdSort;
 use serde::Serialize;
 
 use super::escape::quoted;
 use super::failure::Failure;
-use super::refusal::{CHECK_FAILED, NOT_FOUND};
+use super::refusal::{CHECK_FAILED, NOT_FOUND, OrFail};
 use super::session::{Flags, Session};
-
-pub mod requests;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -31,6 +28,7 @@ Examples:
   ottla acl check --user bob --operation write --topic orders
   ottla acl delete --user alice";
 
+const NOT_READ: &str = "ACLs cannot be read";
 const COLUMNS: &[&str] =
     &["principal", "permission", "operation", "resource", "pattern", "name", "host"];
 
@@ -177,24 +175,16 @@ impl Selection {
     /// With `applying`, a literal name selects the wildcard and the prefixes that cover it, too.
     async fn find(&self, session: &mut Session, applying: bool) -> Result<Vec<Acl>, Failure> {
         let (principal, resources) = (self.principal(), self.resources());
-        let all = AclFilter {
-            principal: principal.as_deref(),
-            host: self.host.as_deref(),
-            ..requests::ALL
-        };
+        let all =
+            AclFilter { principal: principal.as_deref(), host: self.host.as_deref(), ..acls::ALL };
         let filters = resources.iter().map(|(resource_type, pattern, name)| {
             let pattern_type = if applying && !self.prefix { PatternType::Match } else { *pattern };
             AclFilter { resource_type: *resource_type, pattern_type, name: Some(name), ..all }
         });
-        let mut found = Vec::new();
-        for filter in filters.chain(resources.is_empty().then_some(all)) {
-            found.extend(requests::describe(session, &filter).await?);
-        }
+        let filters = Vec::from_iter(filters.chain(resources.is_empty().then_some(all)));
+
+        let mut found = acls::describe(&session.admin, &filters).await.or_fail(NOT_READ)?;
         found.retain(|acl| self.operation.is_empty() || self.operation.contains(&acl.operation()));
-        found.cold_sort_by(|a, b| {
-            (a.principal(), a.resource_type(), a).cmp(&(b.principal(), b.resource_type(), b))
-        });
-        found.dedup();
         Ok(found)
     }
 }
@@ -227,7 +217,9 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
             if !dry_run {
                 session
                     .confirm(&format!("Delete {} ACLs? --dry-run shows them.", found.len()), yes)?;
-                requests::delete(&mut session, &found).await?;
+                // Exactly these, whatever was added since they were listed.
+                let filters = Vec::from_iter(found.iter().map(acls::exactly));
+                acls::delete(&session.admin, &filters).await.or_fail("ACLs not deleted")?;
             }
             (found, Some(if dry_run { "These ACLs would be deleted:" } else { "Deleted:" }))
         }
@@ -297,7 +289,7 @@ async fn add(
         ));
     }
     if !dry_run {
-        requests::create(session, &acls).await?;
+        acls::create(&session.admin, &acls).await.or_fail("ACLs not added")?;
     }
     Ok((acls, dry_run.then_some("Nothing was changed. These ACLs would be added:")))
 }
@@ -315,27 +307,24 @@ async fn check(session: &mut Session, selection: &Selection) -> Result<(), Failu
     let host = host
         .map_err(|_| Failure::Usage("--host takes the one address of a client here".to_owned()))?;
     let subject = Subject::new(Principal::user(user), host);
-    let options = requests::authorizer_options(session).await?;
-    if options.iter().any(Option::is_none) {
+    let what = "the options of the authorizer cannot be read";
+    let ShownPolicy { policy, is_complete } = acls::policy(&session.admin).await.or_fail(what)?;
+    if !is_complete {
         super::output::warn(
             "the broker hides super.users and allow.everyone.if.no.acl.found: they count as not set",
         );
     }
-    let [super_users, allows] = options.map(Option::unwrap_or_default);
-    let policy = Policy {
-        super_users: SuperUsers::parse(&super_users).0,
-        allows_without_acls: allows == "true",
-    };
     let mut decisions = Vec::new();
     for (resource_type, _, name) in &resources {
         let applying = AclFilter {
             resource_type: *resource_type,
             pattern_type: PatternType::Match,
             name: Some(name),
-            ..requests::ALL
+            ..acls::ALL
         };
         let mut acls = Acls::default();
-        for (id, acl) in (0_u128..).zip(requests::describe(session, &applying).await?) {
+        let found = acls::describe(&session.admin, &[applying]).await.or_fail(NOT_READ)?;
+        for (id, acl) in (0_u128..).zip(found) {
             acls.insert(Uuid(id.to_be_bytes()), acl);
         }
         decisions.extend(operations.iter().map(|operation| {

@@ -1,21 +1,16 @@
 //! `ottla quota`: what `kafka-configs` does for the quotas of users, client ids and addresses.
 
 use clap::{Args, Subcommand};
+use ottla::admin::quotas;
 use ottla::config::unit::Unit;
 use ottla::metadata::quotas::{CLIENT_ID, IP, QuotaEntity, QuotaKind, USER};
-use ottla::protocol::messages::alter_client_quotas_request::{
-    AlterClientQuotasRequest, EntityData, EntryData, OpData,
-};
-use ottla::protocol::messages::describe_client_quotas_request::{
-    ComponentData, DescribeClientQuotasRequest,
-};
-use ottla::protocol::wire::Text;
+use ottla::types::cold::ColdSort;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::escape::quoted;
 use super::failure::Failure;
-use super::refusal::{NOT_FOUND, error_of, failed, refused};
+use super::refusal::{NOT_FOUND, OrFail};
 use super::session::{Flags, Session};
 
 const EXAMPLES: &str = "\
@@ -33,6 +28,7 @@ Quotas, each for one broker and one second:
   controller_mutation_rate  partitions created or deleted
   connection_creation_rate  new connections; only for --ip and --default-ip";
 
+const NOT_READ: &str = "quotas cannot be read";
 const DEFAULT: &str = "<default>";
 
 #[derive(Args, Clone, Debug)]
@@ -150,8 +146,14 @@ impl Arguments {
 pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failure> {
     match arguments.command {
         Command::List { entity } => {
-            let found = describe(&mut session, &entity.parts(), false).await?;
-            let rows = found.iter().map(|(entity, key, value)| row(entity, key, Some(*value)));
+            let found =
+                quotas::describe(&session.admin, &entity.parts()).await.or_fail(NOT_READ)?;
+            let mut found = Vec::from_iter(found);
+            found.cold_sort_by_key(|(entity, _)| entity.to_string());
+
+            let rows = found.iter().flat_map(|(entity, held)| {
+                held.iter().map(move |(key, value)| row(entity, key, Some(*value)))
+            });
             session.output.rows(COLUMNS, &rows.collect::<Vec<_>>())
         }
         Command::Set { entity, assignments, dry_run } => {
@@ -160,8 +162,8 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
         }
         Command::Delete { entity, kinds, dry_run } => {
             let entity = entity.required()?;
-            let held = describe(&mut session, &entity, true).await?;
-            let mut keys: Vec<&str> = held.iter().map(|(_, key, _)| key.as_str()).collect();
+            let held = quotas::of_entity(&session.admin, &entity).await.or_fail(NOT_READ)?;
+            let mut keys: Vec<&str> = held.keys().map(String::as_str).collect();
             let missing = kinds.iter().map(|kind| kind.key()).find(|key| !keys.contains(key));
             if let Some(what) = missing.or(keys.is_empty().then_some("quota")) {
                 let line = format!("{entity} has no {what}: see `ottla quota list`");
@@ -196,36 +198,6 @@ fn row<'a>(entity: &'a QuotaEntity, quota: &'a str, value: Option<f64>) -> Quota
     QuotaRow { user: part(USER), client_id: part(CLIENT_ID), ip: part(IP), quota, value }
 }
 
-/// The quotas of the entities that have these parts, and if `strict` no others.
-async fn describe(
-    session: &mut Session,
-    QuotaEntity(parts): &QuotaEntity,
-    strict: bool,
-) -> Result<Vec<(QuotaEntity, String, f64)>, Failure> {
-    const WHAT: &str = "quotas cannot be read";
-    let components = parts.iter().map(|(kind, name)| ComponentData {
-        entity_type: Text::new(kind),
-        // 0 matches the name, 1 the default entity.
-        match_type: i8::from(name.is_none()),
-        match_: name.as_deref().map(Text::new),
-    });
-    let request = DescribeClientQuotasRequest { components: components.collect(), strict };
-    let response = session.client.retry(async |client| client.call(None, &request).await).await;
-    let response = response.map_err(failed(WHAT))?;
-    if let Some(code) = error_of(response.error_code) {
-        return Err(refused(WHAT, code, response.error_message.as_ref()));
-    }
-    let mut found = Vec::new();
-    for entry in response.entries.unwrap_or_default() {
-        let parts = entry.entity.iter();
-        let entity =
-            QuotaEntity::new(parts.map(|it| (&*it.entity_type, it.entity_name.as_deref())));
-        found.extend(entry.values.iter().map(|it| (entity.clone(), it.key.to_string(), it.value)));
-    }
-    found.sort_by_cached_key(|(entity, key, _)| (entity.to_string(), key.clone()));
-    Ok(found)
-}
-
 /// A change without a value deletes the quota.
 async fn alter(
     session: &mut Session,
@@ -234,26 +206,13 @@ async fn alter(
     dry_run: bool,
 ) -> Result<(), Failure> {
     let what = format!("quotas of {entity} not changed");
-    let parts = entity.0.iter().map(|(kind, name)| EntityData {
-        entity_type: Text::new(kind),
-        entity_name: name.as_deref().map(Text::new),
-    });
-    let ops = changes.iter().map(|&(key, value)| OpData {
-        key: Text::new(key),
-        value: value.unwrap_or(0.0),
-        remove: value.is_none(),
-    });
-    let entries = vec![EntryData { entity: parts.collect(), ops: ops.collect() }];
-    let request = AlterClientQuotasRequest { entries, validate_only: dry_run };
-    let response = session.client.retry(async |client| client.call(None, &request).await).await;
-    for entry in response.map_err(failed(&what))?.entries {
-        if let Some(code) = error_of(entry.error_code) {
-            return Err(refused(&what, code, entry.error_message.as_ref()));
-        }
-    }
     if dry_run {
+        quotas::validate(&session.admin, entity, changes).await.or_fail(&what)?;
         session.output.text("Nothing was changed. Without --dry-run these would be the quotas:")?;
+    } else {
+        quotas::alter(&session.admin, entity, changes).await.or_fail(&what)?;
     }
+
     let rows: Vec<_> = changes.iter().map(|&(key, value)| row(entity, key, value)).collect();
     session.output.rows(COLUMNS, &rows)
 }

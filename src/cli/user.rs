@@ -3,22 +3,14 @@
 use std::io::Read;
 
 use clap::{Args, Subcommand};
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::alter_user_scram_credentials_request::{
-    AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
-};
-use ottla::protocol::messages::describe_user_scram_credentials_request::{
-    DescribeUserScramCredentialsRequest, UserName,
-};
-use ottla::protocol::wire::Text;
+use ottla::admin::users::{self, Password};
 use ottla::security::sasl::scram::{self, Hash};
 use ottla::security::secret::Secret;
-use ottla::types::cold::ColdSort;
 use serde::Serialize;
 
 use super::escape::quoted;
 use super::failure::Failure;
-use super::refusal::{CONFLICT, NOT_FOUND, error_of, failed, refused};
+use super::refusal::{CONFLICT, NOT_FOUND, OrFail};
 use super::session::{Flags, Session};
 
 const EXAMPLES: &str = "\
@@ -28,6 +20,9 @@ Examples:
   ottla user list
   ottla user delete alice                              also closes its connections";
 
+const NOT_READ: &str = "users cannot be read";
+/// Each mechanism has its own request.
+const NOT_CHANGED: &str = "the user is not changed, or not in all mechanisms";
 const PASSWORD_BYTES_MAX: u64 = 4 << 10;
 
 #[derive(Args, Clone, Debug)]
@@ -115,7 +110,14 @@ impl Arguments {
 pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failure> {
     match arguments.command {
         Command::List => {
-            let found = describe(&mut session, None).await?;
+            let mut found = Vec::new();
+            for (user, held) in users::describe(&session.admin, None).await.or_fail(NOT_READ)? {
+                found.extend(held.into_iter().map(|(hash, iterations)| Credential {
+                    user: user.clone(),
+                    mechanism: hash.name(),
+                    iterations,
+                }));
+            }
             session.output.rows(&["user", "mechanism", "iterations"], &found)
         }
         Command::Add(new) => {
@@ -137,7 +139,7 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
                     &format!("Delete user {}, and close its connections?", quoted(&name)),
                     yes,
                 )?;
-                delete(&mut session, &name, &held).await?;
+                users::delete(&session.admin, &name).await.or_fail(NOT_CHANGED)?;
             }
             let mechanisms = held.iter().map(|hash| hash.name()).collect();
             session.output.text(if dry_run {
@@ -153,40 +155,23 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
     }
 }
 
-/// The old password must not stay valid under a mechanism that is not named, so `held` ones are deleted.
 async fn set_password(
     session: &mut Session,
     new: &NewPassword,
     held: &[Hash],
 ) -> Result<(), Failure> {
     let made = (!new.password_stdin).then(|| scram::random_text(rand::random));
-    let password =
+    let secret =
         made.clone().map_or_else(|| read_password(session), |made| Ok(Secret::new(made)))?;
     let hashes = [&new.mechanism[..], held, &Hash::ALL]
         .into_iter()
         .find(|it| !it.is_empty())
         .unwrap_or_default();
-    for hash in hashes {
-        let salt = scram::random_text(rand::random).into_bytes();
-        let upsertion = ScramCredentialUpsertion {
-            name: Text::new(&new.name),
-            mechanism: hash.code(),
-            iterations: new.iterations as i32,
-            salted_password: hash
-                .stretch(password.expose(), &salt, new.iterations)
-                .expose()
-                .to_vec()
-                .into(),
-            salt: salt.into(),
-        };
-        alter(
-            session,
-            AlterUserScramCredentialsRequest { deletions: vec![], upsertions: vec![upsertion] },
-        )
-        .await?;
-    }
-    let others: Vec<Hash> = held.iter().copied().filter(|hash| !hashes.contains(hash)).collect();
-    delete(session, &new.name, &others).await?;
+
+    let password =
+        Password { secret, salt: scram::random_text(rand::random), iterations: new.iterations };
+    users::set_password(&session.admin, &new.name, hashes, &password).await.or_fail(NOT_CHANGED)?;
+
     let mechanisms = hashes.iter().map(|hash| hash.name()).collect();
     let changed = Changed { user: &new.name, mechanisms, password: made.as_deref() };
     session.output.rows(&["user", "mechanisms", "password"], &[changed])
@@ -209,32 +194,6 @@ fn read_password(session: &mut Session) -> Result<Secret, Failure> {
     Ok(Secret::new(password))
 }
 
-/// A request may change only one credential of a user.
-async fn delete(session: &mut Session, name: &str, hashes: &[Hash]) -> Result<(), Failure> {
-    for hash in hashes {
-        let deletions =
-            vec![ScramCredentialDeletion { name: Text::new(name), mechanism: hash.code() }];
-        alter(session, AlterUserScramCredentialsRequest { deletions, upsertions: vec![] }).await?;
-    }
-    Ok(())
-}
-
-async fn alter(
-    session: &mut Session,
-    request: AlterUserScramCredentialsRequest,
-) -> Result<(), Failure> {
-    const WHAT: &str = "the user is not changed";
-    let response = session.client.retry(async |client| client.call(None, &request).await).await;
-    let results = response.map_err(failed(WHAT))?.results;
-    // A deletion that was sent again finds nothing.
-    let mut errors =
-        results.iter().filter_map(|it| Some((error_of(it.error_code)?, it.error_message.as_ref())));
-    match errors.find(|(code, _)| *code != ErrorCode::ResourceNotFound) {
-        Some((code, message)) => Err(refused(WHAT, code, message)),
-        None => Ok(()),
-    }
-}
-
 async fn existing(session: &mut Session, name: &str) -> Result<Vec<Hash>, Failure> {
     let line = format!("there is no user {}: see `ottla user list`", quoted(name));
     Some(hashes_of(session, name).await?)
@@ -243,30 +202,5 @@ async fn existing(session: &mut Session, name: &str) -> Result<Vec<Hash>, Failur
 }
 
 async fn hashes_of(session: &mut Session, name: &str) -> Result<Vec<Hash>, Failure> {
-    Ok(describe(session, Some(name))
-        .await?
-        .iter()
-        .filter_map(|it| Hash::parse(it.mechanism))
-        .collect())
-}
-
-async fn describe(session: &mut Session, name: Option<&str>) -> Result<Vec<Credential>, Failure> {
-    const WHAT: &str = "users cannot be read";
-    let users = name.map(|name| vec![UserName { name: Text::new(name) }]);
-    let request = DescribeUserScramCredentialsRequest { users };
-    let response = session.client.retry(async |client| client.call(None, &request).await).await;
-    let response = response.map_err(failed(WHAT))?;
-    if let Some(code) = error_of(response.error_code) {
-        return Err(refused(WHAT, code, response.error_message.as_ref()));
-    }
-    let mut found = Vec::new();
-    for result in &response.results {
-        found.extend(result.credential_infos.iter().map(|info| Credential {
-            user: result.user.to_string(),
-            mechanism: Hash::from_code(info.mechanism).map_or("unknown", Hash::name),
-            iterations: info.iterations,
-        }));
-    }
-    found.cold_sort_by(|a, b| (&a.user, a.mechanism).cmp(&(&b.user, b.mechanism)));
-    Ok(found)
+    Ok(users::credentials(&session.admin, name).await.or_fail(NOT_READ)?.into_keys().collect())
 }

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
 use clap::{ArgGroup, ArgMatches, Args};
-use ottla::protocol::messages::create_acls_request::{AclCreation, CreateAclsRequest};
-use ottla::protocol::messages::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequest};
-use ottla::protocol::messages::describe_acls_request::DescribeAclsRequest;
-use ottla::protocol::messages::describe_acls_response::DescribeAclsResponse;
+use ottla::admin::{Admin, acls};
 use ottla::protocol::wire::Text;
+use ottla::security::acl::{
+    AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType,
+};
 use ottla::types::cold::ColdCollect;
 
-use self::names::{ANY, Entry, Pattern};
-use super::connection::{AdminFlags, Brokers, change, read, wait_for_brokers};
-use super::error::{Error, check, fail};
+use self::names::{Entry, Pattern};
+use super::connection::{AdminFlags, wait_until_shown};
+use super::error::{Error, fail};
 use super::{arguments, join, plain, print_line, report};
 
 mod names;
@@ -43,8 +43,8 @@ pub struct Arguments {
     #[arg(long)]
     group: Vec<String>,
     /// The cluster
-    #[arg(long, num_args = 0..=1, default_missing_value = names::CLUSTER_NAME, value_name = "NAME")]
-    #[arg(value_parser = [names::CLUSTER_NAME])]
+    #[arg(long, num_args = 0..=1, default_missing_value = CLUSTER_NAME, value_name = "NAME")]
+    #[arg(value_parser = [CLUSTER_NAME])]
     cluster: Option<String>,
     /// A transactional id
     #[arg(long, value_name = "ID")]
@@ -57,10 +57,10 @@ pub struct Arguments {
     user_principal: Vec<String>,
     /// How names match: literal or prefixed; to list and remove, also any or match
     #[arg(long, value_name = "TYPE", default_value = "literal", value_parser = names::pattern_type)]
-    resource_pattern_type: i8,
+    resource_pattern_type: PatternType,
     /// Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, ... [default: All]
     #[arg(long, value_parser = names::operation, conflicts_with = "list")]
-    operation: Vec<i8>,
+    operation: Vec<Operation>,
     /// The principal to allow, such as User:alice
     #[arg(long, value_name = "PRINCIPAL", value_parser = names::principal, conflicts_with = "list")]
     allow_principal: Vec<String>,
@@ -100,14 +100,15 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
     let acls = if arguments.list { Acls::new() } else { arguments.acls()? };
     let connection = arguments.flags.connection(arguments.bootstrap_controller.as_ref())?;
     let done = connection.run(async |client| {
+        let admin = &Admin::new(client);
         if arguments.list {
-            return arguments.list(client).await;
+            return arguments.list(admin).await;
         }
         for (pattern, entries) in &acls {
             if arguments.add {
-                add(client, pattern, entries).await?;
+                add(admin, pattern, entries).await?;
             } else if arguments.force || confirm(pattern, entries)? {
-                remove(client, pattern, entries).await?;
+                remove(admin, pattern, entries).await?;
             }
         }
         Ok(())
@@ -121,11 +122,11 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
 impl Arguments {
     fn patterns(&self) -> BTreeSet<Pattern> {
         let named = [
-            (names::TOPIC, &self.topic),
-            (names::GROUP, &self.group),
-            (names::TRANSACTIONAL_ID, &self.transactional_id),
-            (names::DELEGATION_TOKEN, &self.delegation_token),
-            (names::USER, &self.user_principal),
+            (ResourceType::Topic, &self.topic),
+            (ResourceType::Group, &self.group),
+            (ResourceType::TransactionalId, &self.transactional_id),
+            (ResourceType::DelegationToken, &self.delegation_token),
+            (ResourceType::User, &self.user_principal),
         ];
         let pattern_type = self.resource_pattern_type;
         let named = named.into_iter().flat_map(|(resource_type, names)| {
@@ -139,13 +140,15 @@ impl Arguments {
 
     /// What to add or remove. A pattern without entries stands for all of its entries.
     fn acls(&self) -> Result<Acls, Error> {
-        if self.add && ![names::LITERAL, names::PREFIXED].contains(&self.resource_pattern_type) {
+        if self.add
+            && ![PatternType::Literal, PatternType::Prefixed].contains(&self.resource_pattern_type)
+        {
             return fail("--add needs --resource-pattern-type literal or prefixed");
         }
         if self.add && self.allow_principal.is_empty() && self.deny_principal.is_empty() {
             return fail("--add needs --allow-principal or --deny-principal");
         }
-        if self.cluster.is_some() && self.resource_pattern_type == names::PREFIXED {
+        if self.cluster.is_some() && self.resource_pattern_type == PatternType::Prefixed {
             return fail("--cluster cannot be used with --resource-pattern-type prefixed");
         }
         let mut acls = Acls::new();
@@ -160,8 +163,9 @@ impl Arguments {
             }
             pattern.check_operations(&operations)?;
             let allowed =
-                entries(&self.allow_principal, &self.allow_host, &operations, names::ALLOW);
-            let denied = entries(&self.deny_principal, &self.deny_host, &operations, names::DENY);
+                entries(&self.allow_principal, &self.allow_host, &operations, Permission::Allow);
+            let denied =
+                entries(&self.deny_principal, &self.deny_host, &operations, Permission::Deny);
             acls.insert(pattern, allowed.into_iter().chain(denied).cold_collect());
         }
         match acls.is_empty() {
@@ -170,34 +174,36 @@ impl Arguments {
         }
     }
 
-    fn operations(&self, pattern: &Pattern) -> Vec<i8> {
-        use names::{CREATE, DESCRIBE, IDEMPOTENT_WRITE, READ, WRITE};
+    fn operations(&self, pattern: &Pattern) -> Vec<Operation> {
+        use Operation::{Create, Describe, IdempotentWrite, Read, Write};
         if !self.producer && !self.consumer {
             return if self.operation.is_empty() {
-                vec![names::ALL]
+                vec![Operation::All]
             } else {
                 self.operation.clone()
             };
         }
-        let roles: [(bool, i8, &[i8]); 5] = [
-            (self.producer, names::TOPIC, &[WRITE, DESCRIBE, CREATE]),
-            (self.producer, names::TRANSACTIONAL_ID, &[WRITE, DESCRIBE]),
-            (self.idempotent, names::CLUSTER, &[IDEMPOTENT_WRITE]),
-            (self.consumer, names::TOPIC, &[READ, DESCRIBE]),
-            (self.consumer, names::GROUP, &[READ]),
+        let roles: [(bool, ResourceType, &[Operation]); 5] = [
+            (self.producer, ResourceType::Topic, &[Write, Describe, Create]),
+            (self.producer, ResourceType::TransactionalId, &[Write, Describe]),
+            (self.idempotent, ResourceType::Cluster, &[IdempotentWrite]),
+            (self.consumer, ResourceType::Topic, &[Read, Describe]),
+            (self.consumer, ResourceType::Group, &[Read]),
         ];
         let roles = roles.iter().filter(|(is_set, of, _)| *is_set && *of == pattern.resource_type);
         roles.flat_map(|(.., operations)| *operations).copied().collect()
     }
 
-    async fn list(&self, client: &mut Brokers) -> Result<(), Error> {
-        let (patterns, mut acls) = (self.patterns(), Acls::new());
-        if patterns.is_empty() {
-            acls = describe(client, None).await?;
+    async fn list(&self, admin: &Admin) -> Result<(), Error> {
+        let patterns = self.patterns();
+        let mut filters: Vec<AclFilter<'_>> = patterns.iter().map(Pattern::filter).collect();
+        filters.extend(patterns.is_empty().then_some(acls::ALL));
+
+        let mut acls = Acls::new();
+        for acl in acls::describe(admin, &filters).await? {
+            acls.entry(Pattern::of(&acl)).or_default().insert(Entry::of(&acl));
         }
-        for pattern in &patterns {
-            acls.extend(describe(client, Some(pattern)).await?);
-        }
+
         if self.principal.is_empty() {
             return print_acls(&acls, |_| true);
         }
@@ -212,8 +218,8 @@ impl Arguments {
 fn entries(
     principals: &[String],
     hosts: &[String],
-    operations: &[i8],
-    permission: i8,
+    operations: &[Operation],
+    permission: Permission,
 ) -> Vec<Entry> {
     let any_host = ["*".to_owned()];
     let hosts = if hosts.is_empty() { &any_host } else { hosts };
@@ -245,54 +251,16 @@ fn print_acls(acls: &Acls, is_shown: impl Fn(&Entry) -> bool) -> Result<(), Erro
     Ok(())
 }
 
-fn filter(pattern: Option<&Pattern>) -> DescribeAclsRequest {
-    DescribeAclsRequest {
-        resource_type_filter: pattern.map_or(ANY, |pattern| pattern.resource_type),
-        resource_name_filter: pattern.map(|pattern| pattern.name.clone()),
-        pattern_type_filter: pattern.map_or(ANY, |pattern| pattern.pattern_type),
-        principal_filter: None,
-        host_filter: None,
-        operation: ANY,
-        permission_type: ANY,
-    }
-}
-
-async fn describe(client: &mut Brokers, pattern: Option<&Pattern>) -> Result<Acls, Error> {
-    acls_of(read(client, None, &filter(pattern)).await?)
-}
-
-fn acls_of(response: DescribeAclsResponse) -> Result<Acls, Error> {
-    check(response.error_code, response.error_message.as_ref())?;
-    let mut acls = Acls::new();
-    for resource in response.resources {
-        let (resource_type, pattern_type) = (resource.resource_type, resource.pattern_type);
-        let pattern = Pattern { resource_type, name: resource.resource_name, pattern_type };
-        acls.entry(pattern).or_default().extend(resource.acls.into_iter().map(|acl| Entry {
-            principal: acl.principal,
-            host: acl.host,
-            operation: acl.operation,
-            permission: acl.permission_type,
-        }));
-    }
-    Ok(acls)
-}
-
-/// Waits until the entries that match `pattern` are as `shows_change` wants them.
-async fn wait_for_acls(
-    client: &mut Brokers,
+/// The entries of all resources that match `pattern`.
+async fn entries_of(
+    admin: &Admin,
     pattern: &Pattern,
-    shows_change: impl Fn(BTreeSet<Entry>) -> bool,
-) {
-    wait_for_brokers(client, &filter(Some(pattern)), |response| {
-        acls_of(response)
-            .ok()
-            .is_none_or(|it| shows_change(it.into_values().flatten().cold_collect()))
-    })
-    .await;
+) -> Result<BTreeSet<Entry>, ottla::admin::Error> {
+    Ok(acls::describe(admin, &[pattern.filter()]).await?.iter().map(Entry::of).cold_collect())
 }
 
-async fn add(client: &mut Brokers, pattern: &Pattern, all: &BTreeSet<Entry>) -> Result<(), Error> {
-    let existing = describe(client, Some(pattern)).await?.remove(pattern).unwrap_or_default();
+async fn add(admin: &Admin, pattern: &Pattern, all: &BTreeSet<Entry>) -> Result<(), Error> {
+    let existing = entries_of(admin, pattern).await?;
     for entry in all.intersection(&existing) {
         report(&format!("Acl (pattern={pattern}, entry={entry}) already exists."))?;
     }
@@ -301,21 +269,10 @@ async fn add(client: &mut Brokers, pattern: &Pattern, all: &BTreeSet<Entry>) -> 
         return Ok(());
     }
     report(&format!("Adding ACLs for resource `{pattern}`: \n {}\n", indented(&new)))?;
-    let creations = new.iter().map(|entry| AclCreation {
-        resource_type: pattern.resource_type,
-        resource_name: pattern.name.clone(),
-        resource_pattern_type: pattern.pattern_type,
-        principal: entry.principal.clone(),
-        host: entry.host.clone(),
-        operation: entry.operation,
-        permission_type: entry.permission,
-    });
-    let request = CreateAclsRequest { creations: creations.collect() };
-    let created = change(client, None, &request, |response| {
-        response.results.into_iter().map(|it| (it.error_code, it.error_message)).collect()
-    });
-    created.await?;
-    wait_for_acls(client, pattern, |shown| all.is_subset(&shown)).await;
+
+    acls::create(admin, &Vec::from_iter(new.iter().map(|entry| pattern.with(entry)))).await?;
+    wait_until_shown(admin, async |broker| Ok(all.is_subset(&entries_of(broker, pattern).await?)))
+        .await;
     Ok(())
 }
 
@@ -332,35 +289,13 @@ fn confirm(pattern: &Pattern, entries: &BTreeSet<Entry>) -> Result<bool, Error> 
     }
 }
 
-async fn remove(
-    client: &mut Brokers,
-    pattern: &Pattern,
-    entries: &BTreeSet<Entry>,
-) -> Result<(), Error> {
-    let filter = |entry: Option<&Entry>| DeleteAclsFilter {
-        resource_type_filter: pattern.resource_type,
-        resource_name_filter: Some(pattern.name.clone()),
-        pattern_type_filter: pattern.pattern_type,
-        principal_filter: entry.map(|entry| entry.principal.clone()),
-        host_filter: entry.map(|entry| entry.host.clone()),
-        operation: entry.map_or(ANY, |entry| entry.operation),
-        permission_type: entry.map_or(ANY, |entry| entry.permission),
-    };
-    let filters = entries.iter().map(Some).chain(entries.is_empty().then_some(None)).map(filter);
-    let request = DeleteAclsRequest { filters: filters.collect() };
-    let deleted = change(client, None, &request, |response| {
-        let results = response.filter_results.into_iter().flat_map(|result| {
-            let matched =
-                result.matching_acls.into_iter().map(|it| (it.error_code, it.error_message));
-            std::iter::once((result.error_code, result.error_message)).chain(matched)
-        });
-        results.collect()
-    });
-    deleted.await?;
-    let is_removed = |shown: BTreeSet<Entry>| match entries.is_empty() {
-        true => shown.is_empty(),
-        false => shown.is_disjoint(entries),
-    };
-    wait_for_acls(client, pattern, is_removed).await;
+async fn remove(admin: &Admin, pattern: &Pattern, entries: &BTreeSet<Entry>) -> Result<(), Error> {
+    let named = Vec::from_iter(entries.iter().map(|entry| pattern.with(entry)));
+    let mut filters = Vec::from_iter(named.iter().map(acls::exactly));
+    filters.extend(entries.is_empty().then(|| pattern.filter()));
+    acls::delete(admin, &filters).await?;
+
+    wait_until_shown(admin, async |broker| Ok(acls::describe(broker, &filters).await?.is_empty()))
+        .await;
     Ok(())
 }

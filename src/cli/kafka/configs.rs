@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{ArgAction, ArgGroup, ArgMatches, Args, ValueEnum};
+use ottla::admin::Admin;
 use ottla::types::NodeId;
 use ottla::types::cold::ColdCollect;
 
@@ -150,17 +151,18 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
     let connection = arguments.flags.connection(arguments.bootstrap_controller.as_ref())?;
     let first = &entities[0];
     connection.run_at(first.node(), async |client| {
+        let admin = &Admin::new(client);
         // The connection to a controller leads to the named node already.
         let is_direct = connection.is_to_controllers;
         match (first.kind, arguments.alter) {
             (Kind::Users | Kind::Clients | Kind::Ips, true) => {
-                alter_client(client, &entities, &changes).await?;
+                alter_client(admin, &entities, &changes).await?;
             }
             (Kind::Users | Kind::Clients | Kind::Ips, false) => {
                 if !is_direct {
-                    quotas::describe(client, &entities).await?;
+                    quotas::describe(admin, &entities).await?;
                 }
-                return scram::describe(client, &entities).await;
+                return scram::describe(admin, &entities).await;
             }
             (_, true) => resources::alter(client, first, &changes, is_direct).await?,
             (_, false) => {
@@ -179,19 +181,15 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
     })
 }
 
-async fn alter_client(
-    client: &mut Brokers,
-    entities: &[Entity],
-    changes: &Changes,
-) -> Result<(), Error> {
+async fn alter_client(admin: &Admin, entities: &[Entity], changes: &Changes) -> Result<(), Error> {
     let credentials = changes.keys().filter(|key| scram::is_mechanism(key)).count();
     match entities {
-        _ if credentials == 0 => quotas::alter(client, entities, changes).await,
+        _ if credentials == 0 => quotas::alter(admin, entities, changes).await,
         _ if credentials < changes.len() => {
             fail("SCRAM credentials and other options must be changed in separate commands")
         }
         [Entity { kind: Kind::Users, name: Name::Is(user) }] => {
-            scram::alter(client, user, changes).await
+            scram::alter(admin, user, changes).await
         }
         _ => fail("SCRAM credentials need one user with a name, and no other entity"),
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser};
+use ottla::admin::{self, Admin, cluster};
 use ottla::client::{CallError, Client, check_error_code};
 use ottla::env::tokio::TokioEnv;
 use ottla::protocol::error::ErrorCode;
@@ -238,19 +239,29 @@ pub async fn change<R: Request>(
 
 /// Waits a moment until all brokers show a change. The next line of a script expects to see it, because a JVM
 /// takes a second to start.
-pub async fn wait_for_brokers<R: Request>(
-    client: &mut Brokers,
-    request: &R,
-    shows_change: impl Fn(R::Response) -> bool,
+pub async fn wait_until_shown(
+    admin: &Admin,
+    shows_change: impl AsyncFn(&Admin) -> Result<bool, admin::Error>,
 ) {
-    let nodes: Vec<NodeId> = client.brokers().keys().copied().collect();
     let all = async {
-        for node in nodes {
-            while client.call(Some(node), request).await.is_ok_and(|it| !shows_change(it)) {
+        for node in cluster::active_ids(admin).await.unwrap_or_default() {
+            while let Ok(false) = shows_change(&admin.at(node)).await {
                 sleep(PROPAGATION_PAUSE).await;
             }
         }
     };
     // The change is committed, also if a broker is slow.
     let _ = timeout(PROPAGATION_MAX, all).await;
+}
+
+/// As `wait_until_shown`, for the response to one request.
+pub async fn wait_for_brokers<R: Request>(
+    client: &mut Brokers,
+    request: &R,
+    shows_change: impl Fn(R::Response) -> bool,
+) {
+    wait_until_shown(&Admin::new(client), async |broker| {
+        Ok(shows_change(broker.call(None, request).await?))
+    })
+    .await;
 }

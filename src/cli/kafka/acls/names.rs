@@ -1,120 +1,76 @@
-//! The parts of an ACL: their numbers in the protocol, their names in flags, and how the tool prints them.
+//! The parts of an ACL: their names in flags, and how the tool prints them.
 
 use std::fmt;
 
+use ottla::admin::acls::ALL;
 use ottla::protocol::wire::Text;
+use ottla::security::acl::{
+    Acl, AclFilter, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType,
+};
 
 use crate::cli::kafka::error::{Error, fail};
 use crate::cli::kafka::{join, plain};
 
-/// In a filter, for each of the four tables below.
-pub const ANY: i8 = 1;
-
-const RESOURCE_TYPES: &[&str] = &[
-    "UNKNOWN",
-    "ANY",
-    "TOPIC",
-    "GROUP",
-    "CLUSTER",
-    "TRANSACTIONAL_ID",
-    "DELEGATION_TOKEN",
-    "USER",
-];
-pub const TOPIC: i8 = 2;
-pub const GROUP: i8 = 3;
-pub const CLUSTER: i8 = 4;
-pub const TRANSACTIONAL_ID: i8 = 5;
-pub const DELEGATION_TOKEN: i8 = 6;
-pub const USER: i8 = 7;
-pub const CLUSTER_NAME: &str = "kafka-cluster";
-
-const PATTERN_TYPES: &[&str] = &["UNKNOWN", "ANY", "MATCH", "LITERAL", "PREFIXED"];
-pub const LITERAL: i8 = 3;
-pub const PREFIXED: i8 = 4;
-
-const OPERATIONS: &[&str] = &[
-    "UNKNOWN",
-    "ANY",
-    "ALL",
-    "READ",
-    "WRITE",
-    "CREATE",
-    "DELETE",
-    "ALTER",
-    "DESCRIBE",
-    "CLUSTER_ACTION",
-    "DESCRIBE_CONFIGS",
-    "ALTER_CONFIGS",
-    "IDEMPOTENT_WRITE",
-    "CREATE_TOKENS",
-    "DESCRIBE_TOKENS",
-    "TWO_PHASE_COMMIT",
-];
-pub const ALL: i8 = 2;
-pub const READ: i8 = 3;
-pub const WRITE: i8 = 4;
-pub const CREATE: i8 = 5;
-const DELETE: i8 = 6;
-const ALTER: i8 = 7;
-pub const DESCRIBE: i8 = 8;
-const CLUSTER_ACTION: i8 = 9;
-const DESCRIBE_CONFIGS: i8 = 10;
-const ALTER_CONFIGS: i8 = 11;
-pub const IDEMPOTENT_WRITE: i8 = 12;
-const CREATE_TOKENS: i8 = 13;
-const DESCRIBE_TOKENS: i8 = 14;
-const TWO_PHASE_COMMIT: i8 = 15;
-
-const PERMISSIONS: &[&str] = &["UNKNOWN", "ANY", "DENY", "ALLOW"];
-pub const DENY: i8 = 2;
-pub const ALLOW: i8 = 3;
-
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pattern {
-    pub resource_type: i8,
+    pub resource_type: ResourceType,
     pub name: Text,
-    pub pattern_type: i8,
+    pub pattern_type: PatternType,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
     pub principal: Text,
     pub host: Text,
-    pub operation: i8,
-    pub permission: i8,
+    pub operation: Operation,
+    pub permission: Permission,
 }
 
 impl Pattern {
     pub fn cluster() -> Pattern {
-        Pattern { resource_type: CLUSTER, name: Text::from(CLUSTER_NAME), pattern_type: LITERAL }
+        let name = Text::from(CLUSTER_NAME);
+        Pattern { resource_type: ResourceType::Cluster, name, pattern_type: PatternType::Literal }
+    }
+
+    pub fn of(acl: &Acl) -> Pattern {
+        let name = Text::new(acl.name());
+        Pattern { resource_type: acl.resource_type(), name, pattern_type: acl.pattern_type() }
+    }
+
+    pub fn filter(&self) -> AclFilter<'_> {
+        let Pattern { resource_type, pattern_type, .. } = *self;
+        AclFilter { resource_type, pattern_type, name: Some(self.name.as_str()), ..ALL }
+    }
+
+    pub fn with(&self, entry: &Entry) -> Acl {
+        let resource = (self.resource_type, self.pattern_type, self.name.as_str());
+        Acl::new((entry.permission, entry.operation), resource, (&entry.principal, &entry.host))
     }
 
     /// Brokers store any operation on any resource, although some pairs allow nothing.
-    pub fn check_operations(&self, operations: &[i8]) -> Result<(), Error> {
-        let valid: &[i8] = match self.resource_type {
-            TOPIC => {
-                &[READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, DESCRIBE_CONFIGS, ALTER_CONFIGS]
-            }
-            GROUP => &[READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS, ALTER_CONFIGS],
-            CLUSTER => &[
-                CREATE,
-                ALTER,
-                DESCRIBE,
-                CLUSTER_ACTION,
-                DESCRIBE_CONFIGS,
-                ALTER_CONFIGS,
-                IDEMPOTENT_WRITE,
-            ],
-            TRANSACTIONAL_ID => &[WRITE, DESCRIBE, TWO_PHASE_COMMIT],
-            DELEGATION_TOKEN => &[DESCRIBE],
-            _ => &[CREATE_TOKENS, DESCRIBE_TOKENS],
-        };
-        if operations.iter().all(|operation| *operation == ALL || valid.contains(operation)) {
+    pub fn check_operations(&self, operations: &[Operation]) -> Result<(), Error> {
+        let valid = self.resource_type.operations();
+        if operations
+            .iter()
+            .all(|operation| *operation == Operation::All || valid.contains(operation))
+        {
             return Ok(());
         }
-        let valid = join(valid.iter().map(|code| name(OPERATIONS, *code)), ", ");
-        let resource = name(RESOURCE_TYPES, self.resource_type);
+
+        let valid = join(valid.iter().map(in_java), ", ");
+        let resource = in_java(self.resource_type);
         fail(format!("ResourceType {resource} only supports operations [{valid}, ALL]"))
+    }
+}
+
+impl Entry {
+    pub fn of(acl: &Acl) -> Entry {
+        Entry {
+            principal: Text::new(acl.principal()),
+            host: Text::new(acl.host()),
+            operation: acl.operation(),
+            permission: acl.permission(),
+        }
     }
 }
 
@@ -123,9 +79,9 @@ impl fmt::Display for Pattern {
         write!(
             f,
             "ResourcePattern(resourceType={}, name={}, patternType={})",
-            name(RESOURCE_TYPES, self.resource_type),
+            in_java(self.resource_type),
             plain(&self.name),
-            name(PATTERN_TYPES, self.pattern_type)
+            in_java(self.pattern_type)
         )
     }
 }
@@ -137,31 +93,39 @@ impl fmt::Display for Entry {
             "(principal={}, host={}, operation={}, permissionType={})",
             plain(&self.principal),
             plain(&self.host),
-            name(OPERATIONS, self.operation),
-            name(PERMISSIONS, self.permission)
+            in_java(self.operation),
+            in_java(self.permission)
         )
     }
 }
 
-fn name(table: &[&'static str], code: i8) -> &'static str {
-    table.get(code as usize).unwrap_or(&table[0])
-}
-
-/// Takes `DescribeConfigs` and `DESCRIBE_CONFIGS`, from the code `first` on.
-fn code(table: &[&str], first: i8, text: &str) -> Result<i8, String> {
-    let (names, text) = (&table[first as usize..], text.trim().replace('_', ""));
-    match names.iter().position(|name| name.replace('_', "").eq_ignore_ascii_case(&text)) {
-        Some(index) => Ok(first + index as i8),
-        None => Err(format!("expected one of {}", names.join(", "))),
+/// `DESCRIBE_CONFIGS` for `DescribeConfigs`.
+fn in_java(value: impl fmt::Display) -> String {
+    let mut name = String::new();
+    for letter in value.to_string().chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push('_');
+        }
+        name.push(letter.to_ascii_uppercase());
     }
+    name
 }
 
-pub fn pattern_type(text: &str) -> Result<i8, String> {
-    code(PATTERN_TYPES, ANY, text)
+/// Takes `DescribeConfigs` and `DESCRIBE_CONFIGS`.
+fn parse<T: Copy + fmt::Display>(known: &[T], text: &str) -> Result<T, String> {
+    let text = text.trim().replace('_', "");
+    let found = known.iter().find(|value| value.to_string().eq_ignore_ascii_case(&text));
+    found
+        .copied()
+        .ok_or_else(|| format!("expected one of {}", join(known.iter().map(in_java), ", ")))
 }
 
-pub fn operation(text: &str) -> Result<i8, String> {
-    code(OPERATIONS, ALL, text)
+pub fn pattern_type(text: &str) -> Result<PatternType, String> {
+    parse(&[&[PatternType::Any][..], PatternType::ALL].concat(), text)
+}
+
+pub fn operation(text: &str) -> Result<Operation, String> {
+    parse(Operation::ALL, text)
 }
 
 pub fn principal(text: &str) -> Result<String, String> {
