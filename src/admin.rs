@@ -24,7 +24,10 @@ use crate::types::{Instant, NodeId};
 
 pub mod acls;
 pub mod cluster;
+pub mod coordinators;
 pub mod disks;
+pub mod groups;
+pub mod offsets;
 pub mod options;
 pub mod quorum;
 pub mod quotas;

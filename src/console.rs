@@ -226,11 +226,17 @@ impl Console {
                 ("GET", "export") => {
                     Box::pin(export::serve(cluster, &self.exports, query.read()?, query.read()?))
                 }
+                ("GET", "overview/lag") => json(groups::overview(cluster)),
+                ("GET", "topic/groups") => {
+                    json(groups::of_topic(cluster, query.read()?, query.read()?))
+                }
                 ("GET", "groups") => json(groups::list(cluster, query.read()?)),
-                ("GET", "group") => json(groups::describe(cluster, query.read()?, query.read()?)),
+                ("GET", "group") => {
+                    json(groups::details::describe(cluster, query.read()?, query.read()?))
+                }
                 ("DELETE", "group") => json(groups::delete(cluster, query.read()?)),
                 ("GET", "group/members") => {
-                    json(groups::members(cluster, query.read()?, query.read()?))
+                    json(groups::details::members(cluster, query.read()?, query.read()?))
                 }
                 ("POST", "group/preview") => json(groups::reset(cluster, body(request)?, false)),
                 ("POST", "group/reset") => json(groups::reset(cluster, body(request)?, true)),

@@ -8,6 +8,7 @@ use super::any_request::{AnyRequest, AnyResponse};
 use super::{CallError, Client};
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::protocol::api::ApiKey;
 use crate::protocol::messages::metadata_request::MetadataRequest;
 use crate::types::NodeId;
 
@@ -19,7 +20,13 @@ pub(crate) struct SharedClient<E: Env> {
 
 impl<E: Env> SharedClient<E> {
     pub fn new(client: &Client<E>) -> SharedClient<E> {
-        SharedClient { clock: client.env.clock().clone(), idle: Mutex::new(client.duplicate()) }
+        let mut idle = client.duplicate();
+        for api in [ApiKey::OffsetCommit, ApiKey::OffsetFetch] {
+            // Operators know topics by name, and later versions have only their ids.
+            let newest = idle.options.versions_max.entry(api).or_insert(i16::MAX);
+            *newest = (*newest).min(9);
+        }
+        SharedClient { clock: client.env.clock().clone(), idle: Mutex::new(idle) }
     }
 
     pub fn clock(&self) -> &E::Clock {

@@ -9,7 +9,7 @@ use ottla::admin::Admin;
 use ottla::types::NodeId;
 use ottla::types::cold::ColdCollect;
 
-use super::connection::{AdminFlags, Brokers};
+use super::connection::AdminFlags;
 use super::error::{Error, fail};
 use super::properties::Properties;
 use super::{arguments, plain, report};

@@ -3,29 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{ArgGroup, ArgMatches, Args};
-use ottla::client::{CallError, check_error_code};
+use ottla::admin::groups::description::Group;
+use ottla::admin::groups::{self, Kind, Listed, progress};
+use ottla::admin::{self, Admin, cluster};
 use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::delete_groups_request::DeleteGroupsRequest;
-use ottla::protocol::messages::list_groups_request::ListGroupsRequest;
-use ottla::protocol::messages::list_groups_response::ListedGroup;
-use ottla::protocol::messages::offset_delete_request::{
-    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
-};
-use ottla::protocol::wire::Text;
-use ottla::types::NodeId;
 use ottla::types::cold::ColdCollect;
 use regex::Regex;
 
 use self::describe::View;
 use self::reset::Reset;
 use self::table::Table;
-use super::connection::{AdminFlags, Brokers};
+use super::connection::AdminFlags;
 use super::error::{Error, check, fail};
 use super::{arguments, java, join, plain, print_line, report};
 use crate::cli::escape::quoted;
 
 mod describe;
-mod fetch;
 mod reset;
 mod table;
 
@@ -38,6 +31,7 @@ const STATES: [&str; 7] = [
     "Assigning",
     "Reconciling",
 ];
+const PROTOCOLS: [&str; 2] = ["", "consumer"];
 const TYPES: [&str; 2] = ["Classic", "Consumer"];
 
 #[derive(Args, Debug)]
@@ -107,6 +101,21 @@ struct Selection {
     partitions: Option<Vec<u32>>,
 }
 
+impl Selection {
+    /// The named partitions need not exist.
+    async fn indexes(&self, admin: &Admin) -> Result<Vec<i32>, Error> {
+        match &self.partitions {
+            Some(named) => Ok(named.iter().map(|&index| index as i32).collect()),
+            None => Ok((0..partition_count(admin, &self.topic).await?).collect()),
+        }
+    }
+}
+
+async fn partition_count(admin: &Admin, topic: &str) -> Result<i32, Error> {
+    let topic = admin::only(cluster::metadata(admin, Some(&[topic.to_owned()])).await?.topics)?;
+    check(topic.error_code, None).map(|()| topic.partitions.len() as i32)
+}
+
 fn selection(text: &str) -> Result<Selection, String> {
     let Some((topic, list)) = text.split_once(':') else {
         return Ok(Selection { topic: text.to_owned(), partitions: None });
@@ -140,17 +149,18 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
     connection.wait =
         connection.wait.min(std::time::Duration::from_millis(connection.request_timeout_ms));
     let done = connection.run(async |client| {
+        let admin = &Admin::new(client);
         if arguments.list {
-            return arguments.list(client, &states, &types).await;
+            return arguments.list(admin, &states, &types).await;
         }
-        let groups = arguments.groups(client).await?;
+        let groups = arguments.groups(admin).await?;
         match plan {
-            Some(plan) => plan.run(client, &groups).await,
-            None if arguments.delete => delete(client, &groups).await,
+            Some(plan) => plan.run(admin, &groups).await,
+            None if arguments.delete => delete(admin, &groups).await,
             None if arguments.delete_offsets => {
-                delete_offsets(client, &groups[0], &arguments.topic).await
+                delete_offsets(admin, &groups[0], &arguments.topic).await
             }
-            None => describe::describe(client, &groups, arguments.view(), arguments.verbose).await,
+            None => describe::describe(admin, &groups, arguments.view(), arguments.verbose).await,
         }
     });
     let Err(error @ (Error::Refused { .. } | Error::Other(_))) = &done else { return done };
@@ -179,25 +189,28 @@ fn chosen(
     list.unwrap_or_default().split_terminator(',').map(find).collect()
 }
 
-/// The groups of all types, sorted by name.
-pub async fn list_all(client: &mut Brokers) -> Result<Vec<ListedGroup>, Error> {
-    let mut groups = BTreeMap::new();
-    let nodes: Vec<NodeId> = client.brokers().keys().copied().collect();
-    for node in nodes {
-        let listed = client.retry(async |client| {
-            let response = client.call(Some(node), &ListGroupsRequest::default()).await?;
-            check_error_code(response.error_code).map(|()| response.groups)
-        });
-        groups.extend(listed.await?.into_iter().map(|group| (group.group_id.clone(), group)));
-    }
-    Ok(groups.into_values().collect())
+/// Without share groups, and without the classic groups of Kafka Connect and the like.
+async fn list_consumer_groups(admin: &Admin) -> Result<Vec<Listed>, Error> {
+    let mut listed = groups::list(admin).await?.of_all_brokers()?;
+    listed.retain(|group| PROTOCOLS.contains(&group.protocol.as_str()));
+    Ok(listed)
 }
 
-/// Without share groups, and without the classic groups of Kafka Connect and the like.
-async fn list_consumer_groups(client: &mut Brokers) -> Result<Vec<ListedGroup>, Error> {
-    let mut groups = list_all(client).await?;
-    groups.retain(|group| ["", "consumer"].contains(&group.protocol_type.as_str()));
-    Ok(groups)
+/// Kafka's tool knows only groups of consumers.
+fn check_consumers(group: &Group) -> Result<(), Error> {
+    match group.kind {
+        Kind::Share | Kind::Streams => Err(not_found(&group.name)),
+        _ if PROTOCOLS.contains(&group.protocol.as_str()) => Ok(()),
+        _ => fail(format!(
+            "GroupId {} is not a consumer group ({}).",
+            plain(&group.name),
+            plain(&group.protocol)
+        )),
+    }
+}
+
+fn not_found(group: &str) -> Error {
+    Error::refused(ErrorCode::GroupIdNotFound, Some(&format!("Group {group} not found.")))
 }
 
 impl Arguments {
@@ -210,32 +223,25 @@ impl Arguments {
     }
 
     /// Sorted by name.
-    async fn groups(&self, client: &mut Brokers) -> Result<Vec<String>, Error> {
+    async fn groups(&self, admin: &Admin) -> Result<Vec<String>, Error> {
         let mut names: BTreeSet<String> = self.group.iter().cloned().cold_collect();
         if self.all_groups {
-            names.extend(
-                list_consumer_groups(client).await?.iter().map(|it| it.group_id.to_string()),
-            );
+            names.extend(list_consumer_groups(admin).await?.into_iter().map(|group| group.name));
         }
         Ok(names.into_iter().collect())
     }
 
-    async fn list(
-        &self,
-        client: &mut Brokers,
-        states: &[&str],
-        types: &[&str],
-    ) -> Result<(), Error> {
-        let groups = list_consumer_groups(client).await?;
+    async fn list(&self, admin: &Admin, states: &[&str], types: &[&str]) -> Result<(), Error> {
+        let groups = list_consumer_groups(admin).await?;
         if self.state.is_none() && self.r#type.is_none() {
-            return groups.iter().try_for_each(|group| print_line(&plain(&group.group_id)));
+            return groups.iter().try_for_each(|group| print_line(&plain(&group.name)));
         }
         let named = |known: &[&'static str], name: &str| {
             known.iter().find(|it| it.eq_ignore_ascii_case(name)).copied().unwrap_or("Unknown")
         };
-        let rows = groups.iter().map(|it| {
-            (plain(&it.group_id), named(&TYPES, &it.group_type), named(&STATES, &it.group_state))
-        });
+        let rows = groups
+            .iter()
+            .map(|it| (plain(&it.name), named(&TYPES, it.kind.name()), named(&STATES, &it.state)));
         let is_wanted = |wanted: &[&str], name| wanted.is_empty() || wanted.contains(&name);
         let rows: Vec<_> =
             rows.filter(|row| is_wanted(types, row.1) && is_wanted(states, row.2)).collect();
@@ -252,19 +258,15 @@ impl Arguments {
     }
 }
 
-async fn delete(client: &mut Brokers, groups: &[String]) -> Result<(), Error> {
+async fn delete(admin: &Admin, groups: &[String]) -> Result<(), Error> {
     let (mut deleted, mut failed) = (Vec::new(), Vec::new());
     for group in groups {
-        let request = DeleteGroupsRequest { groups_names: vec![Text::new(group)] };
-        let done = client.retry(async |client| {
-            let node = client.coordinator(group).await?;
-            let response = client.call(Some(node), &request).await?;
-            check_error_code(
-                response.results.first().ok_or(CallError::IncompleteResponse)?.error_code,
-            )
-        });
-        match done.await {
+        match groups::delete(admin, group).await {
             Ok(()) => deleted.push(group),
+            // Scripts expect the words of Java's client, not those of the broker.
+            Err(admin::Error::Refused { code, .. }) => {
+                failed.push((group, Error::refused(code, None)))
+            }
             Err(error) => failed.push((group, Error::from(error))),
         }
     }
@@ -298,51 +300,28 @@ fn exit_after<'a>(mut errors: impl Iterator<Item = &'a Error>) -> Result<(), Err
     }
 }
 
-async fn delete_offsets(
-    client: &mut Brokers,
-    group: &str,
-    selections: &[Selection],
-) -> Result<(), Error> {
+async fn delete_offsets(admin: &Admin, group: &str, selections: &[Selection]) -> Result<(), Error> {
     // A topic that cannot be described has a row without a partition.
     let mut errors: BTreeMap<(String, Option<i32>), Option<Error>> = BTreeMap::new();
-    let mut request = OffsetDeleteRequest { group_id: Text::new(group), topics: Vec::new() };
-    for Selection { topic, partitions } in selections {
-        let partitions = match partitions {
-            Some(partitions) => partitions.clone(),
-            None => match client.retry(async |client| client.topic(topic).await).await {
-                Ok(found) => (0..found.leaders.len() as u32).collect(),
-                Err(error) => {
-                    errors.insert((topic.clone(), None), Some(error.into()));
-                    continue;
-                }
-            },
-        };
-        let partitions = partitions.into_iter().map(|index| index as i32);
-        let partitions =
-            partitions.map(|partition_index| OffsetDeleteRequestPartition { partition_index });
-        let (name, partitions) = (Text::new(topic), partitions.collect());
-        request.topics.push(OffsetDeleteRequestTopic { name, partitions });
-    }
-    let sent = client.retry(async |client| {
-        let node = client.coordinator(group).await?;
-        let response = client.call(Some(node), &request).await?;
-        check_error_code(response.error_code).map(|()| response.topics)
-    });
-    let (answered, group_code) = match sent.await {
-        Ok(topics) => (topics, 0),
-        Err(CallError::ErrorResponse { code }) => (Vec::new(), code.code()),
-        Err(error) => return Err(error.into()),
-    };
-    for topic in &request.topics {
-        let answers =
-            answered.iter().filter(|it| it.name == topic.name).flat_map(|it| &it.partitions);
-        let codes: BTreeMap<_, _> =
-            answers.map(|it| (it.partition_index, it.error_code)).cold_collect();
-        for index in topic.partitions.iter().map(|partition| partition.partition_index) {
-            let code = codes.get(&index).copied().unwrap_or(group_code);
-            errors.insert((topic.name.to_string(), Some(index)), check(code, None).err());
+    let mut ids = BTreeSet::new();
+    for selection in selections {
+        match selection.indexes(admin).await {
+            Ok(indexes) => {
+                ids.extend(indexes.into_iter().map(|index| (selection.topic.clone(), index)))
+            }
+            Err(error) => _ = errors.insert((selection.topic.clone(), None), Some(error)),
         }
     }
+
+    let (mut refused, group_code) = match progress::delete(admin, group, &ids).await {
+        Err(admin::Error::Refused { code, .. }) => (BTreeMap::new(), code.code()),
+        refused => (refused?, 0),
+    };
+    for id in ids {
+        let error = refused.remove(&id).map(Error::from).or(check(group_code, None).err());
+        errors.insert((id.0, Some(id.1)), error);
+    }
+
     match check(group_code, None) {
         Err(error) => print_error(&error.to_string())?,
         Ok(()) if errors.iter().any(|(key, error)| key.1.is_some() && error.is_some()) => {

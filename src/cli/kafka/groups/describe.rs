@@ -1,14 +1,16 @@
 //! `kafka-consumer-groups --describe`: the offsets, the members or the state of groups.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use ottla::client::group::Assignment;
+use ottla::admin::groups::description::{self, Assignment, Group};
+use ottla::admin::groups::lag::{self, GroupLag, Rule};
+use ottla::admin::{Admin, cluster};
+use ottla::protocol::error::ErrorCode;
 use ottla::types::cold::{ColdCollect, ColdSort};
 
-use super::fetch::{self, Commit, Group, Key, Member};
 use super::table::{Table, or_dash};
-use crate::cli::kafka::connection::Brokers;
+use super::{check_consumers, not_found};
 use crate::cli::kafka::error::Error;
 use crate::cli::kafka::{join, plain, print_line};
 use crate::cli::output;
@@ -21,19 +23,21 @@ pub enum View {
 }
 
 pub async fn describe(
-    client: &mut Brokers,
+    admin: &Admin,
     names: &[String],
     view: View,
     is_verbose: bool,
 ) -> Result<(), Error> {
     let mut groups = Vec::new();
     for name in names {
-        groups.push(fetch::group(client, name).await?);
+        let group = match description::describe(admin, name).await {
+            Err(error) if error.is(ErrorCode::GroupIdNotFound) => return Err(not_found(name)),
+            described => described?,
+        };
+        check_consumers(&group)?;
+        groups.push(group);
     }
-    let topics = match view {
-        View::Offsets => fetch::topic_names(client).await?,
-        View::Members | View::State => BTreeMap::new(),
-    };
+
     for group in &groups {
         let name = plain(&group.name);
         match group.state.as_str() {
@@ -46,12 +50,9 @@ pub async fn describe(
         // The two streams often go to one terminal or file.
         output::finish();
         let table = match view {
-            View::Offsets => {
-                let commits = fetch::commits(client, &group.name, &topics).await?;
-                offsets(client, group, &commits, is_verbose).await?
-            }
+            View::Offsets => offsets(&lag::of_group(admin, &group.name).await?, is_verbose),
             View::Members => Some(members(group, is_verbose)),
-            View::State => Some(state(client, group, is_verbose)),
+            View::State => Some(state(admin, group, is_verbose).await?),
         };
         table.map_or(Ok(()), |table| print_line(&format!("\n{table}")))?;
     }
@@ -59,45 +60,39 @@ pub async fn describe(
 }
 
 /// `None` if the group has neither offsets nor assignments.
-async fn offsets(
-    client: &mut Brokers,
-    group: &Group,
-    commits: &BTreeMap<Key, Commit>,
-    is_verbose: bool,
-) -> Result<Option<String>, Error> {
-    let mut members: Vec<&Member> = group.members.iter().collect();
+fn offsets(measured: &GroupLag, is_verbose: bool) -> Option<String> {
+    // First the partitions of each member, those of the busiest at the top.
+    let mut members = Vec::from_iter(&measured.group.members);
     members.cold_sort_by_key(|member| Reverse(member.partitions().count()));
-    let assigned =
-        members.into_iter().flat_map(|it| it.partitions().map(move |key| (key, Some(it))));
-    let mut rows: Vec<(Key, Option<&Member>)> = assigned.collect();
-    let owned: BTreeSet<Key> = rows.iter().map(|(key, _)| key.clone()).cold_collect();
-    rows.extend(commits.keys().filter(|key| !owned.contains(key)).map(|key| (key.clone(), None)));
-    if rows.is_empty() {
-        return Ok(None);
+    let assigned = members.into_iter().flat_map(|member| member.partitions());
+    let mut rows = Vec::from_iter(assigned.filter_map(|id| measured.partitions.get_key_value(&id)));
+    rows.extend(measured.partitions.iter().filter(|(_, row)| measured.owner(row).is_none()));
+
+    if let Some(((topic, index), _)) = rows.iter().find(|(_, row)| row.end.is_none()) {
+        output::warn(&format!(
+            "some log end offsets are unknown: no leader of {topic}-{index} answers"
+        ));
     }
-    let topics: BTreeSet<String> = rows.iter().map(|(key, _)| key.0.clone()).cold_collect();
-    let (_, ranges) = client.describe_with_ranges(Some(&Vec::from_iter(topics))).await?;
-    if let Some(error) = &ranges.error {
-        output::warn(&format!("some log end offsets are unknown: {error}"));
-    }
-    let offset = |key: &Key| commits.get(key).map(|commit| commit.offset);
-    let end = |key: &Key| ranges.known.get(key).map(|range| range.end.0);
+
     let mut table = Table::new(&rows);
-    table.growing("GROUP", 15, |_| group.name.clone());
-    table.growing("TOPIC", 15, |(key, _)| key.0.clone());
-    table.column("PARTITION", 10, |(key, _)| key.1.to_string());
+    table.growing("GROUP", 15, |_| measured.group.name.clone());
+    table.growing("TOPIC", 15, |(id, _)| id.0.clone());
+    table.column("PARTITION", 10, |(id, _)| id.1.to_string());
     if is_verbose {
-        let epoch = |key: &Key| commits.get(key)?.leader_epoch;
-        table.column("LEADER-EPOCH", 15, |(key, _)| or_dash(epoch(key)));
+        table.column("LEADER-EPOCH", 15, |(_, row)| or_dash(row.progress.leader_epoch));
     }
-    table.column("CURRENT-OFFSET", 15, |(key, _)| or_dash(offset(key)));
-    table.column("LOG-END-OFFSET", 15, |(key, _)| or_dash(end(key)));
-    let lag = |key: &Key| Some(end(key)? - offset(key)?);
-    table.column("LAG", 15, |(key, _)| or_dash(lag(key)));
-    table.growing("CONSUMER-ID", 15, |(_, member)| or_dash(member.map(|it| &it.id)));
-    table.growing("HOST", 15, |(_, member)| or_dash(member.map(|it| &it.host)));
-    table.column("CLIENT-ID", 0, |(_, member)| or_dash(member.map(|it| &it.client_id)));
-    Ok(Some(table.text()))
+    table.column("CURRENT-OFFSET", 15, |(_, row)| or_dash(row.progress.offset));
+    table.column("LOG-END-OFFSET", 15, |(_, row)| or_dash(row.end));
+    table.column("LAG", 15, |(_, row)| {
+        or_dash(Rule::Kafka.lag(row.progress.offset, row.start, row.end))
+    });
+    table
+        .growing("CONSUMER-ID", 15, |(_, row)| or_dash(measured.owner(row).map(|owner| &owner.id)));
+    table.growing("HOST", 15, |(_, row)| or_dash(measured.owner(row).map(|owner| &owner.host)));
+    table.column("CLIENT-ID", 0, |(_, row)| {
+        or_dash(measured.owner(row).map(|owner| &owner.client_id))
+    });
+    (!rows.is_empty()).then(|| table.text())
 }
 
 fn members(group: &Group, is_verbose: bool) -> String {
@@ -105,8 +100,10 @@ fn members(group: &Group, is_verbose: bool) -> String {
     let mut table = Table::new(members);
     table.growing("GROUP", 15, |_| group.name.clone());
     table.growing("CONSUMER-ID", 15, |member| member.id.to_string());
-    if members.iter().any(|member| !member.instance_id.is_empty()) {
-        table.growing("GROUP-INSTANCE-ID", 17, |member| member.instance_id.to_string());
+    if members.iter().any(|member| member.instance_id.is_some()) {
+        table.growing("GROUP-INSTANCE-ID", 17, |member| {
+            member.instance_id.as_deref().unwrap_or_default().to_owned()
+        });
     }
     table.growing("HOST", 15, |member| member.host.to_string());
     table.growing("CLIENT-ID", 15, |member| member.client_id.to_string());
@@ -133,10 +130,12 @@ fn assignment(assignment: &Assignment) -> String {
     or_dash(Some(join(topics.cold_collect::<BTreeSet<_>>(), ";")))
 }
 
-fn state(client: &Brokers, group: &Group, is_verbose: bool) -> String {
-    let address =
-        client.brokers().get(&group.coordinator).map(|(host, port)| format!("{host}:{port}"));
-    let coordinator = format!("{}  ({})", or_dash(address), group.coordinator.0);
+async fn state(admin: &Admin, group: &Group, is_verbose: bool) -> Result<String, Error> {
+    let brokers = cluster::metadata(admin, Some(&[])).await?.brokers;
+    let broker = brokers.iter().find(|broker| broker.node_id == group.coordinator);
+    let address = broker.map(|broker| format!("{}:{}", broker.host, broker.port));
+    let coordinator = format!("{}  ({})", or_dash(address), group.coordinator);
+
     let mut table = Table::new(std::slice::from_ref(group));
     table.growing("GROUP", 15, |group| group.name.clone());
     table.growing("COORDINATOR (ID)", 25, |_| coordinator.clone());
@@ -147,5 +146,5 @@ fn state(client: &Brokers, group: &Group, is_verbose: bool) -> String {
         table.column("TARGET-ASSIGNMENT-EPOCH", 25, |group| or_dash(group.target_epoch));
     }
     table.column("#MEMBERS", 0, |group| group.members.len().to_string());
-    table.text()
+    Ok(table.text())
 }

@@ -4,19 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
-use ottla::client::group::Committer;
-use ottla::client::offsets::{Isolation, PartitionOffsets, Position};
-use ottla::client::{Topic, read_topic};
+use ottla::admin::Admin;
+use ottla::admin::cluster::PartitionId;
+use ottla::admin::groups::progress::{self, GroupProgress};
+use ottla::admin::groups::{Kind, reset};
+use ottla::admin::offsets::{self, Offsets};
+use ottla::client::fetch::{EARLIEST, LATEST};
+use ottla::client::offsets::Position;
 use ottla::protocol::error::ErrorCode;
-use ottla::types::Offset;
-use ottla::types::cold::{ColdCollect, ColdSort};
+use ottla::types::cold::ColdCollect;
 use ottla::types::csv_field::{quote, unquote};
 
-use super::fetch::{self, Commit, Key};
 use super::table::Table;
-use super::{Arguments, Selection, print_error};
+use super::{Arguments, Selection, check_consumers, partition_count, print_error};
 use crate::cli::escape::quoted;
-use crate::cli::kafka::connection::Brokers;
 use crate::cli::kafka::error::{Error, fail};
 use crate::cli::kafka::properties::read_text;
 use crate::cli::kafka::{java, join, plain, print_line, report};
@@ -81,8 +82,6 @@ fn timestamp_ms(text: &str) -> Result<i64, String> {
     }
 }
 
-type Offsets = BTreeMap<Key, i64>;
-
 enum Target {
     /// The nearest offset that exists.
     Offset(i64),
@@ -135,36 +134,34 @@ impl Reset {
 }
 
 impl Plan {
-    pub async fn run(&self, client: &mut Brokers, groups: &[String]) -> Result<(), Error> {
-        let (names, mut rows) = (fetch::topic_names(client).await?, Vec::new());
-        for group in groups {
-            match fetch::group(client, group).await {
-                Ok(found) if found.state != "Empty" => {
-                    print_error(&format!(
-                        "Assignments can only be reset if the group '{}' is inactive, but the current \
-                         state is {}.",
-                        plain(group),
-                        found.state
-                    ))?;
-                    continue;
-                }
-                Err(error) if !error.is(ErrorCode::GroupIdNotFound) => return Err(error),
-                Ok(_) | Err(_) => {}
+    pub async fn run(&self, admin: &Admin, groups: &[String]) -> Result<(), Error> {
+        let mut rows = Vec::new();
+        for name in groups {
+            let group = reset::group_or_new(admin, name, Kind::Classic).await?;
+            // A streams group commits like a group of consumers.
+            if group.kind != Kind::Streams {
+                check_consumers(&group)?;
             }
-            let commits = fetch::commits(client, group, &names).await?;
-            let offsets = self.offsets(client, group, &commits).await?;
+            if group.state != "Empty" {
+                print_error(&format!(
+                    "Assignments can only be reset if the group '{}' is inactive, but the current \
+                     state is {}.",
+                    plain(name),
+                    group.state
+                ))?;
+                continue;
+            }
+
+            let commits = progress::of_group(admin, &group).await?;
+            let offsets = self.offsets(admin, name, &commits).await?;
             if self.executes && !offsets.is_empty() {
-                let committer = Committer::administrator();
-                client
-                    .retry(async |client| client.commit_offsets(group, &committer, &offsets).await)
-                    .await?;
+                progress::set(admin, &group, &offsets).await?;
             }
-            for (topic, offsets) in offsets {
-                rows.extend(
-                    offsets.into_iter().map(|(index, it)| (group, topic.name.clone(), index, it)),
-                );
-            }
+            rows.extend(
+                offsets.into_iter().map(|((topic, index), offset)| (name, topic, index, offset)),
+            );
         }
+
         if self.exports {
             let lines =
                 rows.iter().map(|(group, topic, index, offset)| match self.is_of_one_group {
@@ -191,10 +188,10 @@ impl Plan {
     /// The partitions to reset.
     async fn keys(
         &self,
-        client: &mut Brokers,
+        admin: &Admin,
         group: &str,
-        commits: &BTreeMap<Key, Commit>,
-    ) -> Result<BTreeSet<Key>, Error> {
+        commits: &GroupProgress,
+    ) -> Result<BTreeSet<PartitionId>, Error> {
         if let Target::File(file) = &self.target {
             if !file.contains_key(group) {
                 print_error(&format!("No reset plan for group {} found", plain(group)))?;
@@ -205,70 +202,55 @@ impl Plan {
             return Ok(commits.keys().cloned().cold_collect());
         }
         let mut keys = BTreeSet::new();
-        for Selection { topic, partitions } in &self.selections {
-            let count = client.retry(async |client| client.topic(topic).await).await?.leaders.len();
-            let partitions = partitions.clone().unwrap_or_else(|| (0..count as u32).collect());
-            keys.extend(partitions.into_iter().map(|index| (topic.clone(), index)));
+        for selection in &self.selections {
+            let indexes = selection.indexes(admin).await?;
+            keys.extend(indexes.into_iter().map(|index| (selection.topic.clone(), index)));
         }
         Ok(keys)
     }
 
     async fn offsets(
         &self,
-        client: &mut Brokers,
+        admin: &Admin,
         group: &str,
-        commits: &BTreeMap<Key, Commit>,
-    ) -> Result<Vec<(Topic, PartitionOffsets)>, Error> {
-        let keys = self.keys(client, group, commits).await?;
-        let names =
-            Vec::from_iter(keys.iter().map(|key| key.0.clone()).cold_collect::<BTreeSet<_>>());
-        let (described, ranges) = client.describe_with_ranges(Some(&names)).await?;
-        let mut topics = described.iter().map(read_topic).collect::<Result<Vec<_>, _>>()?;
-        topics.cold_sort_by(|a, b| a.name.cmp(&b.name));
-        let mut all = Vec::new();
-        for topic in topics {
-            let indexes: Vec<u32> =
-                keys.iter().filter(|it| it.0 == topic.name).map(|it| it.1).collect();
-            let key = |index: u32| (topic.name.clone(), index);
-            if let Some(&index) = indexes.iter().find(|&&it| !ranges.known.contains_key(&key(it))) {
-                let (code, problem) = match (index as usize) < topic.leaders.len() {
-                    true => (ErrorCode::LeaderNotAvailable, "have no leader"),
-                    false => (ErrorCode::UnknownTopicOrPartition, "do not exist"),
-                };
-                let message = format!("The partitions \"{}-{index}\" {problem}", topic.name);
-                return Err(Error::refused(code, Some(&message)));
-            }
-            let mut offsets = PartitionOffsets::new();
-            if let Target::Time(timestamp_ms) = self.target {
-                let (time, isolation) =
-                    (Position::Time { timestamp_ms }, Isolation::ReadUncommitted);
-                let found = client.retry(async |client| {
-                    client.resolve_with(&topic, Some(&indexes), time, isolation).await
-                });
-                offsets = found.await?;
-            }
-            for index in indexes {
-                let (key, found) = (key(index), offsets.get(&index).map(|offset| offset.0));
-                let range = &ranges.known[&key];
-                let committed = commits.get(&key).map(|commit| commit.offset);
-                let offset = self.offset(group, &key, found.or(committed), range)?;
-                offsets.insert(index, Offset(offset));
-            }
-            all.push((topic, offsets));
+        commits: &GroupProgress,
+    ) -> Result<Offsets, Error> {
+        let keys = self.keys(admin, group, commits).await?;
+        let ends = offsets::find(admin, &keys, LATEST).await?.offsets;
+        if let Some((topic, index)) = keys.iter().find(|key| !ends.contains_key(*key)) {
+            let (code, problem) = match (0..partition_count(admin, topic).await?).contains(index) {
+                true => (ErrorCode::LeaderNotAvailable, "have no leader"),
+                false => (ErrorCode::UnknownTopicOrPartition, "do not exist"),
+            };
+            let message = format!("The partitions \"{topic}-{index}\" {problem}");
+            return Err(Error::refused(code, Some(&message)));
         }
-        Ok(all)
+
+        let starts = offsets::find_all(admin, &keys, EARLIEST).await?;
+        let mut found = match self.target {
+            Target::Time(timestamp_ms) => {
+                offsets::resolve(admin, &ends, Position::Time { timestamp_ms }).await?
+            }
+            _ => Offsets::new(),
+        };
+        for key in keys {
+            let known = found.get(&key).copied().or_else(|| commits.get(&key)?.offset);
+            let offset = self.offset(group, &key, known, starts[&key]..ends[&key])?;
+            found.insert(key, offset);
+        }
+        Ok(found)
     }
 
     /// `known` is the offset that was found for a time, or else the committed one.
     fn offset(
         &self,
         group: &str,
-        key: &Key,
+        key: &PartitionId,
         known: Option<i64>,
-        range: &std::ops::Range<Offset>,
+        range: std::ops::Range<i64>,
     ) -> Result<i64, Error> {
-        let ((topic, index), end) = (key, range.end.0);
-        let nearest = |offset: i64| offset.min(end).max(range.start.0);
+        let ((topic, index), end) = (key, range.end);
+        let nearest = |offset: i64| offset.min(end).max(range.start);
         Ok(match (&self.target, known) {
             (Target::Offset(offset), _) => nearest(*offset),
             (Target::File(file), _) => nearest(file[group][key]),
@@ -312,10 +294,10 @@ fn read_csv(path: &Path, only_group: Option<&String>) -> Result<BTreeMap<String,
 }
 
 /// Only the name of a group can contain a comma, so the line is read from its end.
-fn csv_row(line: &str, only_group: Option<&String>) -> Option<(String, Key, i64)> {
+fn csv_row(line: &str, only_group: Option<&String>) -> Option<(String, PartitionId, i64)> {
     let mut fields = line.rsplitn(4, ',').map(str::trim);
     let offset = unquote(fields.next()?)?.parse().ok()?;
-    let index = unquote(fields.next()?)?.parse().ok()?;
+    let index = unquote(fields.next()?)?.parse().ok().filter(|index: &i32| *index >= 0)?;
     let topic = unquote(fields.next()?)?;
     let group = fields.next().map_or_else(|| only_group.cloned(), unquote)?;
 

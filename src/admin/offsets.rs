@@ -1,0 +1,175 @@
+//! The offsets of many partitions, from their leaders.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::cluster::{self, PartitionId, by_topic};
+use super::{Admin, Error, check};
+use crate::client::fetch::{EARLIEST, EARLIEST_LOCAL};
+use crate::client::offsets::{Isolation, Position};
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::list_offsets_request::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use crate::protocol::wire::Text;
+
+/// How often `find` asks while some leader gives no offsets. This outlasts an election.
+const ATTEMPTS_MAX: u32 = 4;
+
+pub type Offsets = BTreeMap<PartitionId, i64>;
+
+/// The partitions of each leader.
+pub type ByLeader = BTreeMap<i32, Vec<PartitionId>>;
+
+#[derive(Default)]
+pub struct Found {
+    /// -1 where all records are older than the requested time.
+    pub offsets: Offsets,
+    /// The requested topics that do not exist.
+    pub deleted: BTreeSet<String>,
+    /// Why a partition has no offset although it has a leader.
+    pub error: Option<Error>,
+}
+
+/// Asks each leader once for the offsets at a timestamp of ListOffsets.
+pub async fn list(
+    admin: &Admin,
+    leaders: &ByLeader,
+    timestamp: i64,
+    isolation: Isolation,
+) -> Found {
+    let requests = Vec::from_iter(
+        leaders.iter().map(|(leader, led)| (*leader, request(led, timestamp, isolation))),
+    );
+
+    let mut found = Found::default();
+    for response in admin.call_each(requests).await.into_values() {
+        let topics = response.map(|response| response.topics).unwrap_or_else(|error| {
+            found.error = Some(error);
+            Vec::new()
+        });
+        for topic in topics {
+            for partition in topic.partitions {
+                let id = (topic.name.to_string(), partition.partition_index);
+                match check(partition.error_code, None) {
+                    Ok(()) => _ = found.offsets.insert(id, partition.offset),
+                    Err(error) => found.error = Some(error),
+                }
+            }
+        }
+    }
+    found
+}
+
+fn request(ids: &[PartitionId], timestamp: i64, isolation: Isolation) -> ListOffsetsRequest {
+    let partition = |partition_index| ListOffsetsPartition {
+        partition_index,
+        current_leader_epoch: -1,
+        timestamp,
+    };
+    let topics = by_topic(ids.iter().map(|(topic, index)| (topic.as_str(), partition(*index))));
+
+    ListOffsetsRequest {
+        replica_id: -1,
+        isolation_level: (isolation == Isolation::ReadCommitted).into(),
+        topics: topics
+            .into_iter()
+            .map(|(name, partitions)| ListOffsetsTopic { name, partitions })
+            .collect(),
+        ..Default::default()
+    }
+}
+
+/// Partitions without a leader are left out.
+pub fn by_leader(partitions: &[cluster::Partition]) -> ByLeader {
+    let mut leaders = ByLeader::new();
+    for partition in partitions {
+        if let Some(leader) = partition.leader {
+            leaders.entry(leader).or_default().push(partition.id());
+        }
+    }
+    leaders
+}
+
+/// As `list`, for a reader of uncommitted records. It looks for the leaders, and again if one gives no offsets.
+pub async fn find(
+    admin: &Admin,
+    ids: &BTreeSet<PartitionId>,
+    timestamp: i64,
+) -> Result<Found, Error> {
+    let mut names = Vec::from_iter(ids.iter().map(|(topic, _)| topic.clone()));
+    names.dedup();
+
+    let mut retries = admin.retries();
+    let mut attempts = 1;
+    loop {
+        let topics = cluster::metadata(admin, Some(&names)).await?.topics;
+        let mut partitions = cluster::of_topics(&topics);
+        partitions.retain(|partition| ids.contains(&partition.id()));
+
+        let mut found =
+            list(admin, &by_leader(&partitions), timestamp, Isolation::ReadUncommitted).await;
+        if found.error.is_none() || attempts == ATTEMPTS_MAX || !retries.pause().await {
+            let deleted = topics
+                .iter()
+                .filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition.code());
+            found
+                .deleted
+                .extend(deleted.filter_map(|topic| topic.name.as_ref().map(Text::to_string)));
+            return Ok(found);
+        }
+        attempts += 1;
+    }
+}
+
+/// As `find`, but every partition has an offset.
+pub async fn find_all(
+    admin: &Admin,
+    ids: &BTreeSet<PartitionId>,
+    timestamp: i64,
+) -> Result<Offsets, Error> {
+    let found = find(admin, ids, timestamp).await?;
+    let Some((topic, index)) = ids.iter().find(|id| !found.offsets.contains_key(*id)) else {
+        return Ok(found.offsets);
+    };
+
+    let code = match found.deleted.contains(topic) {
+        true => ErrorCode::UnknownTopicOrPartition,
+        false => ErrorCode::LeaderNotAvailable,
+    };
+    let message = Some(Text::from(format!("no leader of {topic}-{index} answers")));
+    Err(found.error.unwrap_or(Error::Refused { code, message }))
+}
+
+/// The offset at `position` in each partition of `ends`, never outside of its log.
+pub async fn resolve(admin: &Admin, ends: &Offsets, position: Position) -> Result<Offsets, Error> {
+    let mut ids = BTreeSet::new();
+    ids.extend(ends.keys().cloned());
+
+    let mut wanted = match position {
+        Position::Start => return find_all(admin, &ids, EARLIEST).await,
+        Position::End => return Ok(ends.clone()),
+        Position::Time { timestamp_ms } => find_all(admin, &ids, timestamp_ms).await?,
+        Position::At(_) | Position::BeforeEnd(_) => ends.clone(),
+    };
+    let (starts, mut unknown_start) = match find_all(admin, &ids, EARLIEST).await {
+        // The object store may be away. The offsets on the disks are known without it.
+        Err(error) if error.is(ErrorCode::KafkaStorageError) => {
+            (find_all(admin, &ids, EARLIEST_LOCAL).await?, Some(error))
+        }
+        starts => (starts?, None),
+    };
+
+    for (id, &end) in ends {
+        let offset = match position {
+            Position::At(offset) => offset.0,
+            Position::BeforeEnd(count) => end.saturating_sub_unsigned(count),
+            _ if wanted[id] < 0 => end,
+            _ => wanted[id],
+        };
+        if let Some(error) = unknown_start.take_if(|_| offset < starts[id]) {
+            return Err(error);
+        }
+        wanted.insert(id.clone(), offset.min(end).max(starts[id]));
+    }
+    Ok(wanted)
+}
