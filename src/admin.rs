@@ -32,6 +32,7 @@ pub mod options;
 pub mod quorum;
 pub mod quotas;
 pub mod survey;
+pub mod transactions;
 pub mod users;
 pub mod words;
 

@@ -75,7 +75,6 @@ pub(crate) trait Backend: Send + Sync {
     ) -> Boxed<'a, Result<Reply, CallError>>;
     /// Whether the caller has Describe on the cluster. Asking leaves no line in the audit log.
     fn may_describe_cluster(&self, caller: &Caller) -> bool;
-    fn sees_all_transactions(&self, caller: &Caller) -> bool;
     fn log_in(&self, proof: Proof, host: IpAddr) -> Boxed<'_, Option<User>>;
     /// `None` if no rule maps its subject.
     fn user_of_certificate(&self, certificate: &[u8]) -> Option<Principal>;

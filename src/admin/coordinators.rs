@@ -107,7 +107,7 @@ impl Coordinators {
     }
 
     /// Says which coordinators no broker runs.
-    pub async fn offline(self, admin: &Admin) -> Result<Option<String>, Error> {
+    async fn offline(self, admin: &Admin) -> Result<Option<String>, Error> {
         let partitions = cluster::partitions(admin, Some(&[self.topic().to_owned()])).await?;
         let offline = partitions.iter().find(|partition| partition.leader.is_none());
         Ok(offline.map(|partition| {

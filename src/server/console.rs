@@ -26,7 +26,7 @@ use crate::env::erased::Boxed;
 use crate::http::gate::Gate;
 use crate::http::message::Response;
 use crate::protocol::api::ApiKey;
-use crate::security::acl::{Operation, ResourceType, WILDCARD};
+use crate::security::acl::{Operation, ResourceType};
 use crate::security::budget::Spender;
 use crate::security::principal::Principal;
 use crate::security::sasl::Mechanism;
@@ -264,10 +264,6 @@ impl<E: Env> Backend for NodeBackend<E> {
             caller,
             (Operation::Describe, ResourceType::Cluster, crate::security::acl::CLUSTER_NAME),
         )
-    }
-
-    fn sees_all_transactions(&self, caller: &Caller) -> bool {
-        self.allows(caller, (Operation::Describe, ResourceType::TransactionalId, WILDCARD))
     }
 
     fn log_in(&self, proof: Proof, host: IpAddr) -> Boxed<'_, Option<User>> {
