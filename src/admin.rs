@@ -27,6 +27,7 @@ pub mod cluster;
 pub mod coordinators;
 pub mod disks;
 pub mod groups;
+pub mod health;
 pub mod offsets;
 pub mod options;
 pub mod quorum;

@@ -90,6 +90,7 @@ mod produce;
 mod push_telemetry;
 mod refusals;
 mod remove_raft_voter;
+mod report;
 mod sasl;
 mod share_acknowledge;
 mod share_fetch;

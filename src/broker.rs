@@ -61,6 +61,7 @@ pub mod registration;
 pub(crate) mod reload;
 pub(crate) mod telemetry;
 pub mod tls;
+pub(crate) mod trouble;
 mod unconfirmed_leaders;
 
 #[deprecated = "use `coordination::coordinators`"]

@@ -28,7 +28,6 @@ mod consume;
 mod dev;
 mod escape;
 mod failure;
-mod fanout;
 mod filter;
 mod freshness;
 mod group;
@@ -57,7 +56,6 @@ mod session;
 mod stop;
 mod storage;
 mod supervision;
-mod survey;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -34,6 +34,7 @@ mod cluster;
 mod export;
 mod groups;
 pub(crate) mod guard;
+mod overview;
 mod page;
 mod parameters;
 mod problem;
@@ -208,8 +209,8 @@ impl Console {
     ) -> Outcome<Handler<'a>> {
         let handler: Handler<'a> =
             match (request.head.method.as_str(), &request.path()["/api/".len()..]) {
-                ("GET", "overview") => json(brokers::overview(cluster)),
-                ("GET", "traffic") => json(brokers::traffic(cluster)),
+                ("GET", "overview") => json(overview::describe(cluster)),
+                ("GET", "traffic") => json(overview::traffic(cluster)),
                 ("GET", "brokers") => json(brokers::list(cluster)),
                 ("GET", "reassignments") => json(brokers::reassignments(cluster, query.read()?)),
                 ("GET", "topics") => json(topics::list(cluster, query.read()?)),

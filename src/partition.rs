@@ -115,6 +115,7 @@ struct State<E: Env> {
     /// Segments whose damage was reported.
     damage_reported: BTreeSet<Offset>,
     remote: Option<Box<RemoteState>>,
+    unstable: Option<gauges::Unstable>,
 }
 
 /// Why a partition is not served any more.
@@ -147,7 +148,7 @@ impl<E: Env> Partition<E> {
         // The checkpoint of the high watermark may be older than the start of the log.
         let high_watermark = high_watermark.max(log.start());
         let replica = Replica::new(local_id, &config, high_watermark, log.end());
-        let state = State {
+        let mut state = State {
             log,
             replica,
             effects: Vec::new(),
@@ -167,7 +168,9 @@ impl<E: Env> Partition<E> {
             last_append_time_ms: 0,
             damage_reported: BTreeSet::new(),
             remote: None,
+            unstable: None,
         };
+        state.track_unstable(high_watermark);
         let partition = Partition {
             env: env.clone(),
             topic,
@@ -261,6 +264,7 @@ impl<E: Env> Partition<E> {
             }
             Effect::HighWatermark(offset) => {
                 state.log.on_high_watermark(offset);
+                state.track_unstable(offset);
                 // After a truncation that failed half-way the replica does not know its log any more.
                 if !state.log.is_failed() {
                     self.report_high_watermark(state.replica.leader_epoch(), offset);

@@ -101,6 +101,8 @@ pub(crate) struct Storage<E: Env> {
     deletions: Deletions,
     /// Held by the directory whose logs are being cleaned.
     cleaner_turn: tokio::sync::Mutex<()>,
+    /// One for each directory that is being cleaned.
+    cleanings: Mutex<Vec<Arc<clean::History<E>>>>,
     is_metadata_stalled: AtomicBool,
     /// A partition has missed a change of the metadata, because its disk was blocked.
     has_outdated: AtomicBool,
@@ -125,6 +127,7 @@ impl<E: Env> Storage<E> {
         let cuts = settings.load().config.backup_enable.then(|| Arc::new(CutGate::new()));
         Arc::new(Storage {
             cuts,
+            cleanings: Mutex::default(),
             env: env.clone(),
             node,
             last_stop: disks.previous_epoch().map_or(LastStop::Crash, |_| LastStop::Clean),

@@ -1,13 +1,15 @@
 //! What brokers have on their disks: their log directories, and the size of each replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::cluster::{PartitionId, by_topic};
+use super::cluster::{self, Partition, PartitionId, by_topic};
 use super::{Admin, Error, check};
+use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_log_dirs_request::{
     DescribableLogDirTopic, DescribeLogDirsRequest,
 };
 use crate::protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
+use crate::types::cold::ColdCollect;
 
 #[derive(Default)]
 pub struct LogDirs {
@@ -61,6 +63,30 @@ impl LogDirs {
         let dirs = self.dirs.get(&node).map_or(&[][..], Vec::as_slice);
         !dirs.is_empty() && dirs.iter().all(|dir| dir.is_cordoned || dir.error_code != 0)
     }
+}
+
+/// Fails if `node` has replicas of topics that the user may not describe. Metadata leaves those out without a word.
+pub async fn check_sees_all(admin: &Admin, node: i32, visible: &[Partition]) -> Result<(), Error> {
+    let mut dirs = LogDirs::describe(admin, &[node], None).await;
+    if let Some(error) = dirs.errors.remove(&node) {
+        return Err(error);
+    }
+
+    let mut others: BTreeSet<String> =
+        dirs.sizes.into_keys().map(|(topic, _)| topic).cold_collect();
+    for partition in visible {
+        others.remove(&partition.topic);
+    }
+
+    // They may also have been created or deleted meanwhile.
+    let topics = cluster::metadata(admin, Some(&Vec::from_iter(others))).await?.topics;
+    if topics.iter().any(|topic| topic.error_code == ErrorCode::TopicAuthorizationFailed.code()) {
+        let line = format!(
+            "broker {node} has topics that the user cannot see: this needs Describe on all topics"
+        );
+        return Err(Error::NotAllowed(line));
+    }
+    Ok(())
 }
 
 /// The bytes of all replicas in `dir`.

@@ -14,8 +14,11 @@ use crate::protocol::messages::describe_configs_response::{
 use crate::protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
+use crate::protocol::messages::list_config_resources_request::ListConfigResourcesRequest;
 use crate::protocol::wire::Text;
 use crate::types::cold::ColdCollect;
+
+pub mod effect;
 
 const TOPICS_PER_REQUEST: usize = 500;
 
@@ -72,6 +75,7 @@ pub struct TopicOption {
     pub value: String,
     /// Whether it is set on the topic, and not inherited from the broker.
     pub is_set: bool,
+    pub source: Source,
 }
 
 /// By topic, and then by the name of the option.
@@ -113,10 +117,15 @@ impl Resource {
     /// Only a broker itself knows its own options; any broker can answer for everything else.
     async fn node(&self, admin: &Admin) -> Result<Option<i32>, Error> {
         let (Resource::Broker(node) | Resource::Loggers(node)) = self else { return Ok(None) };
-        if cluster::active_ids(admin).await?.contains(node) {
-            return Ok(Some(*node));
+        match cluster::active_ids(admin).await {
+            Ok(active) if active.contains(node) => Ok(Some(*node)),
+            Ok(_) => Err(Error::NotFound(format!(
+                "broker {node} is not active: see `ottla cluster describe`"
+            ))),
+            // The connection leads to a controller, which answers for itself.
+            Err(error) if error.is_unsupported() => Ok(None),
+            Err(error) => Err(error),
         }
-        Err(Error::NotFound(format!("broker {node} is not active: see `ottla cluster describe`")))
     }
 
     pub(super) fn to_describe(&self, keys: Option<&[&str]>) -> DescribeConfigsResource {
@@ -234,8 +243,23 @@ async fn send(
     request: &IncrementalAlterConfigsRequest,
 ) -> Result<(), Error> {
     let node = resource.node(admin).await?;
-    let result = only(admin.change(node, request).await?.responses)?;
-    check(result.error_code, result.error_message.as_ref())
+    let altered = admin.submit(node, request, |response| {
+        let result = only(response.responses)?;
+        check(result.error_code, result.error_message.as_ref())
+    });
+    altered.await
+}
+
+/// The names of all resources of the same type as `example` that have options.
+pub async fn names(admin: &Admin, example: &Resource) -> Result<Vec<String>, Error> {
+    let code = example.type_code();
+    let response =
+        admin.ask(None, &ListConfigResourcesRequest { resource_types: vec![code] }).await?;
+    check(response.error_code, None)?;
+
+    let listed =
+        response.config_resources.into_iter().filter(|resource| resource.resource_type == code);
+    Ok(listed.map(|resource| resource.resource_name.to_string()).collect())
 }
 
 /// The effective values of `keys`, or of all options, in few requests. Topics that do not exist are left out.
@@ -264,7 +288,14 @@ pub async fn of_topics(
 fn read_topic(topic: &DescribeConfigsResult) -> BTreeMap<String, TopicOption> {
     let options = topic.configs.iter().map(read_setting).map(|setting| {
         let is_set = setting.source == Source::Topic;
-        (setting.name, TopicOption { value: setting.value.unwrap_or_default(), is_set })
+        (
+            setting.name,
+            TopicOption {
+                value: setting.value.unwrap_or_default(),
+                is_set,
+                source: setting.source,
+            },
+        )
     });
     options.cold_collect()
 }

@@ -143,6 +143,13 @@ impl Survey {
         cluster::active(&self.brokers).any(|id| id == node) && !self.unreachable.contains_key(&node)
     }
 
+    /// Whether it is a broker, a voter or an observer of the quorum.
+    pub fn has_node(&self, node: i32) -> bool {
+        let observers = self.quorum.iter().flat_map(|quorum| &quorum.state.observers);
+        self.brokers.iter().any(|broker| broker.id == node)
+            || observers.chain(self.voters()).any(|replica| replica.replica_id == node)
+    }
+
     fn is_down(&self, node: i32) -> bool {
         self.brokers.iter().any(|broker| broker.id == node) && !self.is_up(node)
     }

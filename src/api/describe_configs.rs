@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::admin::health::trouble::Report;
 use crate::api::{RequestContext, broker_loggers};
-use crate::client::store::status_request;
 use crate::config::alter::ResourceType;
 use crate::config::describe::{
     ConfigEntry, describe_broker, describe_cluster, describe_stored, describe_topic,
@@ -35,8 +35,8 @@ pub async fn handle<E: Env>(
     request: DescribeConfigsRequest,
     access: Access,
 ) -> DescribeConfigsResponse {
-    if request.resources == status_request(ctx.broker.node().0).resources {
-        return Box::pin(super::object_store::status(&ctx, access)).await;
+    if request.resources == Report::request(ctx.broker.node().0).resources {
+        return Box::pin(super::report::serve(&ctx, access)).await;
     }
 
     let image = ctx.broker.image();

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::groups::GroupOffsets;
-use crate::broker::Broker;
+use crate::admin::health::trouble::Report;
+use crate::broker::{Broker, trouble};
 use crate::coordinator::share::ShareKey;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -43,6 +44,7 @@ const SHARE_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// What a scrape needs from other nodes.
 pub(crate) struct Gathered {
+    report: Report,
     groups: GroupOffsets,
     remote_ends: BTreeMap<TopicIdPartition, i64>,
     shares: BTreeMap<ShareKey, Result<Progress, ErrorCode>>,
@@ -53,7 +55,13 @@ pub(crate) async fn gather<E: Env>(broker: &Arc<Broker<E>>) -> Gathered {
     let (groups, remote) = broker.cluster.env.offload(move || groups::collect(&own)).await;
     let shares = share_groups::progress(broker.queues(), groups.shares.keys().cloned().collect());
     let shares = broker.env().clock().timeout(SHARE_WAIT_MAX, shares).await.unwrap_or_default();
-    Gathered { groups, shares, remote_ends: log_ends::ask_ends(broker.queues(), remote).await }
+    let report = trouble::report(broker).await;
+    Gathered {
+        report,
+        groups,
+        shares,
+        remote_ends: log_ends::ask_ends(broker.queues(), remote).await,
+    }
 }
 
 /// Takes a while with many partitions. The series that `metrics.series.max` bounds come last, the least wanted at
@@ -68,6 +76,7 @@ pub(crate) fn write<E: Env>(
     let is_controller = broker.cluster.quorum.is_leader();
     let replicas = replicas::collect(broker, &image);
     node::write(broker, history, out);
+    node::write_trouble(&gathered.report, out);
     if !broker.cluster.quorum.disk().is_blocked() {
         broker.cluster.quorum.write_metrics(out);
     }

@@ -19,6 +19,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::net::{TlsClient, TlsServer};
 use crate::security::principal::Principal;
+use crate::security::tls::Validity;
 use crate::security::tls::settings::{ClientAuth, TlsSettings};
 use crate::security::tls::{Credentials, Reopened, TlsError};
 
@@ -134,7 +135,11 @@ impl NodeTls {
 
     /// When the certificate of each listener expires, in seconds since 1970.
     pub fn expiries(&self) -> Vec<(&str, i64)> {
-        let of = |tls: &ListenerTls| Some(tls.credentials.load().summary()?.expires_at);
+        self.validities().into_iter().map(|(name, validity)| (name, validity.not_after)).collect()
+    }
+
+    pub(super) fn validities(&self) -> Vec<(&str, Validity)> {
+        let of = |tls: &ListenerTls| tls.credentials.load().validity();
         self.listeners.iter().filter_map(|(name, tls)| Some((name.as_str(), of(tls)?))).collect()
     }
 

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
+use ottla::admin::cluster::{self, Partition};
+use ottla::admin::options::effect::TopicChange;
+use ottla::admin::options::{self, Resource, TopicOption};
+use ottla::admin::words::plural;
 use ottla::protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
 };
@@ -14,18 +18,14 @@ use ottla::protocol::wire::Text;
 use ottla::types::cold::ColdCollect;
 use serde::Serialize;
 
-use self::effect::Settings;
 use self::file::Wanted;
 use super::cluster::throttle;
-use super::config::batch::{self, TopicOption};
-use super::config::{self, Changes, Resource};
+use super::config::{self, Changes};
 use super::failure::Failure;
-use super::partitions::{self, Partition, plural};
 use super::progress;
-use super::refusal::{CHECK_FAILED, CONFLICT, Tally, check, error_of, failed, refused};
+use super::refusal::{CHECK_FAILED, CONFLICT, OrFail, Tally, check, error_of, failed, refused};
 use super::session::{Caution, Flags, Session};
 
-mod effect;
 mod file;
 
 const EXAMPLES: &str = "\
@@ -83,11 +83,12 @@ type Options = BTreeMap<String, TopicOption>;
 
 pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failure> {
     let (wanted, what) = (file::read(&arguments.file)?, "nothing applied");
-    let all = partitions::selected(&mut session.client, &[], what).await?;
+    let all = cluster::partitions(&session.admin, None).await.or_fail(what)?;
     let existing: BTreeMap<&str, &[Partition]> =
         all.chunk_by(|a, b| a.topic == b.topic).map(|it| (it[0].topic.as_str(), it)).cold_collect();
     let names = wanted.keys().map(String::as_str).filter(|name| existing.contains_key(name));
-    let options = batch::topic_options(&mut session.client, names, None).await?;
+    let options =
+        options::of_topics(&session.admin, &Vec::from_iter(names), None).await.or_fail(what)?;
     let mut steps = Vec::new();
     for (name, wanted) in &wanted {
         steps.push(match existing.get(name.as_str()).zip(options.get(name)) {
@@ -212,28 +213,13 @@ impl<'a> Step<'a> {
             step.options.0.insert(key.clone(), None);
             step.add_row("unset", key, Some(option.value.clone()), None);
         }
-        step.add_questions(options);
+        let change = TopicChange {
+            topic: name,
+            options: &step.options.0,
+            adds_partitions: step.grown.is_some(),
+        };
+        step.questions = change.questions(options);
         Ok(step)
-    }
-
-    fn add_questions(&mut self, options: &Options) {
-        let values = options.iter().map(|(key, option)| (key.as_str(), option.value.as_str()));
-        let before = Settings(values.cold_collect());
-        let mut after = Settings(before.0.clone());
-        for (key, value) in &self.options.0 {
-            if let Some(value) = value {
-                after.0.insert(key, value);
-            }
-        }
-
-        let name = self.name;
-        if before.keeps_more_than(&after) {
-            self.questions.push(format!("Let topic '{name}' delete records that it keeps now?"));
-        }
-        if self.grown.is_some() && after.is_compacted() {
-            self.questions
-                .push(format!("Send keys of the compacted topic '{name}' to other partitions?"));
-        }
     }
 
     async fn send(&self, session: &mut Session, validate_only: bool) -> Result<(), Failure> {
@@ -252,8 +238,13 @@ impl<'a> Step<'a> {
         match self.options.0.is_empty() {
             true => Ok(()),
             false => {
-                config::alter(session, &Resource::of_topic(self.name), &self.options, validate_only)
-                    .await
+                config::alter(
+                    session,
+                    &Resource::Topic(self.name.to_owned()),
+                    &self.options,
+                    validate_only,
+                )
+                .await
             }
         }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use clap::Subcommand;
+use ottla::admin::words::plural;
 use ottla::client::store::{PointOutcome, backup_now};
 use ottla::env::store::StoreError;
 use ottla::env::tokio::TokioEnv;
@@ -15,7 +16,6 @@ use serde_json::json;
 
 use self::source::{Points, Source, Store, Wanted};
 use super::failure::Failure;
-use super::partitions::plural;
 use super::refusal::{CHECK_FAILED, NO_ANSWER, NOT_ALLOWED, NOT_FOUND, failed};
 use super::session::{self, Flags, Session};
 use super::table::{Printer, size};

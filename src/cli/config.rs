@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
+use ottla::admin::options::{self, Resource, Source};
 use ottla::config::broker::BROKER_OPTIONS;
 use ottla::config::group::GROUP_OPTIONS;
 use ottla::config::option::find;
@@ -10,22 +11,13 @@ use ottla::config::suggest;
 use ottla::config::topic::TOPIC_OPTIONS;
 use ottla::config::unit::Unit;
 use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::describe_configs_request::{
-    DescribeConfigsRequest, DescribeConfigsResource,
-};
-use ottla::protocol::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use ottla::protocol::wire::Text;
-use ottla::types::NodeId;
 use serde::Serialize;
 
 use super::escape::quoted;
 use super::failure::Failure;
-use super::refusal::{error_of, failed, refused};
+use super::refusal::OrFail;
 use super::session::{Flags, Session};
 
-pub mod batch;
 mod offline;
 
 const EXAMPLES: &str = "\
@@ -56,7 +48,7 @@ enum Command {
     )]
     Get {
         #[command(flatten)]
-        resource: Resource,
+        resource: ResourceFlags,
         /// The options to show [default: all that are set]
         #[arg(value_name = "KEY")]
         names: Vec<String>,
@@ -68,7 +60,7 @@ enum Command {
     #[command(after_help = "Examples:\n  ottla config set --topic orders retention.ms=7d")]
     Set {
         #[command(flatten)]
-        resource: Resource,
+        resource: ResourceFlags,
         /// The options, by Kafka's names; times and sizes may have units, such as 7d or 1GiB
         #[arg(required = true, value_name = "KEY=VALUE")]
         assignments: Vec<String>,
@@ -92,7 +84,7 @@ enum Command {
     #[command(after_help = "Examples:\n  ottla config unset --topic orders retention.ms")]
     Unset {
         #[command(flatten)]
-        resource: Resource,
+        resource: ResourceFlags,
         /// The options to remove
         #[arg(required = true, value_name = "KEY")]
         names: Vec<String>,
@@ -103,9 +95,9 @@ enum Command {
 }
 
 /// The resource that the options belong to.
-#[derive(Args, Clone, Debug, Default)]
+#[derive(Args, Clone, Debug)]
 #[group(required = true, multiple = false)]
-pub struct Resource {
+struct ResourceFlags {
     /// The options of this topic
     #[arg(short, long, value_name = "TOPIC")]
     topic: Option<String>,
@@ -120,53 +112,11 @@ pub struct Resource {
     all_brokers: bool,
 }
 
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
-const GROUP: i8 = 32;
-
-impl Resource {
-    pub fn of_topic(name: &str) -> Resource {
-        Resource { topic: Some(name.to_owned()), ..Resource::default() }
-    }
-
-    pub fn of_broker(node: i32) -> Resource {
-        Resource { broker: Some(node), ..Resource::default() }
-    }
-
-    /// Type and name, as the protocol has them.
-    fn id(&self) -> (i8, Text) {
-        if let Some(group) = &self.group {
-            return (GROUP, Text::new(group));
-        }
-        match (&self.topic, self.broker) {
-            (Some(topic), _) => (TOPIC, Text::new(topic)),
-            (None, Some(node)) => (BROKER, Text::from(node.to_string())),
-            (None, None) => (BROKER, Text::default()),
-        }
-    }
-
-    fn what(&self) -> String {
-        if let Some(group) = &self.group {
-            return format!("group '{group}'");
-        }
-        match (&self.topic, self.broker) {
-            (Some(topic), _) => format!("topic '{topic}'"),
-            (None, Some(node)) => format!("broker {node}"),
-            (None, None) => "all brokers".to_owned(),
-        }
-    }
-
-    /// The broker to ask. Only a broker itself knows its own options; any broker can answer for everything
-    /// else.
-    async fn node(&self, session: &mut Session) -> Result<Option<NodeId>, Failure> {
-        let Some(node) = self.broker.map(NodeId) else { return Ok(None) };
-        let found = session.client.retry(async |client| client.describe_topics(Some(&[])).await);
-        found.await.map_err(failed("brokers cannot be found"))?;
-        if session.client.brokers().contains_key(&node) {
-            return Ok(Some(node));
-        }
-        let line = format!("broker {} is not active: see `ottla cluster describe`", node.0);
-        Err(Failure::Request { code: 3, line })
+impl ResourceFlags {
+    fn named(&self) -> Resource {
+        let topic = self.topic.clone().map(Resource::Topic);
+        let group = self.group.clone().map(Resource::Group);
+        topic.or(group).or(self.broker.map(Resource::Broker)).unwrap_or(Resource::AllBrokers)
     }
 }
 
@@ -194,17 +144,6 @@ impl Changes {
         let known = known.filter(|_| code == ErrorCode::InvalidConfig);
         known.map(|known| format!(" (did you mean {known}?)")).unwrap_or_default()
     }
-
-    fn configs(&self) -> Vec<AlterableConfig> {
-        const SET: i8 = 0;
-        const DELETE: i8 = 1;
-        let configs = self.0.iter().map(|(name, value)| AlterableConfig {
-            name: Text::new(name),
-            config_operation: if value.is_some() { SET } else { DELETE },
-            value: value.as_deref().map(Text::new),
-        });
-        configs.collect()
-    }
 }
 
 /// The number that brokers take for "7d" or "1GiB".
@@ -227,16 +166,16 @@ impl Arguments {
 
 pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failure> {
     match arguments.command {
-        Command::Get { resource, names, all } => get(session, &resource, &names, all).await,
+        Command::Get { resource, names, all } => get(session, &resource.named(), &names, all).await,
         Command::Check(check) => check.run(session).await,
         Command::Explain { names } => offline::explain(session, &names),
         Command::Set { resource, assignments, dry_run } => {
             let changes = Changes::parse(&assignments, &[])?;
-            alter(&mut session, &resource, &changes, dry_run).await
+            alter(&mut session, &resource.named(), &changes, dry_run).await
         }
         Command::Unset { resource, names, dry_run } => {
             let changes = Changes::parse(&[], &names)?;
-            alter(&mut session, &resource, &changes, dry_run).await
+            alter(&mut session, &resource.named(), &changes, dry_run).await
         }
     }
 }
@@ -251,69 +190,39 @@ struct ConfigRow {
     sensitive: bool,
 }
 
-const OF_TOPIC: i8 = 1;
-const DEFAULT: i8 = 5;
-
-fn source(source: i8) -> &'static str {
-    match source {
-        OF_TOPIC => "topic",
-        2 => "broker",
-        3 => "all brokers",
-        4 => "start of the broker",
-        DEFAULT => "default",
-        8 => "group",
-        _ => "other",
-    }
-}
-
 async fn get(
     mut session: Session,
     resource: &Resource,
     names: &[String],
     all: bool,
 ) -> Result<(), Failure> {
-    let what = format!("options of {} cannot be read", resource.what());
-    let node = resource.node(&mut session).await?;
-    let (resource_type, resource_name) = resource.id();
-    let keys = names.iter().map(|name| Text::new(name)).collect();
-    let requested = DescribeConfigsResource {
-        resource_type,
-        resource_name,
-        configuration_keys: (!names.is_empty()).then_some(keys),
-    };
-    let request =
-        DescribeConfigsRequest { resources: vec![requested], ..DescribeConfigsRequest::default() };
-    let response = session.client.retry(async |client| client.call(node, &request).await).await;
-    let response = response.map_err(failed(&what))?;
-    let mut rows = Vec::new();
-    for described in response.results {
-        if let Some(code) = error_of(described.error_code) {
-            return Err(refused(&what, code, described.error_message.as_ref()));
-        }
-        let is_set = |source: i8| match resource_type {
-            TOPIC => source == OF_TOPIC,
-            _ => source != DEFAULT,
-        };
-        let shown = described.configs.into_iter();
-        let shown = shown.filter(|config| all || !names.is_empty() || is_set(config.config_source));
-        rows.extend(shown.map(|config| ConfigRow {
-            name: config.name.as_str().to_owned(),
-            value: config.value.map(|value| value.as_str().to_owned()),
-            source: source(config.config_source),
-            read_only: config.read_only,
-            sensitive: config.is_sensitive,
-        }));
-    }
+    let keys = Vec::from_iter(names.iter().map(String::as_str));
+    let described =
+        options::describe(&session.admin, resource, (!keys.is_empty()).then_some(&keys[..])).await;
+    let mut settings = described.or_fail(&format!("options of {resource} cannot be read"))?;
+    settings.retain(|setting| match resource {
+        _ if all || !names.is_empty() => true,
+        Resource::Topic(_) => setting.source == Source::Topic,
+        _ => setting.source != Source::Default,
+    });
+
+    let rows = Vec::from_iter(settings.into_iter().map(|setting| ConfigRow {
+        name: setting.name,
+        value: setting.value,
+        source: setting.source.name(),
+        read_only: setting.is_read_only,
+        sensitive: setting.is_sensitive,
+    }));
     let unknown = names.iter().find(|name| rows.iter().all(|row| row.name != **name));
     session.output.rows(&["name", "value", "source"], &rows)?;
     match unknown {
         None => Ok(()),
         Some(name) => Err(Failure::Request {
             code: 3,
-            line: match resource_type {
+            line: match resource {
                 // Brokers describe only the options that a group has set.
-                GROUP => format!("{} does not set {name}", resource.what()),
-                _ => format!("{} has no option {name}", resource.what()),
+                Resource::Group(_) => format!("{resource} does not set {name}"),
+                _ => format!("{resource} has no option {name}"),
             },
         }),
     }
@@ -325,17 +234,11 @@ pub async fn alter(
     changes: &Changes,
     dry_run: bool,
 ) -> Result<(), Failure> {
-    let what = format!("options of {} not changed", resource.what());
-    let node = resource.node(session).await?;
-    let (resource_type, resource_name) = resource.id();
-    let changed = AlterConfigsResource { resource_type, resource_name, configs: changes.configs() };
-    let request =
-        IncrementalAlterConfigsRequest { resources: vec![changed], validate_only: dry_run };
-    let response = session.client.call(node, &request).await.map_err(failed(&what))?;
-    let refusal = response.responses.iter().find_map(|result| {
-        Some(refused(&what, error_of(result.error_code)?, result.error_message.as_ref()))
-    });
-    refusal.map_or(Ok(()), Err)
+    let altered = match dry_run {
+        true => options::validate(&session.admin, resource, &changes.0).await,
+        false => options::alter(&session.admin, resource, &changes.0).await,
+    };
+    altered.or_fail(&format!("options of {resource} not changed"))
 }
 
 #[cfg(test)]

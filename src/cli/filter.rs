@@ -2,11 +2,11 @@
 
 use std::sync::LazyLock;
 
+use ottla::admin::words::plural;
 use ottla::client::consumer::ConsumedRecord;
 use ottla::search::{Candidate, Query, Skip, TooCostly, Verdict};
 
 use super::output;
-use super::partitions::plural;
 use super::position::now_ms;
 
 pub const HELP: &str = r#"Filters (words, or CEL):

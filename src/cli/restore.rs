@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use clap::Args;
+use ottla::admin::words::plural;
 use ottla::config::builder::StartupConfig;
 use ottla::config::store::RETENTION_PAUSED;
 use ottla::env::tokio::TokioEnv;
@@ -19,7 +20,6 @@ use self::missing::{fail_if_any, missing_records, with_remedy, without_backup};
 use super::backup::name_of;
 use super::backup::source::{Source, Wanted};
 use super::failure::Failure;
-use super::partitions::plural;
 use super::progress;
 use super::refusal::CONFLICT;
 use super::session::{self, Flags};

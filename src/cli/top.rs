@@ -1,27 +1,29 @@
 //! `ottla top`: the health of a cluster, its busiest topics and the lag of its groups, again and again.
 //!
-//! It uses Kafka's protocol alone. Rates are the growth of the logs between two looks.
+//! Rates are the growth of the logs between two looks.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
+use ottla::admin::cluster::PartitionId;
+use ottla::admin::disks::LogDirs;
+use ottla::admin::health::Health;
+use ottla::admin::survey::Survey;
+use ottla::admin::{Admin, offsets};
+use ottla::client::fetch::LATEST;
+use ottla::client::offsets::Isolation;
 use ottla::config::unit::duration;
 use ottla::types::cold::{ColdCollect, ColdSort};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
-use super::cluster::health;
 use super::escape::visible;
 use super::failure::Failure;
-use super::fanout::Fanout;
 use super::group::lag;
-use super::log_dirs::LogDirs;
-use super::partitions::{self, PartitionId};
-use super::refusal::{NO_ANSWER, failed};
+use super::refusal::{NO_ANSWER, OrFail};
 use super::session::{Flags, Session};
-use super::survey::Survey;
 use super::table::Printer;
 
 #[derive(Args, Clone, Debug)]
@@ -40,10 +42,13 @@ pub struct Arguments {
     rows: usize,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Screen {
     summary: String,
     problems: Vec<String>,
+    /// What was not checked.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     topics: Vec<Topic>,
     groups: Vec<Group>,
 }
@@ -71,22 +76,19 @@ struct Look {
 }
 
 pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failure> {
-    let (fanout, mut shown) = (&mut Fanout::default(), 0);
-    let (mut before, _) = look(&mut session, fanout).await?;
+    let mut shown = 0;
+    let (mut before, _) = look(&session.admin).await?;
     let mut next = Instant::now();
     while arguments.count.is_none_or(|count| shown < count) {
         next = (next + arguments.interval).max(Instant::now());
         sleep_until(next).await;
-        let mut screen = match look(&mut session, fanout).await {
+        let mut screen = match look(&session.admin).await {
             Ok((now, screen)) => {
                 Screen { topics: topics(&std::mem::replace(&mut before, now), &before), ..screen }
             }
-            Err(failure) if failure.code() == NO_ANSWER && arguments.count.is_none() => Screen {
-                summary: failure.to_string(),
-                problems: vec![],
-                topics: vec![],
-                groups: vec![],
-            },
+            Err(failure) if failure.code() == NO_ANSWER && arguments.count.is_none() => {
+                Screen { summary: failure.to_string(), ..Screen::default() }
+            }
             Err(failure) => return Err(failure),
         };
         screen.topics.truncate(arguments.rows);
@@ -98,29 +100,34 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
 }
 
 /// The screen has no topics yet.
-async fn look(session: &mut Session, fanout: &mut Fanout) -> Result<(Look, Screen), Failure> {
-    let (what, client) = ("the cluster cannot be watched", &mut session.client);
-    let survey = Survey::take(client, fanout, session.timeout).await.map_err(failed(what))?;
-    let (described, ranges) = client.describe_with_ranges(None).await.map_err(failed(what))?;
-    let (at, all) = (Instant::now(), partitions::of_topics(&described));
-    let dirs = LogDirs::describe(fanout, client, survey.up(), session.timeout).await;
-    let logs = all.iter().map(|it| {
-        let range = ranges.known.get(&(it.topic.clone(), it.index as u32));
-        (it.id(), [range.map(|range| range.end.0 as u64), dirs.size(&it.id())])
+async fn look(admin: &Admin) -> Result<(Look, Screen), Failure> {
+    let what = "the cluster cannot be watched";
+    let survey = Survey::take(admin).await.or_fail(what)?;
+    let health = Health::check(admin, survey).await.or_fail(what)?;
+
+    let mut leaders = offsets::by_leader(&health.partitions);
+    leaders.retain(|&leader, _| health.survey.is_up(leader));
+    let ends = offsets::list(admin, &leaders, LATEST, Isolation::ReadUncommitted).await.offsets;
+    let at = Instant::now();
+    let dirs = LogDirs::describe(admin, &Vec::from_iter(health.survey.up()), None).await;
+    let logs = health.partitions.iter().map(|partition| {
+        let end = ends.get(&partition.id()).map(|&end| end as u64);
+        (partition.id(), [end, dirs.size(&partition.id())])
     });
-    let mut problems: Vec<_> =
-        health::problems(&survey, &all).into_iter().map(|it| it.detail).collect();
-    let (groups, tally) = lag::measure_all(client, &[]).await?;
-    problems.extend(tally.finish().err().map(|failure| failure.to_string()));
-    let groups =
-        groups.into_iter().map(|it| Group { lag: it.total(), group: it.name, state: it.state });
-    let mut groups: Vec<Group> = groups.collect();
+    let look = Look { at, logs: logs.cold_collect() };
+
+    let (lags, tally) = lag::measure_all(admin, &[]).await?;
+    let mut groups = Vec::from_iter(lags.into_iter().map(|measured| Group {
+        lag: measured.total(),
+        state: measured.group.state.to_string(),
+        group: measured.group.name,
+    }));
     groups.cold_sort_by_key(|group| Reverse(group.lag.unwrap_or(i64::MAX)));
-    let summary = health::summary(&survey, all.len());
-    Ok((
-        Look { at, logs: logs.cold_collect() },
-        Screen { summary, problems, topics: vec![], groups },
-    ))
+
+    let summary = health.summary();
+    let mut problems = Vec::from_iter(health.troubles.into_iter().map(|trouble| trouble.detail));
+    problems.extend(tally.finish().err().map(|failure| failure.to_string()));
+    Ok((look, Screen { summary, problems, warnings: health.warnings, topics: vec![], groups }))
 }
 
 /// The busiest first.
@@ -156,6 +163,7 @@ fn print(output: &mut Printer, screen: &Screen) -> Result<(), Failure> {
     [&screen.summary]
         .into_iter()
         .chain(&screen.problems)
+        .chain(&screen.warnings)
         .try_for_each(|it| output.text(&visible(it)))?;
     output.text("")?;
     let columns = ["topic", "partitions", "records_per_second", "per_second_bytes", "size_bytes"];

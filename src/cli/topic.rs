@@ -1,6 +1,9 @@
 //! `ottla topic`: what `kafka-topics` does.
 
 use clap::{Args, Subcommand};
+use ottla::admin::cluster::{self, Partition};
+use ottla::admin::health::Adding;
+use ottla::admin::options::Resource;
 use ottla::client::offsets::LogRanges;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::create_partitions_request::{
@@ -10,17 +13,16 @@ use ottla::protocol::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use ottla::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use ottla::protocol::messages::metadata_response::{
-    MetadataResponsePartition, MetadataResponseTopic,
-};
+use ottla::protocol::messages::metadata_response::MetadataResponseTopic;
 use ottla::protocol::wire::Text;
 use ottla::types::cold::ColdSort;
 use serde::Serialize;
+use std::slice;
 
-use super::config::{self, Changes, Resource};
+use super::config::{self, Changes};
 use super::failure::Failure;
 use super::output;
-use super::refusal::{CHECK_FAILED, Tally, error_of, failed, refused};
+use super::refusal::{CHECK_FAILED, OrFail, Tally, error_of, failed, refused};
 use super::session::{Flags, Session};
 
 mod records;
@@ -123,7 +125,7 @@ struct Describe {
     /// Include the internal topics, such as __consumer_offsets
     #[arg(long)]
     internal: bool,
-    /// Only partitions whose ISR lacks a replica, also of internal topics
+    /// Only partitions whose ISR lacks a replica that no move is adding, also of internal topics
     #[arg(long, alias = "under-replicated-partitions")]
     under_replicated: bool,
     /// Only partitions without a leader, also of internal topics
@@ -258,21 +260,26 @@ struct ListedTopic {
 }
 
 async fn list(mut session: Session, internal: bool) -> Result<(), Failure> {
-    let found = session.client.retry(async |client| client.describe_topics(None).await).await;
-    let found = found.map_err(failed("topics cannot be listed"))?;
+    let found =
+        cluster::metadata(&session.admin, None).await.or_fail("topics cannot be listed")?.topics;
+    let adding = Adding::list(&session.admin, &cluster::of_topics(&found)).await;
     let shown = found.iter().filter(|topic| internal || !topic.is_internal);
     let mut rows: Vec<ListedTopic> = shown
         .map(|topic| {
-            let count = |is: fn(&MetadataResponsePartition) -> bool| {
-                topic.partitions.iter().filter(|partition| is(partition)).count()
-            };
+            let partitions = cluster::of_topics(slice::from_ref(topic));
             let replicas = topic.partitions.iter().map(|partition| partition.replica_nodes.len());
             ListedTopic {
                 topic: name_of(topic),
                 partitions: topic.partitions.len(),
                 replication_factor: replicas.max().unwrap_or(0),
-                under_replicated: count(is_under_replicated),
-                unavailable: count(is_unavailable),
+                under_replicated: partitions
+                    .iter()
+                    .filter(|partition| adding.is_under_replicated(partition))
+                    .count(),
+                unavailable: partitions
+                    .iter()
+                    .filter(|partition| partition.leader.is_none())
+                    .count(),
                 internal: topic.is_internal,
             }
         })
@@ -284,14 +291,6 @@ async fn list(mut session: Session, internal: bool) -> Result<(), Failure> {
 
 fn name_of(topic: &MetadataResponseTopic) -> String {
     topic.name.as_ref().map_or_else(|| topic.topic_id.to_string(), |name| name.as_str().to_owned())
-}
-
-fn is_under_replicated(partition: &MetadataResponsePartition) -> bool {
-    partition.isr_nodes.len() < partition.replica_nodes.len()
-}
-
-fn is_unavailable(partition: &MetadataResponsePartition) -> bool {
-    partition.leader_id < 0
 }
 
 #[derive(Serialize)]
@@ -315,6 +314,10 @@ impl Describe {
         let found = session.client.describe_with_ranges(names).await;
         let (mut found, ranges) = found.map_err(failed("topics cannot be described"))?;
         found.cold_sort_by_key(name_of);
+        let adding = match self.under_replicated {
+            true => Adding::list(&session.admin, &cluster::of_topics(&found)).await,
+            false => Adding::default(),
+        };
         // A search for trouble must not hide it: a rolling restart waits for these topics, too.
         let shows_internal =
             names.is_some() || self.internal || self.under_replicated || self.unavailable;
@@ -327,7 +330,7 @@ impl Describe {
             }
             tally.add(Ok(()));
             if shows_internal || !topic.is_internal {
-                rows.extend(self.partitions(topic, &ranges));
+                rows.extend(self.partitions(topic, &ranges, &adding));
             }
         }
         let columns =
@@ -356,12 +359,14 @@ impl Describe {
         &self,
         topic: &MetadataResponseTopic,
         ranges: &LogRanges,
+        adding: &Adding,
     ) -> Vec<DescribedPartition> {
-        let is_wanted = |partition: &&MetadataResponsePartition| {
-            (!self.under_replicated || is_under_replicated(partition))
-                && (!self.unavailable || is_unavailable(partition))
+        let is_wanted = |partition: &Partition| {
+            (!self.under_replicated || adding.is_under_replicated(partition))
+                && (!self.unavailable || partition.leader.is_none())
         };
-        let rows = topic.partitions.iter().filter(is_wanted).map(|partition| {
+        let both = topic.partitions.iter().zip(cluster::of_topics(slice::from_ref(topic)));
+        let rows = both.filter(|(_, read)| is_wanted(read)).map(|(partition, _)| {
             let range = ranges.known.get(&(name_of(topic), partition.partition_index as u32));
             DescribedPartition {
                 topic: name_of(topic),
@@ -394,7 +399,7 @@ impl Alter {
             tally.add(self.grow(&mut session, count).await);
         }
         if !changes.0.is_empty() {
-            let topic = Resource::of_topic(&self.name);
+            let topic = Resource::Topic(self.name.clone());
             tally.add(config::alter(&mut session, &topic, &changes, self.dry_run).await);
         }
         tally.finish()

@@ -7,23 +7,20 @@ use std::time::Duration;
 
 use super::problem::{Outcome, Problem, check, only};
 use super::{Backend, Boxed};
-use crate::admin::{Admin, Error, Limits, Transport, join_all};
+use crate::admin::{Admin, Error, Limits, Transport, cluster, join_all, offsets};
 use crate::api::console::{Answer, CLIENT_ID, Call};
 use crate::api::table::Api;
 use crate::client::CallError;
 use crate::client::any_request::{AnyRequest, AnyResponse};
 use crate::client::envelope::Caller;
+use crate::client::offsets::Isolation;
 use crate::protocol::api::ApiKey;
-use crate::protocol::messages::list_offsets_request::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
-use crate::protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use crate::protocol::messages::metadata_response::{MetadataResponse, MetadataResponseTopic};
 use crate::protocol::wire::{Request, Text};
 use crate::security::budget::Spender;
 use crate::security::principal::Principal;
 use crate::types::Instant;
-use crate::types::cold::ColdSort;
+use crate::types::cold::ColdCollect;
 
 /// A page does without a broker that takes longer.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
@@ -149,21 +146,12 @@ impl Cluster {
 
     /// Without `names`, all topics that the user may see.
     pub async fn metadata(&self, names: Option<Vec<Text>>) -> Outcome<MetadataResponse> {
-        let topic = |name| MetadataRequestTopic { name: Some(name), ..Default::default() };
-        let topics = names.map(|names| names.into_iter().map(topic).collect());
-        let request =
-            MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
-        let mut response = self.call(None, &request).await?;
-        response.topics.cold_sort_by(|one, other| one.name.cmp(&other.name));
-        response
-            .topics
-            .iter_mut()
-            .for_each(|it| it.partitions.cold_sort_by_key(|it| it.partition_index));
-        Ok(response)
+        let names = names.map(|names| Vec::from_iter(names.iter().map(Text::to_string)));
+        Ok(cluster::metadata(&self.admin(), names.as_deref()).await?)
     }
 
     pub async fn brokers(&self) -> Outcome<Vec<i32>> {
-        Ok(self.metadata(Some(vec![])).await?.brokers.iter().map(|it| it.node_id).collect())
+        Ok(cluster::active_ids(&self.admin()).await?)
     }
 
     pub async fn topic(&self, name: &str) -> Outcome<MetadataResponseTopic> {
@@ -179,35 +167,18 @@ impl Cluster {
         timestamp: i64,
         read_committed: bool,
     ) -> BTreeMap<Place, i64> {
-        let partition = |partition_index| ListOffsetsPartition {
-            partition_index,
-            current_leader_epoch: -1,
-            timestamp,
-        };
-        let requests = by_leader(leaders).into_iter().map(|(leader, topics)| {
-            let topics = topics.into_iter().map(|(name, indexes)| ListOffsetsTopic {
-                name,
-                partitions: indexes.into_iter().map(partition).collect(),
-            });
-            let (topics, isolation_level) = (topics.collect(), read_committed.into());
-            (
-                leader,
-                ListOffsetsRequest {
-                    replica_id: -1,
-                    isolation_level,
-                    topics,
-                    ..Default::default()
-                },
-            )
-        });
-        let mut offsets = BTreeMap::new();
-        for topic in
-            self.call_each(Vec::from_iter(requests)).await.into_iter().flat_map(|it| it.1.topics)
-        {
-            let known = topic.partitions.iter().filter(|it| it.error_code == 0);
-            offsets.extend(known.map(|it| ((topic.name.clone(), it.partition_index), it.offset)));
+        let mut led = offsets::ByLeader::new();
+        for ((topic, index), leader) in leaders.iter().filter(|(_, leader)| **leader >= 0) {
+            led.entry(*leader).or_default().push((topic.to_string(), *index));
         }
-        offsets
+
+        let isolation =
+            if read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
+        let found = offsets::list(&self.admin(), &led, timestamp, isolation).await.offsets;
+        found
+            .into_iter()
+            .map(|((topic, index), offset)| ((Text::from(topic), index), offset))
+            .cold_collect()
     }
 }
 

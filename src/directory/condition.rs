@@ -17,6 +17,8 @@ pub(crate) struct DiskCondition {
     pub syncs: RunningCalls,
     pub appends: RunningCalls,
     was_full: AtomicBool,
+    /// It has been full since it was last healthy.
+    is_full: AtomicBool,
     is_blocked: AtomicBool,
     /// It has been full, or a call has hung, since it was last healthy.
     is_stalled: AtomicBool,
@@ -82,6 +84,14 @@ impl DiskCondition {
 
     pub fn health(&self) -> Health {
         self.state.borrow().0
+    }
+
+    pub fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Ordering::Relaxed);
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
     }
 
     pub fn set_stalled(&self, is_stalled: bool) {

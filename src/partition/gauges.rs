@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::State;
 use super::list_offsets::ListOffsetsParams;
 use crate::env::Env;
-use crate::types::{LeaderEpoch, Offset};
+use crate::env::clock::Clock;
+use crate::types::{Instant, LeaderEpoch, Offset};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gauges {
@@ -19,9 +20,28 @@ pub struct Gauges {
     pub min_isr: i32,
     /// Set if this replica leads in this epoch, and may tell consumers its high watermark.
     pub(crate) listed_in: Option<LeaderEpoch>,
+    pub(crate) unstable: Option<Unstable>,
+}
+
+/// A transaction holds the last stable offset below the high watermark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Unstable {
+    pub from: Offset,
+    /// When the last stable offset stopped there, or this replica was opened.
+    pub since: Instant,
 }
 
 impl<E: Env> State<E> {
+    /// To be called when the high watermark has moved.
+    pub(super) fn track_unstable(&mut self, high_watermark: Offset) {
+        let from = self.log.last_stable_offset(high_watermark);
+        if from >= high_watermark {
+            self.unstable = None;
+        } else if self.unstable.is_none_or(|known| known.from != from) {
+            self.unstable = Some(Unstable { from, since: self.log.env().clock().now() });
+        }
+    }
+
     pub(super) fn gauges(&self) -> Gauges {
         let consumer = ListOffsetsParams {
             current_epoch: LeaderEpoch(-1),
@@ -30,7 +50,11 @@ impl<E: Env> State<E> {
             read_committed: false,
         };
         let is_listable = self.last_fetchable_offset(consumer).is_ok();
+        // A truncation, or a deletion of records, may have changed it since the high watermark moved.
+        let from = self.log.last_stable_offset(self.replica.high_watermark());
+        let unstable = self.unstable.filter(|_| from < self.replica.high_watermark());
         Gauges {
+            unstable: unstable.map(|known| Unstable { from, ..known }),
             start: self.known_start().unwrap_or(self.log.start()),
             high_watermark: self.replica.high_watermark(),
             end: self.log.end(),

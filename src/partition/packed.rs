@@ -168,6 +168,8 @@ impl<E: Env> Partition<E> {
             last_append_time_ms,
             damage_reported,
             remote,
+            // The gauges have it.
+            unstable: _,
         } = state
         else {
             return None;
@@ -196,7 +198,7 @@ impl<E: Env> Partition<E> {
 
     fn unpack(&self, packed: &mut PackedState<E>) -> State<E> {
         let mut from = Unpacker(&packed.bytes);
-        let _: Gauges = from.take();
+        let gauges: Gauges = from.take();
         let state = State {
             log: Log::unpack(&self.env, self.flusher.directory(), &mut from),
             replica: from.take(),
@@ -208,6 +210,7 @@ impl<E: Env> Partition<E> {
             last_append_time_ms: from.take(),
             damage_reported: from.take(),
             remote: from.take(),
+            unstable: gauges.unstable,
             waiters: std::mem::take(&mut packed.waiters),
             config: packed.config.clone(),
             changes: Some(packed.changes.clone()),

@@ -86,6 +86,13 @@ pub struct Summary {
     pub expires_at: i64,
 }
 
+/// Of a certificate, in seconds since 1970.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Validity {
+    pub not_before: i64,
+    pub not_after: i64,
+}
+
 impl Credentials {
     /// Takes some milliseconds for each encrypted store.
     pub fn open(settings: TlsSettings, read: ReadFile<'_>) -> Result<Credentials, TlsError> {
@@ -172,6 +179,16 @@ impl Credentials {
         };
         config.resumption = Resumption::disabled();
         config
+    }
+
+    /// That of the node's own certificate.
+    pub(crate) fn validity(&self) -> Option<Validity> {
+        let leaf = Certificate::parse(self.own.as_ref()?.cert.first()?)?;
+        let times = &leaf.x509.validity;
+        Some(Validity {
+            not_before: times.not_before.timestamp(),
+            not_after: times.not_after.timestamp(),
+        })
     }
 
     pub fn summary(&self) -> Option<Summary> {

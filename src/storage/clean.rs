@@ -47,12 +47,14 @@ const FAILURES_PER_WARNING: u32 = 3;
 struct LastCleanings {
     failures: u32,
     retry_at: Instant,
+    /// The last failure is final, or one of several in a row.
+    is_failing: bool,
     /// Tombstones or markers were kept beyond their time, for a replica that was out of sync.
     has_kept_expired: bool,
 }
 
 /// Only logs with something to remember are here. A replica that is moved or replaced starts without an entry.
-struct History<E: Env>(Mutex<Entries<E>>);
+pub(super) struct History<E: Env>(Mutex<Entries<E>>);
 
 type Entries<E> = BTreeMap<TopicIdPartition, (Weak<Partition<E>>, LastCleanings)>;
 
@@ -87,7 +89,10 @@ impl LastCleanings {
 
 impl<E: Env> Storage<E> {
     pub(super) async fn clean_logs_periodically(self: Arc<Self>, directory: Arc<LogDirectory<E>>) {
-        let (history, mut warning) = (History(Mutex::default()), RetryWarning::default());
+        let history = Arc::new(History(Mutex::default()));
+        self.cleanings().push(history.clone());
+
+        let mut warning = RetryWarning::default();
         let mut has_cleaned = false;
         loop {
             if !has_cleaned {
@@ -150,6 +155,29 @@ impl<E: Env> Storage<E> {
         .await
     }
 
+    /// The names of the compacted partitions whose cleaning fails.
+    pub fn uncleanable(&self) -> Vec<String> {
+        let mut failing: Vec<Arc<Partition<E>>> = Vec::new();
+        for history in self.cleanings().iter() {
+            let entries = history.entries();
+            failing.extend(
+                entries
+                    .values()
+                    .filter(|(_, last)| last.is_failing)
+                    .filter_map(|(partition, _)| partition.upgrade()),
+            );
+        }
+
+        if self.may_wait_for_locks() {
+            failing.retain(|partition| partition.peek_config().cleanup_policy.compact);
+        }
+        failing.iter().map(|partition| partition.to_string()).collect()
+    }
+
+    fn cleanings(&self) -> MutexGuard<'_, Vec<Arc<History<E>>>> {
+        self.cleanings.lock().expect("nothing panics while it holds the histories")
+    }
+
     fn cleaner_backoff(&self) -> Duration {
         Duration::from_millis(self.settings().config.log_cleaner_backoff_ms.max(1) as u64)
     }
@@ -200,6 +228,11 @@ impl<E: Env> Storage<E> {
         }
         let is_forced = last.has_kept_expired && self.absent_replicas(id).is_empty();
         match partition.find_dirty_log(is_forced).await {
+            // Retention or a truncation has removed what could not be cleaned.
+            Ok(None) if last.is_failing => {
+                history.set(partition, LastCleanings { is_failing: false, ..last });
+                None
+            }
             Ok(dirty) => dirty,
             Err(error) => {
                 self.on_cleaning_failed(partition, &error, self.cleaner_backoff(), history);
@@ -270,6 +303,7 @@ impl<E: Env> Storage<E> {
             warn!(%partition, %error, failures = last.failures,
                 "compaction keeps failing, so the log grows");
         }
+        last.is_failing = pause == Duration::MAX || last.failures >= FAILURES_PER_WARNING;
         history.set(partition, last);
     }
 

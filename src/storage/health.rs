@@ -28,6 +28,20 @@ impl<E: Env> Storage<E> {
             || self.is_metadata_stalled.load(Ordering::Relaxed)
     }
 
+    /// Whether records find no space in `directory`, or are about to. It may ask the file system.
+    pub fn is_full(&self, directory: &LogDirectory<E>) -> bool {
+        let reserve = directory.flusher.reserve();
+        let may_hang = directory.flusher.waiting_for() >= SLOW;
+        directory.condition().is_full()
+            || !reserve.is_intact()
+            || !(may_hang || reserve.has_free_space())
+    }
+
+    /// A write to a disk that hangs may hold the lock of its partition.
+    pub fn may_wait_for_locks(&self) -> bool {
+        self.directories.iter().all(|directory| directory.flusher.waiting_for() < SLOW)
+    }
+
     /// Whether `directory` has trouble, and may still take records.
     pub fn is_suspect(&self, directory: &LogDirectory<E>) -> bool {
         match directory.condition().health() {
@@ -78,6 +92,7 @@ impl<E: Env> Storage<E> {
             let before = condition.health();
             is_full = condition.take_full() || (is_full && !has_room(&directory));
             let health = tracker.on_sample(waiting, is_full, limit, clock.now());
+            condition.set_full((is_full || condition.is_full()) && health != Health::Healthy);
             let is_stalled = is_full || waiting >= HANGING || condition.is_stalled();
             condition.set_stalled(is_stalled && health != Health::Healthy);
             let is_slow = !limit.is_zero()

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::visibility::{self, Visibility};
-use super::{COORDINATORS, describe};
+use super::{COORDINATORS, describe, read_list};
 use crate::admin::cluster::{self, Partition, by_topic};
 use crate::admin::offsets::{self, ByLeader};
 use crate::admin::{Admin, Error, check, only};

@@ -1,6 +1,7 @@
 //! The metrics of the process, its requests, its disks and its certificates.
 
 use super::History;
+use crate::admin::health::trouble::{self, Report};
 use crate::broker::Broker;
 use crate::directory::LogDirectory;
 use crate::directory::health::SLOW;
@@ -75,6 +76,25 @@ pub(super) fn write<E: Env>(broker: &Broker<E>, history: &mut History, out: &mut
     write_directories(broker, history, out);
 }
 
+pub(super) fn write_trouble(report: &Report, out: &mut Exposition) {
+    let help = "Lasting trouble of this node, as `ottla cluster health` lists it: the affected directories, partitions or listeners.";
+    out.family("ottla_trouble", Kind::Gauge, help);
+    for kind in trouble::Kind::OF_BROKERS {
+        out.sample(&Labels::new().with("kind", &kind.name()), report.count(kind));
+    }
+
+    out.gauge(
+        "kafka_server_replicamanager_partitionswithlatetransactionscount",
+        "Led partitions with a transaction that is open beyond transaction.max.timeout.ms.",
+        report.count(trouble::Kind::TransactionBlocked),
+    );
+    out.gauge(
+        "kafka_log_logcleanermanager_uncleanable_partitions_count",
+        "Replicas whose compaction fails.",
+        report.count(trouble::Kind::CompactionFailing),
+    );
+}
+
 fn write_usage(usage: &Usage, idle: f64, out: &mut Exposition) {
     out.counter("process_cpu_seconds_total", "User and system time.", usage.cpu.as_secs_f64());
     for (name, help, value) in [
@@ -146,7 +166,7 @@ fn write_directories<E: Env>(broker: &Broker<E>, history: &mut History, out: &mu
     let help = "1 while its replicas hand over, because a disk is full, slow or hangs.";
     gauge("ottla_disk_impaired", help, &|it| Some(broker.storage.is_impaired(it).into()));
     let help = "0 while the disk is so full that records are refused.";
-    gauge("ottla_disk_reserve_intact", help, &|it| Some(it.flusher.reserve().is_intact().into()));
+    gauge("ottla_disk_reserve_intact", help, &|it| Some((!broker.storage.is_full(it)).into()));
     let space = |it: &LogDirectory<E>| broker.cluster.env.disk().space(it.files.path()).ok();
     gauge("ottla_disk_usable_bytes", "Free space.", &|it| Some(space(it)?.usable_bytes.into()));
     gauge("ottla_disk_total_bytes", "The size of the disk.", &|it| {

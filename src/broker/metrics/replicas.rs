@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use crate::admin::health;
 use crate::broker::Broker;
-use crate::directory::health::SLOW;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::PartitionRegistration;
@@ -27,7 +27,7 @@ type Family = (&'static str, &'static str, fn(&Replica) -> Option<i64>);
 
 /// As in Kafka, a follower has 0 for what only a leader knows.
 #[rustfmt::skip]
-const FAMILIES: [Family; 11] = [
+const FAMILIES: [Family; 12] = [
     ("kafka_topic_partition_current_offset", "The high watermark.", |it| it.leads.then_some(it.gauges.high_watermark.0)),
     ("kafka_topic_partition_oldest_offset", "The log start offset.", |it| it.leads.then_some(it.gauges.start.0)),
     ("kafka_log_log_size", "Bytes of the log.", |it| it.gauges.size_bytes.map(|bytes| bytes as i64)),
@@ -36,6 +36,7 @@ const FAMILIES: [Family; 11] = [
     ("kafka_cluster_partition_underreplicated", "1 if the ISR lacks a replica.", |it| Some(it.is_under_replicated().into())),
     ("kafka_cluster_partition_replicascount", "Replicas.", |it| Some(it.of_leader(it.registration.replicas.len()))),
     ("kafka_cluster_partition_insyncreplicascount", "The size of the ISR.", |it| Some(it.of_leader(it.registration.isr.len()))),
+    ("kafka_cluster_partition_laststableoffsetlag", "Offsets that open transactions keep from read_committed consumers.", |it| Some(it.unstable_offsets())),
     ("kafka_log_log_logendoffset", "The end of the log.", |it| Some(it.gauges.end.0)),
     ("kafka_log_log_logstartoffset", "The start of the log.", |it| Some(it.gauges.start.0)),
     ("kafka_log_log_numlogsegments", "Segments of the log.", |it| Some(it.gauges.segments as i64)),
@@ -44,6 +45,10 @@ const FAMILIES: [Family; 11] = [
 impl Replica {
     fn of_leader(&self, count: usize) -> i64 {
         if self.leads { count as i64 } else { 0 }
+    }
+
+    fn unstable_offsets(&self) -> i64 {
+        self.gauges.unstable.map_or(0, |unstable| self.gauges.high_watermark.0 - unstable.from.0)
     }
 
     fn min_isr(&self) -> usize {
@@ -63,9 +68,12 @@ impl Replica {
     }
 }
 
-/// Replicas that a reassignment still adds do not count.
 pub(super) fn is_under_replicated(partition: &PartitionRegistration) -> bool {
-    partition.isr.len() + partition.adding_replicas.len() < partition.replicas.len()
+    health::is_under_replicated(
+        partition.replicas.len(),
+        partition.isr.len(),
+        partition.adding_replicas.len(),
+    )
 }
 
 pub(super) fn partition_labels(topic: &str, index: i32) -> Labels {
@@ -74,8 +82,7 @@ pub(super) fn partition_labels(topic: &str, index: i32) -> Labels {
 
 /// In the order of their ids.
 pub(super) fn collect<E: Env>(broker: &Broker<E>, image: &MetadataImage) -> Vec<Replica> {
-    // A write to a disk that hangs may hold the lock of its partition.
-    let may_wait = broker.storage.directories.iter().all(|it| it.flusher.waiting_for() < SLOW);
+    let may_wait = broker.storage.may_wait_for_locks();
     let replica = |HostedPartition { partition, .. }| {
         let id = (partition.topic_id, partition.index);
         let registration = image.partition(id.0, id.1)?.clone();

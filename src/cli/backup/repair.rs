@@ -1,6 +1,7 @@
 //! `ottla backup repair` and `ottla backup delete`: the commands that change a store.
 
 use clap::Args;
+use ottla::admin::words::plural;
 use ottla::remote::catalog::{CATALOG_KEY, Catalog};
 use ottla::remote::format::manifest_key;
 use ottla::remote::identity::IDENTITY_KEY;
@@ -9,7 +10,6 @@ use serde_json::json;
 use super::not_found;
 use super::source::{Points, Store, time};
 use crate::cli::failure::Failure;
-use crate::cli::partitions::plural;
 use crate::cli::progress;
 use crate::cli::refusal::PARTLY_DONE;
 use crate::cli::table::Printer;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use ottla::admin::words::plural;
 use ottla::client::offsets::Position;
 use ottla::config::builder::StartupConfig;
 use ottla::config::store::StoreUrl;
@@ -17,7 +18,6 @@ use ottla::types::{TopicId, TopicIdPartition};
 use super::{name_of, not_found};
 use crate::cli::escape::quoted;
 use crate::cli::failure::Failure;
-use crate::cli::partitions::plural;
 use crate::cli::refusal::CONFLICT;
 use crate::cli::storage::Configuration;
 use crate::cli::{output, position, progress};

@@ -1,5 +1,6 @@
 //! `ottla cluster describe`: the brokers, the controllers and how far each of them is, and the features.
 
+use ottla::admin::survey::Survey;
 use ottla::protocol::messages::describe_quorum_response::ReplicaState;
 use serde::Serialize;
 
@@ -7,11 +8,9 @@ use super::brokers::Broker;
 use super::features::{self, Feature};
 use crate::cli::escape::visible;
 use crate::cli::failure::Failure;
-use crate::cli::fanout::Fanout;
 use crate::cli::freshness;
-use crate::cli::refusal::failed;
+use crate::cli::refusal::OrFail;
 use crate::cli::session::Session;
-use crate::cli::survey::Survey;
 use crate::cli::table::Printer;
 
 #[derive(Serialize)]
@@ -41,8 +40,7 @@ struct Controller {
 
 pub async fn run(mut session: Session) -> Result<(), Failure> {
     let what = "the cluster cannot be described";
-    let survey = Survey::take(&mut session.client, &mut Fanout::default(), session.timeout).await;
-    let survey = survey.map_err(failed(what))?;
+    let survey = Survey::take(&session.admin).await.or_fail(what)?;
     let quorum = survey.quorum.as_ref().map(|quorum| &quorum.state);
     let description = Description {
         cluster_id: survey.cluster_id.clone(),

@@ -164,9 +164,9 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
                 }
                 return scram::describe(admin, &entities).await;
             }
-            (_, true) => resources::alter(client, first, &changes, is_direct).await?,
+            (_, true) => resources::alter(admin, first, &changes).await?,
             (_, false) => {
-                return resources::describe(client, first, arguments.all, is_direct).await;
+                return resources::describe(admin, first, arguments.all, is_direct).await;
             }
         }
         report(&match &first.name {

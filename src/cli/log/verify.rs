@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
+use ottla::admin::words::plural;
 use ottla::directory::name::TopicPartition;
 use ottla::directory::offset_checkpoint::{OffsetCheckpoint, Offsets, parse_offsets};
 use ottla::log::index::OFFSET_ENTRY_BYTES;
@@ -14,7 +15,6 @@ use serde::Serialize;
 use super::segment::{self, DECOMPRESSED_BYTES_MAX, Entry, Log, Reader, base_offset};
 use super::unreadable;
 use crate::cli::failure::Failure;
-use crate::cli::partitions::plural;
 use crate::cli::progress;
 use crate::cli::refusal::CHECK_FAILED;
 use crate::cli::table::Printer;

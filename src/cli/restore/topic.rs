@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla::admin::words::plural;
 use ottla::client::producer::batch::Outcome;
 use ottla::client::producer::{Producer, ProducerOptions};
 use ottla::client::{CallError, Topic, check_error_code};
@@ -23,7 +24,6 @@ use serde_json::json;
 
 use crate::cli::backup::name_of;
 use crate::cli::failure::Failure;
-use crate::cli::partitions::plural;
 use crate::cli::refusal::{NOT_FOUND, PARTLY_DONE, failed, refused};
 use crate::cli::restore::missing::{fail_if_any, missing_records, with_remedy};
 use crate::cli::session::Session;

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use ottla::admin::options::{self, Source, TopicOption};
+use ottla::admin::{Admin, health};
 use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::describe_configs_request::{
-    DescribeConfigsRequest, DescribeConfigsResource,
-};
-use ottla::protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use ottla::protocol::messages::describe_topic_partitions_request::{
     Cursor, DescribeTopicPartitionsRequest, TopicRequest,
 };
@@ -24,8 +22,6 @@ use crate::cli::kafka::connection::{Brokers, read};
 use crate::cli::kafka::error::{Error, check};
 use crate::cli::kafka::{java, join, plain, print};
 
-const TOPIC_RESOURCE: i8 = 2;
-const DEFAULT_SOURCE: i8 = 5;
 /// Only the controller knows reassignments. Without it a broker's metadata may be stale, so the tool fails.
 const CONTROLLER_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -62,12 +58,13 @@ impl Filters {
     ) -> Result<(), Error> {
         let names: Vec<Text> = topics.iter().filter_map(|topic| topic.name.clone()).collect();
         let mut partitions = self.partitions(client, &names).await?;
-        let mut configs = configs(client, &names).await?;
+        let wanted = Vec::from_iter(names.iter().map(Text::as_str));
+        let mut configs = options::of_topics(&Admin::new(client), &wanted, None).await?;
         let reassignments = reassignments(client).await?;
         for (topic, name) in topics.iter().zip(&names) {
             let mut partitions = partitions.remove(name).unwrap_or_else(|| without_elr(topic));
             partitions.cold_sort_by_key(|partition| partition.partition_index);
-            let configs = configs.remove(name).unwrap_or(Ok(Vec::new()))?;
+            let configs = configs.remove(name.as_str()).unwrap_or_default();
             let reassignment = |partition: &Partition| {
                 reassignments.get(&(name.clone(), partition.partition_index))
             };
@@ -82,12 +79,15 @@ impl Filters {
                     partitions.len()
                 );
             }
-            let isr_min = configs.iter().find(|config| config.name == "min.insync.replicas");
-            let isr_min = isr_min.and_then(|it| it.value.as_ref()?.parse().ok()).unwrap_or(1);
+            let isr_min = configs.get("min.insync.replicas");
+            let isr_min = isr_min.and_then(|it| it.value.parse().ok()).unwrap_or(1);
             for partition in partitions.iter().filter(|_| !self.topics_with_overrides) {
                 let has_leader = client.brokers().contains_key(&NodeId(partition.leader_id));
                 let isr = partition.isr_nodes.len();
-                let is_under_replicated = isr < replica_count(partition, reassignment(partition));
+                let adding =
+                    reassignment(partition).map_or(0, |moving| moving.adding_replicas.len());
+                let is_under_replicated =
+                    health::is_under_replicated(partition.replica_nodes.len(), isr, adding);
                 if !self.selects_partitions()
                     || (self.under_replicated_partitions && is_under_replicated)
                     || (self.unavailable_partitions && !has_leader)
@@ -149,38 +149,11 @@ fn without_elr(topic: &MetadataResponseTopic) -> Vec<Partition> {
     partitions.collect()
 }
 
-type Configs = Vec<DescribeConfigsResourceResult>;
-
-async fn configs(
-    client: &mut Brokers,
-    names: &[Text],
-) -> Result<BTreeMap<Text, Result<Configs, Error>>, Error> {
-    let mut all = BTreeMap::new();
-    // The options of a topic take 2 KiB of a response.
-    for names in names.chunks(1000) {
-        let resources = names.iter().map(|name| DescribeConfigsResource {
-            resource_type: TOPIC_RESOURCE,
-            resource_name: name.clone(),
-            configuration_keys: None,
-        });
-        let request =
-            DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
-        for result in read(client, None, &request).await?.results {
-            let checked = check(result.error_code, result.error_message.as_ref());
-            all.insert(result.resource_name, checked.map(|()| result.configs));
-        }
-    }
-    Ok(all)
-}
-
-fn overrides(configs: &Configs) -> String {
-    let mut configs: Vec<_> = configs.iter().collect();
-    java::sort_by_hash(&mut configs, |config| &config.name);
-    configs.retain(|config| config.config_source != DEFAULT_SOURCE);
-    let pairs = configs.iter().map(|config| {
-        format!("{}={}", config.name, plain(config.value.as_deref().unwrap_or("null")))
-    });
-    join(pairs, ",")
+fn overrides(configs: &BTreeMap<String, TopicOption>) -> String {
+    let mut configs = Vec::from_iter(configs);
+    java::sort_by_hash(&mut configs, |(name, _)| name.as_str());
+    configs.retain(|(_, option)| option.source != Source::Default);
+    join(configs.iter().map(|(name, option)| format!("{name}={}", plain(&option.value))), ",")
 }
 
 /// Empty for a user who may not see them.

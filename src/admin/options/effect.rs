@@ -2,16 +2,50 @@
 
 use std::collections::BTreeMap;
 
+use super::{Changes, TopicOption};
+use crate::types::cold::ColdCollect;
+
+pub struct TopicChange<'a> {
+    pub topic: &'a str,
+    pub options: &'a Changes,
+    pub adds_partitions: bool,
+}
+
+impl TopicChange<'_> {
+    /// One for each effect of the new values and partitions. `current` has the effective options of the topic.
+    pub fn questions(&self, current: &BTreeMap<String, TopicOption>) -> Vec<String> {
+        let values = current.iter().map(|(key, option)| (key.as_str(), option.value.as_str()));
+        let before = Settings(values.cold_collect());
+        let mut after = Settings(before.0.clone());
+        for (key, value) in self.options {
+            if let Some(value) = value {
+                after.0.insert(key, value);
+            }
+        }
+
+        let name = self.topic;
+        let mut questions = Vec::new();
+        if before.keeps_more_than(&after) {
+            questions.push(format!("Let topic '{name}' delete records that it keeps now?"));
+        }
+        if self.adds_partitions && after.is_compacted() {
+            questions
+                .push(format!("Send keys of the compacted topic '{name}' to other partitions?"));
+        }
+        questions
+    }
+}
+
 /// The effective options of a topic.
-pub struct Settings<'a>(pub BTreeMap<&'a str, &'a str>);
+struct Settings<'a>(BTreeMap<&'a str, &'a str>);
 
 impl Settings<'_> {
-    pub fn is_compacted(&self) -> bool {
+    fn is_compacted(&self) -> bool {
         self.lists("cleanup.policy", "compact")
     }
 
     /// Whether records that `self` keeps may be deleted under `next`.
-    pub fn keeps_more_than(&self, next: &Settings<'_>) -> bool {
+    fn keeps_more_than(&self, next: &Settings<'_>) -> bool {
         let is_shorter = |key: &str| next.retention(key) < self.retention(key);
         let is_tiered = |settings: &Settings<'_>| settings.lists("remote.storage.enable", "true");
 

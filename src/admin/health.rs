@@ -1,0 +1,242 @@
+//! The health of a cluster as one list: what the metadata shows, and what each broker reports of itself.
+//!
+//! What could not be checked is a warning: it is no trouble, and it is not passed over in silence.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use self::trouble::{Kind, REPORT_KEY, Report, Trouble};
+use super::cluster::{self, Partition, PartitionId};
+use super::quorum::NO_LEADER;
+use super::survey::Survey;
+use super::words::plural;
+use super::{Admin, Error, Responses};
+use crate::protocol::messages::describe_configs_response::DescribeConfigsResponse;
+use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
+use crate::types::cold::{ColdCollect, ColdSort};
+
+pub mod stop;
+pub mod trouble;
+
+/// Only the controller knows reassignments, and it may be down.
+const CONTROLLER_WAIT_MAX: Duration = Duration::from_secs(2);
+
+pub struct Health {
+    pub survey: Survey,
+    pub partitions: Vec<Partition>,
+    /// The worst first.
+    pub troubles: Vec<Trouble>,
+    /// What was not checked, and why.
+    pub warnings: Vec<String>,
+    /// The stores of a backup that is not copied yet.
+    pub needed_stores: BTreeSet<String>,
+}
+
+/// How many replicas of each partition a reassignment is still adding.
+#[derive(Default)]
+pub struct Adding(BTreeMap<PartitionId, usize>);
+
+/// Kafka's rule, for the metrics, too: replicas that a reassignment still adds do not count.
+pub fn is_under_replicated(replicas: usize, in_sync: usize, adding: usize) -> bool {
+    in_sync + adding < replicas
+}
+
+impl Adding {
+    /// Asks only if a replica is out of sync. If the controller does not say, every such replica is missing.
+    pub async fn list(admin: &Admin, partitions: &[Partition]) -> Adding {
+        let mut adding = Adding::default();
+        if partitions.iter().any(|partition| adding.is_under_replicated(partition)) {
+            adding.ask(&admin.within(CONTROLLER_WAIT_MAX), partitions).await;
+        }
+        adding
+    }
+
+    async fn ask(&mut self, admin: &Admin, partitions: &[Partition]) {
+        let Ok(response) = admin.call(None, &ListPartitionReassignmentsRequest::default()).await
+        else {
+            return;
+        };
+        for topic in response.topics {
+            for moving in topic.partitions {
+                self.0.insert(
+                    (topic.name.to_string(), moving.partition_index),
+                    moving.adding_replicas.len(),
+                );
+            }
+        }
+
+        // A move may have ended since `partitions` were described. Then the partition is whole now.
+        let mut lacking = BTreeMap::new();
+        for partition in partitions.iter().filter(|partition| self.is_under_replicated(partition)) {
+            lacking.insert(partition.id(), partition.replicas.len() - partition.isr.len());
+        }
+        let mut topics = Vec::from_iter(lacking.keys().map(|(topic, _)| topic.clone()));
+        topics.dedup();
+        for partition in cluster::partitions(admin, Some(&topics)).await.unwrap_or_default() {
+            if partition.isr.len() == partition.replicas.len() {
+                self.0.extend(lacking.remove_entry(&partition.id()));
+            }
+        }
+    }
+
+    pub fn is_under_replicated(&self, partition: &Partition) -> bool {
+        self.lacks_replicas(partition, partition.isr.len())
+    }
+
+    fn lacks_replicas(&self, partition: &Partition, in_sync: usize) -> bool {
+        let adding = self.0.get(&partition.id()).copied().unwrap_or(0);
+        is_under_replicated(partition.replicas.len(), in_sync, adding)
+    }
+}
+
+impl Health {
+    pub async fn check(admin: &Admin, survey: Survey) -> Result<Health, Error> {
+        let mut health = Health::of_quorum(admin, survey).await?;
+        let may_describe = health.survey.undisclosed.as_ref().is_none_or(Error::is_unsupported);
+
+        let adding = match may_describe && !health.survey.is_stale() {
+            true => Adding::list(admin, &health.partitions).await,
+            false => Adding::default(),
+        };
+        health.check_nodes();
+        health.check_partitions(&adding);
+
+        if health.survey.is_backup_behind {
+            let detail =
+                "there is no recent complete restore point: see the warnings of the brokers";
+            health.troubles.push(Trouble::new(Kind::BackupBehind, detail.to_owned()));
+        }
+
+        if may_describe {
+            let up = Vec::from_iter(health.survey.up());
+            let reports = reports(admin, &up).await;
+            health.add_reports(reports);
+        } else {
+            let line = "the quorum and the brokers' own reports are not checked: that needs Describe on the cluster";
+            health.warnings.push(line.to_owned());
+        }
+
+        health.troubles.cold_sort_by_key(|trouble| trouble.kind);
+        Ok(health)
+    }
+
+    /// With the one trouble that makes all other answers doubtful.
+    async fn of_quorum(admin: &Admin, survey: Survey) -> Result<Health, Error> {
+        let partitions = cluster::partitions(admin, None).await?;
+
+        let cause = match survey.quorum {
+            None => NO_LEADER,
+            Some(_) => "the leader of the controller quorum has lost its majority",
+        };
+        let stale = Trouble::new(Kind::Quorum, format!("{cause}; the metadata may be out of date"));
+        let troubles = Vec::from_iter(survey.is_stale().then_some(stale));
+        Ok(Health {
+            survey,
+            partitions,
+            troubles,
+            warnings: Vec::new(),
+            needed_stores: BTreeSet::new(),
+        })
+    }
+
+    fn check_nodes(&mut self) {
+        let survey = &self.survey;
+        for id in survey.brokers.iter().map(|broker| broker.id).filter(|&id| !survey.is_up(id)) {
+            let detail = match survey.unreachable.get(&id) {
+                Some(why) => format!("broker {id} is unreachable: {why}"),
+                None => format!("broker {id} is fenced"),
+            };
+            self.troubles.push(Trouble::new(Kind::BrokerDown, detail).on(id));
+        }
+
+        for id in survey.voters().iter().map(|voter| voter.replica_id) {
+            if !survey.live_voters.contains(&id) {
+                let detail = format!("voter {id} does not fetch from the leader of the quorum");
+                self.troubles.push(Trouble::new(Kind::VoterDown, detail).on(id));
+            }
+        }
+    }
+
+    /// A broker that is down may still lead and be in the ISR, until it is fenced.
+    fn check_partitions(&mut self, adding: &Adding) {
+        let up: BTreeSet<i32> = self.survey.up().cold_collect();
+        let mut offline = Vec::new();
+        let mut lacking = Vec::new();
+        for partition in &self.partitions {
+            if partition.leader.is_none_or(|leader| !up.contains(&leader)) {
+                offline.push(partition.name());
+            }
+            if adding.lacks_replicas(
+                partition,
+                partition.isr.iter().filter(|id| up.contains(*id)).count(),
+            ) {
+                lacking.push(partition.name());
+            }
+        }
+
+        self.troubles.extend(Trouble::of_partitions(
+            Kind::Offline,
+            "without a leader that responds",
+            offline,
+        ));
+        self.troubles.extend(Trouble::of_partitions(
+            Kind::UnderReplicated,
+            "with a replica out of sync",
+            lacking,
+        ));
+    }
+
+    fn add_reports(&mut self, reports: Responses<Option<Report>>) {
+        if reports.values().flatten().flatten().any(|report| report.hides_topics) {
+            self.warnings
+                .push("some topics are not checked: that needs Describe on all topics".to_owned());
+        }
+
+        for (node, report) in reports {
+            let troubles = match report {
+                Ok(Some(report)) => {
+                    self.needed_stores.extend(report.needed_stores);
+                    report.troubles
+                }
+                Ok(None) => {
+                    self.warnings.push(format!(
+                        "broker {node} gives no report, like Kafka and release 0.2: its disks, store, compaction, \
+                         transactions and certificates are not checked"
+                    ));
+                    continue;
+                }
+                Err(error) => vec![Trouble::new(Kind::BrokerDown, error.to_string())],
+            };
+            for trouble in troubles {
+                let detail = format!("broker {node}: {}", trouble.detail);
+                self.troubles.push(Trouble { detail, ..trouble }.on(node));
+            }
+        }
+    }
+
+    /// `3 of 3 brokers up, active controller 1, 12 partitions`
+    pub fn summary(&self) -> String {
+        let survey = &self.survey;
+        let absent = if survey.undisclosed.is_some() { "unknown" } else { "none" };
+        format!(
+            "{} of {} up, active controller {}, {}",
+            survey.up().count(),
+            plural(survey.brokers.len(), "broker"),
+            survey.leader().map_or(absent.to_owned(), |leader| leader.to_string()),
+            plural(self.partitions.len(), "partition")
+        )
+    }
+}
+
+/// `None` for a broker that cannot report.
+pub async fn reports(admin: &Admin, brokers: &[i32]) -> Responses<Option<Report>> {
+    let requests = Vec::from_iter(brokers.iter().map(|&node| (node, Report::request(node))));
+    let responses = admin.call_each(requests).await;
+    responses.into_iter().map(|(node, response)| (node, response.map(read_report))).cold_collect()
+}
+
+fn read_report(response: DescribeConfigsResponse) -> Option<Report> {
+    let mut options = response.results.into_iter().flat_map(|result| result.configs);
+    let text = options.find(|option| option.name == REPORT_KEY)?.value?;
+    serde_json::from_str(&text).ok()
+}

@@ -1,0 +1,134 @@
+//! What would go wrong if a node stopped now: the gate of a rolling restart.
+
+use std::collections::BTreeMap;
+
+use super::Health;
+use super::trouble::{Kind, Trouble};
+use crate::admin::cluster::Partition;
+use crate::admin::survey::Survey;
+use crate::admin::{Admin, Error, disks, options};
+
+const MIN_ISR: &str = "min.insync.replicas";
+
+#[derive(Clone, Copy, Debug)]
+pub struct Stop {
+    pub node: i32,
+    /// Partitions whose only replica is on this node may go offline, and so may a quorum of one.
+    pub accepts_unreplicated: bool,
+}
+
+impl Stop {
+    /// The troubles are those that the stop would cause.
+    pub async fn check(self, admin: &Admin, survey: Survey) -> Result<Health, Error> {
+        let mut health = Health::of_quorum(admin, survey).await?;
+        let Health { survey, partitions, troubles, .. } = &mut health;
+        if survey.is_stale() {
+            return Ok(health);
+        }
+
+        let node = self.node;
+        let hosted = Vec::from_iter(
+            partitions.iter().filter(|partition| partition.replicas.contains(&node)),
+        );
+        if hosted.is_empty() && !survey.has_node(node) {
+            return Err(Error::NotFound(format!(
+                "the cluster has no node {node}: see `ottla cluster describe`"
+            )));
+        }
+        if survey.is_up(node) {
+            disks::check_sees_all(admin, node, partitions).await?;
+        }
+
+        troubles.extend(self.of_quorum(survey));
+        troubles.extend(self.of_partitions(admin, survey, &hosted).await?);
+        Ok(health)
+    }
+
+    fn of_quorum(self, survey: &Survey) -> Option<Trouble> {
+        let is_voter = survey.voters().iter().any(|voter| voter.replica_id == self.node);
+        let others = survey.live_voters.iter().filter(|&&voter| voter != self.node).count();
+        let voters = survey.voters().len();
+
+        let is_lost =
+            is_voter && others * 2 <= voters && !(voters == 1 && self.accepts_unreplicated);
+        let detail = format!("only {others} of {voters} voters would be up: no majority");
+        is_lost.then(|| Trouble::new(Kind::Quorum, detail))
+    }
+
+    async fn of_partitions(
+        self,
+        admin: &Admin,
+        survey: &Survey,
+        hosted: &[&Partition],
+    ) -> Result<Vec<Trouble>, Error> {
+        let mut topics = Vec::from_iter(hosted.iter().map(|partition| partition.topic.as_str()));
+        topics.dedup();
+        let options = options::of_topics(admin, &topics, Some(&[MIN_ISR])).await?;
+
+        let mut affected = BTreeMap::<Kind, Vec<String>>::new();
+        for partition in hosted {
+            let min_isr = options
+                .get(&partition.topic)
+                .and_then(|options| options.get(MIN_ISR)?.value.parse().ok());
+            if let Some(kind) =
+                impact(partition, self.node, min_isr.unwrap_or(1), &|id| survey.is_up(id))
+            {
+                affected.entry(kind).or_default().push(partition.name());
+            }
+        }
+        if self.accepts_unreplicated {
+            affected.remove(&Kind::Unreplicated);
+        }
+
+        let troubles = affected.into_iter().filter_map(|(kind, names)| {
+            let what = match kind {
+                Kind::Offline => "would have no replica in sync",
+                Kind::UnderMinIsr => "would refuse writes with acks=all",
+                _ => "with no other replica (--ignore-unreplicated accepts that)",
+            };
+            Trouble::of_partitions(kind, what, names)
+        });
+        Ok(troubles.collect())
+    }
+}
+
+/// What `partition` loses when `node` stops. A broker that is down may still be in the ISR, and does not count.
+fn impact(
+    partition: &Partition,
+    node: i32,
+    min_isr: usize,
+    is_up: &dyn Fn(i32) -> bool,
+) -> Option<Kind> {
+    let others = partition.isr.iter().filter(|&&id| id != node && is_up(id)).count();
+    if !partition.isr.contains(&node) || !is_up(node) {
+        None
+    } else if partition.replicas.len() == 1 {
+        Some(Kind::Unreplicated)
+    } else if others == 0 {
+        Some(Kind::Offline)
+    } else {
+        (others < min_isr.min(partition.replicas.len())).then_some(Kind::UnderMinIsr)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_is_weighed_by_the_replicas_that_are_in_sync_and_up() {
+        let of = |replicas: &[i32], isr: &[i32], min_isr, down: i32| {
+            let (replicas, isr) = (replicas.to_vec(), isr.to_vec());
+            impact(&Partition { replicas, isr, ..Partition::default() }, 1, min_isr, &|id| {
+                id != down
+            })
+        };
+        assert_eq!(of(&[1, 2, 3], &[1, 2, 3], 2, 0), None);
+        assert_eq!(of(&[1, 2, 3], &[1, 2], 2, 0), Some(Kind::UnderMinIsr));
+        assert_eq!(of(&[1, 2, 3], &[1, 2, 3], 2, 3), Some(Kind::UnderMinIsr), "not fenced yet");
+        assert_eq!(of(&[1, 2, 3], &[1, 2], 1, 2), Some(Kind::Offline));
+        assert_eq!(of(&[1, 2, 3], &[2], 2, 0), None, "it is out of sync anyway");
+        assert_eq!(of(&[1, 2], &[1, 2], 2, 0), Some(Kind::UnderMinIsr));
+        assert_eq!(of(&[1], &[1], 2, 0), Some(Kind::Unreplicated));
+    }
+}

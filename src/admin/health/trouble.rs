@@ -1,0 +1,182 @@
+//! The kinds of trouble with their remedies, and the report in which a broker names its own. Pure.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::admin::options::Resource;
+use crate::admin::words::{examples, plural};
+use crate::protocol::messages::describe_configs_request::DescribeConfigsRequest;
+
+/// The option whose value is a `Report` in JSON. Kafka and release 0.2 know no such option, and answer with none.
+pub(crate) const REPORT_KEY: &str = "ottla.broker.report";
+
+/// The worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    Quorum,
+    BrokerDown,
+    VoterDown,
+    Offline,
+    /// Only what a stop would cause, like `Unreplicated`.
+    UnderMinIsr,
+    Unreplicated,
+    DiskOffline,
+    DiskFull,
+    DiskSlow,
+    ReplicaDamaged,
+    UnderReplicated,
+    BackupBehind,
+    BackupOptions,
+    StoreUnusable,
+    StoreDamaged,
+    TransactionBlocked,
+    CompactionFailing,
+    CertificateExpiring,
+    /// A kind that only a later release knows.
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Trouble {
+    #[serde(rename = "problem")]
+    pub kind: Kind,
+    /// Of nodes, directories, listeners or partitions.
+    pub count: usize,
+    pub detail: String,
+    pub remedy: String,
+    /// The node that has it.
+    pub broker: Option<i32>,
+}
+
+/// What only a broker itself knows.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    pub troubles: Vec<Trouble>,
+    /// The paths of the log directories that take no records for lack of space.
+    pub full_directories: BTreeSet<String>,
+    /// No trouble: the stores of a backup that is not copied yet.
+    pub needed_stores: BTreeSet<String>,
+    /// The user may not describe some topics.
+    pub hides_topics: bool,
+}
+
+impl Kind {
+    /// What a `Report` can have.
+    pub(crate) const OF_BROKERS: [Kind; 10] = [
+        Kind::DiskOffline,
+        Kind::DiskFull,
+        Kind::DiskSlow,
+        Kind::ReplicaDamaged,
+        Kind::BackupOptions,
+        Kind::StoreUnusable,
+        Kind::StoreDamaged,
+        Kind::TransactionBlocked,
+        Kind::CompactionFailing,
+        Kind::CertificateExpiring,
+    ];
+
+    /// `disk_full`
+    pub fn name(self) -> String {
+        serde_json::json!(self).as_str().expect("a kind is one word").to_owned()
+    }
+
+    fn remedy(self) -> &'static str {
+        match self {
+            Kind::Quorum => {
+                "Start the controllers that are down, or repair the network between them."
+            }
+            Kind::BrokerDown => {
+                "Start the broker. If it will not return, see `ottla cluster decommission`."
+            }
+            Kind::VoterDown => "Start the controller, or replace it with `ottla cluster voters`.",
+            Kind::Offline => "Start a broker with a replica: `ottla topic describe` names them.",
+            Kind::UnderMinIsr => {
+                "Wait for the other replicas, or add one with `ottla cluster reassign`."
+            }
+            Kind::Unreplicated => "Add replicas with `ottla cluster reassign`.",
+            Kind::DiskOffline => "Repair or replace the disk, and restart the broker.",
+            Kind::DiskFull => {
+                "Enlarge the disk, or free space: see `ottla topic sizes` and `ottla topic trim`."
+            }
+            Kind::DiskSlow => {
+                "Check the disk and the load of its machine. `ottla cluster drain` moves the replicas away."
+            }
+            Kind::ReplicaDamaged => {
+                "Keep the other replicas up, so that it is copied again. If there is none, see `ottla log verify`."
+            }
+            Kind::UnderReplicated => {
+                "Wait while replicas catch up. `ottla topic describe --under-replicated` shows which are behind."
+            }
+            Kind::BackupBehind => {
+                "Bring back the object store and all partitions, then run `ottla backup now`."
+            }
+            Kind::BackupOptions => {
+                "Give all brokers the same backup options, and restart those that change."
+            }
+            Kind::StoreUnusable => {
+                "Check object.store.url, its credentials and the network. Uploads resume by themselves."
+            }
+            Kind::StoreDamaged => "Put the objects back, or restore the topic from the backup.",
+            Kind::TransactionBlocked => {
+                "Find it with `ottla txn find-hanging`, and end it with `ottla txn abort`."
+            }
+            Kind::CompactionFailing => {
+                "The broker's log names the cause. `ottla log verify` finds damaged segments."
+            }
+            Kind::CertificateExpiring => {
+                "Replace the keystore file. The broker loads it without a restart."
+            }
+            Kind::Other => "See the log of the broker.",
+        }
+    }
+}
+
+impl Trouble {
+    pub(crate) fn new(kind: Kind, detail: String) -> Trouble {
+        Trouble { kind, count: 1, detail, remedy: kind.remedy().to_owned(), broker: None }
+    }
+
+    /// It counts all partitions, and names a few. `None` if there are none.
+    pub(crate) fn of_partitions(kind: Kind, what: &str, names: Vec<String>) -> Option<Trouble> {
+        let count = names.len();
+        let detail = format!("{} {what}: {}", plural(count, "partition"), examples(names));
+        (count > 0).then(|| Trouble { count, ..Trouble::new(kind, detail) })
+    }
+
+    pub(super) fn on(self, node: i32) -> Trouble {
+        Trouble { broker: Some(node), ..self }
+    }
+}
+
+impl Report {
+    pub(crate) fn request(broker: i32) -> DescribeConfigsRequest {
+        let resources = vec![Resource::Broker(broker).to_describe(Some(&[REPORT_KEY]))];
+        DescribeConfigsRequest { resources, ..Default::default() }
+    }
+
+    pub(crate) fn count(&self, kind: Kind) -> usize {
+        self.troubles
+            .iter()
+            .filter(|trouble| trouble.kind == kind)
+            .map(|trouble| trouble.count)
+            .sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_trouble_of_a_later_release_is_still_trouble() {
+        let text = r#"{"troubles": [{"problem": "new", "count": 2, "detail": "d", "remedy": "r"}], "more": 1}"#;
+        let report: Report = serde_json::from_str(text).unwrap();
+
+        assert_eq!(report.count(Kind::Other), 2);
+        assert_eq!(report.troubles[0].remedy, "r");
+    }
+}

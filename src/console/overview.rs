@@ -1,0 +1,121 @@
+//! The first page: the health of the cluster, its counts, its disks and its traffic.
+
+use serde::Serialize;
+
+use super::brokers::{self, Disk};
+use super::cluster::Cluster;
+use super::problem::{Outcome, Problem};
+use crate::admin::health::Health;
+use crate::admin::health::trouble::{Kind, Trouble};
+use crate::admin::join_all;
+use crate::admin::words::plural;
+use crate::api::console::{Answer, Call};
+use crate::broker::console::{SAMPLE_INTERVAL, Sample};
+use crate::env::erased::Boxed;
+use crate::metadata::topic::Topic;
+use crate::protocol::error::ErrorCode;
+
+#[derive(Default, Serialize)]
+pub(super) struct Overview {
+    /// The troubles in short.
+    problems: Vec<String>,
+    troubles: Vec<Trouble>,
+    warnings: Vec<String>,
+    brokers: usize,
+    brokers_up: usize,
+    /// Without the internal ones, like `partitions`.
+    topics: usize,
+    partitions: usize,
+    internal_topics: usize,
+    internal_partitions: usize,
+    under_replicated: usize,
+    offline: usize,
+    disks: Vec<BrokerDisk>,
+}
+
+#[derive(Serialize)]
+struct BrokerDisk {
+    broker: i32,
+    #[serde(flatten)]
+    disk: Disk,
+}
+
+#[derive(Serialize)]
+pub(super) struct Traffic {
+    interval_ms: u64,
+    samples: Vec<Sample>,
+    warnings: Vec<String>,
+}
+
+pub(super) async fn describe(cluster: &Cluster) -> Outcome<Overview> {
+    let survey = brokers::survey(cluster).await?;
+    let Health { survey, partitions, troubles, warnings, .. } =
+        Health::check(&cluster.admin(), survey).await?;
+    let disks = brokers::disks(cluster, &survey).await;
+
+    let count = |kind| {
+        troubles.iter().find(|trouble| trouble.kind == kind).map_or(0, |trouble| trouble.count)
+    };
+    let mut overview = Overview {
+        problems: troubles.iter().filter_map(|trouble| in_short(trouble, &troubles)).collect(),
+        under_replicated: count(Kind::UnderReplicated),
+        offline: count(Kind::Offline),
+        brokers: survey.brokers.len(),
+        brokers_up: survey.up().count(),
+        troubles,
+        warnings,
+        ..Overview::default()
+    };
+
+    for topic in partitions.chunk_by(|one, other| one.topic == other.topic) {
+        if Topic::is_internal(&topic[0].topic) {
+            overview.internal_topics += 1;
+            overview.internal_partitions += topic.len();
+        } else {
+            overview.topics += 1;
+            overview.partitions += topic.len();
+        }
+    }
+    for (broker, disks) in disks {
+        overview.disks.extend(disks.into_iter().map(|disk| BrokerDisk { broker, disk }));
+    }
+    Ok(overview)
+}
+
+/// A node that is down in both of its roles is named once.
+fn in_short(trouble: &Trouble, all: &[Trouble]) -> Option<String> {
+    let partitions = plural(trouble.count, "partition");
+    let is_down_as_broker =
+        all.iter().any(|other| other.kind == Kind::BrokerDown && other.broker == trouble.broker);
+
+    Some(match (trouble.kind, trouble.broker) {
+        (Kind::Quorum, _) => "This node reaches no leader of the quorum".to_owned(),
+        (Kind::BrokerDown, Some(id)) => format!("Broker {id} is down"),
+        (Kind::VoterDown, _) if is_down_as_broker => return None,
+        (Kind::VoterDown, Some(id)) => format!("Controller {id} is down"),
+        (Kind::Offline, _) => format!("{partitions} without a leader"),
+        (Kind::UnderReplicated, _) => format!("{partitions} with a replica out of sync"),
+        _ => trouble.detail.clone(),
+    })
+}
+
+/// The brokers' clocks may differ, so their samples are added up from the newest one back.
+pub(super) async fn traffic(cluster: &Cluster) -> Outcome<Traffic> {
+    if !cluster.may_describe() {
+        return Err(Problem::of_code(ErrorCode::ClusterAuthorizationFailed, None));
+    }
+    let ask = |node| Box::pin(cluster.send(Some(node), Call::Samples)) as Boxed<'_, _>;
+    let mut sums: Vec<Sample> = Vec::new();
+    for answer in join_all(cluster.brokers().await?.into_iter().map(ask).collect()).await {
+        let Ok(Answer::Samples(samples)) = answer else { continue };
+        sums.resize(sums.len().max(samples.len()), Sample::default());
+        for (sum, sample) in sums.iter_mut().zip(samples.iter().rev()) {
+            sum.records_in += sample.records_in;
+            sum.bytes_in += sample.bytes_in;
+            sum.bytes_out += sample.bytes_out;
+        }
+    }
+    sums.reverse();
+    let interval_ms = SAMPLE_INTERVAL.as_millis() as u64;
+    Ok(Traffic { interval_ms, samples: sums, warnings: cluster.warnings() })
+}
