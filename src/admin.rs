@@ -32,9 +32,11 @@ pub mod offsets;
 pub mod options;
 pub mod quorum;
 pub mod quotas;
+pub mod reassignment;
 pub mod survey;
 pub mod transactions;
 pub mod users;
+pub mod voters;
 pub mod words;
 
 #[derive(Debug, thiserror::Error)]

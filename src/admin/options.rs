@@ -231,6 +231,20 @@ pub async fn alter(admin: &Admin, resource: &Resource, changes: &Changes) -> Res
     send(admin, resource, &IncrementalAlterConfigsRequest { resources, validate_only: false }).await
 }
 
+/// As `alter`, also for a broker that is down. Kafka refuses that.
+pub(super) async fn alter_registered_broker(
+    admin: &Admin,
+    node: i32,
+    changes: &Changes,
+) -> Result<(), Error> {
+    let is_active = cluster::active_ids(admin).await?.contains(&node);
+    let resources = vec![Resource::Broker(node).to_alter(changes)];
+    let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+
+    let result = only(admin.change(is_active.then_some(node), &request).await?.responses)?;
+    check(result.error_code, result.error_message.as_ref())
+}
+
 /// Fails as `alter` would, and changes nothing.
 pub async fn validate(admin: &Admin, resource: &Resource, changes: &Changes) -> Result<(), Error> {
     let resources = vec![resource.to_alter(changes)];

@@ -7,6 +7,7 @@ use clap::Args;
 use ottla::admin::cluster::{self, Partition};
 use ottla::admin::options::effect::TopicChange;
 use ottla::admin::options::{self, Resource, TopicOption};
+use ottla::admin::reassignment::throttle;
 use ottla::admin::words::plural;
 use ottla::protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
@@ -19,7 +20,6 @@ use ottla::types::cold::ColdCollect;
 use serde::Serialize;
 
 use self::file::Wanted;
-use super::cluster::throttle;
 use super::config::{self, Changes};
 use super::failure::Failure;
 use super::progress;

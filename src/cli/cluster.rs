@@ -11,9 +11,7 @@ mod elect;
 mod features;
 pub mod health;
 mod placement;
-mod plan;
-mod reassignments;
-pub mod throttle;
+pub mod reassignments;
 mod voters;
 
 const EXAMPLES: &str = "\
@@ -45,7 +43,7 @@ const DRAIN_EXAMPLES: &str = "\
 Examples:
   ottla cluster drain 3 --throttle 50MiB
 
-The broker gets no new replicas until `ottla config unset --broker 3 cordoned.log.dirs`.";
+The broker gets no new replicas until it is unregistered, or until `ottla config unset --broker 3 cordoned.log.dirs`.";
 
 const DECOMMISSION_EXAMPLES: &str = "\
 Examples:
@@ -64,17 +62,21 @@ const BALANCE_EXAMPLES: &str = "\
 Examples:
   ottla cluster balance --dry-run
   ottla cluster balance --throttle 50MiB
+  ottla cluster balance --save plan.json
   ottla cluster balance --leaders-only";
 
 const REASSIGN_EXAMPLES: &str = "\
 Examples:
   ottla cluster reassign orders:0,3 --replicas 4,2,1
-  ottla cluster reassign orders payments --replication-factor 3";
+  ottla cluster reassign orders payments --replication-factor 3
+  ottla cluster reassign orders --log-dir 2:/mnt/second
+  ottla cluster reassign --file plan.json --throttle 50MiB";
 
 const MOVES_EXAMPLES: &str = "\
 Examples:
   ottla cluster moves
   ottla cluster moves --wait
+  ottla cluster moves --throttle 10MiB
   ottla cluster moves --cancel
 
 After --wait and --cancel all replication throttles are removed.";
@@ -114,13 +116,13 @@ enum Command {
     /// Show the use of each log directory
     #[command(after_help = "Examples:\n  ottla cluster disks")]
     Disks,
-    /// Spread replicas over racks, and even out the bytes and the leaders of the brokers
+    /// Spread replicas over racks, and even out each topic and then the totals of the brokers
     #[command(after_help = BALANCE_EXAMPLES)]
     Balance(placement::Balance),
-    /// Move partitions to the named brokers, or change their replication factor
+    /// Move partitions to other brokers or disks, change their replication factor, or run a saved plan
     #[command(after_help = REASSIGN_EXAMPLES)]
     Reassign(placement::Reassign),
-    /// Show the reassignments that are under way, wait for them, or cancel them
+    /// Show the reassignments that are under way, and throttle, wait for or cancel them
     #[command(after_help = MOVES_EXAMPLES)]
     Moves(reassignments::Arguments),
     /// Elect the preferred leaders, or any replica of a partition without a leader

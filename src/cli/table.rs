@@ -136,6 +136,10 @@ fn cell(value: &Value) -> String {
         Value::String(text) => text.clone(),
         Value::Array(all) if all.is_empty() => "-".to_owned(),
         Value::Array(all) => all.iter().map(cell).collect::<Vec<_>>().join(","),
+        Value::Object(all) => {
+            let pairs = all.iter().map(|(key, value)| format!("{}:{}", visible(key), cell(value)));
+            pairs.collect::<Vec<_>>().join(",")
+        }
         other => other.to_string(),
     }
 }

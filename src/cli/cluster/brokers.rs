@@ -1,18 +1,21 @@
 //! `ottla cluster disks`, `decommission` and `unregister`.
 
 use clap::Args;
-use ottla::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
+use ottla::admin::cluster::{self, RegisteredBroker};
+use ottla::admin::disks::{LogDirs, used_bytes};
+use ottla::admin::quorum;
+use ottla::admin::reassignment::removal;
 use serde::Serialize;
 
 use super::placement::Drain;
 use super::reassignments::Pace;
 use crate::cli::failure::Failure;
-use crate::cli::fanout::Fanout;
-use crate::cli::log_dirs::{LogDirs, used_bytes};
-use crate::cli::partitions::{self, RegisteredBroker};
-use crate::cli::refusal::{CONFLICT, NOT_FOUND, check, error_of, failed};
+use crate::cli::log_dirs::take_tally;
+use crate::cli::output;
+use crate::cli::refusal::{OrFail, error_of};
 use crate::cli::session::{Caution, Session};
-use crate::cli::{freshness, output};
+
+const BROKER_COLUMNS: [&str; 3] = ["broker", "address", "state"];
 
 #[derive(Serialize)]
 pub struct Broker {
@@ -53,10 +56,11 @@ impl Broker {
 }
 
 pub async fn disks(mut session: Session) -> Result<(), Failure> {
-    let found = partitions::brokers(&mut session.client).await;
-    let (_, brokers) = found.map_err(failed("the disks cannot be described"))?;
-    let (fanout, active) = (&mut Fanout::default(), partitions::active(&brokers));
-    let mut found = LogDirs::describe(fanout, &session.client, active, session.timeout).await;
+    let brokers =
+        cluster::describe(&session.admin).await.or_fail("the disks cannot be described")?.brokers;
+    let active: Vec<i32> = cluster::active(&brokers).collect();
+    let mut found = LogDirs::describe(&session.admin, &active, None).await;
+
     let mut rows = Vec::new();
     for (&broker, dirs) in &found.dirs {
         rows.extend(dirs.iter().map(|dir| Disk {
@@ -79,7 +83,7 @@ pub async fn disks(mut session: Session) -> Result<(), Failure> {
     for broker in brokers.iter().filter(|broker| broker.is_fenced) {
         output::warn(&format!("broker {} is fenced, so its disks are not shown", broker.id));
     }
-    found.take_tally().finish()
+    take_tally(&mut found).finish()
 }
 
 impl Decommission {
@@ -91,55 +95,39 @@ impl Decommission {
                 "{what}: it must wait. Use `cluster drain --no-wait`"
             )));
         }
+
+        let only_plans = pace.only_plans();
         let question =
             format!("Move all replicas off broker {node}, and remove it from the cluster?");
-        session.confirm(&question, yes || pace.dry_run)?;
+        session.confirm(&question, yes || only_plans)?;
         Drain { nodes: vec![node], pace }.run(session).await?;
-        if pace.dry_run {
+        if only_plans {
             return Ok(());
         }
-        let all = partitions::selected(&mut session.client, &[], &what).await?;
-        if let Some(remaining) = all.iter().find(|partition| partition.replicas.contains(&node)) {
-            let line = format!("{what}: it still has {}. Run the command again", remaining.name());
-            return Err(Failure::Request { code: CONFLICT, line });
-        }
-        let quorum = freshness::quorum(&mut session.client, session.timeout).await.ok().flatten();
-        if quorum.is_some_and(|it| it.state.current_voters.iter().any(|it| it.replica_id == node)) {
+
+        if let Ok(Some(quorum)) = quorum::describe(&session.admin).await
+            && quorum.state.current_voters.iter().any(|voter| voter.replica_id == node)
+        {
             output::warn(&format!(
                 "node {node} is a voter: see `ottla cluster voters remove --help`"
             ));
         }
+
+        let broker = removal::decommission(&session.admin, node).await.or_fail(&what)?;
         session.output.text("")?;
-        unregister(session, node, Caution { yes: true, dry_run: false }).await
+        session.output.rows(&BROKER_COLUMNS, &[Broker::new(&broker, "unregistered")])
     }
 }
 
 pub async fn unregister(session: &mut Session, node: i32, caution: Caution) -> Result<(), Failure> {
     let what = format!("broker {node} not unregistered");
-    let broker = fenced_broker(session, node, &what).await?;
+    let broker = removal::fenced_broker(&session.admin, node).await.or_fail(&what)?;
+
     let question = format!("Unregister broker {node}, and lose the records that only it has?");
     if caution.proceeds(session, &question)? {
-        // It may have come back while the question was open.
-        fenced_broker(session, node, &what).await?;
-        let request = UnregisterBrokerRequest { broker_id: node };
-        let response = session.client.call(None, &request).await.map_err(failed(&what))?;
-        check(&what, response.error_code, response.error_message.as_ref())?;
+        removal::unregister(&session.admin, node).await.or_fail(&what)?;
     }
-    let state = if caution.dry_run { "fenced" } else { "unregistered" };
-    session.output.rows(&["broker", "address", "state"], &[Broker::new(&broker, state)])
-}
 
-/// The controller would also unregister a broker that is serving, so that is checked here.
-async fn fenced_broker(
-    session: &mut Session,
-    node: i32,
-    what: &str,
-) -> Result<RegisteredBroker, Failure> {
-    let (_, brokers) = partitions::brokers(&mut session.client).await.map_err(failed(what))?;
-    let (code, why) = match brokers.into_iter().find(|broker| broker.id == node) {
-        Some(broker) if broker.is_fenced => return Ok(broker),
-        Some(_) => (CONFLICT, "it is active. Stop it, and wait until it is fenced"),
-        None => (NOT_FOUND, "it is not registered. `ottla cluster describe` shows the brokers"),
-    };
-    Err(Failure::Request { code, line: format!("{what}: {why}") })
+    let state = if caution.dry_run { "fenced" } else { "unregistered" };
+    session.output.rows(&BROKER_COLUMNS, &[Broker::new(&broker, state)])
 }

@@ -1,23 +1,23 @@
-//! `ottla cluster balance`, `drain` and `reassign`: each makes a goal of the cluster as it is, and `moves` carries
-//! out the plan for it.
+//! `ottla cluster balance`, `drain` and `reassign`: each asks for a plan, which `reassignments` shows and runs.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
-use clap::Args;
-use ottla::protocol::error::ErrorCode;
-use ottla::types::cold::{ColdCollect, ColdFromIter};
+use clap::{ArgGroup, Args};
+use ottla::admin::cluster::{Partition, PartitionId};
+use ottla::admin::reassignment::file::{self, Assignment};
+use ottla::admin::reassignment::layout::{self, Balanced, Layout};
+use ottla::admin::words::plural;
+use ottla::types::cold::ColdCollect;
 
-use super::plan::{self, Goal, Placement, TooFewBrokers};
-use super::reassignments::{self, Move, Pace};
-use crate::cli::config::{self, Changes, Resource};
+use super::reassignments::Pace;
 use crate::cli::failure::Failure;
-use crate::cli::fanout::Fanout;
-use crate::cli::log_dirs::LogDirs;
-use crate::cli::partitions::{self, Partition, Selection, joined, plural, selection};
-use crate::cli::refusal::{CONFLICT, NOT_FOUND, failed, refused};
+use crate::cli::partitions::{self, Selection, selection};
+use crate::cli::plan_file;
+use crate::cli::refusal::{NOT_FOUND, OrFail};
 use crate::cli::session::Session;
-use crate::cli::survey::Survey;
-use crate::cli::{freshness, output};
+
+const WHAT: &str = "no replica moved";
 
 #[derive(Args, Clone, Debug)]
 pub struct Balance {
@@ -41,17 +41,25 @@ pub struct Drain {
 }
 
 #[derive(Args, Clone, Debug)]
+#[command(group = ArgGroup::new("target").required(true).multiple(true))]
 pub struct Reassign {
     /// The partitions to move
-    #[arg(required = true, value_name = "TOPIC[:N,...]", value_parser = selection)]
+    #[arg(required_unless_present = "file", value_name = "TOPIC[:N,...]", value_parser = selection)]
     topics: Vec<Selection>,
     /// Their new brokers; the first is the preferred leader
-    #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
-    #[arg(required_unless_present = "replication_factor", conflicts_with = "replication_factor")]
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',', group = "target")]
     replicas: Vec<i32>,
-    /// Their new number of replicas; brokers are chosen by rack and size
+    /// The log directory for their replicas on a broker; may be repeated
+    #[arg(long, value_name = "NODE:PATH", value_parser = directory, group = "target")]
+    log_dir: Vec<Directory>,
+    /// Their new number of replicas; brokers are chosen by rack and load
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(group = "target", conflicts_with_all = ["replicas", "log_dir"])]
     replication_factor: Option<u16>,
+    /// Run a plan of --save or of kafka-reassign-partitions; - is standard input
+    #[arg(short, long, value_name = "FILE", alias = "reassignment-json-file", group = "target")]
+    #[arg(conflicts_with_all = ["topics", "replicas", "log_dir", "replication_factor"])]
+    file: Option<PathBuf>,
     /// Do not ask before the number of replicas is lowered
     #[arg(short, long)]
     yes: bool,
@@ -59,168 +67,104 @@ pub struct Reassign {
     pace: Pace,
 }
 
-/// A cluster in which nothing moves.
-struct Layout {
-    survey: Survey,
-    dirs: LogDirs,
-    partitions: Vec<Partition>,
+#[derive(Clone, Debug)]
+struct Directory {
+    broker: i32,
+    path: String,
 }
 
-const WHAT: &str = "no replica moved";
-
-impl Layout {
-    async fn read(session: &mut Session) -> Result<Layout, Failure> {
-        let (fanout, timeout) = (&mut Fanout::default(), session.timeout);
-        let survey =
-            Survey::take(&mut session.client, fanout, timeout).await.map_err(failed(WHAT))?;
-        if survey.is_stale() {
-            return Err(freshness::stale());
-        }
-        let moving = reassignments::under_way(session).await?.len();
-        if moving > 0 {
-            let count = plural(moving, "reassignment");
-            let line = format!("{WHAT}: {count} under way. See `ottla cluster moves --help`");
-            return Err(Failure::Request { code: CONFLICT, line });
-        }
-        let mut dirs = LogDirs::describe(fanout, &session.client, survey.up(), timeout).await;
-        dirs.take_tally().finish()?;
-        let partitions = partitions::selected(&mut session.client, &[], WHAT).await?;
-        Ok(Layout { survey, dirs, partitions })
-    }
-
-    /// Replicas may go to the brokers that are up and not cordoned.
-    fn goal(&self, drained: &[i32]) -> Goal {
-        let mut goal = Goal { drained: drained.iter().copied().cold_collect(), ..Goal::default() };
-        for broker in &self.survey.brokers {
-            let id = broker.id;
-            let takes =
-                self.survey.is_up(id) && !self.dirs.is_cordoned(id) && !drained.contains(&id);
-            let racks = if takes { &mut goal.targets } else { &mut goal.other_racks };
-            racks.insert(id, broker.rack.clone());
-        }
-        goal
-    }
-
-    fn plan(
-        &self,
-        goal: &Goal,
-        may_change: impl Fn(&Partition) -> bool,
-    ) -> Result<Vec<Move>, Failure> {
-        let placements = self.partitions.iter().map(|partition| Placement {
-            replicas: partition.replicas.clone(),
-            bytes: self.dirs.size(&partition.id()).unwrap_or(0),
-            may_change: may_change(partition),
-        });
-        let planned = plan::plan(&placements.collect::<Vec<_>>(), goal).map_err(|TooFewBrokers(at)| {
-            let (name, targets) = (self.partitions[at].name(), plural(goal.targets.len(), "broker"));
-            let line = format!(
-                "{WHAT}: {name} needs more than the {targets} that can take replicas. Add a broker, or \
-                 lower the replication factor with `ottla cluster reassign`"
-            );
-            Failure::Request { code: CONFLICT, line }
-        })?;
-        self.changes(self.partitions.iter().zip(planned))
-    }
-
-    fn changes<'a>(
-        &self,
-        planned: impl Iterator<Item = (&'a Partition, Vec<i32>)>,
-    ) -> Result<Vec<Move>, Failure> {
-        let changed = planned.filter(|(partition, to)| partition.replicas != *to);
-        let changes = changed.map(|(partition, to)| match partition.leader {
-            // There is nobody to copy from, so the reassignment would never end.
-            None => Err(refused(
-                &format!("{WHAT}: {}", partition.name()),
-                ErrorCode::LeaderNotAvailable,
-                None,
-            )),
-            Some(_) => Ok(Move::new(partition, to, self.dirs.size(&partition.id()).unwrap_or(0))),
-        });
-        changes.collect()
-    }
-
-    fn check_registered(&self, nodes: &[i32]) -> Result<(), Failure> {
-        let is_known = |node: &i32| {
-            self.survey.brokers.iter().any(|broker| broker.id == *node)
-                || self.partitions.iter().any(|partition| partition.replicas.contains(node))
-        };
-        let Some(node) = nodes.iter().find(|node| !is_known(node)) else { return Ok(()) };
-        let line =
-            format!("{WHAT}: the cluster has no broker {node}. See `ottla cluster describe`");
-        Err(Failure::Request { code: NOT_FOUND, line })
-    }
+fn directory(text: &str) -> Result<Directory, &'static str> {
+    let (broker, path) = text.split_once(':').unwrap_or_default();
+    let broker = broker.parse().map_err(|_| "write NODE:PATH, such as 2:/mnt/second")?;
+    Ok(Directory { broker, path: path.to_owned() })
 }
 
-async fn ids(
-    session: &mut Session,
-    topics: &[Selection],
-) -> Result<BTreeSet<partitions::PartitionId>, Failure> {
-    let selected = partitions::selected(&mut session.client, topics, WHAT).await?;
+async fn ids(session: &Session, topics: &[Selection]) -> Result<BTreeSet<PartitionId>, Failure> {
+    let selected = partitions::selected(&session.admin, topics, WHAT).await?;
     Ok(selected.iter().map(Partition::id).cold_collect())
 }
 
 impl Balance {
     pub async fn run(self, session: &mut Session) -> Result<(), Failure> {
-        let (selected, layout) = (ids(session, &self.topics).await?, Layout::read(session).await?);
-        let down =
-            layout.survey.brokers.iter().map(|it| it.id).filter(|&it| !layout.survey.is_up(it));
-        let down = joined(down);
-        if !down.is_empty() {
-            let line = format!("{WHAT}: broker {down} is down. Start it, or decommission it");
-            return Err(Failure::Request { code: CONFLICT, line });
-        }
-        let balances_replicas = !self.leaders_only;
-        let goal = Goal { balances_replicas, balances_leaders: true, ..layout.goal(&[]) };
-        let planned = layout.plan(&goal, |partition| selected.contains(&partition.id()))?;
-        reassignments::execute(session, &planned, self.pace).await?;
-        if self.pace.dry_run || self.pace.no_wait {
-            return Ok(());
-        }
-        // Also where the replicas were in order, and another one led.
-        super::elect::preferred(session, selected).await
+        let selected = ids(session, &self.topics).await?;
+        let layout = Layout::read(&session.admin).await.or_fail(WHAT)?;
+        let balanced =
+            if self.leaders_only { Balanced::Leaders } else { Balanced::ReplicasAndLeaders };
+        let plan = layout.balance(&selected, balanced).or_fail(WHAT)?;
+
+        self.pace.show(session, &layout, &plan)?;
+        self.pace.execute(session, &plan).await
     }
 }
 
 impl Drain {
     pub async fn run(self, session: &mut Session) -> Result<(), Failure> {
-        let layout = Layout::read(session).await?;
-        layout.check_registered(&self.nodes)?;
-        let planned = layout.plan(&layout.goal(&self.nodes), |_| true)?;
-        let running = self.nodes.iter().filter(|&&node| layout.survey.is_up(node));
-        for &node in running.filter(|_| !self.pace.dry_run) {
-            let cordon = Changes::parse(&["cordoned.log.dirs=*".to_owned()], &[])?;
-            // Kafka before 4.3 has no such option.
-            if let Err(failure) =
-                config::alter(session, &Resource::of_broker(node), &cordon, false).await
-            {
-                output::warn(&format!("broker {node} may get replicas of new topics: {failure}"));
-            }
-        }
-        reassignments::execute(session, &planned, self.pace).await
+        let layout = Layout::read(&session.admin).await.or_fail(WHAT)?;
+        let plan = layout.drain(&self.nodes).or_fail(WHAT)?;
+
+        self.pace.show(session, &layout, &plan)?;
+        self.pace.execute(session, &plan).await
     }
 }
 
 impl Reassign {
     pub async fn run(self, session: &mut Session) -> Result<(), Failure> {
-        let (selected, layout) = (ids(session, &self.topics).await?, Layout::read(session).await?);
-        let is_selected = |partition: &Partition| selected.contains(&partition.id());
-        let planned = match self.replication_factor {
-            Some(count) => {
-                let goal = Goal { replication_factor: Some(count.into()), ..layout.goal(&[]) };
-                layout.plan(&goal, is_selected)?
-            }
-            None if BTreeSet::cold_from_iter(&self.replicas).len() < self.replicas.len() => {
-                return Err(Failure::Usage(format!("{WHAT}: --replicas names a broker twice")));
-            }
-            None => {
-                layout.check_registered(&self.replicas)?;
-                let named = layout.partitions.iter().filter(|it| is_selected(it));
-                layout.changes(named.map(|partition| (partition, self.replicas.clone())))?
-            }
+        let saved =
+            self.file.as_deref().map(|path| plan_file::read(path, file::parse)).transpose()?;
+        let selected = ids(session, &self.topics).await?;
+        let layout = Layout::read(&session.admin).await.or_fail(WHAT)?;
+
+        let plan = match (saved, self.replication_factor) {
+            (Some(saved), _) => layout.assign(&saved),
+            (None, Some(count)) => layout.resize(&selected, count.into()),
+            (None, None) => layout.assign(&self.assignments(&layout, &selected)?),
         };
-        let shrunk = planned.iter().filter(|it| it.to.len() < it.from.len()).count();
+        let plan = plan.or_fail(WHAT)?;
+        layout.check_continues(&plan).or_fail(WHAT)?;
+        self.pace.show(session, &layout, &plan)?;
+
+        let shrunk =
+            plan.changes.iter().filter(|change| change.to.len() < change.from.len()).count();
         let question = format!("Delete replicas of {}?", plural(shrunk, "partition"));
-        session.confirm(&question, shrunk == 0 || self.yes || self.pace.dry_run)?;
-        reassignments::execute(session, &planned, self.pace).await
+        session.confirm(&question, shrunk == 0 || self.yes || self.pace.only_plans())?;
+        self.pace.execute(session, &plan).await
+    }
+
+    fn assignments(
+        &self,
+        layout: &Layout,
+        selected: &BTreeSet<PartitionId>,
+    ) -> Result<Vec<Assignment>, Failure> {
+        let mut assignments = Vec::new();
+        for partition in selected
+            .iter()
+            .filter_map(|(topic, index)| layout::find(&layout.partitions, topic, *index))
+        {
+            let replicas =
+                if self.replicas.is_empty() { &partition.replicas } else { &self.replicas };
+            file::check_replicas(replicas)
+                .map_err(|problem| Failure::Usage(format!("{WHAT}: --replicas {problem}")))?;
+            assignments.push(Assignment::new(partition, replicas));
+        }
+
+        for Directory { broker, path } in &self.log_dir {
+            let mut hosted = assignments
+                .iter_mut()
+                .filter(|assignment| assignment.replicas.contains(broker))
+                .peekable();
+            if hosted.peek().is_none() {
+                let line = format!("{WHAT}: broker {broker} has no replica of these partitions");
+                return Err(Failure::Request { code: NOT_FOUND, line });
+            }
+
+            for assignment in hosted {
+                if assignment.log_dirs.insert(*broker, path.clone()).is_some() {
+                    return Err(Failure::Usage(format!(
+                        "{WHAT}: --log-dir names broker {broker} twice"
+                    )));
+                }
+            }
+        }
+        Ok(assignments)
     }
 }
