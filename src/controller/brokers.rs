@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
+use crate::controller::cordon;
 use crate::controller::elections::BrokerPresence;
 use crate::controller::features::{self, UnsupportedFeature};
 use crate::controller::request::{ControllerError, ControllerRequest, ControllerResult};
@@ -273,6 +274,7 @@ impl ControllerRequest for UnregisterBrokerRequest {
         broker_presence.update_partitions(&mut records);
         let (broker_id, broker_epoch) = (id.0, broker.epoch.0);
         records.push(UnregisterBrokerRecord { broker_id, broker_epoch }.into());
+        records.extend(cordon::lift(context.image, id));
         ControllerResult::new(records, UnregisterBrokerResponse::default())
     }
 

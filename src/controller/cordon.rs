@@ -5,16 +5,32 @@
 
 use std::collections::BTreeSet;
 
+use crate::config::cordon::CORDONED_LOG_DIRS;
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
-use crate::metadata::image::BrokerRegistration;
+use crate::metadata::image::{BrokerRegistration, ConfigResource, MetadataImage};
 use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::MetadataRecord;
+use crate::protocol::messages::config_record::ConfigRecord;
+use crate::protocol::wire::Text;
 use crate::types::NodeId;
 use crate::types::cold::ColdCollect;
 
 pub(super) fn cordoned_brokers(context: &Context<'_>) -> BTreeSet<NodeId> {
     let brokers = context.image.brokers.values();
     brokers.filter(|broker| is_cordoned(context, broker)).map(|broker| broker.id).cold_collect()
+}
+
+/// Lifts the cordon of a broker that is unregistered. Otherwise the next broker with its id would get no replicas.
+pub(super) fn lift(image: &MetadataImage, broker: NodeId) -> Option<MetadataRecord> {
+    let resource = ConfigResource::broker(broker);
+    let record = ConfigRecord {
+        resource_type: resource.kind,
+        resource_name: Text::new(&resource.name),
+        name: Text::new(CORDONED_LOG_DIRS),
+        value: None,
+    };
+    image.config(&resource).contains_key(CORDONED_LOG_DIRS).then(|| record.into())
 }
 
 fn is_cordoned(context: &Context<'_>, broker: &BrokerRegistration) -> bool {
