@@ -79,6 +79,7 @@ mod mixed_group;
 mod node;
 mod options;
 mod queues;
+mod reassignments;
 mod refusals;
 mod replicas;
 mod requests;

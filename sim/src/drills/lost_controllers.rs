@@ -224,7 +224,7 @@ impl Drills {
     }
 
     /// Afterwards no disk has the only copy of a partition.
-    async fn delete_all_topics(&self) -> Outcome {
+    pub(super) async fn delete_all_topics(&self) -> Outcome {
         let image = self.checker.image();
         let named = |name| DeleteTopicState { name: Some(Text::new(name)), ..Default::default() };
         let topics = image.topics.values().map(|topic| named(&topic.name)).collect();

@@ -113,7 +113,8 @@ macro_rules! drill_table {
             UnsyncedFollower [TwoSpares] unsynced_follower,
             SlowElection [ThreeControllers] slow_election,
             TwinVoter [ThreeControllers, StaticVoters] twin_voter,
-            // New drills go above this line. These three delete all topics.
+            // New drills go above this line. These four delete all topics.
+            InterruptedReassignments [ThreeBrokers, TwoSpares] interrupted_reassignments,
             OldVoter [ThreeControllers] old_voter,
             EmptyVoter [ThreeControllers] empty_voter,
             WrongClusterId [ThreeControllers] wrong_cluster_id,
