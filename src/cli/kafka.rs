@@ -14,14 +14,19 @@ use super::escape::visible as plain;
 use super::{output, version};
 
 mod acls;
+mod api_versions;
 mod configs;
 mod connection;
 mod consumer;
 mod error;
 mod groups;
 mod java;
+mod offsets;
 mod producer;
 mod properties;
+mod quorum;
+mod reassign;
+mod storage;
 mod topics;
 
 /// The release of Kafka whose tools these follow. Scripts read it from `--version`.
@@ -33,8 +38,13 @@ struct Tool {
     run: fn(&ArgMatches) -> Result<(), Error>,
 }
 
-const TOOLS: [Tool; 6] = [
+const TOOLS: [Tool; 11] = [
     Tool { name: "kafka-acls", add_flags: acls::Arguments::augment_args, run: acls::run },
+    Tool {
+        name: "kafka-broker-api-versions",
+        add_flags: api_versions::Arguments::augment_args,
+        run: api_versions::run,
+    },
     Tool { name: "kafka-configs", add_flags: configs::Arguments::augment_args, run: configs::run },
     Tool {
         name: "kafka-console-consumer",
@@ -51,6 +61,22 @@ const TOOLS: [Tool; 6] = [
         add_flags: groups::Arguments::augment_args,
         run: groups::run,
     },
+    Tool {
+        name: "kafka-get-offsets",
+        add_flags: offsets::Arguments::augment_args,
+        run: offsets::run,
+    },
+    Tool {
+        name: "kafka-metadata-quorum",
+        add_flags: quorum::Arguments::augment_args,
+        run: quorum::run,
+    },
+    Tool {
+        name: "kafka-reassign-partitions",
+        add_flags: reassign::Arguments::augment_args,
+        run: reassign::run,
+    },
+    Tool { name: "kafka-storage", add_flags: storage::Arguments::augment_args, run: storage::run },
     Tool { name: "kafka-topics", add_flags: topics::Arguments::augment_args, run: topics::run },
 ];
 
@@ -93,7 +119,7 @@ pub fn run(words: &[OsString]) -> Option<ExitCode> {
     let program = Path::new(words.first()?).file_name().unwrap_or_default().to_string_lossy();
     let done = match Tool::named(&program) {
         Some(tool) => tool.start(&words[1..]),
-        // Otherwise a link named `kafka-get-offsets` would start a broker.
+        // Otherwise a link named `kafka-dump-log` would start a broker.
         None if program.starts_with("kafka-") && !program.starts_with("kafka-server-start") => {
             let names: Vec<&str> = TOOLS.iter().map(|tool| tool.name).collect();
             Err(Error::Other(format!("Ottla has no {program}. It has {}", names.join(", "))))

@@ -166,7 +166,7 @@ fn format(arguments: &Format) -> Result<(), Failure> {
     {
         let path = path.display();
         return Err(Failure::Data(format!(
-            "{path} is formatted already; --ignore-formatted skips it"
+            "{path} is already formatted; --ignore-formatted skips it"
         )));
     }
     let runtime = runtime()?;
@@ -294,7 +294,7 @@ fn info(start: &StartupConfig, json: bool) -> Result<(), Failure> {
 }
 
 /// `None`: the directory is not formatted.
-fn read(path: &Path) -> Result<Option<MetaProperties>, String> {
+pub fn read(path: &Path) -> Result<Option<MetaProperties>, String> {
     if !path.is_dir() {
         let what = if path.exists() { "is not a directory" } else { "does not exist" };
         return Err(format!("{} {what}", path.display()));

@@ -26,7 +26,7 @@ pub struct Layout {
     pub partitions: Vec<Partition>,
     /// The moves between brokers that are under way.
     pub running: Vec<Move>,
-    pub places: Places,
+    places: Places,
     dirs: LogDirs,
     /// The topics on the disks that this user may not describe, and `ANY_TOPIC` if there may be more.
     hidden: BTreeSet<String>,
@@ -195,6 +195,16 @@ impl Layout {
         };
 
         if self.running.iter().all(is_planned) { Ok(()) } else { self.check_idle() }
+    }
+
+    /// With the directories of its replicas, as far as their brokers are up.
+    pub fn assignment_of(&self, partition: &Partition) -> Assignment {
+        let mut assignment = Assignment::new(partition, &partition.replicas);
+        for &broker in &partition.replicas {
+            let directory = self.places.current(&partition.id(), broker);
+            assignment.log_dirs.extend(directory.map(|directory| (broker, directory.to_owned())));
+        }
+        assignment
     }
 
     /// Of the largest replica.

@@ -31,7 +31,7 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(200);
 const PROPAGATION_MAX: Duration = Duration::from_secs(2);
 const PROPAGATION_PAUSE: Duration = Duration::from_millis(5);
 /// An endpoint type of DescribeCluster.
-const CONTROLLERS: i8 = 2;
+pub const CONTROLLERS: i8 = 2;
 
 /// The beginnings of the keys that `session` reads.
 const SESSION_KEYS: [&str; 5] = ["client.id", "config.providers", "sasl.", "security.", "ssl."];
@@ -45,7 +45,7 @@ pub struct AdminFlags {
     bootstrap_server: Option<String>,
     /// A file of client properties, such as security.protocol
     #[arg(long, value_name = "FILE")]
-    command_config: Option<PathBuf>,
+    pub command_config: Option<PathBuf>,
 }
 
 impl AdminFlags {

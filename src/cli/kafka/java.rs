@@ -44,6 +44,11 @@ pub fn pattern(text: &str) -> Result<Regex, Error> {
     })
 }
 
+/// A list with commas is a pattern, too.
+pub fn topic_list(text: &str) -> Result<Regex, Error> {
+    pattern(text.replace(',', "|").replace(' ', "").trim_matches(['"', '\'']))
+}
+
 /// The last line of the error. The others draw the pattern.
 pub fn regex_problem(error: &regex::Error) -> String {
     let text = error.to_string();

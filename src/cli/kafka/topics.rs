@@ -164,11 +164,7 @@ impl Arguments {
 
     /// The topics that the flags select, sorted by name.
     async fn find(&self, client: &mut Brokers) -> Result<Vec<MetadataResponseTopic>, Error> {
-        // A list with commas is a pattern, too.
-        let pattern = self.topic.as_ref().map(|text| {
-            java::pattern(text.replace(',', "|").replace(' ', "").trim_matches(['"', '\'']))
-        });
-        let pattern = pattern.transpose()?;
+        let pattern = self.topic.as_deref().map(java::topic_list).transpose()?;
         let mut topics = client.retry(async |client| client.describe_topics(None).await).await?;
         topics.retain(|topic| {
             let name = topic.name.as_deref().unwrap_or_default();
