@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal, Write};
 
 use serde::Serialize;
 use serde_json::Value;
+use unicode_width::UnicodeWidthStr;
 
 use super::escape::{is_invisible, visible};
 use super::failure::Failure;
@@ -99,7 +100,7 @@ fn table(columns: &[&str], rows: &[Value]) -> String {
     let mut lines: Vec<Vec<String>> = vec![header];
     lines
         .extend(rows.iter().map(|row| columns.iter().map(|name| cell(name, &row[name])).collect()));
-    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max();
+    let width = |column: usize| lines.iter().map(|line| line[column].width()).max();
     let widths: Vec<usize> = (0..columns.len()).map(|at| width(at).unwrap_or(0)).collect();
     let is_number = |name: &&str| {
         rows.iter().all(|row| row[name].is_number() || row[name].is_null())
@@ -109,7 +110,8 @@ fn table(columns: &[&str], rows: &[Value]) -> String {
     let mut text = String::new();
     for line in &lines {
         let cells = line.iter().zip(&widths).zip(&is_number).map(|((cell, &width), is_number)| {
-            if *is_number { format!("{cell:>width$}") } else { format!("{cell:<width$}") }
+            let padding = " ".repeat(width - cell.width());
+            if *is_number { format!("{padding}{cell}") } else { format!("{cell}{padding}") }
         });
         text.push_str(cells.collect::<Vec<_>>().join(GAP).trim_end());
         text.push('\n');
@@ -164,6 +166,13 @@ a       1234567890  -    -
 ";
         assert_eq!(text, expected);
         assert_eq!(table(&["topic"], &[]), "");
+    }
+
+    #[test]
+    fn a_cell_is_as_wide_as_a_terminal_shows_it() {
+        let rows = ["注文処理", "e\u{301}"].map(|group| json!({ "group": group, "lag": 1 }));
+        let expected = "GROUP     LAG\n注文処理    1\ne\u{301}           1\n";
+        assert_eq!(table(&["group", "lag"], &rows), expected);
     }
 
     #[test]
