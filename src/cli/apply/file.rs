@@ -52,6 +52,8 @@ fn parse(bytes: &[u8]) -> Result<BTreeMap<String, Wanted>, String> {
         let hint = if has_dot { ". A name with a dot needs quotes: [topics.\"a.b\"]" } else { "" };
         format!("line {line}: {}{hint}", error.message().trim_end())
     })?;
+    check_collisions(&file)?;
+
     let topics = file.topics.into_iter().map(|(name, topic)| {
         let Topic { partitions, replication_factor, config } = topic;
         if partitions.is_some_and(|it| it < 1) || replication_factor.is_some_and(|it| it < 1) {
@@ -67,6 +69,19 @@ fn parse(bytes: &[u8]) -> Result<BTreeMap<String, Wanted>, String> {
         Ok((name, Wanted { partitions, replication_factor, options }))
     });
     topics.collect()
+}
+
+/// Brokers validate each topic against the existing ones only, so both would pass, and the first be created.
+fn check_collisions(file: &File) -> Result<(), String> {
+    let mut seen = BTreeMap::new();
+    for name in file.topics.keys() {
+        if let Some(other) = seen.insert(name.replace('.', "_"), name) {
+            return Err(format!(
+                "the topics '{other}' and '{name}' collide: '.' and '_' count as the same. Rename one"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// TOML reads `retention.ms = 1` as a table `retention`.
@@ -121,6 +136,7 @@ mod tests {
             problem("[topics.a]\n\npartition = 2").starts_with("line 3: unknown field `partition`")
         );
         assert!(problem("[topics.a.b]\npartitions = 2").contains("needs quotes"));
+        assert!(problem("[topics.\"a.b\"]\n[topics.a_b]").contains("'a.b' and 'a_b' collide"));
         assert!(problem("").contains("missing field `topics`"));
         assert!(problem("[topics.a]\npartitions = -1").contains("at least one"));
         assert!(problem("[topics.a.config]\na.b = 1\n\"a.b\" = 2").contains("twice"));
