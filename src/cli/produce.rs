@@ -32,6 +32,7 @@ use super::stop::StopSignals;
 use super::table::Printer;
 
 mod input;
+mod kcat;
 mod parse;
 mod report;
 pub mod text;
@@ -41,6 +42,8 @@ mod writer;
 const CREATION_MS_MAX: u64 = 5000;
 /// How long the rest of a pipe is counted after a failure. A pipe may never end.
 const PIPE_COUNT_TIME_MAX: Duration = Duration::from_secs(2);
+/// Files with these endings usually have a record in each line.
+const LINE_FORMATS: [&str; 6] = ["csv", "jsonl", "log", "ndjson", "tsv", "txt"];
 
 const EXAMPLES: &str = r#"Examples:
   echo hello | ottla produce greetings                  a record for each line
@@ -110,7 +113,7 @@ pub struct Arguments {
 enum InputFormat {
     /// The value, or with -K the key and the value
     Text,
-    /// An object as `ottla consume --json` prints it: key, value, headers, timestamp_ms
+    /// An object as `ottla consume --json` or `kcat -J` prints it
     Json,
 }
 
@@ -151,6 +154,7 @@ pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> 
     let framing = arguments.framing()?;
     let names = arguments.names(&framing);
     let (sources, is_finite) = arguments.sources(input, input_is_file)?;
+    arguments.warn_of_unsplit_lines(&framing);
     let what = format!("nothing written to topic '{}'", arguments.topic);
     let topic = find_topic(&mut client, &arguments.topic).await.map_err(failed(&what))?;
     has_partitions(&what, &topic, arguments.partition.as_ref().map(std::slice::from_ref))?;
@@ -332,6 +336,23 @@ impl Arguments {
         };
         let is_text = !self.raw && (delimiter.is_some() || is_json);
         Ok(Framing { delimiter, is_text, parser })
+    }
+
+    fn warn_of_unsplit_lines(&self, framing: &Framing) {
+        let has_lines = |path: &&PathBuf| {
+            let ending = path.extension().unwrap_or_default();
+            LINE_FORMATS.iter().any(|format| ending.eq_ignore_ascii_case(format))
+        };
+
+        if framing.delimiter.is_none()
+            && !self.whole
+            && let Some(path) = self.files.iter().find(has_lines)
+        {
+            let name = path.display();
+            output::warn(&format!(
+                "{name} becomes one record. -l sends one for each line; --whole hides this warning"
+            ));
+        }
     }
 
     fn names(&self, framing: &Framing) -> Names {

@@ -7,6 +7,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
 use super::input::find;
+use super::kcat;
 use crate::cli::escape::quoted;
 use crate::cli::position::now_ms;
 use crate::cli::record_format::JsonBytes;
@@ -86,13 +87,24 @@ impl Parser {
         if !text.trim_ascii_start().starts_with(b"{") {
             return Err(format!("{} is not a JSON object. {expected}", quoted(text)));
         }
-        let input: JsonInput = serde_json::from_slice(text).map_err(|error| {
-            // The caller names the line.
+
+        // The caller names the line.
+        let explain = |error: serde_json::Error| {
             format!(
                 "{}. {expected}",
                 error.to_string().replace(" at line 1 column ", " at column ")
             )
-        })?;
+        };
+        let input: JsonInput = match serde_json::from_slice(text) {
+            Ok(input) => input,
+            Err(_) if kcat::is_envelope(text) => {
+                let mut parsed = kcat::parse(text).map_err(explain)?;
+                parsed.record.headers.extend(self.headers.iter().cloned());
+                return Ok(parsed);
+            }
+            Err(error) => return Err(explain(error)),
+        };
+
         let bytes = |field: Option<JsonBytes>| field.map(JsonBytes::into_bytes).transpose();
         let mut headers = Vec::new();
         for (key, value) in input.headers.unwrap_or_default() {
@@ -114,6 +126,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_dump_of_kcat_keeps_its_bytes_and_nulls() {
+        let parser = Parser { is_json: true, ..Parser::default() };
+        let start = br#"{"partition":2,"tstype":"create","ts":7,"headers":["a",null],"payload":null,"key":"\u0001"#;
+        let Parsed { record, partition } =
+            parser.parse([&start[..], &b"\xff\"}"[..]].concat().into()).unwrap();
+
+        assert_eq!((partition, record.timestamp_ms, record.value), (Some(2), 7, None));
+        assert_eq!(record.key, Some(Bytes::from_static(b"\x01\xff")));
+        assert!(record.headers[0].key == "a" && record.headers[0].value.is_none());
+    }
+
+    #[test]
     fn json_that_is_not_a_record_is_refused_with_its_cause() {
         let parser = Parser { is_json: true, ..Parser::default() };
         for (text, cause) in [
@@ -124,6 +148,8 @@ mod tests {
             (r#"{"value":7}"#, "must be a string"),
             (r#"{"value":{"base64":"a"}}"#, "'a' is not base64"),
             (r#"{"value":"a"} {"value":"b"}"#, "trailing characters at column 15"),
+            (r#"{"payload":"p","value_schema_id":1}"#, "unknown field `value_schema_id`"),
+            (r#"{"payload":"p","headers":["a"]}"#, "in turn"),
             ("{", "one object a line"),
             (r#"[null,null,0,0,"k","v",null]"#, "not a JSON object"),
         ] {
