@@ -48,7 +48,7 @@ pub struct Arguments {
     /// The directory for the data and configuration of all nodes
     #[arg(long, value_name = "DIR", default_value = "cluster")]
     pub data_dir: PathBuf,
-    /// The first port; each node uses two. 0 picks free ports
+    /// The first port; each node uses two, and the consoles begin 1000 below. 0 picks free ports
     #[arg(long, value_name = "PORT", default_value_t = 9092)]
     pub port: u16,
     /// With TLS, SCRAM and ACLs, as `ottla security init` sets them up; each node uses a third port
@@ -134,13 +134,23 @@ fn announce(layout: &Layout, processes: &[Process], bootstrap: &str) -> Result<(
         text +=
             &format!("  node {}  {address}  pid {}  log {}\n", node.id, child.id(), log.display());
     }
-    if let Some(url) = processes.iter().find_map(|process| http_url(&process.node)) {
-        text += &format!("  console {url}\n");
+
+    let consoles: Vec<String> =
+        processes.iter().filter_map(|process| http_url(&process.node)).collect();
+    if !consoles.is_empty() {
+        text += &format!("  console {}\n", consoles.join("  "));
     }
     if let Some(dir) = layout.security_dir() {
+        text += &format!(
+            "  console user admin, with the password in {}\n",
+            dir.join("admin.password").display()
+        );
         text +=
             &format!("  log in with --command-config {}\n", dir.join("admin.properties").display());
     }
+
+    text += "  So that commands work while any node is down:\n";
+    text += &format!("    export OTTLA_BROKERS={bootstrap}\n");
     text += &super::banner::build_line();
     text += "  Ctrl-C stops them all. Their addresses, for clients:";
     output::print_line(&text);
@@ -149,7 +159,6 @@ fn announce(layout: &Layout, processes: &[Process], bootstrap: &str) -> Result<(
     output::print_data(bootstrap)
 }
 
-/// Only the node that got the default port has one.
 fn http_url(node: &Node) -> Option<String> {
     let ports: serde_json::Value =
         serde_json::from_slice(&fs::read(node.ports_file()).ok()?).ok()?;

@@ -1,4 +1,4 @@
-//! The parts of a cluster of `ottla dev`: each node has a directory, a file with options and two ports.
+//! The parts of a cluster of `ottla dev`: each node has a directory, a file with options, and its ports.
 //!
 //! The files are like those for three machines, so each node can also be started by hand.
 
@@ -24,6 +24,8 @@ const NODES: u16 = 3;
 
 /// Ports that are drawn come from here: systems give others to outgoing connections.
 const PORTS_DRAWN: Range<u16> = 20_000..30_000;
+/// The HTTP ports begin this far below the first port, as 8092 is below 9092.
+const HTTP_BELOW: u16 = 1000;
 const SECURITY_DIR: &str = "security";
 const CERTIFICATE_DAYS: u16 = 730;
 const DRAWS_MAX: usize = 1000;
@@ -34,6 +36,8 @@ pub struct Layout {
     pub cluster_id: String,
     pub is_fresh: bool,
     pub nodes: Vec<Node>,
+    /// 0 if the ports were drawn.
+    requested_port: u16,
     security: Option<Setup>,
 }
 
@@ -51,6 +55,12 @@ impl Node {
 
     fn controller_port(&self) -> u16 {
         self.port + 1
+    }
+
+    /// 0 lets the system choose: a taken port is no reason not to start.
+    fn http_port(&self, first_port: u16) -> u16 {
+        let wanted = first_port.checked_sub(HTTP_BELOW).map(|first| first + self.id - 1);
+        wanted.filter(|&port| is_free(port)).unwrap_or(0)
     }
 
     fn data_dir(&self) -> PathBuf {
@@ -108,7 +118,14 @@ impl Layout {
             );
             return Err(Failure::Config(vec![line]));
         }
-        let mut layout = Layout { dir, cluster_id, is_fresh, nodes, security: None };
+        let mut layout = Layout {
+            dir,
+            cluster_id,
+            is_fresh,
+            nodes,
+            requested_port: arguments.port,
+            security: None,
+        };
         let setup =
             is_secure.then(|| Setup::open(&layout.dir.join(SECURITY_DIR), &layout.bootstrap()));
         layout.security = setup.transpose()?;
@@ -164,6 +181,12 @@ impl Layout {
             // A developer's group has few members, and they come at once.
             ("group.initial.rebalance.delay.ms", "0".to_owned()),
         ];
+        if !define.iter().any(|option| option.starts_with("http.listener")) {
+            own.push((
+                "http.listener",
+                format!("127.0.0.1:{}", node.http_port(self.requested_port)),
+            ));
+        }
         own.extend(security::replication_options(self.nodes.len()));
         if let Some(setup) = &self.security {
             own.extend(setup.options(&setup.issue(
@@ -272,6 +295,7 @@ mod tests {
             });
             let start = start.unwrap();
             assert_eq!((start.config.node_id, start.config.num_partitions), (node.id.into(), 4));
+            assert!(start.config.http_listener.is_some());
             assert_eq!(start.membership.voters.len(), 3);
             assert_eq!(start.listeners.clients[0].port, node.port);
         }
