@@ -45,6 +45,7 @@ mod plan_file;
 mod ports;
 mod position;
 mod produce;
+mod profile;
 mod progress;
 mod queue;
 mod quota;
@@ -86,6 +87,9 @@ enum Command {
     Dev(dev::Arguments),
     #[command(flatten)]
     Ask(Box<Ask>),
+    /// Save clusters under names, and choose the one that commands use.
+    #[command(subcommand, after_help = profile::EXAMPLES)]
+    Profile(profile::Command),
     /// Inspect or format the log directories of a stopped node.
     #[command(subcommand, after_help = STORAGE_EXAMPLES)]
     Storage(storage::Command),
@@ -259,8 +263,10 @@ pub fn run() -> ExitCode {
     if let Some(code) = kafka::run(&words) {
         return code;
     }
+    profile::hide_variables(&words);
     let cli = Cli::parse_from(habits::rewrite(words));
     let done = match cli.command {
+        Some(Command::Profile(command)) => profile::run(&command),
         Some(Command::Storage(command)) => storage::run(&command),
         Some(Command::Backup(command)) => backup::run(&command),
         Some(Command::Restore(arguments)) => restore::run(&arguments),

@@ -1,15 +1,17 @@
-//! Reads `--command-config` and `-X`: the properties of a client, as people have them for Java and librdkafka.
+//! Reads a profile, `--command-config` and `-X`: the properties of a client, as people have them for Java and librdkafka.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use ottla::config::properties::Property;
 use ottla::config::variable::VariableError;
 use ottla::config::{encoding, properties, variable};
 
 use super::failure::Failure;
-use super::load;
 use super::session::{self, Flags};
+use super::{load, profile};
 
+pub const SERVERS: &str = "bootstrap.servers";
 const JAAS_FILE: &str = "java.security.auth.login.config";
 /// Keys that only one of the two kinds of files has begin so.
 const OF_LIBRDKAFKA: [&str; 8] = [
@@ -31,28 +33,85 @@ pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
     let prefix = format!("-D{JAAS_FILE}=");
     let jaas_file = options.split_whitespace().find_map(|word| word.strip_prefix(&prefix));
     found.extend(jaas_file.map(|path| (JAAS_FILE.to_owned(), path.to_owned())));
-    if let Some(path) = &flags.command_config {
-        let failed = |problem: String| {
-            Failure::Config(vec![format!("--command-config {}: {problem}", path.display())])
-        };
-        let bytes = load::read(path).map_err(|error| failed(format!("cannot read it: {error}")))?;
-        let text = encoding::decode(&bytes).map_err(|error| failed(error.to_string()))?;
-        found.extend(parse(&encoding::without_invisible(&text)).map_err(failed)?);
+
+    let single = of_flags(&flags.command_property)?;
+    let names_cluster = flags.bootstrap_server.is_some()
+        || flags.command_config.is_some()
+        || servers(&single).is_some();
+    let profile = match &flags.profile {
+        None if !names_cluster => profile::current()?.inspect(|name| profile::announce(name)),
+        named => named.clone(),
+    };
+    match profile {
+        Some(name) => found.extend(profile::read(&name)?),
+        None => profile::warn_if_overridden(),
     }
-    for text in &flags.command_property {
+
+    if let Some(path) = &flags.command_config {
+        found.extend(read_file("--command-config", path)?);
+    }
+    found.extend(single);
+
+    if let Some(servers) = servers(&found).filter(|_| flags.bootstrap_server.is_none()) {
+        let brokers = session::brokers(servers)
+            .map_err(|it| Failure::Config(vec![format!("bootstrap.servers: {it}")]));
+        flags.bootstrap_server = Some(brokers?);
+    }
+    if flags.bootstrap_server.is_none()
+        && let Some(name) = profile::current()?
+    {
+        let advice = format!("Add --profile {name}, or -b localhost");
+        return Err(Failure::Usage(format!(
+            "--command-config replaces the current profile, and names no brokers. {advice}"
+        )));
+    }
+    flags.client_id = found.get("client.id").map(|id| id.trim().to_owned());
+    Ok(found)
+}
+
+pub fn servers(properties: &BTreeMap<String, String>) -> Option<&String> {
+    properties.get(SERVERS).or_else(|| properties.get("metadata.broker.list"))
+}
+
+/// An error begins with `role`.
+pub fn read_file(role: &str, path: &Path) -> Result<BTreeMap<String, String>, Failure> {
+    let failed =
+        |problem: String| Failure::Config(vec![format!("{role} {}: {problem}", path.display())]);
+
+    let bytes = load::read(path).map_err(|error| failed(format!("cannot read it: {error}")))?;
+    let text = encoding::decode(&bytes).map_err(|error| failed(error.to_string()))?;
+    parse(&text).map_err(failed)
+}
+
+/// The values of `-X`.
+pub fn of_flags(texts: &[String]) -> Result<BTreeMap<String, String>, Failure> {
+    let mut found = BTreeMap::new();
+    for text in texts {
         // The text may be a password.
         let (key, value) =
             text.split_once('=').ok_or(Failure::Usage("-X takes KEY=VALUE".to_owned()))?;
         found.insert(key.trim().to_owned(), value.to_owned());
     }
-    let servers = found.get("bootstrap.servers").or_else(|| found.get("metadata.broker.list"));
-    if let Some(servers) = servers.filter(|_| flags.bootstrap_server.is_none()) {
-        let brokers = session::brokers(servers)
-            .map_err(|it| Failure::Config(vec![format!("bootstrap.servers: {it}")]));
-        flags.bootstrap_server = Some(brokers?);
-    }
-    flags.client_id = found.get("client.id").map(|id| id.trim().to_owned());
     Ok(found)
+}
+
+/// A file that reads as `wanted`. Its keys decide whether a backslash needs an escape.
+pub fn render(wanted: &BTreeMap<String, String>) -> Result<String, Failure> {
+    for backslash in [r"\\", r"\"] {
+        let mut text = String::new();
+        for (key, value) in wanted {
+            text += &format!("{key}={}\n", value.replace('\\', backslash).replace('\n', r"\n"));
+        }
+
+        let read =
+            of_librdkafka(&text).or_else(|| properties::parse(&text).ok()).unwrap_or_default();
+        if read.iter().map(|property| (&property.key, &property.value)).eq(wanted) {
+            return Ok(text);
+        }
+    }
+    Err(Failure::Usage(
+        "a property of -X has spaces or line breaks that a file would lose".to_owned(),
+    ))
 }
 
 fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
@@ -106,6 +165,14 @@ fn of_librdkafka(text: &str) -> Option<Vec<Property>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_written_file_keeps_backslashes_with_the_keys_of_either_client() {
+        for key in ["sasl.password", "ssl.key.password"] {
+            let wanted = of_flags(&[format!(r"{key}=a\n=b\")]).unwrap();
+            assert_eq!(parse(&render(&wanted).unwrap()), Ok(wanted));
+        }
+    }
 
     #[test]
     fn a_file_is_read_by_the_rules_of_the_client_whose_keys_it_has() {

@@ -5,11 +5,12 @@ use std::ffi::OsString;
 use ottla::config::unit::duration;
 
 /// The flags of all commands that ask brokers, and whether each takes a value.
-const CLIENT_FLAGS: [(&str, bool); 6] = [
+const CLIENT_FLAGS: [(&str, bool); 7] = [
     ("-b", true),
     ("--bootstrap-server", true),
     ("--command-config", true),
     ("-X", true),
+    ("--profile", true),
     ("--timeout", true),
     ("--json", false),
 ];

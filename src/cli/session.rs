@@ -40,6 +40,9 @@ pub struct Flags {
     /// One such property; it overrides the file
     #[arg(short = 'X', long, global = true, value_name = "KEY=VALUE", help_heading = "Connection")]
     pub command_property: Vec<String>,
+    /// A saved cluster; see `ottla profile` [env: OTTLA_PROFILE]
+    #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
+    pub profile: Option<String>,
     /// How long to wait for a response, and to retry a request
     #[arg(long, global = true, value_name = "DURATION", value_parser = duration)]
     #[arg(default_value = "30s", help_heading = "Connection")]

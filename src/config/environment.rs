@@ -8,7 +8,7 @@ use super::option::split_list;
 use super::sasl::JAAS_FILE;
 
 /// Variables of ours that are flags of the command line, not options.
-const FLAGS: [&str; 12] = [
+const FLAGS: [&str; 13] = [
     "BROKERS",
     "CLUSTER_ID",
     "COMMAND_CONFIG",
@@ -19,6 +19,7 @@ const FLAGS: [&str; 12] = [
     "LISTEN",
     "LOG_FORMAT",
     "PORTS_FILE",
+    "PROFILE",
     "SHUTDOWN_GRACE",
     "STRICT_CONFIG",
 ];
