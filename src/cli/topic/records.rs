@@ -5,6 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
+use ottla::admin::cluster::{self, Partition};
+use ottla::admin::disks::LogDirs;
+use ottla::admin::words::{examples, plural};
+use ottla::admin::{self, Admin, options};
 use ottla::client::Topic;
 use ottla::client::offsets::{Isolation, PartitionOffsets, Position};
 use ottla::protocol::messages::metadata_response::MetadataResponseTopic;
@@ -12,14 +16,13 @@ use ottla::types::Offset;
 use ottla::types::cold::ColdSort;
 use serde::Serialize;
 
-use crate::cli::config::batch;
 use crate::cli::escape::visible;
 use crate::cli::failure::Failure;
-use crate::cli::fanout::Fanout;
-use crate::cli::log_dirs::LogDirs;
-use crate::cli::partitions::{self, Partition, Selection, plural, selection};
+use crate::cli::log_dirs::take_tally;
+use crate::cli::output;
+use crate::cli::partitions::{self, Selection, selection};
 use crate::cli::position::{self, position};
-use crate::cli::refusal::{Tally, failed, has_partitions};
+use crate::cli::refusal::{NO_ANSWER, OrFail, Tally, failed, has_partitions};
 use crate::cli::session::{Caution, Session};
 use crate::cli::table::size;
 
@@ -82,6 +85,9 @@ struct Size<'a> {
     /// Of the largest replica of each partition.
     size_bytes: u64,
     all_replicas_bytes: u64,
+    /// What the two sums leave out.
+    unknown_partitions: usize,
+    unknown_replicas: usize,
 }
 
 #[derive(Serialize)]
@@ -136,34 +142,59 @@ impl Offsets {
     }
 }
 
-async fn log_dirs(session: &Session, all: &[Partition], limit: Duration) -> LogDirs {
-    let has_replica = |node: &i32| all.iter().any(|it| it.replicas.contains(node));
-    let brokers = session.client.brokers().keys().map(|node| node.0).filter(has_replica);
-    LogDirs::describe(&mut Fanout::default(), &session.client, brokers, limit).await
+async fn log_dirs(admin: &Admin, all: &[Partition]) -> Result<LogDirs, admin::Error> {
+    let mut brokers = cluster::active_ids(admin).await?;
+    brokers.retain(|node| all.iter().any(|partition| partition.replicas.contains(node)));
+    Ok(LogDirs::describe(admin, &brokers, None).await)
+}
+
+impl Size<'_> {
+    fn add(&mut self, partition: &Partition, dirs: &LogDirs) {
+        let known = dirs.sizes.get(&partition.id()).cloned().unwrap_or_default();
+
+        self.size_bytes += known.values().copied().max().unwrap_or(0);
+        self.all_replicas_bytes += known.values().sum::<u64>();
+        self.unknown_partitions += usize::from(known.is_empty());
+        self.unknown_replicas +=
+            partition.replicas.iter().filter(|&node| !known.contains_key(node)).count();
+    }
 }
 
 impl Sizes {
     pub async fn run(self, mut session: Session) -> Result<(), Failure> {
         let what = "the sizes are unknown";
-        let all = partitions::selected(&mut session.client, &self.topics, what).await?;
-        let mut dirs = log_dirs(&session, &all, session.timeout).await;
+        let all = partitions::selected(&session.admin, &self.topics, what).await?;
+        let mut dirs = log_dirs(&session.admin, &all).await.or_fail(what)?;
+
         let mut sizes: BTreeMap<(&str, Option<i32>), Size<'_>> = BTreeMap::new();
-        for it in &all {
-            let (topic, partition) = (it.topic.as_str(), self.partitions.then_some(it.index));
-            let row = sizes.entry((topic, partition)).or_insert(Size {
-                topic,
-                partition,
-                ..Size::default()
-            });
-            row.size_bytes += dirs.size(&it.id()).unwrap_or(0);
-            row.all_replicas_bytes += dirs.sizes.get(&it.id()).map_or(0, |it| it.values().sum());
+        for partition in &all {
+            let index = self.partitions.then_some(partition.index);
+            let empty = Size { topic: &partition.topic, partition: index, ..Size::default() };
+            sizes.entry((partition.topic.as_str(), index)).or_insert(empty).add(partition, &dirs);
         }
         let mut rows: Vec<_> = sizes.into_values().collect();
         rows.cold_sort_by_key(|row| Reverse(row.all_replicas_bytes));
+
         let mut columns = vec!["topic", "partition", "size_bytes", "all_replicas_bytes"];
         columns.retain(|column| self.partitions || *column != "partition");
+        let unknown_replicas: usize = rows.iter().map(|row| row.unknown_replicas).sum();
+        if unknown_replicas > 0 {
+            columns.extend(["unknown_partitions", "unknown_replicas"]);
+            output::warn(&format!(
+                "the sums leave out {} of unknown size",
+                plural(unknown_replicas, "replica")
+            ));
+        }
         session.output.rows(&columns, &rows)?;
-        dirs.take_tally().finish()
+
+        let unknown = all.iter().filter(|partition| dirs.size(&partition.id()).is_none());
+        let names = examples(unknown.map(Partition::name));
+        let mut tally = take_tally(&mut dirs);
+        if !names.is_empty() {
+            let line = format!("no broker gave the size of {names}. See `ottla cluster health`");
+            tally.add(Err(Failure::Request { code: NO_ANSWER, line }));
+        }
+        tally.finish()
     }
 }
 
@@ -172,11 +203,11 @@ pub async fn print_headlines(
     session: &mut Session,
     topics: &[MetadataResponseTopic],
 ) -> Result<(), Failure> {
-    let all = partitions::of_topics(topics);
-    let dirs = log_dirs(session, &all, SIZES_WAIT_MAX).await;
+    let all = cluster::of_topics(topics);
+    let dirs = log_dirs(&session.admin.within(SIZES_WAIT_MAX), &all).await.unwrap_or_default();
     let known = || topics.iter().filter(|it| it.error_code == 0);
-    let names = known().filter_map(|topic| topic.name.as_deref());
-    let options = batch::topic_options(&mut session.client, names, None).await.unwrap_or_default();
+    let names = Vec::from_iter(known().filter_map(|topic| topic.name.as_deref()));
+    let options = options::of_topics(&session.admin, &names, None).await.unwrap_or_default();
     for topic in known() {
         let name = topic.name.as_deref().unwrap_or_default();
         let sizes = all.iter().filter(|it| it.topic == name).map(|it| dirs.size(&it.id()));
