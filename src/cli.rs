@@ -41,6 +41,7 @@ mod machine;
 mod man;
 mod output;
 mod partitions;
+mod pattern;
 mod plan_file;
 mod ports;
 mod position;

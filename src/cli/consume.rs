@@ -15,6 +15,7 @@ use self::ends::Bounds;
 use super::failure::Failure;
 use super::filter::{self, Filter};
 use super::output;
+use super::pattern::Patterns;
 use super::position::{self, position};
 use super::record_format::{self, JsonRecord, RecordFormat};
 use super::refusal::{PARTLY_DONE, failed, has_partitions};
@@ -49,6 +50,9 @@ pub struct Arguments {
     /// The topics to read
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
+    /// The names are regular expressions, each for a whole name; topics that are created later are not read
+    #[arg(short, long)]
+    regex: bool,
     /// Join this consumer group, and commit the offsets of the printed records
     #[arg(short, long, conflicts_with = "partition")]
     group: Option<String>,
@@ -144,7 +148,11 @@ impl Source {
     }
 }
 
-pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> {
+pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failure> {
+    if arguments.regex {
+        arguments.topics = Patterns::parse(&arguments.topics)?.names(&session.admin).await?;
+    }
+
     if let Some(group) = arguments.group.as_ref().filter(|_| arguments.share) {
         return share::run(session, &arguments, group).await;
     }

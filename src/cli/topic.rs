@@ -22,7 +22,8 @@ use std::slice;
 use super::config::{self, Changes};
 use super::failure::Failure;
 use super::output;
-use super::refusal::{CHECK_FAILED, OrFail, Tally, error_of, failed, refused};
+use super::pattern::Patterns;
+use super::refusal::{CHECK_FAILED, NOT_FOUND, OrFail, Tally, error_of, failed, refused};
 use super::session::{Flags, Session};
 
 mod records;
@@ -65,8 +66,11 @@ enum Command {
     #[command(after_help = CREATE_EXAMPLES)]
     Create(Create),
     /// List the topics, with their numbers of under-replicated and unavailable partitions
-    #[command(after_help = "Examples:\n  ottla topic list\n  ottla topic list --internal --json")]
+    #[command(after_help = "Examples:\n  ottla topic list\n  ottla topic list 'orders.*' --json")]
     List {
+        /// Regular expressions, each for a whole name [default: all]
+        #[arg(value_name = "PATTERN")]
+        patterns: Vec<String>,
         /// Include the internal topics, such as __consumer_offsets
         #[arg(long)]
         internal: bool,
@@ -91,7 +95,9 @@ enum Command {
     #[command(visible_alias = "delete-records")]
     Trim(records::Trim),
     /// Delete topics with all their records
-    #[command(after_help = "Examples:\n  ottla topic delete orders payments --yes")]
+    #[command(
+        after_help = "Examples:\n  ottla topic delete orders payments --yes\n  ottla topic delete --regex 'test-.*'"
+    )]
     Delete(Delete),
 }
 
@@ -122,6 +128,9 @@ struct Describe {
     /// The topics to describe [default: all except the internal ones]
     #[arg(value_name = "TOPIC")]
     names: Vec<String>,
+    /// The names are regular expressions, each for a whole name
+    #[arg(short, long, requires = "names")]
+    regex: bool,
     /// Include the internal topics, such as __consumer_offsets
     #[arg(long)]
     internal: bool,
@@ -160,6 +169,9 @@ struct Delete {
     /// The topics to delete
     #[arg(required = true, value_name = "TOPIC")]
     names: Vec<String>,
+    /// The names are regular expressions, each for a whole name
+    #[arg(short, long)]
+    regex: bool,
     /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
@@ -183,7 +195,9 @@ impl Arguments {
 pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> {
     match arguments.command {
         Command::Create(create) => create.run(session).await,
-        Command::List { internal } => list(session, internal).await,
+        Command::List { patterns, internal } => {
+            list(session, &Patterns::parse(&patterns)?.with_internal(internal)).await
+        }
         Command::Describe(describe) => describe.run(session).await,
         Command::Alter(alter) => alter.run(session).await,
         Command::Offsets(offsets) => offsets.run(session).await,
@@ -259,11 +273,11 @@ struct ListedTopic {
     internal: bool,
 }
 
-async fn list(mut session: Session, internal: bool) -> Result<(), Failure> {
+async fn list(mut session: Session, patterns: &Patterns) -> Result<(), Failure> {
     let found =
         cluster::metadata(&session.admin, None).await.or_fail("topics cannot be listed")?.topics;
     let adding = Adding::list(&session.admin, &cluster::of_topics(&found)).await;
-    let shown = found.iter().filter(|topic| internal || !topic.is_internal);
+    let shown = found.iter().filter(|topic| patterns.selects(topic));
     let mut rows: Vec<ListedTopic> = shown
         .map(|topic| {
             let partitions = cluster::of_topics(slice::from_ref(topic));
@@ -309,7 +323,13 @@ struct DescribedPartition {
 }
 
 impl Describe {
-    async fn run(self, mut session: Session) -> Result<(), Failure> {
+    async fn run(mut self, mut session: Session) -> Result<(), Failure> {
+        if self.regex {
+            let internal = self.internal || self.under_replicated || self.unavailable;
+            self.names =
+                Patterns::parse(&self.names)?.with_internal(internal).names(&session.admin).await?;
+        }
+
         let names = (!self.names.is_empty()).then_some(&self.names[..]);
         let found = session.client.describe_with_ranges(names).await;
         let (mut found, ranges) = found.map_err(failed("topics cannot be described"))?;
@@ -428,7 +448,14 @@ struct DeletedTopic {
 }
 
 impl Delete {
-    async fn run(self, mut session: Session) -> Result<(), Failure> {
+    async fn run(mut self, mut session: Session) -> Result<(), Failure> {
+        if self.regex {
+            self.names = match Patterns::parse(&self.names)?.names(&session.admin).await {
+                Err(failure) if self.if_exists && failure.code() == NOT_FOUND => return Ok(()),
+                names => names?,
+            };
+        }
+
         let mut deleted: Vec<DeletedTopic> = Vec::new();
         let mut tally = Tally::default();
         let what = |name: &str| format!("topic '{name}' not deleted");
