@@ -54,6 +54,7 @@ pub mod leader;
 pub mod led_partition;
 pub mod list_offsets;
 pub mod maintenance;
+pub(crate) mod next_record;
 mod packed;
 pub mod produce;
 pub mod relocation;

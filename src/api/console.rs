@@ -11,10 +11,10 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use self::scan::{Details, ScanRequest, Scanned};
-use super::meter;
 use super::offloaded::poll_offloaded;
 use super::{
     ClientInfo, EncodedResponse, ListenerInfo, ReceivedRequest, RequestError, Response, Stage,
+    meter,
 };
 use crate::broker::Broker;
 use crate::broker::console::Sample;
@@ -24,18 +24,17 @@ use crate::config::listener::ListenerRole;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::File;
-use crate::partition::fetch::{FetchParams, read_bytes};
+use crate::partition::next_record::NextRecord;
 use crate::peers::peer_call::PEER_MARK;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::frame::RequestFrame;
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
 use crate::protocol::messages::envelope_response::EnvelopeResponse;
-use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use crate::protocol::wire::writer::Chunk;
 use crate::security::acl::Operation;
 use crate::security::budget::Spender;
-use crate::types::{LeaderEpoch, Offset};
+use crate::types::Offset;
 
 pub(crate) mod scan;
 
@@ -88,7 +87,7 @@ pub(crate) enum Call {
     /// A frame without its length.
     Kafka(Vec<u8>),
     Scan(ScanRequest),
-    /// The times of the batches at these topics, partitions and offsets.
+    /// The times of the first records from these topics, partitions and offsets on; `i64::MAX` where none follows.
     Times(Vec<(String, i32, i64)>),
     Samples,
     DetailedScan(ScanRequest),
@@ -208,27 +207,17 @@ async fn read_whole<E: Env>(env: &E, response: EncodedResponse<E>) -> Option<Byt
     Some(frame.freeze())
 }
 
-/// Reads only the header of the batch.
 async fn time_at<E: Env>(
     broker: &Broker<E>,
     (topic, index): (&str, i32),
-    fetch_offset: Offset,
+    from: Offset,
 ) -> Option<i64> {
     let partition = broker.partition(broker.image().topic(topic)?, index).ok()?;
-    let params = FetchParams {
-        fetch_offset,
-        bytes_max: 1,
-        at_least_one: true,
-        read_committed: false,
-        from_follower: false,
-        leader_only: true,
-        current_epoch: LeaderEpoch(-1),
-        last_fetched_epoch: None,
-    };
-    let mut slice = partition.read(&params).ok()?.plan.resolve().await.ok()?;
-    slice.len = slice.len.min(HEADER_BYTES as u32);
-    let header = BatchHeader::parse(&read_bytes(&slice).await.ok()?).ok()?;
-    Some(header.max_timestamp_ms()).filter(|ms| *ms >= 0)
+    match partition.next_record(from).await? {
+        NextRecord::At { timestamp_ms, .. } => timestamp_ms,
+        NextRecord::NoneBelow(_) => Some(i64::MAX),
+        NextRecord::NotBefore(_) => None,
+    }
 }
 
 /// An Envelope on a listener that is not the controller's. The sender's `inter.broker.listener.name` may differ from ours.

@@ -25,6 +25,12 @@ pub(super) async fn serve<E: Env>(
             true => PeerReply::Done,
             false => PeerReply::Refused,
         },
+        PeerCall::NextRecord(id, from) => match ctx.broker.storage().partitions.get(id) {
+            Some(partition) => {
+                partition.next_record(from).await.map_or(PeerReply::Refused, PeerReply::NextRecord)
+            }
+            None => PeerReply::Refused,
+        },
         PeerCall::Backup(call) => ctx.broker.backup().serve(call).await,
     };
     Ok(postcard::to_extend(&reply, Vec::new()).expect("a vector takes all").into())

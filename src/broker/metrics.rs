@@ -8,15 +8,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::delays::Delays;
 use self::groups::GroupOffsets;
 use crate::admin::health::trouble::Report;
 use crate::broker::{Broker, trouble};
+use crate::client::fetch::{EARLIEST, LATEST};
 use crate::coordinator::share::ShareKey;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metrics::exposition::Exposition;
 use crate::metrics::histogram::Distribution;
-use crate::metrics::log_growth::LogGrowth;
 use crate::metrics::window::Window;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
@@ -25,6 +26,7 @@ use crate::queues::share_groups::{self, Progress};
 use crate::types::TopicIdPartition;
 
 mod cluster;
+mod delays;
 mod groups;
 mod node;
 mod replicas;
@@ -35,8 +37,7 @@ pub(crate) struct History {
     requests: BTreeMap<ApiKey, Window<Distribution>>,
     syncs: BTreeMap<PathBuf, Window<Distribution>>,
     busy_us: Window<u64>,
-    /// Of the partitions in which the groups of this coordinator have offsets.
-    growth: BTreeMap<TopicIdPartition, LogGrowth>,
+    delays: Delays,
 }
 
 /// A scrape goes on without the lag of share groups after this time.
@@ -46,22 +47,24 @@ const SHARE_WAIT_MAX: Duration = Duration::from_secs(3);
 pub(crate) struct Gathered {
     report: Report,
     groups: GroupOffsets,
+    remote_starts: BTreeMap<TopicIdPartition, i64>,
     remote_ends: BTreeMap<TopicIdPartition, i64>,
     shares: BTreeMap<ShareKey, Result<Progress, ErrorCode>>,
 }
 
-pub(crate) async fn gather<E: Env>(broker: &Arc<Broker<E>>) -> Gathered {
+pub(crate) async fn gather<E: Env>(broker: &Arc<Broker<E>>, history: &mut History) -> Gathered {
     let own = broker.clone();
-    let (groups, remote) = broker.cluster.env.offload(move || groups::collect(&own)).await;
+    let (groups, wanted) = broker.cluster.env.offload(move || groups::collect(&own)).await;
     let shares = share_groups::progress(broker.queues(), groups.shares.keys().cloned().collect());
     let shares = broker.env().clock().timeout(SHARE_WAIT_MAX, shares).await.unwrap_or_default();
-    let report = trouble::report(broker).await;
-    Gathered {
-        report,
-        groups,
-        shares,
-        remote_ends: log_ends::ask_ends(broker.queues(), remote).await,
-    }
+
+    let (remote_starts, remote_ends, report, ()) = tokio::join!(
+        log_ends::ask_leaders(broker.queues(), wanted.starts, EARLIEST),
+        log_ends::ask_leaders(broker.queues(), wanted.ends, LATEST),
+        trouble::report(broker),
+        history.delays.advance(broker, &wanted.positions),
+    );
+    Gathered { report, groups, remote_starts, remote_ends, shares }
 }
 
 /// Takes a while with many partitions. The series that `metrics.series.max` bounds come last, the least wanted at
@@ -91,7 +94,7 @@ pub(crate) fn write<E: Env>(
     node::write_traffic(broker, &image, out);
     broker.tiering.write_metrics(out);
     broker.share_partitions().write_metrics(&image, out);
-    groups::write(gathered, &replicas, &mut history.growth, now, out);
+    groups::write(gathered, &replicas, &mut history.delays, now, out);
     groups::write_shares(gathered, out);
     broker.client_throttle.write_metrics(out, now);
     replicas::write(&replicas, out);

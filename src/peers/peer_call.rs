@@ -10,6 +10,7 @@ use crate::client::{CallError, check_error_code};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::image::MetadataImage;
+use crate::partition::next_record::NextRecord;
 use crate::peers::cluster::ClusterView;
 use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
@@ -28,6 +29,8 @@ pub(crate) enum PeerCall {
     Backup(BackupCall),
     /// For a follower that got a gap at this offset. `Refused` if the batch there is corrupt.
     Verify(TopicIdPartition, Offset),
+    /// For the lag of a group that stands at this offset.
+    NextRecord(TopicIdPartition, Offset),
 }
 
 /// The first four are the steps of a restore point, in order.
@@ -64,6 +67,7 @@ pub(crate) enum PeerReply {
     Point(PointId),
     RetentionMs(i64),
     Thinning(Option<Thinning>),
+    NextRecord(NextRecord),
 }
 
 impl<E: Env> ClusterView<E> {

@@ -44,14 +44,15 @@ pub(super) async fn of_leaders<E: Env>(
             ends.insert((id, index), end.offset.0);
         }
     }
-    ends.extend(ask_ends(queues, remote).await);
+    ends.extend(ask_leaders(queues, remote, LATEST).await);
     ends
 }
 
-/// Asks all leaders at the same time. Those that do not answer are left out.
-pub(crate) async fn ask_ends<E: Env>(
+/// Asks all leaders at the same time, for a timestamp of ListOffsets. Those that do not answer are left out.
+pub(crate) async fn ask_leaders<E: Env>(
     queues: &Arc<Queues<E>>,
     remote: Remote,
+    timestamp: i64,
 ) -> BTreeMap<TopicIdPartition, i64> {
     let (image, (results, mut answers)) =
         (queues.cluster.image(), mpsc::channel(remote.len().max(1)));
@@ -61,7 +62,7 @@ pub(crate) async fn ask_ends<E: Env>(
             let partitions = indexes.into_iter().map(|partition_index| ListOffsetsPartition {
                 partition_index,
                 current_leader_epoch: -1,
-                timestamp: LATEST,
+                timestamp,
             });
             let name = Text::new(&image.topic_by_id(id)?.name);
             Some(ListOffsetsTopic { name, partitions: partitions.collect() })

@@ -94,7 +94,7 @@ impl<E: Env> Scraper<E> {
             let begun_at = env.clock().now();
             let broker = self.broker.get().filter(|_| self.health.stage() == Stage::Running);
             let gathered = match broker {
-                Some(broker) => Some(metrics::gather(broker).await),
+                Some(broker) => Some(metrics::gather(broker, &mut state.history).await),
                 None => None,
             };
             let scraping = env.offload(move || {

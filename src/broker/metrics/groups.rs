@@ -3,23 +3,24 @@
 //! The end of a partition is the high watermark of its replica here, if that is in sync. Otherwise the leader is
 //! asked. A partition whose end is unknown has no lag, and neither has the sum of its topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Gathered;
+use super::delays::{Delays, Position};
 use super::replicas::Replica;
+use crate::admin::groups::lag::Rule;
 use crate::broker::Broker;
-use crate::coordinator::group::Groups;
+use crate::coordinator::group::{Group, Groups};
 use crate::coordinator::share::ShareKey;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
 use crate::metrics::exposition::{Exposition, Kind, Labels};
-use crate::metrics::log_growth::LogGrowth;
 use crate::queues::log_ends::Remote;
 use crate::queues::share_groups::key;
-use crate::types::{Instant, Offset, TopicId, TopicIdPartition};
+use crate::types::{Instant, Offset, TopicId};
 
 /// Each offset gives so many series.
-const SERIES_PER_OFFSET: usize = 3;
+const SERIES_PER_OFFSET: usize = 4;
 
 const STATES: [&str; 7] = [
     "Empty",
@@ -49,27 +50,74 @@ pub(super) struct GroupOffsets {
 struct TopicOffsets {
     labels: Labels,
     id: TopicId,
-    committed: Vec<(i32, i64)>,
+    committed: Commits,
 }
 
-pub(super) fn collect<E: Env>(broker: &Broker<E>) -> (GroupOffsets, Remote) {
+/// By partition. `None` for one that is assigned, and has no commit.
+type Commits = BTreeMap<i32, Option<i64>>;
+
+/// What must be looked up for the lag.
+#[derive(Default)]
+pub(super) struct Wanted {
+    pub starts: Remote,
+    pub ends: Remote,
+    pub positions: BTreeSet<Position>,
+}
+
+/// One partition of one group.
+struct Row {
+    labels: Labels,
+    committed: Option<i64>,
+    lag: Option<i64>,
+    seconds: Option<f64>,
+}
+
+pub(super) fn collect<E: Env>(broker: &Broker<E>) -> (GroupOffsets, Wanted) {
     let (image, mut found) = (broker.image(), GroupOffsets::default());
     let series_max = broker.settings().config.metrics_series_max as usize;
     for shard in broker.groups().responsive() {
         // One that is loading has no series yet.
         let _ = broker.groups().read(Some(shard), |it, end| found.add(it, end, &image, series_max));
     }
-    let mut remote = Remote::new();
-    for TopicOffsets { id, committed, .. } in &found.topics {
-        for &(index, _) in committed {
-            let elsewhere =
-                image.partition(*id, index).filter(|it| !it.isr.contains(&broker.cluster.node));
-            if let Some(leader) = elsewhere.and_then(|partition| partition.leader) {
-                remote.entry(leader).or_default().entry(*id).or_default().insert(index);
+
+    let mut wanted = Wanted::default();
+    for topic in &found.topics {
+        for (&index, &committed) in &topic.committed {
+            wanted.positions.insert(Position { partition: (topic.id, index), committed });
+
+            let elsewhere = image
+                .partition(topic.id, index)
+                .filter(|partition| !partition.isr.contains(&broker.cluster.node));
+            let Some(leader) = elsewhere.and_then(|partition| partition.leader) else { continue };
+            wanted.ends.entry(leader).or_default().entry(topic.id).or_default().insert(index);
+            if committed.is_none() {
+                wanted.starts.entry(leader).or_default().entry(topic.id).or_default().insert(index);
             }
         }
     }
-    (found, remote)
+    (found, wanted)
+}
+
+fn commits_of(
+    groups: &Groups,
+    group: &Group,
+    end: Offset,
+    image: &MetadataImage,
+) -> BTreeMap<TopicId, Commits> {
+    let mut topics = BTreeMap::<TopicId, Commits>::new();
+    for (topic, index) in groups.assigned_partitions(group, image) {
+        topics.entry(topic).or_default().insert(index, None);
+    }
+
+    for (name, partitions) in groups.visible_offsets(&group.id, end).by_topic() {
+        let Some(topic) = image.topic(name) else { continue };
+        for (&index, commit) in partitions.iter() {
+            if commit.offset >= 0 && [topic.id, TopicId::ZERO].contains(&commit.topic_id) {
+                topics.entry(topic.id).or_default().insert(index, Some(commit.offset));
+            }
+        }
+    }
+    topics
 }
 
 impl GroupOffsets {
@@ -83,14 +131,10 @@ impl GroupOffsets {
                 continue;
             }
             let labels = Labels::new().with("consumergroup", id);
-            for (name, partitions) in groups.visible_offsets(id, end).by_topic() {
-                let Some(topic) = image.topic(name) else { continue };
-                let is_current = |id: TopicId| id == topic.id || id == TopicId::ZERO;
-                let valid =
-                    partitions.iter().filter(|(_, it)| it.offset >= 0 && is_current(it.topic_id));
-                let committed: Vec<_> = valid.map(|(&index, it)| (index, it.offset)).collect();
+            for (topic_id, committed) in commits_of(groups, group, end, image) {
+                let Some(topic) = image.topic_by_id(topic_id) else { continue };
                 self.offsets += committed.len();
-                let labels = labels.clone().with("topic", name);
+                let labels = labels.clone().with("topic", &topic.name);
                 self.topics.push(TopicOffsets { labels, id: topic.id, committed });
             }
             for partition in groups.share_partitions(id) {
@@ -110,7 +154,11 @@ pub(super) fn write_totals(groups: &GroupOffsets, out: &mut Exposition) {
     out.gauge(name, "Groups of this coordinator.", groups.by_state.values().sum::<usize>());
     for state in STATES {
         let count = groups.by_state.get(state).copied().unwrap_or(0);
-        out.gauge(&format!("{name}{}", state.to_lowercase()), "Those in this state.", count);
+        out.gauge(
+            &format!("{name}{}", state.to_lowercase()),
+            &format!("Groups of this coordinator in the state {state}."),
+            count,
+        );
     }
     out.family("ottla_groups", Kind::Gauge, "Groups of this coordinator, by their type.");
     for kind in TYPES {
@@ -122,51 +170,88 @@ pub(super) fn write_totals(groups: &GroupOffsets, out: &mut Exposition) {
 }
 
 pub(super) fn write(
-    Gathered { groups, remote_ends, .. }: &Gathered,
+    gathered: &Gathered,
     replicas: &[Replica],
-    growth: &mut BTreeMap<TopicIdPartition, LogGrowth>,
-    Instant(now): Instant,
+    delays: &mut Delays,
+    now: Instant,
     out: &mut Exposition,
 ) {
-    let end_of = |id: TopicIdPartition| {
-        let local = replicas.binary_search_by_key(&id, |it| it.id).ok().map(|at| &replicas[at]);
-        let local = local.filter(|it| it.is_in_sync).map(|it| it.gauges.high_watermark.0);
-        local.or_else(|| remote_ends.get(&id).copied())
-    };
-    let mut earlier = std::mem::take(growth);
-    let mut rows = Vec::with_capacity(groups.offsets);
-    let mut sums = Vec::with_capacity(groups.topics.len());
-    for topic in groups.topics.iter().filter(|it| !it.committed.is_empty()) {
-        let mut sum = [Some(0_i64); 2];
-        for &(index, offset) in &topic.committed {
-            let (id, end) = ((topic.id, index), end_of((topic.id, index)));
-            let log = growth.entry(id).or_insert_with(|| {
-                let mut log = earlier.remove(&id).unwrap_or_default();
-                end.into_iter().for_each(|end| log.observe(end, now));
-                log
-            });
-            let values = [Some(offset), end.map(|end| end.saturating_sub(offset).max(0))];
-            sum = [0, 1].map(|at| Some(sum[at]?.saturating_add(values[at]?)));
-            let seconds = end.map(|_| (log.age_seconds(offset, now) * 1e3).round() / 1e3);
-            rows.push((topic.labels.clone().with_number("partition", index), values, seconds));
-        }
-        sums.push((&topic.labels, sum));
-    }
+    let groups = &gathered.groups;
+    let topics = Vec::from_iter(
+        groups.topics.iter().map(|topic| topic.rows(gathered, replicas, delays, now)),
+    );
+
     out.add_dropped(groups.dropped);
     out.family("kafka_consumergroup_members", Kind::Gauge, "The members of a group.");
     groups.members.iter().for_each(|(labels, count)| out.sample(labels, *count));
-    for (at, name, help) in [
-        (1, "lag", "Records behind the high watermark."),
-        (0, "current_offset", "The committed offset."),
-    ] {
-        out.family(&format!("kafka_consumergroup_{name}_sum"), Kind::Gauge, "Over a topic.");
-        sums.iter().filter_map(|it| Some((it.0, it.1[at]?))).for_each(|it| out.sample(it.0, it.1));
-        out.family(&format!("kafka_consumergroup_{name}"), Kind::Gauge, help);
-        rows.iter().filter_map(|it| Some((&it.0, it.1[at]?))).for_each(|it| out.sample(it.0, it.1));
-    }
+
+    // The series of kafka_exporter know only partitions with a commit.
+    let mut of_commits = |name: &str, help: &str, value: fn(&Row) -> Option<i64>| {
+        out.family(&format!("{name}_sum"), Kind::Gauge, &format!("{help}, summed over a topic."));
+        for (topic, rows) in groups.topics.iter().zip(&topics) {
+            let values = rows.iter().filter(|row| row.committed.is_some()).map(value);
+            let sum = values.reduce(|sum, value| Some(sum?.saturating_add(value?)));
+            sum.flatten().into_iter().for_each(|sum| out.sample(&topic.labels, sum));
+        }
+
+        out.family(name, Kind::Gauge, &format!("{help}."));
+        for row in topics.iter().flatten().filter(|row| row.committed.is_some()) {
+            value(row).into_iter().for_each(|value| out.sample(&row.labels, value));
+        }
+    };
+    of_commits("kafka_consumergroup_lag", "The high watermark minus the committed offset", |row| {
+        row.lag
+    });
+    of_commits("kafka_consumergroup_current_offset", "The committed offset", |row| row.committed);
+
     let help = "How long the first record that the group has not committed has been in the log.";
     out.family("ottla_consumergroup_lag_seconds", Kind::Gauge, help);
-    rows.iter().filter_map(|it| Some((&it.0, it.2?))).for_each(|it| out.sample(it.0, it.1));
+    for row in topics.iter().flatten() {
+        row.seconds.into_iter().for_each(|seconds| out.sample(&row.labels, seconds));
+    }
+
+    let help =
+        "The lag as `ottla group lag` shows it: also of assigned partitions without a commit.";
+    out.family("ottla_consumergroup_lag", Kind::Gauge, help);
+    for row in topics.iter().flatten() {
+        row.lag.into_iter().for_each(|lag| out.sample(&row.labels, lag));
+    }
+}
+
+impl TopicOffsets {
+    fn rows(
+        &self,
+        gathered: &Gathered,
+        replicas: &[Replica],
+        delays: &mut Delays,
+        now: Instant,
+    ) -> Vec<Row> {
+        let rows = self.committed.iter().map(|(&index, &committed)| {
+            let partition = (self.id, index);
+            let local = replicas
+                .binary_search_by_key(&partition, |replica| replica.id)
+                .ok()
+                .map(|at| &replicas[at]);
+            let local = local.filter(|replica| replica.is_in_sync).map(|replica| replica.gauges);
+            let start = local
+                .map(|log| log.start.0)
+                .or_else(|| gathered.remote_starts.get(&partition).copied());
+            let end = local
+                .map(|log| log.high_watermark.0)
+                .or_else(|| gathered.remote_ends.get(&partition).copied());
+
+            let lag = Rule::Unread.lag(committed, start, end);
+            let position = Position { partition, committed };
+            let seconds = end.zip(lag).map(|(end, lag)| delays.seconds(position, end, lag, now));
+            Row {
+                labels: self.labels.clone().with_number("partition", index),
+                committed,
+                lag,
+                seconds,
+            }
+        });
+        rows.collect()
+    }
 }
 
 pub(super) fn write_shares(Gathered { groups, shares, .. }: &Gathered, out: &mut Exposition) {
@@ -175,6 +260,10 @@ pub(super) fn write_shares(Gathered { groups, shares, .. }: &Gathered, out: &mut
     let known: Vec<_> = known.filter(|(_, it)| it.lag >= 0).collect();
     out.family("ottla_sharegroup_lag", Kind::Gauge, "Records that a share group has not finished.");
     known.iter().for_each(|(labels, it)| out.sample(labels, it.lag));
-    out.family("ottla_sharegroup_start_offset", Kind::Gauge, "The first of these records.");
+    out.family(
+        "ottla_sharegroup_start_offset",
+        Kind::Gauge,
+        "The first record that a share group has not finished.",
+    );
     known.iter().for_each(|(labels, it)| out.sample(labels, it.start_offset));
 }

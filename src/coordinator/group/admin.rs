@@ -1,5 +1,7 @@
 //! Requests of operators: list, describe and delete groups.
 
+use crate::client::group::assignor::decode_assignment;
+use crate::client::group::tasks::Inputs;
 use crate::coordinator::group::classic::{CONSUMER, State};
 use crate::coordinator::group::consumer::assignor::Assignor;
 use crate::coordinator::group::kind::GroupKind;
@@ -12,6 +14,7 @@ use crate::protocol::messages::consumer_group_describe_response;
 use crate::protocol::messages::describe_groups_response::DescribedGroup;
 use crate::protocol::messages::list_groups_response::ListedGroup;
 use crate::protocol::wire::Text;
+use crate::types::TopicIdPartition;
 
 /// The state in descriptions of groups that do not exist.
 const DEAD: &str = "Dead";
@@ -25,6 +28,45 @@ impl Groups {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Group> {
         self.groups.values()
+    }
+
+    /// The partitions whose offsets the members of a group commit.
+    pub(crate) fn assigned_partitions(
+        &self,
+        group: &Group,
+        image: &MetadataImage,
+    ) -> Vec<TopicIdPartition> {
+        let mut all: Vec<TopicIdPartition> = Vec::new();
+        match &group.kind {
+            GroupKind::Classic(classic) if classic.has_consumers() => {
+                let assignments = classic
+                    .members
+                    .values()
+                    .flat_map(|member| decode_assignment(&member.assignment));
+                for (name, indexes) in assignments.flatten() {
+                    let Some(topic) = image.topic(&name) else { continue };
+                    all.extend(indexes.iter().map(|&index| (topic.id, index as i32)));
+                }
+            }
+            GroupKind::Consumer(consumer) => {
+                all.extend(
+                    consumer.members.values().flat_map(|member| member.current.assigned.keys()),
+                );
+            }
+            // Its tasks cover all partitions of its input topics.
+            GroupKind::Streams(_) if !group.is_empty() => {
+                let described = self.describe_streams(&group.id, false, image).unwrap_or_default();
+                for name in Inputs::of(&described).topics() {
+                    let Some(topic) = image.topic(&name) else { continue };
+                    all.extend((0..topic.partition_count()).map(|index| (topic.id, index)));
+                }
+            }
+            GroupKind::Classic(_) | GroupKind::Streams(_) | GroupKind::Share(_) => {}
+        }
+
+        // The leader of a classic group may assign anything.
+        all.retain(|&(topic, index)| image.partition(topic, index).is_some());
+        all
     }
 
     /// Lists the groups in one of `states` and with one of `types`. An empty list stands for all.
