@@ -17,6 +17,7 @@ use ottla::types::cold::ColdCollect;
 use super::failure::Failure;
 use super::position::{self, position};
 
+mod delete_offsets;
 mod description;
 pub mod lag;
 mod remove_member;
@@ -87,6 +88,9 @@ enum Command {
         #[command(flatten)]
         caution: Caution,
     },
+    /// Delete the offsets of a group in topics that it no longer reads
+    #[command(after_help = "Examples:\n  ottla group delete-offsets billing --topic orders --yes")]
+    DeleteOffsets(delete_offsets::Arguments),
     /// Remove a member that is gone, so that its partitions move before its session ends
     #[command(after_help = "Examples:\n  ottla group remove-member billing worker-3")]
     RemoveMember(remove_member::Arguments),
@@ -128,6 +132,7 @@ pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> 
         Command::Lag { names, watch } => lag::run(session, &names, watch).await,
         Command::Seek(seek) => seek.run(session).await,
         Command::Delete { names, caution } => delete(session, &names, caution).await,
+        Command::DeleteOffsets(arguments) => arguments.run(session).await,
         Command::RemoveMember(arguments) => arguments.run(session).await,
     }
 }

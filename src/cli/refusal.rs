@@ -147,7 +147,9 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::InvalidReplicationFactor => {
             "A topic cannot have more replicas than there are brokers: try --replication-factor 1"
         }
-        ErrorCode::NonEmptyGroup | ErrorCode::UnknownMemberId => {
+        ErrorCode::NonEmptyGroup
+        | ErrorCode::UnknownMemberId
+        | ErrorCode::GroupSubscribedToTopic => {
             "Stop its members first: `ottla group describe` shows them"
         }
         ErrorCode::MessageTooLarge => "Raise the topic's max.message.bytes with `ottla config set`",

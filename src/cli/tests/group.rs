@@ -208,12 +208,13 @@ orders          0          2    3    1  -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn offsets_are_reset_while_the_group_is_empty() {
+async fn offsets_are_reset_and_deleted_while_the_group_is_empty() {
     each_kind(async |group| {
         group.commit(3).await;
         if group.kind != Kind::Simple {
             let (code, said) = group.broker.fail("group seek billing --to start").await;
             assert!(code == 4 && said.contains("Stop its members"), "{said}");
+            assert_eq!(group.broker.fail("group delete-offsets billing -t orders -y").await.0, 4);
         }
         group.leave().await;
         let broker = &group.broker;
@@ -224,6 +225,13 @@ async fn offsets_are_reset_while_the_group_is_empty() {
         assert_eq!(broker.run("consume orders -g billing -e").await, "c\n");
         assert_eq!(broker.run("consume orders -g billing -e").await, "");
         assert_eq!(broker.fail("group seek other --to start").await.0, 3);
+
+        let deletion = "group delete-offsets billing --topic orders";
+        let table = "TOPIC   PARTITION  COMMITTED\norders          0          3\n";
+        assert_eq!(broker.fail(deletion).await.0, 2);
+        assert_eq!(broker.run(&format!("{deletion} --dry-run")).await, table);
+        assert_eq!(broker.run(&format!("{deletion} --yes")).await, table);
+        assert_eq!(broker.fail(&format!("{deletion} --yes")).await.0, 3);
     })
     .await;
 }
