@@ -35,6 +35,7 @@ mod export;
 mod groups;
 pub(crate) mod guard;
 mod overview;
+mod options;
 mod page;
 mod parameters;
 mod problem;
@@ -43,6 +44,7 @@ mod search;
 pub(crate) mod sessions;
 mod topics;
 mod transactions;
+mod trim;
 
 /// Built from `console/` by `npm run build`.
 const FILES: [(&str, &str, &str); 4] = [
@@ -219,6 +221,11 @@ impl Console {
                 ("PATCH", "topic") => json(topics::alter(cluster, query.read()?, body(request)?)),
                 ("DELETE", "topic") => json(topics::delete(cluster, query.read()?)),
                 ("GET", "topic/options") => json(topics::options(cluster, query.read()?)),
+                ("GET", "topic/summary") => json(topics::summary(cluster, query.read()?)),
+                ("GET", "topic/trim") => json(trim::preview(cluster, query.read()?)),
+                ("POST", "topic/trim") => {
+                    json(trim::delete(cluster, query.read()?, body(request)?))
+                }
                 ("POST", "records") => json(records::produce(cluster, body(request)?)),
                 ("POST", "search") => {
                     json(search::serve(cluster, &self.searches, query.read()?, body(request)?))

@@ -56,6 +56,7 @@ const APIS: &[ApiKey] = &[
     ApiKey::CreateTopics,
     ApiKey::DeleteAcls,
     ApiKey::DeleteGroups,
+    ApiKey::DeleteRecords,
     ApiKey::DeleteTopics,
     ApiKey::DescribeAcls,
     ApiKey::DescribeClientQuotas,

@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
-use super::brokers::{is_under_replicated, sizes};
-use super::cluster::{CHANGE_MS, Cluster, Leaders, leaders_of};
-use super::page::{Named, Paging};
-use super::problem::{Outcome, Problem, check, only};
+use super::brokers::sizes;
+use super::cluster::{CHANGE_MS, Cluster, Leaders, Place};
+use super::options::{self, Options, without_unit};
+use super::page::{Done, Named, Page, Paging};
+use super::problem::{Outcome, check, only};
+use crate::admin::cluster::{Partition, of_topics};
+use crate::admin::health::Adding;
+use crate::admin::options::Resource;
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::config::alter::ResourceType;
-use crate::config::unit::Unit;
 use crate::protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
 };
@@ -19,20 +21,9 @@ use crate::protocol::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use crate::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
-use crate::protocol::messages::describe_configs_request::{
-    DescribeConfigsRequest, DescribeConfigsResource,
-};
-use crate::protocol::messages::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
+use crate::protocol::messages::metadata_response::MetadataResponseTopic;
 use crate::protocol::wire::Text;
 use crate::types::cold::{ColdCollect, ColdSort};
-
-/// The codes of Kafka's requests for options.
-const TOPIC_RESOURCE: i8 = 2;
-const SET_ON_TOPIC: i8 = 1;
-const OPERATION_SET: i8 = 0;
-const OPERATION_DELETE: i8 = 1;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -52,95 +43,185 @@ pub(super) enum Change {
     Options(BTreeMap<String, Option<String>>),
 }
 
-pub(super) async fn list(cluster: &Cluster, paging: Paging) -> Outcome<Value> {
+#[derive(Serialize)]
+pub(super) struct TopicRow {
+    name: String,
+    is_internal: bool,
+    partitions: usize,
+    replication_factor: usize,
+    under_replicated: usize,
+    offline: usize,
+    size_bytes: Option<i64>,
+    /// By the offsets, so with markers and what compaction has removed.
+    records: Option<i64>,
+    /// The sum of the end offsets. Two of them give a rate.
+    written: Option<i64>,
+    #[serde(skip)]
+    all: Vec<Partition>,
+}
+
+#[derive(Serialize)]
+pub(super) struct PartitionRow {
+    partition: i32,
+    leader: Option<i32>,
+    replicas: Vec<i32>,
+    isr: Vec<i32>,
+    is_under_replicated: bool,
+    #[serde(flatten)]
+    log: Log,
+}
+
+#[derive(Serialize)]
+struct Log {
+    start: Option<i64>,
+    end: Option<i64>,
+    /// Of the largest replica.
+    size_bytes: Option<i64>,
+}
+
+pub(super) async fn list(cluster: &Cluster, paging: Paging) -> Outcome<Page<TopicRow>> {
     let mut topics = cluster.metadata(None).await?.topics;
     topics.retain(|topic| paging.matches(topic.name.as_deref().unwrap_or_default()));
     topics.cold_sort_by_key(|topic| topic.is_internal);
-    let page = paging.cut(topics);
-    let mut bytes = BTreeMap::<Text, i64>::new();
-    for ((topic, _), sizes) in
-        sizes(cluster, &Vec::from_iter(leaders_of(&page.items).into_keys())).await?
-    {
-        *bytes.entry(topic).or_default() += sizes.values().max().unwrap_or(&0);
+    let mut rows = rows_of(cluster, &topics).await;
+
+    if ["size_bytes", "records", "written"].into_iter().any(|field| paging.sorts_by(field)) {
+        measure(cluster, &mut rows).await?;
+        return paging.page(rows, cluster.warnings());
     }
-    Ok(page.to_json(&cluster.warnings(), |topic| {
-        let partitions = &topic.partitions;
-        json!({
-            "name": topic.name.as_deref(),
-            "is_internal": topic.is_internal,
-            "partitions": partitions.len(),
-            "replication_factor": partitions.first().map_or(0, |it| it.replica_nodes.len()),
-            "under_replicated": partitions.iter().filter(|it| is_under_replicated(it)).count(),
-            "offline": partitions.iter().filter(|it| it.leader_id < 0).count(),
-            "size_bytes": topic.name.as_ref().and_then(|name| bytes.get(name)),
-        })
-    }))
+
+    let mut page = paging.page(rows, Vec::new())?;
+    measure(cluster, &mut page.items).await?;
+    page.warnings = cluster.warnings();
+    Ok(page)
+}
+
+pub(super) async fn summary(cluster: &Cluster, Named { name }: Named) -> Outcome<TopicRow> {
+    let topics = [cluster.topic(&name).await?];
+    let mut rows = rows_of(cluster, &topics).await;
+
+    measure(cluster, &mut rows).await?;
+    only(rows)
 }
 
 pub(super) async fn describe(
     cluster: &Cluster,
     Named { name }: Named,
     paging: Paging,
-) -> Outcome<Value> {
-    let page = paging.cut(cluster.topic(&name).await?.partitions);
-    let place = |index: i32| (Text::new(&name), index);
-    let leaders: Leaders =
-        page.items.iter().map(|it| (place(it.partition_index), it.leader_id)).cold_collect();
-    let places = Vec::from_iter(leaders.keys().cloned());
+) -> Outcome<Page<PartitionRow>> {
+    let mut partitions = of_topics(&[cluster.topic(&name).await?]);
+    partitions.retain(|partition| paging.matches(&partition.index.to_string()));
+    let adding = Adding::list(&cluster.admin(), &partitions).await;
+    let logs = logs_of(cluster, &partitions).await?;
+
+    let rows = partitions.into_iter().zip(logs).map(|(partition, log)| PartitionRow {
+        is_under_replicated: adding.is_under_replicated(&partition),
+        partition: partition.index,
+        leader: partition.leader,
+        replicas: partition.replicas,
+        isr: partition.isr,
+        log,
+    });
+    paging.page(rows.collect(), cluster.warnings())
+}
+
+pub(super) async fn options(cluster: &Cluster, Named { name }: Named) -> Outcome<Options> {
+    options::describe(cluster, ResourceType::Topic, Resource::Topic(name)).await
+}
+
+/// `None` if that of a partition is unknown.
+pub(super) async fn topic_sizes(
+    cluster: &Cluster,
+    partitions: &[Partition],
+) -> Outcome<BTreeMap<String, Option<i64>>> {
+    let sizes = sizes_of(cluster, partitions).await?;
+
+    let mut sums = BTreeMap::<String, Option<i64>>::new();
+    for (partition, size) in partitions.iter().zip(sizes) {
+        let sum = sums.entry(partition.topic.clone()).or_insert(Some(0));
+        *sum = sum.zip(size).map(|(sum, size)| sum + size);
+    }
+    Ok(sums)
+}
+
+/// With what the metadata tells.
+async fn rows_of(cluster: &Cluster, topics: &[MetadataResponseTopic]) -> Vec<TopicRow> {
+    let adding = Adding::list(&cluster.admin(), &of_topics(topics)).await;
+
+    let row = |topic: &MetadataResponseTopic| {
+        let all = of_topics(std::slice::from_ref(topic));
+        TopicRow {
+            name: topic.name.as_deref().unwrap_or_default().to_owned(),
+            is_internal: topic.is_internal,
+            partitions: all.len(),
+            replication_factor: all.first().map_or(0, |partition| partition.replicas.len()),
+            under_replicated: all
+                .iter()
+                .filter(|partition| adding.is_under_replicated(partition))
+                .count(),
+            offline: all.iter().filter(|partition| partition.leader.is_none()).count(),
+            size_bytes: None,
+            records: None,
+            written: None,
+            all,
+        }
+    };
+    topics.iter().map(row).collect()
+}
+
+/// Adds what only the brokers know. A sum that would lack a partition is unknown.
+async fn measure(cluster: &Cluster, rows: &mut [TopicRow]) -> Outcome<()> {
+    let mut partitions = Vec::new();
+    for row in rows.iter_mut() {
+        partitions.append(&mut row.all);
+    }
+
+    let mut all = logs_of(cluster, &partitions).await?.into_iter();
+    for row in rows {
+        let logs = Vec::from_iter(all.by_ref().take(row.partitions));
+        row.size_bytes = logs.iter().map(|log| log.size_bytes).sum();
+        row.records = logs.iter().map(|log| Some(log.end? - log.start?)).sum();
+        row.written = logs.iter().map(|log| log.end).sum();
+    }
+    Ok(())
+}
+
+/// In the order of `partitions`.
+async fn logs_of(cluster: &Cluster, partitions: &[Partition]) -> Outcome<Vec<Log>> {
+    let leaders: Leaders = partitions
+        .iter()
+        .map(|partition| (place_of(partition), partition.leader.unwrap_or(-1)))
+        .cold_collect();
     let (starts, ends, sizes) = tokio::join!(
         cluster.offsets(&leaders, EARLIEST, false),
         cluster.offsets(&leaders, LATEST, false),
-        sizes(cluster, &places),
+        sizes_of(cluster, partitions),
     );
-    let sizes = sizes?;
-    Ok(page.to_json(&cluster.warnings(), |it| {
-        let place = place(it.partition_index);
-        json!({
-            "partition": it.partition_index,
-            "leader": Some(it.leader_id).filter(|id| *id >= 0),
-            "replicas": it.replica_nodes,
-            "isr": it.isr_nodes,
-            "start": starts.get(&place),
-            "end": ends.get(&place),
-            "size_bytes": sizes.get(&place).and_then(|sizes| sizes.values().max()),
-        })
-    }))
-}
 
-pub(super) async fn options(cluster: &Cluster, Named { name }: Named) -> Outcome<Value> {
-    let (resource_type, resource_name) = (TOPIC_RESOURCE, Text::new(&name));
-    let resources =
-        vec![DescribeConfigsResource { resource_type, resource_name, configuration_keys: None }];
-    let request = DescribeConfigsRequest { resources, ..Default::default() };
-    let mut result = only(cluster.call(None, &request).await?.results)?;
-    check(result.error_code, result.error_message.as_ref())?;
-    result.configs.cold_sort_by_key(|it| (it.config_source != SET_ON_TOPIC, it.name.clone()));
-    let options = result.configs.iter().map(|it| {
-        json!({
-            "name": &*it.name,
-            "value": it.value.as_deref(),
-            "is_set": it.config_source == SET_ON_TOPIC,
-            "help": ResourceType::Topic.option(&it.name).map_or("", |option| option.doc_text()),
-        })
+    let logs = partitions.iter().map(place_of).zip(sizes?).map(|(place, size_bytes)| Log {
+        start: starts.get(&place).copied(),
+        end: ends.get(&place).copied(),
+        size_bytes,
     });
-    Ok(json!({ "options": Vec::from_iter(options) }))
+    Ok(logs.collect())
 }
 
-/// The number that brokers take for `7d` or `1GiB`.
-fn without_unit(name: &str, value: &str) -> Outcome<Text> {
-    let unit = ResourceType::Topic.option(name).and_then(Unit::of);
-    let number = unit.map_or(Ok(None), |unit| unit.number(value.trim()));
-    let number =
-        number.map_err(|problem| Problem::invalid(format!("{name}={value}: {problem}")))?;
-    Ok(number.map_or_else(|| Text::new(value.trim()), |number| number.to_string().into()))
+async fn sizes_of(cluster: &Cluster, partitions: &[Partition]) -> Outcome<Vec<Option<i64>>> {
+    let places = Vec::from_iter(partitions.iter().map(place_of));
+    let replicas = sizes(cluster, &places).await?;
+    Ok(places.iter().map(|place| replicas.get(place)?.values().max().copied()).collect())
 }
 
-pub(super) async fn create(cluster: &Cluster, new: NewTopic) -> Outcome<Value> {
+fn place_of(partition: &Partition) -> Place {
+    (Text::new(&partition.topic), partition.index)
+}
+
+pub(super) async fn create(cluster: &Cluster, new: NewTopic) -> Outcome<Done> {
     let mut configs = Vec::new();
     for (name, value) in &new.options {
         configs.push(CreatableTopicConfig {
             name: Text::new(name),
-            value: Some(without_unit(name, value)?),
+            value: Some(without_unit(ResourceType::Topic, name, value)?.into()),
         });
     }
     let topic = CreatableTopic {
@@ -153,47 +234,32 @@ pub(super) async fn create(cluster: &Cluster, new: NewTopic) -> Outcome<Value> {
     let request =
         CreateTopicsRequest { topics: vec![topic], timeout_ms: CHANGE_MS, validate_only: false };
     let result = only(cluster.change(None, &request).await?.topics)?;
-    check(result.error_code, result.error_message.as_ref()).map(|()| json!({}))
+    check(result.error_code, result.error_message.as_ref()).map(|()| Done {})
 }
 
 pub(super) async fn alter(
     cluster: &Cluster,
     Named { name }: Named,
     change: Change,
-) -> Outcome<Value> {
-    let name = Text::new(&name);
+) -> Outcome<Done> {
     match change {
         Change::Partitions(count) => {
-            let topics = vec![CreatePartitionsTopic { name, count, assignments: None }];
+            let topics =
+                vec![CreatePartitionsTopic { name: Text::new(&name), count, assignments: None }];
             let request =
                 CreatePartitionsRequest { topics, timeout_ms: CHANGE_MS, validate_only: false };
             let result = only(cluster.change(None, &request).await?.results)?;
-            check(result.error_code, result.error_message.as_ref())?;
+            check(result.error_code, result.error_message.as_ref()).map(|()| Done {})
         }
-        Change::Options(options) => {
-            let mut configs = Vec::new();
-            for (key, value) in &options {
-                let value = value.as_ref().map(|value| without_unit(key, value)).transpose()?;
-                let config_operation =
-                    if value.is_some() { OPERATION_SET } else { OPERATION_DELETE };
-                configs.push(AlterableConfig { name: Text::new(key), config_operation, value });
-            }
-            let resources = vec![AlterConfigsResource {
-                resource_type: TOPIC_RESOURCE,
-                resource_name: name,
-                configs,
-            }];
-            let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
-            let result = only(cluster.change(None, &request).await?.responses)?;
-            check(result.error_code, result.error_message.as_ref())?;
+        Change::Options(changes) => {
+            options::alter(cluster, ResourceType::Topic, Resource::Topic(name), changes).await
         }
     }
-    Ok(json!({}))
 }
 
-pub(super) async fn delete(cluster: &Cluster, Named { name }: Named) -> Outcome<Value> {
+pub(super) async fn delete(cluster: &Cluster, Named { name }: Named) -> Outcome<Done> {
     let topics = vec![DeleteTopicState { name: Some(Text::new(&name)), ..Default::default() }];
     let request = DeleteTopicsRequest { topics, timeout_ms: CHANGE_MS, ..Default::default() };
     let result = only(cluster.change(None, &request).await?.responses)?;
-    check(result.error_code, result.error_message.as_ref()).map(|()| json!({}))
+    check(result.error_code, result.error_message.as_ref()).map(|()| Done {})
 }

@@ -1,0 +1,72 @@
+//! The options of topics and queues. Times and sizes take units.
+
+use serde::Serialize;
+
+use super::cluster::Cluster;
+use super::page::Done;
+use super::problem::{Outcome, Problem};
+use crate::admin::options::{self, Changes, Resource};
+use crate::config::alter::ResourceType;
+use crate::config::unit::Unit;
+use crate::types::cold::ColdSort;
+
+#[derive(Serialize)]
+pub(super) struct Options {
+    pub options: Vec<OptionRow>,
+}
+
+#[derive(Serialize)]
+pub(super) struct OptionRow {
+    pub name: String,
+    value: Option<String>,
+    source: &'static str,
+    is_set: bool,
+    is_read_only: bool,
+    is_sensitive: bool,
+    help: &'static str,
+}
+
+/// Those that are set on the resource come first.
+pub(super) async fn describe(
+    cluster: &Cluster,
+    kind: ResourceType,
+    resource: Resource,
+) -> Outcome<Options> {
+    let settings = options::describe(&cluster.admin(), &resource, None).await?;
+    let rows = settings.into_iter().map(|setting| OptionRow {
+        help: kind.option(&setting.name).map_or("", |option| option.doc_text()),
+        name: setting.name,
+        value: setting.value,
+        source: setting.source.name(),
+        is_set: setting.source == resource.own_source(),
+        is_read_only: setting.is_read_only,
+        is_sensitive: setting.is_sensitive,
+    });
+
+    let mut options = Vec::from_iter(rows);
+    options.cold_sort_by_key(|row| (!row.is_set, row.name.clone()));
+    Ok(Options { options })
+}
+
+pub(super) async fn alter(
+    cluster: &Cluster,
+    kind: ResourceType,
+    resource: Resource,
+    mut changes: Changes,
+) -> Outcome<Done> {
+    for (name, value) in &mut changes {
+        *value = value.as_deref().map(|value| without_unit(kind, name, value)).transpose()?;
+    }
+
+    options::alter(&cluster.admin(), &resource, &changes).await?;
+    Ok(Done {})
+}
+
+/// The number that brokers take for `7d` or `1GiB`.
+pub(super) fn without_unit(kind: ResourceType, name: &str, value: &str) -> Outcome<String> {
+    let unit = kind.option(name).and_then(Unit::of);
+    let number = unit.map_or(Ok(None), |unit| unit.number(value.trim()));
+    let number =
+        number.map_err(|problem| Problem::invalid(format!("{name}={value}: {problem}")))?;
+    Ok(number.map_or_else(|| value.trim().to_owned(), |number| number.to_string()))
+}
