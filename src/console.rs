@@ -42,6 +42,7 @@ mod problem;
 mod records;
 mod search;
 pub(crate) mod sessions;
+mod store;
 mod topics;
 mod transactions;
 mod trim;
@@ -226,6 +227,8 @@ impl Console {
                 ("POST", "topic/trim") => {
                     json(trim::delete(cluster, query.read()?, body(request)?))
                 }
+                ("GET", "tiers") => json(store::tiers(cluster, query.read()?)),
+                ("GET", "backup") => json(store::backup(cluster)),
                 ("POST", "records") => json(records::produce(cluster, body(request)?)),
                 ("POST", "search") => {
                     json(search::serve(cluster, &self.searches, query.read()?, body(request)?))

@@ -4,6 +4,7 @@
 //! `MARK`, and sends that to a listener of that broker, where no other Envelope is served.
 //! **Invariant.** A call is judged and charged as its user. Only a peer with ClusterAction may name a user.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ use crate::config::listener::ListenerRole;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::File;
+use crate::metadata::authorizer::Access;
 use crate::partition::next_record::NextRecord;
 use crate::peers::peer_call::PEER_MARK;
 use crate::protocol::api::ApiKey;
@@ -34,7 +36,9 @@ use crate::protocol::messages::envelope_response::EnvelopeResponse;
 use crate::protocol::wire::writer::Chunk;
 use crate::security::acl::Operation;
 use crate::security::budget::Spender;
+use crate::tiers::tiering::usage::{BackupStatus, Usage};
 use crate::types::Offset;
+use crate::types::cold::ColdCollect;
 
 pub(crate) mod scan;
 
@@ -92,6 +96,8 @@ pub(crate) enum Call {
     Times(Vec<(String, i32, i64)>),
     Samples,
     DetailedScan(ScanRequest),
+    Tiers,
+    Backup,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -108,6 +114,9 @@ pub(crate) enum Answer {
     Times(Vec<Option<i64>>),
     Samples(Vec<Sample>),
     DetailedScan(Scanned, Details),
+    /// All tiered topics, with the sums of the partitions that this broker leads.
+    Tiers(BTreeMap<String, Usage>),
+    Backup(BackupStatus),
 }
 
 impl Call {
@@ -153,12 +162,35 @@ pub(crate) async fn serve<E: Env>(
             }
             Answer::Times(times)
         }
+        Call::Tiers => Answer::Tiers(tiers(broker, &access("Console"))?),
+        Call::Backup => {
+            // It names the URL of the store.
+            access("Console").check_cluster(Operation::DescribeConfigs)?;
+            Answer::Backup(Box::pin(broker.tiering().backup_status()).await)
+        }
         Call::Samples => {
             access("Console").check_cluster(Operation::Describe)?;
             Answer::Samples(broker.console().samples())
         }
     };
     Ok(Reply { pause_ms: 0, answer })
+}
+
+fn tiers<E: Env>(
+    broker: &Broker<E>,
+    access: &Access,
+) -> Result<BTreeMap<String, Usage>, ErrorCode> {
+    access.check_cluster(Operation::Describe)?;
+    let image = broker.image();
+    let usage = broker.tiering().usage();
+
+    let names = image.topics.values().map(|topic| &*topic.name);
+    let shown = names.filter(|name| {
+        image.has_remote_storage(name) && access.allows_topic(Operation::Describe, name)
+    });
+    Ok(shown
+        .map(|name| (name.to_owned(), usage.get(name).copied().unwrap_or_default()))
+        .cold_collect())
 }
 
 /// Serves a request as if it had come on a connection of `caller`. Returns the response and its pause.

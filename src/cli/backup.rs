@@ -170,7 +170,8 @@ async fn list(
     damage: Option<BTreeMap<u64, RemoteError>>,
     mut output: Printer,
 ) -> Result<(), Failure> {
-    let row = |RestorePoint { id, stale, partitions, .. }: &RestorePoint| {
+    let row = |point: &RestorePoint| {
+        let RestorePoint { id, stale, .. } = point;
         let state = match &damage {
             _ if !stale.is_empty() => "partial",
             None => "unchecked",
@@ -183,7 +184,7 @@ async fn list(
             "time_ms": id.time_ms,
             "state": state,
             "stale_partitions": stale.len(),
-            "offsets": partitions.values().map(|it| it.cut.end.0 - it.cut.start.0).sum::<i64>(),
+            "offsets": point.offset_count(),
         })
     };
     output.rows(&["point", "time", "state", "offsets"], &Vec::from_iter(listed.iter().map(row)))?;

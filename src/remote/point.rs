@@ -97,6 +97,11 @@ impl StoredMetadata {
 }
 
 impl RestorePoint {
+    /// Of all partitions together.
+    pub fn offset_count(&self) -> i64 {
+        self.partitions.values().map(|partition| partition.cut.end.0 - partition.cut.start.0).sum()
+    }
+
     /// Takes the reports of those leaders that `image` confirms.
     pub fn new(
         id: PointId,

@@ -52,6 +52,7 @@ mod status;
 mod sweep;
 mod thinning;
 mod upload;
+pub(crate) mod usage;
 
 const LOG_TARGET: &str = "ottla::broker::tiering";
 

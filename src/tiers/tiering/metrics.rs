@@ -1,8 +1,5 @@
 //! The metrics of the object store, with Kafka's names where it has some.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use crate::env::Env;
 use crate::metrics::exposition::{Exposition, Kind, Labels};
 use crate::remote::bucket::Bucket;
@@ -77,32 +74,20 @@ impl<E: Env> Tiering<E> {
     }
 
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {
-        let mut topics = BTreeMap::<Arc<str>, [u64; OF_TOPICS.len()]>::new();
-        for led in self.all_led() {
-            let status = led.status();
-            let (manifest, (lag_bytes, lag_segments)) =
-                (status.manifest.clone().unwrap_or_default(), status.lag);
-            let retired_bytes = manifest.retired.iter().map(|it| it.segment.bytes).sum();
-            let values = [
-                lag_bytes,
-                lag_segments as u64,
-                retired_bytes,
-                manifest.retired.len() as u64,
-                manifest.bytes(),
-                manifest.segments.len() as u64,
-            ];
-            topics
-                .entry(led.partition.topic.clone())
-                .or_default()
-                .iter_mut()
-                .zip(values)
-                .for_each(|(sum, it)| *sum += it);
-        }
+        let topics = self.usage();
         for (at, (name, help)) in OF_TOPICS.iter().enumerate().filter(|_| self.bucket.is_some()) {
             out.family(&format!("{PREFIX}{name}"), Kind::Gauge, help);
-            topics.iter().for_each(|(topic, values)| {
-                out.sample(&Labels::new().with("topic", topic), values[at])
-            });
+            for (topic, usage) in &topics {
+                let values = [
+                    usage.waiting_bytes,
+                    usage.waiting_segments,
+                    usage.retired_bytes,
+                    usage.retired_segments,
+                    usage.stored_bytes,
+                    usage.stored_segments,
+                ];
+                out.sample(&Labels::new().with("topic", topic), values[at]);
+            }
         }
     }
 }
