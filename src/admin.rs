@@ -30,6 +30,7 @@ pub mod groups;
 pub mod health;
 pub mod offsets;
 pub mod options;
+pub mod queues;
 pub mod quorum;
 pub mod quotas;
 pub mod reassignment;

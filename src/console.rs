@@ -39,6 +39,7 @@ mod options;
 mod page;
 mod parameters;
 mod problem;
+mod queues;
 mod records;
 mod search;
 pub(crate) mod sessions;
@@ -229,6 +230,12 @@ impl Console {
                 }
                 ("GET", "tiers") => json(store::tiers(cluster, query.read()?)),
                 ("GET", "backup") => json(store::backup(cluster)),
+                ("GET", "queues") => json(queues::list(cluster, query.read()?)),
+                ("GET", "queue") => json(queues::describe(cluster, query.read()?, query.read()?)),
+                ("GET", "queue/options") => json(queues::options(cluster, query.read()?)),
+                ("PATCH", "queue/options") => {
+                    json(queues::alter(cluster, query.read()?, body(request)?))
+                }
                 ("POST", "records") => json(records::produce(cluster, body(request)?)),
                 ("POST", "search") => {
                     json(search::serve(cluster, &self.searches, query.read()?, body(request)?))

@@ -73,6 +73,7 @@ const APIS: &[ApiKey] = &[
     ApiKey::DescribeShareGroupOffsets,
     ApiKey::DescribeTransactions,
     ApiKey::DescribeUserScramCredentials,
+    ApiKey::Fetch,
     ApiKey::FindCoordinator,
     ApiKey::IncrementalAlterConfigs,
     ApiKey::ListGroups,
@@ -135,8 +136,11 @@ pub(crate) async fn serve<E: Env>(
     let answer = match call {
         Call::Kafka(frame) => {
             let frame = Bytes::from(frame);
-            let api = RequestFrame::decode(frame.clone()).ok().map(|frame| frame.api);
-            let api = api.filter(|api| APIS.contains(api)).ok_or(ErrorCode::InvalidRequest)?;
+            let api = RequestFrame::decode(frame.clone())
+                .ok()
+                .filter(is_allowed)
+                .ok_or(ErrorCode::InvalidRequest)?
+                .api;
             if api == ApiKey::Produce {
                 let user = caller.principal();
                 meter::admit_write(
@@ -174,6 +178,12 @@ pub(crate) async fn serve<E: Env>(
         }
     };
     Ok(Reply { pause_ms: 0, answer })
+}
+
+/// Of the Envelopes only that for the records in flight, which names no other principal.
+fn is_allowed(frame: &RequestFrame) -> bool {
+    APIS.contains(&frame.api)
+        || (frame.api == ApiKey::Envelope && super::share_in_flight::group_of(frame).is_some())
 }
 
 fn tiers<E: Env>(

@@ -1,13 +1,8 @@
 //! `ottla queue`: share groups as work queues.
 
 use clap::{Args, Subcommand};
-use ottla::client::Client;
-use ottla::client::group::share_offsets::ShareOffsets;
-use ottla::env::tokio::TokioEnv;
 
 use super::failure::Failure;
-use super::group::description::{SHARE, describe_group};
-use super::refusal::{NOT_FOUND, failed};
 use super::session::{Flags, Session};
 
 mod redrive;
@@ -52,12 +47,6 @@ enum Command {
     Redrive(redrive::Arguments),
 }
 
-/// A share group, as its coordinator knows it.
-struct Queue {
-    members: usize,
-    offsets: ShareOffsets,
-}
-
 impl Arguments {
     pub fn only_shows(&self) -> bool {
         !matches!(self.command, Some(Command::Redrive(_)))
@@ -69,28 +58,5 @@ pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> 
         Command::List => status::list(session).await,
         Command::Describe { names } => status::describe(session, &names).await,
         Command::Redrive(arguments) => redrive::run(session, &arguments).await,
-    }
-}
-
-impl Queue {
-    /// `what` says what is not done if it fails.
-    async fn find(client: &mut Client<TokioEnv>, name: &str, what: &str) -> Result<Queue, Failure> {
-        let group = describe_group(client, name).await.map_err(failed(what))?;
-        if group.r#type != SHARE {
-            let line = format!(
-                "{what}: it is a {} group, and no share group. `ottla group lag` shows it",
-                group.r#type
-            );
-            return Err(Failure::Request { code: NOT_FOUND, line });
-        }
-
-        let offsets = client.retry(async |client| client.share_offsets(name).await).await;
-        Ok(Queue { members: group.members.len(), offsets: offsets.map_err(failed(what))? })
-    }
-
-    fn topics(&self) -> Vec<String> {
-        let mut topics = Vec::from_iter(self.offsets.keys().map(|(topic, _)| topic.to_string()));
-        topics.dedup();
-        topics
     }
 }

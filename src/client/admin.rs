@@ -28,7 +28,6 @@ use crate::types::{Offset, TopicId};
 
 /// Resource types in requests about options.
 pub(super) const TOPIC: i8 = 2;
-pub(super) const GROUP: i8 = 32;
 
 const SET: i8 = 0;
 const DELETE: i8 = 1;

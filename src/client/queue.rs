@@ -1,4 +1,4 @@
-//! What an operator needs of a share group: its records in flight, its dead `letters`, and their `redrive`.
+//! The dead `letters` of a share group, and their `redrive`.
 
 use std::ops::Range;
 
@@ -9,21 +9,18 @@ use super::fetch::{FetchOptions, leader};
 use super::offsets::{Isolation, Position};
 use super::{CallError, Client, Topic, admin, check_error_code};
 use crate::env::Env;
-use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_configs_request::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
-use crate::protocol::messages::envelope_request::EnvelopeRequest;
 use crate::protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use crate::protocol::queue::{IN_FLIGHT_MARK, InFlight};
 use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::{Records, Text};
-use crate::types::{NodeId, Offset};
+use crate::types::Offset;
 
-mod journal;
+pub(crate) mod journal;
 pub mod letters;
 pub mod redrive;
 
@@ -40,47 +37,6 @@ struct Scan {
 }
 
 impl<E: Env> Client<E> {
-    /// Of the partitions that `leader` leads. Kafka and earlier releases close the connection.
-    pub async fn in_flight(
-        &mut self,
-        leader: NodeId,
-        group: &str,
-    ) -> Result<Vec<InFlight>, CallError> {
-        let request_data = [IN_FLIGHT_MARK, group.as_bytes()].concat().into();
-        let request = EnvelopeRequest { request_data, ..EnvelopeRequest::default() };
-
-        let mut connection = self.take_connection(Some(leader)).await?;
-        connection.assume_served(ApiKey::Envelope, 0);
-        self.put_back(Some(leader), connection);
-
-        let response = self.call(Some(leader), &request).await?;
-        check_error_code(response.error_code)?;
-        serde_json::from_slice(&response.response_data.unwrap_or_default())
-            .or(Err(CallError::IncompleteResponse))
-    }
-
-    /// The first record that the log has at these offsets.
-    pub async fn first_record(
-        &mut self,
-        topic: &Topic,
-        partition: u32,
-        offsets: Range<i64>,
-    ) -> Result<Option<ConsumedRecord>, CallError> {
-        let mut scan = Scan::new(topic, partition, offsets);
-        while let Some(page) = scan.next_records(self, 1).await? {
-            if let Some(first) = page.into_iter().next() {
-                return Ok(Some(first));
-            }
-        }
-        Ok(None)
-    }
-
-    /// The name of the group's dead-letter topic, if it has one.
-    pub async fn dead_letter_topic(&mut self, group: &str) -> Result<Option<String>, CallError> {
-        let name = self.option(admin::GROUP, group, "errors.deadletterqueue.topic.name").await?;
-        Ok(Some(name).filter(|name| !name.is_empty()))
-    }
-
     /// Whether a record replaces earlier ones with its key.
     pub async fn is_compacted(&mut self, topic: &str) -> Result<bool, CallError> {
         Ok(self.option(admin::TOPIC, topic, "cleanup.policy").await?.contains("compact"))
@@ -209,7 +165,6 @@ impl Scan {
     async fn next_records<E: Env>(
         &mut self,
         client: &mut Client<E>,
-        count_max: usize,
     ) -> Result<Option<Vec<ConsumedRecord>>, CallError> {
         let wanted = self.remaining.clone();
         let Some(batches) = self.next_batches(client).await? else { return Ok(None) };
@@ -233,7 +188,7 @@ impl Scan {
                     timestamp_ms: batch.timestamp_ms_of(&record),
                     record,
                 });
-                if page.len() == count_max || bytes >= PAGE_BYTES {
+                if page.len() == PAGE_RECORDS || bytes >= PAGE_BYTES {
                     self.remaining.start = offset.0 + 1;
                     return Ok(Some(page));
                 }

@@ -75,6 +75,12 @@ impl<E: Env> SharedClient<E> {
         limit: Duration,
     ) -> Result<AnyResponse, CallError> {
         let mut client = self.lend(node);
+        if request.api() == ApiKey::Envelope {
+            // Brokers serve Ottla's own calls in it, and do not advertise that.
+            let mut connection = client.take_connection(node).await?;
+            connection.assume_served(ApiKey::Envelope, 0);
+            client.put_back(node, connection);
+        }
         let response = client.call_any(node, request, limit).await?;
 
         let mut idle = self.idle();

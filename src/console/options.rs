@@ -1,6 +1,6 @@
 //! The options of topics and queues. Times and sizes take units.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
 use super::page::Done;
@@ -9,6 +9,12 @@ use crate::admin::options::{self, Changes, Resource};
 use crate::config::alter::ResourceType;
 use crate::config::unit::Unit;
 use crate::types::cold::ColdSort;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct OptionChanges {
+    pub options: Changes,
+}
 
 #[derive(Serialize)]
 pub(super) struct Options {

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use ottla::admin::queues::{Queue, letters};
 use ottla::client::queue::letters::{DeadLetter, DeadLetters, Origin};
 use ottla::env::tokio::TokioEnv;
 use serde::Serialize;
 
-use super::Queue;
 use crate::cli::failure::Failure;
 use crate::cli::filter::{self, Filter};
 use crate::cli::output::warn;
-use crate::cli::refusal::{CONFLICT, NOT_FOUND, Tally, failed};
+use crate::cli::refusal::{CONFLICT, NOT_FOUND, OrFail, Tally, failed};
 use crate::cli::session::Session;
 
 const EXAMPLES: &str = "\
@@ -68,13 +68,13 @@ struct Redrive<'a> {
 }
 
 pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure> {
-    let Session { mut client, mut output, .. } = session;
+    let Session { mut client, admin, mut output, .. } = session;
     let group = &arguments.group;
     let what = format!("dead letters of '{group}' not sent back");
     let missing = |why: &str| Failure::Request { code: NOT_FOUND, line: format!("{what}: {why}") };
 
-    let queue = Queue::find(&mut client, group, &what).await?;
-    let topic = client.dead_letter_topic(group).await.map_err(failed(&what))?;
+    let queue = Queue::find(&admin, group).await.or_fail(&what)?;
+    let topic = letters::topic_of(&admin, group).await.or_fail(&what)?;
     let topic =
         topic.ok_or_else(|| missing("the group has no errors.deadletterqueue.topic.name"))?;
 

@@ -43,7 +43,7 @@ pub(super) struct Claim {
 }
 
 /// The entries for one group.
-pub(super) struct Journal {
+pub(crate) struct Journal {
     name: String,
     topic: Option<Topic>,
     /// Begins the keys of the group's records. With the id of the letters' topic, because a new one has other letters at the same offsets.
@@ -66,26 +66,51 @@ struct Owner {
 }
 
 impl Journal {
+    pub fn topic_name(letters: &str) -> String {
+        format!("{letters}.redriven")
+    }
+
+    /// Before any entry is read.
+    pub fn new(letters: &Topic, group: &str) -> Journal {
+        let name = Journal::topic_name(&letters.name);
+        let key = format!("{}:{group}", letters.id);
+        Journal { name, topic: None, key, read_end: 0, claims: Claims::default() }
+    }
+
+    pub fn check_start(&self, log_start: i64) -> Result<(), CallError> {
+        if log_start == 0 {
+            return Ok(());
+        }
+        let why = format!(
+            "topic '{}' has lost records, so it is unknown which letters were sent back. \
+             Delete it to count all of them as not sent",
+            self.name
+        );
+        Err(io::Error::other(why).into())
+    }
+
+    /// Takes the next record of its topic.
+    pub fn apply(&mut self, record: &Record) -> Result<(), CallError> {
+        if has_key(record, &self.key) {
+            // To skip an entry could send its letters twice.
+            let entry = serde_json::from_slice(record.value.as_deref().unwrap_or_default());
+            self.claims
+                .apply(entry.or(Err(CallError::ErrorResponse { code: ErrorCode::InvalidRecord }))?);
+        }
+        Ok(())
+    }
+
     pub async fn open<E: Env>(
         client: &mut Client<E>,
         letters: &Topic,
         group: &str,
     ) -> Result<Journal, CallError> {
-        let name = format!("{}.redriven", letters.name);
-        let topic = client.find_topic(&name).await?;
-        let key = format!("{}:{group}", letters.id);
-        let mut journal =
-            Journal { name, topic: topic.clone(), key, read_end: 0, claims: Claims::default() };
+        let mut journal = Journal::new(letters, group);
+        let topic = client.find_topic(&journal.name).await?;
+        journal.topic.clone_from(&topic);
 
         if let Some(topic) = &topic {
-            if client.offset_at(topic, 0, Position::Start).await? > 0 {
-                let why = format!(
-                    "topic '{}' has lost records, so it is unknown which letters were sent back. \
-                     Delete it to count all of them as not sent",
-                    topic.name
-                );
-                return Err(io::Error::other(why).into());
-            }
+            journal.check_start(client.offset_at(topic, 0, Position::Start).await?)?;
 
             let end = client.offset_at(topic, 0, Position::End).await?;
             journal.read_until(client, topic, end).await?;
@@ -93,12 +118,12 @@ impl Journal {
         Ok(journal)
     }
 
-    pub fn claims(&self) -> &Claims {
+    pub(super) fn claims(&self) -> &Claims {
         &self.claims
     }
 
     /// Also reads what others have appended before it. A repeated entry changes nothing.
-    pub async fn append<E: Env>(
+    pub(super) async fn append<E: Env>(
         &mut self,
         client: &mut Client<E>,
         entry: &Entry,
@@ -133,14 +158,8 @@ impl Journal {
         end: i64,
     ) -> Result<(), CallError> {
         let mut scan = Scan::new(topic, 0, self.read_end..end);
-        while let Some(page) = scan.next_records(client, PAGE_RECORDS).await? {
-            for read in page.into_iter().filter(|read| has_key(&read.record, &self.key)) {
-                // To skip an entry could send its letters twice.
-                let entry = serde_json::from_slice(&read.record.value.unwrap_or_default());
-                self.claims.apply(
-                    entry.or(Err(CallError::ErrorResponse { code: ErrorCode::InvalidRecord }))?,
-                );
-            }
+        while let Some(page) = scan.next_records(client).await? {
+            page.iter().try_for_each(|read| self.apply(&read.record))?;
         }
         self.read_end = end;
         Ok(())

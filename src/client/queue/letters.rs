@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
+use super::Scan;
 use super::journal::Journal;
-use super::{PAGE_RECORDS, Scan};
 use crate::client::consumer::ConsumedRecord;
 use crate::client::offsets::Position;
 use crate::client::{CallError, Client, Topic};
@@ -46,6 +46,18 @@ pub struct DeadLetters<E: Env> {
 }
 
 impl DeadLetter {
+    /// `None` also if it was sent back.
+    pub(crate) fn unsent(
+        read: ConsumedRecord,
+        group: &str,
+        journal: &Journal,
+    ) -> Option<DeadLetter> {
+        if journal.claims().is_sent(read.partition, read.offset.0) {
+            return None;
+        }
+        DeadLetter::parse(read, group)
+    }
+
     /// `None` if the record is no letter of this group.
     pub(super) fn parse(mut consumed: ConsumedRecord, group: &str) -> Option<DeadLetter> {
         let headers = consumed.record.headers.clone();
@@ -119,11 +131,10 @@ impl<E: Env> DeadLetters<E> {
     /// Some more letters, perhaps none. `None` at the end.
     pub async fn next_page(&mut self) -> Result<Option<Vec<DeadLetter>>, CallError> {
         while let Some(scan) = self.scans.front_mut() {
-            if let Some(mut page) = scan.next_records(&mut self.client, PAGE_RECORDS).await? {
-                page.retain(|read| !self.journal.claims().is_sent(read.partition, read.offset.0));
+            if let Some(page) = scan.next_records(&mut self.client).await? {
                 return Ok(Some(
                     page.into_iter()
-                        .filter_map(|read| DeadLetter::parse(read, &self.group))
+                        .filter_map(|read| DeadLetter::unsent(read, &self.group, &self.journal))
                         .collect(),
                 ));
             }
@@ -152,8 +163,7 @@ impl<E: Env> DeadLetters<E> {
             }
             let end = self.client.offset_at(&topic, partition, Position::End).await?;
             let mut scan = Scan::new(&topic, partition, offset..end);
-            self.originals =
-                scan.next_records(&mut self.client, PAGE_RECORDS).await?.unwrap_or_default();
+            self.originals = scan.next_records(&mut self.client).await?.unwrap_or_default();
         }
 
         if let Some(original) = self.original(&letter.origin)

@@ -143,7 +143,7 @@ impl<E: Env> DeadLetters<E> {
             Scan::new(&self.topic, claim.letter_partition, runs[0].start..runs[runs.len() - 1].end);
 
         let mut letters = Vec::new();
-        while let Some(page) = scan.next_records(&mut self.client, PAGE_RECORDS).await? {
+        while let Some(page) = scan.next_records(&mut self.client).await? {
             let parsed = page.into_iter().filter_map(|read| DeadLetter::parse(read, &self.group));
             letters.extend(parsed.filter(|letter| self.owner(letter) == Some(claim.producer_id)));
         }

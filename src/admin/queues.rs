@@ -1,0 +1,236 @@
+//! Share groups as work queues: how many records wait, are locked, delayed or dead, and how old the first one is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{ControlFlow, Range};
+
+use serde::Serialize;
+
+use self::letters::Letters;
+use self::logs::Logs;
+use super::cluster::PartitionId;
+use super::groups::progress::{self, GroupProgress, Progress};
+use super::groups::{Kind, description};
+use super::{Admin, Error, check};
+use crate::client::CallError;
+use crate::protocol::messages::envelope_request::EnvelopeRequest;
+use crate::protocol::messages::envelope_response::EnvelopeResponse;
+use crate::protocol::queue::{IN_FLIGHT_MARK, InFlight};
+use crate::types::Instant;
+use crate::types::cold::ColdCollect;
+
+pub mod letters;
+mod logs;
+
+/// A share group, as its coordinator knows it.
+pub struct Queue {
+    pub members: usize,
+    progress: GroupProgress,
+}
+
+pub struct Status {
+    pub members: usize,
+    pub topics: Vec<String>,
+    pub counts: Counts,
+    pub partitions: Vec<PartitionStatus>,
+    /// `None` if their topic is unknown.
+    pub letters: Option<Letters>,
+    pub gaps: Vec<Gap>,
+}
+
+#[derive(Serialize)]
+pub struct PartitionStatus {
+    pub topic: String,
+    pub partition: i32,
+    #[serde(flatten)]
+    pub counts: Counts,
+}
+
+#[derive(Clone, Copy, Default, Serialize)]
+pub struct Counts {
+    pub waiting: Option<u64>,
+    pub locked: Option<u64>,
+    pub delayed: Option<u64>,
+    pub dead: Option<u64>,
+    /// Also `None` if no record is unfinished.
+    pub oldest_ms: Option<u64>,
+}
+
+/// Why some numbers are unknown.
+pub struct Gap {
+    pub what: String,
+    pub error: Error,
+}
+
+/// Asks the brokers about one queue.
+struct Survey<'a> {
+    admin: &'a Admin,
+    name: &'a str,
+    gaps: Vec<Gap>,
+}
+
+impl Queue {
+    pub async fn find(admin: &Admin, name: &str) -> Result<Queue, Error> {
+        let group = description::describe(admin, name).await?;
+        if group.kind != Kind::Share {
+            let kind = group.kind.name();
+            return Err(Error::NotFound(format!(
+                "it is a {kind} group, and no share group. `ottla group lag` shows it"
+            )));
+        }
+
+        let progress = progress::of_group(admin, &group).await?;
+        Ok(Queue { members: group.members.len(), progress })
+    }
+
+    pub fn topics(&self) -> Vec<String> {
+        let mut topics = Vec::from_iter(self.progress.keys().map(|(topic, _)| topic.clone()));
+        topics.dedup();
+        topics
+    }
+}
+
+/// The dead letters and the ages take reading records, which ends at `deadline`.
+pub async fn measure(
+    admin: &Admin,
+    name: &str,
+    deadline: Option<Instant>,
+) -> Result<Status, Error> {
+    let queue = Queue::find(admin, name).await?;
+    let topics = queue.topics();
+    let mut logs = Logs::open(admin, &topics, deadline).await?;
+
+    let mut survey = Survey { admin, name, gaps: Vec::new() };
+    let in_flight = survey.in_flight(&queue, &logs).await;
+
+    let mut partitions = Vec::new();
+    let mut knows_all_ages = true;
+    for (id, progress) in &queue.progress {
+        let (topic, partition) = id.clone();
+        let mut counts = Counts::default();
+        let mut oldest = None;
+        if let Some(log) = survey.known(&format!("{topic}-{partition}"), logs.range(id)) {
+            counts = in_flight
+                .get(id)
+                .map_or(counts, |held| Counts::of(held, unfinished(progress, &log)));
+            let found = oldest_time(&mut logs, id, progress, log).await;
+            oldest = survey.known(&format!("the oldest record of {topic}-{partition}"), found);
+        }
+
+        knows_all_ages &= oldest.is_some();
+        counts.oldest_ms =
+            oldest.flatten().map(|time_ms| (admin.wall_ms() - time_ms).max(0) as u64);
+        partitions.push(PartitionStatus { topic, partition, counts });
+    }
+
+    let letters = survey.letters(&queue, deadline).await;
+    for (row, id) in partitions.iter_mut().zip(queue.progress.keys()) {
+        let written = letters.as_ref().and_then(|letters| letters.count(id));
+        row.counts.dead =
+            row.counts.dead.zip(written).map(|(awaiting, written)| awaiting + written);
+    }
+
+    let mut counts = Counts::total(&partitions);
+    counts.oldest_ms.take_if(|_| !knows_all_ages);
+    Ok(Status { members: queue.members, topics, counts, partitions, letters, gaps: survey.gaps })
+}
+
+impl Survey<'_> {
+    /// Of each partition whose leader answers.
+    async fn in_flight(
+        &mut self,
+        queue: &Queue,
+        logs: &Logs<'_>,
+    ) -> BTreeMap<PartitionId, InFlight> {
+        let request_data = [IN_FLIGHT_MARK, self.name.as_bytes()].concat().into();
+        let request = EnvelopeRequest { request_data, ..EnvelopeRequest::default() };
+        let leaders: BTreeSet<i32> =
+            queue.progress.keys().filter_map(|id| logs.leader(id)).cold_collect();
+        let requests = Vec::from_iter(leaders.into_iter().map(|leader| (leader, request.clone())));
+        let responses = self.admin.call_each(requests).await;
+
+        let mut all = BTreeMap::new();
+        for (leader, response) in responses {
+            let what = format!("the locks of broker {leader}, which must be newer than 0.2.0");
+            let Some(mut held) = self.known(&what, response.and_then(read_in_flight)) else {
+                continue;
+            };
+
+            let led = queue.progress.keys().filter(|id| logs.leader(id) == Some(leader));
+            all.extend(led.map(|id| (id.clone(), held.remove(id).unwrap_or_default())));
+        }
+        all
+    }
+
+    async fn letters(&mut self, queue: &Queue, deadline: Option<Instant>) -> Option<Letters> {
+        const WHAT: &str = "its dead letters";
+
+        let topic = letters::topic_of(self.admin, self.name).await;
+        let mut letters = Letters::new(self.known(WHAT, topic)?, queue);
+
+        let read = letters.read(self.admin, self.name, deadline).await;
+        letters.is_complete = self.known(WHAT, read).is_some();
+        Some(letters)
+    }
+
+    fn known<T>(&mut self, part: &str, result: Result<T, Error>) -> Option<T> {
+        let what = format!("queue '{}' is shown without {part}", self.name);
+        result.map_err(|error| self.gaps.push(Gap { what, error })).ok()
+    }
+}
+
+fn read_in_flight(response: EnvelopeResponse) -> Result<BTreeMap<PartitionId, InFlight>, Error> {
+    check(response.error_code, None)?;
+    let all: Vec<InFlight> = serde_json::from_slice(&response.response_data.unwrap_or_default())
+        .or(Err(CallError::IncompleteResponse))?;
+    Ok(all.into_iter().map(|held| ((held.topic.clone(), held.partition), held)).cold_collect())
+}
+
+/// The lag includes records that were deleted since the last fetch.
+fn unfinished(progress: &Progress, log: &Range<i64>) -> Option<u64> {
+    progress.share_lag.map(|lag| lag.min(log.end - log.start) as u64)
+}
+
+async fn oldest_time(
+    logs: &mut Logs<'_>,
+    id: &PartitionId,
+    progress: &Progress,
+    log: Range<i64>,
+) -> Result<Option<i64>, Error> {
+    let (Some(start), Some(1..)) = (progress.offset, unfinished(progress, &log)) else {
+        return Ok(None);
+    };
+
+    let mut time_ms = None;
+    logs.read(id, start.max(log.start)..log.end, &mut |first| {
+        time_ms = Some(first.timestamp_ms);
+        Ok(ControlFlow::Break(()))
+    })
+    .await?;
+    Ok(time_ms.filter(|ms| *ms >= 0))
+}
+
+impl Counts {
+    /// Without the letters that are written.
+    fn of(held: &InFlight, unfinished: Option<u64>) -> Counts {
+        Counts {
+            waiting: unfinished
+                .map(|all| all.saturating_sub(held.locked + held.delayed + held.awaiting_letter)),
+            locked: Some(held.locked),
+            delayed: Some(held.delayed),
+            dead: Some(held.awaiting_letter),
+            oldest_ms: None,
+        }
+    }
+
+    fn total(rows: &[PartitionStatus]) -> Counts {
+        let sum =
+            |count: fn(&Counts) -> Option<u64>| rows.iter().map(|row| count(&row.counts)).sum();
+        Counts {
+            waiting: sum(|counts| counts.waiting),
+            locked: sum(|counts| counts.locked),
+            delayed: sum(|counts| counts.delayed),
+            dead: sum(|counts| counts.dead),
+            oldest_ms: rows.iter().filter_map(|row| row.counts.oldest_ms).max(),
+        }
+    }
+}

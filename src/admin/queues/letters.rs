@@ -1,0 +1,127 @@
+//! Counts the dead letters of a queue that have not been sent back, and keeps the newest.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use serde::Serialize;
+
+use super::Queue;
+use super::logs::Logs;
+use crate::admin::cluster::PartitionId;
+use crate::admin::options::{self, Resource};
+use crate::admin::{Admin, Error};
+use crate::client::queue::journal::Journal;
+use crate::client::queue::letters::DeadLetter;
+use crate::protocol::queue::header;
+use crate::types::Instant;
+use crate::types::cold::ColdCollect;
+
+const TOPIC_OPTION: &str = "errors.deadletterqueue.topic.name";
+const NEWEST_MAX: usize = 50;
+const REASON_BYTES_MAX: usize = 512;
+
+#[derive(Serialize)]
+pub struct Letters {
+    /// `None` if the queue writes none.
+    topic: Option<String>,
+    pub(super) is_complete: bool,
+    newest: Vec<Letter>,
+    /// For each partition of the queue.
+    #[serde(skip)]
+    counts: BTreeMap<PartitionId, u64>,
+}
+
+#[derive(Serialize)]
+struct Letter {
+    partition: u32,
+    offset: i64,
+    timestamp_ms: i64,
+    origin_topic: String,
+    origin_partition: u32,
+    origin_offset: i64,
+    attempts: Option<u32>,
+    reason: Option<String>,
+}
+
+/// The name of the group's dead-letter topic, if it has one.
+pub async fn topic_of(admin: &Admin, group: &str) -> Result<Option<String>, Error> {
+    let settings =
+        options::describe(admin, &Resource::Group(group.to_owned()), Some(&[TOPIC_OPTION])).await?;
+    let name = settings.into_iter().find_map(|setting| setting.value);
+    Ok(name.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()))
+}
+
+impl Letters {
+    pub(super) fn new(topic: Option<String>, queue: &Queue) -> Letters {
+        let counts = queue.progress.keys().map(|id| (id.clone(), 0)).cold_collect();
+        Letters { topic, is_complete: false, newest: Vec::new(), counts }
+    }
+
+    pub(super) fn count(&self, id: &PartitionId) -> Option<u64> {
+        self.counts.get(id).copied().filter(|_| self.is_complete)
+    }
+
+    pub(super) async fn read(
+        &mut self,
+        admin: &Admin,
+        group: &str,
+        deadline: Option<Instant>,
+    ) -> Result<(), Error> {
+        let Some(name) = self.topic.clone() else { return Ok(()) };
+        let entries = (Journal::topic_name(&name), 0);
+        let mut logs = Logs::open(admin, &[name.clone(), entries.0.clone()], deadline).await?;
+        let Some(topic) = logs.topics.get(&name).cloned() else { return Ok(()) };
+
+        let mut journal = Journal::new(&topic, group);
+        if logs.topics.contains_key(&entries.0) {
+            let all = logs.range(&entries)?;
+            journal.check_start(all.start)?;
+            logs.read(&entries, all, &mut |entry| {
+                journal.apply(&entry.record)?;
+                Ok(ControlFlow::Continue(()))
+            })
+            .await?;
+        }
+
+        for index in 0..topic.leaders.len() as i32 {
+            let id = (name.clone(), index);
+            let all = logs.range(&id)?;
+            logs.read(&id, all, &mut |read| {
+                if let Some(letter) = DeadLetter::unsent(read, group, &journal) {
+                    self.include(letter);
+                }
+                Ok(ControlFlow::Continue(()))
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    fn include(&mut self, DeadLetter { consumed, origin, .. }: DeadLetter) {
+        let Some(count) = self.counts.get_mut(&(origin.topic.clone(), origin.partition as i32))
+        else {
+            return;
+        };
+        *count += 1;
+
+        let text = |name: &str| {
+            let value =
+                consumed.record.headers.iter().filter(|header| header.key == name).last()?.value?;
+            Some(String::from_utf8_lossy(&value[..value.len().min(REASON_BYTES_MAX)]).into_owned())
+        };
+        let letter = Letter {
+            partition: consumed.partition,
+            offset: consumed.offset.0,
+            timestamp_ms: consumed.timestamp_ms,
+            origin_topic: origin.topic,
+            origin_partition: origin.partition,
+            origin_offset: origin.offset,
+            attempts: text(header::DELIVERY_COUNT).and_then(|count| count.parse().ok()),
+            reason: text(header::MESSAGE),
+        };
+
+        let place = self.newest.partition_point(|other| other.timestamp_ms > letter.timestamp_ms);
+        self.newest.insert(place, letter);
+        self.newest.truncate(NEWEST_MAX);
+    }
+}
