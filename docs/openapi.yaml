@@ -4,7 +4,7 @@ info:
   version: "1"
   description: >-
     Served by each node's HTTP listener. A request acts as its user, who needs the same ACLs as on a Kafka port.
-    Bodies are application/json. Responses may gain fields. docs/console.md has the limits.
+    Bodies are application/json. An unknown parameter gets status 400. Responses may gain fields. docs/console.md has the limits.
 servers: [{ url: /api }]
 security: [{}, { cookie: [] }]
 paths:
@@ -26,6 +26,8 @@ paths:
     delete: { summary: Log out, responses: *done }
   /overview:
     get: { summary: The health of the cluster, responses: { "200": { $ref: "#/components/responses/Overview" }, default: *problem } }
+  /overview/lag:
+    get: { summary: The groups with the most lag, responses: { "200": { $ref: "#/components/responses/Lag" }, default: *problem } }
   /traffic:
     get: { summary: The rates of all brokers in the last 15 minutes, responses: { "200": { $ref: "#/components/responses/Traffic" }, default: *problem } }
   /brokers:
@@ -36,9 +38,10 @@ paths:
       parameters:
         - &page { name: page, in: query, description: From 1. A page has 50 items., schema: { type: integer, minimum: 0 } }
         - &filter { name: filter, in: query, description: Only names that contain this., schema: *string }
+        - &sort { name: sort, in: query, description: "A field of the items; after - the largest come first. null comes last.", schema: *string }
       responses: { "200": { $ref: "#/components/responses/Reassignments" }, default: *problem }
   /topics:
-    get: { summary: List topics, parameters: [*page, *filter], responses: { "200": { $ref: "#/components/responses/Topics" }, default: *problem } }
+    get: { summary: List topics, parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Topics" }, default: *problem } }
     post:
       summary: Create a topic. Options take units such as 7d and 1GiB
       requestBody:
@@ -57,7 +60,7 @@ paths:
   /topic:
     get:
       summary: The partitions of a topic
-      parameters: [&name { name: name, in: query, required: true, schema: *string }, *page]
+      parameters: [&name { name: name, in: query, required: true, schema: *string }, *page, *filter, *sort]
       responses: { "200": { $ref: "#/components/responses/Partitions" }, default: *problem }
     patch:
       summary: Add partitions, or change options; null removes one
@@ -69,13 +72,53 @@ paths:
             schema:
               oneOf:
                 - { type: object, required: [partitions], properties: { partitions: &integer { type: integer } } }
-                - type: object
+                - &optionChanges
+                  type: object
                   required: [options]
                   properties: { options: { type: object, additionalProperties: &maybeString { type: [string, "null"] } } }
       responses: *done
     delete: { summary: Delete a topic, parameters: [*name], responses: *done }
   /topic/options:
     get: { summary: The options of a topic, parameters: [*name], responses: { "200": { $ref: "#/components/responses/Options" }, default: *problem } }
+  /topic/summary:
+    get: { summary: The sums of a topic, parameters: [*name], responses: { "200": { $ref: "#/components/responses/Topic" }, default: *problem } }
+  /topic/groups:
+    get: { summary: "The groups of a topic, with their lag in it", parameters: [*name, *page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Groups" }, default: *problem } }
+  /topic/trim:
+    get:
+      summary: Which records are before a position
+      parameters:
+        - *name
+        - &partition { name: partition, in: query, schema: *integer }
+        - { name: before, in: query, required: true, description: As `from` of a search., schema: *string }
+      responses: { "200": { $ref: "#/components/responses/Trim" }, default: *problem }
+    post:
+      summary: Delete the records before these offsets
+      parameters: [*name]
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { type: object, required: [before], properties: { before: { type: object, description: By partition., additionalProperties: *integer } } }
+      responses: *done
+  /broker/options:
+    get: { summary: The options of a broker, parameters: [&id { name: id, in: query, required: true, schema: *integer }], responses: { "200": { $ref: "#/components/responses/Options" }, default: *problem } }
+    patch:
+      summary: Change options of a running broker; null removes one
+      parameters: [*id]
+      requestBody: &changeOptions { required: true, content: { application/json: { schema: *optionChanges } } }
+      responses: *done
+  /queues:
+    get: { summary: List share groups with their counts, parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Queues" }, default: *problem } }
+  /queue:
+    get: { summary: The partitions and the dead letters of a queue, parameters: [*name, *page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Queue" }, default: *problem } }
+  /queue/options:
+    get: { summary: The options of a queue, parameters: [*name], responses: { "200": { $ref: "#/components/responses/Options" }, default: *problem } }
+    patch: { summary: Change options of a queue, parameters: [*name], requestBody: *changeOptions, responses: *done }
+  /tiers:
+    get: { summary: List tiered topics, parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Tiers" }, default: *problem } }
+  /backup:
+    get: { summary: The state of the backup, responses: { "200": { $ref: "#/components/responses/Backup" }, default: *problem } }
   /records:
     post:
       summary: Produce one record with acks=all
@@ -89,21 +132,22 @@ paths:
               properties:
                 topic: *string
                 partition: *maybeInteger
-                key: *maybeString
-                value: *maybeString
-                headers: { type: array, items: { type: array, items: *string, minItems: 2, maxItems: 2 } }
+                key: &content { $ref: "#/components/schemas/Content" }
+                value: *content
+                headers: { type: array, items: { type: array, items: *content, minItems: 2, maxItems: 2 } }
       responses: { "200": { $ref: "#/components/responses/Produced" }, default: *problem }
   /search:
     post:
       summary: One step of reading or searching. Repeat it with the cursor of the response until that is null
       parameters:
         - &topic { name: topic, in: query, required: true, schema: *string }
-        - &partition { name: partition, in: query, schema: *integer }
-        - &from { name: from, in: query, description: "start, end, an offset, -N, or @ and milliseconds since 1970. Without it, about the last 100 offsets.", schema: *string }
-        - &where { name: filter, in: query, description: An expression of docs/search.md., schema: *string }
+        - *partition
+        - &from { name: from, in: query, description: "start, end, an offset, -N, or @ and milliseconds since 1970. Without it, the newest `limit` matches; a count, and a download without a limit, read all.", schema: *string }
+        - &where { name: filter, in: query, description: Words or an expression of docs/search.md., schema: *string }
         - &countBy { name: count_by, in: query, description: "An expression. Matches are counted by its value, and not returned.", schema: *string }
         - &uncommitted { name: uncommitted, in: query, description: Also the records of open and aborted transactions., schema: &boolean { type: boolean } }
         - { name: follow, in: query, description: The search has no end., schema: *boolean }
+        - { name: skip_ahead, in: query, description: "With follow: if more than `limit` records are new, only the newest matches are returned.", schema: *boolean }
         - { name: limit, in: query, description: The most records of this step., schema: { type: integer, minimum: 1, maximum: 1000, default: 100 } }
         - { name: field_bytes, in: query, description: "Keys, values and headers are cut after so many bytes.", schema: { type: integer, maximum: 1048576, default: 2048 } }
       requestBody:
@@ -123,15 +167,18 @@ paths:
         - { name: limit, in: query, description: The most records., schema: *integer }
         - { name: format, in: query, required: true, schema: { enum: [jsonl, csv] } }
       responses:
-        "200": { description: A file, content: { application/jsonl: { schema: *string }, text/csv: { schema: *string } } }
+        "200":
+          description: A file. Its name has `.partial` if it is known to leave out records, as behind an open transaction
+          headers: { Ottla-Warning: { description: "What it leaves out, as far as that is known at its first record.", schema: *string } }
+          content: { application/jsonl: { schema: *string }, text/csv: { schema: *string } }
         default: *problem
   /groups:
-    get: { summary: List groups with their lag, parameters: [*page, *filter], responses: { "200": { $ref: "#/components/responses/Groups" }, default: *problem } }
+    get: { summary: List groups with their lag, parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Groups" }, default: *problem } }
   /group:
-    get: { summary: The offsets and the lag of a group, parameters: [*name, *page, *filter], responses: { "200": { $ref: "#/components/responses/Group" }, default: *problem } }
+    get: { summary: The offsets and the lag of a group, parameters: [*name, *page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Group" }, default: *problem } }
     delete: { summary: Delete a group without members, parameters: [*name], responses: *done }
   /group/members:
-    get: { summary: The members of a group, parameters: [*name, *page], responses: { "200": { $ref: "#/components/responses/Members" }, default: *problem } }
+    get: { summary: The members of a group, parameters: [*name, *page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Members" }, default: *problem } }
   /group/preview:
     post:
       summary: What a reset would do
@@ -139,14 +186,14 @@ paths:
         required: true
         content:
           application/json:
-            schema: { type: object, required: [group, to], properties: { group: *string, topic: *maybeString, to: { type: string, description: As `from` of a search. } } }
+            schema: { type: object, required: [group, to], properties: { group: *string, topic: *maybeString, partition: *maybeInteger, to: { type: string, description: As `from` of a search. } } }
       responses: &moved { "200": { $ref: "#/components/responses/Reset" }, default: *problem }
   /group/reset:
     post: { summary: Reset the offsets of a group without members, requestBody: *reset, responses: *moved }
   /transactions:
-    get: { summary: "Transactions: hanging ones first, then open ones", parameters: [*page, *filter], responses: { "200": { $ref: "#/components/responses/Transactions" }, default: *problem } }
+    get: { summary: "Transactions: hanging ones first, then open ones", parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Transactions" }, default: *problem } }
   /users:
-    get: { summary: List SCRAM users, parameters: [*page, *filter], responses: { "200": { $ref: "#/components/responses/Users" }, default: *problem } }
+    get: { summary: List SCRAM users, parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Users" }, default: *problem } }
     put:
       summary: Add a user, or change its password
       requestBody:
@@ -155,7 +202,7 @@ paths:
       responses: *done
     delete: { summary: Delete a user, parameters: [*name], responses: *done }
   /acls:
-    get: { summary: List ACLs, parameters: [*page, *filter], responses: { "200": { $ref: "#/components/responses/Acls" }, default: *problem } }
+    get: { summary: List ACLs, parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Acls" }, default: *problem } }
     post:
       summary: Add an ACL
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/Acl" } } } }
@@ -165,7 +212,7 @@ paths:
       parameters: [{ name: acl, in: query, required: true, style: form, explode: true, schema: { $ref: "#/components/schemas/Acl" } }]
       responses: *done
   /quotas:
-    get: { summary: List quotas, parameters: [*page, *filter], responses: { "200": { $ref: "#/components/responses/Quotas" }, default: *problem } }
+    get: { summary: List quotas, parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Quotas" }, default: *problem } }
     put:
       summary: Set a quota; the value null removes it
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/Quota" } } } }
@@ -183,6 +230,7 @@ components:
         total: *integer
         warnings: &warnings { type: array, items: *string, description: "What the response lacks, such as a broker that does not answer." }
     Cursor: { type: [object, "null"], additionalProperties: true, description: Opaque. }
+    Content: { oneOf: [*maybeString, { type: object, required: [base64], properties: { base64: *string } }] }
     Field:
       type: [object, "null"]
       description: The first bytes, as text if they are UTF-8. `size` is that of all.
@@ -190,7 +238,7 @@ components:
       properties: { size: *integer, text: *string, base64: *string }
     Record:
       type: object
-      required: [partition, offset, timestamp_ms, key, value, headers, header_count]
+      required: [partition, offset, timestamp_ms, key, value, headers, header_count, transaction]
       properties:
         partition: *integer
         offset: *integer
@@ -199,9 +247,39 @@ components:
         value: *field
         headers: { type: array, items: { type: object, required: [name, value], properties: { name: *field, value: *field } } }
         header_count: *integer
+        transaction: { enum: [aborted, pending, null], description: "`pending`: its transaction is open, or behind one that is." }
     Places:
       type: array
       items: { type: object, required: [topic, partitions], properties: { topic: *string, partitions: &integers { type: array, items: *integer } } }
+    GroupRow:
+      type: object
+      required: [name, kind, state, coordinator, members, topics, lag]
+      properties:
+        name: *string
+        kind: *string
+        state: *string
+        coordinator: *integer
+        members: *maybeInteger
+        topics: &strings { type: array, items: *string }
+        lag: *maybeInteger
+    TopicRow:
+      description: The size is that of one copy. `records` counts offsets, and `written` is the sum of the end offsets.
+      type: object
+      required: [name, is_internal, partitions, replication_factor, under_replicated, offline, size_bytes, records, written]
+      properties:
+        name: *string
+        is_internal: *boolean
+        partitions: *integer
+        replication_factor: *integer
+        under_replicated: *integer
+        offline: *integer
+        size_bytes: *maybeInteger
+        records: *maybeInteger
+        written: *maybeInteger
+    RestorePoint:
+      type: object
+      required: [number, time_ms, stale_partitions, offsets]
+      properties: { number: *integer, time_ms: *integer, stale_partitions: *integer, offsets: *integer }
     Acl:
       type: object
       required: [principal, host, permission, operation, resource_type, pattern_type, resource_name]
@@ -234,20 +312,43 @@ components:
                 required: [user, cluster_id, node_id, version, is_current, is_read_only]
                 properties: { user: *string, cluster_id: *string, node_id: *integer, version: *string, is_current: *boolean, is_read_only: *boolean }
     Overview:
-      description: Of the topics that the user may see
+      description: Of the topics that the user may see. `warnings` say what was not checked
       content:
         application/json:
           schema:
             type: object
-            required: [problems, brokers, brokers_up, topics, partitions, under_replicated, offline]
+            required: [problems, warnings, brokers, brokers_up, topics, partitions, internal_topics, internal_partitions, under_replicated, offline, troubles, disks]
             properties:
-              problems: &strings { type: array, items: *string }
+              problems: *strings
+              warnings: *warnings
               brokers: *integer
               brokers_up: *integer
               topics: *integer
               partitions: *integer
+              internal_topics: *integer
+              internal_partitions: *integer
               under_replicated: *integer
               offline: *integer
+              troubles:
+                type: array
+                items:
+                  type: object
+                  required: [problem, count, broker, detail, remedy]
+                  properties: { problem: *string, count: *integer, broker: *maybeInteger, detail: *string, remedy: *string }
+              disks:
+                type: array
+                items:
+                  type: object
+                  required: [broker, path, total_bytes, free_bytes]
+                  properties: { broker: *integer, path: *string, total_bytes: *maybeInteger, free_bytes: *maybeInteger }
+    Lag:
+      description: The sum, and at most five groups
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [groups, lag, warnings, slowest]
+            properties: { groups: *integer, lag: *maybeInteger, warnings: *warnings, slowest: { type: array, items: { $ref: "#/components/schemas/GroupRow" } } }
     Traffic:
       description: Rates a second; the newest is last
       content:
@@ -313,11 +414,20 @@ components:
                   required: [topic, partition, replicas, adding, removing, copied_bytes, total_bytes]
                   properties: { topic: *string, partition: *integer, replicas: *integers, adding: *integers, removing: *integers, copied_bytes: *integer, total_bytes: *integer }
     Topics:
-      description: A page. The size is that of one copy
+      description: A page
       content:
         application/json:
           schema:
             allOf: *paged
+            type: object
+            required: [items]
+            properties: { items: { type: array, items: { $ref: "#/components/schemas/TopicRow" } } }
+    Topic: { description: As in the list, content: { application/json: { schema: { $ref: "#/components/schemas/TopicRow" } } } }
+    Trim:
+      description: The present and the new start of each partition that would change
+      content:
+        application/json:
+          schema:
             type: object
             required: [items]
             properties:
@@ -325,8 +435,8 @@ components:
                 type: array
                 items:
                   type: object
-                  required: [name, is_internal, partitions, replication_factor, under_replicated, offline, size_bytes]
-                  properties: { name: *string, is_internal: *boolean, partitions: *integer, replication_factor: *integer, under_replicated: *integer, offline: *integer, size_bytes: *maybeInteger }
+                  required: [partition, from, to]
+                  properties: { partition: *integer, from: *integer, to: *integer }
     Partitions:
       description: A page
       content:
@@ -340,10 +450,10 @@ components:
                 type: array
                 items:
                   type: object
-                  required: [partition, leader, replicas, isr, start, end, size_bytes]
-                  properties: { partition: *integer, leader: *maybeInteger, replicas: *integers, isr: *integers, start: *maybeInteger, end: *maybeInteger, size_bytes: *maybeInteger }
+                  required: [partition, leader, replicas, isr, is_under_replicated, start, end, size_bytes]
+                  properties: { partition: *integer, leader: *maybeInteger, replicas: *integers, isr: *integers, is_under_replicated: *boolean, start: *maybeInteger, end: *maybeInteger, size_bytes: *maybeInteger }
     Options:
-      description: Those that are set on the topic come first
+      description: Those that are set on the resource itself come first
       content:
         application/json:
           schema:
@@ -352,7 +462,17 @@ components:
             properties:
               options:
                 type: array
-                items: { type: object, required: [name, value, is_set, help], properties: { name: *string, value: *maybeString, is_set: *boolean, help: *string } }
+                items:
+                  type: object
+                  required: [name, value, source, is_set, is_read_only, is_sensitive, help]
+                  properties:
+                    name: *string
+                    value: *maybeString
+                    source: *string
+                    is_set: *boolean
+                    is_read_only: *boolean
+                    is_sensitive: *boolean
+                    help: *string
     Produced:
       description: Where the record is
       content: { application/json: { schema: { type: object, required: [partition, offset], properties: { partition: *integer, offset: *integer } } } }
@@ -362,33 +482,32 @@ components:
         application/json:
           schema:
             type: object
-            required: [records, counts, totals, advanced, remaining, warnings, cursor]
+            required: [records, counts, totals, advanced, remaining, passed_over, held_back, is_idle, is_text_search, warnings, cursor, older]
             properties:
               records: { type: array, items: { $ref: "#/components/schemas/Record" } }
               counts: { type: array, items: { type: object, required: [value, count], properties: { value: *string, count: *integer } } }
               totals:
                 type: object
-                required: [read, read_bytes, matched, skipped, skip_reason]
-                properties: { read: *integer, read_bytes: *integer, matched: *integer, skipped: *integer, skip_reason: *maybeString }
+                required: [read, read_bytes, matched, skipped, not_json, skip_reason, type_mismatch]
+                properties: { read: *integer, read_bytes: *integer, matched: *integer, skipped: *integer, not_json: *integer, skip_reason: *maybeString, type_mismatch: *maybeString }
               advanced: *integer
               remaining: *integer
+              passed_over: { type: integer, description: The offsets that skip_ahead has left out. }
+              held_back: { type: integer, description: "The offsets behind open transactions: in the first step, and with skip_ahead." }
+              is_idle: { type: boolean, description: "Nothing could be read, so pause before the next step." }
+              is_text_search: *boolean
+              older: { $ref: "#/components/schemas/Cursor", description: "In the last step of the newest records: the cursor of the page before them." }
               warnings: *warnings
               cursor: { $ref: "#/components/schemas/Cursor" }
     Groups:
-      description: A page. The lag is null without committed offsets, and while a leader does not answer
+      description: A page. The lag is null where it is unknown
       content:
         application/json:
           schema:
             allOf: *paged
             type: object
             required: [items]
-            properties:
-              items:
-                type: array
-                items:
-                  type: object
-                  required: [name, kind, state, coordinator, topics, lag]
-                  properties: { name: *string, kind: *string, state: *string, coordinator: *integer, topics: *strings, lag: *maybeInteger }
+            properties: { items: { type: array, items: { $ref: "#/components/schemas/GroupRow" } } }
     Group:
       description: "`lag_ms` is the age of the batch with the first unread record"
       content:
@@ -415,7 +534,7 @@ components:
                       required: [topic, partition, committed, end, lag, lag_ms, client_id]
                       properties: { topic: *string, partition: *integer, committed: *maybeInteger, end: *maybeInteger, lag: *maybeInteger, lag_ms: *maybeInteger, client_id: *maybeString }
     Members:
-      description: A page
+      description: A page. Only members of streams groups have tasks
       content:
         application/json:
           schema:
@@ -427,8 +546,19 @@ components:
                 type: array
                 items:
                   type: object
-                  required: [id, instance_id, client_id, host, assignment]
-                  properties: { id: *string, instance_id: *maybeString, client_id: *string, host: *string, assignment: &places { $ref: "#/components/schemas/Places" } }
+                  required: [id, instance_id, client_id, host, assignment, tasks]
+                  properties:
+                    id: *string
+                    instance_id: *maybeString
+                    client_id: *string
+                    host: *string
+                    assignment: &places { $ref: "#/components/schemas/Places" }
+                    tasks:
+                      type: array
+                      items:
+                        type: object
+                        required: [role, subtopology, partitions]
+                        properties: { role: { enum: [active, standby, warmup] }, subtopology: *string, partitions: *integers }
     Reset:
       description: The first page of the partitions
       content:
@@ -444,6 +574,125 @@ components:
                   type: object
                   required: [topic, partition, from, to, lag]
                   properties: { topic: *string, partition: *integer, from: *maybeInteger, to: *integer, lag: *integer }
+    Queues:
+      description: A page, with the counts of `ottla queue`
+      content:
+        application/json:
+          schema:
+            allOf: *paged
+            type: object
+            required: [items]
+            properties:
+              items:
+                type: array
+                items:
+                  type: object
+                  required: [name, members, topics, waiting, locked, delayed, dead, oldest_ms]
+                  properties:
+                    name: *string
+                    members: *maybeInteger
+                    topics: *strings
+                    waiting: *maybeInteger
+                    locked: *maybeInteger
+                    delayed: *maybeInteger
+                    dead: *maybeInteger
+                    oldest_ms: *maybeInteger
+    Queue:
+      description: With the newest 50 dead letters that are not sent back
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [name, members, topics, warnings, waiting, locked, delayed, dead, oldest_ms, partitions, letters]
+            properties:
+              name: *string
+              members: *integer
+              topics: *strings
+              warnings: *warnings
+              waiting: *maybeInteger
+              locked: *maybeInteger
+              delayed: *maybeInteger
+              dead: *maybeInteger
+              oldest_ms: *maybeInteger
+              partitions:
+                allOf: *paged
+                type: object
+                required: [items]
+                properties:
+                  items:
+                    type: array
+                    items:
+                      type: object
+                      required: [topic, partition, waiting, locked, delayed, dead, oldest_ms]
+                      properties:
+                        topic: *string
+                        partition: *integer
+                        waiting: *maybeInteger
+                        locked: *maybeInteger
+                        delayed: *maybeInteger
+                        dead: *maybeInteger
+                        oldest_ms: *maybeInteger
+              letters:
+                type: [object, "null"]
+                required: [topic, is_complete, newest]
+                properties:
+                  topic: *maybeString
+                  is_complete: *boolean
+                  newest:
+                    type: array
+                    items:
+                      type: object
+                      required: [partition, offset, timestamp_ms, origin_topic, origin_partition, origin_offset, attempts, reason]
+                      properties:
+                        partition: *integer
+                        offset: *integer
+                        timestamp_ms: *integer
+                        origin_topic: *string
+                        origin_partition: *integer
+                        origin_offset: *integer
+                        attempts: *maybeInteger
+                        reason: *maybeString
+    Tiers:
+      description: A page. Waiting segments are closed and not uploaded; retired ones wait for their deletion. The sums lack the unknown partitions
+      content:
+        application/json:
+          schema:
+            allOf: *paged
+            type: object
+            required: [items]
+            properties:
+              items:
+                type: array
+                items:
+                  type: object
+                  required: [name, local_bytes, stored_bytes, stored_segments, waiting_bytes, waiting_segments, retired_bytes, retired_segments, unknown_partitions]
+                  properties:
+                    name: *string
+                    local_bytes: *maybeInteger
+                    stored_bytes: *integer
+                    stored_segments: *integer
+                    waiting_bytes: *integer
+                    waiting_segments: *integer
+                    retired_bytes: *integer
+                    retired_segments: *integer
+                    unknown_partitions: *integer
+    Backup:
+      description: With the newest ten points. The age is that of the last complete one
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [is_enabled, is_behind, age_ms, url, interval_ms, retention_ms, warnings, oldest, points]
+            properties:
+              is_enabled: *boolean
+              is_behind: *boolean
+              age_ms: *maybeInteger
+              url: *maybeString
+              interval_ms: *integer
+              retention_ms: *integer
+              warnings: *warnings
+              oldest: { oneOf: [{ $ref: "#/components/schemas/RestorePoint" }, { type: "null" }] }
+              points: { type: array, items: { $ref: "#/components/schemas/RestorePoint" } }
     Transactions:
       description: A page. A hanging transaction has an offset, and no id
       content:

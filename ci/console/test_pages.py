@@ -2,22 +2,24 @@
 
 import json
 import os
+import random
 import re
 import subprocess
 import tempfile
 import threading
 import time
+import urllib.parse
 from pathlib import Path
 
 import brokers
 import pytest
 from clusters import Cluster, wait_until
 from confluent_kafka import Consumer
-from console_api import HTTP, url_of
+from console_api import HTTP, Api, url_of
 from playwright.sync_api import expect
 from secure import READ, TOPIC, acl
 
-from .conftest import HOSTILE, OPTIONS, hang, new_topic, order, ottla, restore
+from .conftest import HOSTILE, OPTIONS, fill_queue, hang, new_topic, order, ottla, restore, with_store
 
 AXE = brokers.ROOT / "console/node_modules/axe-core/axe.min.js"
 
@@ -77,11 +79,13 @@ def test_every_page_is_accessible_in_both_themes_and_on_a_narrow_screen(page, sh
     try:
         for name, view, text in (
             ("topics", "topics", "inventory"),
-            ("records", "topic?name=orders&filter=value.total+>+450+%26%26+value.country+==+'DE'", "Done"),
+            ("records", "topic?name=orders&filter=value.total+>+450+%26%26+value.country+==+'DE'&columns=value.total,headers.source", "100 found"),
             ("record", "topic?name=orders&record=0:7", '"country": '),
             ("counts", "topic?name=orders&count_by=value.country", "1,200"),
             ("partitions", "topic?name=orders&tab=partitions", "End offset"),
             ("options", "topic?name=orders&tab=options", "cleanup.policy"),
+            ("consumers", "topic?name=orders&tab=consumers", "billing"),
+            ("broker", "broker?name=1&filter=retention", "log.retention.ms"),
             ("groups", "groups", "onerror"),
             ("group", "group?name=billing", re.compile(r"[1-9]\d min")),
             ("members", "group?name=shipping&tab=members", "worker"),
@@ -100,6 +104,85 @@ def test_every_page_is_accessible_in_both_themes_and_on_a_narrow_screen(page, sh
     page.get_by_label("Theme").select_option("dark")
     page.reload()
     expect(page.locator("body")).to_have_css("background-color", "rgb(16, 20, 22)")
+
+
+def test_queues_tiers_and_the_backup_have_accessible_pages(page, keep, tmp_path):
+    node = keep(brokers.Ottla(tempfile.mkdtemp(), with_store(tmp_path))).start()
+    fill_queue(node)
+    ottla(node, "topic", "create", "archive", "-c", "remote.storage.enable=true")
+    ottla(node, "backup", "now")
+
+    for name, view, text in (
+        ("queues", "queues", "workers"),
+        ("letters", "queue?name=workers&tab=dead+letters", "jobs-0 at 1"),
+        ("tiers", "tiers", "archive"),
+        ("backup", "backup", "All partitions"),
+    ):
+        visit(page, node, view)
+        expect(page.get_by_role("main")).to_contain_text(text)
+        audit(page, name)
+
+
+def test_records_are_paged_back_sorted_by_a_field_copied_produced_again_and_deleted(page, shop):
+    topic = new_topic(shop)
+    main = page.get_by_role("main")
+    restore(shop, topic, ({**order(number), "key": {"base64": "/wA="}, "headers": [[" a=b", None]]} for number in range(150)))
+    visit(page, shop.nodes[1], f"topic?name={topic}")
+    press(page, "Older records")
+    expect(main).to_contain_text("Done150 found")
+
+    page.get_by_role("link", name="149", exact=True).click()
+    page.get_by_role("button", name="Fold value.items", exact=True).click()
+    expect(page.get_by_role("dialog")).not_to_contain_text("sku")
+    page.context.grant_permissions(["clipboard-read"])
+    press(page, "Copy the value")
+    assert page.evaluate("navigator.clipboard.readText()") == order(149)["value"]
+
+    press(page, "Produce again")
+    press(page, "Send")
+    expect(main).to_contain_text("at offset 150")
+    original, copy = Api(shop.nodes[1]).search(topic=topic, start_at=149)
+    assert all(original[part] == copy[part] for part in ("key", "value", "headers"))
+
+    page.get_by_role("link", name='"id"').click()
+    page.get_by_role("button", name="value.id").click()
+    expect(page.get_by_role("row").nth(1)).to_contain_text('"id": 51,')
+
+    press(page, "Delete records")
+    page.get_by_label("Before").select_option("An offset")
+    fill(page, Offset="140")
+    press(page, "Preview")
+    page.get_by_label("Type the topic's name").fill(topic)
+    press(page, "Delete up to 140 records")
+    expect(main).to_contain_text("Done11 found")
+
+
+def test_any_value_that_a_record_shows_finds_it(page, shop):
+    draw = random.Random(int(os.environ.get("CI_SEED", "1")))
+
+    def text():
+        return "".join(draw.choices("aZ09 _-.,=<('\"\\/\n\t\x1b\x7füЖ日😀\u202e\u2028", k=draw.randrange(1, 6)))
+
+    def scalar():
+        return draw.choice([text(), text(), draw.uniform(-180, 180), draw.random() * 10.0 ** draw.randint(-30, 30), draw.randint(-(2**65), 2**65), None, True])
+
+    def record(number):
+        value = json.dumps({text(): scalar(), "in": [scalar(), {text(): scalar()}], "for": scalar()}, ensure_ascii=number % 2 == 0)
+        key = [text(), json.dumps([scalar()]), json.dumps({text(): scalar()}), {"base64": "/wAiXA=="}][number % 4]
+        return {"key": key, "value": [value, "\0\0\0\0\7" + value, text()][number % 3], "headers": [["twice", text()], ["twice", text()], [text(), text()]]}
+
+    topic = new_topic(shop)
+    api = Api(shop.nodes[1])
+    restore(shop, topic, map(record, range(12)))
+    for offset in range(12):
+        visit(page, shop.nodes[1], f"topic?name={topic}&record=0:{offset}")
+        expect(page.get_by_role("dialog", name=f"offset {offset}")).to_contain_text("twice")
+        links = page.locator("a.find").evaluate_all("all => all.map(link => link.hash)")
+        assert len(links) >= 6
+
+        for link in links:
+            [copied] = urllib.parse.parse_qs(link)["filter"]
+            assert offset in [found["offset"] for found in api.search(topic=topic, filter=copied)], copied
 
 
 def test_the_first_minutes_by_keyboard_alone(page, keep):
@@ -153,7 +236,7 @@ def test_a_topic_is_configured_tailed_and_deleted_and_records_stay_text(page, sh
     expect(page.get_by_role("main")).to_contain_text("Waiting for records")
     restore(shop, "tailed", [{"key": HOSTILE, "value": HOSTILE, "headers": [[HOSTILE, HOSTILE]]}, {"key": {"base64": "/wA="}, "value": "[" * 10_000_000}])
     expect(page.get_by_role("cell", name=re.compile(r"onerror.*\\u202e\\u001b"))).to_be_visible()
-    page.get_by_role("row", name="0x ff 00").get_by_role("link").click()
+    page.get_by_role("row", name=r'b"\xff\x00"').get_by_role("link").click()
     expect(page.get_by_role("dialog")).to_contain_text(re.compile("000000  ff 00.*the first 256 KiB of 9.5 MiB"))
     with page.expect_download() as download:
         page.get_by_role("link", name="Download it whole").click()
@@ -264,7 +347,11 @@ def test_a_read_only_console_offers_no_change(page, keep):
     node = keep(brokers.Ottla(tempfile.mkdtemp(), {**HTTP, "console.read.only": "true"})).start()
     ottla(node, "topic", "create", *(f"t{it:02}" for it in range(60)))
     visit(page, node, "topics")
+    press(page, "Name")
+    expect(page.get_by_role("columnheader").first).to_have_attribute("aria-sort", "ascending")
+    press(page, "Name")
+    expect(page.get_by_role("row").nth(1)).to_contain_text("t59")
     page.get_by_role("link", name="Next").click()
-    page.get_by_role("link", name="t59").click()
+    page.get_by_role("link", name="t00").click()
     expect(page.get_by_role("main")).to_contain_text("No records here yet")
-    expect(page.get_by_role("main").get_by_role("button")).to_have_text(["Search"])
+    expect(page.get_by_role("main").get_by_role("button")).to_have_text(["More", "Search"])

@@ -72,7 +72,7 @@ export interface Live<T> {
 }
 
 /** Asks again and again while the page is visible. The last data stays through a transient problem. */
-export function useLive<T>(path: string): Live<T> {
+export function useLive<T>(path: string, refreshMs = REFRESH_MS): Live<T> {
   const [live, setLive] = useState<Live<T>>({});
   useEffect(() => {
     let running = new AbortController();
@@ -88,7 +88,7 @@ export function useLive<T>(path: string): Live<T> {
             if (problem.status === 403) return;
           }
         }
-        await sleep(REFRESH_MS);
+        await sleep(refreshMs);
       }
     };
     const restart = (): void => {

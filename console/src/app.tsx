@@ -3,17 +3,19 @@ import { render, type VNode } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Body, change, useLive } from "./api";
 import { visible } from "./format";
-import { Brokers } from "./pages/brokers";
+import { Broker, Brokers } from "./pages/brokers";
 import { Group, Groups } from "./pages/groups";
 import { Login } from "./pages/login";
 import { Overview } from "./pages/overview";
+import { Queue, Queues } from "./pages/queues";
 import { Security } from "./pages/security";
+import { Backup, Tiers } from "./pages/store";
 import { Topic, Topics } from "./pages/topics";
 import { Transactions } from "./pages/transactions";
 import { Alert, Badge, Empty, Heading, ReadOnly } from "./parts";
 import { href, useRoute } from "./route";
 
-const SECTIONS = ["Overview", "Topics", "Groups", "Brokers", "Transactions", "Security"];
+const SECTIONS = ["Overview", "Topics", "Groups", "Queues", "Brokers", "Tiers", "Backup", "Transactions", "Security"];
 const PAGES = new Map<string, (props: { name: string }) => VNode>([
   ["", Overview],
   ["overview", Overview],
@@ -21,7 +23,12 @@ const PAGES = new Map<string, (props: { name: string }) => VNode>([
   ["topic", Topic],
   ["groups", Groups],
   ["group", Group],
+  ["queues", Queues],
+  ["queue", Queue],
   ["brokers", Brokers],
+  ["broker", Broker],
+  ["tiers", Tiers],
+  ["backup", Backup],
   ["transactions", Transactions],
   ["security", Security],
 ]);

@@ -3,7 +3,7 @@ import type { Schemas } from "./api";
 
 type Field = Schemas["Field"];
 export const NONE = "–";
-const INDENT_LEVELS_MAX = 40;
+const SCHEMA_ID_BYTES = 5;
 
 export function count(value: number | null): string {
   return value === null ? NONE : value.toLocaleString("en-US");
@@ -11,6 +11,11 @@ export function count(value: number | null): string {
 
 export function plural(value: number, noun: string): string {
   return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+}
+
+/** Names such as `value.id` stay as they are. */
+export function capitalized(line: string): string {
+  return line.replace(/^[a-z](?=[a-z]*[ ,:])/, (letter) => letter.toUpperCase());
 }
 
 export function size(bytes: number | null): string {
@@ -22,6 +27,7 @@ export function size(bytes: number | null): string {
 
 export function age(ms: number | null): string {
   if (ms === null) return NONE;
+  if (ms > 0 && ms < 1000) return `${ms} ms`;
   const seconds = Math.round(ms / 1000);
   if (seconds < 120) return `${seconds} s`;
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
@@ -49,10 +55,49 @@ function digits(bytes: Uint8Array): string {
   return Array.from(bytes, (it) => it.toString(16).padStart(2, "0")).join(" ");
 }
 
-export function oneLine(field: Field, length = 200): string {
+/** The text of a field. JSON may follow the id of a schema. */
+export function contentOf(field: NonNullable<Field>): { text?: string; schemaId?: number } {
+  if (field.text !== undefined && !field.text.startsWith("\0")) return { text: field.text };
+
+  const bytes = bytesOf(field);
+  const text = new TextDecoder().decode(bytes.subarray(SCHEMA_ID_BYTES));
+  const isFramed = bytes[0] === 0 && /^[{[]/.test(text) && !text.slice(0, -1).includes("\ufffd");
+  return isFramed ? { text, schemaId: new DataView(bytes.buffer).getUint32(1) } : { text: field.text };
+}
+
+/** As JSON and filters write it. */
+export function quoted(text: string): string {
+  return visible(JSON.stringify(text));
+}
+
+/** As a filter writes it. */
+export function literal(field: Field): string {
   if (field === null) return "null";
-  const text = field.text ?? `0x ${digits(bytesOf(field).subarray(0, length))}`;
+  if (field.text !== undefined) return quoted(field.text);
+  const escape = (letter: string): string => `\\x${letter.charCodeAt(0).toString(16).padStart(2, "0")}`;
+  return `b"${atob(field.base64 ?? "").replace(/[^!-~]|["\\]/g, escape)}"`;
+}
+
+/** JSON may spell `ü` as `\u00fc`. Other escapes stay. */
+function readable(text: string): string {
+  if (!/^\s*[{["]/.test(text)) return text;
+  return text.replace(/\\\\|\\u(?!00[0-7])([\da-fA-F]{4})/g, (all, code?: string) =>
+    code ? String.fromCharCode(parseInt(code, 16)) : all,
+  );
+}
+
+export function oneLine(field: Field, length = 200): string {
+  const text = readable((field && contentOf(field).text) ?? literal(field));
   return visible(text.slice(0, length)) + (text.length > length ? "…" : "");
+}
+
+export function few(names: string[]): string {
+  return (names.slice(0, 3).join(", ") || NONE) + (names.length > 3 ? ` and ${count(names.length - 3)} more` : "");
+}
+
+/** For a command that people paste. */
+export function shellWord(text: string): string {
+  return /^[\w.:/-]+$/.test(text) ? text : `'${visible(text).replaceAll("'", "'\\''")}'`;
 }
 
 export function hex(bytes: Uint8Array): string {
@@ -63,22 +108,4 @@ export function hex(bytes: Uint8Array): string {
     lines.push(`${at.toString(16).padStart(6, "0")}  ${digits(line).padEnd(47)}  ${letters}`);
   }
   return lines.join("\n");
-}
-
-/** Indents JSON without parsing it into values, which would round large numbers. Undefined for other text. */
-export function indented(text: string): string | undefined {
-  try {
-    JSON.parse(text);
-  } catch {
-    return undefined;
-  }
-  let level = 0;
-  const line = (): string => (level > INDENT_LEVELS_MAX ? "" : `\n${"  ".repeat(level)}`);
-  return text.replace(/"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
-    if (token === "{" || token === "[") level += 1;
-    if (token === "}" || token === "]") level -= 1;
-    if (token === "{" || token === "[" || token === ",") return token + line();
-    if (token === "}" || token === "]") return line() + token;
-    return token === ":" ? ": " : token.trim();
-  });
 }

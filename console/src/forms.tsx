@@ -139,7 +139,12 @@ export function Dialog(props: {
 }
 
 /** A button that opens a form. The form stays open if `onSubmit` gives false. A read-only console has none. */
-export function Action({ label, title, ...form }: FormProps & { label: string; title: string }): VNode | null {
+export function Action({
+  label,
+  title,
+  onClose,
+  ...form
+}: FormProps & { label: string; title: string; onClose?: () => void }): VNode | null {
   // What the form acts on is fixed when it opens, because a refresh may give this row another item.
   const [opened, setOpened] = useState<{ title: string; form: FormProps }>();
   if (useContext(ReadOnly)) return null;
@@ -150,7 +155,13 @@ export function Action({ label, title, ...form }: FormProps & { label: string; t
         {label}
       </button>
       {opened && (
-        <Dialog title={opened.title} onClose={() => setOpened(undefined)}>
+        <Dialog
+          title={opened.title}
+          onClose={() => {
+            setOpened(undefined);
+            onClose?.();
+          }}
+        >
           {(close) => (
             <Form
               {...shown}

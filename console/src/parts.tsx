@@ -1,9 +1,10 @@
 // What all pages are made of.
 import { type ComponentChildren, createContext, type JSX, type VNode } from "preact";
-import { useEffect } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { type Live, type Schemas, useLive, withQuery } from "./api";
-import { count, visible } from "./format";
+import { capitalized, count, visible } from "./format";
 import { amended, currentRoute, href } from "./route";
+import { type Column, SortedTable } from "./table";
 
 export const ReadOnly = createContext(false);
 
@@ -29,7 +30,7 @@ export function Heading({ title, kind, children }: { title: string; kind?: strin
 export function Alert({ line, kind = "bad" }: { line: string; kind?: "bad" | "warn" }): VNode {
   return (
     <p class={`alert ${kind}`} role={kind === "bad" ? "alert" : "status"}>
-      {visible(line.charAt(0).toUpperCase() + line.slice(1))}
+      <Prose text={capitalized(line)} />
     </p>
   );
 }
@@ -75,35 +76,33 @@ export function Loaded<T>({ live, children }: { live: Live<T>; children: (data: 
   );
 }
 
-/** A title, the cell of an item, and its class. */
-export type Column<T> = [string, (item: T) => ComponentChildren, ("number" | "code" | "wide" | "wide code")?];
-
-export function Table<T>({ label, items, columns }: { label: string; items: T[]; columns: Column<T>[] }): VNode {
+/** The node puts commands and options between backticks. */
+export function Prose({ text }: { text: string }): VNode {
   return (
-    <div class="table" role="region" aria-label={label} tabIndex={0}>
-      <table>
-        <thead>
-          <tr>
-            {columns.map(([title, , kind]) => (
-              <th key={title} class={kind === "number" ? kind : undefined} scope="col">
-                {title}
-              </th>
-            ))}
-          </tr>
-        </thead>
-        <tbody>
-          {items.map((item, at) => (
-            <tr key={at}>
-              {columns.map(([title, cell, kind]) => (
-                <td key={title} class={kind}>
-                  {cell(item)}
-                </td>
-              ))}
-            </tr>
-          ))}
-        </tbody>
-      </table>
-    </div>
+    <>
+      {visible(text)
+        .split(/`([^`]+)`/)
+        .map((part, at) => (at % 2 ? <code>{part}</code> : part))}
+    </>
+  );
+}
+
+export function Copy({ what, text }: { what: string; text: string }): VNode {
+  const [label, setLabel] = useState("Copy");
+  // `navigator.clipboard` is missing where the console has no HTTPS.
+  const copy = (): void => {
+    const fill = (event: ClipboardEvent): void => {
+      event.clipboardData?.setData("text/plain", text);
+      event.preventDefault();
+    };
+    document.addEventListener("copy", fill);
+    setLabel(document.execCommand("copy") ? "Copied" : "Not copied");
+    document.removeEventListener("copy", fill);
+  };
+  return (
+    <button class="small" aria-label={`${label} ${what}`} onClick={copy} onBlur={() => setLabel("Copy")}>
+      {label}
+    </button>
   );
 }
 
@@ -115,12 +114,13 @@ interface ListProps<T> {
 }
 
 export function Paged<T>({ page, label, columns, empty }: ListProps<T> & { page: Page<T> }): VNode {
-  const { filter } = currentRoute().query;
+  const { filter, sort = "" } = currentRoute().query;
+  const onSort = (next: string): void => location.replace(amended({ sort: next, page: null }));
   return (
     <>
       <Warnings lines={page.warnings} />
       {page.total > 0 ? (
-        <Table label={label} items={page.items} columns={columns} />
+        <SortedTable label={label} items={page.items} columns={columns} sort={sort} onSort={onSort} />
       ) : (
         <Empty>{filter ? `Nothing matches “${visible(filter)}”.` : empty}</Empty>
       )}
@@ -137,10 +137,15 @@ export function Paged<T>({ page, label, columns, empty }: ListProps<T> & { page:
   );
 }
 
-/** A list that the node pages and filters, as the URL says. */
-export function List<T>({ path, name, ...rest }: ListProps<T> & { path: string; name?: string }): VNode {
-  const { page, filter } = currentRoute().query;
-  const live = useLive<Page<T>>(withQuery(path, { name, page, filter }));
+/** A list that the node pages, filters and sorts, as the URL says. */
+export function List<T>({
+  path,
+  name,
+  refreshMs,
+  ...rest
+}: ListProps<T> & { path: string; name?: string; refreshMs?: number }): VNode {
+  const { page, filter, sort } = currentRoute().query;
+  const live = useLive<Page<T>>(withQuery(path, { name, page, filter, sort }), refreshMs);
   return <Loaded live={live}>{(data) => <Paged page={data} {...rest} />}</Loaded>;
 }
 
@@ -152,18 +157,21 @@ export function Filter({ label }: { label: string }): VNode {
 }
 
 /** Shows the content of the tab that the URL names, or of the first. */
-export function Tabs({ name, tabs }: { name?: string; tabs: [string, ComponentChildren][] }): VNode {
+export function Tabs({ name, tabs, children }: { name?: string; tabs: [string, ComponentChildren][] } & Parent): VNode {
   const { view, query } = currentRoute();
   const [current, content] = tabs.find(([title]) => title.toLowerCase() === query.tab) ?? tabs[0] ?? [];
   return (
     <>
-      <nav class="tabs" aria-label="Sections">
-        {tabs.map(([title]) => (
-          <a key={title} href={href(view, { name, tab: title.toLowerCase() })} aria-current={title === current}>
-            {title}
-          </a>
-        ))}
-      </nav>
+      <div class="tab-row">
+        <nav class="tabs" aria-label="Sections">
+          {tabs.map(([title]) => (
+            <a key={title} href={href(view, { name, tab: title.toLowerCase() })} aria-current={title === current}>
+              {title}
+            </a>
+          ))}
+        </nav>
+        {children}
+      </div>
       <div key={current}>{content}</div>
     </>
   );

@@ -4,6 +4,7 @@ import { type Body, call, type Query, type Schemas, sleep, toProblem, withQuery 
 
 /** A search pauses after so many more records, and the page keeps the last `KEPT_MAX`. */
 const BATCH = 200;
+const NEWEST = 100;
 const KEPT_MAX = 1000;
 const GROUPS_MAX = 10_000;
 const IDLE_MS = 500;
@@ -16,7 +17,11 @@ export interface Results {
   advanced: number;
   remaining: number;
   cursor: Schemas["Cursor"];
-  /** Those of the first step say what the whole search leaves out. */
+  older: Schemas["Cursor"];
+  passedOver: number;
+  heldBack: number;
+  isTextSearch: boolean;
+  /** What the whole search leaves out. */
   lasting: string[];
   warnings: string[];
   failure?: string;
@@ -26,10 +31,14 @@ const NOTHING: Results = {
   state: "running",
   records: [],
   counts: new Map(),
-  totals: { read: 0, read_bytes: 0, matched: 0, skipped: 0, skip_reason: null },
+  totals: { read: 0, read_bytes: 0, matched: 0, skipped: 0, not_json: 0, skip_reason: null, type_mismatch: null },
   advanced: 0,
   remaining: 0,
   cursor: null,
+  older: null,
+  passedOver: 0,
+  heldBack: 0,
+  isTextSearch: false,
   lasting: [],
   warnings: [],
 };
@@ -39,7 +48,9 @@ function add(results: Results, step: Body<"Step">): Results {
   for (const { value, count } of step.counts) counts.set(value, (counts.get(value) ?? 0) + count);
   if (counts.size > GROUPS_MAX)
     throw new Error("there are more than 10,000 different values: count by something coarser");
-  const lasting = results.cursor ? results.lasting : step.warnings.filter((it) => it.startsWith("left out"));
+  const lasting = [
+    ...new Set([...results.lasting, ...step.warnings.filter((line) => /^(left out|broker \d+ runs)/.test(line))]),
+  ];
   return {
     state: step.cursor ? "running" : "done",
     records: [...results.records, ...step.records].slice(-KEPT_MAX),
@@ -49,11 +60,17 @@ function add(results: Results, step: Body<"Step">): Results {
       read_bytes: sums.read_bytes + more.read_bytes,
       matched: sums.matched + more.matched,
       skipped: sums.skipped + more.skipped,
-      skip_reason: sums.skip_reason ?? more.skip_reason,
+      not_json: sums.not_json + more.not_json,
+      skip_reason: more.skipped > more.not_json ? more.skip_reason : (sums.skip_reason ?? more.skip_reason),
+      type_mismatch: sums.type_mismatch ?? more.type_mismatch,
     },
     advanced: results.advanced + step.advanced,
     remaining: step.remaining,
     cursor: step.cursor,
+    older: step.older,
+    passedOver: results.passedOver + step.passed_over,
+    heldBack: step.held_back,
+    isTextSearch: step.is_text_search,
     lasting,
     warnings: [...new Set([...lasting, ...step.warnings])],
   };
@@ -63,6 +80,7 @@ export interface Search {
   results: Results;
   pause: () => void;
   resume: () => void;
+  showOlder: () => void;
 }
 
 /** Begins anew when `selection` or `round` changes. */
@@ -72,14 +90,19 @@ export function useSearch(selection: Query, round: number): Search {
   const run = async (from: Results): Promise<void> => {
     running.current.abort();
     const { signal } = (running.current = new AbortController());
-    const pausesAt = selection.follow || selection.count_by ? Infinity : from.totals.matched + BATCH;
+    const isForward = !!selection.from && !selection.follow;
+    const pausesAt = isForward && !selection.count_by ? from.totals.matched + BATCH : Infinity;
+    const skip_ahead = !!selection.follow && !selection.count_by;
     let now: Results = { ...from, state: "running" };
     setResults(now);
     while (now.state === "running") {
-      const [before, limit] = [now.advanced, Math.min(BATCH, pausesAt - now.totals.matched)];
+      const limit = Math.min(selection.from || selection.follow ? BATCH : NEWEST, pausesAt - now.totals.matched);
+      let rests = true;
       try {
-        const path = withQuery("search", { ...selection, limit });
-        now = add(now, await call<Body<"Step">>("POST", path, { cursor: now.cursor }, signal));
+        const path = withQuery("search", { ...selection, skip_ahead, limit });
+        const step = await call<Body<"Step">>("POST", path, { cursor: now.cursor }, signal);
+        now = add(now, step);
+        rests = step.is_idle || (skip_ahead && step.remaining === 0);
       } catch (error) {
         const { isTransient, status, message } = toProblem(error);
         const warnings = status === 0 ? now.lasting : [...now.lasting, message];
@@ -88,8 +111,7 @@ export function useSearch(selection: Query, round: number): Search {
       if (signal.aborted) return;
       if (now.state === "running" && now.totals.matched >= pausesAt) now = { ...now, state: "paused" };
       setResults(now);
-      if (now.state === "running" && (now.advanced === before || (selection.follow && !selection.filter)))
-        await sleep(IDLE_MS);
+      if (now.state === "running" && rests) await sleep(IDLE_MS);
     }
   };
   useEffect(() => {
@@ -100,5 +122,10 @@ export function useSearch(selection: Query, round: number): Search {
     running.current.abort();
     setResults((it) => ({ ...it, state: "paused" }));
   };
-  return { results, pause, resume: () => void run(results) };
+  return {
+    results,
+    pause,
+    resume: () => void run(results),
+    showOlder: () => void run({ ...results, cursor: results.older, older: null }),
+  };
 }

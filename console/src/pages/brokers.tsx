@@ -1,24 +1,49 @@
 import type { VNode } from "preact";
-import { type Body, useLive } from "../api";
+import { type Body, useLive, withQuery } from "../api";
 import { count, NONE, size, visible } from "../format";
-import { Badge, Empty, Heading, List, Loaded, Table, TopicLink, Warnings } from "../parts";
+import { Badge, Empty, Heading, List, Loaded, TopicLink, Warnings } from "../parts";
+import { href } from "../route";
+import { Table } from "../table";
+import { Options } from "./options";
 
 type Disk = Body<"Brokers">["brokers"][number]["disks"][number];
+
+const FREE_SHARE_MIN = 0.15;
 
 function up({ is_up }: { is_up: boolean }): VNode {
   return <Badge kind={is_up ? "good" : "bad"}>{is_up ? "Up" : "Down"}</Badge>;
 }
 
-function disk({ path, total_bytes: total, free_bytes: free }: Disk): VNode {
+export function DiskUse({ path, total_bytes: total, free_bytes: free }: Disk): VNode {
+  if (total === null || free === null) return <Badge kind="bad">Offline</Badge>;
   return (
-    <div key={path}>
-      {total === null || free === null ? (
-        <Badge kind="bad">Offline</Badge>
-      ) : (
-        [<progress aria-label={`Use of ${path}`} value={total - free} max={total} />, ` ${size(free)} free`]
-      )}
-      <div class="muted">{visible(path)}</div>
+    <>
+      <progress
+        class={free < total * FREE_SHARE_MIN ? "low" : undefined}
+        aria-label={`Use of ${path}`}
+        value={total - free}
+        max={total}
+      />{" "}
+      {size(free)} free
+    </>
+  );
+}
+
+function disk(found: Disk): VNode {
+  return (
+    <div key={found.path}>
+      <DiskUse {...found} />
+      <div class="muted">{visible(found.path)}</div>
     </div>
+  );
+}
+
+export function Broker({ name }: { name: string }): VNode {
+  return (
+    <>
+      <Heading kind="Options of broker" title={name} />
+      <Options path={withQuery("broker/options", { id: name })} />
+    </>
   );
 }
 
@@ -34,13 +59,21 @@ export function Brokers(): VNode {
               label="List of brokers"
               items={brokers}
               columns={[
-                ["Broker", (it) => it.id],
-                ["State", up],
-                ["Address", (it) => visible(it.address), "code"],
-                ["Rack", (it) => visible(it.rack ?? NONE)],
-                ["Leaders", (it) => count(it.leaders), "number"],
-                ["Replicas", (it) => count(it.replicas), "number"],
+                ["Broker", (it) => it.id, "text", "id"],
+                ["State", up, "text", "is_up"],
+                ["Address", (it) => visible(it.address), "code", "address"],
+                ["Rack", (it) => visible(it.rack ?? NONE), "text", "rack"],
+                ["Leaders", (it) => count(it.leaders), "number", "leaders"],
+                ["Replicas", (it) => count(it.replicas), "number", "replicas"],
                 ["Disks", (it) => (it.disks.length ? it.disks.map(disk) : NONE), "wide"],
+                [
+                  "Options",
+                  ({ id }) => (
+                    <a href={href("broker", { name: id })} aria-label={`Show the options of broker ${id}`}>
+                      Show
+                    </a>
+                  ),
+                ],
               ]}
             />
             <h2>
@@ -52,10 +85,10 @@ export function Brokers(): VNode {
                 label="Replicas of the metadata log"
                 items={quorum.replicas}
                 columns={[
-                  ["Node", (it) => it.id],
-                  ["State", up],
-                  ["Role", (it) => it.role],
-                  ["Lag in records", (it) => count(it.lag), "number"],
+                  ["Node", (it) => it.id, "text", "id"],
+                  ["State", up, "text", "is_up"],
+                  ["Role", (it) => it.role, "text", "role"],
+                  ["Lag in records", (it) => count(it.lag), "number", "lag"],
                 ]}
               />
             ) : (
@@ -74,16 +107,18 @@ export function Brokers(): VNode {
           </>
         }
         columns={[
-          ["Topic", (it) => <TopicLink name={it.topic} />, "wide"],
-          ["Partition", (it) => it.partition, "number"],
-          ["To brokers", (it) => it.adding.join(", ") || NONE],
-          ["From brokers", (it) => it.removing.join(", ") || NONE],
+          ["Topic", (it) => <TopicLink name={it.topic} />, "wide", "topic"],
+          ["Partition", (it) => it.partition, "number", "partition"],
+          ["To brokers", (it) => it.adding.join(", ") || NONE, "text", "adding"],
+          ["From brokers", (it) => it.removing.join(", ") || NONE, "text", "removing"],
           [
             "Copied",
             (it) => [
               <progress aria-label="Copied" value={it.copied_bytes} max={it.total_bytes || 1} />,
               ` ${size(it.copied_bytes)} of ${size(it.total_bytes)}`,
             ],
+            "text",
+            "copied_bytes",
           ],
         ]}
       />

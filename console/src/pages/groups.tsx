@@ -1,10 +1,11 @@
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
-import { type Body, call, change, useLive, withQuery } from "../api";
-import { age, count, NONE, plural, visible } from "../format";
-import { Action, Position, positionOf, Select, type Values } from "../forms";
-import { Badge, Filter, Heading, List, Loaded, Paged, Places, Table, Tabs, Tiles, TopicLink } from "../parts";
+import { type Body, call, change, type Schemas, useLive, withQuery } from "../api";
+import { age, count, few, NONE, plural, visible } from "../format";
+import { Action, Input, numberOrNull, Position, positionOf, Select, type Values } from "../forms";
+import { Badge, Filter, Heading, List, Loaded, Paged, Places, Tabs, Tiles, TopicLink } from "../parts";
 import { currentRoute, href } from "../route";
+import { type Column, Table } from "../table";
 
 const ALL_TOPICS = "All its topics";
 
@@ -12,15 +13,26 @@ function State({ state }: { state: string }): VNode {
   return <Badge kind={state === "Stable" ? "good" : state === "Empty" ? undefined : "warn"}>{state}</Badge>;
 }
 
+export function GroupLink({ name }: { name: string }): VNode {
+  return <a href={href("group", { name })}>{visible(name) || "(no name)"}</a>;
+}
+
+export const GROUP_COLUMNS: Column<Schemas["GroupRow"]>[] = [
+  ["Name", ({ name }) => <GroupLink name={name} />, "wide", "name"],
+  ["State", ({ state }) => <State state={state} />, "text", "state"],
+  ["Protocol", ({ kind }) => kind, "text", "kind"],
+  ["Topics", ({ topics }) => few(topics), "text", "topics"],
+  ["Members", ({ members }) => count(members), "number", "members"],
+  ["Lag", ({ lag }) => count(lag), "number", "lag"],
+];
+
 export function Groups(): VNode {
-  const topics = (names: string[]): string =>
-    names.slice(0, 3).join(", ") + (names.length > 3 ? ` and ${names.length - 3} more` : "");
   return (
     <>
       <Heading title="Groups">
         <Filter label="Filter groups" />
       </Heading>
-      <List<Body<"Groups">["items"][number]>
+      <List
         path="groups"
         label="List of groups"
         empty={
@@ -28,13 +40,7 @@ export function Groups(): VNode {
             No groups yet. One appears when a consumer joins it, as with <code>ottla consume greetings -g demo</code>
           </>
         }
-        columns={[
-          ["Name", ({ name }) => <a href={href("group", { name })}>{visible(name) || "(no name)"}</a>, "wide"],
-          ["State", (it) => <State state={it.state} />],
-          ["Protocol", (it) => it.kind],
-          ["Topics", (it) => topics(it.topics) || NONE],
-          ["Lag", (it) => count(it.lag), "number"],
-        ]}
+        columns={GROUP_COLUMNS}
       />
     </>
   );
@@ -43,13 +49,17 @@ export function Groups(): VNode {
 function Reset({ group, topics }: { group: string; topics: string[] }): VNode {
   const [preview, setPreview] = useState<{ of: string; page: Body<"Reset"> }>();
   const submit = async (values: Values): Promise<boolean> => {
-    const reset = { group, topic: values("topic") === ALL_TOPICS ? null : values("topic"), to: positionOf(values) };
+    const reset = {
+      group,
+      topic: values("topic") === ALL_TOPICS ? null : values("topic"),
+      partition: numberOrNull(values("partition")),
+      to: positionOf(values),
+    };
     if (preview?.of !== JSON.stringify(reset)) {
       setPreview({ of: JSON.stringify(reset), page: await call("POST", "group/preview", reset) });
       return false;
     }
     await change("POST", "group/reset", reset);
-    setPreview(undefined);
     return true;
   };
   return (
@@ -60,9 +70,11 @@ function Reset({ group, topics }: { group: string; topics: string[] }): VNode {
       isDangerous={!!preview}
       onSubmit={submit}
       onInput={() => setPreview(undefined)}
+      onClose={() => setPreview(undefined)}
     >
       <div class="row">
-        <Select label="Topic" name="topic" options={[ALL_TOPICS, ...topics]} />
+        <Select label="Topic" name="topic" options={topics.length === 1 ? topics : [ALL_TOPICS, ...topics]} />
+        <Input label="Partition" name="partition" type="number" min={0} placeholder="all" />
         <Position
           label="To"
           value="start"
@@ -77,11 +89,11 @@ function Reset({ group, topics }: { group: string; topics: string[] }): VNode {
           label="Preview"
           items={preview.page.items}
           columns={[
-            ["Topic", (it) => it.topic, "wide"],
-            ["Partition", (it) => it.partition, "number"],
-            ["Now", (it) => count(it.from), "number"],
-            ["After", (it) => count(it.to), "number"],
-            ["Lag after", (it) => count(it.lag), "number"],
+            ["Topic", (it) => it.topic, "wide", "topic"],
+            ["Partition", (it) => it.partition, "number", "partition"],
+            ["Now", (it) => count(it.from), "number", "from"],
+            ["After", (it) => count(it.to), "number", "to"],
+            ["Lag after", (it) => count(it.lag), "number", "lag"],
           ]}
         />
       )}
@@ -96,19 +108,32 @@ function Offsets({ page }: { page: Body<"Group">["partitions"] }): VNode {
       label="Offsets of the group"
       empty="The group has no offsets and no assigned partitions."
       columns={[
-        ["Topic", (it) => <TopicLink name={it.topic} />, "wide"],
-        ["Partition", (it) => it.partition, "number"],
-        ["Committed", (it) => count(it.committed), "number"],
-        ["End", (it) => count(it.end), "number"],
-        ["Lag", (it) => count(it.lag), "number"],
-        ["Behind by", (it) => age(it.lag_ms), "number"],
-        ["Client", (it) => visible(it.client_id ?? NONE)],
+        ["Topic", (it) => <TopicLink name={it.topic} />, "wide", "topic"],
+        ["Partition", (it) => it.partition, "number", "partition"],
+        ["Committed", (it) => count(it.committed), "number", "committed"],
+        ["End", (it) => count(it.end), "number", "end"],
+        ["Lag", (it) => count(it.lag), "number", "lag"],
+        ["Behind by", (it) => age(it.lag_ms), "number", "lag_ms"],
+        ["Client", (it) => visible(it.client_id ?? NONE), "text", "client_id"],
       ]}
     />
   );
 }
 
-function Members({ name }: { name: string }): VNode {
+function Tasks({ tasks }: Pick<Body<"Members">["items"][number], "tasks">): VNode {
+  return (
+    <>
+      {tasks.map(({ role, subtopology, partitions }) => (
+        <div class="wrap" key={role + subtopology}>
+          <Badge kind={role === "active" ? "good" : undefined}>{role}</Badge>{" "}
+          {partitions.map((partition) => `${visible(subtopology)}_${partition}`).join(", ")}
+        </div>
+      ))}
+    </>
+  );
+}
+
+export function Members({ name }: { name: string }): VNode {
   return (
     <List<Body<"Members">["items"][number]>
       path="group/members"
@@ -116,17 +141,18 @@ function Members({ name }: { name: string }): VNode {
       label="List of members"
       empty="No consumer is in the group at the moment."
       columns={[
-        ["Member", (it) => visible(it.instance_id ?? it.id), "wide code"],
-        ["Client", (it) => visible(it.client_id)],
-        ["Host", (it) => it.host],
-        ["Assignment", (it) => <Places places={it.assignment} />],
+        ["Member", (it) => visible(it.instance_id ?? it.id), "wide code", "id"],
+        ["Client", (it) => visible(it.client_id), "text", "client_id"],
+        ["Host", (it) => it.host, "text", "host"],
+        ["Assignment", (it) => [<Places places={it.assignment} />, <Tasks tasks={it.tasks} />]],
       ]}
     />
   );
 }
 
 export function Group({ name }: { name: string }): VNode {
-  const live = useLive<Body<"Group">>(withQuery("group", { name, page: currentRoute().query.page }));
+  const { page, sort, tab } = currentRoute().query;
+  const live = useLive<Body<"Group">>(withQuery("group", tab === "members" ? { name } : { name, page, sort }));
   const remove = async (): Promise<void> => {
     await change("DELETE", withQuery("group", { name }));
     location.hash = href("groups");
@@ -134,6 +160,11 @@ export function Group({ name }: { name: string }): VNode {
   return (
     <>
       <Heading kind="Group" title={name}>
+        {live.data?.kind === "share" && (
+          <a class="button" href={href("queue", { name })}>
+            Show as a queue
+          </a>
+        )}
         <Reset group={name} topics={live.data?.topics ?? []} />
         <Action
           label="Delete"

@@ -1,22 +1,27 @@
 import type { JSX, VNode } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { type Query, withQuery } from "../api";
-import { count, oneLine, plural, size, time, visible } from "../format";
+import { count, plural, size, visible } from "../format";
 import { Check, Input, Position, positionOf, valuesOf } from "../forms";
-import { Alert, Empty, Table, Warnings } from "../parts";
-import { amended, currentRoute, href } from "../route";
+import { Alert, Empty, Warnings } from "../parts";
+import { currentRoute, href } from "../route";
 import { type Results, type Search, useSearch } from "../search";
+import { Counts, Found } from "./found";
 import { PRODUCED } from "./produce";
 import { Record } from "./record";
 
-const COUNTS_SHOWN = 200;
+/** A column may name a field that is further into the record than a line shows. */
+const COLUMN_BYTES = 16 << 10;
 
-function Controls({ topic, selection, onRun }: { topic: string; selection: Query; onRun: () => void }): VNode {
+function Controls({ topic, onRun }: { topic: string; onRun: () => void }): VNode {
   const { query } = currentRoute();
+  const [showsMore, setShowsMore] = useState(
+    !!(query.count_by || query.partition || query.uncommitted || query.columns),
+  );
   const submit = (event: JSX.TargetedSubmitEvent<HTMLFormElement>): void => {
     event.preventDefault();
     const values = valuesOf(event.currentTarget);
-    const names = ["partition", "filter", "count_by", "follow", "uncommitted"];
+    const names = ["partition", "filter", "count_by", "columns", "follow", "uncommitted"];
     const next = href("topic", {
       name: topic,
       from: positionOf(values),
@@ -26,13 +31,37 @@ function Controls({ topic, selection, onRun }: { topic: string; selection: Query
     location.hash = next;
   };
   return (
-    <form key={withQuery("", selection)} class="card controls" onSubmit={submit}>
+    <form class="controls" onSubmit={submit}>
       <div class="row">
         <Input
           label="Filter"
           name="filter"
           defaultValue={query.filter}
-          placeholder={'value.total > 100 && key.startsWith("eu-")'}
+          placeholder={'A word, or value.total > 100 && key.startsWith("eu-")'}
+          class="code"
+          wide
+        />
+        <Position
+          label="From"
+          value={query.from ?? ""}
+          choices={[
+            ["", "The newest"],
+            ["start", "The start"],
+            ["end", "The end"],
+          ]}
+        />
+        <Check label="Live tail" name="follow" defaultChecked={!!query.follow} />
+        <button type="button" aria-expanded={showsMore} onClick={() => setShowsMore(!showsMore)}>
+          More
+        </button>
+        <button class="primary">Search</button>
+      </div>
+      <div class="row" hidden={!showsMore}>
+        <Input
+          label="Columns"
+          name="columns"
+          defaultValue={query.columns}
+          placeholder="value.total, headers.source"
           class="code"
           wide
         />
@@ -43,17 +72,6 @@ function Controls({ topic, selection, onRun }: { topic: string; selection: Query
           placeholder="value.country"
           class="code"
         />
-      </div>
-      <div class="row">
-        <Position
-          label="From"
-          value={query.from ?? ""}
-          choices={[
-            ["", "Newest, or all for a search"],
-            ["start", "The start"],
-            ["end", "The end"],
-          ]}
-        />
         <Input
           label="Partition"
           name="partition"
@@ -62,29 +80,22 @@ function Controls({ topic, selection, onRun }: { topic: string; selection: Query
           defaultValue={query.partition}
           placeholder="all"
         />
-        <Check label="Live tail" name="follow" defaultChecked={!!query.follow} />
         <Check label="Uncommitted" name="uncommitted" defaultChecked={!!query.uncommitted} />
-        <button class="primary">Search</button>
       </div>
-      <details>
-        <summary>How to write a filter</summary>
-        <p>
-          Filters are in CEL, and run on the brokers. They see <code>value</code> as JSON, <code>text</code>,{" "}
-          <code>key</code>, <code>headers</code>, <code>partition</code>, <code>offset</code> and <code>timestamp</code>
-          . Try <code>text.contains("error")</code>, <code>has(value.coupon)</code>,{" "}
-          <code>headers.source == "shop"</code> or <code>timestamp &gt; now - duration("1h")</code>.
-        </p>
-      </details>
+      <p class="muted" hidden={!showsMore}>
+        A filter is plain words, or CEL: <code>has(value.coupon)</code>, <code>headers.source == "shop"</code>,{" "}
+        <code>text.contains("error")</code>, <code>timestamp &gt; now - duration("1h")</code>.
+      </p>
     </form>
   );
 }
 
 function Progress({ search, selection }: { search: Search; selection: Query }): VNode {
-  const { state, totals, advanced, remaining } = search.results;
+  const { state, totals, advanced, remaining, older, passedOver, heldBack } = search.results;
   const verb = {
     running: selection.follow ? "Following" : "Searching",
     paused: "Paused",
-    done: "Done",
+    done: older ? "The newest" : "Done",
     failed: "Failed",
   }[state];
   const download = (format: string): string => withQuery("api/export", { ...selection, follow: false, format });
@@ -95,13 +106,18 @@ function Progress({ search, selection }: { search: Search; selection: Query }): 
         <progress aria-label="Progress of the search" value={advanced} max={advanced + remaining || 1} />
       )}
       <span class="muted grow">
-        {count(totals.matched)} found in {plural(totals.read, "record")} ({size(totals.read_bytes)})
+        {selection.filter
+          ? `${count(totals.matched)} found in ${plural(totals.read, "record")} (${size(totals.read_bytes)})`
+          : `${count(totals.matched)} found`}
+        {passedOver > 0 && ` · about ${count(passedOver)} skipped to keep up`}
+        {selection.follow && heldBack > 0 && ` · up to ${count(heldBack)} behind an open transaction`}
       </span>
       {(state === "running" || state === "paused") && (
         <button onClick={state === "running" ? search.pause : search.resume}>
           {state === "running" ? "Stop" : "Continue"}
         </button>
       )}
+      <span class="muted">Download all as</span>
       <a class="button" href={download("jsonl")} download>
         JSON Lines
       </a>
@@ -112,80 +128,59 @@ function Progress({ search, selection }: { search: Search; selection: Query }): 
   );
 }
 
-function Counts({ counts }: { counts: Results["counts"] }): VNode {
-  const sorted = [...counts].sort((one, other) => other[1] - one[1]);
-  const total = sorted.reduce((sum, [, records]) => sum + records, 0);
-  return (
-    <>
-      <Table
-        label="Counts"
-        items={sorted.slice(0, COUNTS_SHOWN)}
-        columns={[
-          ["Value", ([value]) => visible(value), "code"],
-          ["Records", ([, records]) => count(records), "number"],
-          ["Share", ([, records]) => <progress aria-hidden value={records} max={total} />, "wide"],
-        ]}
-      />
-      {sorted.length > COUNTS_SHOWN && <p class="muted">The download has all {count(sorted.length)} values.</p>}
-    </>
-  );
+function Skipped({ totals: { read, skipped, not_json, skip_reason } }: Pick<Results, "totals">): VNode | null {
+  if (skipped === 0) return null;
+  const isMixed = not_json > 0 && not_json < skipped;
+  const reason = isMixed ? `${count(not_json)} without JSON, and in others ${skip_reason}` : skip_reason;
+
+  const line = `The filter has no result for ${plural(skipped, "record")}: ${reason}.`;
+  return skipped === read ? <Alert kind="warn" line={line} /> : <p class="muted">{visible(line)}</p>;
 }
 
-function Found({ results, isNewestFirst }: { results: Results; isNewestFirst: boolean }): VNode {
-  const sorted = results.records.toSorted((one, other) => one.timestamp_ms - other.timestamp_ms);
-  return (
-    <>
-      <Table
-        label="Records found"
-        items={isNewestFirst ? sorted.reverse() : sorted}
-        columns={[
-          ["Time", (it) => time(it.timestamp_ms)],
-          ["Partition", (it) => it.partition, "number"],
-          ["Offset", (it) => <a href={amended({ record: `${it.partition}:${it.offset}` })}>{it.offset}</a>, "number"],
-          ["Key", (it) => oneLine(it.key, 32), "code"],
-          ["Value", (it) => <div class="line">{oneLine(it.value)}</div>, "wide code"],
-          ["Size", (it) => size(it.value?.size ?? null), "number"],
-        ]}
-      />
-      {results.totals.matched > sorted.length && (
-        <p class="muted">The page keeps the last {count(sorted.length)}. A download has all.</p>
-      )}
-    </>
-  );
+function nothing({ warnings, isTextSearch, advanced }: Results, { filter, from }: Query): string {
+  if (warnings.length > 0) return "Nothing was found in what could be read.";
+  if (filter) return isTextSearch ? "No key, value or header contains this text." : "No record matches.";
+  if (from) return "No records from this position on.";
+  return advanced > 0 ? "No committed records here." : "No records here yet.";
 }
 
 export function Records({ topic }: { topic: string }): VNode {
-  const { from, partition, filter, count_by, follow, uncommitted, record } = currentRoute().query;
-  const start = from || ((filter || count_by) && !follow ? "start" : undefined);
+  const { from, partition, filter, count_by, follow, uncommitted, record, columns } = currentRoute().query;
+  const start = from || ((filter || count_by) && follow ? "end" : undefined);
   const selection = { topic, from: start, partition, filter, count_by, follow: !!follow, uncommitted: !!uncommitted };
+
   const [round, setRound] = useState(0);
-  const again = (): void => setRound((it) => it + 1);
+  const again = (): void => setRound((last) => last + 1);
   useEffect(() => {
     if (!start && !follow) addEventListener(PRODUCED, again);
     return () => removeEventListener(PRODUCED, again);
   }, [start, follow]);
-  const search = useSearch(selection, round);
+
+  const search = useSearch({ ...selection, field_bytes: columns && COLUMN_BYTES }, round);
   const { results } = search;
-  const { matched, skipped, skip_reason } = results.totals;
+  const { matched, type_mismatch } = results.totals;
   return (
     <>
-      <Controls topic={topic} selection={selection} onRun={again} />
-      {results.failure ? <Alert line={results.failure} /> : <Progress search={search} selection={selection} />}
-      <Warnings lines={results.warnings} />
-      {skipped > 0 && (
-        <p class="muted">
-          The filter has no result for {plural(skipped, "record")}: {visible(skip_reason ?? "")}.
-        </p>
+      <Controls key={withQuery("", { ...selection, columns })} topic={topic} onRun={again} />
+      {results.failure ? (
+        <Alert line={results.failure} />
+      ) : (
+        <Progress search={search} selection={{ ...selection, from }} />
       )}
+      <Warnings lines={results.warnings.concat(type_mismatch ?? [])} />
+      <Skipped totals={results.totals} />
       {matched > 0 &&
         (count_by ? (
           <Counts counts={results.counts} />
         ) : (
           <Found results={results} isNewestFirst={!start || !!follow} />
         ))}
-      {matched === 0 && results.state === "done" && (
-        <Empty>{filter ? "No record matches." : "No records here yet."}</Empty>
+      {results.older && (
+        <div class="pager">
+          <button onClick={search.showOlder}>Older records</button>
+        </div>
       )}
+      {matched === 0 && results.state === "done" && <Empty>{nothing(results, selection)}</Empty>}
       {matched === 0 && results.state === "running" && follow && <Empty>Waiting for records…</Empty>}
       {record && <Record key={record} topic={topic} at={record} />}
     </>

@@ -36,8 +36,8 @@ function Users(): VNode {
           </>
         }
         columns={[
-          ["User", (it) => visible(it.name), "wide"],
-          ["Mechanisms", (it) => it.mechanisms.join(", ")],
+          ["User", (it) => visible(it.name), "wide", "name"],
+          ["Mechanisms", (it) => it.mechanisms.join(", "), "text", "mechanisms"],
           [
             "Change",
             ({ name }) => (
@@ -82,11 +82,16 @@ function Acls(): VNode {
         label="List of ACLs"
         empty="No ACLs yet."
         columns={[
-          ["Principal", (it) => visible(it.principal)],
-          ["Permission", (it) => <Badge kind={it.permission === "Allow" ? "good" : "bad"}>{it.permission}</Badge>],
-          ["Operation", (it) => it.operation],
-          ["Resource", (it) => visible(resource(it)), "wide"],
-          ["Host", (it) => visible(it.host)],
+          ["Principal", (it) => visible(it.principal), "text", "principal"],
+          [
+            "Permission",
+            (it) => <Badge kind={it.permission === "Allow" ? "good" : "bad"}>{it.permission}</Badge>,
+            "text",
+            "permission",
+          ],
+          ["Operation", (it) => it.operation, "text", "operation"],
+          ["Resource", (it) => visible(resource(it)), "wide", "resource_name"],
+          ["Host", (it) => visible(it.host), "text", "host"],
           ["Change", (it) => <Remove what={rule(it)} run={() => change("DELETE", withQuery("acls", it))} />],
         ]}
       />
@@ -125,9 +130,14 @@ function Quotas(): VNode {
         label="List of quotas"
         empty="No quotas: every client may use as much as it can."
         columns={[
-          ["For", (it) => visible(who(it)), "wide"],
-          ["Quota", (it) => it.key, "code"],
-          ["Value", (it) => (it.key.endsWith("byte_rate") ? `${size(it.value)}/s` : count(it.value)), "number"],
+          ["For", (it) => visible(who(it)), "wide", "entity"],
+          ["Quota", (it) => it.key, "code", "key"],
+          [
+            "Value",
+            (it) => (it.key.endsWith("byte_rate") ? `${size(it.value)}/s` : count(it.value)),
+            "number",
+            "value",
+          ],
           [
             "Change",
             (it) => (

@@ -1,14 +1,20 @@
 import type { VNode } from "preact";
+import { useMemo, useRef } from "preact/hooks";
 import { type Body, change, useLive, withQuery } from "../api";
-import { count, NONE, size } from "../format";
+import { age, count, NONE, size } from "../format";
 import { Action, Area, Input, numberOrNull, pairs, type Values } from "../forms";
-import { Badge, Filter, Heading, List, Loaded, Table, Tabs, TopicLink } from "../parts";
+import { Badge, Filter, Heading, List, Tabs, TopicLink } from "../parts";
 import { href } from "../route";
+import { GROUP_COLUMNS } from "./groups";
+import { Options } from "./options";
 import { Produce } from "./produce";
 import { Records } from "./records";
+import { Trim } from "./trim";
 
 type Row = Body<"Topics">["items"][number];
-type Option = Body<"Options">["options"][number];
+
+/** The rate is that of so many refreshes. */
+const RATE_SAMPLES = 6;
 
 function health({ offline, under_replicated }: Row): VNode {
   if (offline) return <Badge kind="bad">{count(offline)} without a leader</Badge>;
@@ -53,11 +59,17 @@ export function Topics(): VNode {
           </>
         }
         columns={[
-          ["Name", (it) => [<TopicLink name={it.name} />, " ", it.is_internal && <Badge>Internal</Badge>], "wide"],
-          ["Partitions", (it) => count(it.partitions), "number"],
-          ["Replicas", (it) => it.replication_factor, "number"],
-          ["Size", (it) => size(it.size_bytes), "number"],
-          ["State", health],
+          [
+            "Name",
+            (it) => [<TopicLink name={it.name} />, " ", it.is_internal && <Badge>Internal</Badge>],
+            "wide",
+            "name",
+          ],
+          ["Partitions", (it) => count(it.partitions), "number", "partitions"],
+          ["Replicas", (it) => it.replication_factor, "number", "replication_factor"],
+          ["Records", ({ records }) => count(records), "number", "records"],
+          ["Size", (it) => size(it.size_bytes), "number", "size_bytes"],
+          ["State", health, "text", "under_replicated"],
         ]}
       />
     </>
@@ -72,56 +84,75 @@ function Partitions({ name }: { name: string }): VNode {
       label="List of partitions"
       empty="No partitions."
       columns={[
-        ["Partition", (it) => <a href={href("topic", { name, partition: it.partition })}>{it.partition}</a>],
-        ["Leader", (it) => it.leader ?? <Badge kind="bad">None</Badge>],
-        ["Replicas", (it) => it.replicas.join(", ")],
+        [
+          "Partition",
+          (it) => <a href={href("topic", { name, partition: it.partition })}>{it.partition}</a>,
+          "text",
+          "partition",
+        ],
+        ["Leader", (it) => it.leader ?? <Badge kind="bad">None</Badge>, "text", "leader"],
+        ["Replicas", (it) => it.replicas.join(", "), "text", "replicas"],
         [
           "ISR",
           (it) => (
-            <Badge kind={it.isr.length < it.replicas.length ? "warn" : "good"}>{it.isr.join(", ") || "None"}</Badge>
+            <Badge kind={it.is_under_replicated || it.leader === null ? "warn" : "good"}>
+              {it.isr.join(", ") || "None"}
+            </Badge>
           ),
+          "text",
+          "isr",
         ],
-        ["Start offset", (it) => count(it.start), "number"],
-        ["End offset", (it) => count(it.end), "number"],
-        ["Size", (it) => size(it.size_bytes), "number"],
+        ["Start offset", (it) => count(it.start), "number", "start"],
+        ["End offset", (it) => count(it.end), "number", "end"],
+        ["Size", (it) => size(it.size_bytes), "number", "size_bytes"],
       ]}
     />
   );
 }
 
-function Options({ name }: { name: string }): VNode {
-  const edit = (it: Option): VNode => (
-    <Action
-      label="Edit"
-      title={it.name}
-      submit="Save"
-      onSubmit={(values) =>
-        change("PATCH", withQuery("topic", { name }), { options: { [it.name]: values("value") || null } })
-      }
-    >
-      <p>{it.help}</p>
-      <Input label="Value" name="value" defaultValue={it.is_set ? (it.value ?? "") : ""} />
-      <p class="muted">Empty returns to the default. Times and sizes take units, such as 7d and 1GiB.</p>
-    </Action>
-  );
+/** Records a second, since a few refreshes. */
+function useRate(row?: Row): number | null {
+  const samples = useRef<{ ms: number; written: number }[]>([]);
+  return useMemo(() => {
+    if (row?.written == null) return null;
+    const last = { ms: performance.now(), written: row.written };
+    const [first] = samples.current;
+    samples.current = [...samples.current, last].slice(-RATE_SAMPLES);
+    return first ? Math.max(0, (1000 * (last.written - first.written)) / (last.ms - first.ms)) : null;
+  }, [row]);
+}
+
+function retention({ options }: Body<"Options">): string {
+  const value = (name: string): string => options.find((option) => option.name === name)?.value ?? "";
+  const policy = value("cleanup.policy");
+  const ms = Number(value("retention.ms"));
+  const bytes = Number(value("retention.bytes"));
+
+  const limits = policy.includes("delete") ? [ms >= 0 && age(ms), bytes >= 0 && `${size(bytes)} a partition`] : [];
+  return [policy.includes("compact") && "compacted", ...limits].filter(Boolean).join(", ") || "unlimited";
+}
+
+function Facts({ name }: { name: string }): VNode | null {
+  const row = useLive<Row>(withQuery("topic/summary", { name })).data;
+  const options = useLive<Body<"Options">>(withQuery("topic/options", { name })).data;
+  const rate = useRate(row);
+  if (!row) return null;
+
+  const facts = {
+    Records: count(row.records),
+    "On disk": size(row.size_bytes),
+    Rate: rate === null ? NONE : `${count(Number(rate.toFixed(rate < 10 ? 1 : 0)))}/s`,
+    Retention: options ? retention(options) : NONE,
+  };
   return (
-    <Loaded live={useLive<Body<"Options">>(withQuery("topic/options", { name }))}>
-      {({ options }) => (
-        <Table
-          label="List of options"
-          items={options}
-          columns={[
-            ["Option", (it) => [<code>{it.name}</code>, <div class="muted">{it.help}</div>], "wide"],
-            ["Value", (it) => it.value || NONE, "code"],
-            [
-              "Source",
-              (it) => <Badge kind={it.is_set ? "good" : undefined}>{it.is_set ? "This topic" : "Default"}</Badge>,
-            ],
-            ["Change", edit],
-          ]}
-        />
-      )}
-    </Loaded>
+    <dl class="facts">
+      {Object.entries(facts).map(([title, value]) => (
+        <div key={title}>
+          <dt>{title}</dt>
+          <dd>{value}</dd>
+        </div>
+      ))}
+    </dl>
   );
 }
 
@@ -145,6 +176,7 @@ export function Topic({ name }: { name: string }): VNode {
           <p>A key may map to another partition from then on. The number can never be lowered.</p>
           <Input label="New number of partitions" name="count" type="number" min={2} required />
         </Action>
+        <Trim name={name} />
         <Action label="Delete" title={`Delete ${name}?`} submit="Delete the topic" isDangerous onSubmit={remove}>
           <p>All its records are lost.</p>
           <Input label="Type its name" name="name" required />
@@ -155,9 +187,21 @@ export function Topic({ name }: { name: string }): VNode {
         tabs={[
           ["Records", <Records topic={name} />],
           ["Partitions", <Partitions name={name} />],
-          ["Options", <Options name={name} />],
+          [
+            "Consumers",
+            <List
+              path="topic/groups"
+              name={name}
+              label="Groups of the topic"
+              empty="No group reads this topic."
+              columns={GROUP_COLUMNS}
+            />,
+          ],
+          ["Options", <Options path={withQuery("topic/options", { name })} changePath={path} />],
         ]}
-      />
+      >
+        <Facts name={name} />
+      </Tabs>
     </>
   );
 }

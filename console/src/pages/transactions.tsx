@@ -27,13 +27,15 @@ export function Transactions(): VNode {
         label="List of transactions"
         empty="No producer has used a transactional id yet."
         columns={[
-          ["Transactional id", id, "wide"],
+          ["Transactional id", id, "wide", "id"],
           [
             "State",
             (it) => <Badge kind={it.id === null ? "bad" : it.age_ms === null ? undefined : "good"}>{it.state}</Badge>,
+            "text",
+            "state",
           ],
-          ["Producer", (it) => it.producer_id, "number"],
-          ["Age", (it) => age(it.age_ms), "number"],
+          ["Producer", (it) => it.producer_id, "number", "producer_id"],
+          ["Age", (it) => age(it.age_ms), "number", "age_ms"],
           ["Partitions", (it) => <Places places={it.topics} />],
         ]}
       />

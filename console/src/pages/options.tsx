@@ -1,0 +1,88 @@
+// The options of a topic, a queue or a broker.
+import type { ComponentChildren, VNode } from "preact";
+import { type Body, change, useLive } from "../api";
+import { age, NONE, size, visible } from "../format";
+import { Action, Input } from "../forms";
+import { Badge, Empty, Filter, Loaded, Prose } from "../parts";
+import { currentRoute } from "../route";
+import { Table } from "../table";
+
+type Option = Body<"Options">["options"][number];
+
+function shown({ name, value, is_sensitive }: Option): ComponentChildren {
+  const number = Number(value);
+  const unit = name.endsWith(".ms") ? age : name.endsWith(".bytes") ? size : undefined;
+  return (
+    <div class="wrap">
+      {is_sensitive ? "(secret)" : visible(value || NONE)}
+      {unit && number >= 1000 && Number.isSafeInteger(number) && <div class="muted">{unit(number)}</div>}
+    </div>
+  );
+}
+
+export function Options({ path, changePath = path }: { path: string; changePath?: string }): VNode {
+  const live = useLive<Body<"Options">>(path);
+  const filter = currentRoute().query.filter?.toLowerCase() ?? "";
+  const edit = (option: Option): VNode => (
+    <Action
+      label="Edit"
+      title={option.name}
+      submit="Save"
+      onSubmit={(values) => change("PATCH", changePath, { options: { [option.name]: values("value") || null } })}
+    >
+      <p>
+        <Prose text={option.help} />
+      </p>
+      <Input
+        label="Value"
+        name="value"
+        type={option.is_sensitive ? "password" : "text"}
+        required={option.is_sensitive}
+        defaultValue={option.is_set ? (option.value ?? "") : ""}
+      />
+      {!option.is_sensitive && (
+        <p class="muted">Empty returns to the default. Times and sizes take units, such as 7d and 1GiB.</p>
+      )}
+    </Action>
+  );
+
+  const table = (options: Option[]): VNode =>
+    options.length === 0 ? (
+      <Empty>No option matches.</Empty>
+    ) : (
+      <Table
+        label="List of options"
+        items={options}
+        columns={[
+          [
+            "Option",
+            ({ name, help }) => [
+              <code>{visible(name)}</code>,
+              <div class="muted">
+                <Prose text={help} />
+              </div>,
+            ],
+            "wide",
+            "name",
+          ],
+          ["Value", shown, "code", "value"],
+          [
+            "Source",
+            ({ source }) => <Badge kind={source === "default" ? undefined : "good"}>{source}</Badge>,
+            "text",
+            "source",
+          ],
+          ["Change", (option) => (option.is_read_only ? <span class="muted">at a restart</span> : edit(option))],
+        ]}
+      />
+    );
+
+  return (
+    <>
+      <div class="row toolbar">
+        <Filter label="Filter options" />
+      </div>
+      <Loaded live={live}>{({ options }) => table(options.filter(({ name }) => name.includes(filter)))}</Loaded>
+    </>
+  );
+}
