@@ -21,6 +21,11 @@ from console_api import HTTP, Api, url_of
 from deployment import Figures, produce, repeater
 from playwright.sync_api import sync_playwright
 
+VIEWS = (
+    *("", "topics", "topics?sort=-size_bytes", "topic?name=t0", "topic?name=t0&tab=partitions", "topic?name=t0&tab=consumers"),
+    *("groups", "groups?sort=-lag", "group?name=g0", "queues", "brokers", "broker?name=2", "tiers", "backup", "transactions"),
+)
+IS_LOADED = "() => document.querySelector('td, .empty') && !/Loading…|Searching/.test(document.body.textContent)"
 FILTER = 'value.total > 1000 && value.country == "DE"'
 
 
@@ -101,7 +106,7 @@ def commit(cluster: Cluster, group: str, topic: str) -> bool:
 
 
 def pages() -> Figures:
-    """From the start of a load to the first content."""
+    """From the start of a load until all parts of the page are there."""
     cluster = Cluster(tempfile.mkdtemp(), ["ottla"] * 3, options=HTTP)
     try:
         node = cluster.start().nodes[1]
@@ -114,11 +119,11 @@ def pages() -> Figures:
         with sync_playwright() as driver:
             page = driver.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"]).new_page()
             slowest = []
-            for view in ("", "topics", "topic?name=t0", "topic?name=t0&tab=partitions", "groups", "group?name=g0", "brokers", "transactions"):
+            for view in VIEWS:
                 page.goto("about:blank")
                 began = time.monotonic()
                 page.goto(f"{url_of(node)}/#/{view}")
-                page.wait_for_function("() => document.querySelector('td, dd') || /No producer/.test(document.body.textContent)")
+                page.wait_for_function(IS_LOADED)
                 slowest.append((round(1e3 * (time.monotonic() - began)), view or "overview"))
         yield "the slowest page with 10,000 partitions and 1,000 groups, ms", "{}, {}".format(*max(slowest))
     finally:

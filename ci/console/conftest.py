@@ -9,6 +9,7 @@ import uuid
 
 import batches
 import pytest
+import shares
 from clusters import Cluster, ask, leaders, wait_until
 from commands import BINARY
 from console_api import HTTP, Api
@@ -50,6 +51,24 @@ def hang(cluster, topic):
     leader = cluster.nodes[leaders(cluster.nodes[1], topic)[0]]
     wait_until(lambda: ask(leader, "Produce", 9, body)["responses"][0]["partition_responses"][0]["error_code"] == 0)
     ottla(cluster, "config", "unset", "--all-brokers", "transaction.partition.verification.enable")
+
+
+def with_store(directory):
+    store = {"object.store.url": f"file://{directory}", "backup.enable": "true", "remote.log.manager.task.interval.ms": 200}
+    return {**OPTIONS, **store, "share.coordinator.state.topic.num.partitions": 1}
+
+
+def fill_queue(node):
+    """Of 20 jobs of the queue `workers`, two are dead, one is done and one waits for its retry."""
+    shares.create_topic(node, "dlq.jobs", 1, {"errors.deadletterqueue.group.enable": "true"})
+    shares.configure(node, "workers", {"errors.deadletterqueue.topic.name": "dlq.jobs", "share.retry.backoff.ms": 600_000})
+    topic_id = shares.create_topic(node, "jobs", 1)
+    shares.reset(node, "workers", "jobs", partitions=1)
+    restore(node, "jobs", map(order, range(20)))
+
+    member = shares.Member(node, "workers", topic_id)
+    assert shares.acquired(member.fetch(max_records=4, share_acquire_mode=1)) == [(0, 3, 1)]
+    member.acknowledge((0, 3, shares.REJECT, shares.REJECT, shares.ACCEPT, shares.RELEASE))
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from console_api import HTTP, SEEN, SPEC, Api
 from logins import tls_context
 from secure import CLUSTER, DESCRIBE, READ, TOPIC, WRITE, SecureCluster, acl
 
-from .conftest import HOSTILE, OPTIONS, hang, new_topic, order, ottla, restore
+from .conftest import HOSTILE, OPTIONS, fill_queue, hang, new_topic, order, ottla, restore, with_store
 
 
 @pytest.fixture(scope="module")
@@ -42,6 +42,7 @@ def test_every_node_shows_the_whole_cluster(cluster, orders):
         assert sum(it["end"] for it in partitions) == 3000 and {it["leader"] for it in partitions} == {1, 2, 3}
         [row] = api.get("topics", filter=orders.upper())["items"]
         assert row["size_bytes"] == sum(it["size_bytes"] for it in partitions) > 300_000
+        assert api.get("topic/summary", name=orders) == row and row["records"] == 3000
         listed = api.get("brokers")
         assert [len(it["disks"]) for it in listed["brokers"]] == [1, 1, 1]
         assert sorted(it["role"] for it in listed["quorum"]["replicas"]) == ["follower", "follower", "leader"]
@@ -104,16 +105,55 @@ def test_positions_counts_and_progress(api, orders):
     assert [it["offset"] for it in api.search(topic=orders, partition=2, start_at=5, limit=1)[:2]] == [5, 6]
     assert len(api.search(topic=orders, start_at=-3)) == 18 and api.search(topic=orders, start_at="end") == []
     newest = api.search(topic=orders)
-    assert len(newest) == 102 and ids(newest)[-1] == 2999
+    assert ids(newest) == list(range(2900, 3000))
     assert ids(api.search(topic=orders, start_at=f"@{max(it['timestamp_ms'] for it in newest)}")) == [2999]
     [step, *_] = api.steps(topic=orders, filter="value.absent > 1")
     assert step["totals"]["skipped"] > 0 and "absent" in step["totals"]["skip_reason"]
     counted = api.get("export", topic=orders, start_at="start", count_by="value.country", format="csv").decode("utf-8-sig")
     assert counted.splitlines()[:2] == ["value,count", '"DE",1200']
-    for wrong in ({"start_at": "yesterday"}, {"filter": "value >"}, {"limit": 0}, {"partition": "x"}):
+    for wrong in ({"start_at": "yesterday"}, {"filter": "value >"}, {"limit": 0}, {"partition": "x"}, {"where": "a"}, {"filter": "partition == '0'"}):
         api.call("POST", "search", {}, 400, topic=orders, **wrong)
     for offset in (-(2**63), 2**63 - 1):
         api.call("POST", "search", {"cursor": {"now_ms": 0, "ranges": [{"partition": 0, "offset": offset, "end": 2**63 - 1}]}}, None, topic=orders)
+
+
+def test_records_are_deleted_as_previewed_and_options_of_a_broker_change(cluster, api):
+    topic = new_topic(cluster, "-p", 2)
+    record = {"topic": topic, "partition": 1, "value": {"base64": "/wA="}, "headers": [["empty", None]]}
+    wait_until(lambda: "offset" in api.call("POST", "records", record, None))
+    assert api.get("topic/trim", name=topic, before="end")["items"] == [{"partition": 1, "from": 0, "to": 1}]
+    api.get("topic/trim", name=topic, before=7, status=400)
+
+    api.call("POST", "records", record)
+    for before, status in (({1: -1}, 400), ({1: 9}, 400), ({1: 2, 5: 0}, 404), ({1: 1}, 200)):
+        api.call("POST", "topic/trim", {"before": before}, status, name=topic)
+    [kept] = api.search(topic=topic)
+    assert (kept["offset"], kept["value"]["base64"], kept["headers"][0]["value"]) == (1, "/wA=", None)
+    assert [row["partition"] for row in api.get("topic", name=topic, sort="-end")["items"]] == [1, 0]
+    assert "size_bytes" in api.get("topics", sort="size", status=400)["error"]
+
+    api.call("PATCH", "broker/options", {"options": {"log.retention.ms": "30d"}}, id=2)
+    assert {row["name"]: row["value"] for row in api.get("broker/options", id=2)["options"] if row["is_set"]} == {"log.retention.ms": "2592000000"}
+
+
+def test_queues_tiers_and_the_backup_show_what_the_commands_do(keep, tmp_path):
+    node = keep(brokers.Ottla(tempfile.mkdtemp(), with_store(tmp_path))).start()
+    api = Api(node)
+    fill_queue(node)
+    wait_until(lambda: [[row[name] for name in ("waiting", "delayed", "dead")] for row in api.get("queues", sort="-dead")["items"]] == [[16, 1, 2]])
+    wait_until(lambda: sorted(letter["origin_offset"] for letter in api.get("queue", name="workers")["letters"]["newest"]) == [0, 1])
+    ottla(node, "queue", "redrive", "workers")
+    wait_until(lambda: api.get("queue", name="workers")["letters"] == {"topic": "dlq.jobs", "is_complete": True, "newest": []})
+
+    api.call("PATCH", "queue/options", {"options": {"share.retry.backoff.ms": "2s"}}, name="workers")
+    assert {row["name"]: row["value"] for row in api.get("queue/options", name="workers")["options"]}["share.retry.backoff.ms"] == "2000"
+
+    api.call("POST", "topics", {"name": "cold", "options": {"remote.storage.enable": "true", "segment.bytes": "1MiB"}})
+    ottla(node, "produce", "cold", stdin=(b"x" * 600_000 + b"\n") * 2)
+    wait_until(lambda: [(row["name"], row["stored_bytes"] > 600_000, row["unknown_partitions"]) for row in api.get("tiers")["items"]] == [("cold", True, 0)])
+
+    made = json.loads(ottla(node, "backup", "now", "--json"))
+    wait_until(lambda: (made["point"], made["time_ms"]) in [(point["number"], point["time_ms"]) for point in api.get("backup")["points"]])
 
 
 def test_a_live_tail_gets_committed_records_and_outlives_retention(cluster, api):
@@ -137,7 +177,7 @@ def test_bad_records_and_expressions_have_limits_and_stay_text(cluster, api):
     topic = new_topic(cluster, "-c", "max.message.bytes=11000000")
     values = ["é" * 5_000_000, "[" * 100_000 + "]" * 100_000, '=HYPERLINK("x")', " +1,\n2", json.dumps(list(range(3000)))]
     restore(cluster, topic, [{"key": {"base64": "/wA="}, "value": it} for it in values])
-    large, *_ = api.search(topic=topic, field_bytes=101)
+    large, *_ = api.search(topic=topic, start_at=0, field_bytes=101)
     assert (large["value"], large["key"]) == ({"size": 10_000_000, "text": "é" * 50}, {"size": 2, "base64": "/wA="})
     assert api.search(topic=topic, filter="value.a[0] == 1") == []
     endless = "value.all(a, value.all(b, value.all(c, a + b + c >= 0)))"
@@ -190,6 +230,10 @@ def test_a_group_has_members_and_lag_and_is_reset_after_a_preview(cluster, api, 
     assert [(it["from"], it["lag"]) for it in preview["items"]] == [(None, 10)] * 6 and api.get("group", name=name)["topics"] == []
     assert api.call("POST", "group/reset", reset) == preview
     assert [(it["name"], it["lag"]) for it in api.get("groups", filter=protocol)["items"]] == [(name, 60)]
+    api.call("POST", "group/reset", {**reset, "partition": 4, "to": "-30"})
+    assert api.get("group", name=name, sort="-lag")["partitions"]["items"][0]["partition"] == 4
+    assert [(row["name"], row["lag"]) for row in api.get("topic/groups", name=orders)["items"]] == [(name, 80)]
+    assert api.get("overview/lag")["slowest"][0]["lag"] == 80
     api.call("DELETE", "group", name=name)
     api.get("group", name=name, status=404)
 
@@ -274,7 +318,7 @@ def test_a_user_has_its_acls_and_quotas_on_every_broker(secured):
         admin.call("POST", "records", {"topic": "mine", "partition": partition, "value": "x" * 30_000})
     secured.allow(acl("alice", DESCRIBE, TOPIC, "mine"), acl("alice", READ, TOPIC, "mine", host="10.1.1.1"))
     assert [it["name"] for it in alice.get("topics")["items"]] == ["mine"] and alice.get("brokers")["quorum"] is None
-    for path in ("traffic", "users", "acls", "quotas", "reassignments"):
+    for path in ("traffic", "users", "acls", "quotas", "reassignments", "tiers", "backup"):
         alice.get(path, status=403)
     alice.get("topic", name="hidden", status=403)
     alice.call("DELETE", "topic", name="mine", status=403)

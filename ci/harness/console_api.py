@@ -76,9 +76,9 @@ class Api:
         self.call("POST", "session", {"user": user, "password": password or f"{user}-secret"}, status)
         return self
 
-    def steps(self, **query: Any) -> Iterator[Any]:
+    def steps(self, cursor: Any = None, **query: Any) -> Iterator[Any]:
         """The steps of a search. `start_at` stands for `from`."""
-        step = {"cursor": None}
+        step = {"cursor": cursor}
         while True:
             yield (step := self.call("POST", "search", {"cursor": step["cursor"]}, **query))
             if step["cursor"] is None:
