@@ -34,8 +34,8 @@ mod cluster;
 mod export;
 mod groups;
 pub(crate) mod guard;
-mod overview;
 mod options;
+mod overview;
 mod page;
 mod parameters;
 mod problem;
@@ -216,6 +216,10 @@ impl Console {
                 ("GET", "overview") => json(overview::describe(cluster)),
                 ("GET", "traffic") => json(overview::traffic(cluster)),
                 ("GET", "brokers") => json(brokers::list(cluster)),
+                ("GET", "broker/options") => json(options::of_broker(cluster, query.read()?)),
+                ("PATCH", "broker/options") => {
+                    json(options::alter_broker(cluster, query.read()?, body(request)?))
+                }
                 ("GET", "reassignments") => json(brokers::reassignments(cluster, query.read()?)),
                 ("GET", "topics") => json(topics::list(cluster, query.read()?)),
                 ("POST", "topics") => json(topics::create(cluster, body(request)?)),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::problem::{Outcome, Problem, check, only};
 use super::{Backend, Boxed};
-use crate::admin::{Admin, Error, Limits, Transport, cluster, join_all, offsets};
+use crate::admin::{Admin, Error, Limits, Transport, cluster, offsets};
 use crate::api::console::{Answer, CLIENT_ID, Call};
 use crate::api::table::Api;
 use crate::client::CallError;
@@ -55,10 +55,6 @@ impl Cluster {
             Arc::new(self.clone()),
             Limits { read: READ_TIME_MAX, change, retry: Duration::ZERO },
         )
-    }
-
-    pub fn caller(&self) -> &Caller {
-        &self.caller
     }
 
     pub fn spender(&self) -> Spender {
@@ -128,20 +124,6 @@ impl Cluster {
 
     pub async fn change<R: Request>(&self, node: Option<i32>, request: &R) -> Outcome<R::Response> {
         Ok(self.admin().change(node, request).await?)
-    }
-
-    /// Sends each request to its broker, all at once. Brokers that do not answer are left out, and in `warnings`.
-    pub async fn call_each<R: Request>(
-        &self,
-        requests: impl IntoIterator<Item = (i32, R)>,
-    ) -> Vec<(i32, R::Response)> {
-        let mut calls: Vec<Boxed<'_, _>> = Vec::new();
-        for (node, request) in requests.into_iter().filter(|(node, _)| *node >= 0) {
-            calls.push(Box::pin(async move {
-                Some((node, self.call(Some(node), &request).await.ok()?))
-            }));
-        }
-        join_all(calls).await.into_iter().flatten().collect()
     }
 
     /// Without `names`, all topics that the user may see.
@@ -233,12 +215,4 @@ pub(super) fn leaders_of(topics: &[MetadataResponseTopic]) -> Leaders {
         );
     }
     leaders
-}
-
-pub(super) fn by_leader(leaders: &Leaders) -> BTreeMap<i32, BTreeMap<Text, Vec<i32>>> {
-    let mut all = BTreeMap::<i32, BTreeMap<Text, Vec<i32>>>::new();
-    for ((topic, index), leader) in leaders {
-        all.entry(*leader).or_default().entry(topic.clone()).or_default().push(*index);
-    }
-    all
 }

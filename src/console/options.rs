@@ -1,14 +1,19 @@
-//! The options of topics and queues. Times and sizes take units.
+//! The options of topics, queues and brokers. Times and sizes take units.
 
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
 use super::page::Done;
 use super::problem::{Outcome, Problem};
-use crate::admin::options::{self, Changes, Resource};
+use crate::admin::options::{self, Changes, Resource, Source};
 use crate::config::alter::ResourceType;
 use crate::config::unit::Unit;
 use crate::types::cold::ColdSort;
+
+#[derive(Deserialize)]
+pub(super) struct BrokerId {
+    id: i32,
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -32,6 +37,18 @@ pub(super) struct OptionRow {
     help: &'static str,
 }
 
+pub(super) async fn of_broker(cluster: &Cluster, BrokerId { id }: BrokerId) -> Outcome<Options> {
+    describe(cluster, ResourceType::Broker, Resource::Broker(id)).await
+}
+
+pub(super) async fn alter_broker(
+    cluster: &Cluster,
+    BrokerId { id }: BrokerId,
+    changes: OptionChanges,
+) -> Outcome<Done> {
+    alter(cluster, ResourceType::Broker, Resource::Broker(id), changes.options).await
+}
+
 /// Those that are set on the resource come first.
 pub(super) async fn describe(
     cluster: &Cluster,
@@ -50,7 +67,9 @@ pub(super) async fn describe(
     });
 
     let mut options = Vec::from_iter(rows);
-    options.cold_sort_by_key(|row| (!row.is_set, row.name.clone()));
+    options.cold_sort_by_key(|row| {
+        (!row.is_set, row.source == Source::Default.name(), row.name.clone())
+    });
     Ok(Options { options })
 }
 

@@ -61,16 +61,13 @@ impl Paging {
             keyed.cold_sort_by(|one, other| self.order(&one.0, &other.0));
             rows = keyed.into_iter().map(|(_, row)| row).collect();
         }
-        Ok(Page { warnings, ..self.cut(rows) })
-    }
 
-    pub fn cut<T>(&self, rows: Vec<T>) -> Page<T> {
         let total = rows.len();
         let pages = total.div_ceil(SIZE).max(1);
         let page = self.page.clamp(1, pages);
 
         let items = rows.into_iter().skip((page - 1) * SIZE).take(SIZE).collect();
-        Page { items, page, pages, total, warnings: Vec::new() }
+        Ok(Page { items, page, pages, total, warnings })
     }
 
     fn field(&self) -> &str {
@@ -109,13 +106,6 @@ fn compare(one: &Value, other: &Value) -> Ordering {
             one.len().cmp(&other.len())
         }
         _ => one.to_string().cmp(&other.to_string()),
-    }
-}
-
-impl<T> Page<T> {
-    pub fn to_json(&self, warnings: &[String], item: impl FnMut(&T) -> Value) -> Value {
-        let items: Vec<Value> = self.items.iter().map(item).collect();
-        json!({ "items": items, "page": self.page, "pages": self.pages, "total": self.total, "warnings": warnings })
     }
 }
 
