@@ -31,6 +31,7 @@ TOOLS = {
     "metadata-quorum": "MetadataQuorumCommand",
     "producer-perf-test": "ProducerPerformance",
     "reassign-partitions": "reassign.ReassignPartitionsCommand",
+    "storage": "kafka.tools.StorageTool",
     "streams-application-reset": "StreamsResetter",
     "share-groups": "consumer.group.ShareGroupCommand",
     "streams-groups": "streams.StreamsGroupCommand",
