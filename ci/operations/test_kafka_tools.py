@@ -3,6 +3,7 @@
 Both run against the same broker. A command that changes something runs twice, on names of the same length.
 """
 
+import json
 import re
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -10,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import kafka_jars
 import pytest
 from clusters import wait_until
-from commands import BINARY, ottla
+from commands import BINARY, ottla, rows
 from confluent_kafka import Consumer
 
 OPTIONS = {
@@ -50,6 +51,12 @@ def compare(target, tool, script):
         ours = run("rust", lambda name, *flags: [BINARY, f"kafka-{name}", *flags])
     assert [(one, other[1]) for one, other in zip(ours, theirs.result()) if one != other] == []
     assert sum(bool(lines) for _, (_, lines) in ours) > len(ours) / 3
+
+
+def both(tool, *flags, ignored="$^"):
+    """The exit code and the output of one call of our tool, and of Kafka's."""
+    calls = [ottla(None, f"kafka-{tool}", *flags, code=None), kafka_jars.tool(tool, *flags)]
+    return [f"{done.returncode}\n{re.sub(ignored, '', done.stdout)}" for done in calls]
 
 
 def test_kafka_topics(target):
@@ -140,3 +147,61 @@ def test_kafka_consumer_groups_with_a_member(target, protocol):
     """
     compare(target, "consumer-groups", script)
     member.close()
+
+
+def test_kafka_get_offsets(target):
+    ottla(target, "topic", "create", "offsets", "-p", 12)
+    ottla(target, "produce", "offsets", "-p", 2, stdin="a\nb\n")
+    script = """
+    --topic off.*
+    --topic offsets --partitions 1,2 --time 5
+    --topic-partitions offsets:1-3,offsets:11- --time -2
+    --topic absent
+    """
+    for flags in script.strip().splitlines():
+        ours, theirs = both("get-offsets", "--bootstrap-server", target.address, *flags.split())
+        assert ours == theirs
+
+
+def test_kafka_reassign_partitions(target, tmp_path):
+    ottla(target, "topic", "create", "moved", "-p", 2)
+    [disk] = rows(target, "cluster", "disks")
+    entries = [{"topic": "moved", "partition": index, "replicas": [1], "log_dirs": [path]} for index, path in enumerate(["any", disk["directory"]])]
+    (tmp_path / "plan").write_text(json.dumps({"version": 1, "partitions": entries}))
+    (tmp_path / "topics").write_text(json.dumps({"version": 1, "topics": [{"topic": "moved"}]}))
+    script = f"""
+    --generate --topics-to-move-json-file {tmp_path}/topics --broker-list 1
+    --execute --reassignment-json-file {tmp_path}/plan --throttle 1000 --replica-alter-log-dirs-throttle 2000
+    --list
+    --verify --reassignment-json-file {tmp_path}/plan
+    --cancel --reassignment-json-file {tmp_path}/plan --preserve-throttles
+    """
+    compare(target, "reassign-partitions", script)
+
+
+def test_kafka_metadata_quorum_and_kafka_broker_api_versions(target):
+    servers = ["--bootstrap-server", target.address]
+    for view in ("--status", "--replication"):
+        # Offsets and times advance between the two calls.
+        ours, theirs = both("metadata-quorum", *servers, "describe", view, ignored=r"\b\d\d+ *")
+        assert ours == theirs and "Leader" in ours
+
+    # What is usable depends on the client.
+    ours, theirs = both("broker-api-versions", *servers, ignored=r" \[usable: \d+\]|\w+(?=\(9[3-9]\))")
+    assert ours == theirs and "Produce(0)" in ours
+
+
+def test_kafka_storage(java, tmp_path):
+    config = tmp_path / "server.properties"
+    config.write_text(
+        "process.roles=controller\nnode.id=1\nlisteners=CONTROLLER://localhost:9093\ncontroller.listener.names=CONTROLLER\n"
+        f"controller.quorum.bootstrap.servers=localhost:9093\nlog.dirs={tmp_path}/data\n"
+    )
+    ours, theirs = both("storage", "info", "-c", config)
+    assert ours == theirs and "Found problem:" in ours
+
+    command = ["kafka-storage", "format", "--standalone", "-c", config, "-t", ottla(None, "kafka-storage", "random-uuid").stdout.strip()]
+    ottla(None, *command)
+    assert "already formatted" in ottla(None, *command, code=1).stderr
+    ours, theirs = both("storage", "info", "-c", config)
+    assert ours == theirs and "node.id=1" in ours
