@@ -3,8 +3,8 @@
 use clap::Args;
 use ottla::admin::cluster::{self, RegisteredBroker};
 use ottla::admin::disks::{LogDirs, used_bytes};
-use ottla::admin::quorum;
 use ottla::admin::reassignment::removal;
+use ottla::admin::{health, quorum};
 use serde::Serialize;
 
 use super::placement::Drain;
@@ -60,6 +60,9 @@ pub async fn disks(mut session: Session) -> Result<(), Failure> {
         cluster::describe(&session.admin).await.or_fail("the disks cannot be described")?.brokers;
     let active: Vec<i32> = cluster::active(&brokers).collect();
     let mut found = LogDirs::describe(&session.admin, &active, None).await;
+    let reports =
+        health::reports(&session.admin, &Vec::from_iter(found.dirs.keys().copied())).await;
+    let is_full = |broker: i32, directory: &str| matches!(reports.get(&broker), Some(Ok(Some(report))) if report.full_directories.contains(directory));
 
     let mut rows = Vec::new();
     for (&broker, dirs) in &found.dirs {
@@ -68,6 +71,7 @@ pub async fn disks(mut session: Session) -> Result<(), Failure> {
             directory: &dir.log_dir,
             state: match (error_of(dir.error_code), dir.is_cordoned) {
                 (Some(_), _) => "offline",
+                (None, _) if is_full(broker, dir.log_dir.as_str()) => "full",
                 (None, true) => "cordoned",
                 (None, false) => "online",
             },
