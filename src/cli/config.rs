@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
+use ottla::admin::options::effect::TopicChange;
 use ottla::admin::options::{self, Resource, Source};
 use ottla::config::broker::BROKER_OPTIONS;
 use ottla::config::group::GROUP_OPTIONS;
@@ -16,7 +17,7 @@ use serde::Serialize;
 use super::escape::quoted;
 use super::failure::Failure;
 use super::refusal::OrFail;
-use super::session::{Flags, Session};
+use super::session::{Caution, Flags, Session};
 
 mod offline;
 
@@ -64,6 +65,9 @@ enum Command {
         /// The options, by Kafka's names; times and sizes may have units, such as 7d or 1GiB
         #[arg(required = true, value_name = "KEY=VALUE")]
         assignments: Vec<String>,
+        /// Do not ask on a terminal before a change that may delete records
+        #[arg(short, long)]
+        yes: bool,
         /// Validate the request, and change nothing
         #[arg(long)]
         dry_run: bool,
@@ -88,6 +92,9 @@ enum Command {
         /// The options to remove
         #[arg(required = true, value_name = "KEY")]
         names: Vec<String>,
+        /// Do not ask on a terminal before a change that may delete records
+        #[arg(short, long)]
+        yes: bool,
         /// Validate the request, and change nothing
         #[arg(long)]
         dry_run: bool,
@@ -164,18 +171,18 @@ impl Arguments {
     }
 }
 
-pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failure> {
+pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> {
     match arguments.command {
         Command::Get { resource, names, all } => get(session, &resource.named(), &names, all).await,
         Command::Check(check) => check.run(session).await,
         Command::Explain { names } => offline::explain(session, &names),
-        Command::Set { resource, assignments, dry_run } => {
+        Command::Set { resource, assignments, yes, dry_run } => {
             let changes = Changes::parse(&assignments, &[])?;
-            alter(&mut session, &resource.named(), &changes, dry_run).await
+            change(session, &resource.named(), &changes, Caution { yes, dry_run }).await
         }
-        Command::Unset { resource, names, dry_run } => {
+        Command::Unset { resource, names, yes, dry_run } => {
             let changes = Changes::parse(&[], &names)?;
-            alter(&mut session, &resource.named(), &changes, dry_run).await
+            change(session, &resource.named(), &changes, Caution { yes, dry_run }).await
         }
     }
 }
@@ -226,6 +233,46 @@ async fn get(
             },
         }),
     }
+}
+
+async fn change(
+    mut session: Session,
+    resource: &Resource,
+    changes: &Changes,
+    caution: Caution,
+) -> Result<(), Failure> {
+    if let Resource::Topic(topic) = resource {
+        confirm(
+            &session,
+            &TopicChange { topic, options: &changes.0, adds_partitions: false },
+            caution,
+        )
+        .await?;
+    }
+    alter(&mut session, resource, changes, caution.dry_run).await
+}
+
+/// Asks only on a terminal: a script has named the change itself, and must keep working without `--yes`.
+pub async fn confirm(
+    session: &Session,
+    change: &TopicChange<'_>,
+    caution: Caution,
+) -> Result<(), Failure> {
+    if !session.is_interactive || caution.yes || caution.dry_run {
+        return Ok(());
+    }
+
+    let topic = change.topic;
+    let questions = match options::of_topics(&session.admin, &[topic], None).await {
+        Ok(current) => {
+            current.get(topic).map(|current| change.questions(current)).unwrap_or_default()
+        }
+        Err(ottla::admin::Error::Refused { .. }) => {
+            vec![format!("Change topic '{topic}', whose options cannot be read?")]
+        }
+        Err(error) => return Err(error).or_fail(&format!("topic '{topic}' not changed")),
+    };
+    session.confirm(&questions.join(" "), questions.is_empty())
 }
 
 pub async fn alter(

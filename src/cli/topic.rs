@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use ottla::admin::cluster::{self, Partition};
 use ottla::admin::health::Adding;
 use ottla::admin::options::Resource;
+use ottla::admin::options::effect::TopicChange;
 use ottla::client::offsets::LogRanges;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::create_partitions_request::{
@@ -24,7 +25,7 @@ use super::failure::Failure;
 use super::output;
 use super::pattern::Patterns;
 use super::refusal::{CHECK_FAILED, NOT_FOUND, OrFail, Tally, error_of, failed, refused};
-use super::session::{Flags, Session};
+use super::session::{Caution, Flags, Session};
 
 mod records;
 
@@ -159,6 +160,9 @@ struct Alter {
     /// Remove a topic option, so that the brokers' default applies
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
+    /// Do not ask on a terminal before a change that may delete records or move keys
+    #[arg(short, long)]
+    yes: bool,
     /// Validate the request, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -414,6 +418,15 @@ impl Alter {
             let line = "nothing to alter: use --partitions, --config or --unset";
             return Err(Failure::Usage(line.to_owned()));
         }
+
+        let change = TopicChange {
+            topic: &self.name,
+            options: &changes.0,
+            adds_partitions: self.partitions.is_some(),
+        };
+        config::confirm(&session, &change, Caution { yes: self.yes, dry_run: self.dry_run })
+            .await?;
+
         let mut tally = Tally::default();
         if let Some(count) = self.partitions {
             tally.add(self.grow(&mut session, count).await);

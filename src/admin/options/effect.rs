@@ -5,6 +5,16 @@ use std::collections::BTreeMap;
 use super::{Changes, TopicOption};
 use crate::types::cold::ColdCollect;
 
+/// The options that decide which records a topic keeps.
+const RETAINING: [&str; 6] = [
+    "cleanup.policy",
+    "retention.ms",
+    "retention.bytes",
+    "min.compaction.lag.ms",
+    "delete.retention.ms",
+    "remote.storage.enable",
+];
+
 pub struct TopicChange<'a> {
     pub topic: &'a str,
     pub options: &'a Changes,
@@ -12,7 +22,7 @@ pub struct TopicChange<'a> {
 }
 
 impl TopicChange<'_> {
-    /// One for each effect of the new values and partitions. `current` has the effective options of the topic.
+    /// One for each effect that cannot be undone. `current` has the effective options of the topic.
     pub fn questions(&self, current: &BTreeMap<String, TopicOption>) -> Vec<String> {
         let values = current.iter().map(|(key, option)| (key.as_str(), option.value.as_str()));
         let before = Settings(values.cold_collect());
@@ -27,6 +37,14 @@ impl TopicChange<'_> {
         let mut questions = Vec::new();
         if before.keeps_more_than(&after) {
             questions.push(format!("Let topic '{name}' delete records that it keeps now?"));
+        }
+        for key in RETAINING {
+            if self.options.get(key) == Some(&None)
+                && current.get(key).is_some_and(|option| option.is_set)
+            {
+                questions
+                    .push(format!("Let topic '{name}' delete records by the default of {key}?"));
+            }
         }
         if self.adds_partitions && after.is_compacted() {
             questions
