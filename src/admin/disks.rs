@@ -54,6 +54,26 @@ impl LogDirs {
         self.dirs.insert(node, dirs);
     }
 
+    /// Those topics on the disks, and of `more`, that the user may not describe. A list of all topics leaves them out
+    /// without a word, and a request by name is refused.
+    pub(super) async fn hidden_topics(
+        &self,
+        admin: &Admin,
+        visible: &[Partition],
+        more: &[&str],
+    ) -> Result<BTreeSet<String>, Error> {
+        let mut unlisted: BTreeSet<String> =
+            self.sizes.keys().map(|(topic, _)| topic.clone()).cold_collect();
+        unlisted.extend(more.iter().map(|&name| name.to_owned()));
+        for partition in visible {
+            unlisted.remove(&partition.topic);
+        }
+
+        let mut topics = cluster::metadata(admin, Some(&Vec::from_iter(unlisted))).await?.topics;
+        topics.retain(|topic| topic.error_code == ErrorCode::TopicAuthorizationFailed.code());
+        Ok(topics.into_iter().filter_map(|topic| Some(topic.name?.to_string())).cold_collect())
+    }
+
     /// The size of the largest replica.
     pub fn size(&self, id: &PartitionId) -> Option<u64> {
         self.sizes.get(id)?.values().copied().max()
@@ -65,22 +85,14 @@ impl LogDirs {
     }
 }
 
-/// Fails if `node` has replicas of topics that the user may not describe. Metadata leaves those out without a word.
+/// Fails if `node` has replicas of topics that the user may not describe.
 pub async fn check_sees_all(admin: &Admin, node: i32, visible: &[Partition]) -> Result<(), Error> {
     let mut dirs = LogDirs::describe(admin, &[node], None).await;
     if let Some(error) = dirs.errors.remove(&node) {
         return Err(error);
     }
 
-    let mut others: BTreeSet<String> =
-        dirs.sizes.into_keys().map(|(topic, _)| topic).cold_collect();
-    for partition in visible {
-        others.remove(&partition.topic);
-    }
-
-    // They may also have been created or deleted meanwhile.
-    let topics = cluster::metadata(admin, Some(&Vec::from_iter(others))).await?.topics;
-    if topics.iter().any(|topic| topic.error_code == ErrorCode::TopicAuthorizationFailed.code()) {
+    if !dirs.hidden_topics(admin, visible, &[]).await?.is_empty() {
         let line = format!(
             "broker {node} has topics that the user cannot see: this needs Describe on all topics"
         );

@@ -1,6 +1,7 @@
 //! A client for calls that run side by side. Each call borrows the connection to its broker, or opens one.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ pub(crate) struct SharedClient<E: Env> {
     clock: E::Clock,
     /// Has the addresses of the brokers, and the connections that no call uses.
     idle: Mutex<Client<E>>,
+    has_connected: AtomicBool,
 }
 
 impl<E: Env> SharedClient<E> {
@@ -26,7 +28,10 @@ impl<E: Env> SharedClient<E> {
             let newest = idle.options.versions_max.entry(api).or_insert(i16::MAX);
             *newest = (*newest).min(9);
         }
-        SharedClient { clock: client.env.clock().clone(), idle: Mutex::new(idle) }
+
+        let has_connected =
+            AtomicBool::new(!client.brokers.is_empty() || !client.connections.is_empty());
+        SharedClient { clock: client.env.clock().clone(), idle: Mutex::new(idle), has_connected }
     }
 
     pub fn clock(&self) -> &E::Clock {
@@ -38,8 +43,7 @@ impl<E: Env> SharedClient<E> {
     }
 
     pub fn knows_a_broker(&self) -> bool {
-        let idle = self.idle();
-        !idle.brokers.is_empty() || !idle.connections.is_empty()
+        self.has_connected.load(Ordering::Relaxed)
     }
 
     /// For one particular broker, `limit` includes the time to connect.
@@ -81,9 +85,16 @@ impl<E: Env> SharedClient<E> {
             connection.assume_served(ApiKey::Envelope, 0);
             client.put_back(node, connection);
         }
-        let response = client.call_any(node, request, limit).await?;
+        let response = client.call_any(node, request, limit).await;
 
         let mut idle = self.idle();
+        if let (Some(broker), Err(CallError::Unreachable { .. })) = (node, &response) {
+            // It may listen elsewhere now, so the next call asks for its address.
+            idle.brokers.remove(&broker);
+        }
+        let response = response?;
+
+        self.has_connected.store(true, Ordering::Relaxed);
         idle.connections.extend(client.connections);
         if node.is_none() {
             idle.any_peer = client.any_peer;

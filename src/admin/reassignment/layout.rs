@@ -68,7 +68,7 @@ impl Layout {
             }
         }
 
-        let hidden = hidden_topics(admin, &dirs, &partitions).await?;
+        let hidden = dirs.hidden_topics(admin, &partitions, &[ANY_TOPIC]).await?;
         Ok(Layout { survey, partitions, running, places: Places::of(&dirs), dirs, hidden })
     }
 
@@ -426,24 +426,6 @@ fn cordoned(node: i32) -> String {
     format!(
         "broker {node} is cordoned, and gets no replicas until `ottla config unset --broker {node} cordoned.log.dirs`"
     )
-}
-
-/// A list of all topics leaves them out without a word. A request by name is refused.
-async fn hidden_topics(
-    admin: &Admin,
-    dirs: &LogDirs,
-    partitions: &[Partition],
-) -> Result<BTreeSet<String>, Error> {
-    let mut unlisted = vec![ANY_TOPIC.to_owned()];
-    for (topic, index) in dirs.sizes.keys() {
-        if find(partitions, topic, *index).is_none() && unlisted.last() != Some(topic) {
-            unlisted.push(topic.clone());
-        }
-    }
-
-    let mut topics = cluster::metadata(admin, Some(&unlisted)).await?.topics;
-    topics.retain(|topic| topic.error_code == ErrorCode::TopicAuthorizationFailed.code());
-    Ok(topics.into_iter().filter_map(|topic| Some(topic.name?.to_string())).cold_collect())
 }
 
 /// `partitions` are in the order of topics and indexes.
