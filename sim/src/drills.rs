@@ -63,6 +63,7 @@ macro_rules! within {
 
 mod admin;
 mod backup;
+mod commands;
 mod controllers;
 mod directories;
 mod disk_errors;

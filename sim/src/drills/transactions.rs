@@ -134,7 +134,7 @@ impl Drills {
     }
 
     /// One record of a producer whose transactional id is the name of the topic.
-    fn produce_as(
+    pub(super) fn produce_as(
         &self,
         (id, epoch): (i64, i16),
         transactional: bool,

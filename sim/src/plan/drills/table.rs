@@ -113,6 +113,8 @@ macro_rules! drill_table {
             UnsyncedFollower [TwoSpares] unsynced_follower,
             SlowElection [ThreeControllers] slow_election,
             TwinVoter [ThreeControllers, StaticVoters] twin_voter,
+            InterruptedCommands [Groups, Transactions] interrupted_commands,
+            ReportedFullDisk [OneNode, OneDir] reported_full_disk,
             // New drills go above this line. These four delete all topics.
             InterruptedReassignments [ThreeBrokers, TwoSpares] interrupted_reassignments,
             OldVoter [ThreeControllers] old_voter,
