@@ -1,11 +1,14 @@
-"""One S3 server for the whole suite, and nodes whose background work is frequent."""
+"""One server of each cloud for the whole suite, and nodes whose background work is frequent."""
 
 import contextlib
+import os
 import tempfile
 import time
 import uuid
 
+import azure_server
 import brokers
+import google_server
 import pytest
 import s3_server
 from clusters import Cluster, ask, partitions, wait_until
@@ -40,6 +43,38 @@ def bucket(s3):
     return {URL: f"s3://bucket/{uuid.uuid4()}", **s3_server.options(s3.port)}
 
 
+@pytest.fixture(scope="package")
+def azurite():
+    with azure_server.started() as port:
+        yield port
+
+
+@pytest.fixture
+def azure(azurite):
+    return {URL: f"az://bucket/{uuid.uuid4()}", **azure_server.options(azurite)}
+
+
+@pytest.fixture
+def google():
+    with google_server.started() as server:
+        yield {URL: "gs://bucket/prefix", **google_server.options(server.server_port)}
+
+
+@pytest.fixture(autouse=True)
+def without_cloud_variables(monkeypatch):
+    for name in list(os.environ):
+        if name.startswith(("AWS_", "AZURE_", "GOOGLE_", "OTTLA_OBJECT_STORE_", "OTTLA_RESTORE_SOURCE_")):
+            monkeypatch.delenv(name)
+
+
+def on_loopback(options):
+    """Refuses options that would lead to a cloud's own endpoint, or to its metadata service."""
+    assert "role" not in options.values()
+    if not options.get(URL, "file:").startswith("file:"):
+        assert options["object.store.endpoint"].startswith(("http://127.0.0.1:", "https://127.0.0.1:"))
+    return options
+
+
 @pytest.fixture
 def folder(tmp_path):
     return {URL: f"file://{tmp_path}/store"}
@@ -55,7 +90,7 @@ def new():
     """Makes a node, or with `nodes` a cluster. It is not started."""
 
     def make(options, nodes=None):
-        home, options = tempfile.mkdtemp(prefix="store-"), FREQUENT | options
+        home, options = tempfile.mkdtemp(prefix="store-"), FREQUENT | on_loopback(options)
         made = Cluster(home, ["ottla"] * nodes, options=options) if nodes else brokers.Ottla(home, options)
         stack.callback(made.discard)
         stack.callback(lambda: [print(it, it.read_text()[-3000:]) for it in made.directory.rglob("log")])
@@ -94,7 +129,7 @@ def leader(cluster, topic):
 
 def source(store):
     """The flags of a command that reads this backup."""
-    return ["--from", store[URL], *flags("-D", {key: value for key, value in store.items() if key != URL})]
+    return ["--from", store[URL], *flags("-D", {key: value for key, value in on_loopback(store).items() if key != URL})]
 
 
 def next_point(store):

@@ -5,6 +5,7 @@ import http.server
 import threading
 import time
 
+import azure_server
 import pytest
 import s3_server
 from clusters import wait_until
@@ -37,7 +38,7 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
         self.wfile.write(response.read())
         connection.close()
 
-    do_GET = do_PUT = do_DELETE = forward
+    do_GET = do_PUT = do_POST = do_DELETE = forward
 
 
 @pytest.fixture
@@ -60,7 +61,11 @@ def offloaded(node, text):
     return node
 
 
-def test_an_upload_that_changes_on_its_way_is_sent_again(new, proxy):
+@pytest.mark.parametrize("cloud", ["s3", "azure"])
+def test_an_upload_that_changes_on_its_way_is_sent_again(new, proxy, request, cloud):
+    if cloud == "azure":
+        proxy.target_port = request.getfixturevalue("azurite")
+        proxy.options = request.getfixturevalue("azure") | azure_server.options(proxy.server_port)
     changed = []
 
     def change_once(method, path, body):

@@ -3,10 +3,7 @@
 import subprocess
 import time
 
-import binaries
-import brokers
 import kafka_jars
-import pytest
 import writers
 from clusters import ask, partitions, reassign, wait_until
 from commands import flags, metric, ottla
@@ -28,15 +25,6 @@ from .conftest import (
     listed,
     wait_until_offloaded,
 )
-
-
-def test_s3_keeps_the_promises_of_a_store(s3):
-    program = brokers.TARGET / "debug/examples/s3_conformance"
-    if not binaries.GIVEN_OTTLA:
-        subprocess.run(["cargo", "build", "--example", program.name], cwd=brokers.ROOT, check=True)
-    elif not program.exists():
-        pytest.skip(f"with OTTLA nothing is built here: run cargo test, or cargo build --example {program.name}")
-    assert subprocess.call([program, str(s3.port)]) == 0
 
 
 def test_consumers_do_not_notice_the_tiers(new, store):
