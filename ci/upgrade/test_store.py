@@ -2,7 +2,7 @@
 
 import brokers
 import pytest
-from clusters import Cluster
+from clusters import Cluster, wait_until
 from commands import flags, ottla, ottla_json
 from store.conftest import (
     BACKUP,
@@ -79,14 +79,24 @@ def test_tiers_and_backup_go_on_during_a_rolling_upgrade(keep, store, tmp_path, 
     ottla(cluster.start(), "cluster", "health", "--wait", "60s")
     ottla(cluster, "topic", "create", "t", "-r", 3, *flags("-c", TIERED))
 
+    points = []
     for step, upgraded in enumerate(order):
         cluster.nodes[upgraded].stop()
         cluster.nodes[upgraded].binary = TODAY
+        with (cluster.nodes[upgraded].directory / "server.properties").open("a") as properties:
+            properties.write("\nobject.store.merge.segments=2\n")
         ottla(cluster.start(), "cluster", "health", "--wait", "60s")
         ottla(cluster, "produce", "t", stdin=lines(step, step + 1))
         wait_until_offloaded(cluster.nodes[leader(cluster, "t")], "t")
 
-        next_point(store)
+        points.append(next_point(store)["point"])
         assert consumed(cluster, "t") == lines(0, step + 1)
-        for binary in (RELEASED, TODAY):
-            output(binary, "backup", "verify", *source(store))
+        if upgraded != order[-1]:
+            output(RELEASED, "backup", "verify", *source(store), "--point", points[0])
+
+    # The last upgrade lets the merges begin.
+    wait_until(lambda: len(list(tmp_path.glob("store/topics/*/0/0*"))) > len(order))
+    for point in points:
+        output(TODAY, "backup", "verify", *source(store), "--point", point)
+    next_point(store)
+    output(RELEASED, "backup", "verify", *source(store))
