@@ -335,3 +335,66 @@ def test_a_trim_frees_the_disk_while_the_store_is_away(new, folder, root, tmp_pa
         shutil.copytree(tmp_path / "away", root, dirs_exist_ok=True)
     offload(node, "c\n")
     assert consumed(node, "t") == "c\n"
+
+
+def test_a_leader_on_an_old_disk_is_restarted_until_it_has_the_epoch_of_the_store(new, folder, tmp_path):
+    node = with_tiers(new(folder | SWEEPS))
+    node.stop()
+    shutil.copytree(node.data, tmp_path / "snapshot")
+    node.start().stop()
+    offload(node.start(), "b\n")
+    wait_for_sweeps(node)
+    node.kill()
+
+    put_back(tmp_path / "snapshot", node.data)
+    wait_for_problem(node.start(), "--accept-older-cluster")
+    ottla(None, "backup", "repair", *source(folder), "--accept-older-cluster")
+    wait_for_problem(node, "which the partition has not reached")
+    node.stop()
+    node.start()
+    wait_until(lambda: consumed(node, "t") == "a\nb\n")
+
+
+def test_a_folder_that_is_put_back_under_a_new_manifest_needs_a_restart(new, folder, root, tmp_path):
+    node = with_tiers(new(folder | SWEEPS))
+    node.kill()
+    (root / "topics").rename(tmp_path / "away")
+    shutil.rmtree(root / "brokers")
+    node.start()
+    wait_until(lambda: list(root.glob("topics/*/0/manifest")))
+
+    [older] = tmp_path.glob("away/*/0")
+    for path in sorted(older.iterdir()):
+        path.rename(root / "topics" / path.relative_to(tmp_path / "away"))
+    wait_for_problem(node, "was put back after the leader had begun a new one")
+    node.stop()
+    assert consumed(node.start(), "t") == "a\n"
+
+
+def test_a_store_is_moved_and_its_old_points_are_deleted(new, folder, root, tmp_path):
+    node = with_tiers(new(folder | BACKUP))
+    next_point(folder)
+    kept = next_point(folder)
+    node.stop()
+    root.rename(tmp_path / "moved")
+    moved = {URL: f"file://{tmp_path}/moved"}
+    node.settings.update(moved)
+    assert consumed(node.start(), "t") == "a\n"
+
+    ottla(None, "backup", "delete", *source(moved), "--before", kept["time_ms"], "--yes")
+    assert rows(None, "backup", "list", "-n", 1000, *source(moved))[-1] == kept
+    ottla(node, "cluster", "health", "--wait", "60s")
+
+
+def test_a_lower_retention_frees_the_disk_while_the_store_is_away(new, folder, root, tmp_path):
+    node = with_tiers(new(folder))
+    root.rename(tmp_path / "away")
+    ottla(node, "produce", "t", stdin="unwanted\n")
+    ottla(node, "config", "set", "--topic", "t", "retention.bytes=0")
+    wait_until(lambda: not (node.data / f"t-0/{1:020}.log").exists())
+    node.kill()
+
+    put_back(tmp_path / "away", root)
+    node.start()
+    wait_until(lambda: "they count as expired" in node.log.read_text())
+    ottla(node, "cluster", "health", "--wait", "60s")

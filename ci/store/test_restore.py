@@ -145,3 +145,26 @@ def test_a_node_of_another_point_does_not_start_in_the_cluster(new, folder):
     del cluster.nodes[3]
     cluster.start()
     assert "restored from another point" in ottla(None, "serve", *config, code=65).stderr
+
+    shutil.rmtree(node.data)
+    ottla(None, "restore", *source(folder), *config, "--point", first["point"], "--cluster-id", "one-id")
+    cluster.nodes[3] = node
+    ottla(cluster.start(), "cluster", "health", "--wait", "60s")
+
+
+def test_a_complete_point_that_is_asked_for_after_a_failed_last_one_has_all_records(new, folder, tmp_path):
+    old = new(folder | BACKUP).start()
+    next_point(folder)
+    (tmp_path / "store").rename(tmp_path / "away")
+    ottla(old, "produce", "t", stdin="a\n")
+    old.stop()
+    assert "stopping without a last complete restore point" in old.log.read_text()
+
+    shutil.rmtree(tmp_path / "store", ignore_errors=True)
+    (tmp_path / "away").rename(tmp_path / "store")
+    ottla(old.start(), "cluster", "health", "--wait", "60s")
+    ottla(old, "backup", "now")
+    old.kill()
+    node = new({})
+    ottla(None, "restore", *source(folder), "--data-dir", node.data)
+    assert consumed(node.start(), "t") == "a\n"
