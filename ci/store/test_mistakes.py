@@ -360,8 +360,8 @@ def test_a_folder_that_is_put_back_under_a_new_manifest_needs_a_restart(new, fol
     node.kill()
     (root / "topics").rename(tmp_path / "away")
     shutil.rmtree(root / "brokers")
-    node.start()
-    wait_until(lambda: list(root.glob("topics/*/0/manifest")))
+    wait_for_problem(node.start(), "ends at offset 0")
+    ottla(node, "topic", "trim", "t:0", "--before", 1, "--yes")
 
     [older] = tmp_path.glob("away/*/0")
     for path in sorted(older.iterdir()):

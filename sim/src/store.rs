@@ -114,9 +114,9 @@ impl SimStore {
     }
 
     /// An operator's write, if the object is still `old`.
-    pub fn replace(&self, url: &str, old: &Bytes, new: Bytes) {
+    pub fn replace(&self, url: &str, old: Option<&Bytes>, new: Bytes) {
         let mut state = self.state();
-        if state.objects.get(url) == Some(old) {
+        if state.objects.get(url) == old {
             state.change(url, Some(new));
         }
     }

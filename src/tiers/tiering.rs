@@ -95,6 +95,8 @@ struct TieringState<E: Env> {
     /// Those that the metadata has had, until their objects are deleted.
     known_topics: BTreeSet<TopicId>,
     unknown_topics: Quarantine<TopicId>,
+    /// These have been tiered, with this store, since before this process began.
+    long_tiered: BTreeSet<TopicId>,
     /// The store may have objects of later metadata than this broker's mark shows.
     is_mark_due: bool,
     led: BTreeMap<TopicIdPartition, Arc<LedManifest<E>>>,
@@ -186,6 +188,7 @@ impl<E: Env> Tiering<E> {
                 catalog_damage: None,
                 known_topics: BTreeSet::new(),
                 unknown_topics: Quarantine::default(),
+                long_tiered: BTreeSet::new(),
                 is_mark_due: true,
                 thinned_end: 0,
                 led,
@@ -207,6 +210,11 @@ impl<E: Env> Tiering<E> {
 
     pub(crate) fn start(self: &Arc<Self>) {
         if self.bucket.is_some() {
+            let image = self.cluster.image();
+            let tiered =
+                image.topics.values().filter(|topic| image.has_remote_storage(&topic.name));
+            self.state().long_tiered = tiered.map(|topic| topic.id).cold_collect();
+
             self.storage.track_task(self.cluster.env.spawn("tiering", self.clone().run()));
             let this = self.clone();
             self.storage.track_task(self.cluster.env.spawn("sweep-store", async move {

@@ -59,11 +59,8 @@ impl<E: Env> LogWriter<'_, E> {
             .iter()
             .map(crate::storage::topic_configs::owned)
             .cold_collect();
-        let mut config = log_config(
-            &TopicConfig::resolve(&overrides, &self.start.layers).unwrap_or_default(),
-            i64::MAX,
-            0,
-        );
+        let options = TopicConfig::resolve(&overrides, &self.start.layers).unwrap_or_default();
+        let mut config = log_config(&options, i64::MAX, 0);
         let mut batches = self.reader.batches(stored, start);
         let mut next = batches.next().await?;
         // The log may begin in the middle of a batch.
@@ -96,7 +93,9 @@ impl<E: Env> LogWriter<'_, E> {
         }
         log.raise_start(start);
         checkpoint(&mut log, |log| log.begin_close(false)).await.map_err(disk_error(&path))?;
-        if let Some(own) = self.own.filter(|_| start > stored.cut.start) {
+        // Without a manifest the leader would miss the records below its start.
+        let needs_manifest = start > stored.cut.start || (options.is_tiered() && start > Offset(0));
+        if let Some(own) = self.own.filter(|_| needs_manifest) {
             self.write_manifest(own, stored, start).await?;
         }
         let (recovery_point, high_watermark, cleaned_end) =
@@ -123,8 +122,13 @@ impl<E: Env> LogWriter<'_, E> {
             let source = segment.source.as_deref().unwrap_or(self.reader.bucket.url());
             RemoteSegment { source: Some(source.to_owned()), ..segment.cut_at(end) }
         };
-        let segments = stored.segments.iter().filter(|it| it.start < end).map(foreign).collect();
         let start = stored.cut.start;
+        let segments = stored
+            .segments
+            .iter()
+            .filter(|segment| segment.start.max(start) < end)
+            .map(foreign)
+            .collect();
         // Segments may have been merged or repaired after the point.
         let serials = stored.segments.iter().map(|segment| segment.index.object.serial);
         let revision = serials.fold(self.reader.point.partitions[&stored.id].revisions.1, u64::max);

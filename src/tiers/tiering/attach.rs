@@ -121,6 +121,7 @@ impl<E: Env> Tiering<E> {
             }
         };
         if known.is_none() {
+            self.state().long_tiered.clear();
             self.cluster.current_image().await?;
         }
         match self.store_id() {

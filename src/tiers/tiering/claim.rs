@@ -86,7 +86,8 @@ impl<E: Env> Tiering<E> {
 
         let mut log = led.partition.local_log(led.epoch).await?;
         let may_be_gap = log.config.is_tiered() && !manifest.is_tiered && manifest.end < log.start;
-        if may_be_gap && self.is_outdated(claim, &manifest).await? {
+        let is_long_tiered = self.state().long_tiered.contains(&led.partition.topic_id);
+        if may_be_gap && (is_long_tiered || self.is_outdated(claim, &manifest).await?) {
             // It is from before the topic was tiered, or stands for a folder that is missing.
             Arc::make_mut(&mut manifest).is_tiered = true;
         }

@@ -33,6 +33,9 @@ impl<E: Env> Tiering<E> {
         loop {
             let image = self.cluster.image();
             self.state().known_topics.extend(image.topics.values().map(|topic| topic.id));
+            self.state().long_tiered.retain(|id| {
+                image.topic_by_id(*id).is_some_and(|topic| image.has_remote_storage(&topic.name))
+            });
             drop(image);
 
             if let Ok(bucket) = self.bucket() {

@@ -4,6 +4,7 @@ use ottla::remote::format::{Stored, manifest_key};
 use ottla::remote::manifest::Manifest;
 use ottla::types::{Offset, TopicIdPartition};
 
+use super::config_of;
 use crate::check::state::StateChecker;
 use crate::check::state::replication::id_of;
 use crate::plan::store::STORE_URL;
@@ -11,20 +12,20 @@ use crate::world::World;
 
 struct Gap {
     id: TopicIdPartition,
-    manifest: Manifest,
+    manifest: Option<Manifest>,
     local_start: Offset,
 }
 
 impl StateChecker {
-    /// The total retention deletes on the disks without the store. If the options or the clock no longer explain that to
+    /// During an outage, retention and DeleteRecords delete on the disks alone. If nothing explains that to
     /// the next leader, it waits for an operator, who trims the partition. The checkers judge that like any deletion.
     pub fn trim_gaps(&self, world: &World) {
         for Gap { id, manifest, local_start } in self.lasting_gaps() {
-            let mut trimmed = manifest.next();
+            let mut trimmed = manifest.clone().unwrap_or_default().next();
             trimmed.raise_start(local_start);
             world.store.replace(
                 &format!("{STORE_URL}/{}", manifest_key(id)),
-                &manifest.to_object(),
+                manifest.map(|manifest| manifest.to_object()).as_ref(),
                 trimmed.to_object(),
             );
         }
@@ -55,13 +56,12 @@ impl StateChecker {
             let leads = image
                 .partition(id.0, id.1)
                 .is_some_and(|partition| partition.leader == Some(id_of(log.node)));
-            let manifest = stored
-                .manifests
-                .get(&id)
-                .filter(|manifest| leads && manifest.is_tiered && manifest.end < local_start);
-            if let Some(manifest) = manifest.cloned() {
-                stored.gaps.insert(id, manifest.revision);
-                if earlier.get(&id) == Some(&manifest.revision) {
+            let manifest = stored.manifests.get(&id).cloned();
+            let Manifest { end, revision, .. } = manifest.clone().unwrap_or_default();
+            let is_tiered = config_of(image, id.0).is_some_and(|config| config.is_tiered());
+            if leads && is_tiered && end < local_start {
+                stored.gaps.insert(id, revision);
+                if earlier.get(&id) == Some(&revision) {
                     lasting.push(Gap { id, manifest, local_start });
                 }
             }
