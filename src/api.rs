@@ -460,7 +460,9 @@ impl<E: Env> RequestContext<E> {
         partition: &PartitionRegistration,
     ) -> Result<NodeId, ErrorCode> {
         let leader = partition.serving_leader().and_then(|leader| image.broker(leader));
-        match leader.filter(|leader| !leader.fenced) {
+        match leader
+            .filter(|leader| !leader.fenced && !self.broker.storage().is_in_doubt(partition))
+        {
             None => Err(ErrorCode::LeaderNotAvailable),
             Some(leader) if leader.endpoint(&self.client.listener.name).is_none() => {
                 Err(ErrorCode::ListenerNotFound)

@@ -117,6 +117,8 @@ pub struct Broker<E: Env> {
     wait_recorded: Notify,
     /// Its controlled shutdown has begun. A heartbeat that did not say so would unfence it again.
     wants_shut_down: AtomicBool,
+    /// When it last found that it reaches no other node.
+    isolated_at: NodeMutex<Instant>,
     /// It is about to stop, so an impaired follower is better than none.
     needs_successors: AtomicBool,
     /// The addresses of the process that has taken over the id of this broker, if one has.
@@ -217,8 +219,7 @@ impl<E: Env> Broker<E> {
 
     /// Whether this broker cannot follow the metadata, and must assume that leaders have changed meanwhile.
     pub(crate) fn has_outdated_image(&self) -> bool {
-        self.storage.is_isolated.load(Ordering::Relaxed)
-            || self.storage.ended_epochs.outdates(&self.image())
+        self.is_newly_isolated() || self.storage.ended_epochs.outdates(&self.image())
     }
 
     pub fn recently_fenced(&self) -> MutexGuard<'_, RecentlyFenced> {

@@ -18,7 +18,7 @@ use crate::directory::startup::LogDirectories;
 use crate::env::Env;
 use crate::metadata::handle::MetadataHandle;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
+use crate::metadata::topic::{PartitionRegistration, Topic};
 use crate::partition::Partition;
 use crate::partition::cut::CutGate;
 use crate::partition::isr_changes::IsrChanges;
@@ -150,12 +150,16 @@ impl<E: Env> Storage<E> {
         })
     }
 
+    /// Whether another replica may lead by now, and this broker cannot find out.
+    pub fn is_in_doubt(&self, partition: &PartitionRegistration) -> bool {
+        self.is_isolated.load(Ordering::Relaxed) && partition.has_successor()
+    }
+
     /// Finds the partition, if this broker serves it. `topic` is of the published image.
     pub fn partition(&self, topic: &Topic, index: i32) -> Result<Arc<Partition<E>>, NotHosted> {
         let registered = topic.partition(index).ok_or(NotHosted::UnknownPartition)?;
         let id = (topic.id, index);
-        let is_in_doubt = self.is_isolated.load(Ordering::Relaxed) && registered.has_successor();
-        if is_in_doubt || self.ended_epochs.contains(id, registered.leader_epoch) {
+        if self.is_in_doubt(registered) || self.ended_epochs.contains(id, registered.leader_epoch) {
             return Err(NotHosted::Elsewhere);
         }
         match self.partitions.get(id) {

@@ -8,15 +8,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::broker::Broker;
+use crate::client::pool::Peer;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::net::Net;
-use crate::metadata::image::MetadataImage;
 use crate::peers::contacts::silence_timeout;
-use crate::types::NodeId;
+
+const PROBED_BROKERS_MAX: usize = 32;
+/// For so long it serves no Metadata, so that clients turn to other brokers. Those that stay have found none.
+const REDIRECTS_FOR: Duration = Duration::from_secs(10);
+
+impl<E: Env> Broker<E> {
+    pub(super) fn is_newly_isolated(&self) -> bool {
+        self.storage.is_isolated.load(Ordering::Relaxed)
+            && self.env().clock().now().since(*self.isolated_at.lock()) < REDIRECTS_FOR
+    }
+}
 
 pub(super) struct IsolationCheck<E: Env> {
     broker: Arc<Broker<E>>,
@@ -30,7 +41,7 @@ impl<E: Env> IsolationCheck<E> {
 
     /// To be called again and again while the broker cannot follow the metadata.
     pub fn on_metadata_overdue(self: &Arc<Self>) {
-        if self.hears_peer() || !could_be_deposed(&self.broker.image(), self.broker.node()) {
+        if self.hears_peer() || !could_be_deposed(&self.broker) {
             return self.on_contact();
         }
         if self.is_probing.swap(true, Ordering::Relaxed) {
@@ -60,6 +71,7 @@ impl<E: Env> IsolationCheck<E> {
                 "this broker reaches no other node, and stops serving the partitions that others \
                 may lead now: check its network"
             );
+            *self.broker.isolated_at.lock() = self.broker.env().clock().now();
             self.broker.open_connections.close_all();
         }
     }
@@ -73,23 +85,31 @@ impl<E: Env> IsolationCheck<E> {
         self.broker.cluster.contacts().has_heard_any(self.patience(), now)
     }
 
-    /// Tries two of them, because the machine of one may be down.
-    async fn are_peers_unreachable(&self) -> bool {
+    async fn are_peers_unreachable(self: &Arc<Self>) -> bool {
         let image = self.broker.image();
-        let peers: Vec<NodeId> = image
-            .brokers
-            .values()
-            .filter(|peer| peer.id != self.broker.node() && !peer.fenced)
-            .map(|peer| peer.id)
-            .collect();
-        let (Some(&first), Some(&last)) = (peers.first(), peers.last()) else { return false };
+        let others = image.brokers.keys().filter(|id| **id != self.broker.node());
+        let mut peers = self.broker.quorum().other_voters();
+        peers.extend(
+            others.filter_map(|id| self.broker.cluster.address_of(*id)).take(PROBED_BROKERS_MAX),
+        );
 
-        tokio::join!(biased; self.is_unreachable(first), self.is_unreachable(last)) == (true, true)
+        let (on_reached, mut reached) = mpsc::channel(1);
+        for peer in peers {
+            let check = self.clone();
+            let on_reached = on_reached.clone();
+            self.broker.env().spawn("check-isolation", async move {
+                if !check.is_unreachable(peer).await {
+                    let _ = on_reached.try_send(());
+                }
+            });
+        }
+        drop(on_reached);
+
+        reached.recv().await.is_none()
     }
 
-    async fn is_unreachable(&self, peer: NodeId) -> bool {
+    async fn is_unreachable(&self, peer: Peer) -> bool {
         let env = self.broker.env();
-        let Some(peer) = self.broker.cluster.address_of(peer) else { return false };
         let (host, port) = peer.address;
 
         let has_no_route = async {
@@ -112,14 +132,24 @@ fn is_lost(error: &io::Error) -> bool {
     )
 }
 
-/// In a cluster of two nodes, the death of one machine must not stop the other.
-fn could_be_deposed(image: &MetadataImage, node: NodeId) -> bool {
-    let pure_controllers = image.controllers.keys().filter(|id| image.broker(**id).is_none());
-    let leads_replicated = image.topics.values().any(|topic| {
-        topic
-            .partitions
-            .iter()
-            .any(|(_, known)| known.leader == Some(node) && known.has_successor())
-    });
-    image.brokers.len() + pure_controllers.count() > 2 && leads_replicated
+fn could_be_deposed<E: Env>(broker: &Broker<E>) -> bool {
+    let image = broker.image();
+    let node = broker.node();
+
+    let others_can_elect = match broker.quorum().other_voters().as_slice() {
+        [] => false,
+        // In a cluster of two nodes, the death of one machine must not stop the other.
+        [only] => {
+            !image.controllers.contains_key(&node)
+                && image.brokers.keys().any(|id| *id != node && *id != only.id)
+        }
+        _ => true,
+    };
+    others_can_elect
+        && image.topics.values().any(|topic| {
+            topic
+                .partitions
+                .iter()
+                .any(|(_, known)| known.leader == Some(node) && known.has_successor())
+        })
 }

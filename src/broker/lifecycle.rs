@@ -143,6 +143,7 @@ impl<E: Env> Broker<E> {
                 leadership_gained: tokio::sync::watch::Sender::default(),
                 health_changed: Notify::new(),
                 wait_recorded: Notify::new(),
+                isolated_at: NodeMutex::default(),
                 wants_shut_down: AtomicBool::new(false),
                 needs_successors: AtomicBool::new(false),
                 replaced_at: tokio::sync::watch::Sender::default(),
