@@ -90,7 +90,7 @@ def test_an_open_transaction_is_listed_and_aborted_by_its_id(either):
     ottla(either, "txn", "find-hanging", topic, "--older-than", "0s")
     assert "does not hang" in ottla(either, "txn", "abort", "--hanging", f"{topic}:0", "--offset", 0, "--yes", code=4).stderr
     ottla(either, "txn", "abort", id, code=2)
-    ottla(either, "txn", "abort", id, "--yes")
+    assert ottla_json(either, "txn", "abort", id, "--yes")["state"] in ("CompleteAbort", "Empty")
     assert ottla(either, "consume", topic, "-c", 1).stdout == "behind it\n"
     with pytest.raises(KafkaException):
         producer.commit_transaction(60)

@@ -1,4 +1,4 @@
-"""A transaction that its operator cannot see is not taken for a hanging one."""
+"""What its operator cannot see is not taken for absent: a running transaction, or a topic."""
 
 import pytest
 from confluent_kafka import Producer
@@ -37,4 +37,16 @@ def test_a_hidden_transaction_is_not_torn(one, hidden_by):
 
     producer.commit_transaction(60)
     assert ottla("consume", topic, "--count", 2, *admin).stdout == "half\nhalf\n"
+    one.remove_acls(user)
+
+
+def test_no_check_passes_in_silence_over_hidden_topics(one):
+    user = unique("operator")
+    one.add_user(user, "secret")
+    one.create_topics(unique("hidden"))
+    one.allow(acl(user, DESCRIBE, CLUSTER))
+
+    operator = ["-b", one.at("BOTH"), "--command-config", one.java_properties("SCRAM-SHA-512", f"{SCRAM} username={user} password=secret")]
+    assert "Describe on all topics" in ottla("cluster", "can-stop", 1, "--ignore-unreplicated", *operator, code=6).stderr
+    assert "some topics are not checked" in ottla("cluster", "health", *operator).stdout
     one.remove_acls(user)
