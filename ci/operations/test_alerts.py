@@ -227,6 +227,8 @@ def test_a_transaction_hangs(node, watch):
     data = [{"name": "orders", "partition_data": [{"index": 0, "records": records}]}]
     ask(node, "Produce", 9, {"transactional_id": "lost", "acks": -1, "timeout_ms": 9000, "topic_data": data})
     alerts.fire("TransactionBlocked")
+    ottla(node, "cluster", "health", code=10)
+    assert "transaction_blocked" in ottla(node, "cluster", "health", "--wait").stdout
 
     ottla(node, "txn", "abort", "--hanging", "orders:0", "--offset", 0, "--yes")
     alerts.are_silent("TransactionBlocked")

@@ -84,6 +84,19 @@ impl Kind {
         serde_json::json!(self).as_str().expect("a kind is one word").to_owned()
     }
 
+    /// Whether the next node of a rolling restart must wait for its end. A restart makes the others no worse, and
+    /// is the remedy for some.
+    pub fn holds_up_restarts(self) -> bool {
+        !matches!(
+            self,
+            Kind::BackupOptions
+                | Kind::StoreDamaged
+                | Kind::TransactionBlocked
+                | Kind::CompactionFailing
+                | Kind::CertificateExpiring
+        )
+    }
+
     fn remedy(self) -> &'static str {
         match self {
             Kind::Quorum => {

@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args, Clone, Debug)]
 pub struct Wait {
-    /// Repeat the check until it passes: without a limit, or for this long
+    /// Repeat the check until a rolling restart may go on: without a limit, or for this long
     #[arg(short, long, value_name = "DURATION", value_parser = duration)]
     #[arg(num_args = 0..=1, require_equals = true)]
     wait: Option<Option<Duration>>,
@@ -86,7 +86,7 @@ async fn check(
     let health = loop {
         let found = examine(&session.admin, stop).await.or_fail("the cluster cannot be checked");
         let reason = match &found {
-            Ok(health) => health.troubles.first().map(|trouble| trouble.detail.clone()),
+            Ok(health) => obstacle(health).map(|trouble| trouble.detail.clone()),
             Err(failure) => (failure.code() == NO_ANSWER).then(|| failure.to_string()),
         };
         let waits = wait.wait.is_some_and(|limit| limit.is_none_or(|it| began.elapsed() < it));
@@ -101,7 +101,17 @@ async fn check(
         return print(&mut session.output, &passed, &health);
     }
     print(&mut session.output, &not_passed, &health)?;
+    if wait.wait.is_some() && obstacle(&health).is_none() {
+        return session
+            .output
+            .text("\nnone of this holds up a rolling restart, so --wait ends with success");
+    }
     Err(Failure::Request { code: CHECK_FAILED, line: format!("the check failed: {not_passed}") })
+}
+
+/// What `--wait` waits for.
+fn obstacle(health: &Health) -> Option<&Trouble> {
+    health.troubles.iter().find(|trouble| trouble.kind.holds_up_restarts())
 }
 
 async fn examine(admin: &Admin, stop: Option<Stop>) -> Result<Health, admin::Error> {
