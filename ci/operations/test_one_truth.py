@@ -116,6 +116,7 @@ def test_a_terminal_is_asked_before_an_option_deletes_records(broker):
     assert is_done_despite_no("config", "set", "--topic", topic, "retention.ms=-1")
     assert not is_done_despite_no("config", "set", "--topic", topic, "retention.ms=7")
     assert not is_done_despite_no("config", "unset", "--topic", topic, "retention.ms")
+    assert not is_done_despite_no("config", "set", "--all-brokers", "log.retention.ms=6d")
     assert not is_done_despite_no("topic", "alter", topic, "-c", "cleanup.policy=compact")
     assert [(row["name"], row["value"]) for row in rows(broker, "config", "get", "--topic", topic)] == [("retention.ms", "-1")]
     assert is_done_despite_no("config", "set", "--topic", topic, "retention.ms=7", "--yes")

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use ottla::admin::options::effect::TopicChange;
+use ottla::admin::options::effect::{TopicChange, questions_about_defaults};
 use ottla::admin::options::{self, Resource, Source};
 use ottla::config::broker::BROKER_OPTIONS;
 use ottla::config::group::GROUP_OPTIONS;
@@ -248,6 +248,9 @@ async fn change(
             caution,
         )
         .await?;
+    } else if session.is_interactive && !caution.dry_run {
+        let questions = questions_about_defaults(&changes.0);
+        session.confirm(&questions.join(" "), caution.yes || questions.is_empty())?;
     }
     alter(&mut session, resource, changes, caution.dry_run).await
 }

@@ -54,6 +54,24 @@ impl TopicChange<'_> {
     }
 }
 
+/// For a change of the options of brokers. Each topic that inherits a default may have another effect.
+pub fn questions_about_defaults(changes: &Changes) -> Vec<String> {
+    let may_delete = |key: &str, value: Option<&str>| match key {
+        "log.cleanup.policy"
+        | "log.cleaner.min.compaction.lag.ms"
+        | "log.cleaner.delete.retention.ms" => true,
+        "log.retention.ms" | "log.retention.bytes" => value != Some("-1"),
+        _ => false,
+    };
+
+    let risky = changes.iter().filter(|(key, value)| may_delete(key, value.as_deref()));
+    risky
+        .map(|(key, _)| {
+            format!("Change {key}, which may delete records of all topics that inherit it?")
+        })
+        .collect()
+}
+
 /// The effective options of a topic.
 struct Settings<'a>(BTreeMap<&'a str, &'a str>);
 
