@@ -1,6 +1,7 @@
 //! Finds the coordinator of a group or a transaction, and lists what all coordinators have.
 
 use super::{Admin, Error, Responses, check, cluster, only};
+use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
 use crate::protocol::wire::{Request, Text};
 
@@ -108,7 +109,13 @@ impl Coordinators {
 
     /// Says which coordinators no broker runs.
     async fn offline(self, admin: &Admin) -> Result<Option<String>, Error> {
-        let partitions = cluster::partitions(admin, Some(&[self.topic().to_owned()])).await?;
+        let topics = cluster::metadata(admin, Some(&[self.topic().to_owned()])).await?.topics;
+        if topics.iter().any(|topic| topic.error_code == ErrorCode::TopicAuthorizationFailed.code())
+        {
+            return Ok(Some("a broker is down, so the list may be incomplete".to_owned()));
+        }
+
+        let partitions = cluster::of_topics(&topics);
         let offline = partitions.iter().find(|partition| partition.leader.is_none());
         Ok(offline.map(|partition| {
             format!("{} has no leader, so what it coordinates is not listed", partition.name())

@@ -148,12 +148,22 @@ async fn read_many(admin: &Admin, coordinator: i32, kind: Kind, names: Vec<Text>
     }
 
     // The groups of a batch that failed may have moved, or changed their type. Each gets its own error.
+    let mut has_timed_out = false;
     for name in names {
-        if !lags.contains_key(name.as_str()) {
-            match read_one(admin, &name).await {
-                Err(error) if error.is(ErrorCode::GroupIdNotFound) => {}
-                read => _ = lags.insert(name.to_string(), read),
-            }
+        if lags.contains_key(name.as_str()) {
+            continue;
+        }
+
+        // A coordinator that is away must not cost a whole timeout for each of its groups.
+        let began = admin.now();
+        let read = match has_timed_out {
+            true => Err(Error::refused(ErrorCode::CoordinatorNotAvailable)),
+            false => read_one(admin, &name).await,
+        };
+        has_timed_out |= read.is_err() && admin.now().since(began) >= admin.limits.read;
+
+        if !read.as_ref().is_err_and(|error| error.is(ErrorCode::GroupIdNotFound)) {
+            lags.insert(name.to_string(), read);
         }
     }
     lags
