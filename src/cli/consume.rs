@@ -156,11 +156,17 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
     if let Some(group) = arguments.group.as_ref().filter(|_| arguments.share) {
         return share::run(session, &arguments, group).await;
     }
+
+    let mut filter = arguments.filter.as_deref().map(Filter::new);
+    if arguments.group.is_some() && filter.as_ref().is_some_and(|filter| filter.is_bare_text) {
+        let line = "--where is no expression, and the group would commit all that it skips. To search for a text, quote it: --where '\"Smith\"'";
+        return Err(Failure::Usage(line.to_owned()));
+    }
+
     let Session { client, mut output, .. } = session;
     let mut source = arguments.open(client).await?;
     let mut stop = StopSignals::listen()
         .map_err(|error| Failure::Other(format!("signals cannot be caught: {error}")))?;
-    let mut filter = arguments.filter.as_deref().map(Filter::new);
     let mut remaining = arguments.count.unwrap_or(u64::MAX);
     let done = loop {
         if remaining == 0 || source.is_at_end() {

@@ -28,7 +28,10 @@ pub fn checked(text: &str) -> Result<String, String> {
 
 pub struct Filter {
     query: Query,
+    /// Words without quotes, which may be a mistyped expression.
+    pub is_bare_text: bool,
     read: usize,
+    has_matched: bool,
     not_json: usize,
     /// Skipped for any other reason.
     without_result: usize,
@@ -39,7 +42,17 @@ impl Filter {
     /// `text` has passed [`checked`].
     pub fn new(text: &str) -> Filter {
         let query = Query::compile(Some(text), None, *START_MS).expect("it was checked");
-        Filter { query, read: 0, not_json: 0, without_result: 0, has_warned_of_types: false }
+        let is_bare_text =
+            query.is_text_search() && !text.trim().trim_start_matches('b').starts_with(['"', '\'']);
+        Filter {
+            query,
+            is_bare_text,
+            has_matched: false,
+            read: 0,
+            not_json: 0,
+            without_result: 0,
+            has_warned_of_types: false,
+        }
     }
 
     pub fn apply(&mut self, records: &mut Vec<ConsumedRecord>) -> Result<(), TooCostly> {
@@ -58,6 +71,7 @@ impl Filter {
             }
         }
 
+        self.has_matched |= !records.is_empty();
         if !self.has_warned_of_types
             && let Some(line) = self.query.type_mismatch()
         {
@@ -69,6 +83,11 @@ impl Filter {
 
     /// Says how many records were skipped, if the warnings so far have not named them all.
     pub fn finish(self) {
+        if self.is_bare_text && self.read > 0 && !self.has_matched {
+            output::warn(
+                "--where was taken as plain text, and no record contains it. An expression is like value.total > 100",
+            );
+        }
         if self.not_json.max(self.without_result) > 1 {
             let skipped = self.not_json + self.without_result;
             let read = plural(self.read, "record");
