@@ -488,8 +488,9 @@ components:
               counts: { type: array, items: { type: object, required: [value, count], properties: { value: *string, count: *integer } } }
               totals:
                 type: object
-                required: [read, read_bytes, matched, skipped, not_json, skip_reason, type_mismatch]
-                properties: { read: *integer, read_bytes: *integer, matched: *integer, skipped: *integer, not_json: *integer, skip_reason: *maybeString, type_mismatch: *maybeString }
+                required: [read, read_bytes, matched, skipped, not_json, skip_reason, type_mismatch, has_met_types]
+                description: A type mismatch holds for the whole search unless some step has met the types.
+                properties: { read: *integer, read_bytes: *integer, matched: *integer, skipped: *integer, not_json: *integer, skip_reason: *maybeString, type_mismatch: *maybeString, has_met_types: *boolean }
               advanced: *integer
               remaining: *integer
               passed_over: { type: integer, description: The offsets that skip_ahead has left out. }

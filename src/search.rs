@@ -137,6 +137,11 @@ impl Query {
         self.words.is_some()
     }
 
+    /// Whether each comparison has had two sides of one type in some record.
+    pub(crate) fn has_met_types(&self) -> bool {
+        self.met.values().all(|met| met.has_same_class())
+    }
+
     /// Describes a comparison whose two sides have had different types in all records so far.
     pub fn type_mismatch(&self) -> Option<String> {
         self.met

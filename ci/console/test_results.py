@@ -33,6 +33,9 @@ def test_the_pages_of_a_skewed_topic_go_back_without_a_gap(cluster, api, express
     assert (older, read) == (None, 900)
     assert len(api.get("export", topic=topic, filter=expression, format="jsonl").splitlines()) == len(range(0, 900, every))
 
+    newest = api.get("export", topic=topic, filter=expression, format="jsonl", limit=560 // every).splitlines()
+    assert [json.loads(json.loads(line)["value"])["id"] for line in newest] == list(range(0, 900, every))[-560 // every :]
+
 
 def test_the_newest_records_are_found_before_aborted_ones_and_those_are_marked(cluster, api):
     topic = new_topic(cluster, "-p", 3)
@@ -72,6 +75,8 @@ def test_a_filter_that_judges_no_record_gives_no_empty_file(cluster, api):
         said = commands.ottla(cluster, "consume", topic, "-e", "--where", expression).stderr
         assert reason in said and "is no JSON" in said
     assert api.get("export", topic=topic, filter="value.id == '8'", format="jsonl") == b""
+    assert "taken as plain text" in commands.ottla(cluster, "consume", topic, "-e", "--where", "vaule.paid").stderr
+    assert "would commit" in commands.ottla(cluster, "consume", topic, "-e", "-g", "export", "--where", "vaule.paid", code=2).stderr
 
 
 def test_a_tail_that_is_behind_skips_to_the_newest_and_counts_the_rest(cluster, api):

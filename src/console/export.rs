@@ -137,6 +137,7 @@ impl Export {
 
     /// The first step is done.
     async fn send(&mut self, mut output: Output<'_>, backend: &dyn Backend) {
+        let announced = self.search.notes.len();
         loop {
             for found in std::mem::take(&mut self.search.records) {
                 output.write(self.format.record(&self.search.selection.topic, &found)).await;
@@ -145,8 +146,10 @@ impl Export {
             if self.is_done() {
                 break;
             }
-            if let Err(problem) = self.step(backend).await {
-                let _ = output.chunks.send(Err(io::Error::other(problem.line))).await;
+
+            let failure = self.step(backend).await.err().map(|problem| problem.line);
+            if let Some(line) = failure.or_else(|| self.search.notes.get(announced).cloned()) {
+                let _ = output.chunks.send(Err(io::Error::other(line))).await;
                 return;
             }
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use self::cursor::Cursor;
+use self::cursor::{Cursor, Then};
 use super::cluster::{Cluster, Leaders, leaders_of};
 use super::problem::{Outcome, Problem};
 use super::records::Record;
@@ -91,6 +91,8 @@ pub(super) struct Totals {
     not_json: u64,
     pub skip_reason: Option<String>,
     pub type_mismatch: Option<String>,
+    /// Then a mismatch in another step is only that of some records.
+    has_met_types: bool,
 }
 
 /// In offsets.
@@ -147,7 +149,7 @@ pub(super) async fn serve(
     let mut search = Search::new(cluster, selection).await?;
     match cursor {
         Some(cursor) => search.resume(cursor, limit).await,
-        None => search.find_ranges(Some(limit)).await?,
+        None => search.find_ranges(Some(limit), Then::OfferOlder).await?,
     }
     search.replace_done_ranges();
 
@@ -167,7 +169,7 @@ impl Search {
         let limit = selection.limit;
         let mut search = Search::new(cluster, selection).await?;
 
-        search.find_ranges(limit).await?;
+        search.find_ranges(limit, Then::ReadInOrder(BTreeMap::new())).await?;
         search.replace_done_ranges();
         Ok(search)
     }

@@ -87,8 +87,12 @@ pub(super) fn mismatch(subject: &str, [lhs, rhs]: [Class; 2]) -> String {
 }
 
 impl Met {
+    pub fn has_same_class(&self) -> bool {
+        self.has_same_class.load(Ordering::Relaxed)
+    }
+
     pub fn only_mismatch(&self) -> Option<[Class; 2]> {
-        self.other_classes.get().copied().filter(|_| !self.has_same_class.load(Ordering::Relaxed))
+        self.other_classes.get().copied().filter(|_| !self.has_same_class())
     }
 
     pub fn compare(

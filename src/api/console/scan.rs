@@ -91,6 +91,7 @@ pub(crate) struct Details {
     /// A part of the skipped records.
     pub not_json: u64,
     pub type_mismatch: Option<String>,
+    pub has_met_types: bool,
     /// Of the records that a page shows.
     pub uncommitted: Uncommitted,
 }
@@ -285,6 +286,7 @@ fn scan(
         }
     }
     scan.details.type_mismatch = scan.query.type_mismatch();
+    scan.details.has_met_types = scan.query.has_met_types();
     (scan.out, scan.details)
 }
 

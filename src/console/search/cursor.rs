@@ -1,5 +1,7 @@
 //! The state of a search, which the client keeps. Pure.
 
+use std::collections::BTreeMap;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::Error;
@@ -33,9 +35,28 @@ pub(super) struct Backward {
 #[derive(Deserialize, Serialize)]
 pub(super) enum Then {
     OfferOlder,
+    /// For a file: the places of the whole page are gathered first, so that it has each partition in order.
+    ReadInOrder(BTreeMap<i32, Range>),
     Follow(Vec<Range>),
     /// A live tail that is behind passes over the older records.
     JumpTo(Vec<Range>),
+}
+
+impl Backward {
+    /// Empty when `then` is due.
+    pub fn next_ranges(&mut self) -> Vec<Range> {
+        loop {
+            let ranges = self.newest.next_ranges();
+            let Then::ReadInOrder(page) = &mut self.then else { return ranges };
+            if self.newest.pass != Pass::Deliver || ranges.is_empty() {
+                return ranges;
+            }
+
+            for range in ranges {
+                page.entry(range.partition).or_insert(range).offset = range.offset;
+            }
+        }
+    }
 }
 
 impl Cursor {

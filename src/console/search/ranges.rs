@@ -17,7 +17,7 @@ use crate::types::cold::ColdCollect;
 
 impl Search {
     /// Without a position it reads the newest `page` matches, or else all.
-    pub(super) async fn find_ranges(&mut self, page: Option<usize>) -> Outcome<()> {
+    pub(super) async fn find_ranges(&mut self, page: Option<usize>, then: Then) -> Outcome<()> {
         let from = self.selection.from.as_deref().map(position).transpose()?;
         let page = page.filter(|_| from.is_none() && self.selection.count_by.is_none());
         let follows = self.selection.follow;
@@ -40,7 +40,7 @@ impl Search {
         self.note_held_back(&written, &ranges);
 
         if let Some(wanted) = page {
-            let then = if follows { Then::Follow(from_ends(&ranges)) } else { Then::OfferOlder };
+            let then = if follows { Then::Follow(from_ends(&ranges)) } else { then };
             self.cursor.backward = Some(Backward { newest: Newest::new(&ranges, wanted), then });
             return Ok(());
         }
@@ -85,7 +85,7 @@ impl Search {
         }
         let Some(mut backward) = self.cursor.backward.take() else { return };
 
-        self.cursor.ranges = backward.newest.next_ranges();
+        self.cursor.ranges = backward.next_ranges();
         if !self.cursor.ranges.is_empty() {
             self.cursor.backward = Some(backward);
             return;
@@ -101,6 +101,7 @@ impl Search {
                 };
                 self.older = (remaining > 0).then_some(older);
             }
+            Then::ReadInOrder(page) => self.cursor.ranges = page.into_values().collect(),
             Then::Follow(ranges) => self.cursor.ranges = ranges,
             Then::JumpTo(ranges) => {
                 self.cursor.ranges = ranges;

@@ -171,7 +171,9 @@ impl Search {
             if sums.skip_reason.is_none() || scanned.totals.skipped > details.not_json {
                 sums.skip_reason = scanned.totals.skip_reason;
             }
-            sums.type_mismatch = sums.type_mismatch.take().or(details.type_mismatch);
+            sums.has_met_types |= details.has_met_types;
+            let mismatch = sums.type_mismatch.take().or(details.type_mismatch);
+            sums.type_mismatch = mismatch.filter(|_| !sums.has_met_types);
         }
 
         if let Some(backward) =
