@@ -108,6 +108,13 @@ paths:
       parameters: [*id]
       requestBody: &changeOptions { required: true, content: { application/json: { schema: *optionChanges } } }
       responses: *done
+  /options/preview:
+    post:
+      summary: What a change of the options of a topic, or else of a broker, does that cannot be undone
+      requestBody:
+        required: true
+        content: { application/json: { schema: { allOf: [*optionChanges], properties: { topic: *maybeString } } } }
+      responses: { "200": { $ref: "#/components/responses/Questions" }, default: *problem }
   /queues:
     get: { summary: List share groups with their counts, parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Queues" }, default: *problem } }
   /queue:
@@ -473,6 +480,9 @@ components:
                     is_read_only: *boolean
                     is_sensitive: *boolean
                     help: *string
+    Questions:
+      description: One for each such effect
+      content: { application/json: { schema: { type: object, required: [questions], properties: { questions: *strings } } } }
     Produced:
       description: Where the record is
       content: { application/json: { schema: { type: object, required: [partition, offset], properties: { partition: *integer, offset: *integer } } } }

@@ -240,6 +240,7 @@ impl Console {
                 ("PATCH", "queue/options") => {
                     json(queues::alter(cluster, query.read()?, body(request)?))
                 }
+                ("POST", "options/preview") => json(options::preview(cluster, body(request)?)),
                 ("POST", "records") => json(records::produce(cluster, body(request)?)),
                 ("POST", "search") => {
                     json(search::serve(cluster, &self.searches, query.read()?, body(request)?))

@@ -73,6 +73,8 @@ def test_a_topic_is_created_changed_written_and_deleted(api):
     assert "exists" in api.call("POST", "topics", {"name": "made"}, 409)["error"]
     for wrong in ({"name": "a b"}, {"name": "x", "replication_factor": 9}, {"name": "x", "options": {"retention.ms": "2 months"}}, {"nom": "x"}):
         api.call("POST", "topics", wrong, 400)
+    for retention, count in (("1d", 1), ("3d", 0)):
+        assert len(api.call("POST", "options/preview", {"topic": "made", "options": {"retention.ms": retention}})["questions"]) == count
     api.call("PATCH", "topic", {"options": {"segment.bytes": "2MiB", "retention.ms": None}}, name="made")
     assert {it["name"]: it["value"] for it in api.get("topic/options", name="made")["options"] if it["is_set"]} == {"segment.bytes": "2097152"}
     api.call("PATCH", "topic", {"partitions": 70}, name="made")

@@ -229,6 +229,7 @@ def test_a_topic_is_configured_tailed_and_deleted_and_records_stay_text(page, sh
     page.get_by_role("row", name=re.compile("^retention.ms")).get_by_role("button").click()
     fill(page, Value="2d")
     press(page, "Save")
+    press(page, "Change it")
     expect(page.get_by_role("row", name=re.compile("^retention.ms"))).to_contain_text("172800000")
     page.get_by_role("link", name="Records").click()
     page.get_by_label("Live tail").check()

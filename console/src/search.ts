@@ -31,7 +31,7 @@ const NOTHING: Results = {
   state: "running",
   records: [],
   counts: new Map(),
-  totals: { read: 0, read_bytes: 0, matched: 0, skipped: 0, not_json: 0, skip_reason: null, type_mismatch: null },
+  totals: { read: 0, read_bytes: 0, matched: 0, skipped: 0, not_json: 0, skip_reason: null, type_mismatch: null, has_met_types: false },
   advanced: 0,
   remaining: 0,
   cursor: null,
@@ -62,6 +62,7 @@ function add(results: Results, step: Body<"Step">): Results {
       skipped: sums.skipped + more.skipped,
       not_json: sums.not_json + more.not_json,
       skip_reason: more.skipped > more.not_json ? more.skip_reason : (sums.skip_reason ?? more.skip_reason),
+has_met_types: sums.has_met_types || more.has_met_types,
       type_mismatch: sums.type_mismatch ?? more.type_mismatch,
     },
     advanced: results.advanced + step.advanced,
@@ -92,16 +93,19 @@ export function useSearch(selection: Query, round: number): Search {
     const { signal } = (running.current = new AbortController());
     const isForward = !!selection.from && !selection.follow;
     const pausesAt = isForward && !selection.count_by ? from.totals.matched + BATCH : Infinity;
-    const skip_ahead = !!selection.follow && !selection.count_by;
+    // A tail from an earlier position first reads up to the end.
+    let isLive = !selection.from || selection.from === "end";
     let now: Results = { ...from, state: "running" };
     setResults(now);
     while (now.state === "running") {
       const limit = Math.min(selection.from || selection.follow ? BATCH : NEWEST, pausesAt - now.totals.matched);
+      const skip_ahead = isLive && !!selection.follow && !selection.count_by;
       let rests = true;
       try {
         const path = withQuery("search", { ...selection, skip_ahead, limit });
         const step = await call<Body<"Step">>("POST", path, { cursor: now.cursor }, signal);
         now = add(now, step);
+isLive ||= step.is_idle && step.warnings.length === 0;
         rests = step.is_idle || (skip_ahead && step.remaining === 0);
       } catch (error) {
         const { isTransient, status, message } = toProblem(error);

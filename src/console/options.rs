@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::cluster::Cluster;
 use super::page::Done;
 use super::problem::{Outcome, Problem};
+use crate::admin::options::effect::{TopicChange, questions_about_defaults};
 use crate::admin::options::{self, Changes, Resource, Source};
 use crate::config::alter::ResourceType;
 use crate::config::unit::Unit;
@@ -19,6 +20,19 @@ pub(super) struct BrokerId {
 #[serde(deny_unknown_fields)]
 pub(super) struct OptionChanges {
     pub options: Changes,
+}
+
+/// Without a topic, the options are those of a broker.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Intent {
+    topic: Option<String>,
+    options: Changes,
+}
+
+#[derive(Serialize)]
+pub(super) struct Questions {
+    questions: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -77,14 +91,32 @@ pub(super) async fn alter(
     cluster: &Cluster,
     kind: ResourceType,
     resource: Resource,
-    mut changes: Changes,
+    changes: Changes,
 ) -> Outcome<Done> {
+    let changes = without_units(kind, changes)?;
+    options::alter(&cluster.admin(), &resource, &changes).await?;
+    Ok(Done {})
+}
+
+/// What the command line would ask before this change.
+pub(super) async fn preview(cluster: &Cluster, intent: Intent) -> Outcome<Questions> {
+    let Some(topic) = intent.topic.as_deref() else {
+        return Ok(Questions { questions: questions_about_defaults(&intent.options) });
+    };
+
+    let changes = without_units(ResourceType::Topic, intent.options)?;
+    let all = options::of_topics(&cluster.admin(), &[topic], None).await?;
+    let current = all.get(topic).ok_or_else(|| Problem::not_found("there is no such topic"))?;
+
+    let change = TopicChange { topic, options: &changes, adds_partitions: false };
+    Ok(Questions { questions: change.questions(current) })
+}
+
+fn without_units(kind: ResourceType, mut changes: Changes) -> Outcome<Changes> {
     for (name, value) in &mut changes {
         *value = value.as_deref().map(|value| without_unit(kind, name, value)).transpose()?;
     }
-
-    options::alter(&cluster.admin(), &resource, &changes).await?;
-    Ok(Done {})
+    Ok(changes)
 }
 
 /// The number that brokers take for `7d` or `1GiB`.

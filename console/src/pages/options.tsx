@@ -1,9 +1,10 @@
 // The options of a topic, a queue or a broker.
 import type { ComponentChildren, VNode } from "preact";
-import { type Body, change, useLive } from "../api";
+import { useState } from "preact/hooks";
+import { type Body, call, change, useLive, withQuery } from "../api";
 import { age, NONE, size, visible } from "../format";
-import { Action, Input } from "../forms";
-import { Badge, Empty, Filter, Loaded, Prose } from "../parts";
+import { Action, Input, type Values } from "../forms";
+import { Alert, Badge, Empty, Filter, Loaded, Prose } from "../parts";
 import { currentRoute } from "../route";
 import { Table } from "../table";
 
@@ -20,16 +21,23 @@ function shown({ name, value, is_sensitive }: Option): ComponentChildren {
   );
 }
 
-export function Options({ path, changePath = path }: { path: string; changePath?: string }): VNode {
-  const live = useLive<Body<"Options">>(path);
-  const filter = currentRoute().query.filter?.toLowerCase() ?? "";
-  const edit = (option: Option): VNode => (
-    <Action
-      label="Edit"
-      title={option.name}
-      submit="Save"
-      onSubmit={(values) => change("PATCH", changePath, { options: { [option.name]: values("value") || null } })}
-    >
+function Edit({ option, path, topic }: { option: Option; path: string; topic?: string }): VNode {
+  const [warning, setWarning] = useState("");
+  const submit = async (values: Values): Promise<boolean> => {
+    const options = { [option.name]: values("value").trim() || null };
+    if (!warning) {
+      const { questions } = await call<Body<"Questions">>("POST", "options/preview", { topic, options });
+      setWarning(questions.join(" "));
+      if (questions.length > 0) return false;
+    }
+
+    await change("PATCH", topic ? withQuery("topic", { name: topic }) : path, { options });
+    return true;
+  };
+  const forget = (): void => setWarning("");
+
+  return (
+    <Action label="Edit" title={option.name} submit={warning ? "Change it" : "Save"} isDangerous={!!warning} onSubmit={submit} onInput={forget} onClose={forget}>
       <p>
         <Prose text={option.help} />
       </p>
@@ -43,8 +51,14 @@ export function Options({ path, changePath = path }: { path: string; changePath?
       {!option.is_sensitive && (
         <p class="muted">Empty returns to the default. Times and sizes take units, such as 7d and 1GiB.</p>
       )}
+{warning && <Alert kind="warn" line={warning} />}
     </Action>
   );
+}
+
+export function Options({ path, topic }: { path: string; topic?: string }): VNode {
+  const live = useLive<Body<"Options">>(path);
+  const filter = currentRoute().query.filter?.toLowerCase() ?? "";
 
   const table = (options: Option[]): VNode =>
     options.length === 0 ? (
@@ -72,7 +86,7 @@ export function Options({ path, changePath = path }: { path: string; changePath?
             "text",
             "source",
           ],
-          ["Change", (option) => (option.is_read_only ? <span class="muted">at a restart</span> : edit(option))],
+          ["Change", (option) => (option.is_read_only ? <span class="muted">at a restart</span> : <Edit option={option} path={path} topic={topic} />)],
         ]}
       />
     );

@@ -91,11 +91,11 @@ function Controls({ topic, onRun }: { topic: string; onRun: () => void }): VNode
 }
 
 function Progress({ search, selection }: { search: Search; selection: Query }): VNode {
-  const { state, totals, advanced, remaining, older, passedOver, heldBack } = search.results;
+  const { state, totals, advanced, remaining, records, older, passedOver, heldBack } = search.results;
   const verb = {
     running: selection.follow ? "Following" : "Searching",
     paused: "Paused",
-    done: older ? "The newest" : "Done",
+    done: !older ? "Done" : totals.matched > records.length ? "Older ones" : "The newest",
     failed: "Failed",
   }[state];
   const download = (format: string): string => withQuery("api/export", { ...selection, follow: false, format });
@@ -158,7 +158,7 @@ export function Records({ topic }: { topic: string }): VNode {
 
   const search = useSearch({ ...selection, field_bytes: columns && COLUMN_BYTES }, round);
   const { results } = search;
-  const { matched, type_mismatch } = results.totals;
+  const { matched, type_mismatch, has_met_types } = results.totals;
   return (
     <>
       <Controls key={withQuery("", { ...selection, columns })} topic={topic} onRun={again} />
@@ -167,7 +167,7 @@ export function Records({ topic }: { topic: string }): VNode {
       ) : (
         <Progress search={search} selection={{ ...selection, from }} />
       )}
-      <Warnings lines={results.warnings.concat(type_mismatch ?? [])} />
+      <Warnings lines={results.warnings.concat(type_mismatch && !has_met_types ? [type_mismatch] : [])} />
       <Skipped totals={results.totals} />
       {matched > 0 &&
         (count_by ? (

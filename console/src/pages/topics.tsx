@@ -197,7 +197,7 @@ export function Topic({ name }: { name: string }): VNode {
               columns={GROUP_COLUMNS}
             />,
           ],
-          ["Options", <Options path={withQuery("topic/options", { name })} changePath={path} />],
+          ["Options", <Options path={withQuery("topic/options", { name })} topic={name} />],
         ]}
       >
         <Facts name={name} />
