@@ -7,7 +7,7 @@ x-node: &node
   pull_policy: never
   stop_grace_period: 45s
   healthcheck:
-    test: [CMD, ottla, cluster, health, --timeout, 4s]
+    test: [CMD, ottla, cluster, health, --wait=1s, --timeout, 4s]
     interval: 10s
 
 x-options: &options
