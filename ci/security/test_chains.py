@@ -141,6 +141,11 @@ def test_the_certificates_of_company_authorities_are_admitted(one):
         assert not is_admitted(one, issue(pki.Identity(key, cases[case].chain[1:], one.directory), "CN=app", **options)), case
 
 
+def test_a_copy_of_the_root_gives_a_refused_chain_no_second_chance(one):
+    own = issue(one.authority, "CN=app", (policies("1.2.3", qualifiers=["https://team.test"]), True))
+    assert not is_admitted(one, pki.Identity(own.key, own.chain + one.authority.chain, one.directory))
+
+
 def test_a_node_may_have_a_certificate_with_critical_policies(new_cluster):
     cluster = new_cluster()
     names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))])

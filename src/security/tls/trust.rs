@@ -161,7 +161,10 @@ impl Trust {
             .iter()
             .filter_map(|der| Certificate::parse(der))
             .filter(Certificate::is_intermediate);
-        let (revoked, others): (Vec<_>, Vec<_>) = others.partition(|other| self.revoked.has(other));
+        let (revoked, mut others): (Vec<_>, Vec<_>) =
+            others.partition(|other| self.revoked.has(other));
+        // A path ends at the first trusted authority. One more step through its copy would be judged otherwise.
+        others.retain(|other| !self.certificates.contains(other.der));
         let mut search = Search {
             trust: self,
             others: &others,
