@@ -255,7 +255,7 @@ impl Compiler {
         &mut self,
         operator: &'static str,
         lhs: &mut IdedExpr,
-        rhs: &IdedExpr,
+        rhs: &mut IdedExpr,
     ) -> Result<Option<String>, InvalidExpression> {
         let hidden = &self.loop_variables;
         let subject = name_of(lhs).or_else(|| name_of(rhs)).unwrap_or_else(|| "a value".to_owned());
@@ -267,6 +267,10 @@ impl Compiler {
         let mut untyped = Untyped { lhs: is_untyped(lhs, hidden), rhs: is_untyped(rhs, hidden) };
         if ORDERINGS.contains(&operator) && !untyped.lhs && !untyped.rhs {
             return Ok(None);
+        }
+
+        if untyped.lhs && EQUALITIES.contains(&operator) {
+            syntax::quote_wide_integers(rhs);
         }
 
         let is_whole_value = subject == "value" && !hidden.contains(&subject);

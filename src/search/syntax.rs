@@ -46,9 +46,26 @@ fn with_wide_integers(text: &str) -> String {
             if !is_integer || token.parse::<i64>().is_ok() {
                 return token.to_owned();
             }
-            format!("{token}{}", if token.parse::<u64>().is_ok() { "u" } else { ".0" })
+            if token.parse::<u64>().is_ok() {
+                format!("{token}u")
+            } else {
+                format!("double('{token}')")
+            }
         });
     widened.into_owned()
+}
+
+/// Makes strings of integers beyond 64 bits. As fractions, neighbours would be equal.
+pub(super) fn quote_wide_integers(node: &mut IdedExpr) {
+    match &mut node.expr {
+        Expr::List(list) => list.elements.iter_mut().for_each(quote_wide_integers),
+        Expr::Call(call)
+            if call.func_name == "double" && call.args.first().and_then(literal).is_some() =>
+        {
+            *node = call.args.remove(0);
+        }
+        _ => {}
+    }
 }
 
 /// `a.b["c"]` is `[a, b, c]`.

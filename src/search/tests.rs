@@ -188,6 +188,13 @@ fn plain_words_are_found_in_any_part_and_letter_case() {
 }
 
 #[test]
+fn a_key_of_twenty_digits_is_compared_exactly() {
+    let card = record(b"89014103211118510721", b"");
+    assert_eq!(filter("key == 89014103211118510720", &card), "no match");
+    assert_eq!(filter("key in [1, 89014103211118510721]", &card), "match");
+}
+
+#[test]
 fn a_field_is_read_as_a_time() {
     let times = record(
         b"",
