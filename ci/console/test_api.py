@@ -10,6 +10,7 @@ import tempfile
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
 
 import brokers
 import openapi_spec_validator
@@ -104,7 +105,7 @@ def test_positions_counts_and_progress(api, orders):
     assert sum((Counter({it["value"]: it["count"] for it in step["counts"]}) for step in steps), Counter()) == {"DE": 400, "FR": 200, "US": 200, "JP": 200}
     first = next(api.steps(topic=orders, start_at="start", limit=30))
     assert first["advanced"] == len(first["records"]) == 3000 - first["remaining"] > 0
-    assert [it["offset"] for it in api.search(topic=orders, partition=2, start_at=5, limit=1)[:2]] == [5, 6]
+    assert [record["offset"] for step in islice(api.steps(topic=orders, partition=2, start_at=5, limit=1), 2) for record in step["records"]] == [5, 6]
     assert len(api.search(topic=orders, start_at=-3)) == 18 and api.search(topic=orders, start_at="end") == []
     newest = api.search(topic=orders)
     assert ids(newest) == list(range(2900, 3000))

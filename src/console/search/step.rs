@@ -46,6 +46,11 @@ impl Search {
         for ((leader, request), answer) in requests.iter().zip(answers) {
             let (scanned, details) = match answer {
                 Ok(Answer::DetailedScan(scanned, details)) => (scanned, details),
+                Ok(Answer::Scan(Scanned { failure: Some(failure), .. })) => {
+                    return Err(Problem::invalid(format!(
+                        "broker {leader} runs an older release, which says: {failure}"
+                    )));
+                }
                 Ok(Answer::Scan(scanned)) => {
                     if request.filter.is_some() || !request.read_committed {
                         self.note(format!("broker {leader} runs an older release, which finds less and marks no aborted records"));
