@@ -24,6 +24,10 @@ COLUMNS = ("ottla", "kafka", "seconds", "why")
 SETTINGS = {"num.partitions": 4, "group.initial.rebalance.delay.ms": 3000, "offsets.topic.num.partitions": 4}
 SETTINGS |= {"transaction.state.log.num.partitions": 4}
 
+# These get a single node with an authorizer. They take turns, because some delete the ACLs of others.
+NEEDS_ACLS = re.compile(r"(?i)acls$|_auth$|0109-auto_create_topics")
+AUTHORIZER = {"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"}
+
 # Many of the tests have deadlines, and several run at once. One that fails gets the machine for itself.
 ATTEMPTS_ALONE = 2
 
@@ -75,11 +79,27 @@ def share(rows, number):
 
 def run(name, tests, kind, must_pass):
     """The result of each test, and its seconds."""
-    suite, directory = SUITES[name], tempfile.mkdtemp(prefix=f"{kind}-")
-    if suite.nodes == 1:
-        broker = brokers.make(kind, directory, SETTINGS | {"node.id": 0, "group.min.session.timeout.ms": 1000, "group.initial.rebalance.delay.ms": 0})
-    else:
-        broker = Cluster(directory, [kind] * suite.nodes, options=SETTINGS)
+    suite = SUITES[name]
+    with_acls = [test for test in tests if NEEDS_ACLS.search(test)]
+    others = [test for test in tests if test not in with_acls]
+
+    results = {}
+    if others:
+        results |= run_on(make_broker(kind, suite.nodes, SETTINGS), name, others, kind, must_pass, suite.jobs)
+    if with_acls:
+        results |= run_on(make_broker(kind, 1, SETTINGS | AUTHORIZER), name, with_acls, kind, must_pass, jobs=1)
+    return results
+
+
+def make_broker(kind, nodes, settings):
+    directory = tempfile.mkdtemp(prefix=f"{kind}-")
+    if nodes == 1:
+        return brokers.make(kind, directory, settings | {"node.id": 0, "group.min.session.timeout.ms": 1000, "group.initial.rebalance.delay.ms": 0})
+    return Cluster(directory, [kind] * nodes, options=settings)
+
+
+def run_on(broker, name, tests, kind, must_pass, jobs):
+    suite = SUITES[name]
 
     def attempt(test):
         began = time.monotonic()
@@ -91,7 +111,7 @@ def run(name, tests, kind, must_pass):
 
     try:
         broker.start()
-        with ThreadPoolExecutor(suite.jobs) as pool:
+        with ThreadPoolExecutor(jobs) as pool:
             results = dict(zip(tests, pool.map(attempt, tests)))
         for test in [test for test in tests if test in must_pass] * ATTEMPTS_ALONE:
             if results[test][0] == FAILED:

@@ -12,6 +12,7 @@ from pathlib import Path
 import kafka_jars
 import librdkafka_source
 from brokers import ROOT, TARGET
+from commands import BINARY
 
 WORK = TARGET / "ci/suites"
 PASSED, FAILED, SKIPPED = "passed", "failed", "skipped"
@@ -91,6 +92,9 @@ class Librdkafka:
         script.parent.mkdir(exist_ok=True)
         script.write_text(f'#!/bin/sh\nexec {shlex.join(tool)} "$@"\n')
         script.chmod(0o755)
+        acls = WORK / "bin/kafka-acls.sh"
+        acls.unlink(missing_ok=True)
+        acls.symlink_to(os.path.realpath(BINARY))
         listed = re.findall(r"_TEST\((0\d{3})_\w+,\s*([^,)]*)", (self.source / "tests/test.c").read_text())
         with_broker = {number for number, flags in listed if not re.search("LOCAL|KNOWN_ISSUE|MANUAL", flags)}
         tests = []
