@@ -35,13 +35,16 @@ export function Alert({ line, kind = "bad" }: { line: string; kind?: "bad" | "wa
   );
 }
 
-export function Warnings({ lines }: { lines: string[] }): VNode {
+export function Warnings({ lines }: { lines: string[] }): VNode | null {
+  if (lines.length === 0) return null;
   return (
-    <>
+    <div class="alert warn" role="status">
       {lines.map((line) => (
-        <Alert key={line} line={line} kind="warn" />
+        <div key={line}>
+          <Prose text={capitalized(line)} />
+        </div>
       ))}
-    </>
+    </div>
   );
 }
 

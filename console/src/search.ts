@@ -31,7 +31,16 @@ const NOTHING: Results = {
   state: "running",
   records: [],
   counts: new Map(),
-  totals: { read: 0, read_bytes: 0, matched: 0, skipped: 0, not_json: 0, skip_reason: null, type_mismatch: null, has_met_types: false },
+  totals: {
+    read: 0,
+    read_bytes: 0,
+    matched: 0,
+    skipped: 0,
+    not_json: 0,
+    skip_reason: null,
+    type_mismatch: null,
+    has_met_types: false,
+  },
   advanced: 0,
   remaining: 0,
   cursor: null,
@@ -62,7 +71,7 @@ function add(results: Results, step: Body<"Step">): Results {
       skipped: sums.skipped + more.skipped,
       not_json: sums.not_json + more.not_json,
       skip_reason: more.skipped > more.not_json ? more.skip_reason : (sums.skip_reason ?? more.skip_reason),
-has_met_types: sums.has_met_types || more.has_met_types,
+      has_met_types: sums.has_met_types || more.has_met_types,
       type_mismatch: sums.type_mismatch ?? more.type_mismatch,
     },
     advanced: results.advanced + step.advanced,
@@ -105,7 +114,7 @@ export function useSearch(selection: Query, round: number): Search {
         const path = withQuery("search", { ...selection, skip_ahead, limit });
         const step = await call<Body<"Step">>("POST", path, { cursor: now.cursor }, signal);
         now = add(now, step);
-isLive ||= step.is_idle && step.warnings.length === 0;
+        isLive ||= step.is_idle && step.warnings.length === 0;
         rests = step.is_idle || (skip_ahead && step.remaining === 0);
       } catch (error) {
         const { isTransient, status, message } = toProblem(error);

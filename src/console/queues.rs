@@ -17,7 +17,7 @@ use crate::admin::queues::{self, Counts, Gap, PartitionStatus};
 use crate::config::alter::ResourceType;
 
 /// After so long a page does without the numbers that take reading records.
-const READING_TIME_MAX: Duration = Duration::from_millis(700);
+const READING_TIME_MAX: Duration = Duration::from_secs(3);
 const QUEUES_AT_ONCE: usize = 8;
 const WARNINGS_MAX: usize = 3;
 /// The other options of a group are for other protocols.

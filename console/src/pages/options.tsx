@@ -37,7 +37,15 @@ function Edit({ option, path, topic }: { option: Option; path: string; topic?: s
   const forget = (): void => setWarning("");
 
   return (
-    <Action label="Edit" title={option.name} submit={warning ? "Change it" : "Save"} isDangerous={!!warning} onSubmit={submit} onInput={forget} onClose={forget}>
+    <Action
+      label="Edit"
+      title={option.name}
+      submit={warning ? "Change it" : "Save"}
+      isDangerous={!!warning}
+      onSubmit={submit}
+      onInput={forget}
+      onClose={forget}
+    >
       <p>
         <Prose text={option.help} />
       </p>
@@ -51,7 +59,7 @@ function Edit({ option, path, topic }: { option: Option; path: string; topic?: s
       {!option.is_sensitive && (
         <p class="muted">Empty returns to the default. Times and sizes take units, such as 7d and 1GiB.</p>
       )}
-{warning && <Alert kind="warn" line={warning} />}
+      {warning && <Alert kind="warn" line={warning} />}
     </Action>
   );
 }
@@ -86,7 +94,15 @@ export function Options({ path, topic }: { path: string; topic?: string }): VNod
             "text",
             "source",
           ],
-          ["Change", (option) => (option.is_read_only ? <span class="muted">at a restart</span> : <Edit option={option} path={path} topic={topic} />)],
+          [
+            "Change",
+            (option) =>
+              option.is_read_only ? (
+                <span class="muted">at a restart</span>
+              ) : (
+                <Edit option={option} path={path} topic={topic} />
+              ),
+          ],
         ]}
       />
     );

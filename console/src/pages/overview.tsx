@@ -9,14 +9,27 @@ import { GroupLink } from "./groups";
 
 /** A chart of a node that has just started still spans so many samples. */
 const SPAN_MIN = 30;
+/** A line with more turns is a blur. */
+const DETAILS_MAX = 60;
 const DISKS_SHOWN = 5;
 const LAG_REFRESH_MS = 5000;
+
+/** Moving averages. */
+function smoothed(values: number[]): number[] {
+  const width = Math.ceil(values.length / DETAILS_MAX);
+  return values.map((_, at) => {
+    const last = values.slice(Math.max(0, at + 1 - width), at + 1);
+    return last.reduce((sum, value) => sum + value) / last.length;
+  });
+}
 
 function Chart(props: { title: string; values: number[]; intervalMs: number; show: (value: number) => string }): VNode {
   const { title, values, show } = props;
   const [peak, span] = [Math.max(0, ...values), Math.max(values.length - 1, SPAN_MIN)];
   const left = span - values.length + 1;
-  const line = values.map((value, at) => `${left + at},${100 - (96 * value) / (peak || 1)}`).join(" ");
+  const line = smoothed(values)
+    .map((value, at) => `${left + at},${100 - (96 * value) / (peak || 1)}`)
+    .join(" ");
   const spanned = age(span * props.intervalMs);
   return (
     <figure class="card chart">

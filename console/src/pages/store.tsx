@@ -84,8 +84,7 @@ function Points({ backup }: { backup: Body<"Backup"> }): VNode {
       />
       <h2>The newest restore points</h2>
       <p class="muted toolbar">
-        This page does not check their records. That does:{" "}
-        <code>ottla backup verify --from {shellWord(url ?? "URL")}</code>
+        To check their records, run <code>ottla backup verify --from {shellWord(url ?? "URL")}</code>
       </p>
       {points.length === 0 ? (
         <Empty>No restore point was read.</Empty>
@@ -96,7 +95,7 @@ function Points({ backup }: { backup: Body<"Backup"> }): VNode {
           columns={[
             ["Point", (point) => point.number, "text", "number"],
             ["Time", (point) => time(point.time_ms), "text", "time_ms"],
-            ["Has", (point) => coverage(point.stale_partitions), "text", "stale_partitions"],
+            ["Covers", (point) => coverage(point.stale_partitions), "text", "stale_partitions"],
             ["Offsets", (point) => count(point.offsets), "number", "offsets"],
           ]}
         />

@@ -139,7 +139,7 @@ function Facts({ name }: { name: string }): VNode | null {
   if (!row) return null;
 
   const facts = {
-    Records: count(row.records),
+    "Records by offset": count(row.records),
     "On disk": size(row.size_bytes),
     Rate: rate === null ? NONE : `${count(Number(rate.toFixed(rate < 10 ? 1 : 0)))}/s`,
     Retention: options ? retention(options) : NONE,

@@ -69,7 +69,7 @@ impl<'a> Logs<'a> {
         while !wanted.is_empty() {
             if self.deadline.is_some_and(|deadline| self.admin.now() >= deadline) {
                 return Err(Error::Unavailable(
-                    "reading takes too long here. `ottla queue describe` has the time".to_owned(),
+                    "reading takes too long for a page. Use `ottla queue describe`".to_owned(),
                 ));
             }
 
