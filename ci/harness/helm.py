@@ -1,28 +1,21 @@
 """Helm from conda-forge. It only lints and renders, so it contacts no cluster."""
 
 import json
-import shutil
 import subprocess
 import tempfile
 from pathlib import Path
 from typing import Any
 
 import brokers
+import conda_forge
 import yaml
 
 CHART = brokers.ROOT / "deploy/helm/ottla"
-INSTALLED = brokers.TARGET / "ci/helm"
 PACKAGE = "kubernetes-helm=4.2.0"
 
 
 def program() -> Path:
-    path: Path = INSTALLED / "bin/helm"
-    if not path.exists():
-        if not shutil.which("micromamba"):
-            raise RuntimeError(f"install micromamba, or put Helm at {path}")
-        shutil.rmtree(INSTALLED, ignore_errors=True)
-        subprocess.run(["micromamba", "create", "-qy", "-p", INSTALLED, "-c", "conda-forge", PACKAGE], check=True)
-    return path
+    return conda_forge.program("helm", PACKAGE)
 
 
 def run(values: dict[str, Any], *arguments: str) -> subprocess.CompletedProcess[str]:

@@ -9,22 +9,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import brokers
+import conda_forge
 import pki
 from clusters import wait_until
 
-INSTALLED = brokers.TARGET / "ci/minio"
 PACKAGE = "minio-server=2025.01.20"
 KEY_ID, SECRET = "test", "testtest"
 
 
 def program() -> Path:
-    path: Path = INSTALLED / "bin/minio"
-    if not path.exists():
-        if not shutil.which("micromamba"):
-            raise RuntimeError(f"install micromamba, or put MinIO's server at {path}")
-        shutil.rmtree(INSTALLED, ignore_errors=True)
-        subprocess.run(["micromamba", "create", "-qy", "-p", INSTALLED, "-c", "conda-forge", PACKAGE], check=True)
-    return path
+    return conda_forge.program("minio", PACKAGE)
 
 
 def options(port: int) -> dict[str, str]:

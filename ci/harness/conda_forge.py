@@ -1,0 +1,18 @@
+"""Programs that Debian lacks. Each is installed below the target directory at its first use."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+from brokers import TARGET
+
+
+def program(name: str, package: str) -> Path:
+    prefix: Path = TARGET / "ci" / name
+    path = prefix / "bin" / name
+    if not path.exists():
+        if not shutil.which("micromamba"):
+            raise RuntimeError(f"install micromamba, or put {name} at {path}")
+        shutil.rmtree(prefix, ignore_errors=True)
+        subprocess.run(["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", package], check=True)
+    return path
