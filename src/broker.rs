@@ -219,7 +219,7 @@ impl<E: Env> Broker<E> {
 
     /// Whether this broker cannot follow the metadata, and must assume that leaders have changed meanwhile.
     pub(crate) fn has_outdated_image(&self) -> bool {
-        self.is_newly_isolated() || self.storage.ended_epochs.outdates(&self.image())
+        isolation::is_newly_isolated(self) || self.storage.ended_epochs.outdates(&self.image())
     }
 
     pub fn recently_fenced(&self) -> MutexGuard<'_, RecentlyFenced> {

@@ -22,11 +22,9 @@ const PROBED_BROKERS_MAX: usize = 32;
 /// For so long it serves no Metadata, so that clients turn to other brokers. Those that stay have found none.
 const REDIRECTS_FOR: Duration = Duration::from_secs(10);
 
-impl<E: Env> Broker<E> {
-    pub(super) fn is_newly_isolated(&self) -> bool {
-        self.storage.is_isolated.load(Ordering::Relaxed)
-            && self.env().clock().now().since(*self.isolated_at.lock()) < REDIRECTS_FOR
-    }
+pub(super) fn is_newly_isolated<E: Env>(broker: &Broker<E>) -> bool {
+    broker.storage.is_isolated.load(Ordering::Relaxed)
+        && broker.env().clock().now().since(*broker.isolated_at.lock()) < REDIRECTS_FOR
 }
 
 pub(super) struct IsolationCheck<E: Env> {
