@@ -39,7 +39,7 @@ def copy_loop(cluster):
     consumer = Consumer(servers | member)
     consumer.subscribe(["in"])
     while True:
-        messages = consumer.consume(10, 60)
+        messages = consumer.consume(50, 60)
         assert messages and not any(it.error() for it in messages)
         producer.begin_transaction()
         for message in messages:
