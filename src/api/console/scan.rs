@@ -37,8 +37,10 @@ const FETCH_BYTES_MAX: i32 = 4 << 20;
 const PARTITION_BYTES_MIN: i32 = 64 << 10;
 const DECOMPRESSED_BYTES_MAX: usize = 128 << 20;
 const TIME_MAX: Duration = Duration::from_millis(25);
-/// A thread that serves a producer waits no longer for the core.
+/// A thread that serves a producer waits no longer for the core, unless the machine is saturated.
 const YIELD_INTERVAL: Duration = Duration::from_micros(50);
+/// After a long wait for the core, a search keeps it for this part of the wait.
+const WAIT_PER_WORK: u32 = 8;
 const FOUND_BYTES_MAX: usize = 2 << 20;
 /// A whole record, with `ITEM_BYTES` for each header.
 const RECORD_BYTES_MAX: usize = 16 << 20;
@@ -188,11 +190,19 @@ fn scan_in_time<E: Env>(
     let (ends_at, yields_at) = (clock.now().after(TIME_MAX), Cell::new(clock.now()));
     let is_late = || {
         let now = clock.now();
-        if now >= yields_at.get() {
-            broker.env().yield_core();
-            yields_at.set(now.after(YIELD_INTERVAL));
+        if now < yields_at.get() {
+            return false;
         }
-        now >= ends_at
+        if now >= ends_at {
+            return true;
+        }
+
+        // On a saturated machine one wait outlasts the step, which would then fetch megabytes for a few records.
+        broker.env().yield_core();
+        let resumed = clock.now();
+        let turn = (resumed.since(now) / WAIT_PER_WORK).clamp(YIELD_INTERVAL, TIME_MAX);
+        yields_at.set(resumed.after(turn));
+        false
     };
     let begun = clock.now();
     let scanned = scan(request, partitions, is_throttled, &is_late);
