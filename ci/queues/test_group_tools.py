@@ -75,7 +75,7 @@ def test_our_tools_know_both_kinds(successor):
     metrics = api.open("GET", "/metrics").read().decode()
     assert 'ottla_sharegroup_lag{consumergroup="queue",topic="jobs",partition="0"} 6' in metrics
     assert 'ottla_groups{type="streams"} 1' in metrics
-    assert [(it["kind"], it["lag"]) for it in api.get("groups")["items"]] == [("streams", None), ("share", 6)]
+    assert [(it["kind"], it["lag"]) for it in api.get("groups")["items"]] == [("streams", 10), ("share", 6)]
     assert [api.get("group", name=name)["lag"] for name in ("count", "queue")] == [10, 6]
     for group, member in [("queue", "worker"), ("count", "a"), ("count", "b")]:
         ottla(node, "remove-member", group, member, "--yes")
