@@ -183,7 +183,7 @@ def test_bad_records_and_expressions_have_limits_and_stay_text(cluster, api):
     large, *_ = api.search(topic=topic, start_at=0, field_bytes=101)
     assert (large["value"], large["key"]) == ({"size": 10_000_000, "text": "é" * 50}, {"size": 2, "base64": "/wA="})
     assert api.search(topic=topic, filter="value.a[0] == 1") == []
-    endless = "value.all(a, value.all(b, value.all(c, a + b + c >= 0)))"
+    endless = "value.all(a, size(value) > 0)"
     assert "too costly" in api.call("POST", "search", {}, 400, topic=topic, start_at=4, filter=endless)["error"]
     csv.field_size_limit(20_000_000)
     rows = list(csv.DictReader(io.StringIO(api.get("export", topic=topic, format="csv").decode("utf-8-sig"), newline="")))

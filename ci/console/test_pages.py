@@ -236,7 +236,7 @@ def test_a_topic_is_configured_tailed_and_deleted_and_records_stay_text(page, sh
     press(page, "Search")
     expect(page.get_by_role("main")).to_contain_text("Waiting for records")
     restore(shop, "tailed", [{"key": HOSTILE, "value": HOSTILE, "headers": [[HOSTILE, HOSTILE]]}, {"key": {"base64": "/wA="}, "value": "[" * 10_000_000}])
-    expect(page.get_by_role("cell", name=re.compile(r"onerror.*\\u202e\\u001b"))).to_be_visible()
+    expect(page.get_by_role("cell", name=re.compile(r"onerror.*\\u202e\\u001b"))).to_have_count(2)
     page.get_by_role("row", name=r'b"\xff\x00"').get_by_role("link").click()
     expect(page.get_by_role("dialog")).to_contain_text(re.compile("000000  ff 00.*the first 256 KiB of 9.5 MiB"))
     with page.expect_download() as download:
