@@ -30,6 +30,8 @@ from verdicts import Timing, check_alive
 GROWTH_MIB_MAX = 256
 SLOWER_MAX = 2
 WAITING_PEERS = 4000
+# Before a login a peer is its address, so the neighbour must have another one.
+STRANGER = "127.0.0.2"
 
 # One act of a scenario. It is repeated for as long as the scenario lasts.
 Act = Callable[[], object]
@@ -132,7 +134,7 @@ def waiting(port: int, first_bytes: bytes) -> Act:
         if len(peers) >= WAITING_PEERS:
             time.sleep(0.002)
             peers.pop(0).close()
-        peers.append(socket.create_connection(("127.0.0.1", port)))
+        peers.append(socket.create_connection(("127.0.0.1", port), source_address=(STRANGER, 0)))
         peers[-1].sendall(first_bytes)
 
     return act
