@@ -7,8 +7,9 @@ from functools import partial
 
 from clusters import Cluster, wait_until
 from commands import ottla
-from console import commit
 from console_api import HTTP, Api
+
+from console import commit
 
 COMMANDS = ("cluster health", "cluster can-stop 1 --ignore-unreplicated", "group list", "group lag g0")
 PATHS = (
