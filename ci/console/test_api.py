@@ -208,6 +208,8 @@ def test_a_hundred_searches_and_readers_that_stall_get_a_limit(keep):
         searching = pool.map(lambda _: Api(node).call("POST", "search", {}, None, **slow), range(100))
         ottla(node, "produce", "large", stdin=b"served\n")
         errors = Counter(it.get("error") for it in searching)
+    # Those that arrive together may meet the limit on all requests first.
+    del errors["this node runs 40 requests at a time: try again in a moment"]
     assert errors.keys() == {None, "this node runs 8 searches at a time: try again in a moment"}
     assert node.memory_mib("VmHWM") - before < 250
     for response in stalled:
