@@ -307,7 +307,8 @@ def test_nothing_is_served_without_a_login(secured):
         for method in methods if path != "/session" else ():
             api.call(method.upper(), path[1:], {}, 401)
     refusals = [api.call("POST", "session", it, 401) for it in ({"user": "admin", "password": "x"}, {"user": "nobody", "password": "x"}, {"token": "a.b.c"})]
-    assert refusals[0] == refusals[1] and "wrong password" in secured.logs()
+    assert refusals[0] == refusals[1]
+    wait_until(lambda: "wrong password" in secured.logs())
     api.call("POST", "session", {"token": secured.issuer.token("carol")})
     assert api.get("session")["node"]["user"] == "User:carol" and "HttpOnly; SameSite=Strict" in api.cookie
     stolen = dict(api.headers)
@@ -331,7 +332,7 @@ def test_a_user_has_its_acls_and_quotas_on_every_broker(secured):
         alice.call("POST", "search", {}, 403, topic="mine", partition=partition)
         alice.call("POST", "records", {"topic": "mine", "partition": partition, "value": "x"}, 403)
     alice.get("export", topic="mine", format="csv", status=403)
-    assert all("User:alice" in node.log.read_text() for node in secured.nodes.values())
+    wait_until(lambda: all("User:alice" in node.log.read_text() for node in secured.nodes.values()))
     secured.allow(acl("alice", READ, TOPIC, "mine"), acl("alice", WRITE, TOPIC, "mine"))
     assert len(alice.search(topic="mine")) == 3
     secured.set_quota({"user": "alice"}, "consumer_byte_rate", 2500)

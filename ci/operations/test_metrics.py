@@ -143,7 +143,8 @@ def test_series_are_bounded_and_totals_outlive_their_topics(new_broker):
     ottla(broker, "produce", "wide", stdin="a\nb\n")
     values = scrape(broker)
     assert sum("topic=" in series for series in values) <= 50 and values["ottla_metrics_series_dropped"] > 1000
-    assert values[f"{REPLICAS}leadercount"] == 100 and "metrics are incomplete" in broker.log.read_text()
+    assert values[f"{REPLICAS}leadercount"] == 100
+    wait_until(lambda: "metrics are incomplete" in broker.log.read_text())
     ottla(broker, "topic", "delete", "wide", "--yes")
     wait_until(lambda: not any("wide" in series for series in scrape(broker)))
     assert scrape(broker)[f"{TOPICS}messagesin_total"] == 2
@@ -213,7 +214,8 @@ def test_a_taken_port_is_a_warning_by_default_and_an_error_if_it_was_named(new_b
         except OSError:
             pass  # A shared node of this run has it.
         broker = new_broker().start()
-        assert http_url(broker) is None and "serving without the console, metrics" in broker.log.read_text()
+        assert http_url(broker) is None
+        wait_until(lambda: "serving without the console, metrics" in broker.log.read_text())
         with pytest.raises(RuntimeError, match="--http"):
             new_broker({"http.listener": "127.0.0.1:8092"}).start()
 

@@ -29,7 +29,7 @@ def test_an_impaired_replica_leaves_the_isr_and_returns(disks, node, fault):
     with disks.fault(node, fault):
         wait_until(lambda: disks.write("sick") and disks.state("sick")[1] == ALL - {node})
         wait_until(lambda: disks.write("well") and disks.state("well")[1] == ALL)
-        assert any("log directory impaired" in line and "/second" in line for line in log.read_text().splitlines())
+        wait_until(lambda: any("log directory impaired" in line and "/second" in line for line in log.read_text().splitlines()))
     wait_until(lambda: disks.write("sick") and disks.state("sick")[1] == ALL)
     wait_until(lambda: "log directory recovered" in log.read_text())
 

@@ -190,7 +190,7 @@ def test_a_revocation_reaches_all_of_a_bundle_below_it_and_a_useless_authority_i
     (tmp_path / "crl").write_bytes(cluster.authority.revocation_list(policy))
 
     assert is_admitted(cluster.start(), cluster.authority.issue("CN=app"))
-    assert "in the truststore, CN=weak has an RSA key of 1024 bits" in cluster.logs()
+    wait_until(lambda: "in the truststore, CN=weak has an RSA key of 1024 bits" in cluster.logs())
     own = issuing.issue("CN=app")
     assert not is_admitted(cluster, own)
     assert not is_admitted(cluster, pki.Identity(own.key, own.chain[:1], tmp_path))

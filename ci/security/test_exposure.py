@@ -94,7 +94,8 @@ def test_a_listener_beyond_loopback_without_a_login_starts_with_a_warning(new_cl
     cluster = new_cluster()
     listeners = ",".join(f"{name}://0.0.0.0:{port}" for name, port in cluster.listeners[1].items())
     cluster.configure({"listeners": listeners, "advertised.listeners": listeners.replace("0.0.0.0", "127.0.0.1")})
-    assert re.findall(r"listener (\w+) is open beyond this machine", cluster.start().logs()) == ["PLAINTEXT"]
+    cluster.start().nodes[1].stop()
+    assert re.findall(r"listener (\w+) is open beyond this machine", cluster.logs()) == ["PLAINTEXT"]
 
 
 @pytest.mark.parametrize("listener", ["SASL", "BOTH"])

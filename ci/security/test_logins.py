@@ -247,7 +247,8 @@ def test_a_key_set_that_is_away_lets_nobody_in_and_is_read_when_it_is_back(new_c
     def logs_in(issuer):
         return cluster.connect().bearer(issuer.token("carol"))["error_code"] == 0
 
-    assert not logs_in(cluster.issuer) and "cannot read the key set" in cluster.logs()
+    assert not logs_in(cluster.issuer)
+    wait_until(lambda: "cannot read the key set" in cluster.logs())
     provider.keys = cluster.issuer.keys()
     wait_until(lambda: logs_in(cluster.issuer))
     second, reads, began = pki.TokenIssuer("second"), provider.reads, time.monotonic()

@@ -217,7 +217,7 @@ def test_sighup_reads_stores_and_revocation_lists_and_keeps_the_old_ones_if_they
     path.write_bytes(renewed.pem.read_bytes()[:300])
     reload()
     assert serial(cluster) == renewed.chain[0].serial_number and not is_admitted(cluster, client)
-    assert "cannot reload the certificates" in cluster.logs()
+    wait_until(lambda: "cannot reload the certificates" in cluster.logs())
 
 
 def test_a_broken_store_stops_the_start_with_one_line(new_cluster, tmp_path):

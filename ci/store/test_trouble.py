@@ -61,7 +61,7 @@ def test_writes_local_reads_elections_and_starts_go_on_while_the_store_hangs(new
         assert ottla(cluster, "consume", "t", "-o", 1, "-e").stdout == "local\n"
         assert not ottla(cluster, "consume", "t", "-o", 0, "-e", "--timeout", "3s", code=5).stdout
         wait_until(lambda: fetch_fails(node) and metric(node, "ottla_object_store_failing") == 1)
-        assert "a call to the object store failed" in node.log.read_text()
+        wait_until(lambda: "a call to the object store failed" in node.log.read_text())
         wait_until(lambda: "backup_behind" in ottla(cluster, "cluster", "health", code=None).stdout, 120)
     finally:
         s3.process.send_signal(signal.SIGCONT)
