@@ -4,7 +4,7 @@
 //! more than its share is ahead of anybody else.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -36,8 +36,12 @@ pub(crate) const STEP_TIME_MAX: Duration = Duration::from_millis(5);
 const DEMOTION_FACTOR: u32 = 100;
 const DEMOTION_MAX: Duration = Duration::from_secs(60);
 
-/// After this time on its thread, a connection lets the others run.
+/// After this time on its thread, a connection lets the others run, unless it is the only busy one.
 pub(crate) const SLICE_TIME: Duration = Duration::from_micros(200);
+/// The only busy connection keeps its thread so long. A pause within a burst of writes would split its fsync.
+const LONE_TIME_MAX: Duration = Duration::from_millis(2);
+/// A connection counts as busy for so long after it has used up a slice.
+const BUSY_TIME: Duration = Duration::from_millis(10);
 /// Each round costs a poll, so a longer pause would cost more than a part of the slice.
 const PAUSE_ROUNDS_MAX: usize = 32;
 
@@ -94,6 +98,20 @@ pub(crate) struct Threads {
     cores: usize,
     /// Each `Pause` holds a reference.
     pauses: Shares<()>,
+    busy: Mutex<BusyConnections>,
+}
+
+/// The last two connections that have used up a slice.
+#[derive(Default)]
+struct BusyConnections {
+    last: Option<SliceEnd>,
+    other: Option<SliceEnd>,
+}
+
+#[derive(Clone, Copy)]
+struct SliceEnd {
+    connection: SocketAddr,
+    at: Instant,
 }
 
 /// Of a connection that has used up its slice. It counts for its peer until it is dropped.
@@ -185,7 +203,19 @@ impl Threads {
             demoted_until: AtomicU64::new(0),
             cores: cores.max(1),
             pauses: Shares::default(),
+            busy: Mutex::default(),
         }
+    }
+
+    /// Whether a connection that has used up a slice must pause. It has had its thread for the time `held`.
+    pub fn on_slice_end(&self, connection: SocketAddr, held: Duration, now: Instant) -> bool {
+        let mut busy = self.busy.lock().expect("nothing panics while it holds them");
+        let before = busy.last.replace(SliceEnd { connection, at: now });
+        if before.is_some_and(|before| before.connection != connection) {
+            busy.other = before;
+        }
+
+        held >= LONE_TIME_MAX || busy.other.is_some_and(|other| now < other.at.after(BUSY_TIME))
     }
 
     /// In one round, the busy connections of a peer together get about one slice of each core.
@@ -276,5 +306,23 @@ mod tests {
 
         drop(pauses);
         assert_eq!(threads.pause(&user("greedy")).rounds, 1);
+    }
+
+    #[test]
+    fn only_the_sole_busy_connection_keeps_its_thread_for_several_slices() {
+        let threads = Threads::new(2);
+        let must_pause = |port, held, ms| {
+            let connection = SocketAddr::from(([127, 0, 0, 1], port));
+            threads.on_slice_end(connection, held, Instant(Duration::from_millis(ms)))
+        };
+        assert!(!must_pause(1, SLICE_TIME, 100));
+        assert!(!must_pause(1, 2 * SLICE_TIME, 101));
+        assert!(must_pause(1, LONE_TIME_MAX, 102));
+
+        assert!(must_pause(2, SLICE_TIME, 103));
+        assert!(must_pause(1, SLICE_TIME, 104));
+        assert!(must_pause(1, SLICE_TIME, 112));
+
+        assert!(!must_pause(1, SLICE_TIME, 113), "the other one is no longer busy");
     }
 }

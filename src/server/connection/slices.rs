@@ -1,7 +1,8 @@
 //! Keeps a connection that always has work from holding its thread.
 //!
 //! The runtime looks at the sockets only when all tasks wait, or after dozens of them have run. So a connection
-//! yields after a slice of time. The more connections of its peer do so, the more rounds it sits out.
+//! yields after a slice of time, or after several if no other is busy. The more connections of its peer do so, the more
+//! rounds it sits out.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -23,37 +24,63 @@ use crate::types::Instant;
 const AT_ONCE_BYTES_MAX: usize = 2 << 20;
 const PIECE_BYTES: usize = 128 << 10;
 
-/// When the task of a connection last got its thread, in nanoseconds.
+/// The times of a connection's task on its thread, in nanoseconds.
+#[derive(Default)]
+struct Times {
+    polled: AtomicU64,
+    slice_begun: AtomicU64,
+}
+
 #[derive(Clone, Default)]
-pub(super) struct Slice(Arc<AtomicU64>);
+pub(super) struct Slice(Arc<Times>);
 
 impl Slice {
     /// Begins a slice with each poll of `task`.
     pub async fn time<F: Future>(&self, clock: &impl Clock, mut task: Pin<&mut F>) -> F::Output {
         poll_fn(|cx| {
-            self.0.store(clock.now().0.as_nanos() as u64, Ordering::Relaxed);
+            let now = clock.now();
+            store(&self.0.polled, now);
+            store(&self.0.slice_begun, now);
             task.as_mut().poll(cx)
         })
         .await
     }
 
-    fn is_over(&self, now: Instant) -> bool {
-        let begun = Instant(Duration::from_nanos(self.0.load(Ordering::Relaxed)));
-        now > begun.after(SLICE_TIME)
+    /// If the slice is over, begins the next one, and returns how long the task has had its thread.
+    fn renew(&self, now: Instant) -> Option<Duration> {
+        if now <= load(&self.0.slice_begun).after(SLICE_TIME) {
+            return None;
+        }
+
+        store(&self.0.slice_begun, now);
+        Some(now.since(load(&self.0.polled)))
     }
+}
+
+fn store(nanoseconds: &AtomicU64, instant: Instant) {
+    nanoseconds.store(instant.0.as_nanos() as u64, Ordering::Relaxed);
+}
+
+fn load(nanoseconds: &AtomicU64) -> Instant {
+    Instant(Duration::from_nanos(nanoseconds.load(Ordering::Relaxed)))
 }
 
 impl<E: Env> Connection<E> {
     pub(super) async fn share_thread(&mut self) {
-        let env = &self.shared.env;
         // Votes and heartbeats never wait.
-        if self.client.listener.role == ListenerRole::Controller
-            || !self.slice.is_over(env.clock().now())
-        {
+        if self.client.listener.role == ListenerRole::Controller {
             return;
         }
 
-        let pause = self.shared.broker.threads().pause(&self.client.spender());
+        let env = &self.shared.env;
+        let threads = self.shared.broker.threads();
+        let now = env.clock().now();
+        let Some(held) = self.slice.renew(now) else { return };
+        if !threads.on_slice_end(self.client.peer, held, now) {
+            return;
+        }
+
+        let pause = threads.pause(&self.client.spender());
         for _ in 0..pause.rounds {
             env.yield_now().await;
         }
