@@ -5,7 +5,7 @@
 //! brokers/<id>                         how far the metadata was when this broker last wrote (`identity`)
 //! reserve                              is deleted to make room in a full store
 //! topics/<id>/<partition>/manifest     the segments of a partition (`manifest`); replaced by compare-and-swap
-//! topics/<id>/<partition>/<object>     their batches and indexes (`block`)
+//! topics/<id>/<partition>/<object>     their batches and indexes (`block`), or a page of the manifest (`pages`)
 //! backup                               the first and the last restore point (`catalog`)
 //! points/<number>                      a restore point (`point`)
 //! packs/<object>                       its metadata, and the batches that no segment had yet
@@ -23,8 +23,11 @@ pub mod format;
 pub mod identity;
 pub mod inspect;
 mod link;
+pub(crate) mod listing;
 pub mod manifest;
 pub mod merge;
+pub(crate) mod page_reader;
+pub mod pages;
 pub(crate) mod parallel;
 pub mod point;
 pub mod point_reader;

@@ -1,14 +1,18 @@
 """A long history stays small: segments are merged, and restore points thinned out. All that is left can be restored."""
 
+import urllib.parse
+
+import google_server
 import pytest
 from clusters import wait_until
-from commands import flags, ottla, ottla_json, rows
+from commands import flags, metric, ottla, ottla_json, rows
 from confluent_kafka import Producer
 
-from .conftest import BACKUP, TIERED, URL, consumed, create, lines, next_point, source, wait_until_offloaded
-from .test_mistakes import SWEEPS, offload, segments, wait_for_sweeps
+from .conftest import BACKUP, REMOTE, TIERED, URL, consumed, create, lines, next_point, source, wait_until_offloaded
+from .test_mistakes import SWEEPS, offload, segments, wait_for_problem, wait_for_sweeps
 
 MERGE = "object.store.merge.segments"
+PAGES = "object.store.page.segments"
 THIN = {"backup.interval.ms": 100, "backup.thin.after.ms": 1000, "backup.thin.interval.ms": 1000}
 
 
@@ -90,6 +94,131 @@ def test_each_point_that_thinning_leaves_has_its_records(new, folder, tmp_path):
         name = f"t{point['point']}"
         ottla(target, "restore", *source(folder), "--at", point["time_ms"], "--topic", "t", "--as", name)
         assert consumed(target, name) == lines(0, point["offsets"])
+
+
+def expiring_history(new, folder, count):
+    """Each record gets a segment and a point, and is trimmed. Returns the node and those points."""
+    node = new(folder | BACKUP | SWEEPS | {PAGES: 1, "backup.interval.ms": 3_600_000, "object.store.quarantine.ms": 1000}).start()
+    create(node, "t", TIERED)
+    points = []
+    for number in range(count):
+        offload(node, lines(number, number + 1))
+        points.append(ottla_json(node, "backup", "now")["point"])
+        ottla(node, "topic", "trim", "t:0", "--before", number + 1, "--yes")
+    return node, points
+
+
+def pages(root):
+    return [path for path in segments(root) if path.read_bytes().startswith(b"ottlag")]
+
+
+def is_paged(manifest):
+    return manifest.read_bytes().startswith(b"ottlam\0\2")
+
+
+def restored(node, folder, point):
+    ottla(node, "restore", *source(folder), "--point", point, "--topic", "t", "--as", f"t{point}")
+    return consumed(node, f"t{point}")
+
+
+def test_points_find_their_segments_in_pages_until_they_are_deleted(new, folder, tmp_path):
+    node, points = expiring_history(new, folder, 12)
+    root = tmp_path / "store"
+    [folder_of_t] = root.glob("topics/*/0")
+    # Ten pages of segments, and one of pages.
+    wait_until(lambda: len(pages(root)) == 11)
+    wait_for_sweeps(node)
+    assert metric(node, REMOTE + "deletelagsegments") == 12
+    assert {row["state"] for row in rows(None, "backup", "list", "-n", 12, *source(folder))} == {"complete"}
+    assert [restored(node, folder, points[number]) for number in (0, 3, 7)] == ["0\n", "3\n", "7\n"]
+
+    # A point also keeps what has expired since the one before it.
+    last = [ottla_json(node, "backup", "now") for _ in range(2)][-1]
+    ottla(None, "backup", "delete", *source(folder), "--before", last["time_ms"], "--yes")
+    wait_until(lambda: [path.name for path in folder_of_t.iterdir()] == ["manifest"])
+
+
+@pytest.mark.parametrize("remedy", ["put back", "repair"])
+def test_a_lost_page_damages_only_its_points_and_nothing_is_deleted(new, folder, tmp_path, remedy):
+    node, points = expiring_history(new, folder, 3)
+    root = tmp_path / "store"
+    [manifest] = root.glob("topics/*/0/manifest")
+    wait_until(lambda: is_paged(manifest))
+    [page] = pages(root)
+    page.rename(tmp_path / "page")
+
+    wait_for_problem(node, f"{page}: the object is missing")
+    assert "a page of the manifest is damaged" in node.log.read_text()
+    assert str(page) in ottla(None, "backup", "verify", *source(folder), code=10).stderr
+    listed = rows(None, "backup", "list", "-n", 3, *source(folder))
+    assert [row["state"] for row in listed] == ["complete", "damaged", "complete"]
+
+    if remedy == "put back":
+        (tmp_path / "page").rename(page)
+    else:
+        assert len(rows(None, "backup", "repair", *source(folder))) == 1
+    ottla(node, "cluster", "health", "--wait", "60s")
+    assert restored(node, folder, points[1]) == "1\n"
+
+
+def test_without_the_option_a_manifest_takes_its_pages_back(new, folder, tmp_path):
+    node, points = expiring_history(new, folder, 3)
+    [manifest] = tmp_path.glob("store/topics/*/0/manifest")
+    wait_until(lambda: is_paged(manifest))
+
+    node.kill()
+    node.settings[PAGES] = 0
+    node.start()
+    wait_until(lambda: not is_paged(manifest))
+    assert restored(node, folder, points[1]) == "1\n"
+
+
+@pytest.fixture
+def counted(new, monkeypatch):
+    """Makes a node on a store in memory. The list has the folder of each listing, and the key of each other request."""
+    calls = []
+    respond = google_server.Handler.respond
+
+    def count(handler, body):
+        path, _, query = urllib.parse.unquote(handler.path).partition("?")
+        if "continuation-token" not in query:
+            calls.append(dict(urllib.parse.parse_qsl(query)).get("prefix", path))
+        return respond(handler, body)
+
+    monkeypatch.setattr(google_server.Handler, "respond", count)
+    with google_server.started() as server:
+        node = new({URL: "gs://bucket/p"} | google_server.options(server.server_port) | BACKUP | SWEEPS)
+        yield node, server, calls
+        node.kill()
+
+
+def during_sweeps(calls, count):
+    """The calls of so many sweeps, or a few more. Each begins with a listing of the topics."""
+    first = len(calls)
+    wait_until(lambda: calls[first:].count("p/topics/") >= count)
+    return calls[first:]
+
+
+def add_names(server, names):
+    with server.lock:
+        server.blobs.update(dict.fromkeys(names, google_server.Blob(b"", 1)))
+
+
+def test_a_long_partition_is_not_listed_for_each_segment_that_expires(counted):
+    node, server, calls = counted
+    node.settings |= {"backup.enable": "false"}
+    create(node.start(), "t", TIERED)
+    offload(node, "first\n")
+    [folder] = [key.removesuffix("manifest") for key in list(server.blobs) if key.endswith("/manifest")]
+    # Those of later revisions stay.
+    add_names(server, [f"{folder}{10**11 + number}-0-0" for number in range(10_000)])
+
+    del calls[:]
+    for end in range(1, 7):
+        ottla(node, "topic", "trim", "t:0", "--before", end, "--yes")
+        offload(node, "next\n")
+    wait_until(lambda: sum(key.startswith(folder + "0") for key in list(server.blobs)) == 1)
+    assert calls.count(folder) <= 2 + calls.count("p/topics/") / 9
 
 
 def test_one_broker_alone_thins_out_nothing(new, folder, tmp_path):

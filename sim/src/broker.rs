@@ -139,6 +139,7 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
     set("log.scrub.interval.ms", "0");
     set("controller.quorum.restart.wait.ms", "0");
     set("object.store.merge.segments", "0");
+    set("object.store.page.segments", "0");
     // A run waits until the store has no garbage.
     set("object.store.quarantine.ms", &crate::plan::store::QUARANTINE.as_millis().to_string());
     if !is_alone {

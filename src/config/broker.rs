@@ -28,6 +28,7 @@ options! {
         super::store::QUARANTINE_MS,
         super::store::CHECK_BYTES,
         super::store::MERGE_SEGMENTS,
+        super::store::PAGE_SEGMENTS,
         super::store::THIN_AFTER_MS,
         super::store::THIN_INTERVAL_MS,
         super::store::COMPARE_RECORDS,

@@ -26,6 +26,9 @@ pub(super) const CHECK_BYTES: Opt = Opt::new("object.store.check.bytes", Kind::L
 pub(super) const MERGE_SEGMENTS: Opt = Opt::new("object.store.merge.segments", Kind::Int, "16")
     .range(Range::IntOr { min: 2, max: 256, or: 0 })
     .doc("So many small segments in a row are merged into one in the store. With 0 none are.");
+pub(super) const PAGE_SEGMENTS: Opt = Opt::new("object.store.page.segments", Kind::Int, "64")
+    .range(Range::IntOr { min: 1, max: 4096, or: 0 })
+    .doc("So many segments that only restore points need move from a manifest into a page of their own. With 0 all return to it.");
 pub(super) const THIN_AFTER_MS: Opt = Opt::new("backup.thin.after.ms", Kind::Long, "-1")
     .range(Range::IntOr { min: 1000, max: i64::MAX, or: -1 })
     .doc("Restore points of this age are thinned out, if all running brokers have the option. With -1 all stay.");
@@ -92,6 +95,10 @@ impl Layers {
 
     pub(crate) fn object_store_merge_segments(&self) -> usize {
         self.store_number(&MERGE_SEGMENTS) as usize
+    }
+
+    pub(crate) fn object_store_page_segments(&self) -> usize {
+        self.store_number(&PAGE_SEGMENTS) as usize
     }
 
     pub(crate) fn backup_thin_after_ms(&self) -> Option<i64> {

@@ -14,6 +14,8 @@ pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
 pub const KRAFT_VERSION: &str = "kraft.version";
 /// A broker with an object store names this among its features. It has no level in the cluster.
 pub(crate) const OBJECT_STORE: &str = "ottla.object.store";
+/// Its highest level in a broker that reads the pages of manifests.
+pub(crate) const OBJECT_STORE_PAGES: i16 = 2;
 /// Such a broker also names this, with 1 as its highest level if it has `backup.enable`. Those of release 0.2 do not.
 pub(crate) const BACKUP: &str = "ottla.backup";
 
@@ -69,7 +71,7 @@ pub(crate) fn object_store() -> broker_registration_request::Feature {
     broker_registration_request::Feature {
         name: Text::new(OBJECT_STORE),
         min_supported_version: 0,
-        max_supported_version: 1,
+        max_supported_version: OBJECT_STORE_PAGES,
     }
 }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::format::ObjectId;
 use super::manifest::{Manifest, RemoteSegment};
+use super::pages::PageRef;
 use super::point::{PointId, RestorePoint};
 use crate::types::Instant;
 use crate::types::cold::ColdCollect;
@@ -65,8 +66,14 @@ impl KeptRevisions {
     pub const ALL: KeptRevisions = KeptRevisions { oldest: 0, newest: u64::MAX };
     pub const NONE: KeptRevisions = KeptRevisions { oldest: u64::MAX, newest: 0 };
 
+    /// Whether `prune` removes some of its segments once it is opened.
+    pub(crate) fn releases_part_of(self, page: &PageRef, unread: u64) -> bool {
+        *page.retired.end() <= unread
+            && (*page.retired.start() <= self.oldest || *page.added.end() > self.newest)
+    }
+
     /// The next revision, without the retired segments that no point needs. Reads may still use those that were retired
-    /// after the revision `unread`. `None` if all stay.
+    /// after the revision `unread`. `None` if all stay. A page that could not be opened goes when no point needs any of it.
     pub fn prune(self, manifest: &Manifest, unread: u64) -> Option<Manifest> {
         let mut next = manifest.next();
         next.retired.retain(|retired| {
@@ -74,7 +81,15 @@ impl KeptRevisions {
                 retired.revision > self.oldest && retired.segment.added <= self.newest;
             is_in_point || retired.revision > unread
         });
-        (next.retired.len() < manifest.retired.len()).then_some(next)
+        next.pages.retain(|page| {
+            let is_in_point =
+                *page.retired.end() > self.oldest && *page.added.start() <= self.newest;
+            is_in_point || *page.retired.end() > unread
+        });
+
+        let is_shorter =
+            next.retired.len() < manifest.retired.len() || next.pages.len() < manifest.pages.len();
+        is_shorter.then_some(next)
     }
 }
 
@@ -91,7 +106,8 @@ impl Deletions {
 
     /// To be called before the swap from `old` to `next`, which may land although it fails.
     pub fn on_swap(&mut self, old: &Manifest, next: &Manifest) {
-        if next.retired.len() < old.retired.len() {
+        let is_paging = next.pages.iter().any(|page| page.object.serial == next.revision);
+        if next.retired.len() < old.retired.len() && !is_paging {
             let mut expired = uploads(old.retired.iter().map(|retired| &retired.segment));
             // The rest of a segment that an election has cut shares its objects with the part that was cut off.
             for retired in old.retired.iter().filter(|retired| !retired.is_expired) {
@@ -104,7 +120,7 @@ impl Deletions {
         }
     }
 
-    /// Returns the `listed` objects that are to be deleted. The store has confirmed `manifest`.
+    /// Returns the `listed` objects that are to be deleted. The store has confirmed `manifest`, whose pages are opened.
     pub fn on_listed(
         &mut self,
         manifest: &Manifest,
@@ -112,6 +128,7 @@ impl Deletions {
         now: Instant,
         quarantine: Duration,
     ) -> Vec<ObjectId> {
+        assert!(manifest.pages.is_empty(), "all that it names is known");
         let named = uploads(manifest.all_segments());
         let present: BTreeSet<_> = listed.iter().map(|object| object.upload()).cold_collect();
         self.justified.retain(|upload| present.contains(upload));

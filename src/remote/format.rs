@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::records;
 use crate::types::TopicIdPartition;
 
-pub const FORMAT: u16 = 1;
+pub(super) const FIRST_FORMAT: u16 = 1;
 pub const TOPICS: &str = "topics";
 pub const POINTS: &str = "points";
 pub const PACKS: &str = "packs";
@@ -27,32 +27,45 @@ const DECOMPRESSED_BYTES_MAX: u64 = 1 << 30;
 pub enum ObjectError {
     #[error("the object is corrupt")]
     Corrupt,
-    #[error("the object has format {0}, and this release reads format {FORMAT}: upgrade it")]
+    #[error("the object has format {0}, which is too new for this release: upgrade it")]
     Newer(u16),
 }
 
-/// A value that is stored. Its fields are the format: a change of them needs a new `FORMAT`.
+/// A value that is stored. Its fields are the format: a change of them needs a new one.
 pub trait Stored: Serialize + DeserializeOwned + Send + Sync + 'static {
     const KIND: u8;
+    const FORMAT_MAX: u16 = FIRST_FORMAT;
 
     /// Whether the invariants hold on which its readers rely.
     fn is_valid(&self) -> bool {
         true
     }
 
+    /// The oldest one that can hold this value, so that earlier releases read all that they can.
+    fn format(&self) -> u16 {
+        FIRST_FORMAT
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        append_encoded(self, Vec::new())
+    }
+
+    fn decode(_format: u16, plain: &[u8]) -> Option<Self> {
+        postcard::from_bytes(plain).ok()
+    }
+
     fn to_object(&self) -> Bytes {
         assert!(self.is_valid(), "what is stored can be read again");
-        let plain = postcard::to_extend(self, Vec::new()).expect("a vector takes all");
-        let body = zstd::bulk::compress(&plain, 1).expect("zstd takes any bytes");
-        [&object_header(Self::KIND)[..], &records::crc(0, &body).to_be_bytes(), &body]
-            .concat()
-            .into()
+        let body = zstd::bulk::compress(&self.encode(), 1).expect("zstd takes any bytes");
+        let header = header_of(Self::KIND, self.format());
+        [&header[..], &records::crc(0, &body).to_be_bytes(), &body].concat().into()
     }
 
     fn from_object(bytes: &[u8]) -> Result<Self, ObjectError> {
         let rest = bytes.strip_prefix(MAGIC).and_then(|it| it.strip_prefix(&[Self::KIND]));
         let (format, rest) =
             rest.and_then(<[u8]>::split_first_chunk).ok_or(ObjectError::Corrupt)?;
+        let format = u16::from_be_bytes(*format);
         let decode = || {
             let (_, body) = rest
                 .split_first_chunk()
@@ -63,18 +76,26 @@ pub trait Stored: Serialize + DeserializeOwned + Send + Sync + 'static {
                 .take(DECOMPRESSED_BYTES_MAX)
                 .read_to_end(&mut plain)
                 .ok()?;
-            postcard::from_bytes(&plain).ok().filter(Self::is_valid)
+            Self::decode(format, &plain).filter(Self::is_valid)
         };
-        match u16::from_be_bytes(*format) {
-            FORMAT => decode().ok_or(ObjectError::Corrupt),
+        match format {
             0 => Err(ObjectError::Corrupt),
-            newer => Err(ObjectError::Newer(newer)),
+            newer if newer > Self::FORMAT_MAX => Err(ObjectError::Newer(newer)),
+            _ => decode().ok_or(ObjectError::Corrupt),
         }
     }
 }
 
 pub(crate) fn object_header(kind: u8) -> Bytes {
-    [MAGIC, &[kind], &FORMAT.to_be_bytes()].concat().into()
+    header_of(kind, FIRST_FORMAT)
+}
+
+fn header_of(kind: u8, format: u16) -> Bytes {
+    [MAGIC, &[kind], &format.to_be_bytes()].concat().into()
+}
+
+pub(super) fn append_encoded(value: &impl Serialize, plain: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(value, plain).expect("a vector takes all")
 }
 
 /// The name of an object that never changes. The objects of one upload differ only in `part`.

@@ -9,10 +9,9 @@ use bytes::Bytes;
 
 use super::block::RemoteIndex;
 use super::bucket::{Bucket, RemoteError, split_damage};
-use super::format::{
-    ObjectError, ObjectId, PACKS, Stored, TOMBSTONE, TOPICS, folder_of, manifest_key,
-};
+use super::format::{ObjectId, PACKS, Stored, TOMBSTONE, TOPICS, folder_of, manifest_key};
 use super::manifest::{Manifest, RemoteSegment};
+use super::page_reader::OpenedManifest;
 use super::parallel::try_each;
 use super::point::{RestorePoint, StoredMetadata};
 use super::point_reader::StoredLog;
@@ -251,27 +250,30 @@ impl<E: Env> Bucket<E> {
         id: TopicIdPartition,
         points: &[RestorePoint],
     ) -> Result<BTreeMap<u64, RemoteError>, RemoteError> {
-        let key = manifest_key(id);
-        let manifest = self.inspect::<Manifest>(&key).await?.value;
-        let named: Vec<_> = manifest.iter().flat_map(Manifest::all_segments).cloned().collect();
+        let partitions: Vec<_> =
+            points.iter().filter_map(|point| point.partitions.get(&id)).collect();
+        let manifest = self.manifest_for(id, &partitions).await?;
+        let named: Vec<_> =
+            manifest.iter().flat_map(|opened| opened.manifest.all_segments()).cloned().collect();
         let missing = self.missing_objects(id, &named).await?;
 
         let damage = |point: &RestorePoint| {
             let partition =
                 point.partitions.get(&id).filter(|partition| partition.has_segments())?;
-            let error = match manifest.as_ref().map(|manifest| partition.segments(manifest)) {
-                Ok(Some(segments)) => {
-                    segments.iter().find_map(|segment| missing.get(&segment.upload()))?.clone()
-                }
-                Ok(None) => self.error(&key, ObjectError::Corrupt),
-                Err(error) => error.clone(),
-            };
+            let error =
+                match manifest.as_ref().map(|opened| self.segments_of(id, partition, opened)) {
+                    Ok(Ok(segments)) => {
+                        segments.iter().find_map(|segment| missing.get(&segment.upload()))?.clone()
+                    }
+                    Ok(Err(error)) => error,
+                    Err(error) => error.clone(),
+                };
             Some((point.id.number, error))
         };
         Ok(points.iter().filter_map(damage).cold_collect())
     }
 
-    /// Reads all segments of tiered partitions, but for those that the `verified` logs have.
+    /// Reads all segments of tiered partitions, but for those that the `verified` logs have, and the pages of all manifests.
     pub async fn verify_tiers(
         &self,
         verified: &[StoredLog],
@@ -301,9 +303,16 @@ impl<E: Env> Bucket<E> {
             return Ok(report);
         }
         let manifest = match self.inspect::<Manifest>(&manifest_key(id)).await?.value {
-            Ok(manifest) if manifest.is_tiered => manifest,
-            other => return Ok(TierReport { damage: Vec::from_iter(other.err()), ..report }),
+            Ok(manifest) => manifest,
+            Err(error) => return Ok(TierReport { damage: vec![error], ..report }),
         };
+
+        let OpenedManifest { manifest, lost, .. } =
+            self.open_pages(id, manifest, &|_| true).await?;
+        report.damage.extend(lost.into_iter().map(|lost| lost.error));
+        if !manifest.is_tiered {
+            return Ok(report);
+        }
 
         let mut damaged = DamagedSegments::new();
         for segment in

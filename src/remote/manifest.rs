@@ -2,7 +2,7 @@
 //!
 //! Only the leader changes a manifest, by compare-and-swap. Its first change is a claim, after which no swap of an
 //! earlier leader succeeds. A segment that is removed stays as a retired one, so a restore point finds the manifest
-//! as it was at its revision.
+//! as it was at its revision. Most retired segments of a long history are in `pages`.
 //!
 //! **Invariant.** The live segments cover `start..end` without a gap or an overlap.
 
@@ -12,10 +12,14 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::block::Extent;
-use super::format::{ObjectId, Stored};
+use super::format::{FIRST_FORMAT, ObjectId, Stored, append_encoded};
+use super::pages::PageRef;
 use crate::log::epochs::{EpochEntry, LeaderEpochs};
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::{LeaderEpoch, Offset};
+
+/// The references to its pages follow the manifest. A release without pages must refuse it, or it would delete their segments.
+const PAGED_FORMAT: u16 = 2;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
@@ -30,6 +34,9 @@ pub struct Manifest {
     pub compacted_to: Offset,
     pub segments: Vec<RemoteSegment>,
     pub retired: Vec<RetiredSegment>,
+    /// They have more retired segments.
+    #[serde(skip)]
+    pub pages: Vec<PageRef>,
 }
 
 /// A range of offsets. It need not match a segment on any disk, and its objects may have later batches.
@@ -59,6 +66,24 @@ pub struct RetiredSegment {
 
 impl Stored for Manifest {
     const KIND: u8 = b'm';
+    const FORMAT_MAX: u16 = PAGED_FORMAT;
+
+    fn format(&self) -> u16 {
+        if self.pages.is_empty() { FIRST_FORMAT } else { PAGED_FORMAT }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let plain = append_encoded(self, Vec::new());
+        if self.format() == PAGED_FORMAT { append_encoded(&self.pages, plain) } else { plain }
+    }
+
+    fn decode(format: u16, plain: &[u8]) -> Option<Manifest> {
+        let (mut manifest, rest) = postcard::take_from_bytes::<Manifest>(plain).ok()?;
+        if format == PAGED_FORMAT {
+            manifest.pages = postcard::from_bytes(rest).ok()?;
+        }
+        Some(manifest)
+    }
 
     fn is_valid(&self) -> bool {
         self.segments.is_sorted_by(|a, b| a.end == b.start && b.start < b.end)
@@ -243,7 +268,7 @@ impl Manifest {
 
     /// The segments with `start..end` as they were at `revision`, when the manifest ended at `end`. Those that
     /// expired after the revision `since` count, too. `None` if some are missing. The last one goes on after `end`
-    /// if it was merged since.
+    /// if it was merged since. The pages that may have some must be opened.
     pub fn segments_at(
         &self,
         (since, revision): (u64, u64),
@@ -303,9 +328,14 @@ impl Manifest {
         *damaged = RemoteSegment { added: damaged.added, ..copy };
     }
 
-    /// The live and the retired ones.
+    /// The live and the retired ones, without those in pages.
     pub fn all_segments(&self) -> impl Iterator<Item = &RemoteSegment> {
         self.segments.iter().chain(self.retired.iter().map(|it| &it.segment))
+    }
+
+    /// Of `all_segments`.
+    pub(crate) fn object_count(&self) -> usize {
+        self.all_segments().map(|segment| segment.index.object.part as usize + 1).sum()
     }
 
     /// The objects of the segments with these indexes are in the own store now.

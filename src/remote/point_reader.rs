@@ -9,8 +9,8 @@ use tokio::sync::OnceCell;
 
 use super::block::{Extent, RemoteBlock, runs_of};
 use super::bucket::{Bucket, RemoteError, split_damage};
-use super::format::{ObjectError, ObjectId, PACKS, folder_of, manifest_key, point_key};
-use super::manifest::{Manifest, RemoteSegment};
+use super::format::{ObjectError, ObjectId, PACKS, folder_of, point_key};
+use super::manifest::RemoteSegment;
 use super::parallel::try_each;
 use super::point::{CutOffsets, RestorePoint, StoredMetadata};
 use crate::env::Env;
@@ -162,10 +162,8 @@ impl<E: Env> PointReader<E> {
             return Ok(log);
         }
 
-        let key = manifest_key(id);
-        let manifest = self.bucket.inspect::<Manifest>(&key).await?.value;
-        let corrupt = || self.bucket.error(&key, ObjectError::Corrupt);
-        match manifest.and_then(|manifest| point.segments(&manifest).ok_or_else(corrupt)) {
+        let manifest = self.bucket.manifest_for(id, &[point]).await?;
+        match manifest.and_then(|manifest| self.bucket.segments_of(id, point, &manifest)) {
             Ok(segments) => log.segments = segments,
             Err(error) => {
                 let offsets = point.cut.start..point.segments_end.min(point.cut.end);

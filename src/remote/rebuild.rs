@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 
 use super::manifest::{Manifest, RemoteSegment, RetiredSegment};
 use crate::types::Offset;
-use crate::types::cold::ColdSort;
+use crate::types::cold::{ColdCollect, ColdSort};
 
 /// As `compacted_to`: nothing is known of the log but its segments.
 const UNKNOWN: Offset = Offset(i64::MAX);
@@ -41,10 +41,28 @@ impl Manifest {
         }
 
         all.retain(|segment| next.segments_from(segment.start).first() != Some(segment));
-        let retire =
-            |segment| RetiredSegment { segment, revision: revision + 1, is_expired: false };
-        next.retired.extend(all.into_iter().map(retire));
+        next.retire_found(all);
         next
+    }
+
+    /// This manifest without its pages, which are lost. The segments that were `found` stand in for theirs.
+    pub(super) fn without_lost_pages(&self, mut found: Vec<RemoteSegment>) -> Manifest {
+        let named: BTreeSet<_> = self.all_segments().map(RemoteSegment::upload).cold_collect();
+        found.extend(self.all_segments().cloned());
+        found.cold_sort_by_key(|segment| segment.end);
+        remove_merged_sources(&mut found);
+        found.retain(|segment| !named.contains(&segment.upload()));
+
+        let mut next = Manifest { pages: Vec::new(), ..self.clone() };
+        next.retire_found(found);
+        next
+    }
+
+    /// Nothing tells when they were removed, so all points up to now may have them.
+    fn retire_found(&mut self, found: Vec<RemoteSegment>) {
+        let revision = self.revision + 1;
+        let retire = |segment| RetiredSegment { segment, revision, is_expired: false };
+        self.retired.extend(found.into_iter().map(retire));
     }
 }
 

@@ -68,11 +68,21 @@ impl<E: Env> Bucket<E> {
         let point = newest.partitions.get(&id).cloned().unwrap_or_default();
         let last_serial = listed.last().map_or(0, |object| object.serial);
         let reached = point.revisions.1.max(last_serial.saturating_sub(1));
-        if value.as_ref().is_ok_and(|stored| stored.revision >= reached) {
-            return Ok(None);
+        let is_current = value.as_ref().is_ok_and(|stored| stored.revision >= reached);
+
+        let stored = value.unwrap_or_default();
+        let recovered = self.recover_lost_pages(id, &stored, &listed).await?;
+        if is_current {
+            return Ok(recovered.map(|manifest| ManifestRepair {
+                id,
+                offsets: manifest.start..manifest.end,
+                leaves_out_segments: false,
+                manifest: Arc::new(manifest.next()),
+                replaces: version,
+            }));
         }
 
-        let mut base = value.unwrap_or_default();
+        let mut base = recovered.unwrap_or(stored);
         let found = self.find_segments(id, &listed, base.revision).await?;
         let least_start = base.segments.iter().chain(&found).map(|segment| segment.start).min();
         base.revision = base.revision.max(reached);
@@ -84,6 +94,27 @@ impl<E: Env> Bucket<E> {
             needed_start.is_some_and(|start| start.max(deleted_end) < manifest.start);
         let offsets = manifest.start..manifest.end;
         Ok(Some(ManifestRepair { id, offsets, leaves_out_segments, manifest, replaces: version }))
+    }
+
+    /// `None` if all its pages are intact.
+    async fn recover_lost_pages(
+        &self,
+        id: TopicIdPartition,
+        stored: &Manifest,
+        listed: &BTreeSet<ObjectId>,
+    ) -> Result<Option<Manifest>, RemoteError> {
+        let whole = self.open_pages(id, stored.clone(), &|_| true).await?;
+        let Some(revision) = whole.lost.iter().map(|lost| *lost.page.retired.end()).max() else {
+            return Ok(None);
+        };
+
+        let mut unnamed = listed.clone();
+        unnamed.retain(|object| object.serial <= revision && !whole.opened.contains(object));
+        for segment in whole.manifest.all_segments() {
+            unnamed.remove(&segment.upload());
+        }
+        let found = self.find_segments(id, &unnamed, 0).await?;
+        Ok(Some(whole.manifest.without_lost_pages(found)))
     }
 
     pub async fn repair_manifest(&self, repair: &ManifestRepair) -> Result<(), RemoteError> {

@@ -1,5 +1,6 @@
 //! The pure rules of manifests and restore points, and the stored format.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proptest::prelude::{any, proptest};
@@ -10,6 +11,7 @@ use super::deletion::{Deletions, KeptRevisions};
 use super::format::{ObjectError, ObjectId, Stored};
 use super::manifest::{Manifest, RemoteSegment};
 use super::merge::{MergeRules, bytes_of};
+use super::pages::{Page, PageRef};
 use super::point::{CutOffsets, PartitionPoint};
 use super::reconcile::{LeaderLog, Reconciled, reconcile};
 use crate::log::epochs::{EpochEntry, LeaderEpochs};
@@ -190,7 +192,8 @@ fn every_flipped_bit_and_every_cut_of_an_object_is_noticed() {
         );
     }
     assert_eq!(Catalog::from_object(&whole), Err(ObjectError::Corrupt));
-    assert_eq!(Manifest::from_object(b"ottlam\0\x02"), Err(ObjectError::Newer(2)));
+    assert_eq!(Manifest::from_object(b"ottlam\0\x03"), Err(ObjectError::Newer(3)));
+    assert_eq!(Catalog::from_object(b"ottlab\0\x02"), Err(ObjectError::Newer(2)));
 }
 
 #[test]
@@ -242,7 +245,150 @@ fn a_manifest_from_before_a_merge_is_rebuilt_without_the_sources() {
     assert_eq!(rebuilt.segments_at((0, old.revision), (old.start, old.end)), Some(vec![&found[0]]));
 }
 
+/// A store of pages, and what the leader of their manifest has spent.
+#[derive(Default)]
+struct PagedHistory {
+    manifest: Manifest,
+    pages: BTreeMap<ObjectId, Page>,
+    requests: usize,
+    bytes: usize,
+    /// The entries of each manifest that was written. No decision looks at others.
+    steps: usize,
+}
+
+impl PagedHistory {
+    fn swap(&mut self, next: Manifest) {
+        self.requests += 1;
+        self.bytes += next.encode().len();
+        self.steps += next.all_segments().count() + next.pages.len();
+        self.manifest = next;
+    }
+
+    fn write_pages(&mut self, page_segments: usize) {
+        let mut random = 0..;
+        let paging = self.manifest.paged(page_segments, &mut || random.next().unwrap());
+        let Some(paging) = paging else { return };
+        for (object, page) in paging.pages {
+            self.requests += 1;
+            self.bytes += page.encode().len();
+            self.pages.insert(object, page);
+        }
+        self.swap(paging.next);
+    }
+
+    fn opened(&mut self, is_wanted: &dyn Fn(&PageRef) -> bool) -> Manifest {
+        let mut manifest = self.manifest.clone();
+        while manifest.pages.iter().any(is_wanted) {
+            for wanted in manifest.take_pages(is_wanted) {
+                let page = self.pages[&wanted.object].clone();
+                assert_eq!(page.reference(wanted.object), Some(wanted));
+                self.requests += 1;
+                self.bytes += page.encode().len();
+                manifest.on_page_read(page);
+            }
+        }
+        manifest
+    }
+
+    fn prune(&mut self, kept: KeptRevisions) {
+        let opened = self.opened(&|page| kept.releases_part_of(page, u64::MAX));
+        match kept.prune(&opened, u64::MAX) {
+            Some(next) => self.swap(next),
+            None => assert_eq!(opened, self.manifest, "a page was opened in vain"),
+        }
+    }
+
+    /// The segments of a point that had all of `old`.
+    fn segments_of(&mut self, old: &Manifest) -> Option<Vec<RemoteSegment>> {
+        let revisions = (old.revision, old.revision);
+        let point = PartitionPoint { revisions, ..PartitionPoint::default() };
+        let opened = self.opened(&|page| page.serves(&point));
+        let found = opened.segments_at(revisions, (old.start, old.end))?;
+        Some(found.into_iter().cloned().collect())
+    }
+}
+
+#[test]
+fn ten_times_the_retired_segments_take_at_most_twelve_times_the_work() {
+    // Points keep the first half of the segments. During the second half they expire as fast as new ones come.
+    let work = |kept: usize, retire: fn(&mut Manifest, Offset)| {
+        let mut history = PagedHistory::default();
+        let mut points = Vec::new();
+        for upload in 0..2 * kept {
+            let mut next = grown(&history.manifest, 1);
+            points.push(Manifest { retired: Vec::new(), pages: Vec::new(), ..next.clone() });
+            next.revision += 1;
+            let end = next.end;
+            retire(&mut next, end);
+            history.swap(next);
+            history.write_pages(32);
+
+            if upload % 10 == 0 {
+                let oldest = &points[upload.saturating_sub(kept)];
+                history.prune(KeptRevisions { oldest: oldest.revision, newest: u64::MAX });
+            }
+        }
+
+        let point = &points[3 * kept / 2];
+        let before = history.requests;
+        assert_eq!(history.segments_of(point).as_ref(), Some(&point.segments));
+        assert!(history.requests - before < 10, "a restore reads few pages");
+        [history.requests, history.bytes, history.steps]
+    };
+
+    for retire in [Manifest::raise_start, Manifest::restart_at] {
+        let small = work(700, retire);
+        let large = work(7000, retire);
+        assert!(
+            small.iter().zip(large).all(|(small, large)| large <= 12 * small),
+            "{small:?} {large:?}"
+        );
+    }
+}
+
+#[test]
+fn only_a_manifest_with_pages_has_the_second_format() {
+    let mut history = PagedHistory { manifest: manifest(&[1; 4]), ..PagedHistory::default() };
+    history.manifest.raise_start(Offset(30));
+    assert!(history.manifest.to_object().starts_with(b"ottlam\0\x01"));
+
+    history.write_pages(1);
+    let object = history.manifest.to_object();
+    assert!(object.starts_with(b"ottlam\0\x02"));
+    assert_eq!(Manifest::from_object(&object), Ok(history.manifest));
+}
+
 proptest! {
+    #[test]
+    fn pages_change_no_point_and_no_merge(steps in any::<[(u8, u8); 32]>()) {
+        let rules = MergeRules { segments_min: 2, ..MERGES };
+        let mut history = PagedHistory::default();
+        let mut points = vec![Manifest::default()];
+        for (step, place) in steps {
+            let last = &history.manifest;
+            let at = Offset(last.start.0 + i64::from(place) % (last.end.0 - last.start.0 + 1));
+            let mut next = last.next();
+            match step % 10 {
+                0 => next.raise_start(at),
+                1 => next.restart_at(at),
+                2 | 3 if at > last.start => next.truncate(at),
+                4 => _ = points.drain(..usize::from(place) % points.len() / 2),
+                _ => next = grown(last, 1),
+            }
+            points.push(next.clone());
+            history.swap(next);
+            history.prune(KeptRevisions { oldest: points[0].revision, newest: u64::MAX });
+            history.write_pages(1);
+
+            let whole = history.opened(&|_| true);
+            assert_eq!(rules.plan(&history.manifest), rules.plan(&whole));
+            assert!(whole.retired.iter().all(|retired| retired.revision > points[0].revision));
+        }
+        for old in &points {
+            assert_eq!(history.segments_of(old).as_ref(), Some(&old.segments));
+        }
+    }
+
     #[test]
     fn merges_change_no_record_of_an_earlier_revision(steps in any::<[(u8, u8); 16]>()) {
         // Each upload has an epoch of its own, which stands for its records.

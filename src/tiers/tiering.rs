@@ -1,8 +1,8 @@
 //! Keeps the manifests of the partitions that this broker leads, for tiers and for the backup.
 //!
 //! One task looks for work, and a few workers do it: `claim` takes a manifest over, `leader` changes it, `schedule` decides
-//! what `upload` sends, `merge` joins small segments, `garbage` deletes, and `audit` finds and repairs damage. `read` and `lookup` serve clients. `attach`,
-//! `sweep`, `thinning` and `maintenance` look after the store as a whole, and `status` tells the operator.
+//! what `upload` sends, `merge` joins small segments, `paging` keeps the manifest short, `garbage` deletes, and `audit` finds and
+//! repairs damage. `read` and `lookup` serve clients. `attach`, `sweep`, `thinning` and `maintenance` look after the store as a whole, and `status` tells the operator.
 //!
 //! **Invariant.** Nothing waits for the store but a request for what only the store has.
 
@@ -46,6 +46,7 @@ mod lookup;
 mod maintenance;
 mod merge;
 mod metrics;
+mod paging;
 pub(crate) mod read;
 pub(super) mod schedule;
 mod status;

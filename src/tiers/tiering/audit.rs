@@ -49,6 +49,15 @@ impl<E: Env> LedManifest<E> {
         status.checked_end = Offset(0);
         self.partition.on_store_checked(self.epoch, status.checked_end);
     }
+
+    /// New points do not need the pages, so they stay complete.
+    pub(super) fn on_pages_checked(&self, damage: Option<&RemoteError>) {
+        let damage = damage.filter(|_| self.partition.led_epoch(self.epoch).is_ok());
+        let earlier = std::mem::replace(&mut self.status().lost_page, damage.cloned());
+        if let Some(error) = damage.filter(|_| earlier.is_none()) {
+            warn!(target: LOG_TARGET, partition = %self.partition, %error, "a page of the manifest is damaged");
+        }
+    }
 }
 
 impl<E: Env> Tiering<E> {

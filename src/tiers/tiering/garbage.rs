@@ -1,6 +1,7 @@
 //! Once in a sweep, the leader of a partition deletes what `remote/deletion` allows.
 
 use crate::env::Env;
+use crate::remote::deletion::KeptRevisions;
 use crate::remote::format::{folder_of, manifest_key};
 use crate::remote::manifest::Manifest;
 use crate::remote::parallel::try_each;
@@ -21,25 +22,40 @@ impl<E: Env> Tiering<E> {
             return Ok(());
         }
 
-        if let Some(next) = sweep.kept_revisions(led.id()).prune(&claim.manifest, unread) {
-            led.status().may_have_orphans = true;
-            claim.commit(next).await?;
-        }
+        self.prune(&mut claim, sweep.kept_revisions(led.id()), unread).await?;
         let manifest = claim.manifest.clone();
         drop(claim);
 
-        let has_reason = {
+        let is_full = self.check_room().is_err();
+        let is_listing_due = {
             let mut status = led.status();
             status.swept = (sweep.number, manifest.revision);
             status.is_repair_due = !status.damaged.is_empty();
-            std::mem::take(&mut status.may_have_orphans) || status.deletions.is_due(self.now())
+            status.may_have_orphans |= status.deletions.is_due(self.now())
+                || sweep.number / FULL_SWEEP_EVERY > number / FULL_SWEEP_EVERY;
+            status.listing.on_sweep();
+            (is_full || status.listing.is_paid()) && std::mem::take(&mut status.may_have_orphans)
         };
-        if has_reason || sweep.number / FULL_SWEEP_EVERY > number / FULL_SWEEP_EVERY {
+        if is_listing_due {
             let listed = self.list_partition(led, &manifest).await;
             led.status().may_have_orphans |= listed.is_err();
             listed?;
         }
         Ok(())
+    }
+
+    async fn prune(
+        &self,
+        claim: &mut Claim<'_, E>,
+        kept: KeptRevisions,
+        unread: u64,
+    ) -> Result<(), TierError> {
+        let opened = self.open_due_pages(claim, kept, unread).await?;
+        let Some(next) = kept.prune(&claim.manifest, unread).or(opened) else { return Ok(()) };
+
+        claim.led.status().may_have_orphans = true;
+        claim.led.status().listing.on_released(claim.manifest.object_count() - next.object_count());
+        claim.commit(next).await
     }
 
     /// One listing shows what is too much, and what is missing. Nothing is deleted while something is missing.
@@ -49,7 +65,7 @@ impl<E: Env> Tiering<E> {
         manifest: &Manifest,
     ) -> Result<(), TierError> {
         let bucket = self.bucket()?;
-        let listed = bucket.list_objects(led.id()).await?;
+        let mut listed = bucket.list_objects(led.id()).await?;
         let stored = bucket.inspect::<Manifest>(&manifest_key(led.id())).await?.value.ok();
         if stored.as_ref() != Some(manifest) && stored.as_ref() != led.status().manifest.as_deref()
         {
@@ -63,16 +79,20 @@ impl<E: Env> Tiering<E> {
         for (upload, error) in bucket.missing_objects(led.id(), &unlisted).await? {
             led.on_unreadable(upload, &error);
         }
-        if self.is_damaged(led.id()) {
+        let whole = bucket.open_pages(led.id(), manifest.clone(), &|_| true).await?;
+        led.on_pages_checked(whole.lost.first().map(|lost| &lost.error));
+        if self.is_damaged(led.id()) || !whole.lost.is_empty() {
             led.status().may_have_orphans = true;
             return Ok(());
         }
 
-        let garbage =
-            led.status().deletions.on_listed(manifest, &listed, self.now(), self.quarantine_time());
+        listed.retain(|object| !whole.opened.contains(object));
+        let time = self.quarantine_time();
+        let garbage = led.status().deletions.on_listed(&whole.manifest, &listed, self.now(), time);
         let keys: Vec<String> =
             garbage.iter().map(|object| object.key(&folder_of(led.id()))).collect();
         try_each(&keys, |key| bucket.delete(key)).await?;
+        led.status().listing.on_listed(listed.len() - garbage.len());
         Ok(())
     }
 }

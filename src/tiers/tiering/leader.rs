@@ -16,10 +16,11 @@ use crate::partition::Partition;
 use crate::partition::gauges::Gauges;
 use crate::partition::tier::Tier;
 use crate::partition::upload::LocalLog;
-use crate::remote::bucket::Bucket;
+use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::deletion::Deletions;
 use crate::remote::format::manifest_key;
 use crate::remote::inspect::DamagedSegments;
+use crate::remote::listing::ListingDebt;
 use crate::remote::manifest::Manifest;
 use crate::tiers::tiering::claim::GapAttempt;
 use crate::tiers::tiering::{TierError, Tiering};
@@ -55,6 +56,7 @@ pub(crate) struct ManifestStatus {
     /// The number of the last sweep, and the revision then.
     pub(super) swept: (u64, u64),
     pub(super) may_have_orphans: bool,
+    pub(super) listing: ListingDebt,
     pub(super) deletions: Deletions,
     /// Readers get this while no claim has succeeded.
     pub(super) unclaimed: Option<Arc<Manifest>>,
@@ -69,6 +71,7 @@ pub(crate) struct ManifestStatus {
     pub(super) deleted_end: Offset,
     /// Of the live ones.
     pub(super) damaged: DamagedSegments,
+    pub(super) lost_page: Option<RemoteError>,
     pub(super) is_repair_due: bool,
     /// The records below may leave the disk.
     pub(super) checked_end: Offset,
@@ -295,6 +298,7 @@ impl<E: Env> Tiering<E> {
         claim.follow(&log, Offset(0)).await?;
         Box::pin(self.repair_segments(&mut claim, &log)).await?;
         self.check_before_offload(&claim, &log).await?;
+        Box::pin(self.write_pages(&mut claim)).await?;
         if self.backs_up(partition) || log.config.remote_storage_enable {
             return Ok(self.upload(&mut claim, &log).await?
                 || Box::pin(self.merge(&mut claim, &log)).await?);

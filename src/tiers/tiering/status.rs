@@ -76,6 +76,10 @@ fn damage_of<E: Env>(led: &LedManifest<E>) -> Option<String> {
         ));
     }
 
+    if let Some(error) = status.lost_page.clone() {
+        return Some(format!("{}: {}", led.partition, TierError::NeedsRepair(error)));
+    }
+
     let mut segments = status.manifest.as_ref()?.segments.iter().rev();
     let (end, error) = segments.find_map(|segment| {
         status.damaged.get(&segment.upload()).map(|error| (segment.end, error))

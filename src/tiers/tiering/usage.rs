@@ -80,14 +80,18 @@ impl<E: Env> Tiering<E> {
             let status = led.status();
             let manifest = status.manifest.clone().unwrap_or_default();
             let (waiting_bytes, waiting_segments) = status.lag;
+            let retired_bytes = manifest.retired.iter().map(|retired| retired.segment.bytes);
+            let paged_segments: u64 = manifest.pages.iter().map(|page| page.segments).sum();
 
             topics.entry(led.partition.topic.to_string()).or_default().include(Usage {
                 stored_bytes: manifest.bytes(),
                 stored_segments: manifest.segments.len() as u64,
                 waiting_bytes,
                 waiting_segments: waiting_segments as u64,
-                retired_bytes: manifest.retired.iter().map(|retired| retired.segment.bytes).sum(),
-                retired_segments: manifest.retired.len() as u64,
+                retired_bytes: retired_bytes
+                    .chain(manifest.pages.iter().map(|page| page.bytes))
+                    .sum(),
+                retired_segments: manifest.retired.len() as u64 + paged_segments,
                 unknown_partitions: status.manifest.is_none().into(),
             });
         }

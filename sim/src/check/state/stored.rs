@@ -19,6 +19,7 @@ use ottla::remote::point_reader::StoredLog;
 use ottla::types::{Offset, TopicId, TopicIdPartition};
 
 use self::model::LogModel;
+use self::pages::WholeManifest;
 use self::points::PointHistory;
 use super::Log;
 use super::State;
@@ -39,6 +40,7 @@ use crate::world::World;
 
 mod gaps;
 mod model;
+mod pages;
 mod points;
 mod settled;
 
@@ -49,6 +51,7 @@ pub struct StoredLogs {
     rolled_back: BTreeSet<TopicIdPartition>,
     topics: BTreeMap<TopicId, TopicRules>,
     manifests: BTreeMap<TopicIdPartition, Manifest>,
+    whole: BTreeMap<TopicIdPartition, WholeManifest>,
     /// Those of the catalog.
     points: BTreeMap<u64, RestorePoint>,
     history: PointHistory,
@@ -176,14 +179,8 @@ impl StoredLogs {
     fn on_deleted(&mut self, key: &str, image: &MetadataImage) -> Verdict {
         let is_needed = match (partition_of(key), key.split_once('/')) {
             (Some((id, name)), _) => {
-                let mut named = self
-                    .manifests
-                    .get(&id)
-                    .into_iter()
-                    .flat_map(Manifest::all_segments)
-                    .flat_map(RemoteSegment::objects);
-                self.is_needed(id, image)
-                    && ObjectId::parse(name).is_none_or(|object| named.any(|it| it == object))
+                let is_named = |object| self.whole.get(&id).is_some_and(|it| it.names(object));
+                self.is_needed(id, image) && ObjectId::parse(name).is_none_or(is_named)
             }
             (_, Some((POINTS | PACKS, name))) => return self.on_point_or_pack_deleted(name),
             _ => false,
@@ -206,15 +203,18 @@ impl StoredLogs {
             .manifests
             .insert(id, new.clone())
             .unwrap_or_else(|| Manifest::empty(new.leader_epoch));
+        let has_pages = self.whole.entry(id).or_default().on_written(id, &new, objects);
         if new == old || !self.is_needed(id, image) {
             return Ok(());
         }
+        has_pages?;
         let [before, after] = [&old, &new].map(|it| (it.revision, it.leader_epoch));
         let follows = self.put_back.remove(&id) || after.0 == before.0 + 1 || adopts(&old, &new);
         if !follows || after.1 < before.1 {
             return broken(ManifestFenced, format!("{after:?} replaces {before:?}"));
         }
-        self.points.values().try_for_each(|point| check_segments_of(point, id, &new))?;
+        let whole = &self.whole[&id].manifest;
+        self.points.values().try_for_each(|point| check_segments_of(point, id, whole))?;
         let (Some(model), Some(rules)) = (self.logs.get_mut(&id), self.topics.get(&id.0)) else {
             return Ok(());
         };
@@ -271,7 +271,7 @@ impl StoredLogs {
         point
             .partitions
             .keys()
-            .try_for_each(|id| check_segments_of(&point, *id, &self.manifests[id]))?;
+            .try_for_each(|id| check_segments_of(&point, *id, &self.whole[id].manifest))?;
         if point.stale.is_empty() {
             let image = decoded(objects, &point.metadata.key(PACKS))
                 .and_then(StoredMetadata::into_image)

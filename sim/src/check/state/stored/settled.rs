@@ -65,12 +65,12 @@ impl StoredLogs {
             (Some((id, name)), _) => {
                 // The logs of coordinators change without clients, too.
                 let is_idle = self.logs.get(&id).is_some_and(|it| !it.is_compacted);
-                let manifest = &self.manifests[&id];
-                let mut named = manifest
-                    .all_segments()
-                    .take(if is_idle { manifest.segments.len() } else { usize::MAX })
-                    .flat_map(RemoteSegment::objects);
-                ObjectId::parse(name).is_some_and(|object| named.all(|it| it != object))
+                let whole = &self.whole[&id];
+                let mut live = whole.manifest.segments.iter().flat_map(RemoteSegment::objects);
+                ObjectId::parse(name).is_some_and(|object| match is_idle {
+                    true => live.all(|it| it != object),
+                    false => !whole.names(object),
+                })
             }
             (_, Some((POINTS | PACKS, name))) => {
                 let earlier = self.instants.iter().rev().find(|it| Some(*it.1) < since);
