@@ -221,6 +221,17 @@ def test_a_long_partition_is_not_listed_for_each_segment_that_expires(counted):
     assert calls.count(folder) <= 2 + calls.count("p/topics/") / 9
 
 
+def test_a_long_history_of_points_is_not_listed_in_each_sweep(counted):
+    node, server, calls = counted
+    node.settings |= THIN
+    add_names(server, [f"p/points/{10**11 + number}" for number in range(5000)])
+    node.start()
+    wait_until(lambda: f"p/points/{20:012}" in server.blobs)
+
+    seen = during_sweeps(calls, 20)
+    assert 0 < seen.count("p/points/") <= 1 + seen.count("p/topics/") / 5
+
+
 def test_one_broker_alone_thins_out_nothing(new, folder, tmp_path):
     cluster = new(folder | BACKUP | SWEEPS | {"backup.interval.ms": 200}, 3).start()
     ottla(cluster, "cluster", "health", "--wait", "60s")

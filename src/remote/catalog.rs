@@ -157,6 +157,11 @@ impl<E: Env> Bucket<E> {
         listed.get_or_try_init(list).await.cloned()
     }
 
+    /// The length of the one listing, or 0 if nothing has needed it.
+    pub(crate) fn listed_point_count(&self) -> usize {
+        self.listed_points.as_ref().and_then(|cell| cell.get()).map_or(0, |listed| listed.len())
+    }
+
     /// How many points of the catalog are left. Thinning begins with the oldest, so those show whether it takes a listing.
     pub async fn count_points(&self, catalog: Catalog) -> Result<usize, RemoteError> {
         let numbers = catalog.first..catalog.end;

@@ -25,6 +25,7 @@ use crate::peers::cluster::ClusterView;
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::buffers::BlockBuffers;
 use crate::remote::deletion::Quarantine;
+use crate::remote::listing::ListingDebt;
 use crate::replication::corrupt_batches::CorruptBatches;
 use crate::storage::Storage;
 use crate::storage::throttle::ReplicationThrottle;
@@ -104,6 +105,8 @@ struct TieringState<E: Env> {
     sweep: Arc<Sweep>,
     /// This broker has thinned out the restore points below.
     thinned_end: u64,
+    /// Expiry and thinning list the points and their packs when some are thinned out.
+    points_listing: ListingDebt,
     /// When a call began that has shown the metadata to be current.
     confirmed_at: Option<Instant>,
     warned_at: BTreeMap<&'static str, Instant>,
@@ -192,6 +195,7 @@ impl<E: Env> Tiering<E> {
                 long_tiered: BTreeSet::new(),
                 is_mark_due: true,
                 thinned_end: 0,
+                points_listing: ListingDebt::default(),
                 led,
                 sweep,
                 confirmed_at,

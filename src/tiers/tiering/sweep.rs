@@ -130,7 +130,14 @@ impl<E: Env> Tiering<E> {
         if sweep.points.first_needed > 0 {
             bucket.delete_points_below(sweep.points.first_needed).await?;
         }
+        self.state().points_listing.on_sweep();
+        let is_paid = self.state().points_listing.is_paid();
+        if !is_paid && self.check_room().is_ok() {
+            return self.delete_topics(bucket, &sweep).await;
+        }
+
         let expired = self.expire_points(bucket, sweep.points.catalog).await;
+        self.state().points_listing.on_listed(bucket.listed_point_count());
         self.delete_topics(bucket, &sweep).await.and(expired)?;
         Box::pin(self.thin_points(bucket)).await
     }

@@ -1,4 +1,4 @@
-//! Once in a sweep, one broker thins out the old restore points. `remote/deletion` decides which stay.
+//! At most once in a sweep, one broker thins out the old restore points. `remote/deletion` decides which stay.
 
 use std::time::Duration;
 
@@ -71,6 +71,10 @@ impl<E: Env> Tiering<E> {
                 self.state().thinned_end = next;
             }
         }
+
+        let names = listed.len() + packs.map_or(0, |packs| packs.len());
+        let has_backlog = self.now() >= deadline;
+        self.state().points_listing.on_listed(if has_backlog { 0 } else { names });
         Ok(())
     }
 
