@@ -232,6 +232,17 @@ def test_a_long_history_of_points_is_not_listed_in_each_sweep(counted):
     assert 0 < seen.count("p/points/") <= 1 + seen.count("p/topics/") / 5
 
 
+def test_a_deleted_topic_costs_no_call_while_points_keep_it(counted):
+    node, server, calls = counted
+    ottla(node.start(), "produce", "t", stdin="a\n")
+    ottla(node, "backup", "now")
+    ottla(node, "topic", "delete", "t", "--yes")
+    wait_until(lambda: any(key.endswith("/deleted") for key in list(server.blobs)))
+
+    during_sweeps(calls, 3)
+    assert not [call for call in during_sweeps(calls, 3) if call.endswith("/deleted")]
+
+
 def test_one_broker_alone_thins_out_nothing(new, folder, tmp_path):
     cluster = new(folder | BACKUP | SWEEPS | {"backup.interval.ms": 200}, 3).start()
     ottla(cluster, "cluster", "health", "--wait", "60s")

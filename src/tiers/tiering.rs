@@ -97,6 +97,8 @@ struct TieringState<E: Env> {
     /// Those that the metadata has had, until their objects are deleted.
     known_topics: BTreeSet<TopicId>,
     unknown_topics: Quarantine<TopicId>,
+    /// Of deleted topics: the last restore point that may have each.
+    tombstones: BTreeMap<TopicId, u64>,
     /// These have been tiered, with this store, since before this process began.
     long_tiered: BTreeSet<TopicId>,
     /// The store may have objects of later metadata than this broker's mark shows.
@@ -192,6 +194,7 @@ impl<E: Env> Tiering<E> {
                 catalog_damage: None,
                 known_topics: BTreeSet::new(),
                 unknown_topics: Quarantine::default(),
+                tombstones: BTreeMap::new(),
                 long_tiered: BTreeSet::new(),
                 is_mark_due: true,
                 thinned_end: 0,

@@ -110,6 +110,7 @@ impl<E: Env> Tiering<E> {
             let image = self.cluster.image();
             let mut state = self.state();
             state.known_topics.retain(|id| topics.contains(id) || image.topic_by_id(*id).is_some());
+            state.tombstones.retain(|id, _| topics.contains(id));
             state.catalog_damage = damage.clone();
             state.is_mark_due = true;
             state.sweep = Arc::new(Sweep {
@@ -258,7 +259,8 @@ impl<E: Env> Tiering<E> {
         let mut unknown = BTreeSet::new();
         for &id in &absent {
             let is_known = self.state().known_topics.contains(&id);
-            if !is_known && !bucket.exists(&tombstone_key(id)).await? {
+            let has_tombstone = self.state().tombstones.contains_key(&id);
+            if !is_known && !has_tombstone && !bucket.exists(&tombstone_key(id)).await? {
                 unknown.insert(id);
             }
         }
@@ -270,30 +272,44 @@ impl<E: Env> Tiering<E> {
         let overdue =
             self.state().unknown_topics.on_listed(&unknown, self.now(), self.quarantine_time());
         absent.retain(|id| !unknown.contains(id) || overdue.contains(id));
+        if absent.is_empty() {
+            return Ok(());
+        }
+
+        let (catalog, _) = bucket.own_catalog().await?;
         for id in absent {
-            if !sweep.points.may_have(id) || has_left_points(bucket, id).await? {
+            if !sweep.points.may_have(id) || self.has_left_points(bucket, catalog, id).await? {
                 delete_topic(bucket, id).await?;
             }
         }
         Ok(())
     }
+
+    /// The first call for a deleted topic notes the last point that may have it. While that stays, no call asks the store.
+    async fn has_left_points(
+        &self,
+        bucket: &Bucket<E>,
+        catalog: Catalog,
+        id: TopicId,
+    ) -> Result<bool, RemoteError> {
+        if self.state().tombstones.get(&id).is_some_and(|last| *last >= catalog.first) {
+            return Ok(false);
+        }
+
+        let found = bucket.inspect(&tombstone_key(id)).await?;
+        let Ok(Tombstone(last)) = found.value else {
+            bucket
+                .swap(&tombstone_key(id), &Arc::new(Tombstone(catalog.end)), found.version)
+                .await?;
+            return Ok(false);
+        };
+        self.state().tombstones.insert(id, last);
+        Ok(last < catalog.first)
+    }
 }
 
 fn tombstone_key(id: TopicId) -> String {
     format!("{TOPICS}/{id}/{TOMBSTONE}")
-}
-
-/// The first call for a deleted topic notes the last point that may have it.
-async fn has_left_points<E: Env>(bucket: &Bucket<E>, id: TopicId) -> Result<bool, RemoteError> {
-    let (catalog, _) = bucket.own_catalog().await?;
-    let found = bucket.inspect(&tombstone_key(id)).await?;
-    match found.value {
-        Ok(Tombstone(last)) => Ok(last < catalog.first),
-        Err(_) => bucket
-            .swap(&tombstone_key(id), &Arc::new(Tombstone(catalog.end)), found.version)
-            .await
-            .map(|_| false),
-    }
 }
 
 async fn delete_topic<E: Env>(bucket: &Bucket<E>, id: TopicId) -> Result<(), RemoteError> {
