@@ -105,6 +105,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return Response(200, blob.body, blob.headers())
 
         first, last = map(int, self.headers["Range"].removeprefix("bytes=").split("-"))
+        if first >= len(blob.body):
+            return Response(416)
+
         part = blob.body[first : last + 1]
         return Response(206, part, blob.headers() | {"Content-Range": f"bytes {first}-{first + len(part) - 1}/{len(blob.body)}"})
 

@@ -30,7 +30,8 @@ pub trait Store: Send + Sync + 'static {
         condition: PutCondition,
     ) -> StoreCall<'a, ObjectVersion>;
 
-    /// Only a read without a range must return the version. A range is not empty.
+    /// Only a read without a range must return the version. A range is not empty. What it has beyond the
+    /// end of the object is left out.
     fn get<'a>(
         &'a self,
         key: &'a str,

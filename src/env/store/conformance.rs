@@ -13,6 +13,8 @@ pub async fn check(store: &dyn Store, many: usize) -> Result<(), StoreError> {
     store.put("a/b/c", vec!["0123".into(), "456789".into()], Always).await?;
     assert_eq!(store.get("a/b/c", None).await?.0, "0123456789");
     assert_eq!(store.get("a/b/c", Some(2..6)).await?.0, "2345");
+    assert_eq!(store.get("a/b/c", Some(8..12)).await?.0, "89");
+    assert_eq!(store.get("a/b/c", Some(11..12)).await?.0, "");
     store.put("a/b/c", body("short"), Always).await?;
     assert_eq!(store.get("a/b/c", None).await?.0, "short");
     check_conditions(store).await?;

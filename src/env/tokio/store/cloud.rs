@@ -5,10 +5,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use hyper::StatusCode;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{
-    Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig, UpdateVersion,
+    Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig, RetryError,
+    UpdateVersion,
 };
 
 use super::connections::ChecksumHeader;
@@ -116,8 +118,10 @@ impl Store for CloudStore {
     ) -> StoreCall<'a, (Bytes, ObjectVersion)> {
         Box::pin(async move {
             let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
-            let found =
-                self.provider.client().get_opts(&self.path(key)?, options).await.map_err(failed)?;
+            let found = match self.provider.client().get_opts(&self.path(key)?, options).await {
+                Err(error) if is_beyond_end(&error) => return Ok(Default::default()),
+                found => found.map_err(failed)?,
+            };
             if found.range.end - found.range.start > OBJECT_BYTES_MAX {
                 return Err(StoreError::Unknown("the object is too large".to_owned()));
             }
@@ -162,10 +166,19 @@ impl Store for CloudStore {
     }
 }
 
+fn causes(error: &Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(error as &dyn std::error::Error), |cause| cause.source())
+}
+
+/// The object is there, and ends before the range begins.
+fn is_beyond_end(error: &Error) -> bool {
+    let status = causes(error).find_map(|cause| cause.downcast_ref::<RetryError>()?.status());
+    status == Some(StatusCode::RANGE_NOT_SATISFIABLE)
+}
+
 pub(super) fn failed(error: Error) -> StoreError {
     // The innermost cause says the most. It may quote the server.
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-    let text = causes.last().map(ToString::to_string).unwrap_or_default();
+    let text = causes(&error).last().map(ToString::to_string).unwrap_or_default();
     let text = text.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS_MAX).collect();
     match error {
         Error::NotFound { .. } => StoreError::NotFound,
