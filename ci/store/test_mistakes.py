@@ -194,10 +194,10 @@ def test_a_repair_gives_up_records_only_when_it_is_told_to(new, folder, root):
     assert consumed(node.start(), "t") == "b\n"
 
 
-@pytest.mark.parametrize("damage", ["lost", "corrupt"])
+@pytest.mark.parametrize("damage", ["lost", "truncated", "corrupt"])
 def test_a_tiered_segment_is_uploaded_again_before_it_leaves_the_disk(new, folder, root, damage):
-    # No sweep comes in time to find the lost one.
-    node = new(folder | {"object.store.sweep.interval.ms": 3_600_000 if damage == "lost" else 100}).start()
+    # No sweep comes in time to find the lost or truncated one.
+    node = new(folder | {"object.store.sweep.interval.ms": 100 if damage == "corrupt" else 3_600_000}).start()
     create(node, "t", TIERED | {"local.retention.ms": -2, "segment.ms": 1})
     for text in ("a\n", "b\n"):
         ottla(node, "produce", "t", stdin=text)
@@ -207,6 +207,8 @@ def test_a_tiered_segment_is_uploaded_again_before_it_leaves_the_disk(new, folde
     if damage == "lost":
         path.unlink()
         assert str(path) in ottla(None, "backup", "verify", *source(folder), code=10).stderr
+    elif damage == "truncated":
+        path.write_bytes(path.read_bytes()[:20])
     else:
         path.write_bytes(path.read_bytes()[::-1])
         wait_until(lambda: "the object store has lost records" in node.log.read_text())

@@ -114,15 +114,19 @@ impl<E: Env> Bucket<E> {
         Ok(missing)
     }
 
+    /// Its index is read, which shows whether the last object is truncated.
     pub(crate) async fn look_up_segment(
         &self,
         id: TopicIdPartition,
         segment: &RemoteSegment,
     ) -> Result<(), RemoteError> {
         let bucket = self.of_source(segment.source.as_deref())?;
-        let keys: Vec<String> =
-            segment.objects().map(|object| object.key(&folder_of(id))).collect();
-        try_each(&keys, |key| bucket.require(key)).await.map(drop)
+        let folder = folder_of(id);
+        let earlier = segment.objects().filter(|object| *object != segment.index.object);
+        let keys: Vec<String> = earlier.map(|object| object.key(&folder)).collect();
+
+        try_each(&keys, |key| bucket.require(key)).await?;
+        bucket.index(&folder, segment.index).await.map(drop)
     }
 
     /// Checks every byte of a segment, and writes it to `target` if there is one.
