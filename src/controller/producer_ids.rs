@@ -9,6 +9,8 @@ use crate::protocol::messages::producer_ids_record::ProducerIdsRecord;
 use crate::types::NodeId;
 
 const BLOCK_LEN: i32 = 1000;
+/// More than a cluster hands out. The ids of dozens of restores in a row still fit the numbers of JSON.
+const IDS_PER_MS: i64 = 100;
 
 impl ControllerRequest for AllocateProducerIdsRequest {
     const ERROR_CODE: Option<fn(&Self::Response) -> i16> = Some(|it| it.error_code);
@@ -20,7 +22,7 @@ impl ControllerRequest for AllocateProducerIdsRequest {
             let why = context.describe_stale_epoch(broker_id, broker_epoch);
             return ControllerResult::refused(failed(ErrorCode::StaleBrokerEpoch), &why);
         }
-        let next = context.image.next_producer_id;
+        let next = first_free_id(context);
         let Some(next_producer_id) = next.checked_add(i64::from(BLOCK_LEN)) else {
             let why = format!("all producer ids are used up, next is {next}");
             return ControllerResult::refused(failed(ErrorCode::UnknownServerError), &why);
@@ -38,6 +40,17 @@ impl ControllerRequest for AllocateProducerIdsRequest {
     fn error_response(&self, error: &ControllerError) -> AllocateProducerIdsResponse {
         failed(error.code())
     }
+}
+
+/// A backup may be restored twice, and clients may outlive the first attempt. The nodes of one restore must write the
+/// same metadata, so only the first block can tell the attempts apart.
+fn first_free_id(context: &Context<'_>) -> i64 {
+    let next = context.image.next_producer_id;
+    if context.image.restored_producer_id() != Some(next) {
+        return next;
+    }
+
+    next.saturating_add(context.wall_ms.max(0).saturating_mul(IDS_PER_MS))
 }
 
 fn failed(error: ErrorCode) -> AllocateProducerIdsResponse {

@@ -27,9 +27,12 @@ impl MetadataImage {
     }
 
     pub(crate) fn restore_producer_id_min(&self) -> i64 {
-        let text = self.cluster_option(RESTORE_PRODUCER_ID_MIN.name);
-        let min: i64 = text.and_then(|text| text.parse().ok()).unwrap_or(0);
-        min.min(self.next_producer_id)
+        self.restored_producer_id().unwrap_or(0).min(self.next_producer_id)
+    }
+
+    /// The next producer id as the restore has left it.
+    pub(crate) fn restored_producer_id(&self) -> Option<i64> {
+        self.cluster_option(RESTORE_PRODUCER_ID_MIN.name)?.parse().ok()
     }
 
     pub(crate) fn restore_source_urls(&self) -> impl Iterator<Item = &str> {

@@ -181,6 +181,26 @@ fn producer_ids_come_in_blocks_that_never_overlap() {
 }
 
 #[test]
+fn a_later_restore_of_the_same_point_hands_out_other_producer_ids() {
+    let first_blocks = |delay_secs| {
+        let mut controller = controller();
+        let restored = [("restore.producer.id.min".into(), "5000".into())];
+        let cluster = crate::metadata::image::ConfigResource::all_brokers();
+        controller.image.configs.insert(cluster, std::sync::Arc::new(restored.into()));
+        controller.image.next_producer_id = 5000;
+        controller.pass(delay_secs);
+
+        let request =
+            AllocateProducerIdsRequest { broker_id: ME.0, broker_epoch: epoch_of(&controller) };
+        [(); 2].map(|()| controller.handle(&request).producer_id_start)
+    };
+
+    let [first, second] = first_blocks(1);
+    assert!(first >= 5000 && second == first + 1000);
+    assert!(first_blocks(2)[0] >= second + 1000);
+}
+
+#[test]
 fn every_level_of_metadata_writes_records_that_it_reads() {
     for level in 7..=33 {
         let mut controller = controller();
