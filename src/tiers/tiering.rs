@@ -94,6 +94,8 @@ struct TieringState<E: Env> {
     full: Option<RemoteError>,
     /// Why no restore point expires.
     catalog_damage: Option<TierError>,
+    /// Why earlier points stay: the one that would be the oldest is damaged, and no complete ones are made.
+    kept_point_damage: Option<RemoteError>,
     /// Those that the metadata has had, until their objects are deleted.
     known_topics: BTreeSet<TopicId>,
     unknown_topics: Quarantine<TopicId>,
@@ -192,6 +194,7 @@ impl<E: Env> Tiering<E> {
                 writable: Err(TierError::Slow),
                 full: None,
                 catalog_damage: None,
+                kept_point_damage: None,
                 known_topics: BTreeSet::new(),
                 unknown_topics: Quarantine::default(),
                 tombstones: BTreeMap::new(),

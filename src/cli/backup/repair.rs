@@ -5,13 +5,14 @@ use ottla::admin::words::plural;
 use ottla::remote::catalog::{CATALOG_KEY, Catalog};
 use ottla::remote::format::manifest_key;
 use ottla::remote::identity::IDENTITY_KEY;
+use ottla::remote::point::RestorePoint;
 use serde_json::json;
 
 use super::not_found;
 use super::source::{Points, Store, time};
 use crate::cli::failure::Failure;
 use crate::cli::progress;
-use crate::cli::refusal::PARTLY_DONE;
+use crate::cli::refusal::{CONFLICT, PARTLY_DONE};
 use crate::cli::table::Printer;
 
 #[derive(Args, Clone, Debug)]
@@ -120,6 +121,9 @@ impl Delete {
         let end = kept.as_ref().map_or(catalog.end, |point| point.id.number);
         let count = bucket.count_points(Catalog { end, ..*catalog }).await?;
         let deleted = plural(count, "restore point");
+        if let Some(kept) = kept.as_ref().filter(|_| count > 0) {
+            check_one_stays_intact(points, kept).await?;
+        }
         if !self.yes {
             return Err(Failure::Usage(format!(
                 "this deletes {deleted} for good: confirm with --yes"
@@ -134,4 +138,25 @@ impl Delete {
             )),
         }
     }
+}
+
+/// Looks at the oldest point that stays, and at the last complete one.
+async fn check_one_stays_intact(points: &Points, oldest: &RestorePoint) -> Result<(), Failure> {
+    let Points { bucket, catalog } = points;
+    let Some((_, error)) = bucket.damaged_points(std::slice::from_ref(oldest)).await?.pop_first()
+    else {
+        return Ok(());
+    };
+
+    let newest =
+        bucket.point_before(*catalog, catalog.end).await?.unwrap_or_else(|| oldest.clone());
+    let complete = bucket.complete_point(*catalog, &newest).await?;
+    if complete.is_some() && bucket.damaged_points(complete.as_slice()).await?.is_empty() {
+        return Ok(());
+    }
+
+    let line = format!(
+        "{error}, so the points that would stay are damaged: choose an earlier time, or --all"
+    );
+    Err(Failure::Request { code: CONFLICT, line })
 }

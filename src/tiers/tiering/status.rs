@@ -43,6 +43,12 @@ impl<E: Env> Tiering<E> {
         let damage =
             led.iter().filter_map(|led| damage_of(led)).take(PARTITIONS_MAX).chain(of_catalog);
         all.extend(damage.map(|line| (Finding::Damaged, line)));
+        if let Some(error) = self.state().kept_point_damage.clone() {
+            let line = format!(
+                "{error}, so earlier restore points do not expire; put it back, make new points, or run `ottla backup delete --all`"
+            );
+            all.push((Finding::Damaged, line));
+        }
 
         let mut sources: BTreeSet<String> =
             image.restore_source_urls().map(str::to_owned).cold_collect();

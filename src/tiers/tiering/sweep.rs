@@ -125,6 +125,7 @@ impl<E: Env> Tiering<E> {
         }
         if !self.is_driver() {
             self.state().unknown_topics = Quarantine::default();
+            self.state().kept_point_damage = None;
             return Ok(());
         }
 
@@ -138,6 +139,7 @@ impl<E: Env> Tiering<E> {
         }
 
         let expired = self.expire_points(bucket, sweep.points.catalog).await;
+        let expired = expired.map(|damage| self.state().kept_point_damage = damage);
         self.state().points_listing.on_listed(bucket.listed_point_count());
         self.delete_topics(bucket, &sweep).await.and(expired)?;
         Box::pin(self.thin_points(bucket)).await
@@ -187,29 +189,57 @@ impl<E: Env> Tiering<E> {
         }
     }
 
-    async fn expire_points(&self, bucket: &Bucket<E>, catalog: Catalog) -> Result<(), TierError> {
+    /// Returns the damage that keeps points from expiring.
+    async fn expire_points(
+        &self,
+        bucket: &Bucket<E>,
+        catalog: Catalog,
+    ) -> Result<Option<RemoteError>, TierError> {
         // While the brokers with a backup are away, their retention is unknown.
         if catalog.last().is_none()
             || self.has_backup() != self.cluster.settings().config.backup_enable
         {
-            return Ok(());
+            return Ok(None);
         }
 
         let retention = self.point_retention().await?;
         let window_start_ms = self.cluster.env.clock().wall_ms().saturating_sub(retention.ms);
-        let Some(old) = bucket.point_at(catalog, window_start_ms).await? else { return Ok(()) };
-        let complete = bucket.complete_point(catalog, &old).await?.map(|point| point.id);
-        let first = retention.first_kept(old.id, complete, catalog.end);
+        let Some(old) = bucket.point_at(catalog, window_start_ms).await? else { return Ok(None) };
+        let complete = bucket.complete_point(catalog, &old).await?;
+        let first =
+            retention.first_kept(old.id, complete.as_ref().map(|point| point.id), catalog.end);
+        if first <= catalog.first {
+            return Ok(None);
+        }
+
+        // The audit keeps new points intact. Without such, the earlier ones may be the last that can be restored.
+        if !self.makes_complete_points(bucket, catalog).await?
+            && let Some((_, damage)) =
+                Box::pin(bucket.damaged_points(complete.as_slice())).await?.pop_first()
+        {
+            return Ok(Some(damage));
+        }
 
         // The next sweep reads the first point.
-        if first > catalog.first
-            && let Some(kept) = bucket.point_before(catalog, first + 1).await?
-        {
+        if let Some(kept) = bucket.point_before(catalog, first + 1).await? {
             self.writable_bucket()?
                 .raise_catalog(Catalog { first: kept.id.number, ..catalog })
                 .await?;
         }
-        Ok(())
+        Ok(None)
+    }
+
+    async fn makes_complete_points(
+        &self,
+        bucket: &Bucket<E>,
+        catalog: Catalog,
+    ) -> Result<bool, RemoteError> {
+        if !self.has_backup() {
+            return Ok(false);
+        }
+
+        let newest = bucket.point_before(catalog, catalog.end).await?;
+        Ok(newest.is_some_and(|point| point.stale.is_empty()))
     }
 
     /// The replies of the other running brokers with a backup.

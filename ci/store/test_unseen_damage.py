@@ -1,0 +1,47 @@
+"""Damage that no read has met yet. No command, metric or expiry may take the store for intact."""
+
+import shutil
+
+import pytest
+from clusters import wait_until
+from commands import flags, metric, ottla, ottla_json, rows
+
+from .conftest import BACKUP, TIERED, URL, consumed, create, source, wait_until_offloaded
+
+ON_REQUEST = BACKUP | {"backup.interval.ms": 3_600_000, "object.store.sweep.interval.ms": 3_600_000}
+
+
+def health(node):
+    return ottla(node, "cluster", "health", code=None).stdout
+
+
+def offload(node, text):
+    ottla(node, "produce", "t", stdin=text)
+    wait_until_offloaded(node, "t")
+
+
+def corrupt(path):
+    whole = path.read_bytes()
+    path.write_bytes(whole[:20] + bytes([whole[20] ^ 1]) + whole[21:])
+
+
+def test_the_last_intact_point_stays_behind_a_damaged_one(new, folder, tmp_path):
+    node = new(folder | ON_REQUEST).start()
+    ottla(node, "produce", "t", stdin="a\n")
+    intact = ottla_json(node, "backup", "now")["point"]
+    earlier = set(tmp_path.glob("store/packs/*"))
+    create(node, "u", {})
+    node.stop()
+    for path in set(tmp_path.glob("store/packs/*")) - earlier:
+        path.unlink()
+
+    ottla(None, "backup", "delete", *source(folder), "--before", "2200-01-01T00:00", "--yes", code=4)
+
+    node.settings |= {"backup.enable": "false", "backup.retention.ms": "1000", "object.store.sweep.interval.ms": "100"}
+    node.start()
+    wait_until(lambda: "earlier restore points do not expire" in health(node))
+    complete = [it["point"] for it in rows(None, "backup", "list", *source(folder)) if it["state"] == "complete"]
+    assert max(complete) >= intact
+
+    ottla(None, "backup", "delete", *source(folder), "--all", "--yes")
+    ottla(node, "cluster", "health", "--wait", "60s")
