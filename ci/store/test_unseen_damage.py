@@ -6,7 +6,7 @@ import pytest
 from clusters import wait_until
 from commands import flags, metric, ottla, ottla_json, rows
 
-from .conftest import BACKUP, TIERED, URL, consumed, create, source, wait_until_offloaded
+from .conftest import BACKUP, REMOTE, TIERED, URL, consumed, create, source, wait_until_offloaded
 
 ON_REQUEST = BACKUP | {"backup.interval.ms": 3_600_000, "object.store.sweep.interval.ms": 3_600_000}
 
@@ -45,3 +45,31 @@ def test_the_last_intact_point_stays_behind_a_damaged_one(new, folder, tmp_path)
 
     ottla(None, "backup", "delete", *source(folder), "--all", "--yes")
     ottla(node, "cluster", "health", "--wait", "60s")
+
+
+@pytest.fixture
+def restored(new, folder):
+    """A node that is not started. The two segments of its topic `t` are only in the old prefix."""
+    old = new(folder | BACKUP).start()
+    create(old, "t", TIERED)
+    for text in ("a\n", "b\n"):
+        offload(old, text)
+    old.stop()
+
+    own = {URL: folder[URL] + "-new"}
+    node = new(own | BACKUP)
+    ottla(None, "restore", *source(folder), "--data-dir", node.data, *flags("-D", own))
+    return node
+
+
+def test_the_old_prefix_is_needed_while_a_manifest_of_the_new_one_is_lost(restored, folder, tmp_path):
+    [manifest] = tmp_path.glob("store-new/topics/*/0/manifest")
+    manifest.unlink()
+    restored.start()
+    wait_until(lambda: "store_damaged" in health(restored))
+
+    ottla(None, "backup", "repair", "--from", folder[URL] + "-new")
+    requests = metric(restored, REMOTE + "listrequests_total")
+    wait_until(lambda: metric(restored, REMOTE + "listrequests_total") > requests + 10)
+    assert metric(restored, "ottla_restore_uncopied_bytes") > 0
+    assert ottla_json(restored, "cluster", "health", code=10)["needed_stores"] == [folder[URL]]

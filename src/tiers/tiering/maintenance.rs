@@ -3,6 +3,7 @@
 //! Most deletions need a small write first. So the store has a reserve, which goes when it takes no more writes. No
 //! records are uploaded until there is room for it again.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::config::store::RESTORE_SOURCES;
@@ -13,8 +14,7 @@ use crate::remote::format::manifest_key;
 use crate::remote::identity::{IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
 use crate::remote::manifest::Manifest;
 use crate::tiers::tiering::{TICK_MAX, TICK_MIN, TierError, Tiering};
-use crate::types::cold::ColdSort;
-use crate::types::{Instant, TopicIdPartition};
+use crate::types::{Instant, LeaderEpoch, TopicIdPartition};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const ROOM_PROBE_KEY: &str = "reserve-probe";
@@ -93,7 +93,8 @@ impl<E: Env> Tiering<E> {
         Ok(())
     }
 
-    /// Notes in the metadata that no manifest names another store. It asks the store, because a partition may have no leader.
+    /// Notes in the metadata that no manifest names another store. A manifest that is lost or rebuilt may have named
+    /// one. So each must be claimed by its leader, which fails while records are missing.
     async fn release_sources(
         &self,
         bucket: &Bucket<E>,
@@ -104,22 +105,28 @@ impl<E: Env> Tiering<E> {
             return Ok(());
         }
 
-        let mut ids = Vec::new();
+        let mut claims = BTreeMap::new();
         for topic in image.topics.values().filter(|topic| image.has_remote_storage(&topic.name)) {
-            ids.extend(topic.partitions.iter().map(|(&index, _)| (topic.id, index)));
+            let policy = image.topic_config(&topic.name, "cleanup.policy");
+            let is_compacted = policy.is_some_and(|policy| policy.contains("compact"));
+            for (&index, partition) in topic.partitions.iter() {
+                // A restore raises the epochs, and brings compacted topics to the disks.
+                let may_be_restored = partition.leader_epoch > LeaderEpoch(0) && !is_compacted;
+                claims.insert((topic.id, index), may_be_restored.then_some(partition.leader_epoch));
+            }
         }
-        ids.retain(|id| Some(*id) > *copied_up_to);
-        ids.cold_sort();
+        claims.retain(|id, _| Some(*id) > *copied_up_to);
 
-        for id in ids {
-            match bucket.find::<Manifest>(&manifest_key(id)).await? {
-                Some((manifest, _))
-                    if manifest.all_segments().any(|segment| segment.source.is_some()) =>
-                {
-                    return Ok(());
-                }
-                Some(_) => {}
-                None => bucket.require(IDENTITY_KEY).await?,
+        for (id, needed_claim) in claims {
+            let manifest = bucket.find::<Manifest>(&manifest_key(id)).await?.map(|found| found.0);
+            let mut segments = manifest.iter().flat_map(Manifest::all_segments);
+            let claim = manifest.as_ref().map(|manifest| manifest.leader_epoch);
+            if segments.any(|segment| segment.source.is_some()) || claim < needed_claim {
+                return Ok(());
+            }
+
+            if manifest.is_none() {
+                bucket.require(IDENTITY_KEY).await?;
             }
             *copied_up_to = Some(id);
         }
