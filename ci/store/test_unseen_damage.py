@@ -73,3 +73,14 @@ def test_the_old_prefix_is_needed_while_a_manifest_of_the_new_one_is_lost(restor
     wait_until(lambda: metric(restored, REMOTE + "listrequests_total") > requests + 10)
     assert metric(restored, "ottla_restore_uncopied_bytes") > 0
     assert ottla_json(restored, "cluster", "health", code=10)["needed_stores"] == [folder[URL]]
+
+
+def test_a_trim_ends_the_copying_of_a_corrupt_old_prefix(restored, tmp_path):
+    corrupt(min(tmp_path.glob("store/topics/*/0/0*")))
+    restored.start()
+    wait_until(lambda: "topic trim --before 1" in health(restored))
+
+    ottla(restored, "topic", "trim", "t", "--before", 1, "--yes")
+    wait_until(lambda: metric(restored, "ottla_restore_uncopied_bytes") == 0)
+    ottla(restored, "cluster", "health", "--wait", "60s")
+    assert consumed(restored, "t") == "b\n"

@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use tracing::warn;
+
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::partition::fetch::FetchError;
@@ -13,6 +15,7 @@ use crate::partition::upload::{LocalBatches, LocalLog};
 use crate::remote::block::{RemoteBlock, RemoteIndex, SegmentFooter};
 use crate::remote::bucket::split_damage;
 use crate::remote::format::{Stored, folder_of};
+use crate::remote::identity::IDENTITY_KEY;
 use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::remote::parallel::try_each;
 use crate::remote::writer::ObjectWriter;
@@ -20,6 +23,8 @@ use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::schedule::{closed_end, eager_bytes, rewrites_max, segment_bytes_max};
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::Offset;
+
+const LOG_TARGET: &str = "ottla::broker::tiering";
 
 /// What one segment is to have.
 pub(super) struct SegmentPlan {
@@ -219,6 +224,11 @@ impl<E: Env> Tiering<E> {
         for (segment, copy) in due.iter().zip(&copies) {
             match copy {
                 Ok(()) => _ = copied.insert(segment.index),
+                Err(error) if is_given_up(claim, segment).await? => {
+                    warn!(target: LOG_TARGET, partition = %led.partition, %error,
+                        "deleted records cannot be copied, so the restore points that have them are damaged");
+                    copied.insert(segment.index);
+                }
                 Err(error) => led.on_unreadable(segment.upload(), error),
             }
         }
@@ -235,4 +245,17 @@ impl<E: Env> Tiering<E> {
         Some(self.cluster.settings().config.remote_log_manager_copy_max_bytes_per_second)
             .filter(|it| *it < i64::MAX)
     }
+}
+
+/// For a segment that is damaged in the old store: its records are deleted, and that store is not just unmounted.
+async fn is_given_up<E: Env>(
+    claim: &Claim<'_, E>,
+    segment: &RemoteSegment,
+) -> Result<bool, TierError> {
+    if segment.end > claim.manifest.start {
+        return Ok(false);
+    }
+
+    let source = claim.bucket.of_source(segment.source.as_deref())?;
+    Ok(source.exists(IDENTITY_KEY).await?)
 }
