@@ -84,3 +84,42 @@ def test_a_trim_ends_the_copying_of_a_corrupt_old_prefix(restored, tmp_path):
     wait_until(lambda: metric(restored, "ottla_restore_uncopied_bytes") == 0)
     ottla(restored, "cluster", "health", "--wait", "60s")
     assert consumed(restored, "t") == "b\n"
+
+
+def test_verify_finds_what_the_manifests_and_points_do_not_show(new, folder, tmp_path):
+    root = tmp_path / "store"
+    node = new(folder | {"object.store.sweep.interval.ms": 100}).start()
+    create(node, "t", TIERED)
+    offload(node, "a\n")
+    [manifest] = root.glob("topics/*/0/manifest")
+    older = manifest.read_bytes()
+    offload(node, "b\n")
+    requests = metric(node, REMOTE + "listrequests_total")
+    wait_until(lambda: metric(node, REMOTE + "listrequests_total") > requests + 15)
+    node.stop()
+    shutil.copytree(root, tmp_path / "intact")
+
+    def problem_after(damage):
+        shutil.rmtree(root)
+        shutil.copytree(tmp_path / "intact", root)
+        damage()
+        [problem] = ottla_json(None, "backup", "verify", *source(folder), code=10)["problems"]
+        return problem
+
+    assert f"{manifest}: the object is missing" in problem_after(lambda: shutil.rmtree(manifest.parent.parent))
+    assert "cluster: the object is corrupt" in problem_after(lambda: corrupt(root / "cluster"))
+    assert "has gone back" in problem_after(lambda: manifest.write_bytes(older))
+    ottla(None, "backup", "repair", *source(folder))
+    ottla(None, "backup", "verify", *source(folder))
+    assert consumed(node.start(), "t") == "a\nb\n"
+
+
+def test_verify_fails_if_the_newest_point_is_corrupt(new, folder, tmp_path):
+    node = new(folder | ON_REQUEST).start()
+    for _ in range(2):
+        ottla(node, "backup", "now")
+    node.kill()
+
+    corrupt(max(tmp_path.glob("store/points/*")))
+    [problem] = ottla_json(None, "backup", "verify", *source(folder), code=10)["problems"]
+    assert "are missing or corrupt" in problem

@@ -8,7 +8,8 @@ use ottla::admin::words::plural;
 use ottla::client::store::{PointOutcome, backup_now};
 use ottla::env::store::StoreError;
 use ottla::env::tokio::TokioEnv;
-use ottla::remote::bucket::{RemoteCause, RemoteError};
+use ottla::remote::bucket::{RemoteCause, RemoteError, split_damage};
+use ottla::remote::identity::{IDENTITY_KEY, StoreIdentity};
 use ottla::remote::point::{PointId, RestorePoint};
 use ottla::types::cold::ColdCollect;
 use ottla::types::date;
@@ -201,10 +202,13 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
     let mut reader = None;
     let mut only_partial = None;
     if points.catalog.last().is_some() || !source.takes_newest() {
-        match source
-            .complete(points, source.find(points).await?, Wanted::AllBut(&BTreeSet::new()))
-            .await
-        {
+        let newest = source.find(points).await?;
+        if source.takes_newest() && Some(newest.id.number) < points.catalog.last() {
+            problems
+                .insert(format!("the points after {} are missing or corrupt", name_of(newest.id)));
+        }
+
+        match source.complete(points, newest, Wanted::AllBut(&BTreeSet::new())).await {
             Err(Failure::Data(line)) => _ = problems.insert(line),
             Err(failure) if failure.code() == NOT_FOUND => only_partial = Some(failure),
             opened => reader = Some(opened?),
@@ -231,6 +235,8 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
     if source.takes_newest() {
         let tiers = points.bucket.verify_tiers(&logs, &|bytes| bar.inc(bytes)).await?;
         problems.extend(tiers.damage.iter().map(ToString::to_string));
+        let identity = split_damage(points.bucket.find::<StoreIdentity>(IDENTITY_KEY).await)?;
+        problems.extend(identity.err().map(|error| error.to_string()));
         needed.extend(tiers.sources);
         verified.extend(
             (tiers.partitions > 0).then(|| {

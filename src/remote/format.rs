@@ -29,6 +29,8 @@ pub enum ObjectError {
     Corrupt,
     #[error("the object has format {0}, which is too new for this release: upgrade it")]
     Newer(u16),
+    #[error("the object has gone back to an earlier version")]
+    Outdated,
 }
 
 /// A value that is stored. Its fields are the format: a change of them needs a new one.

@@ -76,14 +76,25 @@ impl<E: Env> Bucket<E> {
         }
     }
 
+    /// The marks of all brokers that can be read, by their keys.
+    pub(crate) async fn marks(&self) -> Result<BTreeMap<String, BrokerMark>, RemoteError> {
+        let mut marks = BTreeMap::new();
+        for name in self.list_all(BROKERS).await? {
+            let key = format!("{BROKERS}/{name}");
+            if let Ok(mark) = self.inspect(&key).await?.value {
+                marks.insert(key, mark);
+            }
+        }
+        Ok(marks)
+    }
+
     /// The highest revision of each manifest that a broker has noted.
     pub(crate) async fn marked_revisions(
         &self,
     ) -> Result<BTreeMap<TopicIdPartition, u64>, RemoteError> {
         let mut highest = BTreeMap::new();
-        for name in self.list_all(BROKERS).await? {
-            let mark = self.inspect::<BrokerMark>(&format!("{BROKERS}/{name}")).await?.value;
-            for (id, revision) in mark.map(|mark| mark.revisions).unwrap_or_default() {
+        for mark in self.marks().await?.into_values() {
+            for (id, revision) in mark.revisions {
                 let known = highest.entry(id).or_insert(revision);
                 *known = revision.max(*known);
             }

@@ -9,7 +9,9 @@ use bytes::Bytes;
 
 use super::block::RemoteIndex;
 use super::bucket::{Bucket, RemoteError, split_damage};
-use super::format::{ObjectId, PACKS, Stored, TOMBSTONE, TOPICS, folder_of, manifest_key};
+use super::format::{
+    ObjectError, ObjectId, PACKS, Stored, TOMBSTONE, TOPICS, folder_of, manifest_key,
+};
 use super::manifest::{Manifest, RemoteSegment};
 use super::page_reader::OpenedManifest;
 use super::parallel::try_each;
@@ -285,10 +287,16 @@ impl<E: Env> Bucket<E> {
     ) -> Result<TierReport, RemoteError> {
         let known =
             verified.iter().flat_map(|log| &log.segments).map(RemoteSegment::upload).cold_collect();
-        let ids = self.list_partitions().await?;
+        let mut expected = self.expected_revisions().await?;
+        for id in self.list_partitions().await? {
+            expected.entry(id).or_default();
+        }
 
+        let expected = Vec::from_iter(expected);
+        let reports =
+            try_each(&expected, |(id, revision)| self.verify_tier(*id, *revision, &known, on_read));
         let mut all = TierReport::default();
-        for report in try_each(&ids, |id| self.verify_tier(*id, &known, on_read)).await? {
+        for report in reports.await? {
             all.partitions += report.partitions;
             all.damage.extend(report.damage);
             all.sources.extend(report.sources);
@@ -296,9 +304,32 @@ impl<E: Env> Bucket<E> {
         Ok(all)
     }
 
+    /// The revisions that tiered manifests have reached, by the marks of the brokers. The mark of a broker that is gone
+    /// may have topics that were deleted since.
+    pub(super) async fn expected_revisions(
+        &self,
+    ) -> Result<BTreeMap<TopicIdPartition, u64>, RemoteError> {
+        let marks = self.marks().await?;
+        let is_deleted = |topic: TopicId, since: Offset| {
+            marks.values().any(|later| later.metadata_end > since && !later.topics.contains(&topic))
+        };
+
+        let mut highest = BTreeMap::new();
+        for mark in marks.values() {
+            for (&id, &revision) in &mark.revisions {
+                if !is_deleted(id.0, mark.metadata_end) {
+                    let known = highest.entry(id).or_insert(revision);
+                    *known = revision.max(*known);
+                }
+            }
+        }
+        Ok(highest)
+    }
+
     async fn verify_tier(
         &self,
         id: TopicIdPartition,
+        marked_revision: u64,
         verified: &BTreeSet<ObjectId>,
         on_read: &(dyn Fn(u64) + Sync),
     ) -> Result<TierReport, RemoteError> {
@@ -310,6 +341,9 @@ impl<E: Env> Bucket<E> {
             Ok(manifest) => manifest,
             Err(error) => return Ok(TierReport { damage: vec![error], ..report }),
         };
+        if manifest.revision < marked_revision {
+            report.damage.push(self.error(&manifest_key(id), ObjectError::Outdated));
+        }
 
         let OpenedManifest { manifest, lost, .. } =
             self.open_pages(id, manifest, &|_| true).await?;

@@ -53,7 +53,11 @@ impl<E: Env> Bucket<E> {
         let catalog = self.checked_catalog().await?;
         let newest = self.point_before(catalog, catalog.end).await?.unwrap_or_default();
         let ids = self.list_partitions().await?;
-        let repairs = try_each(&ids, |id| self.plan_manifest_repair(*id, &newest)).await?;
+        let marked = self.expected_revisions().await?;
+
+        let plan =
+            |id| self.plan_manifest_repair(id, &newest, marked.get(&id).copied().unwrap_or(0));
+        let repairs = try_each(&ids, |id| plan(*id)).await?;
         Ok(repairs.into_iter().flatten().collect())
     }
 
@@ -61,13 +65,14 @@ impl<E: Env> Bucket<E> {
         &self,
         id: TopicIdPartition,
         newest: &RestorePoint,
+        marked_revision: u64,
     ) -> Result<Option<ManifestRepair>, RemoteError> {
         // The manifest is read last, so it is at most one upload behind the listing.
         let listed = self.list_objects(id).await?;
         let Inspected { value, version } = self.inspect::<Manifest>(&manifest_key(id)).await?;
         let point = newest.partitions.get(&id).cloned().unwrap_or_default();
         let last_serial = listed.last().map_or(0, |object| object.serial);
-        let reached = point.revisions.1.max(last_serial.saturating_sub(1));
+        let reached = point.revisions.1.max(last_serial.saturating_sub(1)).max(marked_revision);
         let is_current = value.as_ref().is_ok_and(|stored| stored.revision >= reached);
 
         let stored = value.unwrap_or_default();

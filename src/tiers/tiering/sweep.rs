@@ -310,6 +310,11 @@ impl<E: Env> Tiering<E> {
         for id in absent {
             if !sweep.points.may_have(id) || self.has_left_points(bucket, catalog, id).await? {
                 delete_topic(bucket, id).await?;
+
+                // Other marks may still have it, and `verify` must not miss its manifests.
+                let mut state = self.state();
+                state.known_topics.remove(&id);
+                state.is_mark_due = true;
             }
         }
         Ok(())
