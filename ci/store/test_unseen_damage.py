@@ -6,7 +6,7 @@ import pytest
 from clusters import wait_until
 from commands import flags, metric, ottla, ottla_json, rows
 
-from .conftest import BACKUP, REMOTE, TIERED, URL, consumed, create, source, wait_until_offloaded
+from .conftest import BACKUP, LATEST_TIERED, REMOTE, TIERED, URL, consumed, create, listed, source, wait_until_offloaded
 
 ON_REQUEST = BACKUP | {"backup.interval.ms": 3_600_000, "object.store.sweep.interval.ms": 3_600_000}
 
@@ -123,3 +123,20 @@ def test_verify_fails_if_the_newest_point_is_corrupt(new, folder, tmp_path):
     corrupt(max(tmp_path.glob("store/points/*")))
     [problem] = ottla_json(None, "backup", "verify", *source(folder), code=10)["problems"]
     assert "are missing or corrupt" in problem
+
+
+def test_a_point_on_request_has_a_segment_that_was_lost_just_before(new, folder, tmp_path):
+    node = new(folder | ON_REQUEST).start()
+    create(node, "t", TIERED | {"local.retention.ms": -2, "segment.ms": 1})
+    for text in ("a\n", "b\n"):
+        ottla(node, "produce", "t", stdin=text)
+    wait_until(lambda: listed(node, "t", LATEST_TIERED) == 0)
+    [segment] = tmp_path.glob("store/topics/*/0/0*")
+    segment.unlink()
+
+    # The upload may take longer than one command tries.
+    wait_until(lambda: ottla(node, "backup", "now", code=None).returncode == 0)
+    node.kill()
+    second = new({})
+    ottla(None, "restore", *source(folder), "--data-dir", second.data)
+    assert consumed(second.start(), "t") == "a\nb\n"

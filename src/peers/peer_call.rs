@@ -55,6 +55,8 @@ pub(crate) enum BackupCall {
     Retention,
     /// Asks for `backup.thin.after.ms` and `backup.thin.interval.ms`.
     Thinning,
+    /// The driver has missed segments: each leader looks for its own, and uploads them again.
+    FindLostSegments,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

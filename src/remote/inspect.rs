@@ -239,16 +239,23 @@ impl<E: Env> Bucket<E> {
             }
         }
 
+        damaged.extend(self.points_without_segments(points).await?);
+        Ok(damaged)
+    }
+
+    /// By their numbers: a manifest or a segment that each of these points needs and lacks.
+    pub(crate) async fn points_without_segments(
+        &self,
+        points: &[RestorePoint],
+    ) -> Result<BTreeMap<u64, RemoteError>, RemoteError> {
         let partitions = points.iter().flat_map(|point| &point.partitions);
         let ids: BTreeSet<_> = partitions
             .filter(|(_, partition)| partition.has_segments())
             .map(|(id, _)| *id)
             .cold_collect();
         let ids = Vec::from_iter(ids);
-        damaged.extend(
-            try_each(&ids, |id| self.lacking_segments(*id, points)).await?.into_iter().flatten(),
-        );
-        Ok(damaged)
+        let lacking = try_each(&ids, |id| self.lacking_segments(*id, points)).await?;
+        Ok(lacking.into_iter().flatten().cold_collect())
     }
 
     async fn lacking_segments(

@@ -127,6 +127,9 @@ impl<E: Env> Backup<E> {
                 Some(PeerReply::RetentionMs(self.cluster.settings().config.backup_retention_ms))
             }
             BackupCall::Thinning => Some(PeerReply::Thinning(self.tiering.own_thinning())),
+            BackupCall::FindLostSegments => {
+                Box::pin(self.tiering.find_lost_segments()).await.ok().map(|()| PeerReply::Done)
+            }
             // The check of the store has its own warning.
             BackupCall::Pack { .. } if self.tiering.bucket().is_err() => None,
             BackupCall::Pack { cut, catalog } => {
@@ -157,7 +160,8 @@ impl<E: Env> Backup<E> {
             };
             match self.make_point(bucket, &mut metadata).await {
                 Ok(point) if point.stale.is_empty() => {
-                    if !requests.is_empty() && self.has_all_packs(bucket).await {
+                    if !requests.is_empty() && Box::pin(self.has_all_objects(bucket, &point)).await
+                    {
                         requests.into_iter().for_each(|request| _ = request.send(point.id));
                     }
                     warning.on_success();

@@ -8,6 +8,7 @@ use tracing::warn;
 use super::{Backup, Report, last_point};
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::peers::peer_call::BackupCall;
 use crate::remote::bucket::{Bucket, RemoteError, split_damage};
 use crate::remote::catalog::Catalog;
 use crate::remote::format::PACKS;
@@ -79,9 +80,22 @@ impl<E: Env> Backup<E> {
         }
     }
 
-    /// Whoever asks for a point may give up the disks next, so its packs are looked up at once.
-    pub(super) async fn has_all_packs(&self, bucket: &Bucket<E>) -> bool {
-        self.audit(bucket, &mut None, 0).await.is_ok() && !self.damage().must_repack
+    /// Whoever asks for a point may give up the disks next, so its objects are looked up at once.
+    pub(super) async fn has_all_objects(&self, bucket: &Bucket<E>, point: &RestorePoint) -> bool {
+        if self.audit(bucket, &mut None, 0).await.is_err() || self.damage().must_repack {
+            return false;
+        }
+
+        let Ok(lacking) = bucket.points_without_segments(std::slice::from_ref(point)).await else {
+            return false;
+        };
+        let Some(error) = lacking.values().next() else { return true };
+        warn!(target: LOG_TARGET, %error, "the restore point lacks a segment; the leaders look for theirs");
+
+        let brokers = self.tiering.brokers_with_store().into_iter();
+        let calls = brokers.map(|node| (node, BackupCall::FindLostSegments)).collect();
+        self.call_all(calls, self.pack_time_max()).await;
+        false
     }
 
     /// `audited` is the newest point of the last audit. About `bytes` of the packs are read.

@@ -67,6 +67,20 @@ impl<E: Env> Tiering<E> {
         status.disagreement.is_some() || !status.damaged.is_empty()
     }
 
+    /// Looks for all live segments now, and not with the next full sweep.
+    pub(in crate::tiers) async fn find_lost_segments(&self) -> Result<(), TierError> {
+        let bucket = self.bucket()?;
+        for led in self.all_led() {
+            let Some(manifest) = led.status().manifest.clone() else { continue };
+            for (upload, error) in bucket.missing_objects(led.id(), &manifest.segments).await? {
+                led.on_unreadable(upload, &error);
+            }
+        }
+
+        self.work_due.notify_one();
+        Ok(())
+    }
+
     /// Lets the records go that local retention wants to delete before the next turn, if the store has them.
     pub(super) async fn check_before_offload(
         &self,
