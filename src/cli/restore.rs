@@ -123,6 +123,12 @@ fn restore_node(
         excluded: arguments.exclude.iter().cloned().cold_collect(),
         skips_damaged: arguments.skip_damaged,
     };
+    // Stores are told apart by their URLs, also if `restore.source.endpoint` names another server.
+    let from = &source.store.from.0;
+    if start.config.object_store_url.as_ref().is_some_and(|own| own.0 == *from) {
+        return Err(RestoreError::SameStore(from.clone()).into());
+    }
+
     let runtime = storage::runtime()?;
     let reader = runtime.block_on(source.open(
         &TokioEnv::new(runtime.handle().clone()),

@@ -45,9 +45,13 @@ impl StoreAccess {
         }
     }
 
-    /// For a node's store, or the one of `--from`. Without `object.store.url`, its keys can only be meant for that.
+    /// For a node's store, or the one of `--from`. Without `object.store.url`, its keys are meant for that, unless
+    /// the source has options of its own.
     pub fn for_named(&mut self, url: &str) -> StoreOptions {
-        if self.own_url.is_none() && self.own.has_credentials() {
+        let has_source = self.source.endpoint.is_some()
+            || self.source_region.is_some()
+            || self.source.has_credentials();
+        if self.own_url.is_none() && self.own.has_credentials() && !has_source {
             self.own_url = Some(url.to_owned());
         }
         if self.own_url.as_deref() != Some(url) {
@@ -126,5 +130,19 @@ mod tests {
         assert_eq!(has_keys, [true, false, false]);
         assert_eq!(access.for_named("s3://old").region, "eu-west-1");
         assert_eq!(access.for_named("s3://new").region, "us-east-1");
+    }
+
+    #[test]
+    fn the_options_of_a_source_count_without_an_own_store() {
+        let config = BrokerConfig {
+            object_store_access_key_id: Some("dummy".to_owned()),
+            object_store_secret_access_key: Some(SecretKey("dummy".to_owned())),
+            ..BrokerConfig::default()
+        };
+        let mut access = StoreAccess::new(&config, &Layers::default());
+        access.source_region = Some("eu-west-1".to_owned());
+
+        let options = access.for_named("s3://old");
+        assert_eq!((options.region.as_str(), options.credentials.is_some()), ("eu-west-1", true));
     }
 }

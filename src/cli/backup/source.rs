@@ -32,7 +32,7 @@ const EXAMPLES_MAX: usize = 3;
 pub struct Store {
     /// The object.store.url of the cluster that made the backup
     #[arg(long, value_name = "URL", value_parser = StoreUrl::parse)]
-    from: StoreUrl,
+    pub from: StoreUrl,
     #[command(flatten)]
     pub configuration: Configuration,
 }
