@@ -131,7 +131,7 @@ impl Kind {
                 "Give all brokers the same backup options, and restart those that change."
             }
             Kind::StoreUnusable => {
-                "Check object.store.url, its credentials and the network. Uploads resume by themselves."
+                "Unless the error names a remedy, check object.store.url, its credentials and the network. Uploads then resume by themselves."
             }
             Kind::StoreDamaged => "Put the objects back, or restore the topic from the backup.",
             Kind::TransactionBlocked => {
