@@ -27,6 +27,21 @@ pub const ALL: AclFilter<'static> = AclFilter {
     permission: Permission::Any,
 };
 
+/// DescribeAcls and DeleteAcls have the same fields in two structs.
+macro_rules! encode_filter {
+    ($message:ident, $filter:ident) => {
+        $message {
+            resource_type_filter: $filter.resource_type.code(),
+            resource_name_filter: $filter.name.map(Text::new),
+            pattern_type_filter: $filter.pattern_type.code(),
+            principal_filter: $filter.principal.map(Text::new),
+            host_filter: $filter.host.map(Text::new),
+            operation: $filter.operation.code(),
+            permission_type: $filter.permission.code(),
+        }
+    };
+}
+
 /// The options of the authorizer, as far as a broker shows them.
 pub struct ShownPolicy {
     pub policy: Policy,
@@ -51,16 +66,7 @@ pub fn exactly(acl: &Acl) -> AclFilter<'_> {
 pub async fn describe(admin: &Admin, filters: &[AclFilter<'_>]) -> Result<Vec<Acl>, Error> {
     let mut found = Vec::new();
     for filter in filters {
-        let request = DescribeAclsRequest {
-            resource_type_filter: filter.resource_type.code(),
-            resource_name_filter: filter.name.map(Text::new),
-            pattern_type_filter: filter.pattern_type.code(),
-            principal_filter: filter.principal.map(Text::new),
-            host_filter: filter.host.map(Text::new),
-            operation: filter.operation.code(),
-            permission_type: filter.permission.code(),
-        };
-        let response = admin.ask(None, &request).await?;
+        let response = admin.ask(None, &encode_filter!(DescribeAclsRequest, filter)).await?;
         check(response.error_code, response.error_message.as_ref())?;
 
         for resource in &response.resources {
@@ -76,15 +82,13 @@ pub async fn describe(admin: &Admin, filters: &[AclFilter<'_>]) -> Result<Vec<Ac
         }
     }
 
-    found.cold_sort_by(|one: &Acl, other: &Acl| {
-        (one.principal(), one.resource_type(), one).cmp(&(
-            other.principal(),
-            other.resource_type(),
-            other,
-        ))
-    });
+    found.cold_sort_by(|one, other| listing_order(one).cmp(&listing_order(other)));
     found.dedup();
     Ok(found)
+}
+
+fn listing_order(acl: &Acl) -> impl Ord {
+    (acl.principal(), acl.resource_type(), acl)
 }
 
 pub async fn create(admin: &Admin, acls: &[Acl]) -> Result<(), Error> {
@@ -102,14 +106,15 @@ pub async fn create(admin: &Admin, acls: &[Acl]) -> Result<(), Error> {
 }
 
 fn creation(acl: &Acl) -> AclCreation {
+    let codes = acl.codes();
     AclCreation {
-        resource_type: acl.codes().resource_type,
+        resource_type: codes.resource_type,
         resource_name: Text::new(acl.name()),
-        resource_pattern_type: acl.codes().pattern_type,
+        resource_pattern_type: codes.pattern_type,
         principal: Text::new(acl.principal()),
         host: Text::new(acl.host()),
-        operation: acl.codes().operation,
-        permission_type: acl.codes().permission,
+        operation: codes.operation,
+        permission_type: codes.permission,
     }
 }
 
@@ -117,22 +122,11 @@ fn creation(acl: &Acl) -> AclCreation {
 pub async fn delete(admin: &Admin, filters: &[AclFilter<'_>]) -> Result<usize, Error> {
     let mut count = 0;
     for batch in filters.chunks(BATCH_LEN_MAX) {
-        let request = DeleteAclsRequest { filters: batch.iter().map(deletion).collect() };
+        let filters = batch.iter().map(|filter| encode_filter!(DeleteAclsFilter, filter));
+        let request = DeleteAclsRequest { filters: filters.collect() };
         count += admin.submit(None, &request, count_deleted).await?;
     }
     Ok(count)
-}
-
-fn deletion(filter: &AclFilter<'_>) -> DeleteAclsFilter {
-    DeleteAclsFilter {
-        resource_type_filter: filter.resource_type.code(),
-        resource_name_filter: filter.name.map(Text::new),
-        pattern_type_filter: filter.pattern_type.code(),
-        principal_filter: filter.principal.map(Text::new),
-        host_filter: filter.host.map(Text::new),
-        operation: filter.operation.code(),
-        permission_type: filter.permission.code(),
-    }
 }
 
 fn count_deleted(response: DeleteAclsResponse) -> Result<usize, Error> {
@@ -149,16 +143,21 @@ fn count_deleted(response: DeleteAclsResponse) -> Result<usize, Error> {
 
 /// That of the first broker.
 pub async fn policy(admin: &Admin) -> Result<ShownPolicy, Error> {
-    const KEYS: [&str; 2] = ["super.users", "allow.everyone.if.no.acl.found"];
+    const SUPER_USERS: &str = "super.users";
+    const ALLOWS: &str = "allow.everyone.if.no.acl.found";
 
     let broker = only(cluster::active_ids(admin).await?.into_iter().min())?;
-    let settings = match options::describe(admin, &Resource::Broker(broker), Some(&KEYS)).await {
-        Err(Error::Refused { .. }) => Vec::new(),
-        settings => settings?,
-    };
+    let settings =
+        match options::describe(admin, &Resource::Broker(broker), Some(&[SUPER_USERS, ALLOWS]))
+            .await
+        {
+            Err(Error::Refused { .. }) => Vec::new(),
+            settings => settings?,
+        };
 
-    let [super_users, allows] =
-        KEYS.map(|key| settings.iter().find(|setting| setting.name == key)?.value.as_deref());
+    let value = |key: &str| settings.iter().find(|setting| setting.name == key)?.value.as_deref();
+    let super_users = value(SUPER_USERS);
+    let allows = value(ALLOWS);
     let policy = Policy {
         super_users: SuperUsers::parse(super_users.unwrap_or_default()).0,
         allows_without_acls: allows == Some("true"),

@@ -110,29 +110,15 @@ pub async fn remove_member(admin: &Admin, group: &Group, member: &Member) -> Res
     let group_id = Text::new(name);
     let member_id = member.id.clone();
 
+    macro_rules! send_last_heartbeat {
+        ($request:ident) => {{
+            let request = $request { group_id, member_id, member_epoch: -1, ..Default::default() };
+            COORDINATORS.submit(admin, name, &request, |left| check(left.error_code, None)).await
+        }};
+    }
     match group.kind {
-        Kind::Share => {
-            let request = ShareGroupHeartbeatRequest {
-                group_id,
-                member_id,
-                member_epoch: -1,
-                ..Default::default()
-            };
-            COORDINATORS
-                .submit(admin, name, &request, |response| check(response.error_code, None))
-                .await
-        }
-        Kind::Streams => {
-            let request = StreamsGroupHeartbeatRequest {
-                group_id,
-                member_id,
-                member_epoch: -1,
-                ..Default::default()
-            };
-            COORDINATORS
-                .submit(admin, name, &request, |response| check(response.error_code, None))
-                .await
-        }
+        Kind::Share => send_last_heartbeat!(ShareGroupHeartbeatRequest),
+        Kind::Streams => send_last_heartbeat!(StreamsGroupHeartbeatRequest),
         Kind::Classic | Kind::Consumer => {
             let members = vec![MemberIdentity {
                 member_id,

@@ -151,12 +151,14 @@ pub async fn resolve(admin: &Admin, ends: &Offsets, position: Position) -> Resul
         Position::Time { timestamp_ms } => find_all(admin, &ids, timestamp_ms).await?,
         Position::At(_) | Position::BeforeEnd(_) => ends.clone(),
     };
-    let (starts, mut unknown_start) = match find_all(admin, &ids, EARLIEST).await {
+    let mut unknown_start = None;
+    let starts = match find_all(admin, &ids, EARLIEST).await {
         // The object store may be away. The offsets on the disks are known without it.
         Err(error) if error.is(ErrorCode::KafkaStorageError) => {
-            (find_all(admin, &ids, EARLIEST_LOCAL).await?, Some(error))
+            unknown_start = Some(error);
+            find_all(admin, &ids, EARLIEST_LOCAL).await?
         }
-        starts => (starts?, None),
+        starts => starts?,
     };
 
     for (id, &end) in ends {

@@ -104,8 +104,7 @@ pub async fn measure(
 
     let mut partitions = Vec::new();
     let mut knows_all_ages = true;
-    for (id, progress) in &queue.progress {
-        let (topic, partition) = id.clone();
+    for (id @ (topic, partition), progress) in &queue.progress {
         let mut counts = Counts::default();
         let mut oldest = None;
         if let Some(log) = survey.known(&format!("{topic}-{partition}"), logs.range(id)) {
@@ -119,7 +118,7 @@ pub async fn measure(
         knows_all_ages &= oldest.is_some();
         counts.oldest_ms =
             oldest.flatten().map(|time_ms| (admin.wall_ms() - time_ms).max(0) as u64);
-        partitions.push(PartitionStatus { topic, partition, counts });
+        partitions.push(PartitionStatus { topic: topic.clone(), partition: *partition, counts });
     }
 
     let letters = survey.letters(&queue, deadline).await;
@@ -196,9 +195,8 @@ async fn oldest_time(
     progress: &Progress,
     log: Range<i64>,
 ) -> Result<Option<i64>, Error> {
-    let (Some(start), Some(1..)) = (progress.offset, unfinished(progress, &log)) else {
-        return Ok(None);
-    };
+    let has_unfinished = unfinished(progress, &log) > Some(0);
+    let Some(start) = progress.offset.filter(|_| has_unfinished) else { return Ok(None) };
 
     let mut time_ms = None;
     logs.read(id, start.max(log.start)..log.end, &mut |first| {

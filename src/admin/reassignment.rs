@@ -110,10 +110,9 @@ fn without(brokers: &[i32], others: &[i32]) -> Vec<i32> {
 
 impl Report {
     fn add(&mut self, id: PartitionId, not_done: &str, outcome: Result<(), Error>) {
-        match outcome {
-            Ok(()) => drop(self.done.insert(id)),
-            Err(error) => {
-                let (topic, index) = id;
+        match (id, outcome) {
+            (id, Ok(())) => drop(self.done.insert(id)),
+            ((topic, index), Err(error)) => {
                 self.refusals.push(Refusal { what: format!("{topic}-{index} {not_done}"), error });
             }
         }

@@ -47,9 +47,13 @@ impl Survey {
         admin: &Admin,
         quorum: Result<Option<Quorum>, Error>,
     ) -> Result<Survey, Error> {
-        let (quorum, undisclosed) = match quorum {
-            Err(error) if quorum::is_undisclosed(&error) => (None, Some(error)),
-            quorum => (quorum?, None),
+        let mut undisclosed = None;
+        let quorum = match quorum {
+            Err(error) if quorum::is_undisclosed(&error) => {
+                undisclosed = Some(error);
+                None
+            }
+            quorum => quorum?,
         };
         let described = cluster::describe(admin).await?;
 

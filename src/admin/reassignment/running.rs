@@ -38,8 +38,7 @@ impl Running {
                 change.added().iter().map(|broker| whole - copied(broker).unwrap_or(0)).sum();
         }
 
-        for ((id, broker), copy) in &places.copies {
-            let (topic, index) = id;
+        for ((id @ (topic, index), broker), copy) in &places.copies {
             let Some(partition) = layout::find(&partitions, topic, *index) else { continue };
 
             let change = changes.entry(id.clone()).or_insert_with(|| layout::unmoved(partition));

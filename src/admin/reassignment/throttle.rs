@@ -69,13 +69,20 @@ pub async fn set(
     alter_brokers(admin, &rates.options(), report).await
 }
 
+/// The throttled replicas of one topic.
+#[derive(Default)]
+struct Lists {
+    leaders: BTreeSet<String>,
+    followers: BTreeSet<String>,
+}
+
 fn replica_lists(changes: &[Move]) -> Vec<(String, Changes)> {
-    let mut topics: BTreeMap<&str, [BTreeSet<String>; 2]> = BTreeMap::new();
+    let mut topics: BTreeMap<&str, Lists> = BTreeMap::new();
     for change in changes.iter().filter(|change| !change.added().is_empty()) {
         let entry = |broker: &i32| entry(change, *broker);
-        let [leaders, followers] = topics.entry(&change.topic).or_default();
-        leaders.extend(change.from.iter().map(entry));
-        followers.extend(change.added().iter().map(entry));
+        let lists = topics.entry(&change.topic).or_default();
+        lists.leaders.extend(change.from.iter().map(entry));
+        lists.followers.extend(change.added().iter().map(entry));
     }
 
     let value = |entries: BTreeSet<String>| {
@@ -83,8 +90,8 @@ fn replica_lists(changes: &[Move]) -> Vec<(String, Changes)> {
         Some(if list.len() > LIST_BYTES_MAX { "*".to_owned() } else { list })
     };
     let lists = topics.into_iter().map(|(topic, lists)| {
-        let options: Changes =
-            REPLICAS.map(str::to_owned).into_iter().zip(lists.map(value)).cold_collect();
+        let values = [value(lists.leaders), value(lists.followers)];
+        let options: Changes = REPLICAS.map(str::to_owned).into_iter().zip(values).cold_collect();
         (topic.to_owned(), options)
     });
     lists.collect()

@@ -66,9 +66,11 @@ impl Limits {
         });
 
         let bytes = Duty::BOTH.map(|duty| {
-            let (least, most) = span(model, duty, Scope::ALL, |load| load.bytes).into_inner();
+            let present = span(model, duty, Scope::ALL, |load| load.bytes);
             let mean = mean_bytes(model, duty);
-            least.min(mean.saturating_sub(tolerance(mean)))..=most.max(mean + tolerance(mean))
+            let least = mean.saturating_sub(tolerance(mean)).min(*present.start());
+            let most = (mean + tolerance(mean)).max(*present.end());
+            least..=most
         });
 
         Limits { counts, bytes }
