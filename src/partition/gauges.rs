@@ -21,6 +21,11 @@ pub struct Gauges {
     /// Set if this replica leads in this epoch, and may tell consumers its high watermark.
     pub(crate) listed_in: Option<LeaderEpoch>,
     pub(crate) unstable: Option<Unstable>,
+    pub(super) last_stable: Offset,
+    /// Whether `start` is known to be on this disk, so that the object store need not be asked.
+    pub(super) is_start_local: bool,
+    /// That of the local start.
+    pub(super) start_epoch: Option<LeaderEpoch>,
 }
 
 /// A transaction holds the last stable offset below the high watermark.
@@ -55,6 +60,9 @@ impl<E: Env> State<E> {
         let unstable = self.unstable.filter(|_| from < self.replica.high_watermark());
         Gauges {
             unstable: unstable.map(|known| Unstable { from, ..known }),
+            last_stable: from,
+            is_start_local: self.known_start() == Some(self.log.start()),
+            start_epoch: self.log.epochs().epoch_for_offset(self.log.start()),
             start: self.known_start().unwrap_or(self.log.start()),
             high_watermark: self.replica.high_watermark(),
             end: self.log.end(),

@@ -3,6 +3,7 @@
 use crate::env::Env;
 use crate::log::timestamp_lookup::OffsetAndTimestamp;
 use crate::partition::fetch::FetchError;
+use crate::partition::gauges::Gauges;
 use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State};
 use crate::types::{LeaderEpoch, Offset};
@@ -56,15 +57,12 @@ impl<E: Env> Partition<E> {
         &self,
         params: ListOffsetsParams,
     ) -> Result<ListedOffset, ListOffsetsError> {
-        // Monitors of lag ask for every partition, which must not unpack them all.
-        if params.from_consumer
-            && !params.read_committed
-            && let Some(gauges) = self.gauges_if_packed()
-            && gauges.listed_in.is_some_and(|epoch| [-1, epoch.0].contains(&params.current_epoch.0))
-        {
-            let (offset, leader_epoch) = (gauges.high_watermark, gauges.listed_in);
-            return Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch });
+        if let Some(gauges) = self.listable_gauges(params) {
+            let offset =
+                if params.read_committed { gauges.last_stable } else { gauges.high_watermark };
+            return Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch: gauges.listed_in });
         }
+
         let state = self.lock();
         let offset = state.last_fetchable_offset(params)?;
         let leader_epoch = Some(state.replica.leader_epoch());
@@ -75,11 +73,24 @@ impl<E: Env> Partition<E> {
         &self,
         params: ListOffsetsParams,
     ) -> Result<ListedOffset, ListOffsetsError> {
+        if let Some(gauges) = self.listable_gauges(params).filter(|gauges| gauges.is_start_local) {
+            let leader_epoch = gauges.start_epoch;
+            return Ok(ListedOffset { offset: gauges.start, timestamp_ms: -1, leader_epoch });
+        }
+
         let state = self.lock();
         state.check_listable(params)?;
         let offset = state.log.start();
         let leader_epoch = state.log.epochs().epoch_for_offset(offset);
         Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch })
+    }
+
+    /// Of a packed partition that may answer this reader. Monitors ask for every partition, which must not unpack
+    /// them all.
+    fn listable_gauges(&self, params: ListOffsetsParams) -> Option<Gauges> {
+        let gauges = self.gauges_if_packed()?;
+        let is_current = [LeaderEpoch(-1), gauges.listed_in?].contains(&params.current_epoch);
+        (params.from_consumer && is_current).then_some(gauges)
     }
 
     /// Always `None`.

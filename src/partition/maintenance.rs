@@ -164,6 +164,10 @@ impl<E: Env> Partition<E> {
 impl<E: Env> Partition<E> {
     /// Bytes of records on the disk.
     pub async fn size_bytes(&self) -> io::Result<u64> {
+        if let Some(bytes) = self.gauges_if_packed().and_then(|gauges| gauges.size_bytes) {
+            return Ok(bytes);
+        }
+
         self.measure().await?;
         Ok(self.lock().log.size_bytes())
     }

@@ -199,6 +199,10 @@ impl<E: Env> State<E> {
 impl<E: Env> Partition<E> {
     /// The start of the log in both tiers, unless that needs a claim first, and the start on the disk.
     pub(crate) fn starts(&self) -> (Option<Offset>, Offset) {
+        if let Some(gauges) = self.gauges_if_packed().filter(|gauges| gauges.is_start_local) {
+            return (Some(gauges.start), gauges.start);
+        }
+
         let state = self.lock();
         (state.known_start(), state.log.start())
     }

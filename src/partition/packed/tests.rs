@@ -9,6 +9,7 @@ use crate::env::tokio::TokioEnv;
 use crate::log::checkpoint::write_checkpoints;
 use crate::metadata::topic::PartitionRegistration;
 use crate::partition::follower::ReplicaFetchResult;
+use crate::partition::list_offsets::ListOffsetsParams;
 use crate::partition::waiters::WaiterId;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use crate::types::{DirectoryId, LeaderEpoch, NodeId, Offset, ProducerId, TopicId};
@@ -164,4 +165,39 @@ async fn reading_the_gauges_unpacks_nothing() {
     assert!(packs(&follower));
     assert_eq!(follower.gauges(true), Some(unpacked));
     assert!(follower.lock_if_unpacked().is_none());
+}
+
+#[tokio::test]
+async fn a_packed_leader_tells_the_same_offsets_and_size_and_stays_packed() {
+    let partition = hosted(2, &[1, 2]).await;
+    replicate(&partition, 3).await;
+    let registration = PartitionRegistration {
+        replicas: vec![NodeId(1), NodeId(2)],
+        isr: vec![NodeId(1)],
+        leader: Some(NodeId(1)),
+        leader_epoch: LeaderEpoch(1),
+        partition_epoch: 1,
+        ..PartitionRegistration::default()
+    };
+    partition.on_registration(&registration, |_| None);
+    checkpoint(&partition).await;
+    checkpoint(&partition).await;
+
+    let params = |epoch, read_committed| ListOffsetsParams {
+        current_epoch: LeaderEpoch(epoch),
+        leader_only: true,
+        from_consumer: true,
+        read_committed,
+    };
+    let answers = async || {
+        let offsets = [params(-1, false), params(1, true)].map(|params| {
+            [partition.earliest_offset(params).unwrap(), partition.latest_offset(params).unwrap()]
+        });
+        (offsets, partition.starts(), partition.size_bytes().await.unwrap())
+    };
+    let unpacked = answers().await;
+    assert!(packs(&partition));
+    assert_eq!(answers().await, unpacked);
+    assert!(partition.lock_if_unpacked().is_none());
+    assert!(partition.earliest_offset(params(0, false)).is_err(), "an old epoch is fenced");
 }
