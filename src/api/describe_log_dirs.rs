@@ -1,7 +1,7 @@
 //! DescribeLogDirs (key 35), versions 1 to 5: the size of each partition, and the free space. A replica that
 //! moves is also in the directory that it moves to, with how far its copy is behind.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::api::RequestContext;
@@ -20,11 +20,12 @@ pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
+    let requested = Requested::of(&request);
     let mut results = Vec::new();
     for directory in ctx.broker.directories() {
         let arriving = ctx.broker.storage().moves_to(directory);
         let partitions = ctx.broker.partitions_in(directory);
-        let result = describe(directory, partitions, &arriving, &request).await;
+        let result = describe(directory, partitions, &arriving, &requested).await;
         let is_cordoned = directory.is_cordoned(&ctx.broker.settings().config);
         results.push(DescribeLogDirsResult { is_cordoned, ..result });
     }
@@ -35,7 +36,7 @@ async fn describe<E: Env>(
     directory: &LogDirectory<E>,
     partitions: Vec<Arc<Partition<E>>>,
     arriving: &[Arc<LogMove<E>>],
-    request: &DescribeLogDirsRequest,
+    requested: &Requested<'_>,
 ) -> DescribeLogDirsResult {
     let log_dir = Text::from(directory.files.path().display().to_string());
     if directory.flusher.offline().is_some() || directory.condition().is_blocked() {
@@ -43,7 +44,7 @@ async fn describe<E: Env>(
         return DescribeLogDirsResult { error_code, log_dir, ..Default::default() };
     }
     let mut topics: BTreeMap<&str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
-    for partition in partitions.iter().filter(|partition| is_requested(request, partition)) {
+    for partition in partitions.iter().filter(|partition| requested.contains(partition)) {
         let described = DescribeLogDirsPartition {
             partition_index: partition.index,
             partition_size: partition.size_bytes().await.map_or(-1, |bytes| bytes as i64),
@@ -51,7 +52,7 @@ async fn describe<E: Env>(
         };
         topics.entry(&partition.topic).or_default().push(described);
     }
-    for moving in arriving.iter().filter(|moving| is_requested(request, &moving.partition)) {
+    for moving in arriving.iter().filter(|moving| requested.contains(&moving.partition)) {
         topics.entry(&moving.partition.topic).or_default().push(DescribeLogDirsPartition {
             partition_index: moving.partition.index,
             partition_size: moving.copied_bytes() as i64,
@@ -77,9 +78,21 @@ async fn describe<E: Env>(
 }
 
 /// A null list asks for all partitions. Unknown topics are left out of the response.
-fn is_requested<E: Env>(request: &DescribeLogDirsRequest, partition: &Partition<E>) -> bool {
-    let Some(topics) = &request.topics else { return true };
-    topics.iter().any(|topic| {
-        *topic.topic == *partition.topic && topic.partitions.contains(&partition.index)
-    })
+struct Requested<'a>(Option<BTreeMap<&'a str, BTreeSet<i32>>>);
+
+impl Requested<'_> {
+    fn of(request: &DescribeLogDirsRequest) -> Requested<'_> {
+        Requested(request.topics.as_ref().map(|topics| {
+            let mut indexes = BTreeMap::<&str, BTreeSet<i32>>::new();
+            for topic in topics {
+                indexes.entry(&topic.topic).or_default().extend(&topic.partitions);
+            }
+            indexes
+        }))
+    }
+
+    fn contains<E: Env>(&self, partition: &Partition<E>) -> bool {
+        let Some(topics) = &self.0 else { return true };
+        topics.get(&*partition.topic).is_some_and(|indexes| indexes.contains(&partition.index))
+    }
 }

@@ -9,7 +9,7 @@
 //!
 //! When nothing is found there is no error: offset and timestamp are -1.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::api::RequestContext;
@@ -58,12 +58,14 @@ pub async fn handle<E: Env>(
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         let allowed = access.check_topic(Operation::Describe, &topic.name);
         for requested in &topic.partitions {
-            if !answered.insert((&*topic.name, requested.partition_index)) {
+            let id = (&*topic.name, requested.partition_index);
+            let is_duplicate = twice.contains(&id);
+            if is_duplicate && !answered.insert(id) {
                 continue;
             }
             let found = if let Err(code) = allowed {
                 Err(code)
-            } else if twice.contains(&(&*topic.name, requested.partition_index)) {
+            } else if is_duplicate {
                 Err(ErrorCode::InvalidRequest)
             } else {
                 let params = ListOffsetsParams {
@@ -145,12 +147,13 @@ fn place_version_min(place: i64) -> i16 {
 }
 
 fn duplicates(request: &ListOffsetsRequest) -> BTreeSet<(&str, i32)> {
-    let (mut seen, mut twice) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeMap::<&str, BTreeSet<i32>>::new();
+    let mut twice = BTreeSet::new();
     for topic in &request.topics {
+        let indexes = seen.entry(&topic.name).or_default();
         for partition in &topic.partitions {
-            let key = (&*topic.name, partition.partition_index);
-            if !seen.insert(key) {
-                twice.insert(key);
+            if !indexes.insert(partition.partition_index) {
+                twice.insert((&*topic.name, partition.partition_index));
             }
         }
     }
