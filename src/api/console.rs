@@ -9,7 +9,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use self::scan::{Details, ScanRequest, Scanned};
 use super::offloaded::poll_offloaded;
@@ -90,8 +90,7 @@ const APIS: &[ApiKey] = &[
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
-    /// A frame without its length.
-    Kafka(Vec<u8>),
+    Kafka(Frame),
     Scan(ScanRequest),
     /// The times of the first records from these topics, partitions and offsets on; `i64::MAX` where none follows.
     Times(Vec<(String, i32, i64)>),
@@ -110,7 +109,7 @@ pub(crate) struct Reply {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    Kafka(Vec<u8>),
+    Kafka(Frame),
     Scan(Scanned),
     Times(Vec<Option<i64>>),
     Samples(Vec<Sample>),
@@ -118,6 +117,23 @@ pub(crate) enum Answer {
     /// All tiered topics, with the sums of the partitions that this broker leads.
     Tiers(BTreeMap<String, Usage>),
     Backup(BackupStatus),
+}
+
+/// A request or a response of Kafka, without its length.
+#[derive(Debug)]
+pub(crate) struct Frame(pub Bytes);
+
+/// Postcard's form of a `Vec<u8>`, copied at once instead of byte by byte.
+impl Serialize for Frame {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Frame {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Frame, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(|bytes| Frame(Bytes::copy_from_slice(bytes)))
+    }
 }
 
 impl Call {
@@ -134,8 +150,7 @@ pub(crate) async fn serve<E: Env>(
 ) -> Result<Reply, ErrorCode> {
     let access = |api| broker.access(&caller.principal(), caller.address, api);
     let answer = match call {
-        Call::Kafka(frame) => {
-            let frame = Bytes::from(frame);
+        Call::Kafka(Frame(frame)) => {
             let api = RequestFrame::decode(frame.clone())
                 .ok()
                 .filter(is_allowed)
@@ -150,7 +165,7 @@ pub(crate) async fn serve<E: Env>(
                 )?;
             }
             let (response, pause_ms) = respond(broker, caller, frame).await?;
-            return Ok(Reply { pause_ms, answer: Answer::Kafka(response.into()) });
+            return Ok(Reply { pause_ms, answer: Answer::Kafka(Frame(response)) });
         }
         Call::Scan(request) => {
             return scan::serve(broker, caller, request, |scanned, _| Answer::Scan(scanned)).await;
@@ -313,4 +328,18 @@ pub(super) fn relay<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
     Stage::Submitted(Box::pin(async move {
         poll_offloaded(broker.env(), || broker.console().threads.take(&spender), serving).await
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_has_the_encoding_that_earlier_releases_read_and_write() {
+        let bytes = Vec::from_iter(0..=u8::MAX);
+        let earlier = postcard::to_extend(&bytes, Vec::new()).unwrap();
+
+        assert_eq!(postcard::from_bytes::<Frame>(&earlier).unwrap().0, bytes);
+        assert_eq!(postcard::to_extend(&Frame(bytes.into()), Vec::new()).unwrap(), earlier);
+    }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::problem::{Outcome, Problem, check, only};
 use super::{Backend, Boxed};
 use crate::admin::{Admin, Error, Limits, Transport, cluster, offsets};
-use crate::api::console::{Answer, CLIENT_ID, Call};
+use crate::api::console::{Answer, CLIENT_ID, Call, Frame};
 use crate::api::table::Api;
 use crate::client::CallError;
 use crate::client::any_request::{AnyRequest, AnyResponse};
@@ -180,12 +180,12 @@ impl Transport for Cluster {
 
         Box::pin(async move {
             let failed = |error: CallError| Error::of_call(node, error);
-            let call = Call::Kafka(self.caller.encode(request, version).map_err(failed)?.to_vec());
+            let call = Call::Kafka(Frame(self.caller.encode(request, version).map_err(failed)?));
 
-            let Answer::Kafka(frame) = self.deliver(node, call, limit).await? else {
+            let Answer::Kafka(Frame(frame)) = self.deliver(node, call, limit).await? else {
                 return Err(failed(CallError::IncompleteResponse));
             };
-            request.decode_response(frame.into(), version).map_err(|error| failed(error.into()))
+            request.decode_response(frame, version).map_err(|error| failed(error.into()))
         })
     }
 
