@@ -10,6 +10,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
+use crate::protocol::messages::metadata_response::MetadataResponseTopic;
 use crate::protocol::wire::Text;
 
 /// How often `find` asks while some leader gives no offsets. This outlasts an election.
@@ -96,18 +97,17 @@ pub async fn find(
     ids: &BTreeSet<PartitionId>,
     timestamp: i64,
 ) -> Result<Found, Error> {
-    let mut names = Vec::from_iter(ids.iter().map(|(topic, _)| topic.clone()));
+    let mut names = Vec::from_iter(ids.iter().map(|(topic, _)| topic));
     names.dedup();
+    let names = Vec::from_iter(names.into_iter().cloned());
 
     let mut retries = admin.retries();
     let mut attempts = 1;
     loop {
         let topics = cluster::metadata(admin, Some(&names)).await?.topics;
-        let mut partitions = cluster::of_topics(&topics);
-        partitions.retain(|partition| ids.contains(&partition.id()));
+        let leaders = leaders_of(ids, &topics);
 
-        let mut found =
-            list(admin, &by_leader(&partitions), timestamp, Isolation::ReadUncommitted).await;
+        let mut found = list(admin, &leaders, timestamp, Isolation::ReadUncommitted).await;
         if found.error.is_none() || attempts == ATTEMPTS_MAX || !retries.pause().await {
             let deleted = topics
                 .iter()
@@ -119,6 +119,22 @@ pub async fn find(
         }
         attempts += 1;
     }
+}
+
+/// `topics` are sorted, as `cluster::metadata` gives them.
+fn leaders_of(ids: &BTreeSet<PartitionId>, topics: &[MetadataResponseTopic]) -> ByLeader {
+    let mut leaders = ByLeader::new();
+    for topic in topics {
+        let name = topic.name.as_deref().unwrap_or_default();
+        for id @ (_, index) in ids.range((name.to_owned(), 0)..=(name.to_owned(), i32::MAX)) {
+            let found =
+                topic.partitions.binary_search_by_key(index, |partition| partition.partition_index);
+            if let Ok(leader @ 0..) = found.map(|at| topic.partitions[at].leader_id) {
+                leaders.entry(leader).or_default().push(id.clone());
+            }
+        }
+    }
+    leaders
 }
 
 /// As `find`, but every partition has an offset.

@@ -140,7 +140,7 @@ async fn measure(
         let Some(Ok(measured)) = lags.get(&row.name) else { continue };
         row.members = Some(measured.group.members.len());
         row.topics = measured.topics();
-        row.lag = measured.total().filter(|_| !measured.partitions.is_empty());
+        row.lag = measured.total().filter(|_| !row.topics.is_empty());
     }
     Ok(lag::unknown(&lags))
 }

@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::description::{self, Group, Member};
-use super::progress::{self, GroupProgress, Progress};
+use super::progress::{self, ByTopic, Progress};
 use super::{Kind, Listed};
 use crate::admin::cluster::PartitionId;
+use crate::admin::offsets::Offsets;
 use crate::admin::words::{examples, plural};
 use crate::admin::{Admin, Error, join_all, offsets};
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::env::erased::Boxed;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::types::cold::ColdSort;
 
 const GROUPS_PER_REQUEST: usize = 200;
 
@@ -25,6 +27,7 @@ pub enum Rule {
 
 #[derive(Debug, Default)]
 pub struct PartitionLag {
+    pub index: i32,
     pub progress: Progress,
     /// The log start offset. It is looked up only without a commit.
     pub start: Option<i64>,
@@ -39,8 +42,8 @@ pub struct PartitionLag {
 #[derive(Debug)]
 pub struct GroupLag {
     pub group: Group,
-    /// Each partition that is assigned to a member, or has an offset.
-    pub partitions: BTreeMap<PartitionId, PartitionLag>,
+    /// Each partition that is assigned to a member, or has an offset. In the order of the indexes, and never empty.
+    topics: BTreeMap<Text, Vec<PartitionLag>>,
 }
 
 /// By the name of the group.
@@ -56,22 +59,45 @@ impl Rule {
 }
 
 impl GroupLag {
-    fn new(group: Group, progress: GroupProgress) -> GroupLag {
-        let mut partitions = BTreeMap::<PartitionId, PartitionLag>::new();
-        for (id, progress) in progress {
-            partitions.entry(id).or_default().progress = progress;
+    fn new(group: Group, progress: ByTopic) -> GroupLag {
+        let mut topics = BTreeMap::<Text, Vec<PartitionLag>>::new();
+        for (topic, partitions) in progress {
+            let row =
+                |(index, progress)| PartitionLag { index, progress, ..PartitionLag::default() };
+            topics.insert(topic, partitions.into_iter().map(row).collect());
         }
-        for (index, member) in group.members.iter().enumerate() {
-            for id in member.partitions() {
-                partitions.entry(id).or_default().owner = Some(index);
+        for (owner, member) in group.members.iter().enumerate() {
+            let row =
+                |&index| PartitionLag { index, owner: Some(owner), ..PartitionLag::default() };
+            for (topic, indexes) in &member.assignment {
+                topics.entry(topic.clone()).or_default().extend(indexes.iter().map(row));
             }
         }
-        GroupLag { group, partitions }
+
+        // The sort is stable, so the row with the progress is the one that stays.
+        for partitions in topics.values_mut() {
+            partitions.cold_sort_by_key(|partition| partition.index);
+            partitions.dedup_by(|later, first| {
+                let is_same = later.index == first.index;
+                if is_same {
+                    first.owner = later.owner;
+                }
+                is_same
+            });
+        }
+        GroupLag { group, topics }
+    }
+
+    /// With their topics, in order.
+    pub fn partitions(&self) -> impl Iterator<Item = (&str, &PartitionLag)> {
+        self.topics.iter().flat_map(|(topic, partitions)| {
+            partitions.iter().map(|partition| (topic.as_str(), partition))
+        })
     }
 
     /// `None` if that of a partition is unknown.
     pub fn total(&self) -> Option<i64> {
-        self.partitions.values().map(|partition| partition.lag).sum()
+        self.topics.values().flatten().map(|partition| partition.lag).sum()
     }
 
     pub fn owner(&self, partition: &PartitionLag) -> Option<&Member> {
@@ -79,9 +105,7 @@ impl GroupLag {
     }
 
     pub fn topics(&self) -> Vec<String> {
-        let mut topics = Vec::from_iter(self.partitions.keys().map(|(topic, _)| topic));
-        topics.dedup();
-        topics.into_iter().cloned().collect()
+        self.topics.keys().map(Text::to_string).collect()
     }
 }
 
@@ -113,7 +137,7 @@ pub async fn of_groups(
 
     let mut groups = Vec::from_iter(lags.values_mut().flatten());
     for group in &mut groups {
-        group.partitions.retain(|(name, _), _| topic.is_none_or(|topic| topic == name));
+        group.topics.retain(|name, _| topic.is_none_or(|topic| *name == topic));
     }
     measure(admin, groups).await?;
     Ok(lags)
@@ -171,44 +195,81 @@ async fn read_many(admin: &Admin, coordinator: i32, kind: Kind, names: Vec<Text>
 
 async fn read_one(admin: &Admin, name: &str) -> Result<GroupLag, Error> {
     let group = description::describe(admin, name).await?;
-    let progress = progress::of_group(admin, &group).await?;
+    let progress = progress::read(admin, &group).await?;
     Ok(GroupLag::new(group, progress))
 }
 
 /// Fills in the offsets of the logs, and the lags. The ends are read last, so no commit has passed them.
 async fn measure(admin: &Admin, groups: Vec<&mut GroupLag>) -> Result<(), Error> {
-    let mut all = BTreeSet::<PartitionId>::new();
-    let mut uncommitted = BTreeSet::new();
-    for (id, partition) in groups.iter().flat_map(|group| &group.partitions) {
-        if !all.contains(id) {
-            all.insert(id.clone());
-        }
-        if partition.progress.offset.is_none() {
-            uncommitted.insert(id.clone());
-        }
-    }
-
+    let uncommitted = ids_of(&groups, |partition| partition.progress.offset.is_none());
     let starts = offsets::find(admin, &uncommitted, EARLIEST).await?;
-    let ends = offsets::find(admin, &all, LATEST).await?;
+    let ends = offsets::find(admin, &ids_of(&groups, |_| true), LATEST).await?;
 
-    for GroupLag { group, partitions } in groups {
-        partitions.retain(|(topic, _), _| !ends.deleted.contains(topic));
-        for (id, partition) in partitions {
-            partition.start = starts.offsets.get(id).copied();
-            partition.end = ends.offsets.get(id).copied();
-            partition.lag = match group.kind {
-                // Some records behind its start offset may be done.
-                Kind::Share => partition.progress.share_lag,
-                _ => Rule::Unread.lag(partition.progress.offset, partition.start, partition.end),
-            };
+    let starts_by_topic = by_topic(&starts.offsets);
+    let ends_by_topic = by_topic(&ends.offsets);
+    for GroupLag { group, topics } in groups {
+        topics.retain(|topic, _| !ends.deleted.contains(topic.as_str()));
+        for (topic, partitions) in topics {
+            let starts = starts_by_topic.get(topic.as_str());
+            let ends = ends_by_topic.get(topic.as_str());
+
+            for partition in partitions {
+                partition.start = starts.and_then(|starts| starts.get(&partition.index).copied());
+                partition.end = ends.and_then(|ends| ends.get(&partition.index).copied());
+                partition.lag = match group.kind {
+                    // Some records behind its start offset may be done.
+                    Kind::Share => partition.progress.share_lag,
+                    _ => {
+                        Rule::Unread.lag(partition.progress.offset, partition.start, partition.end)
+                    }
+                };
+            }
         }
     }
     Ok(())
 }
 
+/// Many groups read the same partitions, so a name is neither copied nor compared for each of their offsets.
+fn ids_of(groups: &[&mut GroupLag], is_wanted: fn(&PartitionLag) -> bool) -> BTreeSet<PartitionId> {
+    let mut topics = BTreeMap::<&str, BTreeSet<i32>>::new();
+    for (topic, partitions) in groups.iter().flat_map(|group| &group.topics) {
+        let wanted = partitions.iter().filter(|partition| is_wanted(partition));
+        topics.entry(topic).or_default().extend(wanted.map(|partition| partition.index));
+    }
+
+    let mut ids = BTreeSet::new();
+    for (topic, indexes) in topics {
+        ids.extend(indexes.into_iter().map(|index| (topic.to_owned(), index)));
+    }
+    ids
+}
+
+fn by_topic(offsets: &Offsets) -> BTreeMap<&str, BTreeMap<i32, i64>> {
+    let mut topics = BTreeMap::<&str, BTreeMap<i32, i64>>::new();
+    for ((topic, index), offset) in offsets {
+        topics.entry(topic).or_default().insert(*index, *offset);
+    }
+    topics
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_partition_with_a_commit_and_an_owner_has_one_row() {
+        let member =
+            |index| Member { assignment: [("t".into(), vec![index])].into(), ..Member::default() };
+        let group = Group { members: vec![member(2), member(1)], ..Group::default() };
+        let commit = |index| (index, Progress { offset: Some(7), ..Progress::default() });
+        let lag = GroupLag::new(group, [("t".into(), vec![commit(2), commit(0)])].into());
+
+        let rows = lag.partitions().map(|(_, row)| (row.index, row.progress.offset, row.owner));
+        assert_eq!(
+            Vec::from_iter(rows),
+            [(0, Some(7), None), (1, None, Some(1)), (2, Some(7), Some(0))]
+        );
+    }
 
     #[test]
     fn the_rules_differ_only_without_a_commit_and_beyond_the_end() {

@@ -19,7 +19,6 @@ use crate::protocol::messages::offset_fetch_request::{
 };
 use crate::protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
 use crate::protocol::wire::Text;
-use crate::types::cold::ColdCollect;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
@@ -32,14 +31,24 @@ pub struct Progress {
 
 pub type GroupProgress = BTreeMap<PartitionId, Progress>;
 
+/// The same with the name of each topic once, for many groups. The partitions are in any order.
+pub(super) type ByTopic = BTreeMap<Text, Vec<(i32, Progress)>>;
+
 pub async fn of_group(admin: &Admin, group: &Group) -> Result<GroupProgress, Error> {
+    let mut all = GroupProgress::new();
+    for (topic, partitions) in read(admin, group).await? {
+        all.extend(
+            partitions.into_iter().map(|(index, progress)| ((topic.to_string(), index), progress)),
+        );
+    }
+    Ok(all)
+}
+
+pub(super) async fn read(admin: &Admin, group: &Group) -> Result<ByTopic, Error> {
     let read = admin.retry(|| async {
         let coordinator = COORDINATORS.find(admin, &group.name).await?;
-        only(
-            read_at(admin, coordinator, group.kind, vec![Text::new(&group.name)])
-                .await?
-                .into_values(),
-        )
+        let names = vec![Text::new(&group.name)];
+        only(read_at(admin, coordinator, group.kind, names).await?.into_values())
     });
     read.await
 }
@@ -50,19 +59,20 @@ pub(super) async fn read_at(
     coordinator: i32,
     kind: Kind,
     names: Vec<Text>,
-) -> Result<BTreeMap<Text, GroupProgress>, Error> {
+) -> Result<BTreeMap<Text, ByTopic>, Error> {
     let mut found = BTreeMap::new();
     if kind == Kind::Share {
         for group in admin.call(Some(coordinator), &describe_request(names)).await?.groups {
-            let partitions = read_offsets(&group)?.into_iter().map(|((topic, index), share)| {
+            let mut topics = ByTopic::new();
+            for ((topic, index), share) in read_offsets(&group)? {
                 let progress = Progress {
                     offset: share.start_offset,
                     leader_epoch: None,
                     share_lag: share.lag,
                 };
-                ((topic.to_string(), index), progress)
-            });
-            found.insert(group.group_id, partitions.cold_collect());
+                topics.entry(topic).or_default().push((index, progress));
+            }
+            found.insert(group.group_id, topics);
         }
         return Ok(found);
     }
@@ -71,31 +81,33 @@ pub(super) async fn read_at(
     let request =
         OffsetFetchRequest { groups: names.into_iter().map(group).collect(), ..Default::default() };
     for group in admin.call(Some(coordinator), &request).await?.groups {
-        found.insert(group.group_id.clone(), read_commits(&group)?);
+        found.insert(group.group_id.clone(), read_commits(group)?);
     }
     Ok(found)
 }
 
-fn read_commits(group: &OffsetFetchResponseGroup) -> Result<GroupProgress, Error> {
+fn read_commits(group: OffsetFetchResponseGroup) -> Result<ByTopic, Error> {
     check(group.error_code, None)?;
 
-    let mut commits = GroupProgress::new();
-    for topic in &group.topics {
-        for partition in &topic.partitions {
+    let mut topics = ByTopic::new();
+    for topic in group.topics {
+        let commits = topics.entry(topic.name).or_default();
+        commits.reserve(topic.partitions.len());
+        for partition in topic.partitions {
             check(partition.error_code, None)?;
             if partition.committed_offset >= 0 {
+                let offset = Some(partition.committed_offset);
                 let leader_epoch =
                     Some(partition.committed_leader_epoch).filter(|epoch| *epoch >= 0);
-                let progress = Progress {
-                    offset: Some(partition.committed_offset),
-                    leader_epoch,
-                    share_lag: None,
-                };
-                commits.insert((topic.name.to_string(), partition.partition_index), progress);
+                commits.push((
+                    partition.partition_index,
+                    Progress { offset, leader_epoch, share_lag: None },
+                ));
             }
         }
     }
-    Ok(commits)
+    topics.retain(|_, commits| !commits.is_empty());
+    Ok(topics)
 }
 
 /// In one request. The coordinator refuses it while the group has members, and creates a group that does not exist.

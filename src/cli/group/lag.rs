@@ -75,9 +75,9 @@ fn print(output: &mut Printer, groups: &[GroupLag], is_watched: bool) -> Result<
 }
 
 fn rows_of(measured: &GroupLag) -> Vec<Lag<'_>> {
-    let rows = measured.partitions.iter().map(|((topic, index), partition)| Lag {
+    let rows = measured.partitions().map(|(topic, partition)| Lag {
         topic,
-        partition: *index,
+        partition: partition.index,
         committed: partition.progress.offset,
         end: partition.end,
         lag: partition.lag,
@@ -88,7 +88,7 @@ fn rows_of(measured: &GroupLag) -> Vec<Lag<'_>> {
 }
 
 fn headline(measured: &GroupLag) -> String {
-    let known: i64 = measured.partitions.values().filter_map(|partition| partition.lag).sum();
+    let known: i64 = measured.partitions().filter_map(|(_, partition)| partition.lag).sum();
     let bound = if measured.total().is_some() { "" } else { "unknown, at least " };
     format!("group {}  {}  lag {bound}{known}", visible(&measured.group.name), measured.group.state)
 }

@@ -63,16 +63,14 @@ pub(in crate::console) async fn describe(
     paging: Paging,
 ) -> Outcome<Details> {
     let measured = lag::of_group(&cluster.admin(), &name).await?;
-    let mut rows = Vec::from_iter(measured.partitions.iter().map(|((topic, index), partition)| {
-        PartitionRow {
-            topic: topic.clone(),
-            partition: *index,
-            committed: partition.progress.offset,
-            end: partition.end,
-            lag: partition.lag,
-            lag_ms: partition.lag.filter(|lag| *lag == 0),
-            client_id: measured.owner(partition).map(|member| member.client_id.to_string()),
-        }
+    let mut rows = Vec::from_iter(measured.partitions().map(|(topic, partition)| PartitionRow {
+        topic: topic.to_owned(),
+        partition: partition.index,
+        committed: partition.progress.offset,
+        end: partition.end,
+        lag: partition.lag,
+        lag_ms: partition.lag.filter(|lag| *lag == 0),
+        client_id: measured.owner(partition).map(|member| member.client_id.to_string()),
     }));
     rows.retain(|row| paging.matches(&row.topic));
 

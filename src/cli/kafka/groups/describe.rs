@@ -1,6 +1,7 @@
 //! `kafka-consumer-groups --describe`: the offsets, the members or the state of groups.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use ottla::admin::groups::description::{self, Assignment, Group};
@@ -64,9 +65,13 @@ fn offsets(measured: &GroupLag, is_verbose: bool) -> Option<String> {
     // First the partitions of each member, those of the busiest at the top.
     let mut members = Vec::from_iter(&measured.group.members);
     members.cold_sort_by_key(|member| Reverse(member.partitions().count()));
+    let all: BTreeMap<_, _> = measured
+        .partitions()
+        .map(|(topic, row)| ((topic.to_owned(), row.index), row))
+        .cold_collect();
     let assigned = members.into_iter().flat_map(|member| member.partitions());
-    let mut rows = Vec::from_iter(assigned.filter_map(|id| measured.partitions.get_key_value(&id)));
-    rows.extend(measured.partitions.iter().filter(|(_, row)| measured.owner(row).is_none()));
+    let mut rows = Vec::from_iter(assigned.filter_map(|id| all.get_key_value(&id)));
+    rows.extend(all.iter().filter(|(_, row)| measured.owner(row).is_none()));
 
     if let Some(((topic, index), _)) = rows.iter().find(|(_, row)| row.end.is_none()) {
         output::warn(&format!(
