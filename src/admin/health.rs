@@ -84,6 +84,10 @@ impl Adding {
     }
 
     fn lacks_replicas(&self, partition: &Partition, in_sync: usize) -> bool {
+        if in_sync >= partition.replicas.len() {
+            return false;
+        }
+
         let adding = self.0.get(&partition.id()).copied().unwrap_or(0);
         is_under_replicated(partition.replicas.len(), in_sync, adding)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::cluster::{Cluster, Place};
+use super::cluster::Cluster;
 use super::page::{Page, Paging};
 use super::problem::{Outcome, check};
 use crate::admin::cluster::{PartitionId, partitions};
@@ -110,20 +110,10 @@ fn disk(dir: &DescribeLogDirsResult) -> Disk {
     }
 }
 
-/// The bytes of each replica, by place and broker.
-pub(super) async fn sizes(
-    cluster: &Cluster,
-    places: &[Place],
-) -> Outcome<BTreeMap<Place, BTreeMap<i32, i64>>> {
-    let ids = Vec::from_iter(places.iter().map(|(topic, index)| (topic.to_string(), *index)));
+/// With the sizes of these partitions on all brokers.
+pub(super) async fn sizes(cluster: &Cluster, ids: &[PartitionId]) -> Outcome<LogDirs> {
     let brokers = if ids.is_empty() { vec![] } else { cluster.brokers().await? };
-
-    let mut sizes = BTreeMap::<Place, BTreeMap<i32, i64>>::new();
-    for ((topic, index), replicas) in log_dirs(cluster, &brokers, &ids).await.sizes {
-        let replicas = replicas.into_iter().map(|(node, bytes)| (node, bytes as i64));
-        sizes.insert((topic.into(), index), replicas.cold_collect());
-    }
-    Ok(sizes)
+    Ok(log_dirs(cluster, &brokers, ids).await)
 }
 
 pub(super) async fn list(cluster: &Cluster) -> Outcome<Brokers> {
@@ -183,9 +173,7 @@ pub(super) async fn reassignments(
             running.insert((topic.name.to_string(), moving.partition_index), moving);
         }
     }
-    let ids = Vec::from_iter(running.keys().cloned());
-    let brokers = if ids.is_empty() { vec![] } else { cluster.brokers().await? };
-    let dirs = log_dirs(cluster, &brokers, &ids).await;
+    let dirs = sizes(cluster, &Vec::from_iter(running.keys().cloned())).await?;
 
     let rows = running.into_iter().map(|(id, moving)| Reassignment {
         copied_bytes: moving

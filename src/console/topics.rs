@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::brokers::sizes;
-use super::cluster::{CHANGE_MS, Cluster, Leaders, Place};
+use super::cluster::{CHANGE_MS, Cluster};
 use super::options::{self, Options, without_unit};
 use super::page::{Done, Named, Page, Paging};
 use super::problem::{Outcome, check, only};
 use crate::admin::cluster::{Partition, of_topics};
 use crate::admin::health::Adding;
+use crate::admin::offsets;
 use crate::admin::options::Resource;
 use crate::client::fetch::{EARLIEST, LATEST};
+use crate::client::offsets::Isolation;
 use crate::config::alter::ResourceType;
 use crate::protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
@@ -23,7 +25,7 @@ use crate::protocol::messages::create_topics_request::{
 use crate::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
 use crate::protocol::messages::metadata_response::MetadataResponseTopic;
 use crate::protocol::wire::Text;
-use crate::types::cold::{ColdCollect, ColdSort};
+use crate::types::cold::ColdSort;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -134,22 +136,25 @@ pub(super) async fn topic_sizes(
     cluster: &Cluster,
     partitions: &[Partition],
 ) -> Outcome<BTreeMap<String, Option<i64>>> {
-    let sizes = sizes_of(cluster, partitions).await?;
+    let ids = Vec::from_iter(partitions.iter().map(Partition::id));
+    let dirs = sizes(cluster, &ids).await?;
 
     let mut sums = BTreeMap::<String, Option<i64>>::new();
-    for (partition, size) in partitions.iter().zip(sizes) {
-        let sum = sums.entry(partition.topic.clone()).or_insert(Some(0));
-        *sum = sum.zip(size).map(|(sum, size)| sum + size);
+    for id @ (topic, _) in &ids {
+        let sum = sums.entry(topic.clone()).or_insert(Some(0));
+        *sum = sum.zip(dirs.size(id)).map(|(sum, size)| sum + size.cast_signed());
     }
     Ok(sums)
 }
 
 /// With what the metadata tells.
 async fn rows_of(cluster: &Cluster, topics: &[MetadataResponseTopic]) -> Vec<TopicRow> {
-    let adding = Adding::list(&cluster.admin(), &of_topics(topics)).await;
+    let partitions = of_topics(topics);
+    let adding = Adding::list(&cluster.admin(), &partitions).await;
 
+    let mut rest = partitions.into_iter();
     let row = |topic: &MetadataResponseTopic| {
-        let all = of_topics(std::slice::from_ref(topic));
+        let all = Vec::from_iter(rest.by_ref().take(topic.partitions.len()));
         TopicRow {
             name: topic.name.as_deref().unwrap_or_default().to_owned(),
             is_internal: topic.is_internal,
@@ -188,32 +193,22 @@ async fn measure(cluster: &Cluster, rows: &mut [TopicRow]) -> Outcome<()> {
 
 /// In the order of `partitions`.
 async fn logs_of(cluster: &Cluster, partitions: &[Partition]) -> Outcome<Vec<Log>> {
-    let leaders: Leaders = partitions
-        .iter()
-        .map(|partition| (place_of(partition), partition.leader.unwrap_or(-1)))
-        .cold_collect();
-    let (starts, ends, sizes) = tokio::join!(
-        cluster.offsets(&leaders, EARLIEST, false),
-        cluster.offsets(&leaders, LATEST, false),
-        sizes_of(cluster, partitions),
+    let admin = cluster.admin();
+    let leaders = offsets::by_leader(partitions);
+    let ids = Vec::from_iter(partitions.iter().map(Partition::id));
+    let (starts, ends, dirs) = tokio::join!(
+        offsets::list(&admin, &leaders, EARLIEST, Isolation::ReadUncommitted),
+        offsets::list(&admin, &leaders, LATEST, Isolation::ReadUncommitted),
+        sizes(cluster, &ids),
     );
 
-    let logs = partitions.iter().map(place_of).zip(sizes?).map(|(place, size_bytes)| Log {
-        start: starts.get(&place).copied(),
-        end: ends.get(&place).copied(),
-        size_bytes,
+    let dirs = dirs?;
+    let logs = ids.iter().map(|id| Log {
+        start: starts.offsets.get(id).copied(),
+        end: ends.offsets.get(id).copied(),
+        size_bytes: dirs.size(id).map(u64::cast_signed),
     });
     Ok(logs.collect())
-}
-
-async fn sizes_of(cluster: &Cluster, partitions: &[Partition]) -> Outcome<Vec<Option<i64>>> {
-    let places = Vec::from_iter(partitions.iter().map(place_of));
-    let replicas = sizes(cluster, &places).await?;
-    Ok(places.iter().map(|place| replicas.get(place)?.values().max().copied()).collect())
-}
-
-fn place_of(partition: &Partition) -> Place {
-    (Text::new(&partition.topic), partition.index)
 }
 
 pub(super) async fn create(cluster: &Cluster, new: NewTopic) -> Outcome<Done> {
