@@ -13,6 +13,7 @@ use self::open_connections::OpenConnections;
 use self::recently_fenced::RecentlyFenced;
 use self::telemetry::Telemetry;
 use self::tls::NodeTls;
+use crate::admin::groups::lag::beginnings::Beginnings;
 use crate::client::envelope::Caller;
 use crate::config::settings;
 use crate::controller::handle::ControllerHandle;
@@ -106,6 +107,7 @@ pub struct Broker<E: Env> {
     meters: Arc<Meters>,
     console: console::ConsoleState,
     fetch_sessions: NodeMutex<FetchSessionCache<E>>,
+    beginnings: NodeMutex<Beginnings>,
     queues: Arc<Queues<E>>,
     recently_fenced: Mutex<RecentlyFenced>,
     open_connections: OpenConnections,
@@ -199,6 +201,10 @@ impl<E: Env> Broker<E> {
 
     pub(crate) fn fetch_sessions(&self) -> NodeGuard<'_, FetchSessionCache<E>> {
         self.fetch_sessions.lock()
+    }
+
+    pub(crate) fn beginnings(&self) -> NodeGuard<'_, Beginnings> {
+        self.beginnings.lock()
     }
 
     pub(crate) fn share_partitions(&self) -> &SharePartitions {

@@ -21,6 +21,16 @@ def own_lag(cluster, name, group):
     return [value for key, value in sorted(series.items()) if key.startswith(f'{name}{{consumergroup="{group}"')]
 
 
+@contextlib.contextmanager
+def member(cluster, group, protocol, reset):
+    """It has the three partitions of `orders`, and commits nothing by itself."""
+    settings = {"group.id": group, "client.id": group, "group.protocol": protocol, "auto.offset.reset": reset, "enable.auto.commit": False}
+    with contextlib.closing(Consumer({"bootstrap.servers": cluster.address, **settings})) as consumer:
+        consumer.subscribe(["orders"])
+        wait_until(lambda: consumer.poll(0.1) is None and len(consumer.assignment()) == 3)
+        yield consumer
+
+
 def test_a_full_disk_is_the_same_trouble_everywhere_until_there_is_room(new_broker):
     """The disk is a tmpfs that only the node sees."""
     node = new_broker(HTTP)
@@ -84,10 +94,7 @@ def test_lag_counts_partitions_without_a_commit_and_no_time_for_markers(new_clus
         assert [row["lag"] for row in rows(cluster, "group", "lag")] == lags
         assert api.get("groups")["items"][0]["lag"] == api.get("group", name="g")["lag"] == api.get("overview/lag")["lag"] == sum(lags)
 
-    settings = {"bootstrap.servers": cluster.address, "group.id": "g", "group.protocol": protocol, "enable.auto.commit": False}
-    with contextlib.closing(Consumer(settings)) as consumer:
-        consumer.subscribe(["orders"])
-        wait_until(lambda: consumer.poll(0.1) is None and len(consumer.assignment()) == 3)
+    with member(cluster, "g", protocol, "earliest") as consumer:
         expect_lag([20, 20, 20])
         assert own_lag(cluster, "kafka_consumergroup_lag", "g") == []
         assert min(own_lag(cluster, "ottla_consumergroup_lag_seconds", "g")) > 0
@@ -99,6 +106,24 @@ def test_lag_counts_partitions_without_a_commit_and_no_time_for_markers(new_clus
 
         ottla(cluster, "produce", "orders", "-p", 1, stdin="new\n")
         wait_until(lambda: [seconds > 0 for seconds in own_lag(cluster, "ottla_consumergroup_lag_seconds", "g")] == [False, True, False])
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_records_that_a_member_has_skipped_at_its_beginning_are_no_delay(new_cluster, protocol):
+    cluster = new_cluster(options={**HTTP, "offsets.topic.num.partitions": 1, "group.initial.rebalance.delay.ms": 0}).start()
+    ottla(cluster, "topic", "create", "orders", "-p", 3, "-r", 1)
+    for partition in range(3):
+        ottla(cluster, "produce", "orders", "-p", partition, stdin="old\n")
+
+    def is_delayed(group):
+        return [seconds > 0 for seconds in own_lag(cluster, "ottla_consumergroup_lag_seconds", group)]
+
+    with member(cluster, "stuck", protocol, "earliest"), member(cluster, "idle", protocol, "latest"):
+        wait_until(lambda: is_delayed("stuck") == [True, True, True])
+        wait_until(lambda: is_delayed("idle") == [False, False, False])
+
+        ottla(cluster, "produce", "orders", "-p", 1, stdin="new\n")
+        wait_until(lambda: is_delayed("idle") == [False, True, False])
 
 
 def test_a_terminal_is_asked_before_an_option_deletes_records(broker):

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::admin::groups::lag::beginnings::{ClientKey, Reader};
 use crate::api::RequestContext;
 use crate::api::error::versions;
 use crate::env::Env;
@@ -40,6 +41,8 @@ const READ_COMMITTED: i8 = 1;
 const CONSUMER_REPLICA_ID: i32 = -1;
 /// Sent by tools that compare replicas. Followers answer them, too.
 const DEBUGGING_REPLICA_ID: i32 = -2;
+/// A request for more partitions is that of a monitor, and would displace what consumers were told.
+const REMEMBERED_PARTITIONS_MAX: usize = 1000;
 
 pub async fn handle<E: Env>(
     ctx: RequestContext<E>,
@@ -82,7 +85,36 @@ pub async fn handle<E: Env>(
             topics.push(ListOffsetsTopicResponse { name: Text::new(&topic.name), partitions });
         }
     }
+
+    if request.replica_id == CONSUMER_REPLICA_ID {
+        remember_beginnings(&ctx, &image, &topics);
+    }
     ListOffsetsResponse { topics, ..ListOffsetsResponse::default() }
+}
+
+fn remember_beginnings<E: Env>(
+    ctx: &RequestContext<E>,
+    image: &MetadataImage,
+    topics: &[ListOffsetsTopicResponse],
+) {
+    if topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() > REMEMBERED_PARTITIONS_MAX
+    {
+        return;
+    }
+    let client = ClientKey::new(
+        &ctx.client.peer.ip().to_string(),
+        ctx.client_id.as_deref().unwrap_or_default(),
+    );
+    let now = ctx.broker.env().clock().now();
+
+    let mut beginnings = ctx.broker.beginnings();
+    for topic in topics {
+        let Some(known) = image.topic(&topic.name) else { continue };
+        for listed in topic.partitions.iter().filter(|listed| listed.offset >= 0) {
+            let partition = (known.id, listed.partition_index);
+            beginnings.on_listed(Reader { client, partition }, listed.offset, now);
+        }
+    }
 }
 
 fn answer(

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::api::RequestContext;
 use crate::env::Env;
+use crate::env::clock::Clock;
 use crate::peers::peer_call::{PeerCall, PeerReply};
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
@@ -31,6 +32,10 @@ pub(super) async fn serve<E: Env>(
             }
             None => PeerReply::Refused,
         },
+        PeerCall::Beginnings(readers) => {
+            let now = ctx.broker.env().clock().now();
+            PeerReply::Beginnings(ctx.broker.beginnings().of(&readers, now))
+        }
         PeerCall::Backup(call) => ctx.broker.backup().serve(call).await,
     };
     Ok(postcard::to_extend(&reply, Vec::new()).expect("a vector takes all").into())

@@ -84,7 +84,6 @@ impl<E: Env> Broker<E> {
         peers.confirm_cluster();
         let quotas = ReplicationQuotas::resolve(&layers).unwrap_or_default();
         let client_throttle = Arc::new(ClientThrottle::new(&config));
-        let console = super::console::ConsoleState::new(&config);
         let slots = config.max_incremental_fetch_session_cache_slots.max(0) as usize;
         let cluster = Arc::new(ClusterView {
             env: env.clone(),
@@ -117,6 +116,7 @@ impl<E: Env> Broker<E> {
                 backup: Backup::new(&tiering),
                 queues: Queues::new(&cluster, &storage, &coordinators, &tiering),
                 tiering,
+                console: super::console::ConsoleState::new(&cluster.settings().config),
                 cluster_id: disks.cluster_id().to_owned(),
                 coordinators,
                 repair: Arc::new(ReplicaRepair {
@@ -136,8 +136,8 @@ impl<E: Env> Broker<E> {
                 client_throttle,
                 telemetry: Telemetry::default(),
                 meters,
-                console,
                 fetch_sessions: NodeMutex::new(FetchSessionCache::new(slots)),
+                beginnings: NodeMutex::default(),
                 recently_fenced: Mutex::default(),
                 open_connections: Default::default(),
                 leadership_gained: tokio::sync::watch::Sender::default(),

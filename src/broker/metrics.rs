@@ -8,8 +8,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::delays::Delays;
+use self::delays::{Delays, Position};
 use self::groups::GroupOffsets;
+use self::uncommitted::Begun;
 use crate::admin::health::trouble::Report;
 use crate::broker::{Broker, trouble};
 use crate::client::fetch::{EARLIEST, LATEST};
@@ -30,6 +31,7 @@ mod delays;
 mod groups;
 mod node;
 mod replicas;
+mod uncommitted;
 
 /// What a scrape remembers for the next ones.
 #[derive(Default)]
@@ -38,6 +40,7 @@ pub(crate) struct History {
     syncs: BTreeMap<PathBuf, Window<Distribution>>,
     busy_us: Window<u64>,
     delays: Delays,
+    begun: Begun,
 }
 
 /// A scrape goes on without the lag of share groups after this time.
@@ -54,15 +57,23 @@ pub(crate) struct Gathered {
 
 pub(crate) async fn gather<E: Env>(broker: &Arc<Broker<E>>, history: &mut History) -> Gathered {
     let own = broker.clone();
-    let (groups, wanted) = broker.cluster.env.offload(move || groups::collect(&own)).await;
+    let (groups, mut wanted) = broker.cluster.env.offload(move || groups::collect(&own)).await;
     let shares = share_groups::progress(broker.queues(), groups.shares.keys().cloned().collect());
     let shares = broker.env().clock().timeout(SHARE_WAIT_MAX, shares).await.unwrap_or_default();
 
+    let searches = async {
+        history.begun.update(broker, &groups.uncommitted).await;
+        for assignment in groups.uncommitted.keys() {
+            let committed = history.begun.offset(assignment);
+            wanted.positions.insert(Position { partition: assignment.partition, committed });
+        }
+        history.delays.advance(broker, &wanted.positions).await;
+    };
     let (remote_starts, remote_ends, report, ()) = tokio::join!(
         log_ends::ask_leaders(broker.queues(), wanted.starts, EARLIEST),
         log_ends::ask_leaders(broker.queues(), wanted.ends, LATEST),
         trouble::report(broker),
-        history.delays.advance(broker, &wanted.positions),
+        searches,
     );
     Gathered { report, groups, remote_starts, remote_ends, shares }
 }
@@ -94,7 +105,7 @@ pub(crate) fn write<E: Env>(
     node::write_traffic(broker, &image, out);
     broker.tiering.write_metrics(out);
     broker.share_partitions().write_metrics(&image, out);
-    groups::write(gathered, &replicas, &mut history.delays, now, out);
+    groups::write(gathered, &replicas, history, now, out);
     groups::write_shares(gathered, out);
     broker.client_throttle.write_metrics(out, now);
     replicas::write(&replicas, out);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::admin::groups::lag::beginnings::Reader;
 use crate::client::pool::Peer;
 use crate::client::{CallError, check_error_code};
 use crate::env::Env;
@@ -22,7 +23,7 @@ use crate::types::{Offset, TopicIdPartition};
 /// No request of Kafka begins so. The digit is the version of `PeerCall` and `PeerReply`.
 pub(crate) const PEER_MARK: &[u8] = b"\xff\xffbroker1";
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum PeerCall {
     /// For a follower that begins in the middle of a tiered log.
     Producers(TopicIdPartition, Offset),
@@ -31,6 +32,8 @@ pub(crate) enum PeerCall {
     Verify(TopicIdPartition, Offset),
     /// For the lag of a group that stands at this offset.
     NextRecord(TopicIdPartition, Offset),
+    /// For the lag of groups without a commit.
+    Beginnings(Vec<Reader>),
 }
 
 /// The first four are the steps of a restore point, in order.
@@ -70,6 +73,7 @@ pub(crate) enum PeerReply {
     RetentionMs(i64),
     Thinning(Option<Thinning>),
     NextRecord(NextRecord),
+    Beginnings(Vec<Option<i64>>),
 }
 
 impl<E: Env> ClusterView<E> {

@@ -15,11 +15,14 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
 use crate::types::cold::ColdSort;
 
+pub(crate) mod beginnings;
+
 const GROUPS_PER_REQUEST: usize = 200;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     /// A partition without a commit counts from the start of its log, so a consumer that never commits shows.
+    /// In the metric of its delay, its place in `beginnings` stands for the commit.
     Unread,
     /// Kafka's tool: such a partition has no lag, and a commit beyond the end has a negative one.
     Kafka,

@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Gathered;
-use super::delays::{Delays, Position};
+use super::delays::Position;
 use super::replicas::Replica;
+use super::uncommitted::{Assignment, Uncommitted};
+use super::{Gathered, History};
 use crate::admin::groups::lag::Rule;
 use crate::broker::Broker;
 use crate::coordinator::group::{Group, Groups};
@@ -15,6 +16,7 @@ use crate::coordinator::share::ShareKey;
 use crate::env::Env;
 use crate::metadata::image::MetadataImage;
 use crate::metrics::exposition::{Exposition, Kind, Labels};
+use crate::protocol::wire::Text;
 use crate::queues::log_ends::Remote;
 use crate::queues::share_groups::key;
 use crate::types::{Instant, Offset, TopicId};
@@ -39,6 +41,7 @@ pub(super) struct GroupOffsets {
     by_type: BTreeMap<&'static str, usize>,
     /// The partitions of share groups, whose offsets other coordinators have.
     pub shares: BTreeMap<ShareKey, Labels>,
+    pub uncommitted: Uncommitted,
     members: Vec<(Labels, usize)>,
     topics: Vec<TopicOffsets>,
     offsets: usize,
@@ -49,6 +52,7 @@ pub(super) struct GroupOffsets {
 /// Of one group.
 struct TopicOffsets {
     labels: Labels,
+    group: Text,
     id: TopicId,
     committed: Commits,
 }
@@ -61,6 +65,7 @@ type Commits = BTreeMap<i32, Option<i64>>;
 pub(super) struct Wanted {
     pub starts: Remote,
     pub ends: Remote,
+    /// Only those of commits.
     pub positions: BTreeSet<Position>,
 }
 
@@ -83,7 +88,9 @@ pub(super) fn collect<E: Env>(broker: &Broker<E>) -> (GroupOffsets, Wanted) {
     let mut wanted = Wanted::default();
     for topic in &found.topics {
         for (&index, &committed) in &topic.committed {
-            wanted.positions.insert(Position { partition: (topic.id, index), committed });
+            if committed.is_some() {
+                wanted.positions.insert(Position { partition: (topic.id, index), committed });
+            }
 
             let elsewhere = image
                 .partition(topic.id, index)
@@ -105,10 +112,6 @@ fn commits_of(
     image: &MetadataImage,
 ) -> BTreeMap<TopicId, Commits> {
     let mut topics = BTreeMap::<TopicId, Commits>::new();
-    for (topic, index) in groups.assigned_partitions(group, image) {
-        topics.entry(topic).or_default().insert(index, None);
-    }
-
     for (name, partitions) in groups.visible_offsets(&group.id, end).by_topic() {
         let Some(topic) = image.topic(name) else { continue };
         for (&index, commit) in partitions.iter() {
@@ -131,11 +134,24 @@ impl GroupOffsets {
                 continue;
             }
             let labels = Labels::new().with("consumergroup", id);
-            for (topic_id, committed) in commits_of(groups, group, end, image) {
+            let mut topics = commits_of(groups, group, end, image);
+            for (partition @ (topic_id, index), client) in groups.assigned_partitions(group, image)
+            {
+                if topics.entry(topic_id).or_default().entry(index).or_default().is_none() {
+                    self.uncommitted.insert(Assignment { group: id.clone(), partition }, client);
+                }
+            }
+
+            for (topic_id, committed) in topics {
                 let Some(topic) = image.topic_by_id(topic_id) else { continue };
                 self.offsets += committed.len();
                 let labels = labels.clone().with("topic", &topic.name);
-                self.topics.push(TopicOffsets { labels, id: topic.id, committed });
+                self.topics.push(TopicOffsets {
+                    labels,
+                    group: id.clone(),
+                    id: topic.id,
+                    committed,
+                });
             }
             for partition in groups.share_partitions(id) {
                 let Some(topic) = image.topic_by_id(partition.0) else { continue };
@@ -172,13 +188,13 @@ pub(super) fn write_totals(groups: &GroupOffsets, out: &mut Exposition) {
 pub(super) fn write(
     gathered: &Gathered,
     replicas: &[Replica],
-    delays: &mut Delays,
+    history: &mut History,
     now: Instant,
     out: &mut Exposition,
 ) {
     let groups = &gathered.groups;
     let topics = Vec::from_iter(
-        groups.topics.iter().map(|topic| topic.rows(gathered, replicas, delays, now)),
+        groups.topics.iter().map(|topic| topic.rows(gathered, replicas, history, now)),
     );
 
     out.add_dropped(groups.dropped);
@@ -223,7 +239,7 @@ impl TopicOffsets {
         &self,
         gathered: &Gathered,
         replicas: &[Replica],
-        delays: &mut Delays,
+        history: &mut History,
         now: Instant,
     ) -> Vec<Row> {
         let rows = self.committed.iter().map(|(&index, &committed)| {
@@ -241,8 +257,14 @@ impl TopicOffsets {
                 .or_else(|| gathered.remote_ends.get(&partition).copied());
 
             let lag = Rule::Unread.lag(committed, start, end);
-            let position = Position { partition, committed };
-            let seconds = end.zip(lag).map(|(end, lag)| delays.seconds(position, end, lag, now));
+
+            // What a member has skipped at its beginning does not wait for it.
+            let assignment = || Assignment { group: self.group.clone(), partition };
+            let from = committed.or_else(|| history.begun.offset(&assignment()));
+            let position = Position { partition, committed: from };
+            let seconds = end
+                .zip(Rule::Unread.lag(from, start, end))
+                .map(|(end, waiting)| history.delays.seconds(position, end, waiting, now));
             Row {
                 labels: self.labels.clone().with_number("partition", index),
                 committed,

@@ -1,5 +1,8 @@
 //! Requests of operators: list, describe and delete groups.
 
+use std::collections::BTreeMap;
+
+use crate::admin::groups::lag::beginnings::ClientKey;
 use crate::client::group::assignor::decode_assignment;
 use crate::client::group::tasks::Inputs;
 use crate::coordinator::group::classic::{CONSUMER, State};
@@ -30,42 +33,46 @@ impl Groups {
         self.groups.values()
     }
 
-    /// The partitions whose offsets the members of a group commit.
+    /// The partitions whose offsets the members of a group commit, each with its member's client if that is known.
     pub(crate) fn assigned_partitions(
         &self,
         group: &Group,
         image: &MetadataImage,
-    ) -> Vec<TopicIdPartition> {
-        let mut all: Vec<TopicIdPartition> = Vec::new();
+    ) -> BTreeMap<TopicIdPartition, Option<ClientKey>> {
+        let mut all = BTreeMap::new();
         match &group.kind {
             GroupKind::Classic(classic) if classic.has_consumers() => {
-                let assignments = classic
-                    .members
-                    .values()
-                    .flat_map(|member| decode_assignment(&member.assignment));
-                for (name, indexes) in assignments.flatten() {
-                    let Some(topic) = image.topic(&name) else { continue };
-                    all.extend(indexes.iter().map(|&index| (topic.id, index as i32)));
+                for member in classic.members.values() {
+                    let client = Some(ClientKey::new(&member.client_host, &member.client_id));
+                    for (name, indexes) in decode_assignment(&member.assignment).unwrap_or_default()
+                    {
+                        let Some(topic) = image.topic(&name) else { continue };
+                        all.extend(indexes.iter().map(|&index| ((topic.id, index as i32), client)));
+                    }
                 }
             }
             GroupKind::Consumer(consumer) => {
-                all.extend(
-                    consumer.members.values().flat_map(|member| member.current.assigned.keys()),
-                );
+                for member in consumer.members.values() {
+                    let client =
+                        Some(ClientKey::new(&member.about.client_host, &member.about.client_id));
+                    all.extend(
+                        member.current.assigned.keys().map(|&partition| (partition, client)),
+                    );
+                }
             }
             // Its tasks cover all partitions of its input topics.
             GroupKind::Streams(_) if !group.is_empty() => {
                 let described = self.describe_streams(&group.id, false, image).unwrap_or_default();
                 for name in Inputs::of(&described).topics() {
                     let Some(topic) = image.topic(&name) else { continue };
-                    all.extend((0..topic.partition_count()).map(|index| (topic.id, index)));
+                    all.extend((0..topic.partition_count()).map(|index| ((topic.id, index), None)));
                 }
             }
             GroupKind::Classic(_) | GroupKind::Streams(_) | GroupKind::Share(_) => {}
         }
 
         // The leader of a classic group may assign anything.
-        all.retain(|&(topic, index)| image.partition(topic, index).is_some());
+        all.retain(|&(topic, index), _| image.partition(topic, index).is_some());
         all
     }
 

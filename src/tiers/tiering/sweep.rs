@@ -254,9 +254,9 @@ impl<E: Env> Tiering<E> {
             .filter_map(|broker| self.cluster.address_of(broker.id))
             .collect();
 
-        let call = PeerCall::Backup(call);
         let mut replies = Vec::new();
         for peer in &peers {
+            let call = PeerCall::Backup(call);
             replies
                 .push(self.cluster.call_peer(peer, "backup-retention", call, PEER_WAIT_MAX).await?);
         }
