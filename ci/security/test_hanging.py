@@ -47,6 +47,8 @@ def test_no_check_passes_in_silence_over_hidden_topics(one):
     one.allow(acl(user, DESCRIBE, CLUSTER))
 
     operator = ["-b", one.at("BOTH"), "--command-config", one.java_properties("SCRAM-SHA-512", f"{SCRAM} username={user} password=secret")]
-    assert "Describe on all topics" in ottla("cluster", "can-stop", 1, "--ignore-unreplicated", *operator, code=6).stderr
+    ottla("cluster", "can-stop", 1, "--ignore-unreplicated", *operator)
+    refusal = ottla("cluster", "can-stop", 1, *operator, code=10).stdout
+    assert "with no other replica" in refusal and "may not describe" in refusal and "hidden" not in refusal
     assert "some topics are not checked" in ottla("cluster", "health", *operator).stdout
     one.remove_acls(user)

@@ -1,6 +1,9 @@
 //! Serves the report of a broker's own trouble, which `admin/health` asks for as an option.
 
-use crate::admin::health::trouble::{REPORT_KEY, Report};
+use std::collections::BTreeMap;
+
+use crate::admin::health::stop::MIN_ISR;
+use crate::admin::health::trouble::{REPORT_KEY, Replication, Report};
 use crate::api::RequestContext;
 use crate::broker::trouble;
 use crate::env::Env;
@@ -22,11 +25,7 @@ pub(super) async fn serve<E: Env>(
     match access.check_cluster(Operation::Describe) {
         Ok(()) => {
             let mut report = trouble::report(&ctx.broker).await;
-            let image = ctx.broker.image();
-            report.hides_topics = image
-                .topics
-                .values()
-                .any(|topic| !access.allows_topic(Operation::Describe, &topic.name));
+            add_hidden(ctx, &access, &mut report);
             if !access.allows_cluster(Operation::DescribeConfigs) {
                 hide_details(&mut report);
             }
@@ -41,6 +40,33 @@ pub(super) async fn serve<E: Env>(
         Err(code) => result.error_code = code.code(),
     }
     DescribeConfigsResponse { results: vec![result], ..DescribeConfigsResponse::default() }
+}
+
+/// So a user without a right to all topics can still be sure that this broker may stop.
+fn add_hidden<E: Env>(ctx: &RequestContext<E>, access: &Access, report: &mut Report) {
+    let image = ctx.broker.image();
+    let settings = ctx.broker.settings();
+    let mut counts = BTreeMap::<Replication, usize>::new();
+
+    for topic in
+        image.topics.values().filter(|topic| !access.allows_topic(Operation::Describe, &topic.name))
+    {
+        report.hides_topics = true;
+        let own_min_isr =
+            image.topic_config(&topic.name, MIN_ISR).and_then(|value| value.trim().parse().ok());
+        let min_isr = own_min_isr.unwrap_or(settings.config.min_insync_replicas as usize);
+
+        for partition in
+            topic.partitions.values().filter(|partition| partition.isr.contains(&ctx.broker.node()))
+        {
+            let mut isr = Vec::from_iter(partition.isr.iter().map(|node| node.0));
+            isr.sort_unstable();
+            *counts
+                .entry(Replication { replicas: partition.replicas.len(), isr, min_isr })
+                .or_default() += 1;
+        }
+    }
+    report.hidden_partitions = Some(Vec::from_iter(counts));
 }
 
 /// They name URLs and listeners.

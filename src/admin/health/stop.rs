@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::Health;
-use super::trouble::{Kind, Trouble};
+use super::trouble::{Kind, Replication, Trouble};
+use super::{Health, reports};
 use crate::admin::cluster::Partition;
 use crate::admin::survey::Survey;
+use crate::admin::words::plural;
 use crate::admin::{Admin, Error, disks, options};
 
-const MIN_ISR: &str = "min.insync.replicas";
+pub(crate) const MIN_ISR: &str = "min.insync.replicas";
 
 #[derive(Clone, Copy, Debug)]
 pub struct Stop {
@@ -35,12 +36,12 @@ impl Stop {
                 "the cluster has no node {node}: see `ottla cluster describe`"
             )));
         }
-        if survey.is_up(node) {
-            disks::check_sees_all(admin, node, partitions).await?;
-        }
 
         troubles.extend(self.of_quorum(survey));
         troubles.extend(self.of_partitions(admin, survey, &hosted).await?);
+        if survey.is_up(node) {
+            troubles.extend(self.of_hidden(admin, survey, partitions).await?);
+        }
         Ok(health)
     }
 
@@ -70,44 +71,72 @@ impl Stop {
             let min_isr = options
                 .get(&partition.topic)
                 .and_then(|options| options.get(MIN_ISR)?.value.parse().ok());
-            if let Some(kind) =
-                impact(partition, self.node, min_isr.unwrap_or(1), &|id| survey.is_up(id))
-            {
+            let replication = Replication {
+                replicas: partition.replicas.len(),
+                isr: partition.isr.clone(),
+                min_isr: min_isr.unwrap_or(1),
+            };
+            if let Some(kind) = self.impact(&replication, &|id| survey.is_up(id)) {
                 affected.entry(kind).or_default().push(partition.name());
             }
         }
-        if self.accepts_unreplicated {
-            affected.remove(&Kind::Unreplicated);
+
+        let troubles = affected
+            .into_iter()
+            .filter_map(|(kind, names)| Trouble::of_partitions(kind, fate(kind), names));
+        Ok(troubles.collect())
+    }
+
+    /// For the topics that the user may not describe. It fails if there are some, and the broker does not count them.
+    async fn of_hidden(
+        self,
+        admin: &Admin,
+        survey: &Survey,
+        visible: &[Partition],
+    ) -> Result<Vec<Trouble>, Error> {
+        let report = reports(admin, &[self.node]).await.into_values().flatten().flatten().next();
+        let Some(hidden) = report.and_then(|report| report.hidden_partitions) else {
+            return disks::check_sees_all(admin, self.node, visible).await.map(|()| Vec::new());
+        };
+
+        let mut affected = BTreeMap::<Kind, usize>::new();
+        for (replication, count) in hidden {
+            if let Some(kind) = self.impact(&replication, &|id| survey.is_up(id)) {
+                *affected.entry(kind).or_default() += count;
+            }
         }
 
-        let troubles = affected.into_iter().filter_map(|(kind, names)| {
-            let what = match kind {
-                Kind::Offline => "would have no replica in sync",
-                Kind::UnderMinIsr => "would refuse writes with acks=all",
-                _ => "with no other replica (--ignore-unreplicated accepts that)",
-            };
-            Trouble::of_partitions(kind, what, names)
+        let troubles = affected.into_iter().map(|(kind, count)| {
+            let detail = format!(
+                "{} {}, in topics that the user may not describe",
+                plural(count, "partition"),
+                fate(kind)
+            );
+            Trouble { count, ..Trouble::new(kind, detail) }
         });
         Ok(troubles.collect())
     }
+
+    /// What a partition loses. A broker that is down may still be in the ISR, and does not count.
+    fn impact(self, partition: &Replication, is_up: &dyn Fn(i32) -> bool) -> Option<Kind> {
+        let others = partition.isr.iter().filter(|&&id| id != self.node && is_up(id)).count();
+        if !partition.isr.contains(&self.node) || !is_up(self.node) {
+            None
+        } else if partition.replicas == 1 {
+            (!self.accepts_unreplicated).then_some(Kind::Unreplicated)
+        } else if others == 0 {
+            Some(Kind::Offline)
+        } else {
+            (others < partition.min_isr.min(partition.replicas)).then_some(Kind::UnderMinIsr)
+        }
+    }
 }
 
-/// What `partition` loses when `node` stops. A broker that is down may still be in the ISR, and does not count.
-fn impact(
-    partition: &Partition,
-    node: i32,
-    min_isr: usize,
-    is_up: &dyn Fn(i32) -> bool,
-) -> Option<Kind> {
-    let others = partition.isr.iter().filter(|&&id| id != node && is_up(id)).count();
-    if !partition.isr.contains(&node) || !is_up(node) {
-        None
-    } else if partition.replicas.len() == 1 {
-        Some(Kind::Unreplicated)
-    } else if others == 0 {
-        Some(Kind::Offline)
-    } else {
-        (others < min_isr.min(partition.replicas.len())).then_some(Kind::UnderMinIsr)
+fn fate(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Offline => "would have no replica in sync",
+        Kind::UnderMinIsr => "would refuse writes with acks=all",
+        _ => "with no other replica (--ignore-unreplicated accepts that)",
     }
 }
 
@@ -117,18 +146,16 @@ mod tests {
 
     #[test]
     fn a_stop_is_weighed_by_the_replicas_that_are_in_sync_and_up() {
-        let of = |replicas: &[i32], isr: &[i32], min_isr, down: i32| {
-            let (replicas, isr) = (replicas.to_vec(), isr.to_vec());
-            impact(&Partition { replicas, isr, ..Partition::default() }, 1, min_isr, &|id| {
-                id != down
-            })
+        let stop = Stop { node: 1, accepts_unreplicated: false };
+        let of = |replicas, isr: &[i32], min_isr, down: i32| {
+            stop.impact(&Replication { replicas, isr: isr.to_vec(), min_isr }, &|id| id != down)
         };
-        assert_eq!(of(&[1, 2, 3], &[1, 2, 3], 2, 0), None);
-        assert_eq!(of(&[1, 2, 3], &[1, 2], 2, 0), Some(Kind::UnderMinIsr));
-        assert_eq!(of(&[1, 2, 3], &[1, 2, 3], 2, 3), Some(Kind::UnderMinIsr), "not fenced yet");
-        assert_eq!(of(&[1, 2, 3], &[1, 2], 1, 2), Some(Kind::Offline));
-        assert_eq!(of(&[1, 2, 3], &[2], 2, 0), None, "it is out of sync anyway");
-        assert_eq!(of(&[1, 2], &[1, 2], 2, 0), Some(Kind::UnderMinIsr));
-        assert_eq!(of(&[1], &[1], 2, 0), Some(Kind::Unreplicated));
+        assert_eq!(of(3, &[1, 2, 3], 2, 0), None);
+        assert_eq!(of(3, &[1, 2], 2, 0), Some(Kind::UnderMinIsr));
+        assert_eq!(of(3, &[1, 2, 3], 2, 3), Some(Kind::UnderMinIsr), "not fenced yet");
+        assert_eq!(of(3, &[1, 2], 1, 2), Some(Kind::Offline));
+        assert_eq!(of(3, &[2], 2, 0), None, "it is out of sync anyway");
+        assert_eq!(of(2, &[1, 2], 2, 0), Some(Kind::UnderMinIsr));
+        assert_eq!(of(1, &[1], 2, 0), Some(Kind::Unreplicated));
     }
 }

@@ -62,6 +62,16 @@ pub struct Report {
     pub needed_stores: BTreeSet<String>,
     /// The user may not describe some topics.
     pub hides_topics: bool,
+    /// The partitions of those topics on this broker: how many there are of each kind. `None` from an earlier release.
+    pub(crate) hidden_partitions: Option<Vec<(Replication, usize)>>,
+}
+
+/// What decides whether a partition can do without a broker.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Replication {
+    pub replicas: usize,
+    pub isr: Vec<i32>,
+    pub min_isr: usize,
 }
 
 impl Kind {
