@@ -4,7 +4,8 @@ info:
   version: "1"
   description: >-
     Served by each node's HTTP listener. A request acts as its user, who needs the same ACLs as on a Kafka port.
-    Bodies are application/json. An unknown parameter gets status 400. Responses may gain fields. docs/console.md has the limits.
+    Bodies are application/json. An unknown parameter is named in the header Ottla-Warning, or gets status 400 if it looks like a mistake.
+    Responses may gain fields. docs/console.md has the limits.
 servers: [{ url: /api }]
 security: [{}, { cookie: [] }]
 paths:

@@ -201,8 +201,11 @@ impl Console {
 
         let mut query = Parameters::new(request.head.uri.query().unwrap_or_default());
         let handler = self.handler(cluster, request, &mut query)?;
-        query.check_all_known()?;
-        handler.await
+        let ignored = query.check_all_known()?;
+
+        let mut response = handler.await?;
+        warn(&mut response, ignored);
+        Ok(response)
     }
 
     fn handler<'a>(
@@ -292,6 +295,12 @@ impl Console {
             takes_tokens: facts.takes_tokens,
             node,
         }
+    }
+}
+
+fn warn(response: &mut Response, lines: impl IntoIterator<Item = String>) {
+    for line in lines.into_iter().filter_map(|line| HeaderValue::try_from(line).ok()) {
+        response.headers_mut().append("ottla-warning", line);
     }
 }
 

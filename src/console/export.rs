@@ -26,7 +26,6 @@ const RECORDS_PER_STEP: usize = 10_000;
 const CHUNK_BYTES: usize = 256 << 10;
 /// For so long the response waits for a first record, so that an error can still have a status.
 const HEAD_WAIT_MS: i64 = 5000;
-const WARNING_HEADER: &str = "ottla-warning";
 /// The pause after a step that a quota has kept empty.
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -88,9 +87,7 @@ pub(super) async fn serve(
     let mut response = response(StatusCode::OK, kind, body);
     let name = HeaderValue::try_from(name).expect("the name of a topic that exists is ASCII");
     response.headers_mut().insert(CONTENT_DISPOSITION, name);
-    for line in warnings.into_iter().filter_map(|line| HeaderValue::try_from(line).ok()) {
-        response.headers_mut().append(WARNING_HEADER, line);
-    }
+    super::warn(&mut response, warnings);
     Ok(response)
 }
 

@@ -1,8 +1,15 @@
-//! The query of a URL. A parameter that the route does not read is an error, so a mistyped filter selects nothing.
+//! The query of a URL. A parameter that the route does not read is reported: with an error if it looks like a
+//! mistake, so that a mistyped filter selects nothing, and else with a warning, since clients and proxies add their own.
 
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 
 use super::problem::{Outcome, Problem};
+use crate::config::suggest::distance;
+
+/// Flags of the command line. A request that ignored them would do more than was meant.
+const FLAGS: [&str; 2] = ["where", "dry_run"];
+/// No known name is longer.
+const NAME_CHARS_MAX: usize = 32;
 
 pub(super) struct Parameters<'a> {
     query: &'a str,
@@ -20,15 +27,29 @@ impl<'a> Parameters<'a> {
         self.parse()
     }
 
-    pub fn check_all_known(&self) -> Outcome<()> {
+    /// Returns a warning, in ASCII, if a parameter is ignored.
+    pub fn check_all_known(&self) -> Outcome<Option<String>> {
         let given: Vec<(String, String)> = self.parse()?;
-        let Some((name, _)) = given.iter().find(|(name, _)| !self.known.contains(&name.as_str()))
-        else {
-            return Ok(());
-        };
-
         let known = if self.known.is_empty() { "none".to_owned() } else { self.known.join(", ") };
-        Err(Problem::invalid(format!("the parameter {name:?} is unknown: this path takes {known}")))
+
+        let mut warning = None;
+        for (name, _) in given.iter().filter(|(name, _)| !self.known.contains(&name.as_str())) {
+            let name = String::from_iter(name.chars().take(NAME_CHARS_MAX));
+            let line = format!(
+                "the parameter \"{}\" is unknown: this path takes {known}",
+                name.escape_default()
+            );
+            if self
+                .known
+                .iter()
+                .chain(&FLAGS)
+                .any(|meant| distance(&name.to_lowercase(), meant) <= 1)
+            {
+                return Err(Problem::invalid(line));
+            }
+            warning.get_or_insert(line);
+        }
+        Ok(warning)
     }
 
     fn parse<T: DeserializeOwned>(&self) -> Outcome<T> {
@@ -72,9 +93,28 @@ mod tests {
     fn a_parameter_is_known_if_any_struct_of_the_route_has_it() {
         let mut parameters = Parameters::new("name=a&page=2");
         assert_eq!(parameters.read::<Named>().unwrap().name, "a");
-        assert!(parameters.check_all_known().unwrap_err().line.contains("\"page\" is unknown"));
+        assert!(parameters.check_all_known().unwrap().unwrap().contains("\"page\" is unknown"));
 
         parameters.read::<Paging>().unwrap();
-        assert_eq!(parameters.check_all_known(), Ok(()));
+        assert_eq!(parameters.check_all_known(), Ok(None));
+    }
+
+    #[test]
+    fn only_what_looks_like_a_mistake_is_refused() {
+        let check = |query| {
+            let mut parameters = Parameters::new(query);
+            parameters.read::<Paging>().unwrap();
+            parameters.check_all_known()
+        };
+
+        for query in ["fitler=a", "Filters=a", "_=1&where=a", "dry-run=true"] {
+            assert!(check(query).is_err(), "{query}");
+        }
+        for query in ["_=1", "date=1", "%0A%C3%BC=1"] {
+            assert!(
+                check(query).unwrap().unwrap().bytes().all(|byte| matches!(byte, b' '..=b'~')),
+                "{query}"
+            );
+        }
     }
 }
