@@ -108,6 +108,7 @@ pub struct Query {
     iteration_cost: Option<usize>,
     /// By the name of the field.
     met: BTreeMap<String, Arc<Met>>,
+    contradiction: Option<String>,
 }
 
 impl Query {
@@ -121,15 +122,23 @@ impl Query {
         let filter = filter.map(|text| compiler.compile_filter(text)).transpose()?.flatten();
         let count_by = count_by.map(|text| compiler.compile(text)).transpose()?;
 
-        let query = compiler.finish(filter, count_by);
-        let is_constant = query.slots.is_empty() && query.iteration_cost.is_none();
-        if let Some(filter) = query.filter.as_ref().filter(|_| is_constant)
-            && !matches!(Value::resolve(filter, &query.functions), Ok(Value::Bool(true)))
-        {
-            let line = "the filter can never match: it names no part of a record, such as value.id without quotes";
-            return Err(InvalidExpression(line.to_owned()));
-        }
-        Ok(query)
+        Ok(compiler.finish(filter, count_by))
+    }
+
+    /// Says why no record can match, if the filter alone shows that. It is no error: a program may generate such filters.
+    pub fn never_matches(&self) -> Option<String> {
+        let is_constant = self.slots.is_empty() && self.iteration_cost.is_none();
+        let is_false =
+            |filter| !matches!(Value::resolve(filter, &self.functions), Ok(Value::Bool(true)));
+
+        let why = match &self.contradiction {
+            Some(why) => why,
+            None if is_constant && self.filter.as_ref().is_some_and(is_false) => {
+                "it names no part of a record, such as value.id without quotes"
+            }
+            None => return None,
+        };
+        Some(cut(format!("the filter can never match: {why}")))
     }
 
     /// Whether the filter is a text to look for, and no expression.

@@ -2,6 +2,7 @@
 
 import json
 import tempfile
+from urllib.parse import quote
 
 import brokers
 import commands
@@ -66,14 +67,20 @@ def test_what_an_open_transaction_holds_back_is_named(cluster, api):
     assert commands.ottla(cluster, "consume", topic, "-e", "--uncommitted").stderr == ""
 
 
-def test_a_filter_that_judges_no_record_gives_no_empty_file(cluster, api):
+def test_a_filter_that_judges_no_record_is_reported(cluster, api):
     topic = new_topic(cluster)
-    restore(cluster, topic, [{"value": "plain"}, {"value": '{"id": "7"}'}])
+    restore(cluster, topic, [{"value": "plain"}])
+    assert "is no JSON" in api.get("export", topic=topic, filter="value.id == 7", format="csv", status=400)["error"]
 
-    for expression, reason in (("value.absent > 1", "value.absent is missing"), ("value.id == 7", "a string with a number")):
-        assert reason in api.get("export", topic=topic, filter=expression, format="csv", status=400)["error"]
-        said = commands.ottla(cluster, "consume", topic, "-e", "--where", expression).stderr
-        assert reason in said and "is no JSON" in said
+    restore(cluster, topic, [{"value": '{"id": "7"}'}])
+    assert "a string with a number" in api.get("export", topic=topic, filter="value.id == 7", format="csv", status=400)["error"]
+    assert "a string with a number" in commands.ottla(cluster, "consume", topic, "-e", "--where", "value.id == 7").stderr
+
+    for expression, reason in (("value.absent>1", "value.absent is missing"), ("false", "can never match")):
+        download = api.open("GET", f"/api/export?topic={topic}&format=jsonl&filter={quote(expression)}")
+        assert (download.status, download.read()) == (200, b"") and reason in download.getheader("Ottla-Warning")
+        assert reason in commands.ottla(cluster, "consume", topic, "-e", "--where", expression).stderr
+    assert "can never match" in next(api.steps(topic=topic, filter="false"))["warnings"][0]
     assert api.get("export", topic=topic, filter="value.id == '8'", format="jsonl") == b""
     assert "taken as plain text" in commands.ottla(cluster, "consume", topic, "-e", "--where", "vaule.paid").stderr
     assert "would commit" in commands.ottla(cluster, "consume", topic, "-e", "-g", "export", "--where", "vaule.paid", code=2).stderr

@@ -42,6 +42,10 @@ impl Filter {
     /// `text` has passed [`checked`].
     pub fn new(text: &str) -> Filter {
         let query = Query::compile(Some(text), None, *START_MS).expect("it was checked");
+        if let Some(line) = query.never_matches() {
+            output::warn(&format!("--where: {line}"));
+        }
+
         let is_bare_text =
             query.is_text_search() && !text.trim().trim_start_matches('b').starts_with(['"', '\'']);
         Filter {

@@ -124,12 +124,18 @@ impl Export {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let Search { notes, totals, .. } = &self.search;
+        let Search { notes, totals, never_matches, .. } = &self.search;
         let skipped = totals
             .skip_reason
             .iter()
             .map(|reason| format!("the filter has no result for some records: {reason}"));
-        notes.iter().chain(&totals.type_mismatch).cloned().chain(skipped).collect()
+        notes
+            .iter()
+            .chain(never_matches)
+            .chain(&totals.type_mismatch)
+            .cloned()
+            .chain(skipped)
+            .collect()
     }
 
     /// The first step is done.
@@ -168,9 +174,9 @@ impl Export {
         }
         self.remaining -= search.records.len();
 
-        // An empty file would say that no record matches.
+        // An empty file would say that no record matches. A field that all records lack may only be rare, and gets a warning.
         let totals = &search.totals;
-        let unjudged = totals.skip_reason.as_ref().filter(|_| totals.skipped == totals.read);
+        let unjudged = totals.skip_reason.as_ref().filter(|_| totals.not_json == totals.read);
         match unjudged.or(totals.type_mismatch.as_ref()) {
             Some(why) if search.is_done() && totals.matched == 0 => {
                 Err(Problem::invalid(format!("the filter could match no record: {why}")))

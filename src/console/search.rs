@@ -88,7 +88,7 @@ pub(super) struct Totals {
     read_bytes: u64,
     pub matched: u64,
     pub skipped: u64,
-    not_json: u64,
+    pub not_json: u64,
     pub skip_reason: Option<String>,
     pub type_mismatch: Option<String>,
     /// Then a mismatch in another step is only that of some records.
@@ -108,6 +108,8 @@ pub(super) struct Search {
     cluster: Cluster,
     pub selection: Selection,
     is_text_search: bool,
+    /// A warning about the filter itself.
+    pub never_matches: Option<String>,
     cursor: Cursor,
     older: Option<Cursor>,
     leaders: Leaders,
@@ -186,10 +188,12 @@ impl Search {
         }
 
         let now_ms = cluster.backend.now_ms();
-        let is_text_search =
+        let query =
             Query::compile(selection.filter.as_deref(), selection.count_by.as_deref(), now_ms)
-                .map(|query| query.is_text_search())
                 .map_err(|error| Problem::invalid(error.to_string()))?;
+        let is_text_search = query.is_text_search();
+        let never_matches = query.never_matches();
+        drop(query);
 
         let mut leaders = leaders_of(&[cluster.topic(&selection.topic).await?]);
         leaders.retain(|(_, index), _| selection.partition.is_none_or(|wanted| wanted == *index));
@@ -201,6 +205,7 @@ impl Search {
             cluster: cluster.clone(),
             selection,
             is_text_search,
+            never_matches,
             cursor: Cursor { now_ms, ranges: Vec::new(), backward: None },
             older: None,
             leaders,
@@ -249,7 +254,7 @@ impl Search {
             remaining: self.cursor.remaining(),
             is_idle,
             is_text_search: self.is_text_search,
-            warnings: [self.warnings, self.notes].concat(),
+            warnings: [self.warnings, self.notes, Vec::from_iter(self.never_matches)].concat(),
             cursor: goes_on.then_some(self.cursor),
             older: self.older,
         }

@@ -40,6 +40,7 @@ pub(super) struct Compiler {
     comparisons: usize,
     met: BTreeMap<String, Arc<Met>>,
     words: Option<Words>,
+    contradiction: Option<String>,
 }
 
 fn invalid<T>(message: String) -> Result<T, InvalidExpression> {
@@ -61,6 +62,7 @@ impl Compiler {
             comparisons: 0,
             met: BTreeMap::new(),
             words: None,
+            contradiction: None,
         }
     }
 
@@ -80,7 +82,7 @@ impl Compiler {
             return Ok(None);
         }
 
-        syntax::check_satisfiable(&parsed?)?;
+        self.contradiction = syntax::contradiction(&parsed?);
         self.compile(text).map(Some)
     }
 
@@ -92,10 +94,21 @@ impl Compiler {
     }
 
     pub fn finish(self, filter: Option<IdedExpr>, count_by: Option<IdedExpr>) -> Query {
-        let Compiler { functions, slots, work, has_loops, cost, met, words, .. } = self;
+        let Compiler { functions, slots, work, has_loops, cost, met, words, contradiction, .. } =
+            self;
         let functions = Context::with_env(Arc::new(functions));
         let iteration_cost = has_loops.then_some(cost);
-        Query { words, filter, count_by, slots, functions, work, iteration_cost, met }
+        Query {
+            words,
+            filter,
+            count_by,
+            slots,
+            functions,
+            work,
+            iteration_cost,
+            met,
+            contradiction,
+        }
     }
 
     fn rewrite(&mut self, node: &mut IdedExpr, depth: u16) -> Result<(), InvalidExpression> {

@@ -131,8 +131,8 @@ pub(super) fn is_untyped(mut node: &IdedExpr, hidden: &[String]) -> bool {
     })
 }
 
-/// Refuses `key == "a" && key == "b"`.
-pub(super) fn check_satisfiable(filter: &IdedExpr) -> Result<(), InvalidExpression> {
+/// Describes one like `key == "a" && key == "b"`.
+pub(super) fn contradiction(filter: &IdedExpr) -> Option<String> {
     let mut terms = vec![filter];
     let mut required: Vec<(Vec<&str>, &LiteralValue)> = Vec::new();
     while let Some(term) = terms.pop() {
@@ -148,12 +148,10 @@ pub(super) fn check_satisfiable(filter: &IdedExpr) -> Result<(), InvalidExpressi
             };
             if required.iter().any(|(other_field, other)| *other_field == field && differs(other)) {
                 let field = field.join(".");
-                return Err(InvalidExpression(format!(
-                    "{field} never has two values at once: join them with ||"
-                )));
+                return Some(format!("{field} never has two values at once: join them with ||"));
             }
             required.push((field, value));
         }
     }
-    Ok(())
+    None
 }

@@ -95,6 +95,22 @@ fn a_skipped_record_has_a_reason_without_its_content() {
 }
 
 #[test]
+fn a_filter_that_can_never_match_runs_with_a_warning() {
+    let warning = |text| Query::compile(Some(text), None, NOW_MS).unwrap().never_matches();
+    for (text, advice) in [
+        ("false", "can never match"),
+        ("'value.id' == '7'", "without quotes"),
+        ("key == 'a' && offset > 1 && key == 'b'", "join them with ||"),
+    ] {
+        assert_eq!(filter(text, &record(b"a", b"")), "no match");
+        assert!(warning(text).unwrap().contains(advice), "{text}");
+    }
+    for text in ["true", "Smith", "key == 'a' || key == 'b'"] {
+        assert_eq!(warning(text), None, "{text}");
+    }
+}
+
+#[test]
 fn a_wrong_expression_is_refused_with_advice() {
     let deep = format!("key == {}1{}", "[".repeat(100), "]".repeat(100));
     let chain = format!("offset == 1{}", "+1".repeat(1000));
@@ -113,8 +129,6 @@ fn a_wrong_expression_is_refused_with_advice() {
         ("text contains 'a'", "column"),
         ("partition == '0'", "compares a number with a string"),
         ("timestamp > '2026-01-31'", "write timestamp("),
-        ("'value.id' == '7'", "can never match"),
-        ("key == 'a' && offset > 1 && key == 'b'", "join them with ||"),
         (&"1".repeat(5000), "the limit is 4096"),
         (&deep, "24"),
         (&chain, "24"),
