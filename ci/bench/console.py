@@ -1,11 +1,10 @@
-"""What the console costs, and how fast its pages and searches are. Prints the figures of docs/benchmark.md."""
+"""What the console costs, and how fast its searches are. Prints the figures of docs/benchmark.md."""
 
 import contextlib
 import gzip
 import json
 import multiprocessing
 import os
-import shutil
 import subprocess
 import tempfile
 import time
@@ -16,16 +15,9 @@ from typing import Any
 
 import brokers
 import wire
-from clusters import Cluster, ask, wait_until
-from console_api import HTTP, Api, url_of
+from console_api import HTTP, Api
 from deployment import Figures, produce, repeater
-from playwright.sync_api import sync_playwright
 
-VIEWS = (
-    *("", "topics", "topics?sort=-size_bytes", "topic?name=t0", "topic?name=t0&tab=partitions", "topic?name=t0&tab=consumers"),
-    *("groups", "groups?sort=-lag", "group?name=g0", "queues", "brokers", "broker?name=2", "tiers", "backup", "transactions"),
-)
-IS_LOADED = "() => document.querySelector('td, .empty') && !/Loading…|Searching/.test(document.body.textContent)"
 FILTER = 'value.total > 1000 && value.country == "DE"'
 
 
@@ -98,39 +90,7 @@ def searching() -> Figures:
         others.kill()
 
 
-def commit(cluster: Cluster, group: str, topic: str) -> bool:
-    node = cluster.nodes.get(ask(cluster.nodes[1], "FindCoordinator", 0, {"key": group})["node_id"])
-    partitions = [{"partition_index": it, "committed_offset": 0} for it in range(100)]
-    body = {"group_id": group, "generation_id_or_member_epoch": -1, "topics": [{"name": topic, "partitions": partitions}]}
-    return node is not None and ask(node, "OffsetCommit", 2, body)["topics"][0]["partitions"][0]["error_code"] == 0
-
-
-def pages() -> Figures:
-    """From the start of a load until all parts of the page are there."""
-    cluster = Cluster(tempfile.mkdtemp(), ["ottla"] * 3, options=HTTP)
-    try:
-        node = cluster.start().nodes[1]
-        for number in range(100):
-            ottla(node, "topic", "create", f"t{number}", "-p", 100, "-r", 1)
-        ottla(node, "produce", "t0", "-K", ":", stdin=b"".join(b"%d:value\n" % it for it in range(10_000)))
-        for number in range(1000):
-            wait_until(lambda number=number: commit(cluster, f"g{number}", f"t{number % 100}"))
-        time.sleep(30)
-        with sync_playwright() as driver:
-            page = driver.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-proxy-server"]).new_page()
-            slowest = []
-            for view in VIEWS:
-                page.goto("about:blank")
-                began = time.monotonic()
-                page.goto(f"{url_of(node)}/#/{view}")
-                page.wait_for_function(IS_LOADED)
-                slowest.append((round(1e3 * (time.monotonic() - began)), view or "overview"))
-        yield "the slowest page with 10,000 partitions and 1,000 groups, ms", "{}, {}".format(*max(slowest))
-    finally:
-        cluster.discard()
-
-
 if __name__ == "__main__":
-    for part in (at_rest, searching, pages):
+    for part in (at_rest, searching):
         for figure, value in part():
             print(f"| {figure} | {value} |", flush=True)
