@@ -20,6 +20,7 @@ pub mod fetch_sessions;
 pub mod groups;
 pub mod history;
 pub mod latency;
+pub mod objects;
 pub mod partition_changes;
 pub mod queues;
 pub mod quotas;

@@ -115,6 +115,8 @@ pub async fn restore_and_check(
         first.set_frozen(node, true);
         first.kill(node, Kill::Process);
     }
+    checker.check_points(&objects, &checker.sample_points(&objects))?;
+
     let second = SecondCluster::new(first, plan, planned, objects);
     let SecondCluster { world, plan, chosen } = second.clone();
     let (verifying, found, given) = (checker.clone(), chosen.clone(), plan.clone());
@@ -296,7 +298,8 @@ async fn verify_and_choose(
             while let Some(some) = batches.next().await? {
                 all.extend(some);
             }
-            checker.check_restored(&log, &all).unwrap_or_else(|violation| violation.raise());
+            let checked = checker.check_restored(log.id, log.cut.start..log.cut.end, &all);
+            checked.unwrap_or_else(|violation| violation.raise());
         }
         chosen = chosen.or((Some(at) == number).then_some(reader.point));
     }

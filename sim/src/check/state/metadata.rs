@@ -105,6 +105,11 @@ impl Metadata {
         [first.map(|(_, it)| it.clone()).unwrap_or_default()].into_iter().chain(later).collect()
     }
 
+    /// Those that a snapshot may still have.
+    pub fn images_after(&self, end: Offset) -> impl Iterator<Item = &Arc<MetadataImage>> {
+        self.images.range(end.plus(1)..).map(|(_, image)| image)
+    }
+
     /// A partition as it was last in this epoch of its leaders.
     pub fn partition(
         &self,

@@ -1,4 +1,5 @@
 //! Watches the object store: each change of it, and each deletion on a disk, is compared with what is committed.
+//! It reads the objects by `check/objects`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,18 +9,10 @@ use ottla::config::topic::TopicConfig;
 use ottla::controller::context::owned_overrides;
 use ottla::env::probe::{Event, RetentionRules};
 use ottla::metadata::image::{ConfigResource, MetadataImage};
-use ottla::protocol::records::batch::Batch;
-use ottla::remote::block::RemoteIndex;
-use ottla::remote::catalog::{CATALOG_KEY, Catalog};
-use ottla::remote::format::{MANIFEST, ObjectId, PACKS, POINTS, Stored, folder_of, point_key};
-use ottla::remote::identity::{BROKERS, IDENTITY_KEY};
-use ottla::remote::manifest::{Manifest, RemoteSegment};
-use ottla::remote::point::{RestorePoint, StoredMetadata};
-use ottla::remote::point_reader::StoredLog;
 use ottla::types::{Offset, TopicId, TopicIdPartition};
 
+use self::images::RecentImages;
 use self::model::LogModel;
-use self::pages::WholeManifest;
 use self::points::PointHistory;
 use super::Log;
 use super::State;
@@ -32,16 +25,19 @@ use crate::check::Invariant::{
     TiersKeepRetention,
 };
 use crate::check::Violation;
+use crate::check::objects::format::{Catalog, Manifest, ObjectName, Page, Point};
+use crate::check::objects::{Description, Key, StoreReader};
 use crate::check::state::replication::id_of;
 use crate::disk::NodeDisk;
-use crate::plan::store::STORE_URL;
 use crate::store::Objects;
 use crate::world::World;
 
+mod broker_reader;
 mod gaps;
+mod images;
 mod model;
-mod pages;
 mod points;
+mod restored;
 mod settled;
 
 #[derive(Default)]
@@ -51,10 +47,12 @@ pub struct StoredLogs {
     rolled_back: BTreeSet<TopicIdPartition>,
     topics: BTreeMap<TopicId, TopicRules>,
     manifests: BTreeMap<TopicIdPartition, Manifest>,
-    whole: BTreeMap<TopicIdPartition, WholeManifest>,
+    /// All that there ever were: a drill may take them away, or put an older manifest back.
+    pages: BTreeMap<ObjectName, Page>,
     /// Those of the catalog.
-    points: BTreeMap<u64, RestorePoint>,
+    points: BTreeMap<u64, Point>,
     history: PointHistory,
+    images: RecentImages,
     /// Of each complete point: a time at which exactly its records were committed.
     instants: BTreeMap<u64, Duration>,
     /// When the last point was added.
@@ -77,87 +75,44 @@ struct TopicRules {
     retention_bytes: Option<u64>,
 }
 
-/// The partition of a key, and the rest of it.
-fn partition_of(key: &str) -> Option<(TopicIdPartition, &str)> {
-    let [topic, index, name] = key.strip_prefix("topics/")?.split('/').collect::<Vec<_>>()[..]
-    else {
-        return None;
-    };
-    Some(((TopicId::parse(topic)?, index.parse().ok()?), name))
-}
-
-fn decoded<T: Stored>(objects: &Objects, key: &str) -> Option<T> {
-    T::from_object(objects.get(&format!("{STORE_URL}/{key}"))?).ok()
-}
-
-/// The batches of a segment, and its index. `None` if an object is missing.
-fn read_segment(
-    objects: &Objects,
-    id: TopicIdPartition,
-    segment: &RemoteSegment,
-) -> Option<(Vec<Batch>, RemoteIndex)> {
-    let object = |it: ObjectId| objects.get(&format!("{STORE_URL}/{}", it.key(&folder_of(id))));
-    let index =
-        RemoteIndex::from_object(&segment.index.slice(0, object(segment.index.object)?).ok()?)
-            .ok()?;
-    let blocks: Option<Vec<_>> =
-        index.blocks.iter().map(|it| it.batches(0, object(it.extent.object)?).ok()).collect();
-    Some((blocks?.concat(), index))
+fn load<T: Description>(store: StoreReader<'_>, key: Key) -> Result<T, Violation> {
+    store.load(key).or_else(|evidence| broken(StoredObjectsComplete, evidence))
 }
 
 impl StateChecker {
     pub fn observe_store(&self, world: &World, url: &str, old: Option<Bytes>, objects: &Objects) {
         let state = &mut *self.state.lock().unwrap();
-        let (image, stored) =
-            (state.metadata.image(), state.stored.as_mut().expect("the plan has a store"));
+        let stored = state.stored.as_mut().expect("the plan has a store");
         stored.wall_ms =
             (0..state.nodes).map(|node| world.clock(node).wall_ms()).fold(stored.wall_ms, i64::max);
-        let key = &url[STORE_URL.len() + 1..];
-        let checked = match partition_of(key) {
-            _ if !objects.contains_key(url) => {
-                old.map_or(Ok(()), |_| stored.on_deleted(key, image))
+        stored.images.follow(&state.metadata);
+
+        let image = state.metadata.image();
+        let store = StoreReader(objects);
+        let checked = match Key::parse(url) {
+            key if !objects.contains_key(url) => {
+                old.and(key).map_or(Ok(()), |key| stored.on_deleted(key, image))
             }
-            Some((id, MANIFEST)) => {
-                stored.on_manifest(id, decoded(objects, key).expect("it is whole"), objects, image)
+            Some(Key::Manifest(id)) => stored.on_manifest(id, store, image),
+            Some(key @ Key::Catalog) => {
+                load(store, key).and_then(|catalog| stored.on_catalog(catalog, store, world.now()))
             }
-            None if key == CATALOG_KEY => {
-                stored.on_catalog(decoded(objects, key).expect("it is whole"), objects, world.now())
-            }
-            None if key.starts_with(POINTS) => stored.history.on_written(
-                decoded(objects, key).expect("it is whole"),
-                old.is_some(),
-                objects,
-            ),
-            _ if old.is_some_and(|it| it != objects[url])
-                && key != IDENTITY_KEY
-                && !key.starts_with(BROKERS) =>
-            {
+            Some(key @ Key::Point(_)) => load(store, key)
+                .and_then(|point| stored.history.on_written(point, old.is_some(), store)),
+            Some(Key::Identity | Key::Mark(_)) => Ok(()),
+            _ if old.is_some_and(|old| old != objects[url]) => {
                 broken(ManifestFenced, "it is overwritten".to_string())
             }
             _ => Ok(()),
         };
         if let Err(Violation { invariant, evidence }) = checked {
-            Violation::new(invariant, format!("{key}: {evidence}")).raise();
+            Violation::new(invariant, format!("{url}: {evidence}")).raise();
         }
     }
 
     /// A time at which exactly the records of this complete point were committed.
     pub fn instant_of(&self, point: u64) -> Option<Duration> {
         self.state.lock().unwrap().stored.as_ref()?.instants.get(&point).copied()
-    }
-
-    /// Compares what a restore point gives of a log with what was committed.
-    pub fn check_restored(&self, log: &StoredLog, batches: &[Batch]) -> Verdict {
-        let state = self.state.lock().unwrap();
-        let Some(model) = state.stored.as_ref().and_then(|it| it.logs.get(&log.id)) else {
-            return Ok(());
-        };
-        let span = log.cut.start..log.cut.end;
-        let checked =
-            model.compare(batches, span.clone()).and_then(|()| model.compare_tables(batches, span));
-        checked.or_else(|it| {
-            broken(RestoreIsConsistent, format!("{} at {:?}: {it}", folder_of(log.id), log.cut))
-        })
     }
 
     /// For a drill that loses committed records of this topic, and looks at the outcome itself.
@@ -176,14 +131,17 @@ impl StoredLogs {
             || self.points.values().any(|it| it.partitions.contains_key(&id))
     }
 
-    fn on_deleted(&mut self, key: &str, image: &MetadataImage) -> Verdict {
-        let is_needed = match (partition_of(key), key.split_once('/')) {
-            (Some((id, name)), _) => {
-                let is_named = |object| self.whole.get(&id).is_some_and(|it| it.names(object));
-                self.is_needed(id, image) && ObjectId::parse(name).is_none_or(is_named)
+    fn on_deleted(&mut self, key: Key, image: &MetadataImage) -> Verdict {
+        let is_needed = match key {
+            Key::Manifest(id) => self.is_needed(id, image),
+            Key::Segment(id, object) => {
+                self.is_needed(id, image)
+                    && self.manifests.get(&id).is_some_and(|manifest| manifest.names(object))
             }
-            (_, Some((POINTS | PACKS, name))) => return self.on_point_or_pack_deleted(name),
-            _ => false,
+            Key::Point(number) => return self.on_point_or_pack_deleted(number, None),
+            Key::Pack(pack) => return self.on_point_or_pack_deleted(pack.serial, Some(pack)),
+            Key::Identity | Key::Catalog => true,
+            Key::Mark(_) => false,
         };
         if is_needed {
             broken(StoredObjectsComplete, "it is deleted, and still needed".to_string())
@@ -195,35 +153,36 @@ impl StoredLogs {
     fn on_manifest(
         &mut self,
         id: TopicIdPartition,
-        new: Manifest,
-        objects: &Objects,
+        store: StoreReader<'_>,
         image: &MetadataImage,
     ) -> Verdict {
+        let new = match store.manifest_with(id, &mut self.pages) {
+            Ok(new) => new,
+            Err(_) if !self.is_needed(id, image) => return Ok(()),
+            Err(evidence) => return broken(StoredObjectsComplete, evidence),
+        };
         let old = self
             .manifests
             .insert(id, new.clone())
             .unwrap_or_else(|| Manifest::empty(new.leader_epoch));
-        let has_pages = self.whole.entry(id).or_default().on_written(id, &new, objects);
         if new == old || !self.is_needed(id, image) {
             return Ok(());
         }
-        has_pages?;
         let [before, after] = [&old, &new].map(|it| (it.revision, it.leader_epoch));
         let follows = self.put_back.remove(&id) || after.0 == before.0 + 1 || adopts(&old, &new);
         if !follows || after.1 < before.1 {
             return broken(ManifestFenced, format!("{after:?} replaces {before:?}"));
         }
-        let whole = &self.whole[&id].manifest;
-        self.points.values().try_for_each(|point| check_segments_of(point, id, whole))?;
+        if !new.segments.starts_with(&old.segments) || new.retired != old.retired {
+            self.points.values().try_for_each(|point| check_segments_of(point, id, &new))?;
+        }
+        broker_reader::check_finds_segments(id, &new, self.points.values())?;
         let (Some(model), Some(rules)) = (self.logs.get_mut(&id), self.topics.get(&id.0)) else {
             return Ok(());
         };
-        for segment in
-            new.segments.iter().filter(|it| old.segments_from(it.start).first() != Some(it))
-        {
-            let read = read_segment(objects, id, segment).ok_or("an object is missing".to_string());
-            let checked = read.and_then(|(batches, index)| {
-                model.check_segment(&batches, &index.aborted, segment.start..segment.end)
+        for segment in new.new_segments(&old) {
+            let checked = store.segment(id, segment).and_then(|read| {
+                model.check_segment(&read.batches, &read.index.aborted, segment.start..segment.end)
             });
             checked.or_else(|it| broken(StoredObjectsComplete, format!("{segment:?}: {it}")))?;
         }
@@ -244,7 +203,7 @@ impl StoredLogs {
         model.on_expired(new.start, rules).or_else(|it| broken(TiersKeepRetention, it))
     }
 
-    fn on_catalog(&mut self, catalog: Catalog, objects: &Objects, now: Duration) -> Verdict {
+    fn on_catalog(&mut self, catalog: Catalog, store: StoreReader<'_>, now: Duration) -> Verdict {
         if self.points.keys().next_back().is_some_and(|last| *last >= catalog.end) {
             return broken(ManifestFenced, format!("it goes back to {catalog:?}"));
         }
@@ -256,26 +215,23 @@ impl StoredLogs {
             );
         }
         self.points = self.points.split_off(&catalog.first);
-        let Some(number) = catalog.last().filter(|it| !self.points.contains_key(it)) else {
+        let last = (catalog.first..catalog.end).next_back();
+        let Some(number) = last.filter(|number| !self.points.contains_key(number)) else {
             return Ok(());
         };
-        let has =
-            |object: ObjectId| objects.contains_key(&format!("{STORE_URL}/{}", object.key(PACKS)));
-        let is_whole = |it: &RestorePoint| {
-            has(it.metadata)
-                && it.partitions.values().flat_map(|it| &it.blocks).all(|it| has(it.extent.object))
-        };
-        let Some(point) = decoded(objects, &point_key(number)).filter(is_whole) else {
+
+        let point: Point = load(store, Key::Point(number))?;
+        let mut blocks = point.partitions.values().flat_map(|partition| &partition.blocks);
+        if !blocks.all(|block| store.has(Key::Pack(block.extent.object))) {
             return broken(StoredObjectsComplete, format!("point {number} lacks an object"));
-        };
-        point
-            .partitions
-            .keys()
-            .try_for_each(|id| check_segments_of(&point, *id, &self.whole[id].manifest))?;
+        }
+        for &id in point.partitions.keys() {
+            check_segments_of(&point, id, &self.manifests[&id])?;
+            broker_reader::check_finds_segments(id, &self.manifests[&id], [&point])?;
+        }
+
+        let image = self.images.take_image_of(&point, load(store, Key::Pack(point.metadata))?)?;
         if point.stale.is_empty() {
-            let image = decoded(objects, &point.metadata.key(PACKS))
-                .and_then(StoredMetadata::into_image)
-                .expect("it is whole");
             self.instants.insert(number, self.find_instant(&point, &image)?);
         }
         self.points.insert(number, point);
@@ -284,11 +240,7 @@ impl StoredLogs {
     }
 
     /// The ends of a point were all the committed ones at some time after the previous point.
-    fn find_instant(
-        &self,
-        point: &RestorePoint,
-        image: &MetadataImage,
-    ) -> Result<Duration, Violation> {
+    fn find_instant(&self, point: &Point, image: &MetadataImage) -> Result<Duration, Violation> {
         let (mut from, mut until) = ((self.added_at, None), (Duration::MAX, None));
         for (&id, model) in self.logs.iter().filter(|(id, _)| image.topic_by_id(id.0).is_some()) {
             let end = point.partitions.get(&id).map_or(Offset(0), |it| it.cut.end);
@@ -311,18 +263,13 @@ impl StoredLogs {
 /// A claim takes over the upload whose own swap never came, with its revision.
 fn adopts(old: &Manifest, new: &Manifest) -> bool {
     new.revision == old.revision + 2
-        && new.all_segments().any(|segment| segment.added == old.revision + 1)
+        && new.named_segments().any(|segment| segment.added == old.revision + 1)
 }
 
-fn check_segments_of(point: &RestorePoint, id: TopicIdPartition, manifest: &Manifest) -> Verdict {
-    match point.partitions.get(&id) {
-        Some(it)
-            if manifest.segments_at(it.revisions, (it.cut.start, it.segments_end)).is_none() =>
-        {
-            broken(
-                StoredObjectsComplete,
-                format!("point {} lacks segments: {it:?} in {manifest:?}", point.id.number),
-            )
+fn check_segments_of(point: &Point, id: TopicIdPartition, manifest: &Manifest) -> Verdict {
+    match point.partitions.get(&id).map(|partition| manifest.segments_of(partition)) {
+        Some(Err(evidence)) => {
+            broken(StoredObjectsComplete, format!("point {}: {evidence}", point.id.number))
         }
         _ => Ok(()),
     }
@@ -335,6 +282,10 @@ impl State {
 
     /// To be called before the other checkers see the event.
     pub(super) fn check_tiers(&mut self, disk: &NodeDisk, node: usize, event: &Event) -> Verdict {
+        if let (Some(stored), Event::SnapshotWritten { .. }) = (&mut self.stored, event) {
+            stored.images.follow(&self.metadata);
+        }
+
         let (Some(stored), Some(id)) =
             (&mut self.stored, event.log().filter(|it| it.0 != TopicId::METADATA))
         else {

@@ -1,18 +1,18 @@
-//! The operator's part when the store and the disks disagree.
+//! The operator's part when the store and the disks disagree. It writes with the broker's code, and judges nothing.
 
-use ottla::remote::format::{Stored, manifest_key};
+use ottla::remote::format::Stored;
 use ottla::remote::manifest::Manifest;
 use ottla::types::{Offset, TopicIdPartition};
 
 use super::config_of;
+use crate::check::objects::Key;
 use crate::check::state::StateChecker;
 use crate::check::state::replication::id_of;
-use crate::plan::store::STORE_URL;
 use crate::world::World;
 
 struct Gap {
     id: TopicIdPartition,
-    manifest: Option<Manifest>,
+    revision: u64,
     local_start: Offset,
 }
 
@@ -20,14 +20,18 @@ impl StateChecker {
     /// During an outage, retention and DeleteRecords delete on the disks alone. If nothing explains that to
     /// the next leader, it waits for an operator, who trims the partition. The checkers judge that like any deletion.
     pub fn trim_gaps(&self, world: &World) {
-        for Gap { id, manifest, local_start } in self.lasting_gaps() {
-            let mut trimmed = manifest.clone().unwrap_or_default().next();
+        for Gap { id, revision, local_start } in self.lasting_gaps() {
+            let url = Key::Manifest(id).url();
+            let old = world.store.with_objects(|all| all.get(&url).cloned());
+            let found = old.as_deref().map_or(Ok(Manifest::default()), Manifest::from_object);
+            // A drill may have taken the manifest, or damaged it.
+            let Some(found) = found.ok().filter(|found| found.revision == revision) else {
+                continue;
+            };
+
+            let mut trimmed = found.next();
             trimmed.raise_start(local_start);
-            world.store.replace(
-                &format!("{STORE_URL}/{}", manifest_key(id)),
-                manifest.map(|manifest| manifest.to_object()).as_ref(),
-                trimmed.to_object(),
-            );
+            world.store.replace(&url, old.as_ref(), trimmed.to_object());
         }
     }
 
@@ -56,13 +60,14 @@ impl StateChecker {
             let leads = image
                 .partition(id.0, id.1)
                 .is_some_and(|partition| partition.leader == Some(id_of(log.node)));
-            let manifest = stored.manifests.get(&id).cloned();
-            let Manifest { end, revision, .. } = manifest.clone().unwrap_or_default();
+            let manifest = stored.manifests.get(&id);
+            let end = manifest.map_or(Offset(0), |manifest| manifest.end);
+            let revision = manifest.map_or(0, |manifest| manifest.revision);
             let is_tiered = config_of(image, id.0).is_some_and(|config| config.is_tiered());
             if leads && is_tiered && end < local_start {
                 stored.gaps.insert(id, revision);
                 if earlier.get(&id) == Some(&revision) {
-                    lasting.push(Gap { id, manifest, local_start });
+                    lasting.push(Gap { id, revision, local_start });
                 }
             }
         }

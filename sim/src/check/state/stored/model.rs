@@ -5,10 +5,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use ottla::env::probe::{Event, ProducerStates, RetentionRules};
-use ottla::log::txn_index::{self, AbortedTxn};
+use ottla::log::txn_index;
 use ottla::protocol::records::batch::Batch;
 use ottla::types::Offset;
 use ottla::types::cold::ColdCollect;
+
+use crate::check::objects::format::Aborted;
 
 const DECOMPRESSED_BYTES_MAX: usize = 16 << 20;
 
@@ -139,7 +141,7 @@ impl LogModel {
     pub fn check_segment(
         &self,
         batches: &[Batch],
-        aborted: &[AbortedTxn],
+        aborted: &[Aborted],
         span: Range<Offset>,
     ) -> Checked {
         self.compare(batches, span.clone())?;
@@ -150,7 +152,7 @@ impl LogModel {
         {
             let base = batch.base_offset();
             let is_aborted = aborted.iter().any(|it| {
-                Some(it.producer) == batch.producer_id() && (it.first..it.last).contains(&base)
+                Some(it.producer) == batch.producer_id() && (it.first..it.marker).contains(&base)
             });
             if expected[&base].1 != Some(!is_aborted) {
                 return Err(format!(

@@ -3,15 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use ottla::remote::format::{ObjectId, PACKS};
-use ottla::remote::point::RestorePoint;
-
 use super::StoredLogs;
 use crate::check::Invariant::{ManifestFenced, StoredObjectsComplete};
+use crate::check::objects::format::{ObjectName, Point};
+use crate::check::objects::{Key, StoreReader};
 use crate::check::state::{StateChecker, Verdict, broken};
 use crate::plan::Plan;
-use crate::plan::store::STORE_URL;
-use crate::store::Objects;
 
 /// A deletion is compared with so many of the next points. Later ones build on those.
 const CHECKED_POINTS: usize = 3;
@@ -20,7 +17,7 @@ const CHECKED_POINTS: usize = 3;
 pub(super) struct PointHistory {
     thinning: Option<Thinning>,
     /// Also those that have expired, but none that were thinned out.
-    written: BTreeMap<u64, RestorePoint>,
+    written: BTreeMap<u64, Point>,
 }
 
 #[derive(Clone, Copy)]
@@ -43,33 +40,26 @@ impl StateChecker {
 
 impl PointHistory {
     /// Only thinning replaces a point, and only by one with the same records.
-    pub fn on_written(
-        &mut self,
-        point: RestorePoint,
-        replaces: bool,
-        objects: &Objects,
-    ) -> Verdict {
+    pub fn on_written(&mut self, point: Point, replaces: bool, store: StoreReader<'_>) -> Verdict {
         let number = point.id.number;
         let Some(old) = self.written.get(&number).filter(|_| replaces) else {
             self.written.insert(number, point);
             return Ok(());
         };
 
-        let cuts = |point: &RestorePoint| {
+        let cuts = |point: &Point| {
             Vec::from_iter(point.partitions.values().map(|partition| partition.cut))
         };
         if self.thinning.is_none() || old.id != point.id || cuts(old) != cuts(&point) {
             return broken(ManifestFenced, "it is overwritten".to_string());
         }
 
-        let is_stored =
-            |pack: ObjectId| objects.contains_key(&format!("{STORE_URL}/{}", pack.key(PACKS)));
         for partition in
             point.partitions.values().filter(|partition| partition.segments_end < partition.cut.end)
         {
             let end = partition.blocks.last().map(|block| block.end);
             if end != Some(partition.cut.end)
-                || !partition.blocks.iter().all(|block| is_stored(block.extent.object))
+                || !partition.blocks.iter().all(|block| store.has(Key::Pack(block.extent.object)))
             {
                 return broken(StoredObjectsComplete, format!("it lacks records: {partition:?}"));
             }
@@ -79,7 +69,7 @@ impl PointHistory {
     }
 
     /// Whether `point` needs the point with this number, or this pack of it.
-    fn needs(&self, point: &RestorePoint, number: u64, pack: Option<ObjectId>) -> bool {
+    fn needs(&self, point: &Point, number: u64, pack: Option<ObjectName>) -> bool {
         for (id, own) in point.partitions.iter().filter(|(_, own)| own.segments_end < own.cut.end) {
             for (&at, earlier) in self.written.range(number..=point.id.number).rev() {
                 let Some(listed) = earlier.partitions.get(id) else { break };
@@ -99,9 +89,11 @@ impl PointHistory {
 }
 
 impl StoredLogs {
-    pub(super) fn on_point_or_pack_deleted(&mut self, name: &str) -> Verdict {
-        let number: u64 = name[..12].parse().expect("both begin with the number of a point");
-        let pack = ObjectId::parse(name);
+    pub(super) fn on_point_or_pack_deleted(
+        &mut self,
+        number: u64,
+        pack: Option<ObjectName>,
+    ) -> Verdict {
         let thinned = pack.is_none().then(|| self.points.remove(&number)).flatten();
 
         let mut later = self.points.range(number..).take(CHECKED_POINTS);
@@ -120,9 +112,9 @@ impl StoredLogs {
         }
     }
 
-    fn may_thin(&self, point: &RestorePoint) -> bool {
+    fn may_thin(&self, point: &Point) -> bool {
         let Some(Thinning { after_ms, interval_ms }) = self.history.thinning else { return false };
-        let stands_in = |earlier: &RestorePoint| {
+        let stands_in = |earlier: &Point| {
             earlier.id.time_ms / interval_ms == point.id.time_ms / interval_ms
                 && (earlier.stale.is_empty() || !point.stale.is_empty())
         };

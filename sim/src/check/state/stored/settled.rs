@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use ottla::metadata::image::MetadataImage;
-use ottla::remote::format::{ObjectId, PACKS, POINTS};
-use ottla::remote::manifest::RemoteSegment;
 use ottla::types::Offset;
 
 use super::StoredLogs;
 use super::config_of;
-use super::partition_of;
+use crate::check::objects::Key;
+use crate::check::objects::format::{ObjectName, Segment};
 use crate::check::state::StateChecker;
 use crate::check::state::replication::id_of;
-use crate::plan::store::STORE_URL;
 use crate::world::World;
 
 impl StateChecker {
@@ -53,28 +51,31 @@ impl StateChecker {
             }
         }
         urls.into_iter()
-            .find(|url| stored.is_garbage(&url[STORE_URL.len() + 1..], image, since))
+            .find(|url| Key::parse(url).is_some_and(|key| stored.is_garbage(key, image, since)))
             .map(|url| format!("{url} is garbage"))
     }
 }
 
 impl StoredLogs {
-    fn is_garbage(&self, key: &str, image: &MetadataImage, since: Option<Duration>) -> bool {
-        match (partition_of(key), key.split_once('/')) {
-            (Some((id, _)), _) if image.topic_by_id(id.0).is_none() => true,
-            (Some((id, name)), _) => {
+    fn is_garbage(&self, key: Key, image: &MetadataImage, since: Option<Duration>) -> bool {
+        match key {
+            Key::Manifest(id) | Key::Segment(id, _) if image.topic_by_id(id.0).is_none() => true,
+            Key::Segment(id, object) => {
                 // The logs of coordinators change without clients, too.
                 let is_idle = self.logs.get(&id).is_some_and(|it| !it.is_compacted);
-                let whole = &self.whole[&id];
-                let mut live = whole.manifest.segments.iter().flat_map(RemoteSegment::objects);
-                ObjectId::parse(name).is_some_and(|object| match is_idle {
-                    true => live.all(|it| it != object),
-                    false => !whole.names(object),
-                })
+                let manifest = &self.manifests[&id];
+                match is_idle {
+                    true => manifest
+                        .segments
+                        .iter()
+                        .flat_map(Segment::objects)
+                        .all(|live| live != object),
+                    false => !manifest.names(object),
+                }
             }
-            (_, Some((POINTS | PACKS, name))) => {
+            Key::Point(number) | Key::Pack(ObjectName { serial: number, .. }) => {
                 let earlier = self.instants.iter().rev().find(|it| Some(*it.1) < since);
-                name[..12].parse().is_ok_and(|number: u64| earlier.is_some_and(|it| number < *it.0))
+                earlier.is_some_and(|it| number < *it.0)
             }
             _ => false,
         }

@@ -1,0 +1,61 @@
+//! Compares the records of restore points with the committed ones.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use ottla::protocol::records::batch::Batch;
+use ottla::types::cold::ColdCollect;
+use ottla::types::{Offset, TopicIdPartition};
+
+use super::load;
+use crate::check::Invariant::RestoreIsConsistent;
+use crate::check::objects::format::{Catalog, Point};
+use crate::check::objects::{Key, StoreReader};
+use crate::check::state::{StateChecker, Verdict, broken};
+use crate::store::Objects;
+
+impl StateChecker {
+    /// The oldest of the kept points, one in the middle, and the newest.
+    pub fn sample_points(&self, objects: &Objects) -> BTreeSet<u64> {
+        let store = StoreReader(objects);
+        let listed = store.load(Key::Catalog).map_or(0..0, |Catalog { first, end }| first..end);
+        // The thinning was judged when it happened.
+        let kept = Vec::from_iter(listed.filter(|number| store.has(Key::Point(*number))));
+
+        let places = [0, kept.len() / 2, kept.len().saturating_sub(1)];
+        places.into_iter().filter_map(|at| kept.get(at).copied()).cold_collect()
+    }
+
+    /// Reads these points whole.
+    pub fn check_points(&self, objects: &Objects, numbers: &BTreeSet<u64>) -> Verdict {
+        let store = StoreReader(objects);
+        for &number in numbers {
+            let point: Point = load(store, Key::Point(number))?;
+            for (&id, partition) in &point.partitions {
+                let batches = store.restored(&point, id).or_else(|evidence| {
+                    broken(RestoreIsConsistent, format!("point {number} of {id:?}: {evidence}"))
+                })?;
+                self.check_restored(id, partition.cut.start..partition.cut.end, &batches)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A restore point gives `batches` for these offsets of a log.
+    pub fn check_restored(
+        &self,
+        id: TopicIdPartition,
+        span: Range<Offset>,
+        batches: &[Batch],
+    ) -> Verdict {
+        let state = self.state.lock().unwrap();
+        let Some(model) = state.stored.as_ref().and_then(|stored| stored.logs.get(&id)) else {
+            return Ok(());
+        };
+
+        let checked = model.compare(batches, span.clone());
+        checked.and_then(|()| model.compare_tables(batches, span.clone())).or_else(|evidence| {
+            broken(RestoreIsConsistent, format!("{id:?} at {span:?}: {evidence}"))
+        })
+    }
+}
