@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use siphasher::sip128::SipHasher;
 
 use super::bucket::{Bucket, RemoteCause, RemoteError};
@@ -34,7 +34,7 @@ impl Stored for StoreIdentity {
 }
 
 /// The metadata that one broker has known. A cluster whose log lacks that has gone back in time.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct BrokerMark {
     pub incarnation: IncarnationId,
     pub metadata_end: Offset,
@@ -43,10 +43,39 @@ pub(crate) struct BrokerMark {
     pub topics: BTreeSet<TopicId>,
     /// Of the tiered manifests that it has written.
     pub revisions: BTreeMap<TopicIdPartition, u64>,
+    /// Of the last batch of that metadata. Old disks use offsets and epochs a second time, for other batches.
+    #[serde(deserialize_with = "appended_field")]
+    pub metadata_crc: Option<u32>,
+}
+
+/// What the log of a cluster shows of the metadata that a mark has noted.
+#[derive(Clone, Copy)]
+pub(crate) struct OwnMetadata {
+    pub end: Offset,
+    pub epoch: LeaderEpoch,
+    /// The mark's epoch has ended before its offset.
+    pub has_ended_before: bool,
+    /// Of the batch at that offset, if the log still has it.
+    pub crc: Option<u32>,
 }
 
 impl Stored for BrokerMark {
     const KIND: u8 = b'k';
+}
+
+impl BrokerMark {
+    pub fn is_ahead_of(&self, own: OwnMetadata) -> bool {
+        let has_other_batch = self.metadata_crc.zip(own.crc).is_some_and(|(a, b)| a != b);
+        self.metadata_end > own.end
+            || self.metadata_epoch > own.epoch
+            || own.has_ended_before
+            || has_other_batch
+    }
+}
+
+/// The object of an earlier release ends before this field.
+fn appended_field<'de, D: Deserializer<'de>>(rest: D) -> Result<Option<u32>, D::Error> {
+    Ok(Option::deserialize(rest).unwrap_or_default())
 }
 
 impl<E: Env> Bucket<E> {
@@ -132,5 +161,58 @@ impl<E: Env> Bucket<E> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark(metadata_crc: Option<u32>) -> BrokerMark {
+        let metadata_end = Offset(20);
+        BrokerMark {
+            metadata_end,
+            metadata_epoch: LeaderEpoch(2),
+            metadata_crc,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_mark_is_ahead_of_a_log_that_has_reached_its_offset_and_epoch_by_other_batches() {
+        let own = |crc| OwnMetadata {
+            end: Offset(30),
+            epoch: LeaderEpoch(2),
+            has_ended_before: false,
+            crc,
+        };
+
+        assert!(mark(Some(1)).is_ahead_of(own(Some(2))));
+        assert!(!mark(Some(1)).is_ahead_of(own(Some(1))));
+        assert!(!mark(Some(1)).is_ahead_of(own(None)));
+        assert!(!mark(None).is_ahead_of(own(Some(2))));
+    }
+
+    #[test]
+    fn marks_with_and_without_a_checksum_are_read_by_both_releases() {
+        #[derive(Serialize, Deserialize)]
+        struct Earlier(
+            IncarnationId,
+            Offset,
+            LeaderEpoch,
+            Vec<TopicId>,
+            Vec<(TopicIdPartition, u64)>,
+        );
+
+        impl Stored for Earlier {
+            const KIND: u8 = BrokerMark::KIND;
+        }
+
+        let new = mark(Some(7)).to_object();
+        assert_eq!(BrokerMark::from_object(&new).unwrap().metadata_crc, Some(7));
+
+        let old = Earlier::from_object(&new).unwrap().to_object();
+        let read = BrokerMark::from_object(&old).unwrap();
+        assert_eq!((read.metadata_end, read.metadata_crc), (Offset(20), None));
     }
 }

@@ -11,10 +11,12 @@ use tracing::warn;
 use crate::client::pool::Peer;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::log::read::ReadRequest;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use crate::protocol::records::batch::Batch;
 use crate::quorum::control::LogId;
-use crate::quorum::driver::{Quorum, Replica, Shared};
+use crate::quorum::driver::{Quorum, Replica, Shared, read_fully};
 use crate::quorum::raft::fetch::CommittedDiverges;
 use crate::types::cold::ColdCollect;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
@@ -87,6 +89,27 @@ impl<E: Env> Quorum<E> {
     /// Whether this log shows that `epoch` has ended before it reached `end`.
     pub(crate) fn has_ended_before(&self, epoch: LeaderEpoch, end: Offset) -> bool {
         self.shared.replica().log.end_offset_for(epoch).is_some_and(|found| found.end < end)
+    }
+
+    /// The checksum of the batch with the last offset below `end`. `None` if this log cannot give that batch.
+    pub(crate) async fn crc_before(&self, end: Offset) -> Option<u32> {
+        let plan = {
+            let log = &self.shared.replica().log;
+            let wanted = ReadRequest {
+                from: Offset(end.0.saturating_sub(1)),
+                limit: log.end(),
+                bytes_max: 1,
+                at_least_one: true,
+                include_aborted_txns: false,
+            };
+            log.read(&wanted).ok()?
+        };
+
+        let slice = plan.resolve().await.ok()?;
+        let mut bytes = read_fully(&slice.file?, slice.at, slice.len).await.ok()?;
+        let batch = Batch::split(&mut bytes).ok()??;
+        let has_offset = batch.base_offset() < end && end <= batch.next_offset();
+        (has_offset && batch.verify_crc().is_ok()).then(|| batch.crc())
     }
 
     /// Why this replica has stopped, if it does not belong to the others.

@@ -2,7 +2,7 @@
 //!
 //! 1. The store gets an id. 2. The metadata gets that id. 3. The store is marked as used.
 //!
-//! Each broker also keeps a mark of its metadata there. If a mark is ahead of the cluster, that runs on old disks. It then
+//! Each broker also keeps a mark of its metadata there. If any mark is ahead of the cluster, that runs on old disks. It then
 //! changes the id in its own metadata, so that all its brokers refuse the store until an operator deletes the mark.
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::protocol::messages::incremental_alter_configs_request::{
 };
 use crate::protocol::wire::Text;
 use crate::remote::bucket::{Bucket, Inspected, RemoteCause};
-use crate::remote::identity::{BROKERS, BrokerMark, IDENTITY_KEY, StoreIdentity};
+use crate::remote::identity::{BROKERS, BrokerMark, IDENTITY_KEY, OwnMetadata, StoreIdentity};
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::{Offset, Uuid};
 
@@ -141,6 +141,11 @@ impl<E: Env> Tiering<E> {
                 .filter(|it| it.0 == *used)
                 .ok_or(error)?;
         }
+
+        // The own mark may be an old one, or missing, if this broker was down while the others went on.
+        for (key, mark) in bucket.marks().await? {
+            self.refuse_if_ahead(bucket, &key, &mark).await?;
+        }
         self.check_mark(bucket).await?;
         Ok(identity.store_id)
     }
@@ -155,32 +160,50 @@ impl<E: Env> Tiering<E> {
         let found = bucket.inspect::<BrokerMark>(&key).await?;
         let Ok(mark) = &found.value else { return Ok(found) };
 
-        // A process that was replaced sees the mark of its successor, and gets no current image.
-        if self.is_ahead(mark, &self.cluster.image())
-            && self.is_ahead(mark, &*self.cluster.current_image().await?)
-        {
-            self.hold_tiered_partitions();
-            if let Some(id) = self.store_id().filter(|id| !id.contains(BEHIND)) {
-                self.set_cluster_option(STORE_ID, Some(&format!("{id}{BEHIND}{key}"))).await?;
-            }
-            return Err(bucket.error("", RemoteCause::LaterMetadata).into());
-        }
-
+        self.refuse_if_ahead(bucket, &key, mark).await?;
         if self.bucket().is_err() {
             self.state().known_topics.extend(&mark.topics);
         }
         Ok(found)
     }
 
-    fn is_ahead(&self, mark: &BrokerMark, image: &MetadataImage) -> bool {
+    async fn refuse_if_ahead(
+        &self,
+        bucket: &Bucket<E>,
+        key: &str,
+        mark: &BrokerMark,
+    ) -> Result<(), TierError> {
+        if !self.is_ahead(key, mark, &self.cluster.image()).await {
+            return Ok(());
+        }
+        // A process that was replaced sees the mark of its successor, and gets no current image.
+        let current = self.cluster.current_image().await?;
+        if !self.is_ahead(key, mark, &current).await {
+            return Ok(());
+        }
+
+        self.hold_tiered_partitions();
+        if let Some(id) = self.store_id().filter(|id| !id.contains(BEHIND)) {
+            self.set_cluster_option(STORE_ID, Some(&format!("{id}{BEHIND}{key}"))).await?;
+        }
+        Err(bucket.error("", RemoteCause::LaterMetadata).into())
+    }
+
+    async fn is_ahead(&self, key: &str, mark: &BrokerMark, image: &MetadataImage) -> bool {
         // The epoch of a broker is the offset of its registration, which follows all that earlier processes have known.
-        let end = match image.broker(self.cluster.node) {
+        let end = match image.broker(self.cluster.node).filter(|_| key == self.mark_key()) {
             Some(own) if own.incarnation != mark.incarnation => Offset(own.epoch.0),
             _ => image.provenance.end,
         };
-        mark.metadata_end > end
-            || mark.metadata_epoch > image.provenance.epoch
-            || self.cluster.quorum.has_ended_before(mark.metadata_epoch, mark.metadata_end)
+
+        let quorum = &self.cluster.quorum;
+        let crc = quorum.crc_before(mark.metadata_end).await;
+        mark.is_ahead_of(OwnMetadata {
+            end,
+            epoch: image.provenance.epoch,
+            has_ended_before: quorum.has_ended_before(mark.metadata_epoch, mark.metadata_end),
+            crc,
+        })
     }
 
     pub(super) async fn write_mark(&self) -> Result<(), TierError> {
@@ -207,6 +230,7 @@ impl<E: Env> Tiering<E> {
             metadata_epoch: image.provenance.epoch,
             topics,
             revisions,
+            metadata_crc: self.cluster.quorum.crc_before(image.provenance.end).await,
         };
         bucket.swap(&self.mark_key(), &Arc::new(mark), version).await?;
         Ok(())
