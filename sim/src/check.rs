@@ -26,6 +26,7 @@ pub mod queues;
 pub mod quotas;
 pub mod small_files;
 pub mod state;
+pub mod stored_records;
 pub mod streams;
 pub mod tables;
 
@@ -245,6 +246,8 @@ invariants! {
         "once healed, uploads and restore points catch up, and no garbage stays",
     RestoreIsConsistent "O7"
         "a restore point is the committed state of one instant, and its cluster keeps all promises made by then",
+    StoreOutlivesOldDisks "O8"
+        "old or cloned disks, or an older store, cost the store no record, and the health check says what is not served",
     DrillsSucceed "I73"
         "one event in a healthy cluster has the documented outcome, in time",
     FilesReplacedAtomically "I74"

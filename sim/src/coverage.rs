@@ -7,7 +7,7 @@ use crate::history::{Answer, Entry, HistoryEvent, Operation};
 use ottla::types::cold::ColdCollect;
 
 /// All that should come about in some run of a batch.
-const NAMES: [&str; 71] = [
+const NAMES: [&str; 74] = [
     "produced",
     "produced, acks 1",
     "produced, not idempotent",
@@ -60,6 +60,9 @@ const NAMES: [&str; 71] = [
     "compared: unknown",
     "compared: table",
     "compared: restored cluster",
+    "compared: old disks refused",
+    "compared: clone beside its original",
+    "compared: tiers on other disks",
     "compared: queue",
     "compared: queue reset",
     "compared: dead letter",

@@ -14,6 +14,7 @@ use ottla::server::format::FirstVoters;
 use ottla::server::restore::layout::RestoreOptions;
 use ottla::types::cold::{ColdCollect, ColdFromIter};
 
+use self::old_disks::snapshot::Snapshot;
 use crate::broker::{self, source};
 use crate::budget::Budget;
 use crate::check::state::StateChecker;
@@ -32,6 +33,7 @@ use crate::world::{Kill, Program, Running, World, client_program};
 use ottla::env::Env;
 
 mod interrupted;
+mod old_disks;
 
 /// The restore points expire, and a full sweep follows.
 const SETTLE_MAX: Duration = Duration::from_secs(400);
@@ -42,10 +44,15 @@ const GAP_PATIENCE: Duration = Duration::from_secs(10);
 const SECOND_URL: &str = "s3://bucket/second";
 const SECOND_CLUSTER_ID: &str = "restored-cluster";
 
-/// The objects at the time of the planned disaster.
-pub type Remains = Arc<Mutex<Option<Objects>>>;
+/// What is copied during a run, for its end.
+#[derive(Clone, Default)]
+pub struct Remains {
+    /// At the time of the planned disaster.
+    objects: Arc<Mutex<Option<Objects>>>,
+    snapshots: Arc<Mutex<Vec<Snapshot>>>,
+}
 
-pub fn watch_store(world: &World, plan: &Plan, checker: &Arc<StateChecker>) -> Remains {
+pub fn watch_store(world: &World, plan: &Arc<Plan>, checker: &Arc<StateChecker>) -> Remains {
     let remains = Remains::default();
     let Some(planned) = &plan.store else { return remains };
     checker.allow_thinning(plan);
@@ -54,6 +61,16 @@ pub fn watch_store(world: &World, plan: &Plan, checker: &Arc<StateChecker>) -> R
         let checker = checker.clone();
         let at = Duration::from_millis(plan.lasts_ms) + GAP_PATIENCE * look;
         world.scheduler.run_at(at, move || checker.trim_gaps(&later));
+    }
+
+    for at_ms in planned.old_disks.iter().flat_map(|old| [old.at_ms, old.at_ms + old.after_ms]) {
+        let later = world.clone();
+        let plan = plan.clone();
+        let checker = checker.clone();
+        let snapshots = remains.snapshots.clone();
+        world.scheduler.run_at(Duration::from_millis(at_ms), move || {
+            snapshots.lock().unwrap().push(Snapshot::take(&later, &plan, &checker));
+        });
     }
 
     let (seen, checker) = (world.clone(), checker.clone());
@@ -72,7 +89,11 @@ pub fn watch_store(world: &World, plan: &Plan, checker: &Arc<StateChecker>) -> R
 
 /// The disaster comes before the last reader at the latest, because later clients write records that no history has.
 pub fn keep_remains(world: &World, remains: &Remains) {
-    remains.lock().unwrap().get_or_insert_with(|| world.store.with_objects(|it| it.clone()));
+    remains
+        .objects
+        .lock()
+        .unwrap()
+        .get_or_insert_with(|| world.store.with_objects(|it| it.clone()));
 }
 
 pub async fn wait_until_settled(
@@ -97,24 +118,51 @@ pub async fn wait_until_settled(
     Ok(())
 }
 
-/// Ends the first cluster. Returns whether there was a complete point to restore.
-pub async fn restore_and_check(
+/// Ends the first cluster, and starts others from what is left of it. Returns what was compared.
+pub async fn check_remains(
+    first: &World,
+    plan: &Plan,
+    checker: &Arc<StateChecker>,
+    remains: &Remains,
+    history: &[Entry],
+) -> Result<Vec<&'static str>, Violation> {
+    let mut compared = Vec::new();
+    let snapshots = std::mem::take(&mut *remains.snapshots.lock().unwrap());
+    if let Some(planned) = plan.store.as_ref().and_then(|store| store.old_disks.as_ref())
+        && let Ok(snapshots) = snapshots.try_into()
+    {
+        end_cluster(first, plan);
+        compared = Box::pin(old_disks::check(first, plan, checker, planned, &snapshots)).await?;
+    }
+
+    if Box::pin(restore_and_check(first, plan, checker, remains, history)).await? {
+        compared.push("restored cluster");
+    }
+    Ok(compared)
+}
+
+fn end_cluster(world: &World, plan: &Plan) {
+    for node in 0..plan.nodes.len() {
+        world.set_frozen(node, true);
+        world.kill(node, Kill::Process);
+    }
+}
+
+/// Returns whether there was a complete point to restore.
+async fn restore_and_check(
     first: &World,
     plan: &Plan,
     checker: &Arc<StateChecker>,
     remains: &Remains,
     history: &[Entry],
 ) -> Result<bool, Violation> {
-    let objects = remains.lock().unwrap().take();
+    let objects = remains.objects.lock().unwrap().take();
     let (Some(planned), Some(objects)) =
         (plan.store.as_ref().and_then(|it| it.restore.as_ref()), objects)
     else {
         return Ok(false);
     };
-    for node in 0..plan.nodes.len() {
-        first.set_frozen(node, true);
-        first.kill(node, Kill::Process);
-    }
+    end_cluster(first, plan);
     checker.check_points(&objects, &checker.sample_points(&objects))?;
 
     let second = SecondCluster::new(first, plan, planned, objects);
@@ -357,7 +405,7 @@ async fn wait_until(
         match is_done() {
             true => return Ok(()),
             false if world.now() > until => {
-                return Err(inconsistent(format!("in the restored cluster {what} does not end")));
+                return Err(inconsistent(format!("in the second cluster {what} does not end")));
             }
             false => world.sleep(Duration::from_millis(100)).await,
         }

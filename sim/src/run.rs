@@ -302,7 +302,7 @@ fn kill_at_end(world: &World, plan: &Plan) {
     }
 }
 
-/// The drills, and the restore, which ends the cluster.
+/// The drills, and the starts from old disks and from the backup, which end the cluster.
 async fn run_last_steps(
     cluster: drills::Cluster,
     backup: &restore::Remains,
@@ -310,21 +310,11 @@ async fn run_last_steps(
 ) -> Result<(), Failure> {
     run_drills(cluster.clone()).await?;
     let drills::Cluster { world, plan, checker, .. } = &cluster;
-    if Box::pin(restore::restore_and_check(
-        world,
-        plan,
-        checker,
-        backup,
-        &workload.history.entries(),
-    ))
-    .await
-    .map_err(violation_failure)?
-    {
-        workload.history.add(
-            world.now().as_nanos() as u64,
-            "restore",
-            HistoryEvent::Compared { action: "restored cluster".to_string() },
-        );
+    let history = workload.history.entries();
+    let compared = restore::check_remains(world, plan, checker, backup, &history).await;
+    for action in compared.map_err(violation_failure)? {
+        let event = HistoryEvent::Compared { action: action.to_string() };
+        workload.history.add(world.now().as_nanos() as u64, "restore", event);
     }
     Ok(())
 }

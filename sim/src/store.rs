@@ -63,6 +63,7 @@ pub struct SimStore {
     scheduler: Scheduler,
     trace: Arc<Trace>,
     state: Arc<Mutex<StoreState>>,
+    observer: Arc<Mutex<Option<StoreObserver>>>,
 }
 
 struct StoreState {
@@ -73,7 +74,13 @@ struct StoreState {
     /// No change is on its way after this time.
     landed_at: Duration,
     prng: Prng,
-    observer: Option<StoreObserver>,
+    /// Until the observer has seen it.
+    change: Option<Change>,
+}
+
+struct Change {
+    url: String,
+    old: Option<Bytes>,
 }
 
 struct StoreClient {
@@ -84,16 +91,21 @@ struct StoreClient {
 
 impl SimStore {
     pub fn new(scheduler: Scheduler, trace: Arc<Trace>, seed: u64) -> SimStore {
-        let (objects, listed, faults, landed_at, observer) = Default::default();
+        let (objects, listed, faults, landed_at, change) = Default::default();
         let state = StoreState {
             objects,
             listed,
             faults,
             landed_at,
-            observer,
+            change,
             prng: Prng::stream(seed, Subsystem::Store, 0, 0),
         };
-        SimStore { scheduler, trace, state: Arc::new(Mutex::new(state)) }
+        SimStore { scheduler, trace, state: Arc::new(Mutex::new(state)), observer: Arc::default() }
+    }
+
+    /// The same objects and faults. An observer sees only the changes of its own clients.
+    pub fn with_own_observer(&self) -> SimStore {
+        SimStore { observer: Arc::default(), ..self.clone() }
     }
 
     pub fn client(&self, node: usize, url: &str) -> Arc<dyn Store> {
@@ -105,7 +117,7 @@ impl SimStore {
     }
 
     pub fn set_observer(&self, observer: Option<StoreObserver>) {
-        self.state().observer = observer;
+        *self.observer.lock().unwrap() = observer;
     }
 
     /// The observer sees nothing of this.
@@ -115,14 +127,26 @@ impl SimStore {
 
     /// An operator's write, if the object is still `old`.
     pub fn replace(&self, url: &str, old: Option<&Bytes>, new: Bytes) {
-        let mut state = self.state();
-        if state.objects.get(url) == old {
-            state.change(url, Some(new));
-        }
+        self.apply(|state| {
+            if state.objects.get(url) == old {
+                state.change(url, Some(new));
+            }
+        });
     }
 
     pub fn landed_at(&self) -> Duration {
         self.state().landed_at
+    }
+
+    fn apply<T>(&self, effect: impl FnOnce(&mut StoreState) -> T) -> T {
+        let state = &mut *self.state();
+        let result = effect(state);
+
+        let observer = self.observer.lock().unwrap().clone();
+        if let Some((Change { url, old }, observer)) = state.change.take().zip(observer) {
+            observer(&url, old, &state.objects);
+        }
+        result
     }
 
     fn state(&self) -> MutexGuard<'_, StoreState> {
@@ -136,7 +160,7 @@ impl StoreState {
             Some(bytes) => self.objects.insert(url.to_string(), bytes),
             None => self.objects.remove(url),
         };
-        self.observer.iter().for_each(|observer| observer(url, old.clone(), &self.objects));
+        self.change = Some(Change { url: url.to_string(), old });
     }
 
     fn names(&self, folder: &str) -> Vec<String> {
@@ -191,7 +215,7 @@ impl StoreClient {
                     "store",
                     format!("host {node}: {verb} {url} {fault:?}"),
                 );
-                let _ = done.send(effect(&mut store.state(), &url, fault));
+                let _ = done.send(store.apply(|state| effect(state, &url, fault)));
             });
         }
         Box::pin(async move {

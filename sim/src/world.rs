@@ -118,6 +118,13 @@ impl World {
         World::within(self.scheduler.clone(), self.trace.clone(), !self.seed)
     }
 
+    /// For another cluster on this store. Each `number` gives its nodes other random values.
+    pub fn with_same_store(&self, number: u64) -> World {
+        let seed = self.seed.wrapping_add(number);
+        let world = World::within(self.scheduler.clone(), self.trace.clone(), seed);
+        World { store: self.store.with_own_observer(), ..world }
+    }
+
     fn within(scheduler: Scheduler, trace: Arc<Trace>, seed: u64) -> World {
         let store = SimStore::new(scheduler.clone(), trace.clone(), seed);
         let network = Network::new(scheduler.clone(), trace.clone(), seed);

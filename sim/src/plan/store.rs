@@ -16,12 +16,43 @@ pub const STORE_URL: &str = "s3://bucket/first";
 pub const QUARANTINE: Duration = Duration::from_secs(8);
 const INTERRUPTED: Range<Duration> = Duration::from_micros(100)..Duration::from_secs(1);
 const WITH_STORE: f64 = 0.3;
+const WITH_OLD_DISKS: f64 = 0.5;
+/// Later copies only take longer to read.
+const COPIED_WITHIN_MS: u64 = 60_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StorePlan {
     pub faults: Vec<StoreFault>,
     /// Only with a backup.
     pub restore: Option<RestorePlan>,
+    #[serde(default)]
+    pub old_disks: Option<OldDisksPlan>,
+}
+
+/// All disks and the store are copied at two times. After the run, an operator starts from copies that do not fit together.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct OldDisksPlan {
+    pub mistake: Mistake,
+    pub at_ms: u64,
+    /// Until the second copy.
+    pub after_ms: u64,
+    /// For each node.
+    pub starts_ms: Vec<u64>,
+    /// The store does not answer for so long after the first of those.
+    pub outage_ms: u64,
+    /// The operator has not stopped the producers.
+    pub writes_early: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mistake {
+    /// The earlier disks with the later store.
+    OldDisks,
+    /// The same, beside a cluster on the later disks.
+    Clone,
+    /// The later disks with the earlier store.
+    OldStore,
 }
 
 /// A second cluster is made from a random restore point of the store as it was at `at_ms`.
@@ -92,13 +123,36 @@ impl Plan {
         ] {
             self.options.insert(name.to_string(), prng.pick(values).to_string());
         }
-        self.store = Some(StorePlan { faults, restore: has_backup.then_some(restore) });
+        let old_disks = self.old_disks(&mut prng.fork(1));
+        self.store = Some(StorePlan { faults, restore: has_backup.then_some(restore), old_disks });
         // The other drills count on a cluster that is idle, and some change its id.
         let own = Drill::ALL
             .iter()
             .copied()
             .filter(|it| it.requirements().contains(&Requirement::Store) && it.fits(self));
         self.drills = own.filter(|_| !self.drills.is_empty() && prng.happens(0.4)).collect();
+    }
+
+    fn old_disks(&self, prng: &mut Prng) -> Option<OldDisksPlan> {
+        let until_ms = self.lasts_ms.min(COPIED_WITHIN_MS);
+        let at_ms = prng.between(until_ms / 5..until_ms * 4 / 5 + 1);
+        let after_ms_max = (until_ms - at_ms) / *prng.pick(&[1, 1, 1, 100]);
+        let spread_ms = *prng.pick(&[0, 1000, 6000]);
+
+        let planned = OldDisksPlan {
+            mistake: *prng.pick(&[
+                Mistake::OldDisks,
+                Mistake::OldDisks,
+                Mistake::Clone,
+                Mistake::OldStore,
+            ]),
+            at_ms,
+            after_ms: prng.between(0..after_ms_max + 1),
+            starts_ms: self.nodes.iter().map(|_| prng.between(0..spread_ms + 1)).collect(),
+            outage_ms: *prng.pick(&[0, 0, 8000]),
+            writes_early: prng.happens(0.4),
+        };
+        prng.happens(WITH_OLD_DISKS).then_some(planned)
     }
 
     fn add_tiers(&mut self, prng: &mut Prng) {

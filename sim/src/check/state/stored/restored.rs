@@ -1,6 +1,6 @@
 //! Compares the records of restore points with the committed ones.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use ottla::protocol::records::batch::Batch;
@@ -57,5 +57,22 @@ impl StateChecker {
         checked.and_then(|()| model.compare_tables(batches, span.clone())).or_else(|evidence| {
             broken(RestoreIsConsistent, format!("{id:?} at {span:?}: {evidence}"))
         })
+    }
+
+    /// The partitions that were always tiered and had no retention, each with the offset from which nobody has deleted records.
+    pub fn lasting_partitions(&self) -> BTreeMap<TopicIdPartition, Offset> {
+        let state = self.state.lock().unwrap();
+        let stored = state.stored.as_ref().expect("the plan has a store");
+        let lasts = |id: &TopicIdPartition| {
+            let rules = stored.topics[&id.0];
+            let has_retention = rules.retention_ms.or(rules.retention_bytes).is_some();
+            rules.was_tiered
+                && !rules.was_untiered
+                && !has_retention
+                && state.metadata.has_topic(id.0)
+        };
+
+        let lasting = stored.logs.iter().filter(|(id, _)| lasts(id));
+        lasting.map(|(id, model)| (*id, model.deleted_end)).cold_collect()
     }
 }
