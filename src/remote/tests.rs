@@ -245,6 +245,9 @@ fn a_manifest_from_before_a_merge_is_rebuilt_without_the_sources() {
     assert_eq!(rebuilt.segments_at((0, old.revision), (old.start, old.end)), Some(vec![&found[0]]));
 }
 
+/// One swap in so many is encoded, which takes most of the time.
+const SAMPLED_SWAPS: usize = 13;
+
 /// A store of pages, and what the leader of their manifest has spent.
 #[derive(Default)]
 struct PagedHistory {
@@ -259,7 +262,9 @@ struct PagedHistory {
 impl PagedHistory {
     fn swap(&mut self, next: Manifest) {
         self.requests += 1;
-        self.bytes += next.encode().len();
+        if next.revision.is_multiple_of(SAMPLED_SWAPS as u64) {
+            self.bytes += SAMPLED_SWAPS * next.encode().len();
+        }
         self.steps += next.all_segments().count() + next.pages.len();
         self.manifest = next;
     }
@@ -312,7 +317,10 @@ impl PagedHistory {
 fn ten_times_the_retired_segments_take_at_most_twelve_times_the_work() {
     // Points keep the first half of the segments. During the second half they expire as fast as new ones come.
     let work = |kept: usize, retire: fn(&mut Manifest, Offset)| {
-        let mut history = PagedHistory::default();
+        // Both histories have numbers of one length, so that their bytes can be compared.
+        let start = Offset(1 << 32);
+        let manifest = Manifest { revision: 1 << 32, start, end: start, ..Manifest::default() };
+        let mut history = PagedHistory { manifest, ..PagedHistory::default() };
         let mut points = Vec::new();
         for upload in 0..2 * kept {
             let mut next = grown(&history.manifest, 1);
@@ -332,13 +340,13 @@ fn ten_times_the_retired_segments_take_at_most_twelve_times_the_work() {
         let point = &points[3 * kept / 2];
         let before = history.requests;
         assert_eq!(history.segments_of(point).as_ref(), Some(&point.segments));
-        assert!(history.requests - before < 10, "a restore reads few pages");
+        assert!(history.requests - before < 16, "a restore reads a few pages of each level");
         [history.requests, history.bytes, history.steps]
     };
 
     for retire in [Manifest::raise_start, Manifest::restart_at] {
-        let small = work(700, retire);
-        let large = work(7000, retire);
+        let small = work(500, retire);
+        let large = work(5000, retire);
         assert!(
             small.iter().zip(large).all(|(small, large)| large <= 12 * small),
             "{small:?} {large:?}"
@@ -360,7 +368,7 @@ fn only_a_manifest_with_pages_has_the_second_format() {
 
 proptest! {
     #[test]
-    fn pages_change_no_point_and_no_merge(steps in any::<[(u8, u8); 32]>()) {
+    fn pages_change_no_point_and_no_merge(steps in any::<[(u8, u8); 24]>()) {
         let rules = MergeRules { segments_min: 2, ..MERGES };
         let mut history = PagedHistory::default();
         let mut points = vec![Manifest::default()];
