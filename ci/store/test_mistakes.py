@@ -258,6 +258,12 @@ def test_one_broker_without_the_backup_does_not_stop_it(new, folder):
     wait_for_problem(cluster.start().nodes[2], "broker 1: it lacks backup.enable")
     next_point(folder)
 
+    cluster.nodes[1].stop()
+    with (cluster.nodes[1].directory / "server.properties").open("a") as properties:
+        properties.write("backup.enable=true\n")
+    cluster.start()
+    wait_until(lambda: ottla(cluster, "cluster", "health", code=None).returncode == 0)
+
 
 def test_health_fails_with_a_wrong_store_and_without_one(new, folder):
     node = with_tiers(new(folder))
@@ -269,6 +275,11 @@ def test_health_fails_with_a_wrong_store_and_without_one(new, folder):
     del node.settings[URL]
     wait_for_problem(node.start(), "set object.store.url")
 
+    node.stop()
+    node.settings |= folder
+    ottla(node.start(), "cluster", "health", "--wait", "60s")
+    assert consumed(node, "t") == "a\n"
+
 
 @pytest.mark.parametrize("own", ["x\n", "x\ny\nz\n"], ids=["shorter", "longer"])
 def test_records_that_an_old_disk_took_under_a_used_epoch_are_neither_dropped_nor_mixed(new, folder, root, tmp_path, own):
@@ -276,6 +287,7 @@ def test_records_that_an_old_disk_took_under_a_used_epoch_are_neither_dropped_no
     node.stop()
     shutil.copytree(node.data, tmp_path / "snapshot")
     offload(node.start(), "b\nc\n")
+    before = next_point(folder)
     create(node, "later", {}, "-p", 50)
     wait_for_sweeps(node)
     node.kill()
@@ -293,6 +305,8 @@ def test_records_that_an_old_disk_took_under_a_used_epoch_are_neither_dropped_no
     next_point(folder)
     ottla(node, "restore", *source(folder), "--topic", "t", "--as", "copy")
     assert consumed(node, "copy") == "a\n" + own
+    ottla(node, "restore", *source(folder), "--topic", "t", "--as", "cut", "--at", before["time_ms"])
+    assert consumed(node, "cut") == "a\nb\nc\n"
 
     node.stop()
     ottla(node.start(), "cluster", "health", "--wait", "60s")

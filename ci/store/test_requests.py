@@ -78,7 +78,8 @@ def test_an_upload_that_changes_on_its_way_is_sent_again(new, proxy, request, cl
     assert consumed(offloaded(new(proxy.options), "original\n"), "t") == "original\n" and changed
 
 
-def test_a_full_store_is_read_and_freed(new, proxy, bucket):
+@pytest.mark.parametrize("remedy", ["delete the topic", "lower its retention", "enlarge the store"])
+def test_a_full_store_is_read_and_freed(new, proxy, bucket, remedy):
     node = offloaded(new(proxy.options | BACKUP | {"backup.retention.ms": 1000}), MEGABYTE)
     next_point(bucket)
     wait_until(lambda: sum(proxy.sizes.values()) < 1_500_000)
@@ -88,9 +89,15 @@ def test_a_full_store_is_read_and_freed(new, proxy, bucket):
 
     assert consumed(node.start(), "t") == MEGABYTE
     wait_until(lambda: "until the store has room" in ottla(node, "cluster", "health", code=None).stdout)
-    ottla(node, "topic", "delete", "t", "--yes")
+    if remedy == "enlarge the store":
+        quota *= 2
+    elif remedy == "delete the topic":
+        ottla(node, "topic", "delete", "t", "--yes")
+    else:
+        ottla(node, "config", "set", "--topic", "t", "retention.ms=1")
+
     ottla(node, "cluster", "health", "--wait", "60s")
-    assert sum(proxy.sizes.values()) < len(MEGABYTE)
+    assert (sum(proxy.sizes.values()) < len(MEGABYTE)) == (remedy != "enlarge the store")
 
 
 def test_an_upload_that_always_takes_longer_than_its_timeout_gets_through(new, proxy):
