@@ -104,9 +104,9 @@ struct Fetching {
 }
 
 #[derive(Clone, Copy)]
-struct Position {
-    session: u64,
-    at: Offset,
+pub struct Position {
+    pub session: u64,
+    pub at: Offset,
 }
 
 impl<'a, E: Env> ConsumerClient<'a, E> {
@@ -185,13 +185,10 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
 
     /// A session on a partition begins.
     fn start_session(&mut self, topic: &Topic, partition: u32, at: Offset) {
-        let session = self.sessions;
+        let position = Position { session: self.sessions, at };
         self.sessions += 1;
-        self.positions.insert((topic.id, partition), Position { session, at });
-        let offset = at.0;
-        let position =
-            HistoryEvent::Position { topic: topic_label(topic), partition, session, offset };
-        self.workload.add(self.name, position);
+        self.positions.insert((topic.id, partition), position);
+        record_position(self.workload, self.name, topic, partition, position);
     }
 
     /// One fetch from each broker. Did it bring anything?
@@ -308,16 +305,8 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
             // The follower may be behind: the leader knows whether the offset exists.
             Err(ErrorCode::OffsetOutOfRange) if self.near.remove(&place).is_some() => Ok(()),
             Err(ErrorCode::OffsetOutOfRange) => {
-                let (session, offset) = (position.session, position.at.0);
-                let (topic_told, partition) = (topic_label(&topic), wanted.partition);
-                let what = HistoryEvent::OutOfRange {
-                    topic: topic_told,
-                    partition,
-                    session,
-                    offset,
-                    asked,
-                };
-                self.workload.add(self.name, what);
+                let partition = wanted.partition;
+                record_out_of_range(self.workload, self.name, &topic, partition, *position, asked);
                 self.positions.remove(&place);
                 let start = self.offset_at(&topic, partition, EARLIEST).await?;
                 let start = start.ok_or(CallError::IncompleteResponse)?.offset;
@@ -442,6 +431,31 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
         }
         Ok(true)
     }
+}
+
+pub fn record_position(
+    workload: &Workload,
+    name: &str,
+    topic: &Topic,
+    partition: u32,
+    position: Position,
+) {
+    let Position { session, at: Offset(offset) } = position;
+    let topic = topic_label(topic);
+    workload.add(name, HistoryEvent::Position { topic, partition, session, offset });
+}
+
+pub fn record_out_of_range(
+    workload: &Workload,
+    name: &str,
+    topic: &Topic,
+    partition: u32,
+    position: Position,
+    asked: u64,
+) {
+    let Position { session, at: Offset(offset) } = position;
+    let topic = topic_label(topic);
+    workload.add(name, HistoryEvent::OutOfRange { topic, partition, session, offset, asked });
 }
 
 /// Writes down what was served from `wanted.from` on, and gives the offset behind it. Without a

@@ -4,9 +4,10 @@
 use ottla::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
 use ottla::client::{CallError, Client, Topic};
 use ottla::env::Env;
+use ottla::protocol::error::ErrorCode;
 use ottla::types::Offset;
 
-use super::consume::record_fetched;
+use super::consume::{Position, record_fetched, record_out_of_range, record_position};
 use super::{SeenTopics, Workload, topic_label, transact};
 use crate::history::HistoryEvent;
 
@@ -61,11 +62,21 @@ async fn read_rest<E: Env>(
         .await?
         .ok_or(CallError::IncompleteResponse)?;
     let (start, end) = (start.offset, end.offset);
-    *position = start.max(*position);
+    if *position < start {
+        // Retention goes on, and may pass this reader.
+        *position = start;
+        record_position(workload, name, &topic, partition, Position { session: 0, at: start });
+    }
+
     while *position < end {
         let asked = workload.now();
-        let fetched = client.fetch(&topic, partition, *position, &FETCH).await?;
         let wanted = FetchTarget::new(&topic, partition, *position);
+        let fetched = client.fetch(&topic, partition, *position, &FETCH).await;
+        if let Err(CallError::ErrorResponse { code: ErrorCode::OffsetOutOfRange }) = fetched {
+            let refused = Position { session: 0, at: *position };
+            record_out_of_range(workload, name, &topic, partition, refused, asked);
+        }
+        let fetched = fetched?;
         *position = record_fetched(workload, name, &topic, &wanted, &fetched, asked, None);
     }
     let (topic, start, end) = (topic_label(&topic), start.0, end.0);
