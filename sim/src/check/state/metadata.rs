@@ -38,7 +38,7 @@ pub struct Metadata {
     default_isr_min: Option<usize>,
     replay: Replay,
     image: Arc<MetadataImage>,
-    /// Where the next snapshot may stand.
+    /// Where a snapshot may stand. None is dropped, because a disk may go back to any of them.
     images: BTreeMap<Offset, Arc<MetadataImage>>,
     /// Each image in which ACLs or credentials changed, by its end.
     access_images: BTreeMap<Offset, Arc<MetadataImage>>,
@@ -294,6 +294,10 @@ impl Metadata {
                 format!("snapshot {id}: nothing was committed up to just there"),
             );
         };
+        if let Some(oldest) = self.snapshots.values().min().filter(|oldest| end < **oldest) {
+            let evidence = format!("snapshot {id}: every node has one at {oldest} or later");
+            return broken(SnapshotMatchesLog, evidence);
+        }
         // Our own replay takes any negative leader for none. Kafka's does not.
         let has_no_id = |value: &&Bytes| {
             let record = decode_metadata_record((*value).clone());
@@ -319,8 +323,6 @@ impl Metadata {
             }
         }
         self.snapshots.insert(node, end);
-        let oldest = self.snapshots.values().min().copied().unwrap_or_default();
-        self.images = self.images.split_off(&oldest);
         Ok(())
     }
 }

@@ -168,6 +168,20 @@ fn a_snapshot_says_what_the_log_says() {
 }
 
 #[test]
+fn only_a_disk_that_went_back_gets_an_older_snapshot_than_all_had() {
+    let mut metadata = history(&[&[topic(1), topic(2)], &[topic(3)]]).unwrap();
+    let volume = snapshot_of(&[topic(1), topic(2)], 0);
+    let written = |metadata: &mut Metadata| {
+        broke(metadata.on_snapshot_written(0, (&volume, Path::new(DIR)), Offset(2), LeaderEpoch(0)))
+    };
+    metadata.snapshots.insert(0, Offset(3));
+    assert_eq!(written(&mut metadata), Some(SnapshotMatchesLog));
+
+    metadata.forget(0);
+    assert_eq!(written(&mut metadata), None);
+}
+
+#[test]
 fn a_log_begins_where_a_snapshot_ends() {
     let begins = |volume: &Volume, at| broke(check_start(volume, Path::new(DIR), Offset(at)));
     let volume = snapshot_of(&[topic(1)], 0);
