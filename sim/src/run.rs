@@ -46,7 +46,7 @@ use crate::trace;
 use crate::traffic::Traffic;
 use crate::workload::transact::copies;
 use crate::workload::{self, Role, Workload};
-use crate::world::{Hardware, Kill, Running, World, client_program};
+use crate::world::{ClientPanic, Hardware, Kill, Running, World, client_program};
 
 /// Once healed, everything that was begun must end within this.
 const SETTLE_MAX: Duration = Duration::from_secs(90);
@@ -717,8 +717,13 @@ fn violation_failure(violation: Violation) -> Failure {
 }
 
 fn panic_failure(payload: Box<dyn Any + Send>, panic: &str) -> Failure {
+    let is_of_client = payload.is::<ClientPanic>();
+    let payload = payload.downcast::<ClientPanic>().map_or_else(|other| other, |client| client.0);
     match payload.downcast::<Violation>() {
         Ok(violation) => violation_failure(*violation),
+        Err(_) if is_of_client => {
+            failure(Kind::Harness, None, format!("{panic}\nin a simulated client"))
+        }
         Err(_) if panic.contains("panicked at sim/src") => {
             failure(Kind::Harness, None, panic.to_string())
         }
@@ -734,4 +739,19 @@ fn record_first_panic(to: Arc<Mutex<String>>) {
             *kept = info.to_string();
         }
     }));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_in_the_library_is_judged_by_its_host() {
+        let kind = |payload| panic_failure(payload, "panicked at src/protocol.rs:1:2").kind;
+        let lost = Violation::new(Invariant::AcknowledgedNeverLost, String::new());
+
+        assert_eq!(kind(Box::new("empty")), Kind::Panic);
+        assert_eq!(kind(Box::new(ClientPanic(Box::new("empty")))), Kind::Harness);
+        assert_eq!(kind(Box::new(ClientPanic(Box::new(lost)))), Kind::Safety);
+    }
 }

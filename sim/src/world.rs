@@ -4,8 +4,10 @@
 //! incarnation, and dies with it. Every process is a madsim node of its own that is never started
 //! again, so nothing of a dead one can be mistaken for its successor.
 
+use std::any::Any;
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -87,15 +89,18 @@ pub struct Hardware {
     pub disk_bytes: u64,
 }
 
+/// Wraps the payload of a panic on a client's host. The assertion may stand in the library all the same.
+pub struct ClientPanic(pub Box<dyn Any + Send>);
+
 pub fn client_program<F: Future<Output = ()> + Send + 'static>(
     client: impl Fn(DynEnv) -> F + Send + Sync + 'static,
 ) -> Program {
     Arc::new(move |env| -> Running {
-        let running = client(DynEnv::new(env));
-        Box::pin(async move {
-            running.await;
-            Ok(())
-        })
+        let mut running = Box::pin(client(DynEnv::new(env)));
+        Box::pin(poll_fn(move |context| {
+            let polled = catch_unwind(AssertUnwindSafe(|| running.as_mut().poll(context)));
+            polled.unwrap_or_else(|payload| resume_unwind(Box::new(ClientPanic(payload)))).map(Ok)
+        }))
     })
 }
 

@@ -119,7 +119,8 @@ async fn copy<E: Env>(
         }
     };
     let mut by_partition: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
-    for batch in &read {
+    // Compaction leaves batches without records.
+    for batch in read.iter().filter(|batch| !batch.records.is_empty()) {
         by_partition.entry(batch.partition).or_default().extend(&batch.records);
     }
     if by_partition.is_empty() {
