@@ -7,17 +7,21 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use self::names::TopicNames;
 use crate::drills::tally::Tally;
 use crate::history;
 use crate::plan::Plan;
 use crate::plan::clients::TopicPlan;
 use crate::plan::fault::Class;
+use crate::plan::store::StorePlan;
 use crate::run::{Kind, Report};
-use crate::trace;
+use crate::{trace, workload};
 use ottla::types::cold::ColdCollect;
 
 pub mod clients;
 pub mod events;
+pub mod explanation;
+pub mod names;
 pub mod nodes;
 pub mod series;
 
@@ -40,7 +44,7 @@ pub struct Source<'a> {
     pub report: &'a Report,
     pub history: &'a [history::Entry],
     pub trace: &'a [trace::Entry],
-    pub topics: &'a BTreeMap<String, String>,
+    pub names: &'a TopicNames,
     /// What replays it.
     pub command: &'a str,
     pub commit: &'a str,
@@ -54,6 +58,7 @@ struct Page<'a> {
     over: Vec<(&'static str, String)>,
     sentence: String,
     evidence: String,
+    explanation: String,
     facts: Vec<(&'static str, String)>,
     summary: Vec<String>,
     commands: Vec<(&'static str, String)>,
@@ -106,7 +111,8 @@ pub fn page(source: &Source) -> String {
             ("trace", format!("{:016x}", report.hash)),
         ],
         sentence: sentence(report),
-        evidence: failure.map_or(String::new(), |failure| named(source, &failure.evidence)),
+        evidence: failure.map_or(String::new(), |failure| failure.evidence.clone()),
+        explanation: report.explanation.join("\n"),
         facts: facts(source),
         summary: summary(source),
         commands: commands(source),
@@ -149,24 +155,7 @@ pub fn micros(at: std::time::Duration) -> u64 {
     at.as_micros() as u64
 }
 
-/// The names of topics by their ids, as the clients came to know them.
-pub fn topics(history: &[history::Entry]) -> BTreeMap<String, String> {
-    let mut topics = BTreeMap::new();
-    for entry in history {
-        if let history::HistoryEvent::Topic { name, id, .. } = &entry.what {
-            topics.insert(id.clone(), name.clone());
-        }
-    }
-    topics
-}
-
-/// Topics by their names.
-fn named(source: &Source, words: &str) -> String {
-    let rename = |words: String, (id, name): (&String, &String)| words.replace(id, name);
-    source.topics.iter().fold(words.to_string(), rename)
-}
-
-fn title(report: &Report) -> String {
+pub fn title(report: &Report) -> String {
     let seed = report.seed;
     match &report.failure {
         None => format!("Seed {seed} is sound"),
@@ -216,28 +205,39 @@ fn facts(source: &Source) -> Vec<(&'static str, String)> {
 /// Who meets, over what; what befell them.
 fn summary(source: &Source) -> Vec<String> {
     let Source { plan, report, .. } = source;
-    let json = serde_json::to_value(plan).expect("a plan is plain data");
-    let who: Vec<String> = ["broker", "producer", "consumer", "admin", "peer"]
-        .iter()
-        .map(|who| (who, json[format!("{who}s")].as_array().map_or(0, Vec::len)))
-        .filter(|(_, count)| *count > 0)
-        .map(|(who, count)| counted(count as u64, who))
-        .collect();
+    let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+    for role in workload::roles(plan).iter().map(ToString::to_string) {
+        let kind = role.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '-');
+        *counts.entry(kind.replace('-', " ")).or_default() += 1;
+    }
+    let clients = counts.iter().map(|(kind, count)| format!("{kind} {count}"));
+    let clients = clients.collect::<Vec<_>>().join(", ");
     let topics: Vec<String> = plan.topics.iter().map(topic).collect();
     let struck: Vec<String> =
         report.faults.iter().map(|(class, count)| format!("{} {count}", name(*class))).collect();
     let struck = if struck.is_empty() { "none".to_string() } else { struck.join(", ") };
     let lasts = plan.lasts_ms as f64 / 1000.0;
     vec![
-        format!("{} over {}.", who.join(", "), topics.join(", ")),
+        format!("{} with {}.", counted(plan.nodes.len() as u64, "node"), topics.join(", ")),
+        format!("Clients: {clients}."),
         match report.simulated_ms < plan.lasts_ms {
             true => format!("Faults were to strike for {lasts} s. Those that did: {struck}."),
             false => format!("Faults for {lasts} s: {struck}. Then everything healed."),
         },
     ]
     .into_iter()
+    .chain(plan.store.as_ref().map(store_summary))
     .chain(Tally::summary([&report.drills]))
     .collect()
+}
+
+fn store_summary(store: &StorePlan) -> String {
+    let faults = store.faults.iter().map(|fault| {
+        let [from, lasts] = [fault.at_ms, fault.ms].map(|ms| ms as f64 / 1000.0);
+        format!("; {:?} in {} % of the calls at {from} s for {lasts} s", fault.kind, fault.percent)
+    });
+    let count = counted(store.faults.len() as u64, "fault");
+    format!("An object store with {count}{}.", faults.collect::<String>())
 }
 
 fn topic(topic: &TopicPlan) -> String {
@@ -309,7 +309,7 @@ mod tests {
 
     use super::*;
     use crate::check::Invariant;
-    use crate::run::Failure;
+    use crate::run::{Failure, RunOutcome};
     use crate::trace::{Trace, TraceEvent};
 
     const TOPIC: TopicId = TopicId([7; 16]);
@@ -333,27 +333,45 @@ mod tests {
         history::parse(&lines.replace(r#""what""#, r#""process":"producer-0","what""#)).unwrap()
     }
 
-    fn page_of(evidence: Option<&str>) -> String {
-        let (plan, trace, history) = (Plan::draw(4, 60_000), trace(), history());
+    fn outcome(evidence: Option<&str>) -> RunOutcome {
         let failure = evidence.map(|evidence| Failure {
             kind: Kind::Safety,
             invariant: Some(Invariant::DurableBeforeAck),
             evidence: evidence.to_string(),
             events: vec![],
         });
-        let report = Report { seed: 4, events: 2, failure, ..Report::default() };
-        let topics = &topics(&history);
-        let (command, commit) = ("cargo sim replay 4", "1a2b3c4");
-        let source = Source {
-            plan: &plan,
-            report: &report,
-            history: &history,
-            trace: &trace,
-            topics,
-            command,
-            commit,
+        let mut outcome = RunOutcome {
+            report: Report { seed: 4, events: 2, failure, ..Report::default() },
+            history: history(),
+            trace: trace(),
+            earlier: vec![],
+            topics: [(TOPIC, "orders".to_string())].into(),
+            faults: vec![],
         };
-        page(&source)
+        explanation::explain(&mut outcome);
+        outcome
+    }
+
+    fn page_of(evidence: Option<&str>) -> String {
+        let RunOutcome { report, history, trace, topics, .. } = &outcome(evidence);
+        let plan = &Plan::draw(4, 60_000);
+        let names = &TopicNames::new(topics);
+        page(&Source { plan, report, history, trace, names, command: "replay 4", commit: "1a2b" })
+    }
+
+    #[test]
+    fn a_failure_is_explained_by_the_events_of_its_partition() {
+        let report = outcome(Some(&format!("orders#{TOPIC}-1: it is lost"))).report;
+        assert_eq!(report.failure.unwrap().evidence, "orders-1: it is lost");
+        assert_eq!(report.acknowledged, 2);
+        let wanted = ["produce orders-1", "start 1", "Durable { orders-1", "produced orders-1"];
+        assert_eq!(report.explanation.len(), wanted.len());
+        for (line, wanted) in report.explanation.iter().zip(wanted) {
+            assert!(line.contains(wanted), "{line}");
+        }
+
+        let other = outcome(Some("orders-10: it is lost")).report.explanation;
+        assert!(other.iter().all(|line| !line.contains("produce")), "{other:?}");
     }
 
     fn data(page: &str) -> Value {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use madsim::runtime::Runtime;
 use ottla::env::probe::Event;
+use ottla::types::TopicId;
 use ottla::types::cold::ColdCollect;
 use serde::{Deserialize, Serialize};
 
@@ -125,6 +126,9 @@ pub struct Report {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fields: Option<Seen>,
     pub failure: Option<Failure>,
+    /// The events that concern the failure, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub explanation: Vec<String>,
 }
 
 /// What outlives a run that panics.
@@ -144,14 +148,11 @@ pub struct RunOutcome {
     pub history: Vec<Entry>,
     /// The last of it.
     pub trace: Vec<trace::Entry>,
+    /// Some of what came before that.
+    pub earlier: Vec<trace::Entry>,
+    pub topics: BTreeMap<TopicId, String>,
     /// Those of the plan, with nodes instead of roles.
     pub faults: Vec<PlannedFault>,
-}
-
-/// The report, and what the clients saw.
-pub fn run(plan: Plan) -> (Report, Vec<Entry>) {
-    let RunOutcome { report, history, .. } = run_with_trace(plan, trace::KEPT_MAX);
-    (report, history)
 }
 
 /// Keeps that many of the last entries of the trace.
@@ -214,9 +215,11 @@ fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
         drills,
         fields: world.network.fields().map(Fields::seen),
         failure,
+        explanation: vec![],
     };
     let faults = nemesis.as_ref().map(Nemesis::faults).unwrap_or_default();
-    RunOutcome { report, history, trace, faults }
+    let earlier = world.trace.take_earlier();
+    RunOutcome { report, history, trace, earlier, topics: world.trace.topics(), faults }
 }
 
 async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result<Summary, Failure> {

@@ -5,22 +5,27 @@
 //! on an address, a thread or the real clock. What happens often is kept as numbers, hashed as
 //! such, and put into words only when somebody reads it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use ottla::directory::name::TopicPartition;
 use ottla::env::probe::Event;
+use ottla::types::TopicId;
 
 /// Entries kept for a failure report.
 pub const KEPT_MAX: usize = 4096;
+/// Older ones that are kept to explain a failure.
+const EARLIER_MAX: usize = 1 << 15;
 
 pub struct Trace {
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
     hash: u64,
     ordinal: u64,
@@ -28,6 +33,10 @@ struct State {
     places: Vec<Arc<str>>,
     kept: VecDeque<Entry>,
     kept_max: usize,
+    /// What came before `kept`, without the calls of disks and the bytes on the network.
+    earlier: VecDeque<Entry>,
+    /// The names of all topics that had a log.
+    topics: BTreeMap<TopicId, String>,
 }
 
 #[derive(Clone, Debug)]
@@ -96,9 +105,7 @@ impl From<&str> for TraceEvent {
 
 impl Default for Trace {
     fn default() -> Trace {
-        let (places, kept) = (vec![], VecDeque::new());
-        let state = State { hash: 0, ordinal: 0, places, kept, kept_max: KEPT_MAX };
-        Trace { state: Mutex::new(state) }
+        Trace { state: Mutex::new(State { kept_max: KEPT_MAX, ..State::default() }) }
     }
 }
 
@@ -119,8 +126,14 @@ impl Trace {
         place.hash(&mut fold);
         what.hash(&mut fold);
         state.hash = fold.finish();
+        if let TraceEvent::Probe(Event::LogOpened { topic, dir, .. }) = &what
+            && let Some(name) = dir.file_name().and_then(|name| name.to_str())
+            && let Some((log, _)) = TopicPartition::parse_directory_name(name)
+        {
+            state.topics.entry(*topic).or_insert(log.topic);
+        }
         if state.kept.len() == state.kept_max {
-            state.kept.pop_front();
+            state.retire_oldest();
         }
         state.kept.push_back(Entry { at, ordinal, place, what });
     }
@@ -137,9 +150,34 @@ impl Trace {
     pub fn kept(&self) -> Vec<Entry> {
         self.state.lock().unwrap().kept.iter().cloned().collect()
     }
+
+    /// Older entries than those, as far as they may explain a failure.
+    pub fn take_earlier(&self) -> Vec<Entry> {
+        std::mem::take(&mut self.state.lock().unwrap().earlier).into()
+    }
+
+    pub fn topics(&self) -> BTreeMap<TopicId, String> {
+        self.state.lock().unwrap().topics.clone()
+    }
 }
 
 impl State {
+    fn retire_oldest(&mut self) {
+        use TraceEvent::{Arrive, Open, SetLen, Sync, Write};
+
+        let oldest = self.kept.pop_front().expect("at least one is kept");
+        if matches!(
+            oldest.what,
+            Open { .. } | Write { .. } | SetLen { .. } | Sync { .. } | Arrive { .. }
+        ) {
+            return;
+        }
+        if self.earlier.len() == EARLIER_MAX {
+            self.earlier.pop_front();
+        }
+        self.earlier.push_back(oldest);
+    }
+
     fn place(&mut self, name: &str) -> Arc<str> {
         match self.places.iter().find(|place| ***place == *name) {
             Some(place) => place.clone(),

@@ -5,19 +5,17 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use ottla_weaver::weave::VARIABLE;
 use serde::Serialize;
 
-use crate::history;
 use crate::plan::Plan;
 use crate::run::Report;
+use crate::{history, report};
 
 /// Below the current directory.
 pub const FAILURES_DIR: &str = "target/sim-failures";
 
 pub const PLAN_FILE: &str = "plan.json";
-
-/// Of the last events of a failed run. More of them are kept in a file.
-pub const EVENTS_SHOWN: usize = 60;
 
 /// What a run depends on beside its plan.
 #[derive(Serialize)]
@@ -84,7 +82,12 @@ pub fn replay_command(plan: &Plan, file: &Path) -> String {
     let what = drawn_by(plan).unwrap_or_else(|| format!("--plan {}", file.display()));
     let BuildInfo { commit, changed, .. } = BuildInfo::collect();
     let changed = if changed { ", with changes" } else { "" };
-    format!("cargo sim replay {what}   # at commit {commit}{changed}")
+    // `cargo sim` builds the broker without the planted bugs.
+    let program = match (std::env::var(VARIABLE), std::env::args().next()) {
+        (Ok(bugs), Some(program)) => format!("{VARIABLE}={bugs} {program}"),
+        _ => "cargo sim".to_string(),
+    };
+    format!("{program} replay {what}   # at commit {commit}{changed}")
 }
 
 pub fn write_artifacts(
@@ -126,17 +129,20 @@ pub fn headline(report: &Report) -> String {
     )
 }
 
-/// The story of a failure. The command that replays it comes first and last.
+/// First the broken promise, last the command that replays the failure.
 pub fn failure_text(report: &Report, command: &str, dir: &Path) -> String {
     let Some(failure) = &report.failure else { return String::new() };
-    let mut lines = vec![command.to_string(), String::new(), format!("  {}", headline(report))];
-    lines.extend(failure.invariant.map(|invariant| format!("  {invariant}")));
+    let mut lines = vec![match failure.invariant {
+        Some(invariant) => format!("seed {} breaks {invariant}", report.seed),
+        None => report::title(report),
+    }];
     lines.extend(failure.evidence.lines().map(|line| format!("  {line}")));
     lines.push(String::new());
-    let skipped = failure.events.len().saturating_sub(EVENTS_SHOWN);
-    lines.extend(failure.events[skipped..].iter().map(|event| format!("  {event}")));
+    lines.extend(report.explanation.iter().cloned());
     lines.push(String::new());
+    lines.push(format!("  {}", headline(report)));
     lines.push(format!("  plan, history, events and report are in {}", dir.display()));
+    lines.push("  this replays it, and with --html FILE draws it:".to_string());
     lines.push(command.to_string());
     lines.join("\n")
 }
@@ -169,24 +175,17 @@ mod tests {
     }
 
     #[test]
-    fn a_story_begins_and_ends_with_the_command() {
+    fn a_failure_begins_with_the_promise_and_ends_with_the_command() {
         let evidence = "it is gone\nfor good".to_string();
         let invariant = Some(Invariant::AcknowledgedNeverLost);
-        let failure =
-            Failure { kind: Kind::Safety, invariant, evidence, events: vec!["event".to_string()] };
-        let report = Report { failure: Some(failure), ..Report::default() };
+        let failure = Failure { kind: Kind::Safety, invariant, evidence, events: vec![] };
+        let explanation = vec!["  event".to_string()];
+        let report = Report { failure: Some(failure), explanation, ..Report::default() };
         let story = failure_text(&report, "cargo sim replay 17", Path::new("target/x"));
         let lines: Vec<_> = story.lines().collect();
-        assert_eq!(lines[0], "cargo sim replay 17");
+        assert!(lines[0].starts_with("seed 0 breaks AcknowledgedNeverLost ("), "{story}");
         assert_eq!(lines[lines.len() - 1], "cargo sim replay 17");
-        for part in [
-            "Safety",
-            "AcknowledgedNeverLost (",
-            "  it is gone",
-            "  for good",
-            "  event",
-            "target/x",
-        ] {
+        for part in ["Safety", "  it is gone", "  for good", "  event", "target/x"] {
             assert!(story.contains(part), "{part} is not told");
         }
     }

@@ -14,7 +14,9 @@ use clap::Args;
 
 use super::artifacts;
 use crate::plan::Plan;
-use crate::run::{self, Failure, Kind, Report};
+use crate::report::explanation::{complete, explain};
+use crate::run::{self, Failure, Kind, Report, RunOutcome};
+use crate::trace;
 
 #[derive(Args)]
 pub struct Arguments {
@@ -32,16 +34,21 @@ pub fn one(arguments: &Arguments) -> i32 {
         Ok(plan) => plan,
         Err(error) => return super::complain(&error),
     };
-    let (mut report, entries) = run::run(plan.clone());
+    let mut outcome = run::run_with_trace(plan.clone(), trace::KEPT_MAX);
+    match arguments.keep {
+        Some(_) => explain(&mut outcome),
+        None => complete(&mut outcome),
+    }
+    let RunOutcome { mut report, history, .. } = outcome;
     if report.failure.is_some()
         && let Some(dir) = &arguments.keep
-        && let Err(error) = artifacts::write_artifacts(dir, &plan, &report, &entries)
+        && let Err(error) = artifacts::write_artifacts(dir, &plan, &report, &history)
     {
         eprintln!("the remains of the run are not kept: {error}");
     }
     if let Some(failure) = &mut report.failure {
-        let silent = failure.events.len().saturating_sub(artifacts::EVENTS_SHOWN);
-        failure.events.drain(..silent);
+        // They are in the files.
+        failure.events.clear();
     }
     println!("{}", serde_json::to_string(&report).expect("a report is plain data"));
     0

@@ -8,6 +8,8 @@ use clap::Args;
 
 use super::{artifacts, process, summary};
 use crate::plan::Plan;
+use crate::report::explanation::explain;
+use crate::report::names::TopicNames;
 use crate::run::{self, RunOutcome};
 use crate::{report, trace};
 
@@ -80,7 +82,8 @@ pub fn replay(arguments: &Arguments) -> i32 {
     }
     let all = arguments.html.is_some() || arguments.events.is_some();
     let kept_max = if all { report::TRACE_KEPT_MAX } else { trace::KEPT_MAX };
-    let told = run::run_with_trace(plan.clone(), kept_max);
+    let mut told = run::run_with_trace(plan.clone(), kept_max);
+    explain(&mut told);
     if let Some(path) = &arguments.html
         && let Err(error) = std::fs::write(path, page(&plan, &told))
     {
@@ -117,8 +120,8 @@ fn page(plan: &Plan, told: &RunOutcome) -> String {
     let command =
         artifacts::replay_command(plan, &artifacts::dir_of(plan).join(artifacts::PLAN_FILE));
     let (command, commit) = command.split_once("   # at commit ").unwrap_or((&command, "unknown"));
-    let RunOutcome { report, history, trace, faults } = told;
+    let RunOutcome { report, history, trace, faults, topics, .. } = told;
     let plan = &Plan { faults: faults.clone(), ..plan.clone() };
-    let topics = &report::topics(history);
-    report::page(&report::Source { plan, report, history, trace, topics, command, commit })
+    let names = &TopicNames::new(topics);
+    report::page(&report::Source { plan, report, history, trace, names, command, commit })
 }

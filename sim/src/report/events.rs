@@ -6,7 +6,8 @@ use ottla::env::probe::Event;
 use ottla::types::cold::ColdCollect;
 use serde::Serialize;
 
-use super::{Source, micros, thousands};
+use super::names::{Mentions, TopicNames};
+use super::{Source, micros, series, thousands};
 use crate::net::host_of;
 use crate::trace::{Entry, TraceEvent};
 
@@ -44,7 +45,7 @@ impl Kind {
         }
     }
 
-    fn of(entry: &Entry) -> Kind {
+    pub(super) fn of(entry: &Entry) -> Kind {
         match &entry.what {
             TraceEvent::Start { .. }
             | TraceEvent::Kill(_)
@@ -125,7 +126,7 @@ pub fn columns(source: &Source, places: &[String]) -> (Columns, Option<String>) 
         columns.ordinal.push(entry.ordinal);
         columns.place.push(numbers[&*entry.place]);
         columns.kind.push(KINDS.iter().position(|known| *known == kind).expect("listed above"));
-        columns.words.push(words(source, &hosts, &entry.what));
+        columns.words.push(words(source.names, &hosts, &entry.what));
     }
     let all = source.report.events;
     let capped = (columns.at.len() as u64) < all;
@@ -140,7 +141,7 @@ pub fn columns(source: &Source, places: &[String]) -> (Columns, Option<String>) 
 }
 
 /// For people: names of topics and nodes, and numbers without their types.
-fn words(source: &Source, hosts: &[&str], what: &TraceEvent) -> String {
+pub(super) fn words(names: &TopicNames, hosts: &[&str], what: &TraceEvent) -> String {
     match what {
         TraceEvent::Arrive { connection, to, bytes } => {
             let host = host_of(to.ip(), usize::MAX).and_then(|host| hosts.get(host));
@@ -149,13 +150,13 @@ fn words(source: &Source, hosts: &[&str], what: &TraceEvent) -> String {
         }
         TraceEvent::Probe(event) => {
             let mut words = format!("{event:?}");
-            if let Some((topic, partition)) = super::series::log_of(event) {
+            if let Some((topic, partition)) = series::log_of(event) {
                 let fields = format!("topic: {topic}, partition: {partition}");
-                words = words.replace(&fields, &super::series::name(source, topic, partition));
+                words = words.replace(&fields, &names.of_log(topic, partition));
             }
             unwrapped(&words)
         }
-        other => other.to_string(),
+        other => names.replace_ids(&other.to_string()),
     }
 }
 
@@ -181,11 +182,12 @@ fn unwrapped(words: &str) -> String {
 /// The last event, when it is what the evidence speaks of, and what was said of that log before.
 pub fn marked(source: &Source) -> Vec<u64> {
     let Some(failure) = &source.report.failure else { return vec![] };
-    let log = |event: &Event| super::series::log_of(event).map(|(t, p)| format!("{t}-{p}"));
+    let log = |event: &Event| series::log_of(event).map(|(t, p)| source.names.of_log(t, p));
+    let mentions = Mentions::of(&failure.evidence);
     let Some(last) = source.trace.last() else { return vec![] };
     match &last.what {
         TraceEvent::Probe(event) => {
-            let Some(wanted) = log(event).filter(|log| failure.evidence.contains(log)) else {
+            let Some(wanted) = log(event).filter(|log| mentions.has(log)) else {
                 return vec![last.ordinal];
             };
             let probes = source.trace.iter().rev().filter(|entry| match &entry.what {

@@ -48,7 +48,7 @@ pub fn nodes(source: &Source, places: &[String]) -> Vec<Node> {
             TraceEvent::Pause => node.pause(at, end),
             TraceEvent::Resume => node.resume(at, end),
             TraceEvent::Probe(Event::LogOpened { topic, partition, start, end, .. }) => {
-                let log = super::series::name(source, *topic, *partition);
+                let log = source.names.of_log(*topic, *partition);
                 node.marks.push((at, format!("{log} recovered from {start} to {end}")));
             }
             _ => {}

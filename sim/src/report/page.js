@@ -55,6 +55,8 @@ function head() {
   const evidence = document.getElementById("evidence");
   evidence.hidden = !RUN.evidence;
   evidence.textContent = RUN.evidence;
+  document.getElementById("explained").hidden = !RUN.explanation;
+  document.getElementById("explanation").textContent = RUN.explanation;
   fill("facts", RUN.facts.map(([name, value]) => `<div><dt>${escaped(name)}</dt><dd>${escaped(value)}</dd></div>`).join(""));
   fill("summary", RUN.summary.map(line => `<p>${escaped(line)}</p>`).join(""));
   const command = ([name, text]) =>
@@ -78,7 +80,7 @@ function legend() {
     `<span class="key"><i class="${line ? "line" : ""}" style="${line ? "border-color" : "background"}:${style}"></i>${escaped(words)}</span>`;
   const group = (name, keys) => (keys.length ? `<span class="group"><b>${name}</b>${keys.join("")}</span>` : "");
   const faults = RUN.classes.flatMap((one, index) => (one.count ? [key(classColor(index), one.name)] : []));
-  const lines = ["log end", "durable", "high watermark"];
+  const lines = ["log end", "durable", "high watermark", "start"];
   const kinds = RUN.kinds.flatMap((name, kind) => (RUN.events.kind.includes(kind) ? [key(kindColor(kind), name)] : []));
   const hatched = `repeating-linear-gradient(135deg, ${color("pause")} 0 1px, transparent 1px 3px)`;
   fill("legend", [

@@ -1,5 +1,6 @@
 //! How far each log got, as the broker said it: step lines for the page.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use ottla::env::probe::Event;
@@ -7,13 +8,14 @@ use ottla::types::cold::ColdSort;
 use ottla::types::{Offset, TopicId, TopicIdPartition};
 use serde::Serialize;
 
+use super::names::Mentions;
 use super::{Source, micros};
 use crate::trace::TraceEvent;
 
 /// Points of a line; more cannot be seen.
 const POINTS_MAX: usize = 6000;
 
-/// Logs that get a lane, those that moved most. One that stayed empty gets none.
+/// Logs that get a lane, those of the evidence, then those that moved most. One that stayed empty gets none.
 const SERIES_MAX: usize = 24;
 
 /// One log on one node.
@@ -32,12 +34,12 @@ struct Line {
     value: Vec<Option<i64>>,
 }
 
-const LINES: [&str; 3] = ["log end", "durable", "high watermark"];
+const LINES: [&str; 4] = ["log end", "durable", "high watermark", "start"];
 
 type Points = Vec<(u64, Option<i64>)>;
 
 pub fn series(source: &Source) -> Vec<Series> {
-    let mut logs: BTreeMap<(&str, TopicId, i32), [Points; 3]> = BTreeMap::new();
+    let mut logs: BTreeMap<(&str, TopicId, i32), [Points; 4]> = BTreeMap::new();
     for entry in source.trace {
         let at = micros(entry.at);
         match &entry.what {
@@ -57,61 +59,47 @@ pub fn series(source: &Source) -> Vec<Series> {
     }
     // Topics come and go by the dozen, and most of their logs stay as they were.
     let moved =
-        |lines: &[Points; 3]| lines.iter().flatten().any(|(_, value)| value.is_some_and(|v| v > 0));
+        |lines: &[Points; 4]| lines.iter().flatten().any(|(_, value)| value.is_some_and(|v| v > 0));
     let mut busiest: Vec<_> = logs.into_iter().filter(|(_, lines)| moved(lines)).collect();
-    busiest.cold_sort_by_key(|(_, lines)| std::cmp::Reverse(lines[0].len()));
+    let evidence = source.report.failure.as_ref().map_or("", |failure| &failure.evidence);
+    let mentions = Mentions::of(evidence);
+    busiest.cold_sort_by_key(|((_, topic, partition), lines)| {
+        Reverse((mentions.has(&source.names.of_log(*topic, *partition)), lines[0].len()))
+    });
     busiest.truncate(SERIES_MAX);
     let mut series: Vec<Series> = busiest
         .into_iter()
         .map(|((node, topic, partition), lines)| Series {
             node: node.to_string(),
-            name: name(source, topic, partition),
+            name: source.names.of_log(topic, partition),
             lines: LINES.into_iter().zip(lines).map(|(name, points)| line(name, points)).collect(),
         })
         .collect();
-    series.cold_sort_by(|a, b| (&a.node, &a.name).cmp(&(&b.node, &b.name)));
+    series.cold_sort_by_key(|series| (!mentions.has(&series.name), series.name.clone()));
     series
 }
 
-/// What an event says of log end, durable end and high watermark.
-fn values(event: &Event) -> [Option<Offset>; 3] {
-    match event {
-        Event::LogOpened { end, .. } => [Some(*end), Some(*end), None],
-        Event::Appended { end, .. } => [Some(*end), None, None],
-        Event::Durable { end, .. } => [None, Some(*end), None],
-        Event::HighWatermark { offset, .. } => [None, None, Some(*offset)],
-        Event::MetadataCommitted { offset, .. } => [None, None, Some(*offset)],
-        _ => [None; 3],
+/// What an event says of each of `LINES`.
+fn values(event: &Event) -> [Option<Offset>; 4] {
+    match *event {
+        Event::LogOpened { start, end, .. } => [Some(end), Some(end), None, Some(start)],
+        Event::Appended { end, .. } | Event::Replicated { end, .. } => {
+            [Some(end), None, None, None]
+        }
+        Event::Truncated { start, end, .. } => [Some(end), None, None, Some(start)],
+        Event::Durable { end, .. } => [None, Some(end), None, None],
+        Event::HighWatermark { offset, .. } | Event::MetadataCommitted { offset, .. } => {
+            [None, None, Some(offset), None]
+        }
+        Event::LogStartMoved { start, .. } => [None, None, None, Some(start)],
+        _ => [None; 4],
     }
 }
 
 pub fn log_of(event: &Event) -> Option<TopicIdPartition> {
     match event {
-        Event::MetadataCommitted { .. } => Some((TopicId::METADATA, 0)),
-        Event::LogOpened { topic, partition, .. }
-        | Event::Appended { topic, partition, .. }
-        | Event::Durable { topic, partition, .. }
-        | Event::HighWatermark { topic, partition, .. }
-        | Event::Acknowledged { topic, partition, .. }
-        | Event::SegmentsExpired { topic, partition, .. }
-        | Event::LogStartMoved { topic, partition, .. }
-        | Event::LogNotOpened { topic, partition, .. }
-        | Event::Configured { topic, partition, .. }
-        | Event::DuplicateBatch { topic, partition, .. }
-        | Event::OutOfOrderSequence { topic, partition, .. }
-        | Event::ProducersChecked { topic, partition, .. }
-        | Event::RecordsDeleted { topic, partition, .. }
-        | Event::Fetched { topic, partition, .. }
-        | Event::LogDeleted { topic, partition } => Some((*topic, *partition)),
-        _ => None,
-    }
-}
-
-pub fn name(source: &Source, topic: TopicId, partition: i32) -> String {
-    match source.topics.get(&topic.to_string()) {
-        Some(name) => format!("{name}-{partition}"),
-        None if topic == TopicId::METADATA => "metadata".to_string(),
-        None => format!("{topic}-{partition}"),
+        Event::Share { topic, partition, .. } => Some((*topic, *partition)),
+        other => other.log(),
     }
 }
 
