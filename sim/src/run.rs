@@ -114,6 +114,9 @@ pub struct Report {
     pub hash: u64,
     pub events: u64,
     pub simulated_ms: u64,
+    /// Of its process, as the parent has measured it.
+    #[serde(skip)]
+    pub cpu_ms: u64,
     pub acknowledged: u64,
     pub unknown: u64,
     pub refused: u64,
@@ -207,6 +210,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
         hash: world.trace.hash(),
         events: world.trace.events(),
         simulated_ms: world.scheduler.now().as_millis() as u64,
+        cpu_ms: 0,
         acknowledged: summary.acknowledged,
         unknown: summary.unknown,
         refused: summary.refused,

@@ -1,14 +1,14 @@
 //! One run in a process of its own: the plan goes in at one end, the report comes out at the other.
 //!
-//! Whatever the run does, its parent gets a report within a limit of real time: one that dies or
-//! hangs is a failure of the harness, until somebody has looked.
+//! Whatever the run does, its parent gets a report within a limit of CPU time, so a busy machine changes no verdict.
+//! A run that dies or hangs is a failure of the harness, until somebody has looked.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 
@@ -17,6 +17,13 @@ use crate::plan::Plan;
 use crate::report::explanation::{complete, explain};
 use crate::run::{self, Failure, Kind, Report, RunOutcome};
 use crate::trace;
+
+/// Between two looks at the CPU time of a run.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A run that gets no CPU at all for so long is deadlocked.
+const STALL_MAX: Duration = Duration::from_secs(120);
+/// The unit of the times in `/proc`.
+const TICK: Duration = Duration::from_millis(10);
 
 #[derive(Args)]
 pub struct Arguments {
@@ -66,7 +73,7 @@ pub fn read(path: &Path) -> Result<Plan, String> {
     Plan::parse(&text).map_err(|error| format!("{name} is no plan: {error}"))
 }
 
-/// As much as a run that is no faster than the real world would take.
+/// As much CPU time as a run that is no faster than the real world would take.
 pub fn limit_of(plan: &Plan) -> Duration {
     Duration::from_secs(60) + Duration::from_millis(plan.lasts_ms)
 }
@@ -131,14 +138,53 @@ pub fn run_program(
         command.arg("--keep").arg(dir);
     }
     let mut child = command.spawn().map_err(|error| format!("no process: {error}"))?;
-    let told = listen(&mut child, plan).recv_timeout(limit);
+    let begun = Instant::now();
+    let told = listen(&mut child, plan);
+    let used = || cpu_time(&child).unwrap_or_else(|| begun.elapsed());
+    let told = wait_within(&told, limit, &used);
+    let cpu_ms = used().as_millis() as u64;
     if told.is_err() {
         // It may have ended between the two calls.
         let _ = child.kill();
     }
+
     let status = child.wait().map_err(|error| format!("its process is lost: {error}"))?;
-    let told = told.map_err(|_| format!("no report within {limit:?}"))?;
-    serde_json::from_slice(&told).map_err(|error| format!("no report ({status}): {error}"))
+    let report =
+        serde_json::from_slice(&told?).map_err(|error| format!("no report ({status}): {error}"))?;
+    Ok(Report { cpu_ms, ..report })
+}
+
+fn wait_within(
+    told: &mpsc::Receiver<Vec<u8>>,
+    limit: Duration,
+    used: &dyn Fn() -> Duration,
+) -> Result<Vec<u8>, String> {
+    let mut last_used = Duration::ZERO;
+    let mut advanced_at = Instant::now();
+    loop {
+        match told.recv_timeout(POLL_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) => {}
+            received => return received.map_err(|_| "its output cannot be read".to_string()),
+        }
+
+        let used = used();
+        if used > limit {
+            return Err(format!("no report within {limit:?} of CPU time"));
+        } else if used > last_used {
+            last_used = used;
+            advanced_at = Instant::now();
+        } else if advanced_at.elapsed() > STALL_MAX {
+            return Err(format!("no report, and no CPU time for {STALL_MAX:?}"));
+        }
+    }
+}
+
+/// User and system time. It can be read until the child is waited for.
+fn cpu_time(child: &Child) -> Option<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id())).ok()?;
+    // The name of the program comes before, and may have spaces.
+    let ticks = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(2);
+    ticks.map(|ticks| Some(TICK * ticks.parse::<u32>().ok()?)).sum()
 }
 
 /// Tells the process its plan, and hears it to the end.
@@ -157,4 +203,25 @@ fn listen(child: &mut Child, plan: String) -> mpsc::Receiver<Vec<u8>> {
         }
     });
     receiver
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_cpu_time_counts_against_the_limit() {
+        let run = |script: &str| {
+            let mut shell = Command::new("sh");
+            shell.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped());
+            let mut child = shell.spawn().unwrap();
+            let told = listen(&mut child, String::new());
+            let told = wait_within(&told, 10 * TICK, &|| cpu_time(&child).unwrap());
+            let _ = child.kill();
+            child.wait().unwrap();
+            told
+        };
+        assert_eq!(run("sleep 0.5; echo done"), Ok(b"done\n".to_vec()));
+        assert!(run("while :; do :; done").unwrap_err().contains("CPU time"));
+    }
 }

@@ -44,7 +44,7 @@ pub fn shrink(arguments: &Arguments) -> i32 {
     let value = json!(plan);
     let mut court = RunningOracle {
         sign: signature_of(failure),
-        limit: Duration::from_secs(2) + begun.elapsed() * 2,
+        limit: Duration::from_secs(2) + Duration::from_millis(before.cpu_ms) * 2,
         until: begun + Duration::from_secs_f64(arguments.minutes * 60.0),
         jobs: arguments.jobs,
         runs: AtomicUsize::new(0),
@@ -99,7 +99,7 @@ fn signature_of(failure: &Failure) -> String {
 struct RunningOracle {
     /// Of the failure that is to stay.
     sign: String,
-    /// For one run.
+    /// CPU time for one run.
     limit: Duration,
     until: Instant,
     jobs: u64,

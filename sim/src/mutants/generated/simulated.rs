@@ -75,14 +75,17 @@ fn judge_with(plan: &Plan, pool: &Pool, program: &Path, runs: &Path) -> Result<b
         let program = Program { path, variables: vec![variable], memory_kib_max };
         process::run_program(&program, json.clone(), None, limit)
     };
-    let (seed, begun) = (plan.seed, Instant::now());
+    let seed = plan.seed;
     let written = runs.join(format!("reached-{seed}"));
     let _ = std::fs::remove_file(&written);
-    if run((REACHED_VARIABLE, written.display().to_string()), process::limit_of(plan))?.is_bad() {
+    let unchanged =
+        run((REACHED_VARIABLE, written.display().to_string()), process::limit_of(plan))?;
+    if unchanged.is_bad() {
         println!("fails unchanged: cargo sim replay {seed} --time {}", plan.lasts_ms / 1000);
         return Ok(false);
     }
-    let (mutant, limit) = (Mutant::bare("", ""), time_limit(begun.elapsed()));
+    let mutant = Mutant::bare("", "");
+    let limit = time_limit(Duration::from_millis(unchanged.cpu_ms));
     pool.judge(&Reached::read(&written)?, seed, |numbers| {
         let verdict = match run((VARIABLE, numbers.to_string()), limit) {
             Err(_) => mutant.judge_silence(),
