@@ -70,6 +70,8 @@ pub enum Outcome {
     StayedGreen,
     /// A harmless one that failed: a false alarm, or not so harmless.
     Alarmed,
+    /// A harmless one whose seeds all fail without it, too.
+    Unjudged,
     /// It does not apply, or what it makes does not compile.
     Broken,
 }
@@ -86,6 +88,7 @@ impl Outcome {
             Outcome::Missed => "MISSED",
             Outcome::StayedGreen => "green",
             Outcome::Alarmed => "FALSE ALARM",
+            Outcome::Unjudged => "NO SOUND SEED",
             Outcome::Broken => "BROKEN",
         }
     }
@@ -196,12 +199,13 @@ impl Mutant {
     }
 
     /// What the verdict that decided means, or else the last one that was not green; `None`: all
-    /// were green.
-    pub fn outcome(&self, verdict: Option<&Verdict>) -> Outcome {
+    /// were green, of the `sound_seeds` that pass without the mutant.
+    pub fn outcome(&self, verdict: Option<&Verdict>, sound_seeds: u64) -> Outcome {
         match verdict {
             Some(Verdict::Caught(_)) => Outcome::Caught,
             Some(Verdict::Wrong(_)) if self.harmless => Outcome::Alarmed,
             Some(Verdict::Wrong(_)) => Outcome::CaughtByTheWrongOne,
+            _ if self.harmless && sound_seeds == 0 => Outcome::Unjudged,
             Some(Verdict::Green) | None if self.harmless => Outcome::StayedGreen,
             Some(Verdict::Green) | None => Outcome::Missed,
         }
@@ -309,14 +313,14 @@ mod tests {
         let verdict = |invariant, kind| mutant.judge(Some(&fired(invariant, kind)));
         let caught = verdict(Some(Invariant::RecordsIntact), Kind::Safety);
         assert_eq!(caught, Verdict::Caught("RecordsIntact".to_string()));
-        assert_eq!(mutant.outcome(Some(&caught)), Outcome::Caught);
+        assert_eq!(mutant.outcome(Some(&caught), 1), Outcome::Caught);
         let wrong = verdict(Some(Invariant::OffsetsContiguous), Kind::Safety);
         assert_eq!(wrong, Verdict::Wrong("OffsetsContiguous".to_string()));
-        assert_eq!(mutant.outcome(Some(&wrong)), Outcome::CaughtByTheWrongOne);
+        assert_eq!(mutant.outcome(Some(&wrong), 1), Outcome::CaughtByTheWrongOne);
         assert!(mutant.is_decided_by(&caught) && !mutant.is_decided_by(&wrong));
         assert_eq!(verdict(None, Kind::Panic), Verdict::Wrong("panic".to_string()));
         assert_eq!(mutant.judge(None), Verdict::Green);
-        assert_eq!(mutant.outcome(None), Outcome::Missed);
+        assert_eq!(mutant.outcome(None, 1), Outcome::Missed);
     }
 
     #[test]
@@ -332,9 +336,10 @@ mod tests {
     fn a_harmless_one_must_stay_green() {
         let text = GOOD.replace("Catches: NoDuplicates, RecordsIntact", "Harmless: yes");
         let mutant = Mutant::parse("early", &text).unwrap();
-        assert_eq!(mutant.outcome(None), Outcome::StayedGreen);
+        assert_eq!(mutant.outcome(None, 1), Outcome::StayedGreen);
+        assert!(!mutant.outcome(None, 0).is_good());
         let verdict = mutant.judge(Some(&fired(Some(Invariant::NoDuplicates), Kind::Safety)));
-        assert_eq!(mutant.outcome(Some(&verdict)), Outcome::Alarmed);
+        assert_eq!(mutant.outcome(Some(&verdict), 1), Outcome::Alarmed);
         assert!(mutant.is_decided_by(&verdict));
     }
 

@@ -272,7 +272,8 @@ fn try_out(
         Ok(trial) => trial,
         Err(evidence) => return Row { outcome: Outcome::Missed, evidence, ..row },
     };
-    row.outcome = mutant.outcome(trial.alarm.as_ref().map(|alarm| &alarm.verdict));
+    let verdict = trial.alarm.as_ref().map(|alarm| &alarm.verdict);
+    row.outcome = mutant.outcome(verdict, trial.seeds.saturating_sub(trial.unsound));
     (row.seeds, row.seen_by_others) = (trial.seeds, trial.seen_by_others);
     (row.unsound, row.core_seconds) = (trial.unsound, trial.core_seconds);
     if let Some(alarm) = trial.alarm {
