@@ -6,14 +6,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{artifacts, process, run};
+use super::{artifacts, in_parallel, process, run};
 use crate::check::Invariant;
 use crate::plan::Plan;
 use crate::run::{Kind, Report};
@@ -53,23 +51,14 @@ pub fn replay(arguments: &Arguments) -> i32 {
         Ok(cases) => cases,
         Err(error) => return super::complain(&error),
     };
-    let (next, reports) = (AtomicUsize::new(0), Mutex::new(vec![]));
-    let work = || {
-        while let Some(kept) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let dir = artifacts::dir_of(&kept.plan);
-            let report = process::run(&kept.plan, Some(&dir), process::limit_of(&kept.plan));
-            println!("{}: {}", kept.path.display(), artifacts::headline(&report));
-            reports.lock().expect("nobody panics with it").push((kept, report));
-        }
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..arguments.jobs {
-            scope.spawn(work);
-        }
+    let reports = in_parallel(arguments.jobs, &cases, |kept| {
+        let dir = artifacts::dir_of(&kept.plan);
+        let report = process::run(&kept.plan, Some(&dir), process::limit_of(&kept.plan));
+        println!("{}: {}", kept.path.display(), artifacts::headline(&report));
+        report
     });
-    let reports = reports.into_inner().expect("nobody panicked with it");
     let (failed, passed): (Vec<_>, Vec<_>) =
-        reports.into_iter().partition(|(_, report)| report.is_bad());
+        cases.iter().zip(reports).partition(|(_, report)| report.is_bad());
     println!("{} of {} plans of the corpus pass", passed.len(), cases.len());
     for (kept, report) in &failed {
         let Kept { path, case, plan } = kept;

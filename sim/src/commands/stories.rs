@@ -1,8 +1,6 @@
 //! `cargo sim stories`: runs each failure story, and checks that it came about.
 
-use std::sync::Mutex;
-
-use super::{artifacts, process, run};
+use super::{artifacts, in_parallel, process, run};
 use crate::plan::Plan;
 use crate::plan::draw::stories::{Expectation, STORIES, STORY_MS, Story};
 use crate::run::Report;
@@ -29,13 +27,9 @@ pub struct Arguments {
 
 pub fn run(arguments: &Arguments) -> i32 {
     let is_wanted = |story: &&Story| arguments.name.as_ref().is_none_or(|name| name == story.name);
-    let stories = Mutex::new(STORIES.iter().filter(is_wanted));
-    let next = || stories.lock().expect("nobody panics with it").next();
-    let work = || std::iter::from_fn(next).filter_map(|it| run_story(it, arguments).err()).min();
-    std::thread::scope(|scope| {
-        let jobs: Vec<_> = (0..arguments.jobs).map(|_| scope.spawn(work)).collect();
-        jobs.into_iter().filter_map(|job| job.join().expect("it does not panic")).min().unwrap_or(0)
-    })
+    let stories: Vec<&Story> = STORIES.iter().filter(is_wanted).collect();
+    let ended = in_parallel(arguments.jobs, &stories, |story| run_story(story, arguments));
+    ended.into_iter().filter_map(Result::err).min().unwrap_or(0)
 }
 
 /// The error is an exit code.

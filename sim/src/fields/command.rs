@@ -5,16 +5,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
 use ottla::api::table::APIS;
-use ottla::types::cold::{ColdCollect, ColdSort};
+use ottla::types::cold::ColdCollect;
 
 use super::table::{Reasons, Said, markdown, measured, rows};
 use super::{Seen, Tables, Watch};
-use crate::commands::process;
+use crate::commands::{in_parallel, process};
 use crate::plan::Plan;
 use crate::run::{Kind, Report};
 
@@ -59,7 +57,8 @@ pub fn run(arguments: &Arguments) -> i32 {
         }
     };
     let seeds: Vec<u64> = (0..arguments.seeds).map(|number| arguments.seed + number).collect();
-    let reports = over(arguments.jobs, &seeds, |seed| one(arguments, *seed, Watch::default()));
+    let reports =
+        in_parallel(arguments.jobs, &seeds, |seed| one(arguments, *seed, Watch::default()));
     let mut seen = Seen::default();
     reports.iter().filter_map(|report| report.fields.as_ref()).for_each(|fields| seen.add(fields));
     let sound: Vec<&Report> = reports.iter().filter(|report| !report.is_bad()).collect();
@@ -74,7 +73,7 @@ pub fn run(arguments: &Arguments) -> i32 {
             && !kept.contains_key(&(field.to_string(), false))
     };
     let lies: Vec<&String> = seen.answers.keys().filter(is_asked).collect();
-    let noticed = over(arguments.jobs, &lies, |field| {
+    let noticed = in_parallel(arguments.jobs, &lies, |field| {
         let has_it = |report: &&&Report| {
             report.fields.as_ref().is_some_and(|seen| seen.answers.contains_key(*field))
         };
@@ -135,23 +134,4 @@ fn checker(report: &Report) -> Option<String> {
         Some(invariant) => format!("{invariant:?}"),
         None => format!("{:?}", failure.kind).to_lowercase(),
     })
-}
-
-/// So many at once, in their order.
-fn over<T: Sync, R: Send>(jobs: u64, all: &[T], each: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let (next, done) = (AtomicUsize::new(0), Mutex::new(Vec::with_capacity(all.len())));
-    let work = || loop {
-        let at = next.fetch_add(1, Ordering::Relaxed);
-        let Some(one) = all.get(at) else { return };
-        let result = each(one);
-        done.lock().expect("nobody panics with it").push((at, result));
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..jobs.max(1) {
-            scope.spawn(work);
-        }
-    });
-    let mut done = done.into_inner().expect("nobody panicked with it");
-    done.cold_sort_by_key(|(at, _)| *at);
-    done.into_iter().map(|(_, result)| result).collect()
 }

@@ -4,8 +4,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use clap::Args;
@@ -18,6 +16,7 @@ use super::planted::{Planted, open_workshop};
 use super::table::{Row, Summary};
 use super::trial::{self, Alarm, Effort, Trial};
 use super::{Mutant, Outcome, Share, Verdict, kept, list, share_of};
+use crate::commands::in_parallel;
 use crate::commands::process::Program;
 use crate::plan::Plan;
 use crate::run::Kind;
@@ -206,24 +205,15 @@ fn try_all(
     arguments: &Arguments,
     first_seed: u64,
 ) -> Vec<Row> {
-    let built = |mutant| planted.and_then(|planted| planted.program(mutant));
+    let built = |mutant: &Mutant| planted.and_then(|planted| planted.program(mutant));
     let (together, alone): (Vec<_>, Vec<_>) =
         mutants.iter().partition(|mutant| built(mutant).is_some());
-    let (next, rows) = (AtomicUsize::new(0), Mutex::new(vec![]));
     let one_process = Arguments { jobs: 1, ..arguments.clone() };
-    let work = || {
-        while let Some(mutant) = together.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let row = try_out(mutant, built(mutant), workshop, &one_process, first_seed);
-            tell(&row);
-            rows.lock().expect("nobody panics with it").push(row);
-        }
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..arguments.jobs.max(1) {
-            scope.spawn(work);
-        }
+    let mut rows = in_parallel(arguments.jobs, &together, |mutant| {
+        let row = try_out(mutant, built(mutant), workshop, &one_process, first_seed);
+        tell(&row);
+        row
     });
-    let mut rows = rows.into_inner().expect("nobody panicked with it");
     for mutant in alone {
         let row = try_out(mutant, None, workshop, arguments, first_seed);
         tell(&row);

@@ -13,7 +13,8 @@ use ottla_weaver::workshop::Workshop;
 use super::pool::Pool;
 use super::reached::Reached;
 use super::report::Noticed;
-use super::simulated::{for_each, time_limit};
+use super::simulated::time_limit;
+use crate::commands::in_parallel;
 
 const UNCHANGED_TEST_MAX: Duration = Duration::from_secs(120);
 
@@ -28,9 +29,10 @@ pub fn judge(pool: &Pool, workshop: &Workshop, jobs: u64) -> Result<(), String> 
         let listed = listed.map_err(|error| format!("{}: {error}", program.display()))?;
         let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
         let names = listed.lines().filter_map(|line| line.strip_suffix(": test"));
-        let judged = for_each((0..).zip(names).collect(), TESTS_PER_JOB * jobs, |test| {
-            judge_with(*test, pool, &program, workshop)
-        });
+        let judged =
+            in_parallel(TESTS_PER_JOB * jobs, &(0..).zip(names).collect::<Vec<_>>(), |test| {
+                judge_with(*test, pool, &program, workshop)
+            });
         judged.into_iter().collect::<Result<(), _>>()?;
     }
     Ok(())

@@ -4,9 +4,6 @@
 
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use ottla_weaver::weave::{REACHED_VARIABLE, VARIABLE};
@@ -14,6 +11,7 @@ use ottla_weaver::weave::{REACHED_VARIABLE, VARIABLE};
 use super::pool::Pool;
 use super::reached::Reached;
 use super::report::Noticed;
+use crate::commands::in_parallel;
 use crate::commands::process::{self, Program};
 use crate::mutants::{Mutant, Verdict};
 use crate::plan::Plan;
@@ -39,32 +37,11 @@ pub fn judge(
     jobs: u64,
 ) -> Result<usize, String> {
     let deadline = Instant::now() + limit;
-    let judged = for_each(seeds.collect(), jobs, |seed| {
+    let judged = in_parallel(jobs, &seeds.collect::<Vec<_>>(), |seed| {
         let goes_on = Instant::now() < deadline && pool.unnoticed() > 0;
         Ok(goes_on && judge_with(&Plan::draw_any(*seed, FAULTS_MS), pool, program, runs)?)
     });
     judged.into_iter().map(|judged| judged.map(usize::from)).sum()
-}
-
-/// Does something with each, `jobs` at once, and keeps their order.
-pub fn for_each<T: Sync, R: Send>(all: Vec<T>, jobs: u64, does: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let (next, results) = (AtomicUsize::new(0), Mutex::new(vec![]));
-    let work = || {
-        loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            let Some(one) = all.get(at) else { return };
-            let result = does(one);
-            results.lock().expect("nobody panics with it").push((at, result));
-        }
-    };
-    thread::scope(|scope| {
-        for _ in 0..jobs.max(1) {
-            scope.spawn(work);
-        }
-    });
-    let mut results = results.into_inner().expect("nobody panicked with it");
-    results.sort_by_key(|(at, _)| *at);
-    results.into_iter().map(|(_, result)| result).collect()
 }
 
 /// Returns false if the plan fails without a change, and so proves nothing.
