@@ -58,18 +58,22 @@ pub fn replay(arguments: &Arguments) -> i32 {
         report
     });
     let (failed, passed): (Vec<_>, Vec<_>) =
-        cases.iter().zip(reports).partition(|(_, report)| report.is_bad());
+        cases.iter().zip(reports).partition(|(_, report)| report.failure.is_some());
     println!("{} of {} plans of the corpus pass", passed.len(), cases.len());
     for (kept, report) in &failed {
         let Kept { path, case, plan } = kept;
         println!("{}, mended by {}: {}", path.display(), case.mended_by, case.bug);
+        if !report.is_bad() {
+            println!("  it proves nothing: give it a producer with acks -1, which needs no bursts");
+            continue;
+        }
         let dir = artifacts::dir_of(plan);
         // A case is no plan to replay; the plan that is kept is.
         let command = artifacts::replay_command(plan, &dir.join(artifacts::PLAN_FILE));
         println!("{}", artifacts::failure_text(report, &command, &dir));
     }
     let failed: Vec<Report> = failed.into_iter().map(|(_, report)| report).collect();
-    run::exit_code(&failed, false)
+    run::exit_code(&failed, failed.iter().any(|report| !report.is_bad()))
 }
 
 struct Kept {
