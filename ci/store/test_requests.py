@@ -11,7 +11,7 @@ import s3_server
 from clusters import wait_until
 from commands import ottla, rows
 
-from .conftest import BACKUP, TIERED, consumed, create, next_point, source, wait_until_offloaded
+from .conftest import BACKUP, EARLIEST, TIERED, consumed, create, listed, next_point, source, wait_until_offloaded
 
 MEGABYTE = ("x" * 999 + "\n") * 1000
 
@@ -78,7 +78,7 @@ def test_an_upload_that_changes_on_its_way_is_sent_again(new, proxy, request, cl
     assert consumed(offloaded(new(proxy.options), "original\n"), "t") == "original\n" and changed
 
 
-@pytest.mark.parametrize("remedy", ["delete the topic", "lower its retention", "enlarge the store"])
+@pytest.mark.parametrize("remedy", ["delete the topic", "lower its retention", "delete the points", "enlarge the store"])
 def test_a_full_store_is_read_and_freed(new, proxy, bucket, remedy):
     node = offloaded(new(proxy.options | BACKUP | {"backup.retention.ms": 1000}), MEGABYTE)
     next_point(bucket)
@@ -86,6 +86,8 @@ def test_a_full_store_is_read_and_freed(new, proxy, bucket, remedy):
     node.kill()
     quota = sum(proxy.sizes.values()) - 20_000
     proxy.on_request = lambda method, path, body: None if method == "PUT" and sum(proxy.sizes.values()) + len(body) > quota else body
+    if remedy == "delete the points":
+        node.settings["backup.retention.ms"] = 3_600_000
 
     assert consumed(node.start(), "t") == MEGABYTE
     wait_until(lambda: "until the store has room" in ottla(node, "cluster", "health", code=None).stdout)
@@ -95,6 +97,12 @@ def test_a_full_store_is_read_and_freed(new, proxy, bucket, remedy):
         ottla(node, "topic", "delete", "t", "--yes")
     else:
         ottla(node, "config", "set", "--topic", "t", "retention.ms=1")
+    if remedy == "delete the points":
+        # A point keeps the segments of its predecessor.
+        wait_until(lambda: listed(node, "t", EARLIEST) == 1000)
+        for _ in range(3):
+            last = next_point(bucket)
+        ottla(None, "backup", "delete", *source(proxy.options), "--before", last["time_ms"], "--yes")
 
     ottla(node, "cluster", "health", "--wait", "60s")
     assert (sum(proxy.sizes.values()) < len(MEGABYTE)) == (remedy != "enlarge the store")
