@@ -123,6 +123,9 @@ impl Plan {
         ] {
             self.options.insert(name.to_string(), prng.pick(values).to_string());
         }
+        let page_segments = prng.fork(2).pick(&[0, 1, 2, 64]).to_string();
+        self.options.insert("object.store.page.segments".to_string(), page_segments);
+
         let old_disks = self.old_disks(&mut prng.fork(1));
         self.store = Some(StorePlan { faults, restore: has_backup.then_some(restore), old_disks });
         // The other drills count on a cluster that is idle, and some change its id.
