@@ -113,7 +113,7 @@ pub async fn remove_member(admin: &Admin, group: &Group, member: &Member) -> Res
     macro_rules! send_last_heartbeat {
         ($request:ident) => {{
             let request = $request { group_id, member_id, member_epoch: -1, ..Default::default() };
-            COORDINATORS.submit(admin, name, &request, |left| check(left.error_code, None)).await
+            COORDINATORS.submit(admin, name, &request, |reply| check(reply.error_code, None)).await
         }};
     }
     match group.kind {

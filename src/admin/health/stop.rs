@@ -83,7 +83,7 @@ impl Stop {
 
         let troubles = affected
             .into_iter()
-            .filter_map(|(kind, names)| Trouble::of_partitions(kind, fate(kind), names));
+            .filter_map(|(kind, names)| Trouble::of_partitions(kind, outcome(kind), names));
         Ok(troubles.collect())
     }
 
@@ -110,7 +110,7 @@ impl Stop {
             let detail = format!(
                 "{} {}, in topics that the user may not describe",
                 plural(count, "partition"),
-                fate(kind)
+                outcome(kind)
             );
             Trouble { count, ..Trouble::new(kind, detail) }
         });
@@ -132,7 +132,7 @@ impl Stop {
     }
 }
 
-fn fate(kind: Kind) -> &'static str {
+fn outcome(kind: Kind) -> &'static str {
     match kind {
         Kind::Offline => "would have no replica in sync",
         Kind::UnderMinIsr => "would refuse writes with acks=all",

@@ -51,15 +51,15 @@ impl Begun {
         }
 
         let mut calls: Vec<Boxed<'_, _>> = Vec::new();
-        for (&leader, asked) in &unknown {
+        for (&leader, requested) in &unknown {
             calls.push(Box::pin(ask(
                 broker,
                 leader,
-                asked.iter().map(|(_, reader)| *reader).collect(),
+                requested.iter().map(|(_, reader)| *reader).collect(),
             )));
         }
-        for (asked, offsets) in unknown.values().zip(join_all(calls).await) {
-            for ((assignment, _), offset) in asked.iter().zip(offsets) {
+        for (requested, offsets) in unknown.values().zip(join_all(calls).await) {
+            for ((assignment, _), offset) in requested.iter().zip(offsets) {
                 self.0.extend(offset.map(|offset| ((*assignment).clone(), offset)));
             }
         }
