@@ -28,7 +28,7 @@ fn a_topic_is_created_written_searched_and_deleted() {
     assert_eq!(only_match["offset"], 1);
     assert_eq!(only_match["value"], values[1]);
 
-    machine.get(&search.replace("filter", "where")).refuses(400, "\"where\" is unknown");
+    machine.get(&search.replace("filter", "where")).refuses(400, r#"\"where\" is unknown"#);
     let with_own_parameter = machine.get(&format!("{search}&_=1"));
     assert!(with_own_parameter.head.contains("ottla-warning: the parameter \"_\" is unknown"));
     assert_eq!(with_own_parameter.json(), only_match);
