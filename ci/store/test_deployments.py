@@ -49,6 +49,22 @@ def test_a_secure_cluster_with_dynamic_voters_keeps_its_logins(folder):
         wait_until(lambda: [len(it["partitions"][0]["isr_nodes"]) for it in peer.ask("Metadata", 4, {"topics": None})["topics"]] == [3] * 3)
 
 
+def test_the_first_users_of_a_restored_cluster_win_over_its_restored_passwords(folder):
+    old = SecureCluster(["ottla"] * 3, FREQUENT | folder | BACKUP)
+    restored = SecureCluster(["ottla"] * 3, {"initial.scram.users": "SCRAM-SHA-512=[name=admin,password=new-secret]"})
+    with contextlib.ExitStack() as stack:
+        stack.callback(old.discard)
+        stack.callback(restored.discard)
+        old.start()
+        point = next_point(folder)["point"]
+        for node in restored.nodes.values():
+            restore(node, folder, "--point", point)
+
+        restored.start()
+        for user, password, code in [("admin", "new-secret", 0), ("admin", "admin-secret", 58), ("node", "node-secret", 0)]:
+            assert restored.connect("BOTH").scram(user, password)["error_code"] == code, password
+
+
 def test_a_backup_that_is_turned_on_later_is_restored_beside_a_separate_controller(new, folder):
     old = new({}, 3).start()
     ottla(old, "cluster", "health", "--wait", "60s")
