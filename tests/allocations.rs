@@ -303,8 +303,6 @@ fn produce(record_count: usize, value_bytes: usize, acks: i16) -> Bytes {
 #[test]
 fn producing_allocates_nothing_per_record() {
     const REQUESTS: usize = 300;
-    /// A timer of the broker's own may fall among them.
-    const OTHERS_MAX: f64 = 0.2;
     let dir = tempfile::tempdir().unwrap();
     let mut stream = create(start_broker(dir.path()), 1);
     for acks in [1, -1] {
@@ -315,14 +313,20 @@ fn producing_allocates_nothing_per_record() {
                 assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
             };
             (0..50).for_each(|_| send());
-            let before = BROKER_TIMES.load(Ordering::SeqCst);
-            (0..REQUESTS).for_each(|_| send());
-            (BROKER_TIMES.load(Ordering::SeqCst) - before) as f64 / REQUESTS as f64
+
+            let mut counts = [0; REQUESTS].map(|_| {
+                let before = BROKER_TIMES.load(Ordering::SeqCst);
+                send();
+                BROKER_TIMES.load(Ordering::SeqCst) - before
+            });
+            // A low quantile: the slower the machine, the more of the broker's timers fall among the requests.
+            counts.sort_unstable();
+            counts[REQUESTS / 10]
         };
         // About as many bytes each time: a larger frame is read into a larger buffer.
         let (few, many) = (cost(10, 2493), cost(1000, 17));
-        assert!((few - many).abs() <= OTHERS_MAX, "acks={acks}: {few} for 10, {many} for 1000");
-        assert!(few < 30.0, "acks={acks}: {few} for a request");
+        assert_eq!(few, many, "acks={acks}: for 10 records and for 1000");
+        assert!(few < 30, "acks={acks}: {few} for a request");
     }
 }
 
