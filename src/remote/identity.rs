@@ -73,6 +73,20 @@ impl BrokerMark {
     }
 }
 
+fn highest_revisions(
+    marks: &BTreeMap<String, BrokerMark>,
+    is_wanted: &dyn Fn(TopicId, &BrokerMark) -> bool,
+) -> BTreeMap<TopicIdPartition, u64> {
+    let mut highest = BTreeMap::new();
+    for mark in marks.values() {
+        for (&id, &revision) in mark.revisions.iter().filter(|(id, _)| is_wanted(id.0, mark)) {
+            let known = highest.entry(id).or_insert(revision);
+            *known = revision.max(*known);
+        }
+    }
+    highest
+}
+
 /// The object of an earlier release ends before this field.
 fn appended_field<'de, D: Deserializer<'de>>(rest: D) -> Result<Option<u32>, D::Error> {
     Ok(Option::deserialize(rest).unwrap_or_default())
@@ -121,14 +135,19 @@ impl<E: Env> Bucket<E> {
     pub(crate) async fn marked_revisions(
         &self,
     ) -> Result<BTreeMap<TopicIdPartition, u64>, RemoteError> {
-        let mut highest = BTreeMap::new();
-        for mark in self.marks().await?.into_values() {
-            for (id, revision) in mark.revisions {
-                let known = highest.entry(id).or_insert(revision);
-                *known = revision.max(*known);
-            }
-        }
-        Ok(highest)
+        Ok(highest_revisions(&self.marks().await?, &|_, _| true))
+    }
+
+    /// As `marked_revisions`, without deleted topics, which the mark of a former broker may still have.
+    pub(super) async fn expected_revisions(
+        &self,
+    ) -> Result<BTreeMap<TopicIdPartition, u64>, RemoteError> {
+        let marks = self.marks().await?;
+        let exists = |topic: TopicId, mark: &BrokerMark| {
+            let mut later = marks.values().filter(|other| other.metadata_end > mark.metadata_end);
+            later.all(|later| later.topics.contains(&topic))
+        };
+        Ok(highest_revisions(&marks, &exists))
     }
 
     /// Its bytes take their room also in a store that compresses.

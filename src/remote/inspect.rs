@@ -311,28 +311,6 @@ impl<E: Env> Bucket<E> {
         Ok(all)
     }
 
-    /// The revisions that tiered manifests have reached, by the marks of the brokers. The mark of a broker that is gone
-    /// may have topics that were deleted since.
-    pub(super) async fn expected_revisions(
-        &self,
-    ) -> Result<BTreeMap<TopicIdPartition, u64>, RemoteError> {
-        let marks = self.marks().await?;
-        let is_deleted = |topic: TopicId, since: Offset| {
-            marks.values().any(|later| later.metadata_end > since && !later.topics.contains(&topic))
-        };
-
-        let mut highest = BTreeMap::new();
-        for mark in marks.values() {
-            for (&id, &revision) in &mark.revisions {
-                if !is_deleted(id.0, mark.metadata_end) {
-                    let known = highest.entry(id).or_insert(revision);
-                    *known = revision.max(*known);
-                }
-            }
-        }
-        Ok(highest)
-    }
-
     async fn verify_tier(
         &self,
         id: TopicIdPartition,
