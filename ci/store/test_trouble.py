@@ -1,5 +1,6 @@
 """A store that is away, damaged, another cluster's, or without conditions."""
 
+import contextlib
 import http.server
 import signal
 import threading
@@ -7,7 +8,8 @@ import threading
 import brokers
 import pytest
 import s3_server
-from clusters import ask, wait_until
+import wire
+from clusters import ask, partitions, reassign, wait_until
 from commands import flags, metric, ottla, ottla_json
 
 from .conftest import (
@@ -24,6 +26,7 @@ from .conftest import (
     wait_until_offloaded,
 )
 
+NOT_LEADER_OR_FOLLOWER = 6
 STORAGE_ERROR = 56
 
 
@@ -43,6 +46,34 @@ def refused_start(options, tmp_path):
     line = refusal(78, "serve", "--listen", "127.0.0.1:0", "--http", "off", "--data-dir", tmp_path / "data", *flags("-D", options))
     assert not (tmp_path / "data").exists()
     return line
+
+
+def test_a_trim_that_meets_a_new_leader_epoch_gets_a_code_that_its_clients_know(new, s3, bucket):
+    cluster = new(bucket, 3).start()
+    ottla(cluster, "cluster", "health", "--wait", "60s")
+    create(cluster, "t", TIERED | {"min.insync.replicas": 1}, "-r", 2)
+    ottla(cluster, "produce", "t", stdin="a\nb\n")
+    first = leader(cluster, "t")
+    node = cluster.nodes[first]
+    wait_until_offloaded(node, "t")
+
+    # One trim hangs in the store, and the other waits for it.
+    peers = [wire.Connection(node.address) for _ in range(2)]
+    s3.process.send_signal(signal.SIGSTOP)
+    try:
+        wanted = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 1}]}]
+        for peer in peers:
+            peer.send("DeleteRecords", 2, {"topics": wanted, "timeout_ms": 60_000})
+        # The removal of a replica begins an epoch.
+        reassign(node, "t", {0: [first]})
+        wait_until(lambda: partitions(node, "t")[0]["replica_nodes"] == [first])
+    finally:
+        s3.process.send_signal(signal.SIGCONT)
+
+    for peer in peers:
+        with contextlib.closing(peer):
+            _, response = peer.receive("DeleteRecords", 2)
+        assert response["topics"][0]["partitions"][0]["error_code"] in (0, NOT_LEADER_OR_FOLLOWER)
 
 
 def test_writes_local_reads_elections_and_starts_go_on_while_the_store_hangs(new, s3, bucket):

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::RequestContext;
+use crate::api::error::versions;
 use crate::env::clock::Clock;
 use crate::env::{Env, probe};
 use crate::metadata::authorizer::Access;
@@ -14,6 +15,7 @@ use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::Topic;
 use crate::partition::Partition;
 use crate::partition::maintenance::HIGH_WATERMARK;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
@@ -62,7 +64,7 @@ pub async fn handle<E: Env>(
             partitions.push(DeleteRecordsPartitionResult {
                 partition_index: requested.partition_index,
                 low_watermark,
-                error_code: error.code(),
+                error_code: versions::for_version(ApiKey::DeleteRecords, ctx.version, error).code(),
             });
         }
         topics.push(DeleteRecordsTopicResult { name: Text::new(&topic.name), partitions });
