@@ -493,7 +493,7 @@ components:
         application/json:
           schema:
             type: object
-            required: [records, counts, totals, advanced, remaining, passed_over, held_back, is_idle, is_text_search, warnings, cursor, older]
+            required: [records, counts, totals, advanced, remaining, passed_over, held_back, is_idle, is_text_search, warnings, omissions, cursor, older]
             properties:
               records: { type: array, items: { $ref: "#/components/schemas/Record" } }
               counts: { type: array, items: { type: object, required: [value, count], properties: { value: *string, count: *integer } } }
@@ -510,6 +510,7 @@ components:
               is_text_search: *boolean
               older: { $ref: "#/components/schemas/Cursor", description: "In the last step of the newest records: the cursor of the page before them." }
               warnings: *warnings
+              omissions: { type: array, items: *string, description: "Those warnings that hold for the whole search, and not only for this step." }
               cursor: { $ref: "#/components/schemas/Cursor" }
     Groups:
       description: A page. The lag is null where it is unknown

@@ -57,9 +57,7 @@ function add(results: Results, step: Body<"Step">): Results {
   for (const { value, count } of step.counts) counts.set(value, (counts.get(value) ?? 0) + count);
   if (counts.size > GROUPS_MAX)
     throw new Error("there are more than 10,000 different values: count by something coarser");
-  const lasting = [
-    ...new Set([...results.lasting, ...step.warnings.filter((line) => /^(left out|broker \d+ runs)/.test(line))]),
-  ];
+  const lasting = [...new Set([...results.lasting, ...step.omissions])];
   return {
     state: step.cursor ? "running" : "done",
     records: [...results.records, ...step.records].slice(-KEPT_MAX),

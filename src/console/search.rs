@@ -71,6 +71,8 @@ pub(super) struct Step {
     is_idle: bool,
     is_text_search: bool,
     warnings: Vec<String>,
+    /// The warnings that hold for the whole search.
+    omissions: Vec<String>,
     cursor: Option<Cursor>,
     /// Begins the next page back.
     older: Option<Cursor>,
@@ -120,6 +122,8 @@ pub(super) struct Search {
     progress: Progress,
     /// Why partitions were not read.
     pub warnings: Vec<String>,
+    /// The warnings about records that no later step reads.
+    omissions: Vec<String>,
     /// What the result lacks although nothing has failed.
     pub notes: Vec<String>,
 }
@@ -215,6 +219,7 @@ impl Search {
             totals: Totals::default(),
             progress: Progress::default(),
             warnings: Vec::new(),
+            omissions: Vec::new(),
             notes: Vec::new(),
         })
     }
@@ -254,6 +259,7 @@ impl Search {
             remaining: self.cursor.remaining(),
             is_idle,
             is_text_search: self.is_text_search,
+            omissions: [self.omissions, self.notes.clone()].concat(),
             warnings: [self.warnings, self.notes, Vec::from_iter(self.never_matches)].concat(),
             cursor: goes_on.then_some(self.cursor),
             older: self.older,
@@ -262,6 +268,11 @@ impl Search {
 
     fn warn(&mut self, line: String) {
         add_line(&mut self.warnings, line);
+    }
+
+    fn omit(&mut self, line: String) {
+        add_line(&mut self.omissions, line.clone());
+        self.warn(line);
     }
 
     fn note(&mut self, line: String) {

@@ -124,7 +124,7 @@ impl Search {
             self.leaders.keys().map(|place| place.1).filter(|index| !read.contains(index)),
         );
         if !missing.is_empty() {
-            self.warn(format!("left out, because {why}: {}", named(&missing)));
+            self.omit(format!("left out, because {why}: {}", named(&missing)));
         }
     }
 

@@ -234,7 +234,7 @@ impl Search {
             backward.newest.leave_out(*partition);
         }
         self.cursor.ranges.retain(|range| !lost.contains(&range.partition));
-        self.warn(format!("left out: records of {}, because {why}", named(partitions)));
+        self.omit(format!("left out: records of {}, because {why}", named(partitions)));
     }
 }
 
