@@ -42,6 +42,8 @@ const LOG_TARGET: &str = "ottla::broker::backup";
 const ANNOUNCE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A point relies on at most so many earlier ones. That bounds what a restore reads.
 const REACH_MAX: i64 = 360;
+/// No younger point is thinned out, whatever `backup.thin.after.ms` is.
+const THINNED_AGE_MIN: Duration = Duration::from_secs(1);
 /// The backup counts as behind after so many intervals, and at least this time.
 const STALE_AFTER: (u32, Duration) = (6, Duration::from_secs(60));
 
@@ -194,6 +196,7 @@ impl<E: Env> Backup<E> {
         bucket: &Bucket<E>,
         metadata: &mut LastMetadata,
     ) -> Result<Arc<RestorePoint>, TierError> {
+        let begun = self.cluster.env.clock().now();
         let (catalog, previous) = self.read_previous(bucket).await?;
         let present = self.announce(previous.last_complete).await;
         let id = PointId { number: catalog.end, time_ms: self.cluster.env.clock().wall_ms() };
@@ -231,6 +234,9 @@ impl<E: Env> Backup<E> {
         point.metadata =
             self.store_metadata(bucket, (&image, id.number), &previous, metadata).await?;
 
+        if self.cluster.env.clock().now().since(begun) >= THINNED_AGE_MIN {
+            check_number_unused(bucket, id.number).await?;
+        }
         let point = Arc::new(point);
         store_point(bucket, &point).await?;
         self.announce(point.last_complete).await;
@@ -357,6 +363,15 @@ async fn last_point<E: Env>(
         Some(number) => bucket.point(number).await,
         None => Ok(RestorePoint::default()),
     }
+}
+
+/// Another driver may have taken over meanwhile. Its point of this number refuses ours only until it is thinned out.
+async fn check_number_unused<E: Env>(bucket: &Bucket<E>, number: u64) -> Result<(), RemoteError> {
+    let (catalog, _) = bucket.own_catalog().await?;
+    if catalog.end > number {
+        return Err(bucket.error(&point_key(number), StoreError::PreconditionFailed));
+    }
+    Ok(())
 }
 
 async fn store_point<E: Env>(
