@@ -4,6 +4,7 @@ import urllib.parse
 
 import google_server
 import pytest
+import zstandard
 from clusters import wait_until
 from commands import flags, metric, ottla, ottla_json, rows
 from confluent_kafka import Producer
@@ -241,6 +242,29 @@ def test_a_deleted_topic_costs_no_call_while_points_keep_it(counted):
 
     during_sweeps(calls, 3)
     assert not [call for call in during_sweeps(calls, 3) if call.endswith("/deleted")]
+
+
+def test_a_catalog_that_is_put_back_gets_no_new_points_among_the_thinned_ones(new, folder, tmp_path):
+    node = new(folder | BACKUP | SWEEPS | THIN).start()
+    root = tmp_path / "store"
+    next_point(folder)
+    catalogs = {}
+
+    def ends_before_a_gap():
+        catalog = (root / "backup").read_bytes()
+        # Its end is one byte, below 128.
+        catalogs[zstandard.decompress(catalog[12:])[1]] = catalog
+        kept = {int(path.name) for path in root.glob("points/[0-9]*")}
+        return [end for end in catalogs if end - 1 in kept and end not in kept and end < max(kept)]
+
+    wait_until(ends_before_a_gap)
+    node.kill()
+    end = ends_before_a_gap()[0]
+    (root / "backup").write_bytes(catalogs[end])
+
+    node.start()
+    next_point(folder)
+    assert not (root / f"points/{end:012}").exists()
 
 
 def test_one_broker_alone_thins_out_nothing(new, folder, tmp_path):

@@ -58,13 +58,28 @@ impl<E: Env> Backup<E> {
         }
 
         match split_damage(last_point(bucket, stored).await)? {
-            Ok(previous) => Ok((stored, previous)),
+            Ok(previous) if !self.may_precede_gap(&previous) => Ok((stored, previous)),
+            // The catalog may have been put back, and no point refuses a number that was thinned out.
+            Ok(previous) => {
+                let newest = bucket.list_points().await?.last().copied();
+                let Some(newest) = newest.filter(|newest| *newest > stored.end) else {
+                    return Ok((stored, previous));
+                };
+                let catalog = Catalog { end: newest + 1, ..stored };
+                Ok((catalog, bucket.point_before(catalog, catalog.end).await?.unwrap_or(previous)))
+            }
             Err(error) => {
                 let catalog = bucket.checked_catalog().await?;
                 self.on_damage(catalog.end, &error);
                 Ok((catalog, bucket.point_before(catalog, catalog.end).await?.unwrap_or_default()))
             }
         }
+    }
+
+    /// Whether the points after this one are old enough to be thinned out.
+    fn may_precede_gap(&self, point: &RestorePoint) -> bool {
+        let age_ms = self.cluster.env.clock().wall_ms().saturating_sub(point.id.time_ms);
+        self.tiering.own_thinning().is_some_and(|thinning| age_ms >= thinning.after_ms)
     }
 
     pub(super) async fn audit_periodically(&self) {
