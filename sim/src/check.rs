@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 pub mod access;
 pub mod addresses;
 pub mod assignments;
+pub mod cases;
+pub mod causes;
 pub mod damage;
 pub mod error_codes;
 pub mod failed_syncs;

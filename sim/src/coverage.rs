@@ -210,14 +210,14 @@ mod tests {
     fn what_did_not_happen_counts_as_zero() {
         let process = "admin-0".to_string();
         let what = HistoryEvent::Denied { op: 0, code: 3 };
-        let coverage = count(&[Entry { at: 0, process, what }]);
+        let coverage = count(&[Entry { at: 0, process, node: None, what }]);
         assert_eq!(coverage.len(), NAMES.len());
         assert_eq!((coverage["produced"], coverage["denied"]), (0, 1));
     }
 
     #[test]
     fn an_answer_counts_for_what_was_asked() {
-        let entry = |what| Entry { at: 0, process: "admin-0".to_string(), what };
+        let entry = |what| Entry { at: 0, process: "admin-0".to_string(), node: None, what };
         let operation = Operation::Grow { name: "orders".to_string(), partitions: 2 };
         let asked = entry(HistoryEvent::Ask { op: 7, operation });
         let answered = entry(HistoryEvent::Answered { op: 7, answer: Answer::Done });

@@ -2,28 +2,87 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use ottla::coordinator::runtime::partition_of;
 use ottla::coordinator::transaction;
+use ottla::env::probe::Event;
+use ottla::metadata::delta::MetadataDelta;
 use ottla::metadata::image::MetadataImage;
-use ottla::types::{LeaderEpoch, NodeId, Offset};
+use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId};
 
 use crate::budget::Budget;
 use crate::check::Violation;
 use crate::check::state::image::{View, segment_path, segments};
-use crate::check::state::replication::node_of;
+use crate::check::state::replication::{id_of, node_of};
 use crate::check::state::{StateChecker, log_dir};
 use crate::disk::files_below;
 use crate::disk::image::Image;
+use crate::history::{HistoryEvent, incarnation};
 use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::workload::Harness;
+use crate::workload::{Harness, Workload};
 use crate::world::World;
 
 pub struct SimHarness {
     pub world: World,
     pub budget: Budget,
     pub checker: Arc<StateChecker>,
+}
+
+/// Writes into the history what befalls the nodes of a cluster. Only that excuses their responses (`check/causes`).
+#[derive(Default)]
+pub struct CauseRecorder {
+    /// The history has the changes up to this one.
+    image: Mutex<Arc<MetadataImage>>,
+}
+
+impl CauseRecorder {
+    /// `checker` has seen the event.
+    pub fn observe(
+        &self,
+        world: &World,
+        checker: &StateChecker,
+        workload: &Workload,
+        node: usize,
+        event: &Event,
+    ) {
+        let cause = match *event {
+            Event::MetadataCommitted { .. } => return self.on_image(workload, checker.image()),
+            Event::MetadataPublished { end } => HistoryEvent::Published { end: end.0 },
+            Event::LogOpened { topic: TopicId::METADATA, .. } => HistoryEvent::Started,
+            Event::QuorumLed { .. } => HistoryEvent::ControllerElected,
+            Event::DecisionAnswered { .. } if world.network.take_disconnection(node) => {
+                HistoryEvent::Disconnected
+            }
+            _ => return,
+        };
+        workload.add_cause(Some(id_of(node)), cause);
+    }
+
+    fn on_image(&self, workload: &Workload, image: Arc<MetadataImage>) {
+        let before = std::mem::replace(&mut *self.image.lock().unwrap(), image.clone());
+        if Arc::ptr_eq(&before, &image) {
+            return;
+        }
+        let end = image.provenance.end.0;
+        workload.add_cause(None, HistoryEvent::Committed { end });
+
+        let delta = MetadataDelta::between(&before, &image);
+        let changed = delta.partitions_changed.iter().map(|change| (&change.topic, change.index));
+        let created = delta
+            .topics_added
+            .iter()
+            .flat_map(|topic| (0..topic.partition_count()).map(move |index| (topic, index)));
+        for (topic, index) in created.chain(changed) {
+            let Some(new) = image.partition(topic.id, index) else { continue };
+            let old = before.partition(topic.id, index);
+            if old.is_none_or(|old| old.leader_epoch != new.leader_epoch) {
+                let topic = incarnation(&topic.name, topic.id);
+                let elected = HistoryEvent::Elected { topic, partition: index as u32, end };
+                workload.add_cause(new.leader, elected);
+            }
+        }
+    }
 }
 
 impl Harness for SimHarness {
@@ -41,6 +100,10 @@ impl Harness for SimHarness {
         if self.budget.is_intact() {
             violation.raise();
         }
+    }
+
+    fn responder(&self, process: &str) -> Option<NodeId> {
+        self.world.network.last_peer(self.world.find(process)?).map(id_of)
     }
 
     fn has_fenced_broker(&self) -> bool {

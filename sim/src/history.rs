@@ -27,6 +27,9 @@ pub struct Entry {
     pub at: u64,
     /// Who: `producer-0`, `reader`.
     pub process: String,
+    /// The id of the node that responded, or that a cause is about. Only the simulator knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<i32>,
     #[serde(flatten)]
     pub what: HistoryEvent,
 }
@@ -245,6 +248,27 @@ pub enum HistoryEvent {
         offsets: Vec<(u32, i64)>,
     },
 
+    // Of the nodes of a simulated cluster: the causes of excuses.
+    /// The metadata below `end` is committed.
+    Committed {
+        end: i64,
+    },
+    /// That metadata begins a leader epoch, of the node or without a leader.
+    Elected {
+        topic: String,
+        partition: u32,
+        end: i64,
+    },
+    /// The node serves the metadata below `end`.
+    Published {
+        end: i64,
+    },
+    /// The node has a new process.
+    Started,
+    ControllerElected,
+    /// The node has given up a connection to another one, since it last had a response of the controller.
+    Disconnected,
+
     /// A peer without manners did its worst.
     Hostile {
         manner: String,
@@ -408,8 +432,11 @@ pub struct History {
 
 impl History {
     pub fn add(&self, at: u64, process: &str, what: HistoryEvent) {
-        let process = process.to_string();
-        self.entries.lock().unwrap().push(Entry { at, process, what });
+        self.push(Entry { at, process: process.to_string(), node: None, what });
+    }
+
+    pub fn push(&self, entry: Entry) {
+        self.entries.lock().unwrap().push(entry);
     }
 
     pub fn entries(&self) -> Vec<Entry> {
@@ -500,6 +527,8 @@ mod tests {
         for (at, what) in (1..).zip(told()) {
             history.add(at, "client-0", what);
         }
+        let process = "cluster".to_string();
+        history.push(Entry { at: 99, process, node: Some(2), what: HistoryEvent::Started });
         let mut file = vec![];
         write(&history.entries(), &mut file).unwrap();
         assert_eq!(parse(std::str::from_utf8(&file).unwrap()).unwrap(), history.entries());

@@ -21,7 +21,7 @@ use crate::budget::Budget;
 use crate::check::addresses::AddressChecker;
 use crate::check::damage::{self, DamageChecker};
 use crate::check::failed_syncs::FailedSyncChecker;
-use crate::check::history::{self, Conditions, Excuse, Summary};
+use crate::check::history::{self, Conditions, Summary};
 use crate::check::latency::LatencyChecker;
 use crate::check::small_files;
 use crate::check::state::StateChecker;
@@ -33,7 +33,7 @@ use crate::drills;
 use crate::drills::tally::Tally;
 
 use crate::fields::{Fields, Seen};
-use crate::harness::SimHarness;
+use crate::harness::{CauseRecorder, SimHarness};
 use crate::history::{Entry, HistoryEvent};
 use crate::idle;
 use crate::lasting::{self, Scene};
@@ -201,6 +201,9 @@ fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
     let checker = remains.checker.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let mut coverage = coverage::count(&history);
     coverage.extend(checker.iter().flat_map(|checker| checker.reached()));
+    if plan.nodes.len() > 1 && !plan.faults.is_empty() {
+        summary.cases.add_to(&mut coverage);
+    }
     let mut drills = remains.drills.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone();
     if failure.as_ref().is_none_or(Failure::is_vacuous) {
         drills.skip_remaining(&plan);
@@ -438,6 +441,7 @@ fn install_hooks(
     let (observing, seed, syncs) = (operator.clone(), plan.seed, FailedSyncChecker::default());
     let latency = LatencyChecker::of(plan);
     let addresses = AddressChecker::of(plan);
+    let causes = (plan.nodes.len() > 1).then(CauseRecorder::default);
     world.set_observer(Arc::new(move |world, node, event| {
         workload.observe_queue(event);
         syncs.observe(world, node, event);
@@ -455,6 +459,9 @@ fn install_hooks(
             observing.on_probe(world, seed, node, event);
             checker.observe(world, node, event);
             addresses.observe(world, &checker, event);
+        }
+        if let Some(causes) = &causes {
+            causes.observe(world, &checker, &workload, node, event);
         }
     }));
     let (operator_hook, brokers) = (operator.clone(), plan.nodes.len());
@@ -482,27 +489,17 @@ fn conditions(plan: &Plan) -> Conditions {
     // Between several nodes, or through a tiny window, a record takes longer than the most impatient producers wait.
     let is_patient = (!is_cluster && link.tiny_window_ppm == 0)
         || plan.producers.iter().all(|it| it.delivery_ms >= PATIENCE_MS_MIN);
-    let mut excuses = BTreeSet::new();
-    if is_cluster {
-        // Every node answers from what it has heard of the metadata.
-        excuses.insert(Excuse::StaleMetadata);
-        excuses.extend((!plan.faults.is_empty()).then_some(Excuse::CutOff));
-        let reads_nearby = plan.consumers.iter().any(|it| it.sessions && it.rack.is_some());
-        excuses.extend(reads_nearby.then_some(Excuse::FollowerReads));
-    }
     Conditions {
         // Who moves away is no leader any more, and clients hear of it.
         fault_free: plan.is_fault_free() && plan.moves.is_empty() && is_patient,
         power_failed: plan.last_kill.as_ref().is_some_and(|last| power(&last.how))
             || faults().any(is_power),
         clock_jumped: faults().any(|fault| matches!(fault, Fault::WallJump { .. })),
-        // Heartbeats may be lost more often than the session allows.
-        leaders_change: is_cluster
-            && (!plan.faults.is_empty()
-                || !plan.moves.is_empty()
-                || plan.has_dynamic_voters()
-                || plan.link.loss_ppm > 0),
-        excuses,
+        replicas_keep_up: plan.faults.is_empty()
+            && plan.moves.is_empty()
+            && !plan.has_dynamic_voters()
+            && plan.link.loss_ppm == 0,
+        ..Conditions::default()
     }
 }
 

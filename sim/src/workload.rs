@@ -26,7 +26,7 @@ use crate::check::fatal_errors::{self, MemberKind};
 use crate::check::fetch_sessions::LogStarts;
 use crate::check::groups::GroupChecker;
 use crate::check::{Invariant, Violation};
-use crate::history::{History, HistoryEvent, incarnation};
+use crate::history::{Entry, History, HistoryEvent, incarnation};
 use crate::plan::Plan;
 use crate::plan::tenants::LOGIN_PORT;
 
@@ -229,6 +229,10 @@ pub trait Harness: Send + Sync {
     fn log_bytes(&self, node: usize) -> BTreeMap<String, i64>;
     /// Whether all records in such a directory survive a power loss; true where nobody can look.
     fn is_synced(&self, log: &str) -> bool;
+    /// The node from which the process has had its latest response; `None` where nobody can look.
+    fn responder(&self, _process: &str) -> Option<NodeId> {
+        None
+    }
     /// Whether a broker serves that the controller has fenced. It may not know that.
     fn has_fenced_broker(&self) -> bool {
         false
@@ -367,7 +371,22 @@ impl Workload {
     }
 
     fn add(&self, process: &str, what: HistoryEvent) {
-        self.history.add(self.now(), process, what);
+        use HistoryEvent::{Answered, Denied, Listed, OutOfRange, Read};
+
+        // A producer learns the outcomes of several nodes at once.
+        let is_response = matches!(
+            what,
+            Read { .. } | OutOfRange { .. } | Listed { .. } | Answered { .. } | Denied { .. }
+        );
+        let node = is_response.then(|| self.harness.responder(process)).flatten().map(|id| id.0);
+        self.history.push(Entry { at: self.now(), process: process.to_string(), node, what });
+    }
+
+    /// Something befell this node, or the cluster.
+    pub fn add_cause(&self, node: Option<NodeId>, what: HistoryEvent) {
+        let node = node.map(|id| id.0);
+        let entry = Entry { at: self.now(), process: "cluster".to_string(), node, what };
+        self.history.push(entry);
     }
 
     /// Where logs begin, as far as anybody knows.

@@ -328,6 +328,10 @@ impl World {
         self.nodes()[node].name.clone()
     }
 
+    pub fn find(&self, name: &str) -> Option<usize> {
+        self.nodes().iter().rposition(|node| *node.name == *name)
+    }
+
     /// The tasks of the process that runs, or ran last, by name.
     pub fn tasks(&self, node: usize) -> BTreeMap<&'static str, usize> {
         self.nodes()[node].tasks.counts()

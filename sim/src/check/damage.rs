@@ -271,6 +271,7 @@ mod tests {
         let entry = |(at, (process, what)): (u64, (&str, HistoryEvent))| Entry {
             at,
             process: process.to_string(),
+            node: None,
             what,
         };
         (0..).zip(told).map(entry).collect()

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use self::history_index::{BatchOutcome, HistoryIndex};
 use super::Violation;
+use super::cases::Cases;
+use super::causes::Causes;
 use crate::history::Entry;
 
 mod admin;
@@ -35,12 +37,15 @@ pub struct Conditions {
     pub power_failed: bool,
     /// The broker's wall clock may have jumped.
     pub clock_jumped: bool,
-    /// Partitions had other leaders meanwhile: what only one of them had may be gone.
+    /// No replica was behind when it was elected, so an election excuses no loss.
+    pub replicas_keep_up: bool,
+    /// Partitions had other leaders meanwhile, and the history does not say when.
     pub leaders_change: bool,
     pub excuses: BTreeSet<Excuse>,
 }
 
-/// Holes that a broker documents, or is known for. Ours has none.
+/// Holes that a broker documents, or is known for. They hold for the whole history, so they are only for real
+/// processes: in a simulated run each excuse has its cause in the history (`causes`).
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum,
 )]
@@ -60,7 +65,7 @@ pub enum Excuse {
 }
 
 /// What a sound history holds, for the report and against vacuity.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     /// Records, by their fate.
     pub acknowledged: u64,
@@ -77,6 +82,8 @@ pub struct Summary {
     pub looked_up: u64,
     /// Batches that were sent once more and known again.
     pub known_again: u64,
+    #[serde(skip)]
+    pub cases: Cases,
 }
 
 pub fn check(history: &[Entry], rules: &Conditions) -> Result<Summary, Violation> {
@@ -86,12 +93,12 @@ pub fn check(history: &[Entry], rules: &Conditions) -> Result<Summary, Violation
     producers::check(&tables, rules, &mut summary)?;
     for log in 0..tables.logs.len() {
         let shown = records::read_records(&tables, &tables.logs[log])?;
-        let copies = records::check(&tables, rules, log, &shown)?;
+        let copies = records::check(&tables, rules, log, &shown, &mut summary.cases)?;
         order::check(&tables, log, &copies)?;
-        ends::check(&tables, rules, log)?;
+        ends::check(&tables, rules, log, &mut summary.cases)?;
         times::check(&tables, rules, log, &shown, &mut summary)?;
     }
-    deletions::check(&tables, rules)?;
+    deletions::check(&tables, rules, &mut summary.cases)?;
     admin::check(&tables, rules, &mut summary)?;
     transactions::check(history)?;
     count(&tables, &mut summary);
@@ -101,11 +108,14 @@ pub fn check(history: &[Entry], rules: &Conditions) -> Result<Summary, Violation
 /// For the history of a cluster up to a restore point, and then of the restored one. Only records and transactions
 /// carry over: what a consumer or an administrator was told may be of a moment later.
 pub fn check_restored(history: &[Entry]) -> Result<(), Violation> {
-    let (tables, rules) =
-        (HistoryIndex::build(history)?, Conditions { power_failed: true, ..Conditions::default() });
+    let rules = Conditions { power_failed: true, ..Conditions::default() };
+    let mut tables = HistoryIndex::build(history)?;
+    // They do not have the restore, which ends all terms.
+    tables.causes = Causes::default();
     for log in 0..tables.logs.len() {
         let shown = records::read_records(&tables, &tables.logs[log])?;
-        order::check(&tables, log, &records::check(&tables, &rules, log, &shown)?)?;
+        let copies = records::check(&tables, &rules, log, &shown, &mut Cases::default())?;
+        order::check(&tables, log, &copies)?;
     }
     transactions::check(history)
 }

@@ -40,6 +40,7 @@ pub fn judge(arguments: &Arguments) -> i32 {
         clock_jumped: arguments.clock_jumped,
         leaders_change: arguments.leaders_change,
         excuses: arguments.excuse.iter().copied().cold_collect(),
+        ..Conditions::default()
     };
     let entries = fs::read_to_string(&arguments.history)
         .and_then(|text| history::parse(&text).map_err(io::Error::from));

@@ -3,6 +3,7 @@
 use super::batch::{self, Batch};
 use super::summary::{self, Summary};
 use super::{artifacts, process};
+use crate::check::cases;
 use crate::run::{Kind, Report};
 
 pub type Arguments = batch::Arguments;
@@ -13,6 +14,7 @@ pub fn run(arguments: &Arguments) -> i32 {
         process::run(&plan, Some(&artifacts::dir_of(&plan)), process::limit_of(&plan))
     });
     println!("reached: {}", summary::milestones(&batch.reports));
+    println!("{}", cases::describe(batch.reports.iter().map(|report| &report.coverage)));
     summary::print_drills(&batch.reports);
     println!("{}", batch.line());
     let never_reached = summary::never_reached(&batch.reports);

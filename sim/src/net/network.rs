@@ -43,8 +43,13 @@ pub(super) struct State {
     listeners_made: u64,
 }
 
+#[derive(Default)]
 struct Host {
     powered: bool,
+    /// The host whose bytes it has read last.
+    last_peer: Option<usize>,
+    /// Whether it has closed a connection that it had opened, since the last look.
+    has_disconnected: bool,
 }
 
 struct Backlog {
@@ -74,12 +79,22 @@ impl Network {
     pub fn add_host(&self) -> usize {
         let mut state = self.state();
         let index = state.hosts.len();
-        state.hosts.push(Host { powered: false });
+        state.hosts.push(Host::default());
         index
     }
 
     pub fn power_on(&self, host: usize) {
         self.state().hosts[host].powered = true;
+    }
+
+    /// The host whose bytes `host` has read last. For a client with one request at a time, it has sent the response.
+    pub fn last_peer(&self, host: usize) -> Option<usize> {
+        self.state().hosts[host].last_peer
+    }
+
+    /// Whether `host` has closed a connection that it had opened, since the last call.
+    pub fn take_disconnection(&self, host: usize) -> bool {
+        std::mem::take(&mut self.state().hosts[host].has_disconnected)
     }
 
     /// What the nemesis turns.
@@ -377,6 +392,7 @@ impl Network {
     pub(super) fn close(&self, state: &mut State, id: u64, side: usize) {
         let Some(ends) = state.connections.get_mut(&id) else { return };
         let end = &mut ends[side];
+        state.hosts[end.host].has_disconnected |= side == 0;
         if end.state != EndpointState::Open {
             return;
         }
@@ -429,6 +445,11 @@ impl Network {
 }
 
 impl State {
+    pub(super) fn on_bytes_read(&mut self, id: u64, side: usize) {
+        let ends = &self.connections[&id];
+        self.hosts[ends[side].host].last_peer = Some(ends[1 - side].host);
+    }
+
     pub(super) fn ends_of(&self, host: usize) -> Vec<(u64, usize)> {
         let open = |end: &Endpoint| end.host == host && end.state == EndpointState::Open;
         let sides = self.connections.iter().flat_map(|(id, ends)| {

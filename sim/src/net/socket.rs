@@ -77,6 +77,7 @@ impl Socket {
             end.unreported += part.len();
             into.put_slice(&part);
         }
+        state.on_bytes_read(self.id, self.side);
         self.network.report(&mut state, self.id, self.side);
         Poll::Ready(Ok(()))
     }

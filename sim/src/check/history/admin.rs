@@ -10,7 +10,8 @@ use super::linearizability::{Model, TimedCall, Verdict, explain};
 use super::{Conditions, Excuse, Summary};
 use crate::check::Invariant::AdminLinearizable;
 use crate::check::Violation;
-use crate::history::{Answer, HistoryEvent, Operation, topic_name};
+use crate::check::cases::{Cases, Rule};
+use crate::history::{Answer, Entry, HistoryEvent, Operation, topic_name};
 use ottla::types::cold::ColdSort;
 
 /// Beginnings of orders that are tried for a name before its requests count as undecided.
@@ -33,7 +34,7 @@ pub fn check(
     rules: &Conditions,
     summary: &mut Summary,
 ) -> Result<(), Violation> {
-    for (name, requests) in requests(tables, rules) {
+    for (name, requests) in requests(tables, rules, &mut summary.cases) {
         let begin = Topic::default();
         match explain(&Names, begin, &requests, ORDERS_MAX) {
             Verdict::Explained => summary.administered += requests.len() as u64,
@@ -87,7 +88,7 @@ enum Claim<'a> {
 type Requests<'a> = BTreeMap<&'a str, Vec<TimedCall<Request<'a>>>>;
 
 /// By name, in the order of asking.
-fn requests<'a>(tables: &HistoryIndex<'a>, rules: &Conditions) -> Requests<'a> {
+fn requests<'a>(tables: &HistoryIndex<'a>, rules: &Conditions, cases: &mut Cases) -> Requests<'a> {
     let mut answers: BTreeMap<(&str, u64), usize> = BTreeMap::new();
     for (place, entry) in tables.history.iter().enumerate() {
         match entry.what {
@@ -101,24 +102,26 @@ fn requests<'a>(tables: &HistoryIndex<'a>, rules: &Conditions) -> Requests<'a> {
     for (asked, entry) in tables.history.iter().enumerate() {
         let HistoryEvent::Ask { op, operation } = &entry.what else { continue };
         let answered = answers.get(&(entry.process.as_str(), *op)).copied();
-        let answered = answered.filter(|&place| !finds_itself(tables, rules, asked, place));
+        let is_repeated = answered.is_some_and(|answered| {
+            is_change(operation)
+                && !cases
+                    .judges(Rule::AdminChanges, may_be_sent_again(tables, rules, asked, answered))
+        });
+        let answered =
+            answered.filter(|&place| !(is_repeated && may_find_itself(tables.what(place))));
         let told = answered.map(|place| tables.what(place));
         let Some((name, says)) = claim_of(operation, told) else { continue };
-        if rules.excuses.contains(&Excuse::CutOff) && says.is_read_only() {
-            continue;
+        let mut began = asked;
+        if let Some(answered) = answered.filter(|_| says.is_read_only()) {
+            let as_of = metadata_as_of(tables, rules, asked, answered);
+            if !cases.judges(Rule::AdminReads, as_of != Some(entry.at)) {
+                let Some(as_of) = as_of else { continue };
+                began = tables.history.partition_point(|earlier| earlier.at < as_of);
+            }
         }
-        let stale = rules.excuses.contains(&Excuse::StaleMetadata) && says.is_read_only();
-        let began = if stale {
-            let since = entry.at.saturating_sub(STALE_NS_MAX);
-            tables.history.partition_point(|earlier| earlier.at < since)
-        } else {
-            asked
-        };
         let (began, ended) = (began as u64, answered.map(|place| place as u64));
         let requests = requests.entry(name).or_default();
-        if matches!(says, Claim::Deleted)
-            && answered.is_some_and(|at| may_be_sent_again(tables, rules, asked, at))
-        {
+        if matches!(says, Claim::Deleted) && answered.is_some() && is_repeated {
             // The first one may have deleted the topic that another one has replaced since.
             let call = Request { claim: Claim::Deleted, asked, answered: None };
             requests.push(TimedCall { started: began, ended: None, call });
@@ -132,12 +135,34 @@ fn requests<'a>(tables: &HistoryIndex<'a>, rules: &Conditions) -> Requests<'a> {
     requests
 }
 
-/// The next controller may refuse a request because it finds what the request itself has done.
-fn finds_itself(tables: &HistoryIndex, rules: &Conditions, asked: usize, answered: usize) -> bool {
+/// When the metadata that this answer shows was the latest. `None`: it may be of any age.
+fn metadata_as_of(
+    tables: &HistoryIndex,
+    rules: &Conditions,
+    asked: usize,
+    answered: usize,
+) -> Option<u64> {
+    if rules.excuses.contains(&Excuse::CutOff) {
+        return None;
+    }
+    let at = tables.history[asked].at;
+    // The controller that a node forwards to knows no less than that node.
+    let node = tables.history[answered].node;
+    let as_of = node.map_or(at, |node| tables.causes.metadata_as_of(node, at));
+    let age_max = if rules.excuses.contains(&Excuse::StaleMetadata) { STALE_NS_MAX } else { 0 };
+    Some(as_of.min(at.saturating_sub(age_max)))
+}
+
+/// Whether the controller decides it.
+fn is_change(operation: &Operation) -> bool {
+    use Operation::{DeleteRecords, DescribeConfigs, DescribeTopic};
+    !matches!(operation, DeleteRecords { .. } | DescribeTopic { .. } | DescribeConfigs { .. })
+}
+
+/// A second attempt may be refused because it finds what the first one has done.
+fn may_find_itself(answer: &HistoryEvent) -> bool {
     let done = [UNKNOWN_TOPIC, TOPIC_ALREADY_EXISTS, INVALID_PARTITIONS, UNKNOWN_TOPIC_ID];
-    let is_done =
-        matches!(tables.what(answered), HistoryEvent::Denied { code, .. } if done.contains(code));
-    is_done && may_be_sent_again(tables, rules, asked, answered)
+    matches!(answer, HistoryEvent::Denied { code, .. } if done.contains(code))
 }
 
 /// A broker sends a request once more when the controller is gone before it answers.
@@ -147,8 +172,12 @@ fn may_be_sent_again(
     asked: usize,
     answered: usize,
 ) -> bool {
-    let took = tables.history[answered].at - tables.history[asked].at;
-    (rules.leaders_change || rules.excuses.contains(&Excuse::CutOff)) && took >= FAILOVER_NS_MIN
+    let Entry { at, node, .. } = tables.history[answered];
+    let sent = tables.history[asked].at;
+    let has_cause = rules.leaders_change
+        || rules.excuses.contains(&Excuse::CutOff)
+        || node.is_some_and(|node| tables.causes.may_forward_again(node, sent..=at));
+    has_cause && at - sent >= FAILOVER_NS_MIN
 }
 
 /// None: it says nothing about the topic.
@@ -469,6 +498,30 @@ mod tests {
         };
         found().with_excuse(Excuse::CutOff).log(&[]).passes();
         found().log(&[]).breaks(AdminLinearizable);
+    }
+
+    #[test]
+    fn a_request_finds_itself_only_if_its_node_lost_the_controller_meanwhile() {
+        let asked = |story: HistoryBuilder| story.ask("a", create());
+        let found = |story: HistoryBuilder| story.denied("a", TOPIC_ALREADY_EXISTS).by(1).log(&[]);
+        let lost = |story: HistoryBuilder, node| story.cause(HistoryEvent::Disconnected, node);
+        let begin = HistoryBuilder::new;
+        found(lost(asked(begin()), 1)).passes();
+        found(asked(begin()).cause(HistoryEvent::ControllerElected, 2)).passes();
+        found(lost(asked(begin()), 2)).breaks(AdminLinearizable);
+        found(asked(lost(begin(), 1))).breaks(AdminLinearizable);
+    }
+
+    #[test]
+    fn an_answer_is_as_old_as_the_metadata_of_its_node() {
+        let creation = || HistoryBuilder::new().ask("a", create()).commit().publish(1);
+        let created = || creation().answer("a", Answer::Created { topic: id(1) });
+        let misses = |story: HistoryBuilder, node| {
+            story.ask("b", describe()).denied("b", UNKNOWN_TOPIC).by(node).log(&[])
+        };
+        misses(created(), 2).passes();
+        misses(created(), 1).breaks(AdminLinearizable);
+        misses(created().publish(2).commit(), 2).breaks(AdminLinearizable);
     }
 
     #[test]

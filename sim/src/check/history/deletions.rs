@@ -6,44 +6,57 @@ use super::history_index::{BatchOutcome, HistoryIndex};
 use super::{Conditions, Excuse};
 use crate::check::Invariant::AdminLinearizable;
 use crate::check::Violation;
+use crate::check::cases::{Cases, Rule};
 use crate::history::{Answer, HistoryEvent, topic_name};
 
-pub fn check(tables: &HistoryIndex, rules: &Conditions) -> Result<(), Violation> {
+pub fn check(
+    tables: &HistoryIndex,
+    rules: &Conditions,
+    cases: &mut Cases,
+) -> Result<(), Violation> {
     if rules.excuses.contains(&Excuse::StaleMetadata) {
         return Ok(());
     }
     let deaths = deletions(tables);
+    // `as_of`: when the metadata of the node that answered was the latest.
+    let mut judge = |topic: &str, place: usize, asked: u64, as_of: Option<u64>| {
+        let Some(&death) = deaths.get(topic) else { return Ok(()) };
+        let died = tables.history[death].at;
+        let is_excused = as_of.is_some_and(|as_of| as_of < asked && as_of <= died);
+        if !cases.judges(Rule::DeletedTopics, is_excused) || asked <= died {
+            return Ok(());
+        }
+        let evidence = format!(
+            "{topic} answers, after another topic of its name was created:\n{}\n{}",
+            tables.describe_entry(death),
+            tables.describe_entry(place)
+        );
+        Err(Violation::new(AdminLinearizable, evidence))
+    };
+
+    let causes = &tables.causes;
     for batch in &tables.batches {
-        let topic = tables.logs[batch.log].topic;
-        if let (Some(&death), BatchOutcome::Acknowledged { .. }) =
-            (deaths.get(topic), batch.outcome)
-            && batch.sent_at > death
-        {
-            return fail(tables, topic, death, batch.resolved.unwrap_or(batch.sent_at));
+        if let (BatchOutcome::Acknowledged { .. }, Some(place)) = (batch.outcome, batch.resolved) {
+            let log = &tables.logs[batch.log];
+            let sent = tables.history[batch.sent_at].at;
+            // The history does not say which of them has acknowledged it.
+            let as_of = causes.leaders(log.name()).map(|node| causes.metadata_as_of(node, sent));
+            judge(log.topic, place, sent, as_of.min())?;
         }
     }
     for (place, entry) in tables.history.iter().enumerate() {
-        let (HistoryEvent::Read { topic, asked, .. } | HistoryEvent::Listed { topic, asked, .. }) =
+        if let HistoryEvent::Read { topic, asked, .. } | HistoryEvent::Listed { topic, asked, .. } =
             &entry.what
-        else {
-            continue;
-        };
-        if let Some(&death) = deaths.get(topic.as_str())
-            && *asked > tables.history[death].at
         {
-            return fail(tables, topic, death, place);
+            judge(
+                topic,
+                place,
+                *asked,
+                entry.node.map(|node| causes.metadata_as_of(node, *asked)),
+            )?;
         }
     }
     Ok(())
-}
-
-fn fail(tables: &HistoryIndex, topic: &str, death: usize, place: usize) -> Result<(), Violation> {
-    let evidence = format!(
-        "{topic} answers, after another topic of its name was created:\n{}\n{}",
-        tables.describe_entry(death),
-        tables.describe_entry(place)
-    );
-    Err(Violation::new(AdminLinearizable, evidence))
 }
 
 /// Where it was certain that an incarnation is gone: when another one was created, if that was asked
@@ -94,10 +107,17 @@ mod tests {
         story.answer("a", Answer::Created { topic: format!("t#{id}") })
     }
 
-    /// `t#1` with a record, then `t#2`.
+    fn deletable() -> HistoryBuilder {
+        HistoryBuilder::expecting(|expected| expected.deleted = true)
+    }
+
     fn followed() -> HistoryBuilder {
-        let story = created(HistoryBuilder::expecting(|expected| expected.deleted = true), 1);
-        let story = story.send(0, &[1]).acknowledged(0, 0);
+        followed_in(deletable())
+    }
+
+    /// `t#1` with a record, then `t#2`.
+    fn followed_in(story: HistoryBuilder) -> HistoryBuilder {
+        let story = created(story, 1).send(0, &[1]).acknowledged(0, 0);
         let delete = Operation::DeleteTopic { name: "t".to_string() };
         created(story.ask("a", delete).answer("a", Answer::Done), 2)
     }
@@ -108,6 +128,15 @@ mod tests {
         followed().send(1, &[2]).acknowledged(1, 1).breaks(AdminLinearizable);
         followed().read(0, &[1]).breaks(AdminLinearizable);
         followed().with_excuse(Excuse::StaleMetadata).read(0, &[1]).passes();
+    }
+
+    #[test]
+    fn only_a_node_that_has_missed_the_deletion_serves_it() {
+        let lagging = || followed_in(deletable().led_by(1).commit().publish(2));
+        lagging().read(0, &[1]).by(1).send(1, &[2]).acknowledged(1, 1).passes();
+        lagging().read(0, &[1]).by(2).breaks(AdminLinearizable);
+        lagging().commit().read(0, &[1]).by(2).breaks(AdminLinearizable);
+        lagging().publish(1).send(1, &[2]).acknowledged(1, 1).breaks(AdminLinearizable);
     }
 
     #[test]

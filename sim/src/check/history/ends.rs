@@ -3,71 +3,44 @@
 
 use std::collections::BTreeMap;
 
-use super::history_index::{HistoryIndex, Log};
+use super::history_index::{Highest, HistoryIndex, Log, ReportedOffset};
 use super::{Conditions, Excuse};
 use crate::check::Invariant::{
     HighWatermarkNeverFalls, OffsetsContiguous, OnlySentIsRead, RetentionFollowsRules,
 };
+use crate::check::cases::{Cases, Rule};
+use crate::check::causes::Standing;
 use crate::check::{Invariant, Violation};
 use crate::history::{self, Entry, HistoryEvent, Operation};
 
-/// One bound of a log as somebody was told it.
-#[derive(Clone, Copy)]
-struct ReportedOffset {
-    offset: i64,
-    place: usize,
-    /// When the question was begun.
-    asked: u64,
-    /// When the answer was there.
-    at: u64,
-}
-
-pub fn check(tables: &HistoryIndex, rules: &Conditions, index: usize) -> Result<(), Violation> {
+pub fn check(
+    tables: &HistoryIndex,
+    rules: &Conditions,
+    index: usize,
+    cases: &mut Cases,
+) -> Result<(), Violation> {
     let log = &tables.logs[index];
-    let checker = EndChecker { tables, log, rules };
-    let starts = checker.reported(start_reported);
-    let ends = checker.reported(end_reported);
-    checker.check_never_falls("the high watermark", HighWatermarkNeverFalls, &ends)?;
-    // The next leader may still have what the last one deleted: each broker applies retention by itself, and
-    // hears of DeleteRecords from its leader.
-    if !rules.leaders_change && !rules.excuses.contains(&Excuse::StartForgotten) {
-        checker.check_never_falls("the start of the log", RetentionFollowsRules, &starts)?;
-        checker.check_deleted_stays_deleted(&starts)?;
+    let starts = log.entries.iter().filter_map(|&at| ReportedOffset::start(tables.history, at));
+    let starts: Vec<ReportedOffset> = starts.collect();
+
+    let mut checker = EndChecker { tables, log, rules, cases };
+    checker.check_end_never_falls()?;
+    if !rules.excuses.contains(&Excuse::StartForgotten) {
+        checker.check_start_never_falls()?;
     }
     checker.check_deletions_have_reason(&starts)?;
     if !rules.excuses.contains(&Excuse::WatermarkBehind) {
         checker.check_reads_below_high_watermark()?;
     }
-    checker.check_out_of_range(&ends)?;
+    checker.check_out_of_range(&starts)?;
     checker.check_consumer_sessions()
-}
-
-fn start_reported(entry: &Entry) -> Option<(i64, u64)> {
-    match entry.what {
-        HistoryEvent::Listed { timestamp: -2, offset: Some(offset), asked, .. } => {
-            Some((offset, asked))
-        }
-        // Asked for before the last reading, told behind it.
-        HistoryEvent::Bounds { start, .. } => Some((start, 0)),
-        _ => None,
-    }
-}
-
-fn end_reported(entry: &Entry) -> Option<(i64, u64)> {
-    match entry.what {
-        HistoryEvent::Read { high_watermark, asked, .. } => Some((high_watermark, asked)),
-        HistoryEvent::Listed { timestamp: -1, offset: Some(offset), asked, .. } => {
-            Some((offset, asked))
-        }
-        HistoryEvent::Bounds { end, .. } => Some((end, entry.at)),
-        _ => None,
-    }
 }
 
 struct EndChecker<'a> {
     tables: &'a HistoryIndex<'a>,
     log: &'a Log<'a>,
     rules: &'a Conditions,
+    cases: &'a mut Cases,
 }
 
 impl EndChecker<'_> {
@@ -75,72 +48,101 @@ impl EndChecker<'_> {
         Err(Violation::new(invariant, format!("{}: {evidence}", self.log)))
     }
 
-    fn reported(&self, of: impl Fn(&Entry) -> Option<(i64, u64)>) -> Vec<ReportedOffset> {
-        let history = self.tables.history;
-        let told = |&place: &usize| {
-            let (offset, asked) = of(&history[place])?;
-            Some(ReportedOffset { offset, place, asked, at: history[place].at })
-        };
-        self.log.entries.iter().filter_map(told).collect()
+    /// A former leader knows of nothing that the next one has done.
+    fn is_outdated(&self, place: usize, asked: u64) -> bool {
+        self.rules.excuses.contains(&Excuse::CutOff)
+            || self.tables.standing(self.log, place, asked) == Standing::Outdated
     }
 
-    /// Whoever asks after an answer was there is told no less.
-    fn check_never_falls(
-        &self,
-        what: &str,
-        invariant: Invariant,
-        told: &[ReportedOffset],
-    ) -> Result<(), Violation> {
-        let highest = highest_so_far(told);
-        // With its records a new leader tells what it knows to be committed, which may be behind; asked
-        // for the end it waits until it knows (KIP-207). A former leader that is cut off knows of nothing
-        // newer.
-        let may_fall = |told: &&ReportedOffset| match self.tables.what(told.place) {
-            HistoryEvent::Read { .. } => {
-                self.rules.leaders_change || self.rules.excuses.contains(&Excuse::FollowerReads)
-            }
-            HistoryEvent::Listed { .. } => self.rules.excuses.contains(&Excuse::CutOff),
-            _ => false,
-        };
-        for later in told.iter().filter(|told| !may_fall(told)) {
-            let Some(before) = last_before(told, &highest, later.asked) else { continue };
-            if later.offset < before.offset {
-                let evidence = format!(
-                    "{what} falls from {} to {}:\n{}\n{}",
-                    before.offset,
-                    later.offset,
-                    self.tables.describe_entry(before.place),
-                    self.tables.describe_entry(later.place)
-                );
-                return self.fail(invariant, evidence);
-            }
+    /// The term of the leader that gave this answer. `None`: it may be of a follower, or of any leader.
+    fn term(&self, place: usize, asked: u64) -> Option<u64> {
+        let may_be_nearby = self.rules.excuses.contains(&Excuse::FollowerReads)
+            && matches!(self.tables.what(place), HistoryEvent::Read { last: false, .. });
+        match self.tables.standing(self.log, place, asked) {
+            _ if self.rules.leaders_change || may_be_nearby => None,
+            Standing::Leader { term } if !self.rules.replicas_keep_up => Some(term),
+            Standing::Leader { .. } | Standing::Unknown => Some(0),
+            Standing::Follower | Standing::Outdated => None,
         }
-        Ok(())
     }
 
-    /// Nothing is served below a start that was told before.
-    fn check_deleted_stays_deleted(&self, starts: &[ReportedOffset]) -> Result<(), Violation> {
-        let highest = highest_so_far(starts);
+    /// Whoever asks after an answer was there is told no less. With its records a new leader tells what it knows
+    /// to be committed, which may be behind; asked for the end it waits until it knows (KIP-207).
+    fn check_end_never_falls(&mut self) -> Result<(), Violation> {
+        let mut terms: BTreeMap<u64, Highest> = BTreeMap::new();
         for &place in &self.log.entries {
-            let HistoryEvent::Read { base, asked, last, .. } = *self.tables.what(place) else {
-                continue;
-            };
-            // A follower hears of the new start with its next fetch.
-            let lagging = [Excuse::CutOff, Excuse::FollowerReads];
-            if !last && lagging.iter().any(|excuse| self.rules.excuses.contains(excuse)) {
-                continue;
+            let Some(end) = ReportedOffset::end(self.tables.history, place) else { continue };
+            let mut of_term =
+                self.term(place, end.asked).map(|term| terms.entry(term).or_default());
+            if let Some(of_term) = &mut of_term {
+                of_term.add(end);
             }
-            let Some(start) = last_before(starts, &highest, asked) else { continue };
-            if base < start.offset {
-                let evidence = format!(
-                    "offset {base} is served after it was deleted:\n{}\n{}",
-                    self.tables.describe_entry(start.place),
-                    self.tables.describe_entry(place)
-                );
-                return self.fail(RetentionFollowsRules, evidence);
+
+            let (rule, earlier) = match self.tables.what(place) {
+                HistoryEvent::Read { .. } => (Rule::HighWatermark, of_term.as_deref()),
+                HistoryEvent::Listed { .. } => {
+                    let is_current = !self.is_outdated(place, end.asked);
+                    (Rule::LatestOffset, is_current.then_some(&self.log.ends))
+                }
+                _ => {
+                    self.check_not_below(HighWatermarkNeverFalls, "the end", &self.log.ends, end)?;
+                    continue;
+                }
+            };
+            self.cases.judges(rule, earlier.is_none());
+            if let Some(earlier) = earlier {
+                self.check_not_below(HighWatermarkNeverFalls, "the high watermark", earlier, end)?;
             }
         }
         Ok(())
+    }
+
+    /// A leader names no lower start than before, and serves nothing below it. The next one may still have what
+    /// this one deleted: each broker applies retention by itself, and hears of DeleteRecords with its next fetch.
+    fn check_start_never_falls(&mut self) -> Result<(), Violation> {
+        let may_be_cut_off = self.rules.excuses.contains(&Excuse::CutOff);
+        let mut terms: BTreeMap<u64, Highest> = BTreeMap::new();
+        for &place in &self.log.entries {
+            let at = self.tables.history[place].at;
+            let (rule, what, offset, asked) = match *self.tables.what(place) {
+                HistoryEvent::Listed { timestamp: -2, offset: Some(offset), asked, .. } => {
+                    (Rule::LogStart, "the start of the log", offset, asked)
+                }
+                HistoryEvent::Read { base, asked, last, .. } if last || !may_be_cut_off => {
+                    (Rule::DeletedRecords, "the first offset that is served", base, asked)
+                }
+                _ => continue,
+            };
+            let term = self.term(place, asked);
+            self.cases.judges(rule, term.is_none());
+            let Some(starts) = term.map(|term| terms.entry(term).or_default()) else { continue };
+
+            let told = ReportedOffset { offset, place, asked, at };
+            self.check_not_below(RetentionFollowsRules, what, starts, told)?;
+            if rule == Rule::LogStart {
+                starts.add(told);
+            }
+        }
+        Ok(())
+    }
+
+    fn check_not_below(
+        &self,
+        invariant: Invariant,
+        what: &str,
+        earlier: &Highest,
+        later: ReportedOffset,
+    ) -> Result<(), Violation> {
+        let higher = earlier.before(later.asked).filter(|before| later.offset < before.offset);
+        let Some(before) = higher else { return Ok(()) };
+        let evidence = format!(
+            "{what} falls from {} to {}:\n{}\n{}",
+            before.offset,
+            later.offset,
+            self.tables.describe_entry(before.place),
+            self.tables.describe_entry(later.place)
+        );
+        self.fail(invariant, evidence)
     }
 
     /// Old records go by retention, or because somebody asked for it.
@@ -192,19 +194,18 @@ impl EndChecker<'_> {
     }
 
     /// Nobody is sent away from an offset that is there.
-    fn check_out_of_range(&self, ends: &[ReportedOffset]) -> Result<(), Violation> {
-        let highest = highest_so_far(ends);
-        let Some(start) = self.tables.deleted_below(self.log) else { return Ok(()) };
-        if self.rules.excuses.contains(&Excuse::CutOff) {
-            // A former leader that is cut off has less than the next one.
-            return Ok(());
-        }
+    fn check_out_of_range(&mut self, starts: &[ReportedOffset]) -> Result<(), Violation> {
         for &place in &self.log.entries {
             let HistoryEvent::OutOfRange { offset: at, asked, .. } = *self.tables.what(place)
             else {
                 continue;
             };
-            let reached = last_before(ends, &highest, asked).map_or(0, |told| told.offset);
+            let start = self.start_max(place, asked, starts);
+            let start = start.filter(|_| !self.is_outdated(place, asked));
+            self.cases.judges(Rule::OutOfRange, start.is_none());
+            let Some(start) = start else { continue };
+
+            let reached = self.log.ends.before(asked).map_or(0, |told| told.offset);
             if (start..=reached).contains(&at) {
                 let evidence = format!(
                     "offset {at} is said to be out of range, of a log that had reached {reached} \
@@ -215,6 +216,24 @@ impl EndChecker<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The node that gave this answer had all records from here on. `None`: its term ended before it told its start.
+    fn start_max(&self, place: usize, asked: u64, starts: &[ReportedOffset]) -> Option<i64> {
+        let expected = self.tables.expected(self.log);
+        let stays = expected.is_some_and(|topic| !topic.retention && !topic.records_deleted);
+        let standing = self.tables.standing(self.log, place, asked);
+        if stays || standing == Standing::Unknown {
+            return self.tables.deleted_below(self.log);
+        }
+
+        let answered = self.tables.history[place].at;
+        let later = &starts[starts.partition_point(|start| start.place < place)..];
+        let is_of_term = |start: &&ReportedOffset| {
+            start.asked >= answered
+                && self.tables.standing(self.log, start.place, start.asked) == standing
+        };
+        later.iter().find(is_of_term).map(|start| start.offset)
     }
 
     /// A position moves on from record to record.
@@ -245,28 +264,11 @@ impl EndChecker<'_> {
     }
 }
 
-/// For each answer the index of the highest up to it.
-fn highest_so_far(told: &[ReportedOffset]) -> Vec<usize> {
-    let mut highest = 0;
-    let of = |i: usize| {
-        if told[i].offset > told[highest].offset {
-            highest = i;
-        }
-        highest
-    };
-    (0..told.len()).map(of).collect()
-}
-
-/// The highest answer that was there before `asked`.
-fn last_before(told: &[ReportedOffset], highest: &[usize], asked: u64) -> Option<ReportedOffset> {
-    let answered = told.partition_point(|told| told.at < asked);
-    answered.checked_sub(1).map(|last| told[highest[last]])
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::history_builder::{HistoryBuilder, TOPIC};
     use super::*;
+    use crate::check::cases::Count;
 
     fn sent() -> HistoryBuilder {
         sent_to(HistoryBuilder::new())
@@ -314,6 +316,59 @@ mod tests {
         old_start().with_excuse(Excuse::CutOff).log_from(2, &[3]).passes();
         let back = old_start().with_excuse(Excuse::CutOff);
         back.log(&[1, 2, 3]).breaks(RetentionFollowsRules);
+    }
+
+    #[test]
+    fn only_a_node_that_has_missed_an_election_tells_of_an_old_end() {
+        let elected = || sent().led_by(1).elect(2).publish(2).listed(-1, Some(3), None).by(2);
+        let old_end = |story: HistoryBuilder, node| story.listed(-1, Some(2), None).by(node);
+        let cases = old_end(elected(), 1).log(&[1, 2, 3]).passes().cases;
+        assert_eq!(cases.of(Rule::LatestOffset), Count { judged: 1, excused: 1 });
+        old_end(elected(), 2).log(&[1, 2, 3]).breaks(HighWatermarkNeverFalls);
+        old_end(elected().publish(1), 1).log(&[1, 2, 3]).breaks(HighWatermarkNeverFalls);
+        old_end(elected().led_by(1), 1).log(&[1, 2, 3]).breaks(HighWatermarkNeverFalls);
+    }
+
+    #[test]
+    fn a_high_watermark_or_a_start_is_behind_only_on_a_follower_or_in_another_term() {
+        let told = |timestamp| delete(deletable(), 2).led_by(1).listed(timestamp, Some(2), None);
+        let read: fn(HistoryBuilder) -> HistoryBuilder = |story| story.read(0, &[1]);
+        let start: fn(HistoryBuilder) -> HistoryBuilder = |story| story.listed(-2, Some(0), None);
+        for (timestamp, behind, invariant) in [
+            (-1, read, HighWatermarkNeverFalls),
+            (-2, read, RetentionFollowsRules),
+            (-2, start, RetentionFollowsRules),
+        ] {
+            let told = || told(timestamp).by(1);
+            let ending = |story, node| behind(story).by(node).log_from(2, &[3]);
+            ending(told(), 1).breaks(invariant);
+            ending(told().restart(2), 1).breaks(invariant);
+            ending(told(), 2).passes();
+            ending(told().restart(1), 1).passes();
+            ending(told().led_by(2), 2).passes();
+            let in_step = told().with_conditions(|rules| rules.replicas_keep_up = true);
+            ending(in_step.led_by(2), 2).breaks(invariant);
+        }
+    }
+
+    #[test]
+    fn an_offset_is_out_of_range_only_for_a_former_leader_or_below_the_start_of_that_term() {
+        let away = |story: HistoryBuilder| {
+            let topic = TOPIC.to_string();
+            let asked = story.now();
+            let what =
+                HistoryEvent::OutOfRange { topic, partition: 0, session: 7, offset: 1, asked };
+            story.add("c", what).by(1)
+        };
+        let told = |story: HistoryBuilder| story.led_by(1).listed(-1, Some(3), None).by(1);
+        away(told(sent())).log(&[1, 2, 3]).breaks(RetentionFollowsRules);
+        away(told(sent()).elect(2)).log(&[1, 2, 3]).passes();
+
+        let refused = || away(told(delete(deletable(), 2)));
+        let start = |story: HistoryBuilder, at, node| story.listed(-2, Some(at), None).by(node);
+        start(refused(), 2, 1).log_from(2, &[3]).passes();
+        start(refused(), 0, 1).log_from(2, &[3]).breaks(RetentionFollowsRules);
+        start(refused().led_by(2), 0, 2).log(&[1, 2, 3]).passes();
     }
 
     #[test]

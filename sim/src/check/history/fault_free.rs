@@ -26,6 +26,8 @@ pub fn check(tables: &HistoryIndex, rules: &Conditions) -> Result<(), Violation>
     if !rules.fault_free {
         return Ok(());
     }
+    // Each node of a cluster learns of a new topic at its own time.
+    let learns_late = rules.excuses.contains(&Excuse::StaleMetadata) || tables.causes.are_known();
     // Whoever had a batch refused for its size: those after it in the same numbering do not follow.
     let mut gaps = BTreeSet::new();
     let mut first_sequences = BTreeMap::new();
@@ -39,7 +41,6 @@ pub fn check(tables: &HistoryIndex, rules: &Conditions) -> Result<(), Violation>
         let name = topic_name(tables.logs[batch.log].topic);
         let expected = tables.expected_of(name);
         let may_be_deleted = expected.is_some_and(|expected| expected.deleted);
-        let learns_late = rules.excuses.contains(&Excuse::StaleMetadata);
         // A broker refuses each sequence but 0 of a new producer once. One that has expired is not new.
         let may_be_unknown = numbering.zip(batch.sequence).is_some_and(|(numbering, sequence)| {
             *first_sequences.entry(numbering).or_insert(sequence.base) != 0
@@ -70,7 +71,7 @@ pub fn check(tables: &HistoryIndex, rules: &Conditions) -> Result<(), Violation>
         }
     }
     // Where topics come and go, clients run into topics that are gone.
-    let passing = rules.excuses.contains(&Excuse::StaleMetadata) || tables.topics_are_deleted();
+    let passing = learns_late || tables.topics_are_deleted();
     for (place, entry) in tables.history.iter().enumerate() {
         let wrong = match entry.what {
             HistoryEvent::Denied { code: NOT_LEADER_OR_FOLLOWER, .. } => {

@@ -10,6 +10,7 @@ pub struct HistoryBuilder {
     entries: Vec<Entry>,
     rules: Conditions,
     ops: u64,
+    metadata_end: i64,
 }
 
 /// How a batch differs from the usual one: idempotent, with acks=all.
@@ -39,7 +40,12 @@ impl HistoryBuilder {
             producers_expire: false,
         };
         change(&mut expected);
-        let story = HistoryBuilder { entries: vec![], rules: Conditions::default(), ops: 0 };
+        let story = HistoryBuilder {
+            entries: vec![],
+            rules: Conditions::default(),
+            ops: 0,
+            metadata_end: 0,
+        };
         story.add("run", HistoryEvent::Expect { name: "t".to_string(), expected })
     }
 
@@ -55,11 +61,49 @@ impl HistoryBuilder {
     /// One second after what was told before it.
     pub fn add(mut self, process: &str, what: HistoryEvent) -> HistoryBuilder {
         let (at, process) = (self.now(), process.to_string());
-        self.entries.push(Entry { at, process, what });
+        self.entries.push(Entry { at, process, node: None, what });
         self
     }
 
-    fn now(&self) -> u64 {
+    /// This node gave the last answer.
+    pub fn by(mut self, node: i32) -> HistoryBuilder {
+        self.entries.last_mut().expect("there is an answer").node = Some(node);
+        self
+    }
+
+    pub fn cause(self, what: HistoryEvent, node: i32) -> HistoryBuilder {
+        self.add("cluster", what).by(node)
+    }
+
+    pub fn commit(mut self) -> HistoryBuilder {
+        self.metadata_end += 1;
+        let end = self.metadata_end;
+        self.add("cluster", HistoryEvent::Committed { end })
+    }
+
+    /// The node learns all that is committed.
+    pub fn publish(self, node: i32) -> HistoryBuilder {
+        let end = self.metadata_end;
+        self.cause(HistoryEvent::Published { end }, node)
+    }
+
+    /// No node knows of it yet.
+    pub fn elect(self, leader: i32) -> HistoryBuilder {
+        let story = self.commit();
+        let end = story.metadata_end;
+        story.cause(HistoryEvent::Elected { topic: TOPIC.to_string(), partition: 0, end }, leader)
+    }
+
+    /// The nodes 1 and 2 both know of it.
+    pub fn led_by(self, leader: i32) -> HistoryBuilder {
+        self.elect(leader).publish(1).publish(2)
+    }
+
+    pub fn restart(self, node: i32) -> HistoryBuilder {
+        self.cause(HistoryEvent::Started, node)
+    }
+
+    pub fn now(&self) -> u64 {
         1_000_000_000 * (self.entries.len() as u64 + 1)
     }
 

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Conditions;
 use crate::check::Invariant::AcknowledgedNeverLost;
 use crate::check::Violation;
+use crate::check::causes::{Causes, LogName, Standing};
 use crate::history::{self, Entry, Expected, HistoryEvent, Sequence};
 use ottla::types::cold::ColdCollect;
 
@@ -13,6 +15,7 @@ pub struct HistoryIndex<'a> {
     pub logs: Vec<Log<'a>>,
     /// In the order in which they were handed over.
     pub batches: Vec<Batch<'a>>,
+    pub causes: Causes,
     expected: BTreeMap<&'a str, &'a Expected>,
     existing_topics: Option<BTreeSet<&'a str>>,
     log_of: BTreeMap<(&'a str, u32), usize>,
@@ -33,7 +36,23 @@ pub struct Log<'a> {
     /// Records that were read, and those of them that the last reading gave.
     pub read: u64,
     pub read_last: u64,
+    pub ends: Highest,
 }
+
+/// One bound of a log as somebody was told it.
+#[derive(Clone, Copy)]
+pub struct ReportedOffset {
+    pub offset: i64,
+    pub place: usize,
+    /// When the question was begun.
+    pub asked: u64,
+    /// When the answer was there.
+    pub at: u64,
+}
+
+/// The answers that were higher than all before them.
+#[derive(Default)]
+pub struct Highest(Vec<ReportedOffset>);
 
 pub struct Batch<'a> {
     pub process: &'a str,
@@ -68,6 +87,7 @@ impl<'a> HistoryIndex<'a> {
             history,
             logs: vec![],
             batches: vec![],
+            causes: Causes::default(),
             expected: BTreeMap::new(),
             existing_topics: None,
             log_of: BTreeMap::new(),
@@ -76,6 +96,11 @@ impl<'a> HistoryIndex<'a> {
         };
         for (place, entry) in history.iter().enumerate() {
             tables.add(place, &entry.process, &entry.what);
+            tables.causes.observe(entry);
+        }
+        for log in &mut tables.logs {
+            let ends = log.entries.iter().filter_map(|&place| ReportedOffset::end(history, place));
+            ends.for_each(|end| log.ends.add(end));
         }
         tables.batch_of_record.sort_unstable();
         tables.check_everything_read()?;
@@ -142,6 +167,7 @@ impl<'a> HistoryIndex<'a> {
                 bounds,
                 read,
                 read_last,
+                ends: Highest::default(),
             });
             self.logs.len() - 1
         })
@@ -218,6 +244,34 @@ impl<'a> HistoryIndex<'a> {
         (log.bounds.is_some() || stays).then_some(farthest)
     }
 
+    /// What the node that gave this answer was for the log, since it was `asked`.
+    pub fn standing(&self, log: &Log, place: usize, asked: u64) -> Standing {
+        let Entry { at, node, .. } = self.history[place];
+        self.causes.standing(node, log.name(), asked..=at)
+    }
+
+    /// Whether only its leader had a batch with acks=1 when that lost its power or its place. If it is sent once
+    /// more it may be stored elsewhere.
+    pub fn may_be_lost(&self, batch: &Batch, rules: &Conditions) -> bool {
+        if batch.acks != 1 {
+            return false;
+        }
+        let log = &self.logs[batch.log];
+        let sent = self.history[batch.sent_at].at;
+        let has_handover = |until| self.causes.has_handover(log.name(), sent..=until);
+
+        let committed = match batch.outcome {
+            BatchOutcome::Acknowledged { base: Some(base), .. } if self.causes.are_known() => {
+                log.ends.first_from(base + batch.records.len() as i64)
+            }
+            _ => None,
+        };
+        let acknowledged = self.history[batch.resolved.unwrap_or(batch.sent_at)].at;
+        let is_safe = committed.is_some_and(|end| !has_handover(end.at.max(acknowledged)));
+        let has_cause = rules.power_failed || !rules.replicas_keep_up && has_handover(u64::MAX);
+        rules.leaders_change || has_cause && !is_safe
+    }
+
     pub fn find_batch(&self, process: &str, number: u64) -> Option<&Batch<'a>> {
         self.batch_of.get(&(process, number)).map(|&index| &self.batches[index])
     }
@@ -247,7 +301,7 @@ impl<'a> HistoryIndex<'a> {
 
     /// An entry, as evidence.
     pub fn describe_entry(&self, place: usize) -> String {
-        let Entry { at, process, what } = &self.history[place];
+        let Entry { at, process, node, what } = &self.history[place];
         let what = match what {
             HistoryEvent::Read { base, records, high_watermark, .. } => format!(
                 "read {} records from {base} on, high watermark {high_watermark}",
@@ -255,7 +309,56 @@ impl<'a> HistoryIndex<'a> {
             ),
             other => format!("{other:?}"),
         };
-        format!("at {:.6} s {process}: {what}", *at as f64 / 1e9)
+        let from = node.map_or(String::new(), |node| format!(", from node {node}"));
+        format!("at {:.6} s {process}{from}: {what}", *at as f64 / 1e9)
+    }
+}
+
+impl Log<'_> {
+    pub fn name(&self) -> LogName<'_> {
+        (self.topic, self.partition)
+    }
+}
+
+impl ReportedOffset {
+    pub fn start(history: &[Entry], place: usize) -> Option<ReportedOffset> {
+        let (offset, asked) = match history[place].what {
+            HistoryEvent::Listed { timestamp: -2, offset, asked, .. } => (offset?, asked),
+            // Asked for before the last reading, told behind it.
+            HistoryEvent::Bounds { start, .. } => (start, 0),
+            _ => return None,
+        };
+        Some(ReportedOffset { offset, place, asked, at: history[place].at })
+    }
+
+    pub fn end(history: &[Entry], place: usize) -> Option<ReportedOffset> {
+        let at = history[place].at;
+        let (offset, asked) = match history[place].what {
+            HistoryEvent::Read { high_watermark, asked, .. } => (high_watermark, asked),
+            HistoryEvent::Listed { timestamp: -1, offset, asked, .. } => (offset?, asked),
+            HistoryEvent::Bounds { end, .. } => (end, at),
+            _ => return None,
+        };
+        Some(ReportedOffset { offset, place, asked, at })
+    }
+}
+
+impl Highest {
+    /// In the order of the history.
+    pub fn add(&mut self, told: ReportedOffset) {
+        if self.0.last().is_none_or(|highest| highest.offset < told.offset) {
+            self.0.push(told);
+        }
+    }
+
+    /// The highest answer that was there before `asked`.
+    pub fn before(&self, asked: u64) -> Option<ReportedOffset> {
+        self.0[..self.0.partition_point(|told| told.at < asked)].last().copied()
+    }
+
+    /// The first answer of at least `offset`.
+    fn first_from(&self, offset: i64) -> Option<ReportedOffset> {
+        self.0.get(self.0.partition_point(|told| told.offset < offset)).copied()
     }
 }
 

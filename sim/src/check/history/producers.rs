@@ -63,7 +63,7 @@ fn check_resent(
     let BatchOutcome::Acknowledged { base: first, append_ms: stamped } = batch.outcome else {
         return Ok(false);
     };
-    let may_be_lost = batch.acks == 1 && (rules.power_failed || rules.leaders_change);
+    let may_be_lost = tables.may_be_lost(batch, rules);
     // Of records that were deleted nobody need remember the producer.
     let deleted = tables.deleted_below(&tables.logs[batch.log]).unwrap_or(i64::MAX);
     let is_deleted = first.unwrap_or(0) + (batch.records.len() as i64) <= deleted;

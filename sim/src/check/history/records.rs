@@ -6,6 +6,7 @@ use crate::check::Invariant::{
     AcknowledgedNeverLost, NoDuplicates, OffsetNeverChanges, OffsetsContiguous, OnlySentIsRead,
     RecordsIntact,
 };
+use crate::check::cases::{Cases, Rule};
 use crate::check::{Invariant, Violation};
 use crate::history::HistoryEvent;
 
@@ -98,10 +99,11 @@ pub fn check(
     rules: &Conditions,
     index: usize,
     shown: &[ReadRecord],
+    cases: &mut Cases,
 ) -> Result<Vec<BatchCopy>, Violation> {
     let log = &tables.logs[index];
     let deleted = tables.deleted_below(log).unwrap_or(i64::MAX);
-    let checker = RecordChecker { tables, rules, log, shown, deleted };
+    let checker = RecordChecker { tables, log, shown, deleted };
     let copies = checker.copies(index)?;
     for copy in &copies {
         checker.check_whole(copy)?;
@@ -109,15 +111,20 @@ pub fn check(
     for of_one in copies.chunk_by(|a, b| a.batch == b.batch) {
         checker.check_copies(of_one)?;
     }
-    for &batch in &checker.log.batches {
-        checker.check_kept(batch, &copies)?;
+    for &number in &log.batches {
+        let batch = &tables.batches[number];
+        let is_acknowledged = matches!(batch.outcome, BatchOutcome::Acknowledged { .. });
+        if batch.acks != 1
+            || is_acknowledged && cases.judges(Rule::LeaderAcks, tables.may_be_lost(batch, rules))
+        {
+            checker.check_kept(number, &copies)?;
+        }
     }
     Ok(copies)
 }
 
 struct RecordChecker<'a> {
     tables: &'a HistoryIndex<'a>,
-    rules: &'a Conditions,
     log: &'a Log<'a>,
     shown: &'a [ReadRecord],
     /// Below this nothing need be there any more. A producer whose batches are all gone may be
@@ -237,7 +244,7 @@ impl RecordChecker<'_> {
         let (start, end) = self.log.bounds.unwrap_or((i64::MAX, i64::MAX));
         let told = batch.resolved.map_or(String::new(), |place| self.tables.describe_entry(place));
         let Some(base) = base else {
-            if copies.is_empty() && start == 0 && !self.may_be_lost(batch) {
+            if copies.is_empty() && start == 0 {
                 return self.fail(
                     AcknowledgedNeverLost,
                     format!("{batch} was acknowledged and is gone:\n{told}"),
@@ -246,7 +253,7 @@ impl RecordChecker<'_> {
             return Ok(());
         };
         let is_deleted = base + len <= self.deleted && !copies.is_empty();
-        if copies.contains(&base) || is_deleted || self.may_be_lost(batch) {
+        if copies.contains(&base) || is_deleted {
             return Ok(());
         }
         if let Some(there) = copies.first()
@@ -270,12 +277,6 @@ impl RecordChecker<'_> {
         );
         self.fail(AcknowledgedNeverLost, evidence)
     }
-
-    /// Nobody but its producer heard of it, and only the page cache had it. If it is sent once more
-    /// it may be stored elsewhere.
-    fn may_be_lost(&self, batch: &Batch) -> bool {
-        batch.acks == 1 && (self.rules.power_failed || self.rules.leaders_change)
-    }
 }
 
 #[cfg(test)]
@@ -297,6 +298,20 @@ mod tests {
         assert_eq!((summary.acknowledged, summary.read), (3, 3));
         let summary = two_sent().read(1, &[11, 12]).log(&[10, 11, 12]).passes();
         assert_eq!((summary.read, summary.consumed), (3, 2));
+    }
+
+    #[test]
+    fn an_election_loses_only_what_its_leader_had_alone() {
+        let sent = |story: HistoryBuilder| {
+            story.send_as("p", 0, &[1], |sent| sent.acks = 1).acknowledged(0, 0)
+        };
+        let replaced = |story: HistoryBuilder| story.send(1, &[2]).acknowledged(1, 0).log(&[2]);
+        let cluster = || HistoryBuilder::new().led_by(1);
+        replaced(sent(cluster()).led_by(2)).passes();
+        replaced(sent(cluster().elect(2)).publish(1)).passes();
+        sent(cluster().led_by(2)).log(&[]).breaks(AcknowledgedNeverLost);
+        let committed = sent(cluster()).listed(-1, Some(1), None);
+        replaced(committed.led_by(2)).breaks(AcknowledgedNeverLost);
     }
 
     #[test]

@@ -5,6 +5,8 @@ use super::history_index::{BatchOutcome, HistoryIndex, Log};
 use super::records::ReadRecord;
 use super::{Conditions, Excuse, Summary};
 use crate::check::Invariant::{IndexMatchesLog, RecordsIntact};
+use crate::check::cases::{Cases, Rule};
+use crate::check::causes::Standing;
 use crate::check::{Invariant, Violation};
 use crate::history::HistoryEvent;
 
@@ -20,11 +22,9 @@ pub fn check(
     let checker = TimestampChecker { tables, log: &tables.logs[index], shown, cut_off };
     checker.check_append_time_present()?;
     checker.check_append_time_reported()?;
-    // Each leader has a clock of its own.
-    if !rules.clock_jumped && !rules.leaders_change {
-        checker.check_append_time_order()?;
-    }
-    summary.looked_up += checker.check_lookups()?;
+    let has_any_clock = rules.clock_jumped || rules.leaders_change;
+    checker.check_append_time_order(has_any_clock, &mut summary.cases)?;
+    summary.looked_up += checker.check_lookups(&mut summary.cases)?;
     Ok(())
 }
 
@@ -32,7 +32,7 @@ struct TimestampChecker<'a> {
     tables: &'a HistoryIndex<'a>,
     log: &'a Log<'a>,
     shown: &'a [ReadRecord],
-    /// A former leader may answer that does not have the latest records.
+    /// Any answer may be of a former leader that does not have the latest records.
     cut_off: bool,
 }
 
@@ -84,25 +84,37 @@ impl TimestampChecker<'_> {
         Ok(())
     }
 
-    /// While its clock goes forward, so do the times that the broker gives.
-    fn check_append_time_order(&self) -> Result<(), Violation> {
-        let mut stamped = self.shown.iter().filter_map(|it| Some((it.offset, it.append_ms?)));
-        let Some(mut last) = stamped.next() else { return Ok(()) };
-        for (offset, append_ms) in stamped {
-            if append_ms < last.1 {
+    /// While its clock goes forward, so do the times that a leader gives. The next one has a clock of its own.
+    fn check_append_time_order(
+        &self,
+        has_any_clock: bool,
+        cases: &mut Cases,
+    ) -> Result<(), Violation> {
+        let tables = self.tables;
+        let sent = |shown: &ReadRecord| {
+            let (batch, _) = tables.sender_of(shown.record).expect("all that is read was sent");
+            tables.history[tables.batches[batch].sent_at].at
+        };
+        let stamped = self.shown.iter().filter_map(|shown| Some((shown, shown.append_ms?)));
+        for ((last, last_ms), (next, next_ms)) in stamped.clone().zip(stamped.skip(1)) {
+            if next_ms == last_ms {
+                continue;
+            }
+            let during = sent(last)..=tables.history[next.place].at;
+            let is_excused = has_any_clock || tables.causes.has_handover(self.log.name(), during);
+            if cases.judges(Rule::AppendTime, is_excused) && next_ms < last_ms {
                 let evidence = format!(
-                    "the broker's time falls from {} at offset {} to {append_ms} at {offset}",
-                    last.1, last.0
+                    "the broker's time falls from {last_ms} at offset {} to {next_ms} at {}",
+                    last.offset, next.offset
                 );
                 return self.fail(RecordsIntact, evidence);
             }
-            last = (offset, append_ms);
         }
         Ok(())
     }
 
     /// The answer to a time is the first record that is not older, of those that are still there.
-    fn check_lookups(&self) -> Result<u64, Violation> {
+    fn check_lookups(&self, cases: &mut Cases) -> Result<u64, Violation> {
         let kept = self.kept();
         let mut newest_ms = i64::MIN;
         let newest: Vec<i64> = kept
@@ -112,7 +124,7 @@ impl TimestampChecker<'_> {
                 newest_ms
             })
             .collect();
-        let (ends, mut compared) = (self.ends(), 0);
+        let mut compared = 0;
         for &place in &self.log.entries {
             let HistoryEvent::Listed { timestamp, offset, found_ms, asked, .. } =
                 *self.tables.what(place)
@@ -122,13 +134,13 @@ impl TimestampChecker<'_> {
             if timestamp < 0 {
                 continue;
             }
+            let is_outdated =
+                self.cut_off || self.tables.standing(self.log, place, asked) == Standing::Outdated;
             // Everything below this was there when the question was asked.
             let reached = match offset {
                 Some(offset) => offset,
-                None if self.cut_off => 0,
-                None => ends[..ends.partition_point(|(at, _)| *at < asked)]
-                    .last()
-                    .map_or(0, |(_, highest)| *highest),
+                None if !cases.judges(Rule::SearchByTime, is_outdated) => 0,
+                None => self.log.ends.before(asked).map_or(0, |end| end.offset),
             };
             let below = kept.partition_point(|(offset, _)| *offset < reached);
             let missed = below > 0 && newest[below - 1] >= timestamp;
@@ -166,21 +178,6 @@ impl TimestampChecker<'_> {
         let kept = self.shown.iter().filter(|shown| shown.offset >= start);
         kept.filter_map(|shown| Some((shown.offset, time_of(shown)?))).collect()
     }
-
-    /// The highest end that was known, by the time of the answer.
-    fn ends(&self) -> Vec<(u64, i64)> {
-        let mut highest = 0;
-        let end_told = |&place: &usize| {
-            let told = match *self.tables.what(place) {
-                HistoryEvent::Read { high_watermark, .. } => high_watermark,
-                HistoryEvent::Listed { timestamp: -1, offset: Some(offset), .. } => offset,
-                _ => return None,
-            };
-            highest = highest.max(told);
-            Some((self.tables.history[place].at, highest))
-        };
-        self.log.entries.iter().filter_map(end_told).collect()
-    }
 }
 
 #[cfg(test)]
@@ -210,6 +207,13 @@ mod tests {
         found(20, Some(2), Some(20)).breaks(IndexMatchesLog);
         found(11, Some(1), Some(29)).breaks(IndexMatchesLog);
         found(30, None, None).breaks(IndexMatchesLog);
+    }
+
+    #[test]
+    fn only_a_former_leader_finds_nothing() {
+        let nothing = |node| sent().led_by(1).elect(2).publish(2).listed(30, None, None).by(node);
+        nothing(1).log(&[1, 2, 3]).passes();
+        nothing(2).log(&[1, 2, 3]).breaks(IndexMatchesLog);
     }
 
     #[test]
@@ -253,6 +257,14 @@ mod tests {
         to_the_end(two_stamped(100, 99), 100, 99).breaks(RecordsIntact);
         let jumped = two_stamped(100, 99).with_conditions(|rules| rules.clock_jumped = true);
         to_the_end(jumped, 100, 99).passes();
+    }
+
+    #[test]
+    fn the_time_falls_only_from_one_leader_to_the_next() {
+        let cluster =
+            || HistoryBuilder::expecting(|expected| expected.append_time = true).led_by(1);
+        to_the_end(cluster().send(0, &[1]).led_by(2).send(1, &[2]), 100, 99).passes();
+        to_the_end(cluster().led_by(2).send(0, &[1]).send(1, &[2]), 100, 99).breaks(RecordsIntact);
     }
 
     #[test]

@@ -298,7 +298,7 @@ mod tests {
     impl Story {
         fn add(mut self, process: &str, what: HistoryEvent) -> Story {
             let at = self.entries.len() as u64;
-            self.entries.push(Entry { at, process: process.to_string(), what });
+            self.entries.push(Entry { at, process: process.to_string(), node: None, what });
             self
         }
 

@@ -1,0 +1,152 @@
+//! What befell each node of a cluster, and when. A rule asks here whether the node that responded has an excuse.
+//!
+//! It knows only the entries of the history, so a saved history is judged as its run was. That of a single node or
+//! of real processes has none of these entries. All times are nanoseconds of the history.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use crate::history::{Entry, HistoryEvent};
+
+/// A partition of an incarnation.
+pub type LogName<'a> = (&'a str, u32);
+
+#[derive(Default)]
+pub struct Causes {
+    commits: Vec<MetadataEnd>,
+    elections: BTreeMap<String, BTreeMap<u32, Vec<Election>>>,
+    controller_elections: Vec<u64>,
+    nodes: BTreeMap<i32, Node>,
+}
+
+#[derive(Default)]
+struct Node {
+    published: Vec<MetadataEnd>,
+    starts: Vec<u64>,
+    disconnections: Vec<u64>,
+}
+
+#[derive(Clone, Copy)]
+struct MetadataEnd {
+    at: u64,
+    end: i64,
+}
+
+struct Election {
+    committed: MetadataEnd,
+    leader: Option<i32>,
+}
+
+/// What a node was for a partition, from a request to its response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// Its term is one leader epoch in one process, and is named by its start.
+    Leader {
+        term: u64,
+    },
+    Follower,
+    /// It had not heard of the latest election, or it has restarted meanwhile.
+    Outdated,
+    /// The history does not say.
+    Unknown,
+}
+
+impl Causes {
+    pub fn observe(&mut self, entry: &Entry) {
+        let at = entry.at;
+        match (&entry.what, entry.node) {
+            (&HistoryEvent::Committed { end }, _) => self.commits.push(MetadataEnd { at, end }),
+            (HistoryEvent::Elected { topic, partition, end }, leader) => {
+                let of_topic = self.elections.entry(topic.clone()).or_default();
+                let election = Election { committed: MetadataEnd { at, end: *end }, leader };
+                of_topic.entry(*partition).or_default().push(election);
+            }
+            (HistoryEvent::ControllerElected, _) => self.controller_elections.push(at),
+            (&HistoryEvent::Published { end }, Some(node)) => {
+                self.node(node).published.push(MetadataEnd { at, end });
+            }
+            (HistoryEvent::Started, Some(node)) => self.node(node).starts.push(at),
+            (HistoryEvent::Disconnected, Some(node)) => self.node(node).disconnections.push(at),
+            _ => {}
+        }
+    }
+
+    /// Whether the history is of a simulated cluster.
+    pub fn are_known(&self) -> bool {
+        !self.commits.is_empty()
+    }
+
+    pub fn standing(
+        &self,
+        node: Option<i32>,
+        log: LogName,
+        during: RangeInclusive<u64>,
+    ) -> Standing {
+        let latest = self.elections(log).iter().rfind(|next| next.committed.at <= *during.end());
+        let (Some(node), Some(Election { committed, leader })) = (node, latest) else {
+            return Standing::Unknown;
+        };
+
+        let started = self.started(node, *during.end());
+        if self.published(node, *during.start()) < committed.end || started >= *during.start() {
+            Standing::Outdated
+        } else if *leader == Some(node) {
+            Standing::Leader { term: committed.at.max(started) }
+        } else {
+            Standing::Follower
+        }
+    }
+
+    /// Whether a term ended in this time, or had ended without the knowledge of its leader.
+    pub fn has_handover(&self, log: LogName, during: RangeInclusive<u64>) -> bool {
+        let (from, to) = during.into_inner();
+        let elections = self.elections(log);
+        elections.iter().enumerate().any(|(index, election)| {
+            let Some(leader) = election.leader else { return false };
+            match elections.get(index + 1).filter(|next| next.committed.at <= to) {
+                Some(next) => self.published(leader, from) < next.committed.end,
+                None => self.started(leader, to) >= from.max(election.committed.at),
+            }
+        })
+    }
+
+    /// All nodes that ever led the partition.
+    pub fn leaders(&self, log: LogName) -> impl Iterator<Item = i32> {
+        self.elections(log).iter().filter_map(|election| election.leader)
+    }
+
+    /// The last moment at which the metadata that `node` serves `at` that time was the latest.
+    pub fn metadata_as_of(&self, node: i32, at: u64) -> u64 {
+        let published = self.published(node, at);
+        let known = self.commits.partition_point(|commit| commit.end <= published);
+        self.commits.get(known).map_or(at, |missed| missed.at.min(at))
+    }
+
+    /// Whether `node` may have forwarded a request twice: it has lost a connection, or the controller has changed.
+    pub fn may_forward_again(&self, node: i32, during: RangeInclusive<u64>) -> bool {
+        let disconnections =
+            self.nodes.get(&node).into_iter().flat_map(|node| &node.disconnections);
+        disconnections.chain(&self.controller_elections).any(|at| during.contains(at))
+    }
+
+    fn node(&mut self, node: i32) -> &mut Node {
+        self.nodes.entry(node).or_default()
+    }
+
+    fn elections(&self, (topic, partition): LogName) -> &[Election] {
+        let elections = self.elections.get(topic).and_then(|of_topic| of_topic.get(&partition));
+        elections.map_or(&[], Vec::as_slice)
+    }
+
+    /// The end of the metadata that the node served before this time.
+    fn published(&self, node: i32, before: u64) -> i64 {
+        let ends = self.nodes.get(&node).map_or(&[][..], |node| &node.published);
+        ends[..ends.partition_point(|end| end.at < before)].last().map_or(0, |last| last.end)
+    }
+
+    /// When its latest process up to this time was started.
+    fn started(&self, node: i32, until: u64) -> u64 {
+        let mut starts = self.nodes.get(&node).into_iter().flat_map(|node| &node.starts);
+        starts.rfind(|at| **at <= until).copied().unwrap_or(0)
+    }
+}
