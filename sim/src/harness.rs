@@ -14,7 +14,7 @@ use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId};
 use crate::budget::Budget;
 use crate::check::Violation;
 use crate::check::state::image::{View, segment_path, segments};
-use crate::check::state::replication::{id_of, node_of};
+use crate::check::state::replication::id_of;
 use crate::check::state::{StateChecker, log_dir};
 use crate::disk::files_below;
 use crate::disk::image::Image;
@@ -104,11 +104,6 @@ impl Harness for SimHarness {
 
     fn responder(&self, process: &str) -> Option<NodeId> {
         self.world.network.last_peer(self.world.find(process)?).map(id_of)
-    }
-
-    fn has_fenced_broker(&self) -> bool {
-        let serves = |node| self.world.is_running(node) && self.world.is_serving(node);
-        self.checker.image().brokers.values().any(|it| it.fenced && serves(node_of(it.id)))
     }
 
     fn transaction_coordinator(&self, id: &str) -> Option<(Option<NodeId>, LeaderEpoch)> {

@@ -203,6 +203,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
     coverage.extend(checker.iter().flat_map(|checker| checker.reached()));
     if plan.nodes.len() > 1 && !plan.faults.is_empty() {
         summary.cases.add_to(&mut coverage);
+        workload.iter().for_each(|workload| workload.cases().add_to(&mut coverage));
     }
     let mut drills = remains.drills.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone();
     if failure.as_ref().is_none_or(Failure::is_vacuous) {

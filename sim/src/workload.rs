@@ -16,13 +16,10 @@ use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::env::erased::DynEnv;
 use ottla::metadata::image::MetadataImage;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
 use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 
 use self::transact::read::Visibility;
 use crate::check::assignments::AssignmentChecker;
-use crate::check::fatal_errors::{self, MemberKind};
 use crate::check::fetch_sessions::LogStarts;
 use crate::check::groups::GroupChecker;
 use crate::check::{Invariant, Violation};
@@ -35,6 +32,7 @@ mod admin;
 mod committer;
 mod consume;
 mod consumer_member;
+mod excuses;
 mod hostile;
 mod inspect;
 mod last_reader;
@@ -233,10 +231,6 @@ pub trait Harness: Send + Sync {
     fn responder(&self, _process: &str) -> Option<NodeId> {
         None
     }
-    /// Whether a broker serves that the controller has fenced. It may not know that.
-    fn has_fenced_broker(&self) -> bool {
-        false
-    }
     /// The leader of the partition that stores this transactional id, and its epoch; `None` where nobody can
     /// look.
     fn transaction_coordinator(&self, _id: &str) -> Option<(Option<NodeId>, LeaderEpoch)> {
@@ -281,6 +275,7 @@ pub struct Workload {
     queue: Mutex<queue::QueueState>,
     assignments: Mutex<AssignmentChecker>,
     streams: Mutex<streams::Application>,
+    excuses: Mutex<excuses::Excuses>,
 }
 
 impl Workload {
@@ -307,6 +302,7 @@ impl Workload {
             queue: Mutex::default(),
             assignments: Mutex::default(),
             streams: Mutex::default(),
+            excuses: Mutex::default(),
         };
         for (index, topic) in workload.plan.topics.iter().enumerate() {
             let (name, expected) = (topic.name.clone(), workload.plan.expected(index));
@@ -382,13 +378,6 @@ impl Workload {
         self.history.push(Entry { at: self.now(), process: process.to_string(), node, what });
     }
 
-    /// Something befell this node, or the cluster.
-    pub fn add_cause(&self, node: Option<NodeId>, what: HistoryEvent) {
-        let node = node.map(|id| id.0);
-        let entry = Entry { at: self.now(), process: "cluster".to_string(), node, what };
-        self.history.push(entry);
-    }
-
     /// Where logs begin, as far as anybody knows.
     fn starts(&self) -> LogStarts {
         // In a cluster a follower hears of it later, and may lead by then.
@@ -427,37 +416,11 @@ impl Workload {
         if self.plan.nodes.len() > 1 { FORMER_COORDINATOR_MAX } else { Duration::ZERO }
     }
 
-    /// Checks the error that a member of a group got. A group that never had an offset expires when it is empty, and a
-    /// former coordinator may not know the group.
-    fn check_member_error(
-        &self,
-        api: ApiKey,
-        code: i16,
-        member: MemberKind,
-        may_expire: bool,
-    ) -> Result<(), Violation> {
-        let verdict = fatal_errors::check(api, code, member);
-        match code == ErrorCode::GroupIdNotFound.code() {
-            true if may_expire => Ok(()),
-            true => verdict.or_else(|fatal| self.excuse_former_coordinator(fatal)),
-            false => verdict,
-        }
-    }
-
     /// Whether a coordinator can have looked for expired offsets. A node's clock may be a little fast.
     fn may_have_checked_expiry(&self) -> bool {
         let interval_ms = self.plan.options.get("offsets.retention.check.interval.ms");
         let interval_ms = interval_ms.and_then(|it| it.parse().ok()).unwrap_or(600_000);
         Duration::from_nanos(self.now()) >= Duration::from_millis(interval_ms) * 9 / 10
-    }
-
-    /// It answers for longer if it cannot hear from the controller that it was fenced.
-    fn excuse_former_coordinator(&self, stale: Violation) -> Result<(), Violation> {
-        if self.plan.nodes.len() > 1 && self.harness.has_fenced_broker() {
-            Ok(())
-        } else {
-            Err(stale)
-        }
     }
 
     fn note(&self, process: &str, what: String) {

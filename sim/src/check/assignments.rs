@@ -2,7 +2,8 @@
 //! (`SingleOwner`).
 //!
 //! A member has a partition from the response that gives it until the request that says it gave it up. While
-//! its session cannot be over, nobody else may get it.
+//! its session cannot be over, nobody else may get it. The next coordinator begins all sessions again, so only a
+//! former one has an excuse: what it says extends no session, and may be old.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +30,7 @@ struct Holder {
 }
 
 impl AssignmentChecker {
-    /// After a failover the sessions are those of another coordinator.
+    /// For real processes, where nobody knows which node is a former coordinator.
     pub fn on_coordinator(&mut self, node: i32) {
         if std::mem::replace(&mut self.coordinator, node) != node {
             self.holders.values_mut().for_each(|holder| holder.until = Duration::ZERO);
@@ -37,16 +38,16 @@ impl AssignmentChecker {
     }
 
     /// A response came to what `member` has sent at `sent`. `assigned`: all that it has from now on, or
-    /// `None` when nothing changed.
+    /// `None` when nothing changed. A former coordinator gives no `session`.
     pub fn on_response(
         &mut self,
         member: &str,
         assigned: Option<&BTreeSet<TopicIdPartition>>,
         (sent, now): (Duration, Duration),
-        session: Duration,
+        session: Option<Duration>,
     ) -> Result<(), Violation> {
         let holder = self.holders.entry(member.to_string()).or_default();
-        holder.until = sent + session * 9 / 10;
+        holder.until = session.map_or(holder.until, |session| sent + session * 9 / 10);
         let Some(assigned) = assigned else { return Ok(()) };
         let new: BTreeSet<TopicIdPartition> =
             assigned.difference(&holder.partitions).copied().cold_collect();
@@ -55,6 +56,7 @@ impl AssignmentChecker {
         for (other, holder) in &self.holders {
             let taken = holder.partitions.intersection(&new).next();
             if let Some((topic, partition)) = taken
+                && session.is_some()
                 && other != member
                 && holder.until > now
             {
@@ -105,7 +107,7 @@ mod tests {
 
     fn gives(checker: &mut AssignmentChecker, to: &str, partitions: &[i32], at: u64) -> bool {
         let at = Duration::from_secs(at);
-        checker.on_response(to, Some(&set(partitions)), (at, at), SESSION).is_ok()
+        checker.on_response(to, Some(&set(partitions)), (at, at), Some(SESSION)).is_ok()
     }
 
     #[test]
@@ -120,6 +122,18 @@ mod tests {
         assert!(gives(&mut checker, "b", &[1], 2));
         assert!(!checker.is_complete(set(&[0, 1, 2]).into_iter()));
         assert!(checker.is_complete(set(&[0, 1]).into_iter()));
+    }
+
+    #[test]
+    fn a_former_coordinator_extends_no_session_and_ends_none() {
+        let mut checker = AssignmentChecker::default();
+        assert!(gives(&mut checker, "a", &[0, 1], 0));
+        let at = Duration::from_secs(5);
+        for member in ["a", "b"] {
+            assert!(checker.on_response(member, Some(&set(&[0])), (at, at), None).is_ok());
+        }
+        assert!(!gives(&mut checker, "c", &[1], 6));
+        assert!(gives(&mut checker, "d", &[0], 10));
     }
 
     #[test]

@@ -33,6 +33,14 @@ rules! {
     AdminChanges,
     /// A topic that was replaced is not served.
     DeletedTopics,
+    /// The end of a table is behind all that was acknowledged.
+    TableEnd,
+    PartitionOwner,
+    TaskOwner,
+    CommittedOffsets,
+    GroupNotFound,
+    /// A static member keeps its instance id.
+    InstanceFenced,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

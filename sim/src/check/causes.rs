@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use crate::history::{Entry, HistoryEvent};
+use crate::history::{Entry, HistoryEvent, topic_name};
 
 /// A partition of an incarnation.
 pub type LogName<'a> = (&'a str, u32);
@@ -108,6 +108,14 @@ impl Causes {
                 None => self.started(leader, to) >= from.max(election.committed.at),
             }
         })
+    }
+
+    /// The incarnation of this name that was created last, and the number of its partitions.
+    pub fn latest_topic(&self, name: &str) -> Option<(String, usize)> {
+        let named = self.elections.iter().filter(|(topic, _)| topic_name(topic) == name);
+        let (topic, partitions) =
+            named.max_by_key(|(_, partitions)| partitions[&0][0].committed.end)?;
+        Some((topic.clone(), partitions.len()))
     }
 
     /// All nodes that ever led the partition.

@@ -29,14 +29,18 @@ pub struct StreamsChecker {
 #[derive(Clone, Copy, Debug)]
 pub struct Exchange {
     pub node: i32,
+    /// It may be a former coordinator: what it says extends no session, and may be old.
+    pub is_excused: bool,
     pub sent: Duration,
     pub answered: Duration,
 }
 
+#[derive(Default)]
 struct Holder {
     process: u16,
     tasks: TaskSet,
-    last: Exchange,
+    /// Its session lasts so long at least, also with the next coordinator.
+    until: Duration,
 }
 
 impl StreamsChecker {
@@ -47,11 +51,14 @@ impl StreamsChecker {
         assigned: &TaskSet,
         last: Exchange,
     ) -> Result<(), Violation> {
-        let mut tasks = self.holders.remove(member).map(|it| it.tasks).unwrap_or_default();
-        // After a failover the sessions are those of another coordinator.
-        let is_alive = |it: Exchange| it.node == last.node && it.sent + SESSION > last.answered;
-        for (role, task) in assigned.difference(&tasks).filter(|_| is_alive(last)) {
-            for (other, holder) in self.holders.iter().filter(|it| is_alive(it.1.last)) {
+        let Holder { mut tasks, mut until, .. } = self.holders.remove(member).unwrap_or_default();
+        if !last.is_excused {
+            until = last.sent + SESSION;
+        }
+
+        let applies = !last.is_excused && until > last.answered;
+        for (role, task) in assigned.difference(&tasks).filter(|_| applies) {
+            for (other, holder) in self.holders.iter().filter(|it| it.1.until > last.answered) {
                 let excludes = |(held_as, held): &(Role, Task)| {
                     held == task
                         && (holder.process == process
@@ -65,7 +72,7 @@ impl StreamsChecker {
             }
         }
         tasks.extend(assigned.iter().cloned());
-        self.holders.insert(member.to_string(), Holder { process, tasks, last });
+        self.holders.insert(member.to_string(), Holder { process, tasks, until });
         Ok(())
     }
 
@@ -138,4 +145,26 @@ pub fn check_description(
         return broken(Invariant::StableGroupRunsAllTasks, &format!("the tasks are {tasks:?}"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_keeps_its_owner_when_the_coordinator_changes() {
+        let task = TaskSet::from([(Role::Active, ("0".into(), 0))]);
+        let is_handed_over = |is_excused: [bool; 2], seconds| {
+            let mut checker = StreamsChecker::default();
+            [0, 1].into_iter().all(|turn: u16| {
+                let at = Duration::from_secs(seconds) * turn.into();
+                let is_excused = is_excused[usize::from(turn)];
+                let exchange = Exchange { node: turn.into(), is_excused, sent: at, answered: at };
+                checker.on_assigned((&turn.to_string(), turn), &task, exchange).is_ok()
+            })
+        };
+        assert!(!is_handed_over([false, false], 1));
+        assert!(is_handed_over([false, false], 6), "the session is over");
+        assert!(is_handed_over([true, false], 1) && is_handed_over([false, true], 1));
+    }
 }

@@ -21,7 +21,8 @@ use ottla::types::Offset;
 
 use self::transaction::Transaction;
 use super::{RETRY, Workload};
-use crate::check::Invariant;
+use crate::check::causes::Standing;
+use crate::check::{Invariant, Violation};
 use crate::history::HistoryEvent;
 use crate::plan::clients::{CommitterAction, CommitterStep};
 
@@ -91,6 +92,7 @@ async fn act<E: Env>(
     step: &CommitterStep,
     registers: &mut BTreeMap<u32, Register>,
 ) -> bool {
+    let asked = workload.now();
     let result = change(client, topic, step).await;
     workload.note(name, format!("{step:?}: {result:?}"));
     let value = match step.action {
@@ -98,7 +100,9 @@ async fn act<E: Env>(
         CommitterAction::DeleteOffset | CommitterAction::DeleteGroup => None,
     };
     // A former coordinator that knows no such offset deletes it without writing.
-    let is_certain = result.is_ok() && (value.is_some() || workload.plan.nodes.len() == 1);
+    let is_current = workload.plan.nodes.len() == 1
+        || matches!(workload.coordinator_standing(name, GROUP, asked), Standing::Leader { .. });
+    let is_certain = result.is_ok() && (value.is_some() || is_current);
     for (partition, register) in registers {
         match result {
             _ if *partition != step.partition && step.action != CommitterAction::DeleteGroup => {}
@@ -156,19 +160,25 @@ async fn compare<E: Env>(
     let clock = client.env().clock().clone();
     let mut patience = workload.former_coordinator_max();
     loop {
+        let asked = workload.now();
         if let Ok(mut topics) = client.committed_offsets(GROUP, Some(topic)).await {
             let offsets = topics.pop().map(|(_, offsets)| offsets).unwrap_or_default();
             let is_right = |(partition, register): (&u32, &Register)| {
                 let found = offsets.get(partition).copied();
                 found == register.acknowledged || register.in_doubt.contains(&found)
             };
-            if registers.iter().all(is_right) {
+            let is_right = registers.iter().all(is_right);
+            let verdict = is_right.then_some(()).ok_or_else(|| {
+                let evidence = format!("{name} finds {offsets:?} after {registers:?}");
+                Violation::new(Invariant::CommittedOffsetKept, evidence)
+            });
+            let coordinator = workload.coordinator_standing(name, GROUP, asked);
+            if let Err(lost) = workload.check_offsets(verdict, coordinator, !patience.is_zero()) {
+                return workload.harness.broken(lost);
+            }
+            if is_right {
                 return workload
                     .add(name, HistoryEvent::Compared { action: "offsets".to_string() });
-            }
-            if patience.is_zero() {
-                let evidence = format!("{name} finds {offsets:?} after {registers:?}");
-                return workload.broken(Invariant::CommittedOffsetKept, evidence);
             }
             if workload.is_healed() {
                 patience = patience.saturating_sub(RETRY);

@@ -23,7 +23,9 @@ use ottla::types::{NodeId, TopicIdPartition};
 use super::{RETRY, Workload};
 use crate::check::Invariant;
 use crate::check::Violation;
-use crate::check::fatal_errors::MemberKind;
+use crate::check::cases::Rule;
+use crate::check::causes::Standing;
+use crate::check::fatal_errors::{self, Instance, MemberKind};
 use crate::history::HistoryEvent;
 use crate::plan::consumer_members::{ConsumerMemberPlan, ConsumerMemberTurn, SESSION_MS};
 
@@ -74,6 +76,9 @@ struct Member<'a, E: Env> {
     plan: &'a ConsumerMemberPlan,
     client: Client<E>,
     coordinator: Option<NodeId>,
+    /// Of the node that has responded last.
+    standing: Standing,
+    processes: Instance,
     is_classic: bool,
     by_regex: bool,
     id: Text,
@@ -106,6 +111,8 @@ impl<'a, E: Env> Member<'a, E> {
             plan,
             client: workload.client(env, name),
             coordinator: None,
+            standing: Standing::Unknown,
+            processes: Instance::default(),
             is_classic: plan.is_classic,
             by_regex: false,
             id: Text::default(),
@@ -181,9 +188,14 @@ impl<'a, E: Env> Member<'a, E> {
             None => self.client.coordinator(GROUP).await?,
         };
         self.coordinator = Some(coordinator);
+        let asked = self.workload.now();
         let answered = self.client.call(Some(coordinator), request).await;
+        self.standing = self.workload.coordinator_standing(self.name, GROUP, asked);
         match answered {
-            Ok(_) => self.workload.assignments().on_coordinator(coordinator.0),
+            Ok(_) if self.standing == Standing::Unknown => {
+                self.workload.assignments().on_coordinator(coordinator.0);
+            }
+            Ok(_) => {}
             Err(_) => self.coordinator = None,
         }
         answered
@@ -191,10 +203,12 @@ impl<'a, E: Env> Member<'a, E> {
 
     /// What an error says of the membership.
     fn on_error(&mut self, api: ApiKey, code: i16) -> Result<(), CallError> {
-        let kind = MemberKind { is_classic: self.is_classic, is_static: self.plan.is_static };
         let may_expire = self.workload.may_have_checked_expiry()
             && !self.workload.consumer_group().has_offsets();
-        self.check(self.workload.check_member_error(api, code, kind, may_expire));
+        let instance = self.plan.is_static.then_some(&self.processes);
+        if !self.workload.has_cause(code, self.standing, instance, may_expire) {
+            self.check(fatal_errors::check(api, code, MemberKind { is_classic: self.is_classic }));
+        }
         let answered = check_error_code(code);
         if let Err(CallError::ErrorResponse { code }) = &answered {
             match code {
@@ -283,7 +297,11 @@ impl<'a, E: Env> Member<'a, E> {
         }
         let sent = self.now();
         self.is_in_doubt = true;
-        let response = self.call(&request).await?;
+        let response = self.call(&request).await;
+        if epoch == JOIN {
+            self.processes.on_join(&self.id, response.as_ref().err());
+        }
+        let response = response?;
         self.on_error(ApiKey::ConsumerGroupHeartbeat, response.error_code)?;
         (self.is_in_doubt, self.has_news) = (false, false);
         self.epoch = Some(response.member_epoch);
@@ -308,7 +326,11 @@ impl<'a, E: Env> Member<'a, E> {
         sent: Duration,
         silence_ms: u64,
     ) {
-        let (times, session) = ((sent, self.now()), Duration::from_millis(silence_ms));
+        self.processes.on_assigned();
+        let applies =
+            self.workload.judges(Rule::PartitionOwner, self.standing == Standing::Outdated);
+        let session = applies.then_some(Duration::from_millis(silence_ms));
+        let times = (sent, self.now());
         let verdict =
             self.workload.assignments().on_response(self.name, assigned.as_ref(), times, session);
         self.check(verdict);
@@ -355,10 +377,16 @@ impl<'a, E: Env> Member<'a, E> {
     async fn leave(&mut self, epoch: i32) {
         if self.epoch.is_some() {
             self.workload.assignments().on_gone(self.name);
-            let _ = match self.is_classic {
-                true => self.leave_classic().await,
-                false => self.call(&self.request(epoch, false)).await.map(drop),
-            };
+            if self.is_classic {
+                let _ = self.leave_classic().await;
+            } else if self
+                .call(&self.request(epoch, false))
+                .await
+                .is_ok_and(|left| left.error_code == 0)
+                && self.standing != Standing::Outdated
+            {
+                self.processes.on_left();
+            }
         }
         self.forget();
     }
@@ -437,8 +465,9 @@ impl<'a, E: Env> Member<'a, E> {
         let until = clock.now().after(self.workload.former_coordinator_max());
         loop {
             let verdict = self.compare_offsets().await?;
-            if verdict.is_ok() || clock.now() >= until {
-                self.check(verdict.or_else(|stale| self.workload.excuse_former_coordinator(stale)));
+            let asks_again = verdict.is_err() && clock.now() < until;
+            self.check(self.workload.check_offsets(verdict, self.standing, asks_again));
+            if !asks_again {
                 return Ok(());
             }
             self.coordinator = None;
@@ -450,7 +479,9 @@ impl<'a, E: Env> Member<'a, E> {
         let topic = self.topic().await?;
         let partitions = 0..topic.leaders.len() as u32;
         let known: Vec<_> = partitions.map(|at| self.workload.consumer_group().known(at)).collect();
+        let asked = self.workload.now();
         let committed = self.client.committed_offsets(GROUP, Some(&topic)).await?;
+        self.standing = self.workload.coordinator_standing(self.name, GROUP, asked);
         let committed =
             committed.into_iter().next().map(|(_, offsets)| offsets).unwrap_or_default();
         for (partition, known) in (0..).zip(known) {

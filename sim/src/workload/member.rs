@@ -26,7 +26,8 @@ use ottla::types::{NodeId, TopicId};
 
 use super::{RETRY, Workload};
 use crate::check::Violation;
-use crate::check::fatal_errors::MemberKind;
+use crate::check::causes::Standing;
+use crate::check::fatal_errors::{self, Instance, MemberKind};
 use crate::plan::clients::{Interruption, MemberPlan};
 
 const GROUP: &str = "members";
@@ -42,6 +43,8 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
         plan,
         client: workload.client(env, name),
         coordinator: None,
+        standing: Standing::Unknown,
+        processes: Instance::default(),
         topic_id: TopicId::ZERO,
         id: Text::default(),
         generation: None,
@@ -101,6 +104,9 @@ struct Member<'a, E: Env> {
     client: Client<E>,
     /// Who keeps the group, as far as is known.
     coordinator: Option<NodeId>,
+    /// Of the node that has responded last.
+    standing: Standing,
+    processes: Instance,
     topic_id: TopicId,
     id: Text,
     /// `None`: it has to join.
@@ -142,8 +148,10 @@ impl<E: Env> Member<'_, E> {
 
     /// An error of the group: mostly it has to join again.
     fn on_error(&mut self, api: ApiKey, code: i16) -> Result<(), CallError> {
-        let kind = MemberKind { is_classic: true, is_static: self.plan.is_static };
-        self.check(self.workload.check_member_error(api, code, kind, self.may_have_expired()));
+        let instance = self.plan.is_static.then_some(&self.processes);
+        if !self.workload.has_cause(code, self.standing, instance, self.may_have_expired()) {
+            self.check(fatal_errors::check(api, code, MemberKind { is_classic: true }));
+        }
         let code = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
         match code {
             ErrorCode::None => return Ok(()),
@@ -163,7 +171,9 @@ impl<E: Env> Member<'_, E> {
             Some(known) => known,
             None => self.find_coordinator().await?,
         };
+        let asked = self.workload.now();
         let answered = self.client.call(Some(coordinator), request).await;
+        self.standing = self.workload.coordinator_standing(self.name, GROUP, asked);
         if answered.is_err() {
             self.coordinator = None;
         }
@@ -220,7 +230,11 @@ impl<E: Env> Member<'_, E> {
             protocols: vec![protocol],
             ..JoinGroupRequest::default()
         };
-        let joined = self.call(&request).await?;
+        let joined = self.call(&request).await;
+        if request.member_id.is_empty() {
+            self.processes.on_join(&request.member_id, joined.as_ref().err());
+        }
+        let joined = joined?;
         if joined.error_code == ErrorCode::MemberIdRequired.code() {
             self.id = joined.member_id.detach();
             return Ok(());
@@ -250,6 +264,7 @@ impl<E: Env> Member<'_, E> {
         };
         let synced = self.call(&request).await?;
         self.on_error(ApiKey::SyncGroup, synced.error_code)?;
+        self.processes.on_assigned();
         let keeps_all = self.partitions.iter().all(|&it| synced.assignment.contains(&(it as u8)));
         self.partitions = synced.assignment.iter().map(|&partition| partition.into()).collect();
         self.generation = keeps_all.then_some(joined.generation_id);
@@ -308,8 +323,9 @@ impl<E: Env> Member<'_, E> {
         let until = clock.now().after(self.workload.former_coordinator_max());
         loop {
             let verdict = self.compare_offsets().await?;
-            if verdict.is_ok() || clock.now() >= until {
-                self.check(verdict.or_else(|stale| self.workload.excuse_former_coordinator(stale)));
+            let asks_again = verdict.is_err() && clock.now() < until;
+            self.check(self.workload.check_offsets(verdict, self.standing, asks_again));
+            if !asks_again {
                 return Ok(());
             }
             self.coordinator = None;

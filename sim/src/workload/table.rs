@@ -15,8 +15,10 @@ use ottla::protocol::records::build::NewRecord;
 use ottla::protocol::records::record::{Header, Record};
 use ottla::types::Offset;
 
-use super::{RETRY, Workload};
+use super::{RETRY, Workload, topic_label};
 use crate::check::Violation;
+use crate::check::cases::Rule;
+use crate::check::causes::Standing;
 use crate::check::tables::{TableChecker, TableReading, WriteOutcome};
 use crate::history::HistoryEvent;
 use crate::plan::fault::Fault;
@@ -196,9 +198,9 @@ impl<E: Env> Table<'_, E> {
         let end = end.ok_or(CallError::IncompleteResponse)?.offset;
         // A former leader that is cut off tells of its old end, as in Kafka. If the records are really
         // lost, the last reading never ends, or one after further writes misses them.
-        let plan = &self.workload.plan;
-        let may_be_cut_off = plan.nodes.len() > 1 && !plan.faults.is_empty();
-        if may_be_cut_off && self.partitions[partition as usize].has_stored_from(end.0) {
+        let leader = self.workload.standing(self.name, (&topic_label(&topic), partition), begun);
+        let is_excused = !self.workload.judges(Rule::TableEnd, leader == Standing::Outdated);
+        if is_excused && self.partitions[partition as usize].has_stored_from(end.0) {
             return Err(CallError::IncompleteResponse);
         }
         let start = client.list_offset(&topic, partition, EARLIEST).await?;

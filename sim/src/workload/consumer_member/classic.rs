@@ -44,7 +44,11 @@ impl<E: Env> Member<'_, E> {
             protocols: vec![protocol],
             ..JoinGroupRequest::default()
         };
-        let joined = self.call(&request).await?;
+        let joined = self.call(&request).await;
+        if request.member_id.is_empty() {
+            self.processes.on_join(&request.member_id, joined.as_ref().err());
+        }
+        let joined = joined?;
         if joined.error_code == ErrorCode::MemberIdRequired.code() {
             self.id = joined.member_id.detach();
             return Ok(());

@@ -24,8 +24,11 @@ use ottla::protocol::wire::{Request, Text};
 use ottla::types::NodeId;
 
 use super::model::{Model, copartition_group};
+use crate::check::Invariant;
+use crate::check::cases::Rule;
+use crate::check::causes::Standing;
+use crate::check::fatal_errors::Instance;
 use crate::check::streams::Exchange;
-use crate::check::{Invariant, Violation};
 use crate::plan::streams::{HEARTBEAT_MS, StreamsMemberPlan, StreamsTurn};
 use crate::workload::Workload;
 
@@ -48,8 +51,18 @@ pub async fn run<E: Env>(
     let client =
         workload.client_with(env, name, ClientOptions { versions_max, ..Default::default() });
     let (process, life) = (plan.process, Life::default());
-    let mut member =
-        Member { workload, name, model, plan, client, coordinator: None, process, life };
+    let mut member = Member {
+        workload,
+        name,
+        model,
+        plan,
+        client,
+        coordinator: None,
+        standing: Standing::Unknown,
+        processes: Instance::default(),
+        process,
+        life,
+    };
     let mut turns = plan.turns.iter().peekable();
     while !workload.application().is_done {
         let is_due = |it: &&(u64, _)| !workload.is_healed() && it.0 * 1_000_000 <= workload.now();
@@ -72,6 +85,9 @@ struct Member<'a, E: Env> {
     plan: &'a StreamsMemberPlan,
     client: Client<E>,
     coordinator: Option<NodeId>,
+    /// Of the node that has responded last.
+    standing: Standing,
+    processes: Instance,
     process: u16,
     life: Life,
 }
@@ -112,7 +128,10 @@ impl<E: Env> Member<'_, E> {
         if self.coordinator.is_none() {
             self.coordinator = Some(self.client.coordinator(&self.model.group).await?);
         }
-        self.client.call(self.coordinator, request).await
+        let asked = self.workload.now();
+        let response = self.client.call(self.coordinator, request).await;
+        self.standing = self.workload.coordinator_standing(self.name, &self.model.group, asked);
+        response
     }
 
     async fn step(&mut self) -> Result<(), CallError> {
@@ -209,29 +228,17 @@ impl<E: Env> Member<'_, E> {
     }
 
     fn on_error(&mut self, code: i16) -> Result<(), CallError> {
+        let instance = self.plan.is_static.then_some(&self.processes);
+        let may_expire = self.workload.may_have_checked_expiry();
+        let has_cause = self.workload.has_cause(code, self.standing, instance, may_expire);
         match ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError) {
             ErrorCode::None
             | ErrorCode::NotCoordinator
             | ErrorCode::CoordinatorNotAvailable
             | ErrorCode::CoordinatorLoadInProgress => {}
             ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch => self.forget(),
-            // An earlier life of it has the instance id.
-            ErrorCode::UnreleasedInstanceId | ErrorCode::FencedInstanceId
-                if self.plan.is_static =>
-            {
-                self.forget()
-            }
             _ => {
-                let fatal = Violation::new(
-                    Invariant::FatalErrorsHaveCause,
-                    format!("{} got error {code}", self.id()),
-                );
-                let is_missing = code == ErrorCode::GroupIdNotFound.code();
-                self.workload.check_streams(match is_missing {
-                    true if self.workload.may_have_checked_expiry() => Ok(()),
-                    true => self.workload.excuse_former_coordinator(fatal),
-                    false => Err(fatal),
-                });
+                self.expect(has_cause, Invariant::FatalErrorsHaveCause, || format!("error {code}"));
                 self.forget();
             }
         }
@@ -245,8 +252,13 @@ impl<E: Env> Member<'_, E> {
             self.workload.application().checker.on_owned(self.name, &self.life.tasks);
         }
         let sent = Duration::from_nanos(self.workload.now());
-        let response = self.call(&request).await?;
+        let response = self.call(&request).await;
+        if request.member_epoch == JOIN {
+            self.processes.on_join(&request.member_id, response.as_ref().err());
+        }
+        let response = response?;
         self.on_error(response.error_code)?;
+        self.processes.on_assigned();
         self.expect(self.is_plausible(&response), Invariant::DescriptionsMatchCluster, || {
             format!("{response:?}")
         });
@@ -277,7 +289,14 @@ impl<E: Env> Member<'_, E> {
             || "its own request is lost".into(),
         );
         let node = self.coordinator.expect("it has answered").0;
-        let exchange = Exchange { node, sent, answered: Duration::from_nanos(self.workload.now()) };
+        let is_excused =
+            !self.workload.judges(Rule::TaskOwner, self.standing == Standing::Outdated);
+        let exchange = Exchange {
+            node,
+            is_excused,
+            sent,
+            answered: Duration::from_nanos(self.workload.now()),
+        };
         let verdict = {
             let mut application = self.workload.application();
             application
@@ -355,7 +374,10 @@ impl<E: Env> Member<'_, E> {
                 let request = self.request(if self.plan.is_static { -2 } else { -1 }, false);
                 self.forget();
                 self.process = process;
-                self.call(&request).await?;
+                if self.call(&request).await?.error_code == 0 && self.standing != Standing::Outdated
+                {
+                    self.processes.on_left();
+                }
             }
             StreamsTurn::Shutdown => {
                 let has_asked = std::mem::replace(&mut self.life.has_asked_for_shutdown, true);

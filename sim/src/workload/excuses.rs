@@ -1,0 +1,97 @@
+//! Whether a response has an excuse, for the clients that judge it at once.
+
+use std::sync::MutexGuard;
+
+use ottla::coordinator::group;
+use ottla::coordinator::runtime::partition_of;
+use ottla::protocol::error::ErrorCode;
+use ottla::types::NodeId;
+
+use super::Workload;
+use crate::check::Violation;
+use crate::check::cases::{Cases, Rule};
+use crate::check::causes::{Causes, LogName, Standing};
+use crate::check::fatal_errors::Instance;
+use crate::history::{Entry, HistoryEvent};
+
+#[derive(Default)]
+pub struct Excuses {
+    causes: Causes,
+    cases: Cases,
+}
+
+impl Workload {
+    /// Something befell this node, or the cluster.
+    pub fn add_cause(&self, node: Option<NodeId>, what: HistoryEvent) {
+        let node = node.map(|id| id.0);
+        let entry = Entry { at: self.now(), process: "cluster".to_string(), node, what };
+        self.excuses().causes.observe(&entry);
+        self.history.push(entry);
+    }
+
+    pub fn cases(&self) -> Cases {
+        self.excuses().cases.clone()
+    }
+
+    /// Counts a case, and returns whether the rule applies to it.
+    pub(super) fn judges(&self, rule: Rule, is_excused: bool) -> bool {
+        self.excuses().cases.judges(rule, is_excused)
+    }
+
+    /// Of the node that has just responded to what `process` has `asked` about this log.
+    pub(super) fn standing(&self, process: &str, log: LogName, asked: u64) -> Standing {
+        let node = self.harness.responder(process).map(|id| id.0);
+        if node.is_some() && self.plan.nodes.len() == 1 {
+            return Standing::Leader { term: 0 };
+        }
+        self.excuses().causes.standing(node, log, asked..=self.now())
+    }
+
+    /// The same for a request about a group.
+    pub(super) fn coordinator_standing(&self, process: &str, group: &str, asked: u64) -> Standing {
+        let (topic, count) = self.excuses().causes.latest_topic(group::TOPIC).unwrap_or_default();
+        let partition = partition_of(group, count.max(1) as i32) as u32;
+        self.standing(process, (&topic, partition), asked)
+    }
+
+    /// A former coordinator has old offsets. Real processes do not say which one it is, so there a client that
+    /// `asks_again` waits for the right ones.
+    pub(super) fn check_offsets(
+        &self,
+        verdict: Result<(), Violation>,
+        coordinator: Standing,
+        asks_again: bool,
+    ) -> Result<(), Violation> {
+        let is_excused =
+            coordinator == Standing::Outdated || coordinator == Standing::Unknown && asks_again;
+        if self.judges(Rule::CommittedOffsets, is_excused) { verdict } else { Ok(()) }
+    }
+
+    /// Whether this response to a member has an error that ends a real client, and a cause for it. `instance` is that
+    /// of a static member. A group that never had an offset expires when it is empty.
+    pub(super) fn has_cause(
+        &self,
+        code: i16,
+        coordinator: Standing,
+        instance: Option<&Instance>,
+        may_expire: bool,
+    ) -> bool {
+        let is_outdated = coordinator == Standing::Outdated;
+        let may_be_missing = !self.judges(Rule::GroupNotFound, may_expire || is_outdated);
+        let may_be_fenced = instance.is_some_and(|instance| {
+            let is_current = matches!(coordinator, Standing::Leader { .. } | Standing::Follower);
+            !self.judges(Rule::InstanceFenced, instance.has_rival() || !is_current)
+        });
+
+        match ErrorCode::from_code(code) {
+            Some(ErrorCode::GroupIdNotFound) => may_be_missing,
+            Some(ErrorCode::FencedInstanceId | ErrorCode::UnreleasedInstanceId) => may_be_fenced,
+            _ => false,
+        }
+    }
+
+    fn excuses(&self) -> MutexGuard<'_, Excuses> {
+        // A run that has failed still reports its cases.
+        self.excuses.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+}
