@@ -14,6 +14,7 @@ pub mod addresses;
 pub mod assignments;
 pub mod cases;
 pub mod causes;
+pub mod coordinators;
 pub mod damage;
 pub mod error_codes;
 pub mod failed_syncs;

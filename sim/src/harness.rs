@@ -9,12 +9,13 @@ use ottla::coordinator::transaction;
 use ottla::env::probe::Event;
 use ottla::metadata::delta::MetadataDelta;
 use ottla::metadata::image::MetadataImage;
-use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId};
+use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 
 use crate::budget::Budget;
 use crate::check::Violation;
+use crate::check::coordinators::ReplicaLog;
 use crate::check::state::image::{View, segment_path, segments};
-use crate::check::state::replication::id_of;
+use crate::check::state::replication::{id_of, node_of};
 use crate::check::state::{StateChecker, log_dir};
 use crate::disk::files_below;
 use crate::disk::image::Image;
@@ -111,6 +112,10 @@ impl Harness for SimHarness {
         let topic = image.topic(transaction::TOPIC)?;
         let partition = topic.partition(partition_of(id, topic.partition_count()))?;
         Some((partition.leader, partition.leader_epoch))
+    }
+
+    fn replica_log(&self, node: NodeId, of: TopicIdPartition, from: Offset) -> Option<ReplicaLog> {
+        self.checker.replica_log(&self.world, node_of(node), of, from)
     }
 
     fn published(&self, node: usize) -> Offset {

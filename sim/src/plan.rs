@@ -98,6 +98,9 @@ pub struct Plan {
     pub queue: Option<queue::QueuePlan>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<store::StorePlan>,
+    /// About so many times during the faults, each coordinator is compared with its log.
+    #[serde(default)]
+    pub audits: u64,
     /// In the order of `at_ms`.
     pub faults: Vec<PlannedFault>,
     /// Controllers lose their votes. If there are any, the voters are in the metadata log, and a controller
@@ -299,6 +302,7 @@ impl Plan {
         let others = others + self.streams_clients();
         let others = others + self.queue_clients() + usize::from(self.library().is_some());
         let others = others + usize::from(self.logins.is_some());
+        let others = others + usize::from(self.audits > 0);
         nodes.len() + producers.len() + consumers.len() + admins.len() + others + 1
     }
 }

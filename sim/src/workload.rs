@@ -20,6 +20,7 @@ use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 
 use self::transact::read::Visibility;
 use crate::check::assignments::AssignmentChecker;
+use crate::check::coordinators::ReplicaLog;
 use crate::check::fetch_sessions::LogStarts;
 use crate::check::groups::GroupChecker;
 use crate::check::{Invariant, Violation};
@@ -29,6 +30,7 @@ use crate::plan::tenants::LOGIN_PORT;
 
 mod accounts;
 mod admin;
+mod auditor;
 mod committer;
 mod consume;
 mod consumer_member;
@@ -101,6 +103,8 @@ pub enum Role {
     QueueWorker(usize),
     /// Reads with the library's own consumers.
     Library,
+    /// Compares the coordinators with their logs.
+    Auditor,
     /// Comes when the others are gone.
     LastReader,
     /// Comes after the last reader.
@@ -132,6 +136,7 @@ impl fmt::Display for Role {
             Role::QueueOperator => f.write_str("queue-operator"),
             Role::QueueWorker(index) => write!(f, "worker-{index}"),
             Role::Library => f.write_str("library"),
+            Role::Auditor => f.write_str("auditor"),
             Role::LastReader => f.write_str("last-reader"),
             Role::Inspector => f.write_str("inspector"),
         }
@@ -165,6 +170,7 @@ pub fn roles(plan: &Plan) -> Vec<Role> {
     let later = later.chain(queue.take(plan.queue_clients()));
     let later = later.chain(plan.library().map(|_| Role::Library));
     let later = later.chain(plan.logins.as_ref().map(|_| Role::Metered));
+    let later = later.chain((plan.audits > 0).then_some(Role::Auditor));
     producers.chain(consumers).chain(others).chain(later).collect()
 }
 
@@ -201,6 +207,7 @@ pub async fn run_client(env: DynEnv, workload: Arc<Workload>, role: Role) {
             Box::pin(queue::worker::run(&env, &workload, &name, index)).await
         }
         Role::Library => library::run(env, workload.clone()).await,
+        Role::Auditor => Box::pin(auditor::run(&env, &workload, &name)).await,
         Role::LastReader => last_reader::run(&env, &workload, &name).await,
         Role::Inspector => inspect::run(&env, &workload, &name).await,
     }
@@ -234,6 +241,16 @@ pub trait Harness: Send + Sync {
     /// The leader of the partition that stores this transactional id, and its epoch; `None` where nobody can
     /// look.
     fn transaction_coordinator(&self, _id: &str) -> Option<(Option<NodeId>, LeaderEpoch)> {
+        None
+    }
+    /// The log of a replica, with its batches from an offset on. `None` while its node lacks the latest metadata,
+    /// or its files are being replaced.
+    fn replica_log(
+        &self,
+        _node: NodeId,
+        _of: TopicIdPartition,
+        _from: Offset,
+    ) -> Option<ReplicaLog> {
         None
     }
     /// The broker on `node` serves the metadata below this offset.

@@ -41,6 +41,14 @@ rules! {
     GroupNotFound,
     /// A static member keeps its instance id.
     InstanceFenced,
+    /// A coordinator says what a replay of its log says.
+    ClassicGroupReplay,
+    ConsumerGroupReplay,
+    ShareGroupReplay,
+    StreamsGroupReplay,
+    OffsetsReplay,
+    TransactionReplay,
+    ShareStateReplay,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -35,6 +35,10 @@ const STOPS_AT_END: f64 = 0.3;
 /// Runs that are idle before the last power loss, which then finds nothing unsynced.
 const IDLES_AT_END: f64 = 0.3;
 
+/// Each audit replays whole logs, so a long run has no more than a short one.
+const AUDITS_MAX: u64 = 20;
+const AUDIT_EVERY_MS: u64 = 1200;
+
 /// Runs in which nobody waits for the syncs of topics.
 const WITHOUT_FLUSH: f64 = 0.15;
 
@@ -148,6 +152,7 @@ impl Plan {
             queue: None,
             store: None,
             streams: None,
+            audits: 0,
             faults: vec![],
             core: vec![],
             last_stop: configuration.happens(STOPS_AT_END),
@@ -252,6 +257,7 @@ impl Plan {
         self.draw_compacted_transactions(&mut stream(22, 0));
         self.draw_consumer_members(&|number| stream(32, number));
         self.draw_cleanup(&|number| stream(136, number));
+        self.audits = (self.lasts_ms / AUDIT_EVERY_MS).min(AUDITS_MAX);
     }
 
     /// Who commits the metadata, how many replicas there are, and how soon a silent node is given up.

@@ -12,14 +12,16 @@ use super::{Log, LogState, State, StateChecker, Verdict, broken};
 use crate::check::Invariant::{
     DurableBeforeAck, HighWatermarkNeverFalls, InSyncReplicasComplete, TruncationKeepsCommitted,
 };
+use crate::check::coordinators::ReplicaLog;
 use crate::check::state::expected_producers::ExpectedProducers;
 use crate::disk::NodeDisk;
 use crate::plan::Plan;
 use crate::plan::fault::ReplicatedLog;
 use crate::triggers::Milestone;
+use crate::world::World;
 use ottla::env::probe::Event;
 use ottla::metadata::topic::PartitionRegistration;
-use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId};
+use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 use std::collections::BTreeSet;
 
 impl State {
@@ -385,6 +387,36 @@ impl StateChecker {
         };
         let mut seen = BTreeSet::new();
         first.into_iter().chain(0..plan.nodes.len()).filter(|node| seen.insert(*node)).collect()
+    }
+
+    /// See `Harness::replica_log`.
+    pub fn replica_log(
+        &self,
+        world: &World,
+        node: usize,
+        (topic, partition): TopicIdPartition,
+        from: Offset,
+    ) -> Option<ReplicaLog> {
+        let state = self.state.lock().unwrap();
+        let image = state.metadata.image().clone();
+        let replica = &state.logs.get(&Log { node, topic, partition })?.replica;
+        if replica.deleted || state.metadata.published(node) < image.provenance.end {
+            return None;
+        }
+
+        let batches = world.disk(node).with_volume(|volume| {
+            let read = |batch: &image::Batch| {
+                let is_intact = batch.is_in(volume, View::Cache, &replica.dir);
+                batch.whole(volume, View::Cache, &replica.dir).filter(|_| is_intact)
+            };
+            replica.batches.after_offset(from.max(replica.start)).map(read).collect::<Option<_>>()
+        })?;
+        Some(ReplicaLog {
+            batches,
+            end: replica.end,
+            high_watermark: replica.high_watermark,
+            image,
+        })
     }
 
     /// Whether all partitions go on without this node.
