@@ -1,10 +1,11 @@
-//! `cargo sim drill`: runs one drill on a cluster without faults, or lists all drills.
+//! `cargo sim drill`: runs one drill or all on clusters without faults, or lists them.
 
 use std::path::PathBuf;
 
 use super::{artifacts, process, run, summary};
 use crate::plan::Plan;
 use crate::plan::drills::{Drill, FORMER_NAMES};
+use crate::run::Report;
 
 /// A drill that this many runs in a row have skipped does not fit the broker any more.
 const ATTEMPTS_MAX: u64 = 20;
@@ -14,7 +15,10 @@ pub struct Arguments {
     /// The drill, as `full_disk` or `FullDisk`; without it, all drills are listed
     #[arg(value_parser = parse_name)]
     name: Option<Drill>,
-    /// How many seeds, and more while each of them skips the drill
+    /// Run every drill, many in each plan
+    #[arg(long, conflicts_with_all = ["name", "nodes"])]
+    all: bool,
+    /// How often each drill must pass, with another seed each time
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// The first seed; those whose plan does not meet the drill's requirements are left out
@@ -37,39 +41,65 @@ fn parse_name(name: &str) -> Result<Drill, String> {
 }
 
 pub fn run(arguments: &Arguments) -> i32 {
-    let Some(drill) = arguments.name else {
-        Drill::ALL.iter().for_each(|it| println!("{:<32} {}", it.name(), requirements(*it)));
-        return 0;
+    let wanted = match arguments.name {
+        Some(drill) => vec![drill],
+        None if arguments.all => Drill::ALL.to_vec(),
+        None => {
+            Drill::ALL.iter().for_each(|it| println!("{:<32} {}", it.name(), requirements(*it)));
+            return 0;
+        }
     };
-    let (name, nodes) = (drill.name(), arguments.nodes.map(usize::from));
-    let (mut seed, mut reports, mut has_passed) = (arguments.seed, vec![], false);
-    for attempt in 0..arguments.seeds.max(ATTEMPTS_MAX) {
-        if has_passed && attempt >= arguments.seeds {
-            break;
-        }
-        let Some(plan) = Plan::draw_for_drill(drill, seed, nodes) else {
-            return super::complain(&format!("no plan of this size has {}", requirements(drill)));
+
+    let mut left = wanted.clone();
+    let mut rounds = 1;
+    let mut skips = 0;
+    let mut reports: Vec<Report> = vec![];
+    while !left.is_empty() && skips < ATTEMPTS_MAX {
+        let seed = reports.last().map_or(arguments.seed, |last| last.seed.wrapping_add(1));
+        let report = match run_some(&left, seed, arguments) {
+            Ok(report) => report,
+            Err(exit_code) => return exit_code,
         };
-        let json = serde_json::to_string_pretty(&plan).expect("a plan is plain data");
-        if let Some(path) = &arguments.save_plan
-            && let Err(error) = std::fs::write(path, json)
-        {
-            return super::complain(&format!("cannot write {}: {error}", path.display()));
-        }
-        let dir = artifacts::dir_of(&plan).with_file_name(&name);
-        let report = process::run(&plan, Some(&dir), process::limit_of(&plan));
-        if report.is_bad() {
-            let command = artifacts::replay_command(&plan, &dir.join(artifacts::PLAN_FILE));
-            println!("{}", artifacts::failure_text(&report, &command, &dir));
-            return run::exit_code(&[report], false);
-        }
-        println!("{name}: {}", artifacts::headline(&report));
-        has_passed |= report.drills.passed.contains(&drill);
+
+        skips = if report.drills.passed.is_empty() { skips + 1 } else { 0 };
+        left.retain(|drill| !report.drills.passed.contains(drill));
         reports.push(report);
-        seed = plan.seed.wrapping_add(1);
+        if left.is_empty() && rounds < arguments.seeds {
+            left.clone_from(&wanted);
+            rounds += 1;
+        }
     }
     summary::print_drills(&reports);
-    run::exit_code(&reports, !has_passed)
+    run::exit_code(&reports, !left.is_empty())
+}
+
+/// Runs the first of the drills, and those that can follow it. The error is an exit code.
+fn run_some(drills: &[Drill], seed: u64, arguments: &Arguments) -> Result<Report, i32> {
+    let name = drills[0].name();
+    let Some(plan) = Plan::draw_for_drills(drills, seed, arguments.nodes.map(usize::from)) else {
+        return Err(super::complain(&format!(
+            "no plan of this size has {}",
+            requirements(drills[0])
+        )));
+    };
+    let json = serde_json::to_string_pretty(&plan).expect("a plan is plain data");
+    if let Some(path) = &arguments.save_plan
+        && let Err(error) = std::fs::write(path, json)
+    {
+        return Err(super::complain(&format!("cannot write {}: {error}", path.display())));
+    }
+
+    let dir = artifacts::dir_of(&plan).with_file_name(&name);
+    let report = process::run(&plan, Some(&dir), process::limit_of(&plan));
+    if report.is_bad() {
+        let command = artifacts::replay_command(&plan, &dir.join(artifacts::PLAN_FILE));
+        println!("{}", artifacts::failure_text(&report, &command, &dir));
+        return Err(run::exit_code(&[report], false));
+    }
+    let more = plan.drills.len() - 1;
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    println!("{name}{more}: {}", artifacts::headline(&report));
+    Ok(report)
 }
 
 fn requirements(drill: Drill) -> String {

@@ -2,8 +2,6 @@
 //!
 //! Random faults seldom hit the few milliseconds between the two. Here the disk is slow, and the faults are aimed.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use ottla::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
 use ottla::client::fetch_session::request_without_session;
@@ -138,68 +136,6 @@ impl Drills {
         self.fill(0, 1, 10).await?;
         self.sleep(CHECKPOINTED_MS).await;
         self.restart_with(&[]).await
-    }
-
-    /// When a client has seen the start of the log move, a power cut does not bring the records back.
-    pub(super) async fn cut_after_retention(&mut self) -> Outcome {
-        self.restart_with(&FREQUENT_RETENTION).await?;
-        self.create(&[0], &SMALL_SEGMENTS).await?;
-        self.fill(0, 8, 1000).await?;
-        self.set_sync_ms(&[0], Some(300));
-        self.set_topic_option(0, "retention.bytes", "4000").await?;
-        let mut start;
-        within!(self, 10_000, {
-            start = self.offset(0, EARLIEST).await;
-            start > Some(Offset(0))
-        });
-        self.world.kill(0, Kill::Power(SurvivingWrites::Nothing));
-        self.operator.set_options(&[]);
-        self.set_sync_ms(&[0], None);
-        self.world.start(0);
-        within!(self, PATIENCE_MS, self.offset(0, LATEST).await.is_some());
-        expect("start after the power cut", self.offset(0, EARLIEST).await, start)
-    }
-
-    /// The node ends again and again while it writes or stops, and some of its starts meet an error. The state
-    /// checkers judge each recovery.
-    pub(super) async fn crash_loop(&mut self) -> Outcome {
-        let configs = [("segment.index.bytes", "120"), ("index.interval.bytes", "1")];
-        self.create(&[0], &configs).await?;
-        let (disk, node) = (self.world.disk(0), self.plan.nodes[0].clone());
-        let dir = disk.with_volume(|volume| self.dir_of_log(volume));
-        for _ in 0..ROUNDS {
-            self.set_sync_ms(&[0], Some(SYNC_MS));
-            self.fill(0, 2, 10).await?;
-            let mut connection = self.connect().await?;
-            for _ in 0..3 {
-                let request = self.produce_request(0, batch(None, self.now_ms() as i64, 2000))?;
-                let _unanswered = connection.send(&request).await.map_err(text)?;
-            }
-            let (stops, meets_error) = (self.prng.happens(0.4), self.prng.happens(0.4));
-            if stops {
-                self.stop(0);
-            }
-            let syncs = if stops { 12 } else { 1 };
-            let micros = self.prng.between(1500..syncs * SYNC_MS * 1000);
-            self.world.sleep(Duration::from_micros(micros)).await;
-            self.world.kill(0, if meets_error { Kill::Process } else { POWER_CUT });
-            if meets_error {
-                let fault = *self.prng.pick(&[Fault::FailSync, Fault::FailOpen, Fault::FailRead]);
-                let calls_before = *self.prng.pick(&[0, 0, 1, 2, 4]);
-                disk.arm_later(fault, Some(&dir), calls_before, self.prng.fork(micros));
-                self.world.start(0);
-                within!(self, PATIENCE_MS, !self.world.is_running(0) || self.world.is_serving(0));
-                self.sleep(100).await;
-                disk.heal(node.latency.clone(), node.hardware.disk_bytes);
-                self.stop(0);
-                within!(self, PATIENCE_MS, !self.world.is_running(0));
-                self.world.kill(0, POWER_CUT);
-            }
-            self.set_sync_ms(&[0], None);
-            self.world.start(0);
-            within!(self, PATIENCE_MS, self.world.is_serving(0) && self.takes_records(0).await);
-        }
-        Ok(())
     }
 
     /// The process ends at some step of a replacement of segments, and the power fails when the next start has begun

@@ -178,18 +178,6 @@ impl Drills {
         Ok(took_ms)
     }
 
-    /// Any voter can be removed, and joins again by itself (KIP-853).
-    pub(super) async fn voter_removal(&mut self) -> Outcome {
-        let controllers: Vec<usize> = self.plan.controllers().collect();
-        let (voter, broker) = (*self.prng.pick(&controllers), self.any_broker());
-        let code = voters::remove(&mut self.client(broker), id_of(voter).0).await.map_err(text)?;
-        expect_code("RemoveRaftVoter", code.ok_or("it is no voter")?, ErrorCode::None)?;
-        // A leader that has lost its vote still answers, and sends the broker on to the next one.
-        voters::describe(&mut self.client(broker)).await.map_err(text)?;
-        within!(self, PATIENCE_MS, self.checker.voters() == controllers);
-        Ok(())
-    }
-
     /// The voters move from the options into the log (KIP-853). Then they outlive a crash of all, and can change.
     pub(super) async fn kraft_upgrade(&mut self) -> Outcome {
         let update = FeatureUpdateKey {

@@ -11,10 +11,14 @@ pub mod table;
 pub const DRILLS_PER_RUN: usize = 2;
 /// In a run of drills alone. A single node has all that fit: each takes a fraction of the time there.
 const DRILLS_OF_CLUSTER: usize = 12;
+/// The share of such runs that have the drills of the store.
+const DRILLS_WITH_STORE: f64 = 0.2;
+/// Each ends a run, so a plan has only one of them.
+const LAST_DRILLS: [Drill; 2] = [Drill::DamagedLeader, Drill::RestoredBroker];
 /// How long the clients work before these.
 const WARM_UP_MS: u64 = 1000;
 
-/// Seeds that `Plan::draw_for_drill` tries. The rarest requirements are met by one plan in a few dozen.
+/// Seeds that `Plan::draw_for_drills` tries. The rarest requirements are met by one plan in a few dozen.
 const SEEDS_TRIED_MAX: u64 = 2000;
 /// The sizes of cluster that it tries, the cheapest first.
 const SIZES_TRIED: [usize; 3] = [1, 3, 5];
@@ -42,8 +46,11 @@ macro_rules! define_drills {
 
 table::drill_table!(define_drills);
 
-/// Drills that the sweep of `storage` covers, with the ones that run where a plan or a command names them.
-pub const FORMER_NAMES: [(&str, Drill); 2] = [
+/// Drills that a sweep or a general checker covers, with the ones that run where a plan or a command names them.
+pub const FORMER_NAMES: [(&str, Drill); 5] = [
+    ("crash_loop", Drill::TornTails),
+    ("cut_after_retention", Drill::RetryAfterRetention),
+    ("voter_removal", Drill::KraftUpgrade),
     ("failing_truncation", Drill::FailedTruncationSync),
     ("failing_deletion", Drill::FailingRemovals),
 ];
@@ -76,6 +83,16 @@ impl Drill {
     pub fn fits(self, plan: &Plan) -> bool {
         self.unmet_requirement(plan).is_none()
     }
+
+    fn requires(self, requirement: Requirement) -> bool {
+        self.requirements().contains(&requirement)
+    }
+
+    /// Whether it may be drawn. Beside a store or a queue only their own drills are: the others count on an idle cluster.
+    fn suits(self, plan: &Plan) -> bool {
+        let is_own = |part: &Requirement| self.requires(*part) == part.is_met(plan);
+        self.fits(plan) && [Requirement::Store, Requirement::Queue].iter().all(is_own)
+    }
 }
 
 /// What a drill requires of a plan.
@@ -89,7 +106,6 @@ pub enum Requirement {
     TwoPureBrokers,
     ThreeControllers,
     StaticVoters,
-    DynamicVoters,
     OneDir,
     TwoDirs,
     Groups,
@@ -113,7 +129,6 @@ impl Requirement {
             Requirement::TwoPureBrokers => plan.pure_brokers().len() >= 2,
             Requirement::ThreeControllers => plan.controllers().count() >= 3,
             Requirement::StaticVoters => plan.nodes.len() > 1 && !plan.has_dynamic_voters(),
-            Requirement::DynamicVoters => plan.has_dynamic_voters(),
             Requirement::OneDir => !plan.has_second_dir(),
             Requirement::TwoDirs => plan.has_second_dir(),
             Requirement::Groups => !plan.members.is_empty(),
@@ -141,7 +156,6 @@ impl Requirement {
             Requirement::TwoPureBrokers => "two brokers that are not controllers",
             Requirement::ThreeControllers => "three controllers",
             Requirement::StaticVoters => "a cluster with static voters",
-            Requirement::DynamicVoters => "dynamic voters",
             Requirement::OneDir => "one log directory",
             Requirement::TwoDirs => "two log directories",
             Requirement::Groups => "a consumer group",
@@ -174,34 +188,46 @@ impl Plan {
     /// Many drills on nodes that have hardly a past. Their starts are cheap, and so is each drill.
     pub(super) fn draw_drills_alone(seed: u64, nodes: usize, prng: &mut Prng) -> Plan {
         let mut plan = Plan::draw_without_faults(seed, nodes);
-        plan.draw_drills(prng, if nodes == 1 { Drill::ALL.len() } else { DRILLS_OF_CLUSTER });
+        if prng.happens(DRILLS_WITH_STORE) {
+            plan.add_store(prng);
+        }
+        plan.draw_drills(prng, plan.drills_max());
         plan
     }
 
-    /// A plan with only this drill, of the first seed from `first_seed` on that meets its requirements.
-    pub fn draw_for_drill(drill: Drill, first_seed: u64, nodes: Option<usize>) -> Option<Plan> {
+    /// A plan for the first of these drills, of the first seed from `first_seed` on that meets its requirements. It has
+    /// as many of the others as can follow.
+    pub fn draw_for_drills(
+        drills: &[Drill],
+        first_seed: u64,
+        nodes: Option<usize>,
+    ) -> Option<Plan> {
+        let first = *drills.first()?;
         let sizes = nodes.map_or(SIZES_TRIED.to_vec(), |nodes| vec![nodes]);
         let seeds = (0..SEEDS_TRIED_MAX).map(|step| first_seed.wrapping_add(step));
         let draw = move |seed, nodes| {
             let mut plan = Plan::draw_without_faults(seed, nodes);
-            if drill.requirements().contains(&Requirement::Queue) {
+            if first.requires(Requirement::Queue) {
                 plan.add_queue(&mut Prng::stream(seed, Subsystem::Plan, 160, 0));
             }
-            if drill.requirements().contains(&Requirement::Store) {
+            if first.requires(Requirement::Store) {
                 plan.add_store(&mut Prng::stream(seed, Subsystem::Plan, 190, 0));
-            }
-            // The warm-up is too short for a drawn change of the voters.
-            if drill.requirements().contains(&Requirement::DynamicVoters)
-                && plan.controllers().count() >= 3
-            {
-                let change = super::VoterChange { at_ms: WARM_UP_MS, node: 0, loses_disk: false };
-                plan.voter_changes.push(change);
             }
             plan
         };
         let plans = |seed| sizes.iter().map(move |nodes| draw(seed, *nodes));
-        let plan = seeds.flat_map(plans).find(|plan| drill.fits(plan))?;
-        Some(Plan { drills: vec![drill], ..plan })
+        let plan = seeds.flat_map(plans).find(|plan| first.fits(plan))?;
+
+        let suited = drills.iter().copied().filter(|drill| drill.suits(&plan));
+        let mut drills: Vec<Drill> = suited.take(plan.drills_max()).collect();
+        if drills.ends_with(&LAST_DRILLS) {
+            drills.pop();
+        }
+        Some(Plan { drills, ..plan })
+    }
+
+    fn drills_max(&self) -> usize {
+        if self.nodes.len() == 1 { Drill::ALL.len() } else { DRILLS_OF_CLUSTER }
     }
 
     fn draw_without_faults(seed: u64, nodes: usize) -> Plan {
@@ -216,12 +242,12 @@ impl Plan {
     }
 
     pub(super) fn draw_drills(&mut self, prng: &mut Prng, count: usize) {
-        self.drills = Drill::ALL.iter().copied().filter(|drill| drill.fits(self)).collect();
+        self.drills = Drill::ALL.iter().copied().filter(|drill| drill.suits(self)).collect();
         while self.drills.len() > count {
             self.drills.remove(prng.index(self.drills.len()));
         }
-        if self.drills.ends_with(&[Drill::DamagedLeader, Drill::RestoredBroker]) {
-            let other = *prng.pick(&[Drill::DamagedLeader, Drill::RestoredBroker]);
+        if self.drills.ends_with(&LAST_DRILLS) {
+            let other = *prng.pick(&LAST_DRILLS);
             self.drills.retain(|drill| *drill != other);
         }
     }
@@ -234,7 +260,8 @@ mod tests {
     #[test]
     fn every_drill_can_be_run_by_its_name() {
         for &drill in Drill::ALL {
-            let plan = Plan::draw_for_drill(drill, 1, None).unwrap_or_else(|| panic!("{drill:?}"));
+            let plan =
+                Plan::draw_for_drills(&[drill], 1, None).unwrap_or_else(|| panic!("{drill:?}"));
             assert!(plan.has_drills_alone() && plan.drills == [drill] && drill.fits(&plan));
         }
         assert_eq!(Drill::CutOffCoordinator.name(), "cut_off_coordinator");
