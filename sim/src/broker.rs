@@ -131,13 +131,15 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
     set("listeners", &listeners.join(","));
     set("advertised.listeners", &advertised.join(","));
     set("log.dirs", DATA_DIR);
-    // Plans from before there were checkers for compaction do without it; others enable it.
-    set("log.cleaner.enable", "false");
-    // The same for these: stories and drills count on a whole session, and on a slow leader that stays.
-    set("broker.silence.timeout.ms", "0");
-    set("log.dir.impaired.ms", "0");
-    set("log.scrub.interval.ms", "0");
-    set("controller.quorum.restart.wait.ms", "0");
+    if !plan.has_default_safeguards {
+        // Plans from before there were checkers for compaction do without it; others enable it.
+        set("log.cleaner.enable", "false");
+        // The same for these: stories and drills count on a whole session, and on a slow leader that stays.
+        set("broker.silence.timeout.ms", "0");
+        set("log.dir.impaired.ms", "0");
+        set("log.scrub.interval.ms", "0");
+        set("controller.quorum.restart.wait.ms", "0");
+    }
     set("object.store.merge.segments", "0");
     set("object.store.page.segments", "0");
     // A run waits until the store has no garbage.

@@ -169,7 +169,7 @@ mod tests {
         let fault = Fault::Damage { node: 0, damage: Damage::Rot, repair };
         let fault = PlannedFault { id: 1, at_ms: 0, trigger: None, roles: None, fault };
         let faults = if may_exceed { vec![fault] } else { vec![] };
-        Budget::of(&Plan { faults, ..Plan::draw_cluster(1, 1000, nodes) })
+        Budget::of(&Plan { faults, ..Plan::draw_without_story(1, 1000, nodes) })
     }
 
     #[test]

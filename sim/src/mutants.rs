@@ -147,10 +147,7 @@ impl Mutant {
     }
 
     pub fn plan(&self, seed: u64, seconds: u64) -> Plan {
-        match self.nodes {
-            Some(nodes) => Plan::draw_cluster(seed, seconds * 1000, nodes),
-            None => Plan::draw_any(seed, seconds * 1000),
-        }
+        Plan::draw_with(seed, seconds * 1000, self.nodes, &[])
     }
 
     pub fn expected(&self) -> String {

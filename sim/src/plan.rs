@@ -5,7 +5,7 @@
 //! the small things (latencies, torn sectors, the order of tasks), each from a stream of its own.
 //! There are no fractions in a plan: they would not survive JSON to the last bit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -30,6 +30,7 @@ mod convert;
 pub mod draw;
 pub mod drills;
 pub mod fault;
+pub mod features;
 pub mod library;
 pub mod logins;
 pub mod queue;
@@ -55,11 +56,17 @@ pub struct Plan {
     pub seed: u64,
     /// How long faults strike, in simulated time. Then everything heals and is read back.
     pub lasts_ms: u64,
+    /// The features that were not left to chance when it was drawn. A run does not read this.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub wanted: BTreeSet<features::Feature>,
     /// In the order of their host numbers; clients come behind them.
     pub nodes: Vec<NodePlan>,
     /// What all nodes are told, by Kafka's names. A node's own options come on top.
     #[serde(default)]
     pub options: BTreeMap<String, String>,
+    /// The nodes keep the safeguards that the simulator otherwise turns off (`broker.rs`).
+    #[serde(default)]
+    pub has_default_safeguards: bool,
     pub link: Link,
     /// Of all nodes.
     #[serde(default)]
@@ -122,6 +129,9 @@ pub struct Plan {
     pub idles: bool,
     /// What happens to nodes, at the same moment, before the last reading.
     pub last_kill: Option<LastKill>,
+    /// Nobody waits for background work and leaks after the last reading. That takes minutes of an idle cluster.
+    #[serde(default)]
+    pub ends_early: bool,
     /// After all other checks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(deserialize_with = "drills::read_drills")]

@@ -293,10 +293,16 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         wait_for_votes(&world, &checker, &plan).await?;
         start_client(&world, &workload, Role::Inspector);
         wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
-        wait_until_idle(&world, &plan).await;
-        idle::wait_for_background_work(&world, &checker, &plan).await.map_err(violation_failure)?;
-        restore::wait_until_settled(&world, &plan, &checker).await.map_err(violation_failure)?;
-        checker.finish(&world, plan.nodes.len());
+        if !plan.ends_early {
+            wait_until_idle(&world, &plan).await;
+            idle::wait_for_background_work(&world, &checker, &plan)
+                .await
+                .map_err(violation_failure)?;
+            restore::wait_until_settled(&world, &plan, &checker)
+                .await
+                .map_err(violation_failure)?;
+            checker.finish(&world, plan.nodes.len());
+        }
         check_not_vacuous(&plan, &checker, &summary, &nemesis)?;
         let cluster = drills::Cluster { world, plan, checker, operator, tally: remains.drills };
         run_last_steps(cluster, &backup, &workload).await?;

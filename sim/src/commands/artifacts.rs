@@ -9,6 +9,7 @@ use ottla_weaver::weave::VARIABLE;
 use serde::Serialize;
 
 use crate::plan::Plan;
+use crate::plan::features::Feature;
 use crate::run::Report;
 use crate::{history, report};
 
@@ -66,15 +67,21 @@ pub fn dir_of(plan: &Plan) -> PathBuf {
 /// The arguments that draw this plan, if it was drawn.
 fn drawn_by(plan: &Plan) -> Option<String> {
     let Plan { seed, lasts_ms, canary, .. } = *plan;
-    let nodes = plan.nodes.len();
-    let is_plan = |drawn: Plan| Plan { canary, ..drawn } == *plan;
-    let nodes = match lasts_ms.is_multiple_of(1000) {
-        true if is_plan(Plan::draw_any(seed, lasts_ms)) => String::new(),
-        true if is_plan(Plan::draw_cluster(seed, lasts_ms, nodes)) => format!(" --nodes {nodes}"),
-        _ => return None,
-    };
-    let canary = if canary { " --canary" } else { "" };
-    Some(format!("{seed} --time {}{nodes}{canary}", lasts_ms / 1000))
+    let wanted: Vec<Feature> = plan.wanted.iter().copied().collect();
+    let sizes = [None, Some(plan.nodes.len())];
+    let mut choices =
+        [&[][..], &wanted].into_iter().flat_map(|with| sizes.map(|nodes| (nodes, with)));
+    let (nodes, with) = choices.find(|(nodes, with)| {
+        lasts_ms.is_multiple_of(1000)
+            && Plan { canary, ..Plan::draw_with(seed, lasts_ms, *nodes, with) } == *plan
+    })?;
+
+    let mut words = vec![format!("{seed} --time {}", lasts_ms / 1000)];
+    words.extend(nodes.map(|nodes| format!("--nodes {nodes}")));
+    let with: Vec<String> = with.iter().map(|feature| feature.name()).collect();
+    words.extend((!with.is_empty()).then(|| format!("--with {}", with.join(","))));
+    words.extend(canary.then(|| "--canary".to_string()));
+    Some(words.join(" "))
 }
 
 /// The one command that shows the run again; `file` holds the plan.
@@ -164,8 +171,10 @@ mod tests {
     fn the_command_has_all_that_the_run_needs() {
         let plan = Plan::draw_any(17, 60_000);
         assert_eq!(command(&plan), "cargo sim replay 17 --time 60");
-        let larger = Plan::draw_cluster(17, 60_000, 7);
+        let larger = Plan::draw_with(17, 60_000, Some(7), &[]);
         assert_eq!(command(&larger), "cargo sim replay 17 --time 60 --nodes 7");
+        let tiered = Plan::draw_with(16, 60_000, None, &[Feature::Queues, Feature::Tiers]);
+        assert_eq!(command(&tiered), "cargo sim replay 16 --time 60 --with tiers,queues");
         let canary = Plan { canary: true, ..plan.clone() };
         assert_eq!(command(&canary), "cargo sim replay 17 --time 60 --canary");
         let shorter = Plan { lasts_ms: 12_345, ..plan.clone() };

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use clap::Args;
 
 use crate::plan::Plan;
+use crate::plan::features::Feature;
 use crate::run::Report;
 use ottla::types::cold::ColdSort;
 
@@ -29,6 +30,9 @@ pub struct Arguments {
     /// Nodes of the cluster; drawn when it is not given
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=7))]
     pub nodes: Option<u8>,
+    /// Features that every plan must have
+    #[arg(long, value_delimiter = ',')]
+    pub with: Vec<Feature>,
     /// Processes at once
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     pub jobs: u64,
@@ -42,10 +46,7 @@ pub struct Arguments {
 
 impl Arguments {
     pub fn plan(&self, seed: u64) -> Plan {
-        match self.nodes {
-            Some(nodes) => Plan::draw_cluster(seed, self.time * 1000, nodes.into()),
-            None => Plan::draw_any(seed, self.time * 1000),
-        }
+        Plan::draw_with(seed, self.time * 1000, self.nodes.map(usize::from), &self.with)
     }
 }
 

@@ -8,6 +8,7 @@ use clap::Args;
 
 use super::{artifacts, process, summary};
 use crate::plan::Plan;
+use crate::plan::features::Feature;
 use crate::report::explanation::explain;
 use crate::report::names::TopicNames;
 use crate::run::{self, RunOutcome};
@@ -39,11 +40,14 @@ pub struct PlanSource {
     /// Nodes of the cluster; drawn when it is not given
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=7))]
     nodes: Option<u8>,
+    /// Features that the plan must have
+    #[arg(long, value_delimiter = ',')]
+    with: Vec<Feature>,
     /// Let the disk lose what was synced
     #[arg(long)]
     canary: bool,
     /// This plan instead of a seed's own
-    #[arg(long, conflicts_with_all = ["seed", "time", "nodes", "canary"])]
+    #[arg(long, conflicts_with_all = ["seed", "time", "nodes", "with", "canary"])]
     plan: Option<PathBuf>,
 }
 
@@ -52,11 +56,8 @@ impl PlanSource {
         match (&self.plan, self.seed) {
             (Some(path), _) => process::read(path),
             (None, Some(seed)) => {
-                let lasts_ms = self.time * 1000;
-                let plan = match self.nodes {
-                    Some(nodes) => Plan::draw_cluster(seed, lasts_ms, nodes.into()),
-                    None => Plan::draw_any(seed, lasts_ms),
-                };
+                let nodes = self.nodes.map(usize::from);
+                let plan = Plan::draw_with(seed, self.time * 1000, nodes, &self.with);
                 Ok(Plan { canary: self.canary, ..plan })
             }
             (None, None) => Err("give a seed, or a plan with --plan FILE".to_string()),

@@ -15,6 +15,7 @@ pub fn run(arguments: &Arguments) -> i32 {
     });
     println!("reached: {}", summary::milestones(&batch.reports));
     println!("{}", cases::describe(batch.reports.iter().map(|report| &report.coverage)));
+    println!("{}", summary::spending(&batch.reports, arguments));
     summary::print_drills(&batch.reports);
     println!("{}", batch.line());
     let never_reached = summary::never_reached(&batch.reports);

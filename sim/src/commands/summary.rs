@@ -11,6 +11,7 @@ use super::batch::{Arguments, Batch};
 use crate::check::Invariant;
 use crate::drills::tally::Tally;
 use crate::plan::fault::Class;
+use crate::plan::features::Feature;
 use crate::run::{Kind, Report};
 use crate::triggers::Milestone;
 use ottla::types::cold::ColdCollect;
@@ -40,6 +41,7 @@ struct Run<'a> {
     hash: String,
     events: u64,
     simulated_ms: u64,
+    cpu_ms: u64,
     acknowledged: u64,
     unknown: u64,
     refused: u64,
@@ -89,6 +91,7 @@ fn run<'a>(report: &'a Report, arguments: &Arguments) -> Run<'a> {
         hash: format!("{hash:016x}"),
         events,
         simulated_ms,
+        cpu_ms: report.cpu_ms,
         acknowledged,
         unknown,
         refused,
@@ -129,6 +132,41 @@ pub fn print_drills(reports: &[Report]) {
     if let Some(text) = Tally::summary(reports.iter().map(|report| &report.drills)) {
         println!("{text}");
     }
+}
+
+/// Which features met each other in a cluster with faults, and what the CPU time went into.
+pub fn spending(reports: &[Report], arguments: &Arguments) -> String {
+    let features = Feature::all();
+    let mut met = vec![vec![0; features.len()]; features.len()];
+    let mut faults_ms = 0;
+    let mut drills_cpu_ms = 0;
+    for report in reports {
+        let plan = arguments.plan(report.seed);
+        for (row, one) in met.iter_mut().zip(features) {
+            row.iter_mut()
+                .zip(features)
+                .for_each(|(n, other)| *n += u64::from(plan.meet(*one, *other)));
+        }
+        faults_ms +=
+            if plan.faults.is_empty() { 0 } else { plan.lasts_ms.min(report.simulated_ms) };
+        drills_cpu_ms += if plan.has_drills_alone() { report.cpu_ms } else { 0 };
+    }
+
+    let mut text = format!("of {} seeds, in a cluster with faults:\n{:14}", reports.len(), "");
+    text.extend(features.iter().map(|feature| format!("  {}", feature.name())));
+    for (count, (row, one)) in (1..).zip(met.iter().zip(features)) {
+        text += &format!("\n  {:<12}", one.name());
+        let cells = row.iter().zip(features).take(count);
+        text.extend(cells.map(|(met, other)| format!("  {met:>0$}", other.name().len())));
+    }
+
+    let cpu_ms = reports.iter().map(|report| report.cpu_ms).sum::<u64>().max(1);
+    format!(
+        "{text}\n{:.1} simulated seconds under faults for each of {} CPU seconds; seeds of drills took {} %",
+        faults_ms as f64 / cpu_ms as f64,
+        cpu_ms / 1000,
+        100 * drills_cpu_ms / cpu_ms
+    )
 }
 
 /// For each milestone, the share of runs that reached it, of those that could.

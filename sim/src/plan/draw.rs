@@ -1,11 +1,12 @@
 //! From a seed to a plan: the swarm. Each part draws from a stream of its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::clients::Swarm;
 use self::stories::{STORIES, STORY_MS, Story};
 use super::fault::{Class, Fault};
+use super::features::Feature;
 use super::{
     DATA_DIR, FORMAT, LOG_DIRS, LastKill, Move, NodePlan, NodeRole, Plan, PlannedMove, SECOND_DIR,
     VoterChange,
@@ -33,7 +34,14 @@ mod unreliable;
 const STOPS_AT_END: f64 = 0.3;
 
 /// Runs that are idle before the last power loss, which then finds nothing unsynced.
-const IDLES_AT_END: f64 = 0.3;
+const IDLES_AT_END: f64 = 0.12;
+/// Of the others, those that wait for background work after the last reading.
+const RESTS_AT_END: f64 = 0.15;
+
+/// Runs with all features at once.
+const WITH_EVERYTHING: f64 = 0.1;
+/// Of the runs without a story, those in which the nodes have production's timeouts and sizes.
+const WITH_DEFAULTS: f64 = 0.12;
 
 /// Each audit replays whole logs, so a long run has no more than a short one.
 const AUDITS_MAX: u64 = 20;
@@ -43,7 +51,7 @@ const AUDIT_EVERY_MS: u64 = 1200;
 const WITHOUT_FLUSH: f64 = 0.15;
 
 /// One in so many short runs has many drills instead of faults. Who asks for long runs wants faults.
-const DRILLS_ALONE_EVERY: u64 = 3;
+const DRILLS_ALONE_EVERY: u64 = 16;
 const SHORT_RUN_MS_MAX: u64 = 60_000;
 
 /// One in so many runs has faults at the rare steps of its disks, too.
@@ -78,8 +86,21 @@ const RARE_OPTIONS: [(&str, &[&str]); 14] = [
 ];
 const WITH_RARE_OPTION: f64 = 0.25;
 
+/// Options of all nodes that are drawn only to make more happen in less time. So are all of a single node's own.
+const TUNED_OPTIONS: [&str; 9] = [
+    "log.segment.bytes",
+    "log.index.size.max.bytes",
+    "log.index.interval.bytes",
+    "broker.session.timeout.ms",
+    "broker.heartbeat.interval.ms",
+    "replica.lag.time.max.ms",
+    "controller.quorum.election.timeout.ms",
+    "controller.quorum.fetch.timeout.ms",
+    "metadata.max.idle.interval.ms",
+];
+
 /// How many nodes the cluster of a run has, one as likely as the other.
-const SIZES: [usize; 10] = [1, 1, 1, 1, 1, 1, 3, 3, 3, 5];
+const SIZES: [usize; 10] = [1, 1, 1, 1, 3, 3, 3, 3, 3, 5];
 
 impl Plan {
     /// Of one node.
@@ -89,37 +110,92 @@ impl Plan {
 
     /// Of one node or several.
     pub fn draw_any(seed: u64, lasts_ms: u64) -> Plan {
-        let nodes = *Prng::stream(seed, Subsystem::Plan, 12, 0).pick(&SIZES);
-        Plan::draw_cluster(seed, lasts_ms, nodes)
+        Plan::draw_with(seed, lasts_ms, None, &[])
     }
 
-    /// Of so many nodes.
-    pub fn draw_cluster(seed: u64, lasts_ms: u64, nodes: usize) -> Plan {
-        let prng = &mut Prng::stream(seed, Subsystem::Plan, 44, 0);
-        if seed.is_multiple_of(DRILLS_ALONE_EVERY) && lasts_ms <= SHORT_RUN_MS_MAX {
-            return Plan::draw_drills_alone(seed, nodes, prng);
+    /// Of so many nodes, if that is given, and with at least these features.
+    pub fn draw_with(seed: u64, lasts_ms: u64, nodes: Option<usize>, with: &[Feature]) -> Plan {
+        let stream = |number| Prng::stream(seed, Subsystem::Plan, number, 0);
+        let size = *stream(12).pick(&SIZES);
+        let is_short = lasts_ms <= SHORT_RUN_MS_MAX;
+        if seed.is_multiple_of(DRILLS_ALONE_EVERY) && is_short && with.is_empty() {
+            return Plan::draw_drills_alone(seed, nodes.unwrap_or(size), &mut stream(44));
         }
-        let prng = &mut Prng::stream(seed, Subsystem::Plan, 40, 0);
+
+        let with = if stream(46).happens(WITH_EVERYTHING) { Feature::all() } else { with };
+        let wanted: BTreeSet<Feature> = with.iter().copied().cold_collect();
+        let size = if wanted.len() == Feature::all().len() { size.max(3) } else { size };
+        let base = Plan::draw_base(seed, lasts_ms, nodes.unwrap_or(size), wanted);
+        let mut plan = base.with_story(&stream).unwrap_or_else(|| base.without_story(&stream));
+
+        plan.ends_early = !plan.idles && !stream(47).happens(RESTS_AT_END);
+        if plan.ends_early {
+            // They begin when the cluster is at rest.
+            plan.drills.clear();
+        }
+        plan
+    }
+
+    /// `None` if it draws none, or one that leaves no room for a wanted feature.
+    fn with_story(&self, stream: &dyn Fn(u64) -> Prng) -> Option<Plan> {
+        let prng = &mut stream(40);
+        let nodes = self.nodes.len();
         let fitting: Vec<&Story> = STORIES.iter().filter(|story| story.nodes == nodes).collect();
         let share = if nodes > 1 { CLUSTERS_WITH_STORY } else { SINGLE_NODES_WITH_STORY };
-        match lasts_ms >= STORY_MS && !fitting.is_empty() && prng.happens(share) {
-            true => prng.pick(&fitting).plan(seed, lasts_ms),
-            false => {
-                let mut plan = Plan::draw_without_story(seed, lasts_ms, nodes);
-                plan.draw_unreliable_node(&mut Prng::stream(seed, Subsystem::Plan, 90, 0));
-                addresses::add(&mut Prng::stream(seed, Subsystem::Plan, 70, 0), &mut plan);
-                tenants::add(&mut Prng::stream(seed, Subsystem::Plan, 150, 0), &mut plan);
-                plan.draw_queue(&mut Prng::stream(seed, Subsystem::Plan, 160, 0));
-                plan.draw_disk_health(&mut Prng::stream(seed, Subsystem::Plan, 140, 0));
-                plan.draw_streams(&mut Prng::stream(seed, Subsystem::Plan, 188, 0));
-                plan.draw_store(&mut Prng::stream(seed, Subsystem::Plan, 190, 0));
-                plan.draw_logins(&mut Prng::stream(seed, Subsystem::Plan, 154, 0));
-                plan
-            }
+        if self.lasts_ms < STORY_MS || fitting.is_empty() || !prng.happens(share) {
+            return None;
         }
+
+        let mut plan = prng.pick(&fitting).told_in(self.clone());
+        plan.draw_disk_health(&mut stream(140));
+        plan.draw_features(stream);
+        self.wanted.iter().all(|feature| plan.has(*feature)).then_some(plan)
     }
 
+    fn without_story(mut self, stream: &dyn Fn(u64) -> Prng) -> Plan {
+        let is_damaged = self.faults.iter().any(|planned| planned.fault.class() == Class::Damage);
+        if !is_damaged && stream(48).happens(WITH_DEFAULTS) {
+            self.use_defaults();
+        } else {
+            self.draw_unreliable_node(&mut stream(90));
+            addresses::add(&mut stream(70), &mut self);
+            self.draw_disk_health(&mut stream(140));
+            self.draw_sick_node(&mut stream(141));
+        }
+        self.draw_features(stream);
+        self
+    }
+
+    /// Those that fit beside any faults, so they are drawn after them.
+    fn draw_features(&mut self, stream: &dyn Fn(u64) -> Prng) {
+        tenants::add(&mut stream(150), self);
+        if self.queue.is_none() {
+            self.draw_queue(&mut stream(160));
+        }
+        self.draw_streams(&mut stream(188));
+        if self.store.is_none() {
+            self.draw_store(&mut stream(190));
+        }
+        self.draw_logins(&mut stream(154));
+    }
+
+    fn use_defaults(&mut self) {
+        for name in RARE_OPTIONS.map(|(name, _)| name).into_iter().chain(TUNED_OPTIONS) {
+            self.options.remove(name);
+        }
+        self.nodes.iter_mut().for_each(|node| node.options.clear());
+        self.has_default_safeguards = true;
+        // The checkers look for it in the plan.
+        self.options.insert("log.cleaner.enable".to_string(), true.to_string());
+        self.drills.clear();
+    }
+
+    /// Without the features of `draw_features`, too.
     pub fn draw_without_story(seed: u64, lasts_ms: u64, nodes: usize) -> Plan {
+        Plan::draw_base(seed, lasts_ms, nodes, BTreeSet::new())
+    }
+
+    fn draw_base(seed: u64, lasts_ms: u64, nodes: usize, wanted: BTreeSet<Feature>) -> Plan {
         assert!(nodes > 0, "somebody must serve");
         let stream = |node, number| Prng::stream(seed, Subsystem::Plan, node, number);
         let configuration = &mut stream(0, 0);
@@ -129,8 +205,10 @@ impl Plan {
             format: FORMAT,
             seed,
             lasts_ms,
+            wanted,
             nodes: [first].into_iter().chain(others).collect(),
             options,
+            has_default_safeguards: false,
             link: link(configuration),
             device: Default::default(),
             topics: vec![],
@@ -158,6 +236,7 @@ impl Plan {
             last_stop: configuration.happens(STOPS_AT_END),
             idles: stream(16, 0).happens(IDLES_AT_END),
             last_kill: Some(last_power_loss(configuration)),
+            ends_early: false,
             drills: vec![],
             canary: false,
             watch: None,

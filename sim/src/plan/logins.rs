@@ -7,7 +7,7 @@ use super::tenants::Change;
 use crate::prng::Prng;
 
 /// Of the plans with tenants.
-const WITH_LOGINS: f64 = 0.5;
+const WITH_LOGINS: f64 = 0.6;
 const STEPS_MAX: usize = 300;
 /// With less, a client could not renew its session in time.
 const SESSION_MS_MIN: u64 = 4000;

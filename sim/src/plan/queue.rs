@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Plan;
 use super::drills::Drill;
 use super::fault::Fault;
+use super::features::Feature;
 use super::library::LibraryPlan;
 use crate::prng::Prng;
 use ottla::types::cold::{ColdCollect, ColdSort};
@@ -116,9 +117,9 @@ pub enum Oddity {
 
 impl Plan {
     pub(super) fn draw_queue(&mut self, prng: &mut Prng) {
-        if !self.may_destroy_last_copy() && prng.happens(WITH_QUEUE) {
+        if !self.may_destroy_last_copy() && self.draws(Feature::Queues, WITH_QUEUE, prng) {
             self.add_queue(prng);
-            if Drill::QueueTraps.fits(self) && prng.happens(0.5) {
+            if !self.drills.is_empty() && Drill::QueueTraps.fits(self) && prng.happens(0.5) {
                 self.drills.push(Drill::QueueTraps);
                 self.drills.cold_sort();
             }

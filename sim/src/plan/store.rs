@@ -7,6 +7,7 @@ use ottla::config::store::TIERED;
 use serde::{Deserialize, Serialize};
 
 use super::drills::{Drill, Requirement};
+use super::features::Feature;
 use crate::plan::Plan;
 use crate::plan::clients::{AdminAction, AdminStep};
 use crate::prng::Prng;
@@ -15,7 +16,7 @@ use crate::store::{StoreFault, StoreFaultKind};
 pub const STORE_URL: &str = "s3://bucket/first";
 pub const QUARANTINE: Duration = Duration::from_secs(8);
 const INTERRUPTED: Range<Duration> = Duration::from_micros(100)..Duration::from_secs(1);
-const WITH_STORE: f64 = 0.3;
+const WITH_STORE: f64 = 0.4;
 const WITH_OLD_DISKS: f64 = 0.5;
 /// Later copies only take longer to read.
 const COPIED_WITHIN_MS: u64 = 60_000;
@@ -70,7 +71,9 @@ pub struct RestorePlan {
 
 impl Plan {
     pub(super) fn draw_store(&mut self, prng: &mut Prng) {
-        if !self.may_destroy_last_copy() && prng.happens(WITH_STORE) {
+        let is_wanted =
+            self.wanted.contains(&Feature::Tiers) || self.wanted.contains(&Feature::Backup);
+        if !self.may_destroy_last_copy() && (prng.happens(WITH_STORE) || is_wanted) {
             self.add_store(prng);
         }
     }
@@ -78,6 +81,8 @@ impl Plan {
     pub(super) fn add_store(&mut self, prng: &mut Prng) {
         let (has_backup, has_tiers) =
             *prng.pick(&[(true, true), (true, true), (true, false), (false, true)]);
+        let has_backup = has_backup || self.wanted.contains(&Feature::Backup);
+        let has_tiers = has_tiers || self.wanted.contains(&Feature::Tiers);
         self.options.insert("object.store.url".to_string(), STORE_URL.to_string());
         self.options.insert("backup.enable".to_string(), has_backup.to_string());
         for (name, values) in [

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::Plan;
 use super::consumer_members::SESSION_MS;
 use super::drills::Drill;
+use super::features::Feature;
 use crate::prng::Prng;
 
 const WITH_STREAMS: f64 = 0.3;
@@ -67,7 +68,7 @@ pub enum StreamsTurn {
 impl Plan {
     /// Only where nothing damages data: what was committed may be gone then.
     pub(super) fn draw_streams(&mut self, prng: &mut Prng) {
-        if self.may_destroy_last_copy() || !prng.happens(WITH_STREAMS) {
+        if self.may_destroy_last_copy() || !self.draws(Feature::Streams, WITH_STREAMS, prng) {
             return;
         }
         let options = [

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
+use super::features::Feature;
 use crate::prng::Prng;
 use crate::triggers::Window;
 
@@ -42,7 +43,8 @@ impl Plan {
         let prng = &mut streams(0);
         // What was committed may be gone where data is damaged.
         let is_damaged = self.may_destroy_last_copy();
-        let count = if !is_damaged && prng.happens(0.4) { prng.between(1..3) } else { 0 };
+        let has_tables = !is_damaged && self.draws(Feature::Compaction, 0.4, prng);
+        let count = if has_tables { prng.between(1..3) } else { 0 };
         let cleans = count > 0 || prng.happens(0.5);
         if !cleans {
             return;

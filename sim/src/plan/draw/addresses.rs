@@ -5,6 +5,7 @@
 //! (`check/addresses.rs`). Other plans get them beside their other faults, and at the ports of controllers, too.
 
 use crate::plan::fault::{Class, Fault, PlannedFault, ReplicatedLog, Roles};
+use crate::plan::features::Feature;
 use crate::plan::{BROKER_PORT, CONTROLLER_PORT, NodeRole, Plan};
 use crate::prng::Prng;
 use crate::world::Kill;
@@ -36,9 +37,9 @@ impl Plan {
     }
 }
 
-/// Adds faults to some plans of clusters. A plan without faults gets none.
+/// Adds faults to some plans of clusters. A plan without faults gets none, nor does one that must have tenants.
 pub fn add(prng: &mut Prng, plan: &mut Plan) {
-    if plan.nodes.len() == 1 || plan.faults.is_empty() {
+    if plan.nodes.len() == 1 || plan.faults.is_empty() || plan.wanted.contains(&Feature::Logins) {
         return;
     }
     let is_alone = plan.link.loss_ppm == 0 && !plan.has_dynamic_voters() && prng.happens(ALONE);
@@ -107,7 +108,7 @@ mod tests {
     #[test]
     fn each_fault_is_drawn_and_twins_only_where_brokers_stay_healthy() {
         let (mut alone, mut beside) = ([0; 3], [0; 3]);
-        for plan in (0..300).map(|seed| Plan::draw_cluster(seed, 120_000, 3)) {
+        for plan in (0..300).map(|seed| Plan::draw_with(seed, 120_000, Some(3), &[])) {
             let counts = if plan.keeps_brokers_healthy() { &mut alone } else { &mut beside };
             for planned in &plan.faults {
                 match planned.fault {

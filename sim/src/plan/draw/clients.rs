@@ -11,6 +11,7 @@ use crate::plan::clients::{
     ConsumerPlan, Interruption, MemberPlan, ModelAction, ModelPlan, ModelStep, PeerBehavior,
     PeerConnection, PeerPlan, ProducerPlan, RecordShape, ScheduledSeek, Seek, TopicPlan,
 };
+use crate::plan::features::Feature;
 use crate::prng::Prng;
 
 /// Of all producers together.
@@ -292,7 +293,8 @@ fn consumer(prng: &mut Prng, plan: &Plan, follows: bool) -> ConsumerPlan {
 pub fn members(streams: PrngStreams, plan: &Plan) -> Vec<MemberPlan> {
     let is_damaged = plan.may_destroy_last_copy();
     let prng = &mut streams(0);
-    let count = if !is_damaged && prng.happens(0.5) { prng.between(1..5) } else { 0 };
+    let count =
+        if !is_damaged && plan.draws(Feature::Groups, 0.5, prng) { prng.between(1..5) } else { 0 };
     (1..=count).map(|number| member(&mut streams(number), plan)).collect()
 }
 

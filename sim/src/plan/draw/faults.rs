@@ -46,7 +46,7 @@ pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
     let swarm = || {
         Class::ALL.into_iter().filter(|class| !matches!(class, Class::Damage | Class::Addresses))
     };
-    let mut classes: Vec<Class> = if prng.happens(NO_FAULTS) {
+    let mut classes: Vec<Class> = if prng.happens(NO_FAULTS) && plan.wanted.is_empty() {
         vec![]
     } else if prng.happens(SINGLE_CLASS) {
         vec![*prng.pick(&swarm().collect::<Vec<_>>())]
@@ -56,8 +56,9 @@ pub fn draw(prng: &mut Prng, plan: &Plan) -> Vec<PlannedFault> {
     let damage_share = if plan.nodes.len() == 1 { OVER_BUDGET } else { DAMAGED_REPLICAS };
     // With `min.insync.replicas` 1 the damaged replica may be the last one that anybody knows to be complete.
     let has_one_copy = plan.topics[0].configs.get("min.insync.replicas").is_some_and(|n| n == "1");
-    if prng.happens(damage_share) && !classes.is_empty() && !(has_one_copy && plan.nodes.len() > 1)
-    {
+    // No feature is drawn beside the loss of a last copy.
+    let may_damage = if plan.nodes.len() > 1 { !has_one_copy } else { plan.wanted.is_empty() };
+    if prng.happens(damage_share) && !classes.is_empty() && may_damage {
         classes.push(Class::Damage);
     }
     let mut drawn = FaultDraw { plan, faults: vec![] };

@@ -65,8 +65,13 @@ impl Plan {
             self.options.insert("replica.fetch.max.bytes".into(), "1000".into());
             self.options.insert("num.replica.fetchers".into(), prng.between(1..3).to_string());
         }
+    }
+
+    /// A fault for the whole run that only those options overcome.
+    pub(super) fn draw_sick_node(&mut self, prng: &mut Prng) {
         let has_lasting = self.faults.iter().any(|it| matches!(it.fault, Fault::Lasting { .. }));
         if self.can_spare_any_node()
+            && self.options.contains_key("log.dir.impaired.ms")
             && !self.faults.is_empty()
             && !has_lasting
             && prng.happens(SHARE)
@@ -78,7 +83,6 @@ impl Plan {
                 Lasting::Pauses,
                 Lasting::WithoutMetadata,
             ]);
-            // For the whole run.
             self.end_with(
                 if kind == Lasting::AllDisksSlow && !self.has_second_dir() {
                     Lasting::HangingDisk

@@ -46,8 +46,11 @@ pub enum Expectation {
 
 impl Story {
     pub fn plan(&self, seed: u64, lasts_ms: u64) -> Plan {
-        let mut plan = Plan::draw_without_story(seed, lasts_ms, self.nodes);
-        let prng = Prng::stream(seed, Subsystem::Plan, 41, 0);
+        self.told_in(Plan::draw_without_story(seed, lasts_ms, self.nodes))
+    }
+
+    pub(super) fn told_in(&self, mut plan: Plan) -> Plan {
+        let prng = Prng::stream(plan.seed, Subsystem::Plan, 41, 0);
         let mut script = Script::new(&mut plan, prng, STORY_MS);
         (self.steps)(&mut script);
         script.finish();

@@ -5,12 +5,13 @@ use ottla::security::acl::Operation;
 
 use crate::plan::Plan;
 use crate::plan::fault::Class;
+use crate::plan::features::Feature;
 use crate::plan::tenants::{
     AccessChange, Change, GUARDED_TOPIC, PlannedAcl, TenantPlan, TenantRequest, TenantStep,
 };
 use crate::prng::Prng;
 
-const WITH_TENANTS: f64 = 0.25;
+const WITH_TENANTS: f64 = 0.35;
 const STEPS_MAX: usize = 300;
 
 const OPERATIONS: [Operation; 6] = [
@@ -41,7 +42,7 @@ const PATTERNS: [(&str, bool); 6] = [
 pub fn add(prng: &mut Prng, plan: &mut Plan) {
     // The checker must know which node answers.
     let is_misrouted = plan.faults.iter().any(|it| it.fault.class() == Class::Addresses);
-    if is_misrouted || !prng.happens(WITH_TENANTS) {
+    if is_misrouted || !plan.draws(Feature::Logins, WITH_TENANTS, prng) {
         return;
     }
     // Beside a second listener, the first one is that of the brokers, which has no limit.

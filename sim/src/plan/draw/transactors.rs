@@ -8,6 +8,7 @@ use crate::plan::clients::{
     GroupProtocol, TRANSACTION_PARTITIONS, TransactionEnd, TransactionPlan, TransactorPlan,
 };
 use crate::plan::consumer_members::SESSION_MS;
+use crate::plan::features::Feature;
 use crate::prng::Prng;
 use ottla::types::cold::ColdCollect;
 
@@ -18,7 +19,7 @@ const SHARE: f64 = 0.35;
 pub fn draw(streams: PrngStreams, plan: &Plan) -> Vec<TransactorPlan> {
     let is_damaged = plan.may_destroy_last_copy();
     let prng = &mut streams(0);
-    if is_damaged || !prng.happens(SHARE) {
+    if is_damaged || !plan.draws(Feature::Transactions, SHARE, prng) {
         return vec![];
     }
     let (writing, copying) = (prng.between(1..4), *prng.pick(&[0, 1, 2, 2, 3]));

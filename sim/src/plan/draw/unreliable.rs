@@ -4,6 +4,7 @@
 use super::faults;
 use crate::plan::Plan;
 use crate::plan::fault::{Class, Fault, PlannedFault, Rollback};
+use crate::plan::features::Feature;
 use crate::prng::Prng;
 use ottla::types::cold::ColdSort;
 
@@ -16,7 +17,8 @@ impl Plan {
         let brokers: Vec<usize> = self.brokers().collect();
         let is_relaxed = self.topics.iter().any(|it| it.configs.contains_key("flush.messages"));
         let fits = brokers.len() >= 2 && !self.faults.is_empty() && !is_relaxed;
-        if !fits || !prng.happens(CLUSTERS_WITH_UNRELIABLE_NODE) {
+        let needs_tables = self.wanted.contains(&Feature::Compaction);
+        if !fits || needs_tables || !prng.happens(CLUSTERS_WITH_UNRELIABLE_NODE) {
             return;
         }
         self.make_room_for_unreliable_node();

@@ -1,0 +1,82 @@
+//! The features that only some plans have. `--with` asks for them, and a batch counts which met which.
+
+use clap::ValueEnum;
+use ottla::config::store::TIERED;
+use serde::{Deserialize, Serialize};
+
+use super::Plan;
+use crate::prng::Prng;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum Feature {
+    Tiers,
+    Backup,
+    Logins,
+    Queues,
+    Streams,
+    Transactions,
+    Groups,
+    Compaction,
+}
+
+impl Feature {
+    pub fn all() -> &'static [Feature] {
+        Feature::value_variants()
+    }
+
+    /// As `--with` spells it.
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
+impl Plan {
+    pub fn has(&self, feature: Feature) -> bool {
+        match feature {
+            Feature::Tiers => self.topics.iter().any(|topic| topic.configs.contains_key(TIERED)),
+            Feature::Backup => self.has_backup(),
+            Feature::Logins => self.is_secured(),
+            Feature::Queues => self.queue.is_some(),
+            Feature::Streams => self.streams.is_some(),
+            Feature::Transactions => !self.transactors.is_empty(),
+            Feature::Groups => !self.members.is_empty() || !self.consumer_members.is_empty(),
+            Feature::Compaction => !self.tables.is_empty(),
+        }
+    }
+
+    /// Whether both features meet each other in a cluster with faults.
+    pub fn meet(&self, one: Feature, other: Feature) -> bool {
+        self.nodes.len() > 1 && !self.faults.is_empty() && self.has(one) && self.has(other)
+    }
+
+    /// Decides whether the plan gets a feature that this share of all plans has.
+    pub(super) fn draws(&self, feature: Feature, share: f64, prng: &mut Prng) -> bool {
+        prng.happens(share) || self.wanted.contains(&feature)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_feature_meets_faults_in_a_fifth_of_the_seeds_and_each_pair_in_a_twentieth() {
+        let plans: Vec<Plan> = (0..1500).map(|seed| Plan::draw_any(seed, 20_000)).collect();
+        for &one in Feature::all() {
+            for &other in Feature::all() {
+                let met = plans.iter().filter(|plan| plan.meet(one, other)).count();
+                let wanted = plans.len() / if one == other { 5 } else { 20 };
+                assert!(met >= wanted, "{one:?} meets {other:?} in {met} plans");
+            }
+        }
+    }
+
+    #[test]
+    fn a_plan_has_the_features_that_are_asked_for() {
+        for (seed, pair) in (0..200).zip(Feature::all().windows(2).cycle()) {
+            let plan = Plan::draw_with(seed, 20_000, None, pair);
+            assert!(pair.iter().all(|feature| plan.has(*feature)), "{pair:?} in seed {seed}");
+        }
+    }
+}
