@@ -1,19 +1,24 @@
 //! Boots the node that production runs, on a simulated machine.
 
+use std::time::Duration;
+
 use crate::plan::logins::{LoginPlan, NODE_USER, USERS};
+use crate::plan::monitor::HTTP_PORT;
 use crate::plan::store::STORE_URL;
 use crate::plan::tenants::LOGIN_PORT;
 use ottla::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
-use ottla::config::layers::Origin;
+use ottla::config::layers::{Layers, Origin};
 use ottla::config::quorum::InitialController;
 use ottla::env::Env;
 use ottla::env::erased::DynEnv;
 use ottla::remote::bucket::Bucket;
 use ottla::server::format::{self, FirstVoters};
+use ottla::server::monitor::Supervisor;
 use ottla::server::node;
 use ottla::server::recover_quorum::recover_quorum;
 use ottla::types::DirectoryId;
 use ottla::types::cold::ColdCollect;
+use tokio::sync::mpsc;
 
 use crate::env::SimEnv;
 use crate::net::address_of;
@@ -61,9 +66,40 @@ pub async fn run(env: SimEnv, plan: &Plan, host: usize, is_replaced: bool) -> Re
     env.disk().set_device(plan.device);
     let stop = env.stop_requested();
     let serving = env.clone();
-    node::run(env, start, |_ready| serving.set_serving(), stop)
+    let supervisor =
+        Supervisor { reloads: start_reloads(&env, plan, host)?, ..Supervisor::default() };
+    node::run_supervised(env, start, supervisor, |_ready| serving.set_serving(), stop)
         .await
         .map_err(|error| error.to_string())
+}
+
+/// During the faults the node's configuration changes back and forth. It ends as it began.
+fn start_reloads(
+    env: &SimEnv,
+    plan: &Plan,
+    host: usize,
+) -> Result<Option<mpsc::Receiver<Option<Layers>>>, String> {
+    let Some(reload_ms) = plan.monitor.as_ref().and_then(|monitor| monitor.reload_ms) else {
+        return Ok(None);
+    };
+    let mut changed = plan.clone();
+    changed.nodes[host].options.insert("num.replica.fetchers".to_string(), "4".to_string());
+    let readings = [settings(&changed, host)?.layers, settings(plan, host)?.layers];
+
+    let (sender, reloads) = mpsc::channel(1);
+    let scheduler = env.scheduler().clone();
+    let end = Duration::from_millis(plan.lasts_ms);
+    let pause = Duration::from_millis(reload_ms.max(1));
+    env.spawn("signals", async move {
+        while scheduler.now() + 2 * pause < end {
+            for layers in readings.clone() {
+                scheduler.sleep(pause).await;
+                // The node may be stopping.
+                let _ = sender.send(Some(layers)).await;
+            }
+        }
+    });
+    Ok(Some(reloads))
 }
 
 /// On top of `SECURITY_OPTIONS`. Nodes must be super users, because they meet before any ACL is loaded.
@@ -131,6 +167,9 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
     set("listeners", &listeners.join(","));
     set("advertised.listeners", &advertised.join(","));
     set("log.dirs", DATA_DIR);
+    if plan.monitor.is_some() {
+        set("http.listener", &format!("0.0.0.0:{HTTP_PORT}"));
+    }
     if !plan.has_default_safeguards {
         // Plans from before there were checkers for compaction do without it; others enable it.
         set("log.cleaner.enable", "false");

@@ -251,6 +251,12 @@ invariants! {
         "a restore point is the committed state of one instant, and its cluster keeps all promises made by then",
     StoreOutlivesOldDisks "O8"
         "old or cloned disks, or an older store, cost the store no record, and the health check says what is not served",
+    ReadyNodeServes "M1"
+        "a broker that is ready accepts connections, and is among the brokers that it names",
+    HealthyClusterTakesWrites "M2"
+        "while health names no trouble, no partition keeps refusing writes",
+    ResultsWhole "M3"
+        "a search finds each record once or says what it left out, and scrapes and pages are well-formed",
     DrillsSucceed "I73"
         "one event in a healthy cluster has the documented outcome, in time",
     FilesReplacedAtomically "I74"

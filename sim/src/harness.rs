@@ -118,6 +118,10 @@ impl Harness for SimHarness {
         self.checker.replica_log(&self.world, node_of(node), of, from)
     }
 
+    fn incarnation(&self, node: usize) -> u64 {
+        self.world.incarnation(node)
+    }
+
     fn published(&self, node: usize) -> Offset {
         self.checker.published(node)
     }

@@ -33,6 +33,7 @@ pub mod fault;
 pub mod features;
 pub mod library;
 pub mod logins;
+pub mod monitor;
 pub mod queue;
 pub mod store;
 pub mod streams;
@@ -105,6 +106,8 @@ pub struct Plan {
     pub queue: Option<queue::QueuePlan>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<store::StorePlan>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monitor: Option<monitor::MonitorPlan>,
     /// About so many times during the faults, each coordinator is compared with its log.
     #[serde(default)]
     pub audits: u64,
@@ -312,7 +315,7 @@ impl Plan {
         let others = others + self.streams_clients();
         let others = others + self.queue_clients() + usize::from(self.library().is_some());
         let others = others + usize::from(self.logins.is_some());
-        let others = others + usize::from(self.audits > 0);
+        let others = others + usize::from(self.audits > 0) + usize::from(self.monitor.is_some());
         nodes.len() + producers.len() + consumers.len() + admins.len() + others + 1
     }
 }

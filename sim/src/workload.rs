@@ -42,6 +42,7 @@ mod library;
 mod member;
 mod metered;
 mod model;
+mod monitor;
 mod mover;
 mod prepare;
 mod produce;
@@ -105,6 +106,8 @@ pub enum Role {
     Library,
     /// Compares the coordinators with their logs.
     Auditor,
+    /// Probes, scrapes, searches and checks the health.
+    Monitor,
     /// Comes when the others are gone.
     LastReader,
     /// Comes after the last reader.
@@ -137,6 +140,7 @@ impl fmt::Display for Role {
             Role::QueueWorker(index) => write!(f, "worker-{index}"),
             Role::Library => f.write_str("library"),
             Role::Auditor => f.write_str("auditor"),
+            Role::Monitor => f.write_str("monitor"),
             Role::LastReader => f.write_str("last-reader"),
             Role::Inspector => f.write_str("inspector"),
         }
@@ -171,6 +175,7 @@ pub fn roles(plan: &Plan) -> Vec<Role> {
     let later = later.chain(plan.library().map(|_| Role::Library));
     let later = later.chain(plan.logins.as_ref().map(|_| Role::Metered));
     let later = later.chain((plan.audits > 0).then_some(Role::Auditor));
+    let later = later.chain(plan.monitor.as_ref().map(|_| Role::Monitor));
     producers.chain(consumers).chain(others).chain(later).collect()
 }
 
@@ -208,6 +213,7 @@ pub async fn run_client(env: DynEnv, workload: Arc<Workload>, role: Role) {
         }
         Role::Library => library::run(env, workload.clone()).await,
         Role::Auditor => Box::pin(auditor::run(&env, &workload, &name)).await,
+        Role::Monitor => Box::pin(monitor::run(&env, &workload, &name)).await,
         Role::LastReader => last_reader::run(&env, &workload, &name).await,
         Role::Inspector => inspect::run(&env, &workload, &name).await,
     }
@@ -252,6 +258,10 @@ pub trait Harness: Send + Sync {
         _from: Offset,
     ) -> Option<ReplicaLog> {
         None
+    }
+    /// How often the node was started.
+    fn incarnation(&self, _node: usize) -> u64 {
+        0
     }
     /// The broker on `node` serves the metadata below this offset.
     fn published(&self, _node: usize) -> Offset {

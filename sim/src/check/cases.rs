@@ -49,6 +49,11 @@ rules! {
     OffsetsReplay,
     TransactionReplay,
     ShareStateReplay,
+    Readiness,
+    /// A healthy cluster takes a write.
+    Health,
+    ConsoleSearch,
+    Scrape,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

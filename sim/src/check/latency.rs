@@ -28,6 +28,8 @@ impl LatencyChecker {
         let changes = plan.faults.iter().map(|it| it.at_ms);
         let changes = changes.chain(plan.moves.iter().map(|it| it.at_ms));
         let changes = changes.chain(plan.voter_changes.iter().map(|it| it.at_ms));
+        // A partition that changes its fetcher waits for the end of that one's fetch.
+        let changes = changes.chain(plan.monitor.as_ref().and_then(|monitor| monitor.reload_ms));
         let link = &plan.link;
         let is_fast = link.loss_ppm + link.tiny_window_ppm == 0
             && link.latency_micros.end <= 2000

@@ -164,6 +164,7 @@ fn plan(arguments: &Arguments) -> Arc<Plan> {
     plan.logins = None;
     plan.queue = None;
     plan.streams = None;
+    plan.monitor = None;
     plan.audits = 0;
     Arc::new(plan)
 }

@@ -177,6 +177,7 @@ impl Plan {
             self.draw_store(&mut stream(190));
         }
         self.draw_logins(&mut stream(154));
+        self.draw_monitor(&mut stream(200));
     }
 
     fn use_defaults(&mut self) {
@@ -230,6 +231,7 @@ impl Plan {
             queue: None,
             store: None,
             streams: None,
+            monitor: None,
             audits: 0,
             faults: vec![],
             core: vec![],

@@ -18,6 +18,7 @@ pub enum Feature {
     Transactions,
     Groups,
     Compaction,
+    Monitoring,
 }
 
 impl Feature {
@@ -42,6 +43,7 @@ impl Plan {
             Feature::Transactions => !self.transactors.is_empty(),
             Feature::Groups => !self.members.is_empty() || !self.consumer_members.is_empty(),
             Feature::Compaction => !self.tables.is_empty(),
+            Feature::Monitoring => self.monitor.is_some(),
         }
     }
 

@@ -47,7 +47,12 @@ impl Workload {
         self.excuses().causes.standing(node, log, asked..=self.now())
     }
 
-    /// The same for a request about a group.
+    /// Whether a former leader of this log may have responded since then.
+    pub(super) fn has_handover(&self, log: LogName, since: u64) -> bool {
+        self.excuses().causes.has_handover(log, since..=self.now())
+    }
+
+    /// As `standing`, for a request about a group.
     pub(super) fn coordinator_standing(&self, process: &str, group: &str, asked: u64) -> Standing {
         let (topic, count) = self.excuses().causes.latest_topic(group::TOPIC).unwrap_or_default();
         let partition = partition_of(group, count.max(1) as i32) as u32;

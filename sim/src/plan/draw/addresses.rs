@@ -20,6 +20,10 @@ const BESIDE_OTHERS: f64 = 0.2;
 const TWIN_MS: [u64; 3] = [5000, 15_000, 100_000];
 
 impl Plan {
+    pub fn has_wrong_addresses(&self) -> bool {
+        self.faults.iter().any(|planned| planned.fault.class() == Class::Addresses)
+    }
+
     /// Whether the plan has faults of addresses, and none that could keep a running broker from its controller.
     pub fn keeps_brokers_healthy(&self) -> bool {
         let faults = || self.faults.iter().map(|planned| &planned.fault);
@@ -37,9 +41,12 @@ impl Plan {
     }
 }
 
-/// Adds faults to some plans of clusters. A plan without faults gets none, nor does one that must have tenants.
+/// Adds faults to some plans of clusters. A plan without faults gets none, nor does one whose clients must know
+/// which node responds.
 pub fn add(prng: &mut Prng, plan: &mut Plan) {
-    if plan.nodes.len() == 1 || plan.faults.is_empty() || plan.wanted.contains(&Feature::Logins) {
+    let needs_addresses =
+        [Feature::Logins, Feature::Monitoring].iter().any(|feature| plan.wanted.contains(feature));
+    if plan.nodes.len() == 1 || plan.faults.is_empty() || needs_addresses {
         return;
     }
     let is_alone = plan.link.loss_ppm == 0 && !plan.has_dynamic_voters() && prng.happens(ALONE);

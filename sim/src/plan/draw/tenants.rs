@@ -4,7 +4,6 @@ use crate::plan::drills::Drill;
 use ottla::security::acl::Operation;
 
 use crate::plan::Plan;
-use crate::plan::fault::Class;
 use crate::plan::features::Feature;
 use crate::plan::tenants::{
     AccessChange, Change, GUARDED_TOPIC, PlannedAcl, TenantPlan, TenantRequest, TenantStep,
@@ -41,8 +40,7 @@ const PATTERNS: [(&str, bool); 6] = [
 
 pub fn add(prng: &mut Prng, plan: &mut Plan) {
     // The checker must know which node answers.
-    let is_misrouted = plan.faults.iter().any(|it| it.fault.class() == Class::Addresses);
-    if is_misrouted || !plan.draws(Feature::Logins, WITH_TENANTS, prng) {
+    if plan.has_wrong_addresses() || !plan.draws(Feature::Logins, WITH_TENANTS, prng) {
         return;
     }
     // Beside a second listener, the first one is that of the brokers, which has no limit.
