@@ -215,6 +215,7 @@ impl StoredLogs {
             );
         }
         self.points = self.points.split_off(&catalog.first);
+        self.history.on_expired(catalog.first);
         let last = (catalog.first..catalog.end).next_back();
         let Some(number) = last.filter(|number| !self.points.contains_key(number)) else {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Which restore points may be thinned out, and which objects the others need. It follows their blocks back by itself,
 //! and asks no function of the broker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::StoredLogs;
 use crate::check::Invariant::{ManifestFenced, StoredObjectsComplete};
@@ -18,6 +18,7 @@ pub(super) struct PointHistory {
     thinning: Option<Thinning>,
     /// Also those that have expired, but none that were thinned out.
     written: BTreeMap<u64, Point>,
+    thinned: BTreeSet<u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -39,9 +40,18 @@ impl StateChecker {
 }
 
 impl PointHistory {
+    /// A late point below `first` is only garbage.
+    pub fn on_expired(&mut self, first: u64) {
+        self.thinned = self.thinned.split_off(&first);
+    }
+
     /// Only thinning replaces a point, and only by one with the same records.
     pub fn on_written(&mut self, point: Point, replaces: bool, store: StoreReader<'_>) -> Verdict {
         let number = point.id.number;
+        if self.thinned.contains(&number) {
+            return broken(ManifestFenced, "a point of this number was thinned out".to_string());
+        }
+
         let Some(old) = self.written.get(&number).filter(|_| replaces) else {
             self.written.insert(number, point);
             return Ok(());
@@ -106,6 +116,7 @@ impl StoredLogs {
 
         let Some(thinned) = thinned else { return Ok(()) };
         self.history.written.remove(&number);
+        self.history.thinned.insert(number);
         match self.may_thin(&thinned) {
             true => Ok(()),
             false => broken(StoredObjectsComplete, "the options keep this point".to_string()),
