@@ -294,20 +294,27 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         start_client(&world, &workload, Role::Inspector);
         wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
         if !plan.ends_early {
-            wait_until_idle(&world, &plan).await;
-            idle::wait_for_background_work(&world, &checker, &plan)
-                .await
-                .map_err(violation_failure)?;
-            restore::wait_until_settled(&world, &plan, &checker)
-                .await
-                .map_err(violation_failure)?;
-            checker.finish(&world, plan.nodes.len());
+            check_at_rest(&world, &checker, &plan).await.map_err(violation_failure)?;
         }
         check_not_vacuous(&plan, &checker, &summary, &nemesis)?;
         let cluster = drills::Cluster { world, plan, checker, operator, tally: remains.drills };
         run_last_steps(cluster, &backup, &workload).await?;
     }
     Ok(summary)
+}
+
+/// Without clients the background work must end. Then all files are compared once more.
+async fn check_at_rest(
+    world: &World,
+    checker: &StateChecker,
+    plan: &Plan,
+) -> Result<(), Violation> {
+    wait_until_idle(world, plan).await;
+    idle::wait_for_background_work(world, checker, plan).await?;
+    restore::wait_until_settled(world, plan, checker).await?;
+
+    checker.finish(world, plan.nodes.len());
+    Ok(())
 }
 
 fn kill_at_end(world: &World, plan: &Plan) {

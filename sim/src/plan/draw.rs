@@ -264,13 +264,18 @@ impl Plan {
         if nodes > 1 {
             plan.draw_ends(&mut stream(8, 0));
         }
-        plan.draw_coordinated(&stream);
-        plan.draw_aimed_faults(&stream);
-        plan.draw_rare_settings(&stream);
-        plan.draw_drills(&mut stream(42, 0), DRILLS_PER_RUN);
-        plan.draw_relaxed_topics(&mut stream(6, 0));
-        plan.draw_lasting_fault(&mut stream(135, 0));
+        plan.draw_around_faults(&stream);
         plan
+    }
+
+    /// The parts that depend on the random faults.
+    fn draw_around_faults(&mut self, stream: &dyn Fn(u64, u64) -> Prng) {
+        self.draw_coordinated(stream);
+        self.draw_aimed_faults(stream);
+        self.draw_rare_settings(stream);
+        self.draw_drills(&mut stream(42, 0), DRILLS_PER_RUN);
+        self.draw_relaxed_topics(&mut stream(6, 0));
+        self.draw_lasting_fault(&mut stream(135, 0));
     }
 
     fn draw_rare_settings(&mut self, stream: &dyn Fn(u64, u64) -> Prng) {
