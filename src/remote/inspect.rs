@@ -33,6 +33,13 @@ pub(crate) struct PackLoss {
     pub error: RemoteError,
     /// Where the lost blocks of each partition end. `None` if that is not known.
     pub ends: Option<BTreeMap<TopicIdPartition, Offset>>,
+    /// The next self-contained point. From it on, no point reads this one, which may be thinned out or late.
+    pub needed_end: u64,
+}
+
+struct CheckedPoint {
+    losses: Vec<PackLoss>,
+    is_self_contained: bool,
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +54,7 @@ impl PackLoss {
     pub fn spoils(&self, point: &RestorePoint) -> bool {
         point.partitions.iter().any(|(id, partition)| {
             partition.has_packs()
+                && point.id.number < self.needed_end
                 && (partition.first_pack..=point.id.number).contains(&self.number)
                 && self
                     .ends
@@ -170,33 +178,35 @@ impl<E: Env> Bucket<E> {
         bytes: u64,
     ) -> Result<Vec<PackLoss>, RemoteError> {
         let budget = AtomicI64::new(bytes as i64);
-        let mut losses =
-            try_each(numbers, |number| self.losses_of(*number, &budget)).await?.concat();
+        let checked = try_each(numbers, |number| self.check_point(*number, &budget)).await?;
+        let self_contained: BTreeSet<u64> = numbers
+            .iter()
+            .zip(&checked)
+            .filter(|(_, point)| point.is_self_contained)
+            .map(|(number, _)| *number)
+            .cold_collect();
 
-        // The points before a self-contained one may be thinned out.
-        let absent: BTreeSet<u64> =
-            losses.iter().filter(|loss| loss.ends.is_none()).map(|loss| loss.number).cold_collect();
-        let mut unneeded = BTreeSet::new();
-        for &number in absent.iter().rev() {
-            let is_unneeded = match absent.contains(&(number + 1)) {
-                true => unneeded.contains(&(number + 1)),
-                false => split_damage(self.point(number + 1).await)?
-                    .is_ok_and(|next| next.is_self_contained()),
-            };
-            unneeded.extend(is_unneeded.then_some(number));
+        let mut losses = Vec::from_iter(checked.into_iter().flat_map(|point| point.losses));
+        for loss in &mut losses {
+            loss.needed_end = *self_contained.range(loss.number + 1..).next().unwrap_or(&u64::MAX);
         }
-        losses.retain(|loss| !unneeded.contains(&loss.number));
         Ok(losses)
     }
 
-    async fn losses_of(
+    async fn check_point(
         &self,
         number: u64,
         budget: &AtomicI64,
-    ) -> Result<Vec<PackLoss>, RemoteError> {
+    ) -> Result<CheckedPoint, RemoteError> {
+        let loss = |error, ends| PackLoss { number, error, ends, needed_end: u64::MAX };
         let point = match split_damage(self.point(number).await)? {
             Ok(point) => point,
-            Err(error) => return Ok(vec![PackLoss { number, error, ends: None }]),
+            Err(error) => {
+                return Ok(CheckedPoint {
+                    losses: vec![loss(error, None)],
+                    is_self_contained: false,
+                });
+            }
         };
 
         let mut losses = Vec::new();
@@ -211,13 +221,9 @@ impl<E: Env> Bucket<E> {
                 true => self.get(&key, None, check).await.map(drop),
                 false => self.require(&key).await,
             };
-            losses.extend(split_damage(checked)?.err().map(|error| PackLoss {
-                number,
-                error,
-                ends,
-            }));
+            losses.extend(split_damage(checked)?.err().map(|error| loss(error, ends)));
         }
-        Ok(losses)
+        Ok(CheckedPoint { losses, is_self_contained: point.is_self_contained() })
     }
 
     /// By their numbers: an object that each of these points needs and lacks. No records are read.

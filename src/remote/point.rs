@@ -21,6 +21,9 @@ use crate::metadata::replay::Replay;
 use crate::types::cold::ColdCollect;
 use crate::types::{LeaderEpoch, Offset, TopicIdPartition};
 
+/// A point relies on at most so many earlier ones. That bounds what a restore reads.
+pub(crate) const REACH_MAX: u64 = 360;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PointId {
     pub number: u64,

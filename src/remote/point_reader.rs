@@ -143,6 +143,11 @@ impl<E: Env> PointReader<E> {
         let point = &self.point.partitions[&log.id];
         let is_needed = point.has_packs() && earlier.id.number >= point.first_pack;
         let Some(found) = earlier.partitions.get(&log.id).filter(|_| is_needed) else { return };
+        if found.packed_from <= point.segments_end {
+            // It lists all blocks so far. The points before it may be thinned out, or late.
+            log.packed.clear();
+            log.holes.retain(|hole| hole.offsets.start < point.segments_end);
+        }
 
         let ends = [
             log.packed.last().map(|block| block.end),

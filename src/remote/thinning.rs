@@ -6,6 +6,9 @@
 //!    from the last to the first, each before its packs.
 //!
 //! **Invariant.** After each step, every point that the store still has can be restored.
+//!
+//! A frozen driver or a slow store may still create a point under a number that was thinned out. Such a late point may
+//! be damaged itself. No other point reads it, and no deletion goes by what it needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,9 +18,10 @@ use tokio::sync::Semaphore;
 
 use super::block::RemoteBlock;
 use super::bucket::{Bucket, RemoteError, split_damage};
+use super::catalog::Catalog;
 use super::format::{ObjectError, ObjectId, PACKS, point_key};
 use super::parallel::try_each;
-use super::point::RestorePoint;
+use super::point::{REACH_MAX, RestorePoint};
 use super::writer::ObjectWriter;
 use crate::env::Env;
 use crate::env::store::ObjectVersion;
@@ -34,6 +38,8 @@ pub(crate) enum ThinningStep {
     /// The same call deletes the points next time.
     Repacked,
     Deleted,
+    /// The later point is a late one, so it cannot stand for the others.
+    Late,
 }
 
 struct Repacking<'a, E: Env> {
@@ -66,6 +72,9 @@ impl<E: Env> Bucket<E> {
     ) -> Result<ThinningStep, RemoteError> {
         let found = self.inspect::<RestorePoint>(&point_key(later)).await?;
         let kept = found.value?;
+        if self.is_late_point(&kept).await? {
+            return Ok(ThinningStep::Late);
+        }
         if !kept.is_self_contained() {
             self.make_self_contained(kept, found.version).await?;
             return Ok(ThinningStep::Repacked);
@@ -95,6 +104,49 @@ impl<E: Env> Bucket<E> {
         Ok(ThinningStep::Deleted)
     }
 
+    /// Whether later points need metadata from before this one that it does not name. In an unbroken row each point has the
+    /// metadata of the previous one, or its own.
+    async fn is_late_point(&self, point: &RestorePoint) -> Result<bool, RemoteError> {
+        let number = point.id.number;
+        let (catalog, _) = self.catalog().await?;
+        let mut numbers = number + 1..catalog.end.min(number + REACH_MAX);
+        while let Some(later) = self.readable_point(&mut numbers).await? {
+            // One with metadata of its own may be late itself.
+            if later.metadata.serial < later.id.number {
+                return Ok(later.metadata.serial <= number && later.metadata != point.metadata);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The last point up to this number that may become the first one of the catalog.
+    pub async fn point_to_keep(
+        &self,
+        catalog: Catalog,
+        number: u64,
+    ) -> Result<Option<RestorePoint>, RemoteError> {
+        let mut end = number + 1;
+        while let Some(point) = self.point_before(catalog, end).await? {
+            if !self.is_late_point(&point).await? {
+                return Ok(Some(point));
+            }
+            end = point.id.number;
+        }
+        Ok(None)
+    }
+
+    /// The first point that has blocks which `point` needs. Those before a self-contained one may be thinned out, or late.
+    async fn first_packing_point(&self, point: &RestorePoint) -> Result<u64, RemoteError> {
+        let first = *point.packing_points().start();
+        for number in (first + 1..point.id.number).rev() {
+            let earlier = split_damage(self.point(number).await)?;
+            if earlier.is_ok_and(|earlier| earlier.is_self_contained()) {
+                return Ok(number);
+            }
+        }
+        Ok(first)
+    }
+
     async fn make_self_contained(
         &self,
         old: RestorePoint,
@@ -102,7 +154,7 @@ impl<E: Env> Bucket<E> {
     ) -> Result<(), RemoteError> {
         let number = old.id.number;
         let mut repacking = Repacking::new(self, old.clone());
-        for earlier in *old.packing_points().start()..number {
+        for earlier in self.first_packing_point(&old).await?..number {
             // One that is needed leaves a gap, which `gather` notices.
             if let Ok(earlier) = split_damage(self.point(earlier).await)? {
                 repacking.gather(earlier).await?;
@@ -217,4 +269,74 @@ pub(super) fn blocks_by_pack(point: &RestorePoint) -> BTreeMap<ObjectId, PackBlo
 
 fn end_of(blocks: &[(TopicIdPartition, RemoteBlock)]) -> u64 {
     blocks.iter().map(|(_, block)| block.extent.range().end).max().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::broker::BrokerConfig;
+    use crate::env::erased::DynEnv;
+    use crate::env::store::PutCondition;
+    use crate::env::tokio::TokioEnv;
+    use crate::metadata::image::MetadataImage;
+    use crate::remote::block::Extent;
+    use crate::remote::format::Stored;
+    use crate::remote::point::{CutOffsets, PartitionPoint, PointId, StoredMetadata};
+    use crate::remote::point_reader::PointReader;
+    use crate::types::TopicId;
+
+    const ID: TopicIdPartition = (TopicId::METADATA, 0);
+
+    /// It has the offsets below its number, and lists those from `packed_from` on.
+    fn point(number: u64, first_pack: u64, packed_from: i64, metadata: u64) -> RestorePoint {
+        let object = |serial| ObjectId { serial, ..ObjectId::default() };
+        let end = Offset(number as i64);
+        let extent = Extent { object: ObjectId { random: 1, ..object(number) }, at: 0, len: 0 };
+        let partition = PartitionPoint {
+            cut: CutOffsets { end, ..CutOffsets::default() },
+            first_pack,
+            packed_from: Offset(packed_from),
+            blocks: vec![RemoteBlock { extent, end, largest_timestamp_ms: 0, crc: 0 }],
+            ..PartitionPoint::default()
+        };
+        RestorePoint {
+            id: PointId { number, time_ms: 0 },
+            metadata: object(metadata),
+            partitions: [(ID, partition)].into(),
+            ..RestorePoint::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn a_late_point_between_thinned_ones_harms_no_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let env = DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
+        let url = format!("file://{}", dir.path().display());
+        let bucket =
+            Bucket::open(&env, &url, &BrokerConfig::default(), &Default::default()).unwrap();
+        let [first, late, kept, last] =
+            [point(1, 1, 0, 1), point(3, 1, 2, 3), point(5, 5, 0, 1), point(6, 1, 5, 1)];
+        let metadata = StoredMetadata::of(&MetadataImage::default()).to_object();
+        for point in [&first, &late, &kept, &last] {
+            bucket.swap(&point_key(point.id.number), &Arc::new(point.clone()), None).await.unwrap();
+        }
+        let packs = [&kept, &last].map(|point| point.partitions[&ID].blocks[0].extent.object);
+        for object in packs.into_iter().chain([last.metadata]) {
+            let parts = vec![metadata.clone()];
+            bucket.put(&object.key(PACKS), parts, PutCondition::Always).await.unwrap();
+        }
+        let catalog = Catalog { first: 1, end: 7 };
+        bucket.swap_catalog(catalog, None).await.unwrap();
+
+        assert_eq!(bucket.point_to_keep(catalog, 3).await.unwrap(), Some(first.clone()));
+        assert_eq!(bucket.point_to_keep(catalog, 5).await.unwrap(), Some(kept));
+        let step = bucket.thin_between(&first, 3, &BTreeSet::new()).await.unwrap();
+        assert!(matches!(step, ThinningStep::Late));
+
+        let damaged = bucket.damaged_points(&[late, last.clone()]).await.unwrap();
+        assert_eq!(Vec::from_iter(damaged.into_keys()), [3]);
+        let reader = PointReader::open(&bucket, last).await.unwrap();
+        let logs = reader.logs(&|_| true).await.unwrap();
+        assert_eq!(Vec::from_iter(logs[0].packed.iter().map(|block| block.extent.object)), packs);
+    }
 }

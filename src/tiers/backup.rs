@@ -24,7 +24,7 @@ use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::catalog::Catalog;
 use crate::remote::format::{ObjectId, PACKS, Stored, point_key};
 use crate::remote::parallel::try_at_once;
-use crate::remote::point::{PartitionPoint, PointId, RestorePoint, StoredMetadata};
+use crate::remote::point::{PartitionPoint, PointId, REACH_MAX, RestorePoint, StoredMetadata};
 use crate::tiers::backup::audit::PackDamage;
 use crate::tiers::backup::on_request::PointRequests;
 use crate::tiers::tiering::{TierError, Tiering};
@@ -40,8 +40,6 @@ const LOG_TARGET: &str = "ottla::broker::backup";
 
 /// A broker that does not answer in this time takes no part, so that no hold waits for it.
 const ANNOUNCE_WAIT_MAX: Duration = Duration::from_secs(2);
-/// A point relies on at most so many earlier ones. That bounds what a restore reads.
-const REACH_MAX: i64 = 360;
 /// No younger point is thinned out, whatever `backup.thin.after.ms` is.
 const THINNED_AGE_MIN: Duration = Duration::from_secs(1);
 /// The backup counts as behind after so many intervals, and at least this time.
@@ -334,7 +332,7 @@ impl<E: Env> Backup<E> {
 
     fn reach(&self) -> u64 {
         let config = &self.cluster.settings().config;
-        (config.backup_retention_ms / config.backup_interval_ms).clamp(4, REACH_MAX) as u64
+        ((config.backup_retention_ms / config.backup_interval_ms) as u64).clamp(4, REACH_MAX)
     }
 
     fn interval(&self) -> Duration {

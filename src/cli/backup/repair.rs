@@ -114,7 +114,9 @@ impl Delete {
         let mut kept = None;
         if let Some(time_ms) = self.before {
             let last = bucket.point_at(*catalog, time_ms).await?.unwrap_or_else(|| oldest.clone());
-            kept = Some(bucket.complete_point(*catalog, &last).await?.unwrap_or(oldest));
+            let complete = bucket.complete_point(*catalog, &last).await?;
+            let number = complete.map_or(oldest.id.number, |point| point.id.number);
+            kept = Some(bucket.point_to_keep(*catalog, number).await?.unwrap_or(oldest));
         }
         assert_eq!(kept.is_none(), self.all, "only --all deletes the last point");
 

@@ -221,7 +221,7 @@ impl<E: Env> Tiering<E> {
         }
 
         // The next sweep reads the first point.
-        if let Some(kept) = bucket.point_before(catalog, first + 1).await? {
+        if let Some(kept) = bucket.point_to_keep(catalog, first).await? {
             self.writable_bucket()?
                 .raise_catalog(Catalog { first: kept.id.number, ..catalog })
                 .await?;

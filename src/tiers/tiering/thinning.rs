@@ -62,7 +62,7 @@ impl<E: Env> Tiering<E> {
                 let packs = packs.as_ref().expect("they were just listed");
                 match split_damage(bucket.thin_between(&kept, next, packs).await)? {
                     Ok(ThinningStep::Repacked) => must_return = true,
-                    Ok(ThinningStep::Deleted) => {}
+                    Ok(ThinningStep::Deleted | ThinningStep::Late) => {}
                     Err(damage) => self.warn("thinning restore points", &damage.into()),
                 }
             }

@@ -19,6 +19,8 @@ pub(super) struct PointHistory {
     /// Also those that have expired, but none that were thinned out.
     written: BTreeMap<u64, Point>,
     thinned: BTreeSet<u64>,
+    /// Written under a number that was thinned out. No other point may depend on them.
+    late: BTreeMap<u64, Point>,
 }
 
 #[derive(Clone, Copy)]
@@ -49,7 +51,8 @@ impl PointHistory {
     pub fn on_written(&mut self, point: Point, replaces: bool, store: StoreReader<'_>) -> Verdict {
         let number = point.id.number;
         if self.thinned.contains(&number) {
-            return broken(ManifestFenced, "a point of this number was thinned out".to_string());
+            self.late.insert(number, point);
+            return Ok(());
         }
 
         let Some(old) = self.written.get(&number).filter(|_| replaces) else {
@@ -134,11 +137,9 @@ impl StoredLogs {
 
         later.any(|(_, later)| later.id.time_ms + after_ms <= self.wall_ms)
             && self.instants.keys().next_back() != Some(&point.id.number)
-            && self
-                .history
-                .written
-                .range(..point.id.number)
-                .rev()
+            && [&self.history.written, &self.history.late]
+                .iter()
+                .flat_map(|points| points.range(..point.id.number).rev())
                 .any(|(_, earlier)| stands_in(earlier))
     }
 }
