@@ -24,6 +24,8 @@ enum Verb {
     Run(run::Arguments),
     /// Run one seed here, and tell all about it
     Replay(replay::Arguments),
+    /// Print the plans of seeds, one line of JSON each, for `replay --plan`
+    Plans(batch::Arguments),
     /// Make a failing plan small
     Shrink(shrink::Arguments),
     /// Run the plans that once failed
@@ -57,6 +59,7 @@ pub fn main() -> i32 {
     match Cli::parse().command {
         Verb::Run(arguments) => run::run(&arguments),
         Verb::Replay(arguments) => replay::replay(&arguments),
+        Verb::Plans(arguments) => print_plans(&arguments),
         Verb::Shrink(arguments) => shrink::shrink(&arguments),
         Verb::Corpus(arguments) => corpus::replay(&arguments),
         Verb::Stories(arguments) => stories::run(&arguments),
@@ -71,6 +74,14 @@ pub fn main() -> i32 {
         Verb::List => list(),
         Verb::One(arguments) => process::one(&arguments),
     }
+}
+
+fn print_plans(arguments: &batch::Arguments) -> i32 {
+    let first = arguments.seed.unwrap_or_else(batch::draw_seed);
+    for seed in first..first.saturating_add(arguments.seeds) {
+        println!("{}", serde_json::json!(arguments.plan(seed)));
+    }
+    0
 }
 
 fn list() -> i32 {

@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use ottla_weaver::patch::{PATCHES_DIR, Patch};
@@ -60,6 +60,9 @@ pub struct Arguments {
     /// Minutes for the seeds of each planted bug [default: 10]
     #[arg(long)]
     minutes_max: Option<u64>,
+    /// CPU seconds for the seeds of each planted bug
+    #[arg(long, requires = "search")]
+    cpu_seconds_max: Option<u64>,
     /// Processes at once
     #[arg(long, default_value_t = 2)]
     jobs: u64,
@@ -301,6 +304,7 @@ fn search(
         seeds_max: arguments.seeds_max.unwrap_or(mutant.seeds_max),
         seconds: arguments.time.unwrap_or(mutant.seconds),
         minutes_max: arguments.minutes_max(),
+        cpu_max: arguments.cpu_seconds_max.map_or(Duration::MAX, Duration::from_secs),
         jobs: arguments.jobs,
     };
     let mut refused = String::new();

@@ -20,6 +20,7 @@ pub struct Effort {
     pub seeds_max: u64,
     pub seconds: u64,
     pub minutes_max: u64,
+    pub cpu_max: Duration,
     pub jobs: u64,
 }
 
@@ -40,24 +41,25 @@ pub struct Trial {
     pub seen_by_others: u64,
     /// Of these, so many fail without the mutant, too, and prove nothing.
     pub unsound: u64,
-    /// Real time, for each process at once.
+    /// Of a search: the CPU time of its runs. Otherwise real time.
     pub core_seconds: f64,
 }
 
 pub fn run(mutant: &Mutant, program: &Program, runs: &Path, effort: Effort) -> Trial {
-    let begun = Instant::now();
-    let until = begun + Duration::from_secs(effort.minutes_max * 60);
+    let until = Instant::now() + Duration::from_secs(effort.minutes_max * 60);
     let (next, stopped) = (AtomicU64::new(effort.first_seed), AtomicBool::new(false));
     let end = effort.first_seed.saturating_add(effort.seeds_max);
     let alarms: Mutex<Vec<Alarm>> = Mutex::default();
     let (done, unsound) = (AtomicU64::new(0), AtomicU64::new(0));
+    let cpu = Mutex::new(Duration::ZERO);
+    let has_time = || Instant::now() < until && *cpu.lock().unwrap() < effort.cpu_max;
     let work = || {
-        while !stopped.load(Ordering::Relaxed) && Instant::now() < until {
+        while !stopped.load(Ordering::Relaxed) && has_time() {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= end {
                 return;
             }
-            let (verdict, evidence) = one(mutant, program, runs, seed, effort);
+            let (verdict, evidence) = one(mutant, program, runs, seed, effort, &cpu);
             done.fetch_add(1, Ordering::Relaxed);
             if verdict == Verdict::Green {
                 continue;
@@ -88,7 +90,7 @@ pub fn run(mutant: &Mutant, program: &Program, runs: &Path, effort: Effort) -> T
     let seen_by_others = others.len() as u64;
     let alarm = decider.or_else(|| first(others));
     let unsound = unsound.into_inner();
-    let core_seconds = begun.elapsed().as_secs_f64() * effort.jobs as f64;
+    let core_seconds = cpu.lock().unwrap().as_secs_f64();
     Trial { alarm, seeds, seen_by_others, unsound, core_seconds }
 }
 
@@ -98,6 +100,7 @@ fn one(
     runs: &Path,
     seed: u64,
     effort: Effort,
+    cpu: &Mutex<Duration>,
 ) -> (Verdict, String) {
     let plan = mutant.plan(seed, effort.seconds);
     let limit = process::limit_of(&plan);
@@ -107,6 +110,7 @@ fn one(
         // It died without a word, or turns in circles.
         Err(error) => (mutant.judge_silence(), error),
         Ok(report) => {
+            *cpu.lock().unwrap() += Duration::from_millis(report.cpu_ms);
             let evidence = report.failure.as_ref().map(|failure| failure.evidence.clone());
             (mutant.judge(report.failure.as_ref()), evidence.unwrap_or_default())
         }
