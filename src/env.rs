@@ -15,6 +15,7 @@ use ::tokio::io::AsyncWriteExt;
 use self::clock::Clock;
 use self::disk::{Disk, File};
 use self::net::{Conn, Net};
+use crate::types::bound::{Bound, Branch, Work};
 
 pub mod clock;
 pub mod disk;
@@ -76,6 +77,16 @@ pub trait Env: Clone + Send + Sync + 'static {
     fn first_release(&self) -> Option<&str> {
         None
     }
+
+    /// A simulation makes bounds small. Each stays the same while a node runs.
+    #[doc(hidden)]
+    fn bound(&self, bound: Bound) -> usize {
+        bound.in_production()
+    }
+
+    /// Reports a rare branch to the simulator.
+    #[doc(hidden)]
+    fn on_branch(&self, _branch: Branch) {}
 
     /// The levels of the log, if a node may change them.
     fn loggers(&self) -> Option<&dyn loggers::Loggers> {
@@ -170,6 +181,33 @@ pub trait Env: Clone + Send + Sync + 'static {
     #[inline(always)]
     fn probe(&self, _event: impl FnOnce() -> probe::Event) {}
 }
+
+/// The branches that a simulation counts.
+pub(crate) trait Branches: Env {
+    /// Whether a step with this amount has no room for more.
+    fn reaches(&self, bound: Bound, amount: usize) -> bool {
+        self.note_amount(bound, amount);
+        amount >= self.bound(bound)
+    }
+
+    /// For a step that has kept to its bound by itself.
+    fn note_amount(&self, bound: Bound, amount: usize) {
+        if amount >= self.bound(bound) {
+            self.on_branch(Branch::Reached(bound));
+        }
+    }
+
+    /// How much of the wanted amount one step takes.
+    fn fit(&self, bound: Bound, wanted: usize) -> usize {
+        if self.reaches(bound, wanted) { self.bound(bound) } else { wanted }
+    }
+
+    fn on_interrupted(&self, work: Work) {
+        self.on_branch(Branch::Interrupted(work));
+    }
+}
+
+impl<E: Env> Branches for E {}
 
 /// Returns at its second poll. Unlike a runtime's own yield, it works on any thread.
 pub(crate) fn yield_once() -> impl Future<Output = ()> + Send {

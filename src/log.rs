@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::env::{Env, FileOf};
+use crate::env::{Branches, Env, FileOf};
 use crate::log::checkpoint::{
     CompletedCheckpoint, LEADER_EPOCH_FILE, LogCheckpoint, PendingCheckpoint,
 };
@@ -33,6 +33,7 @@ use crate::log::segments::Segments;
 use crate::log::timestamp_lookup::TimestampLookup;
 use crate::log::truncate::{PreparedTruncation, TruncateError, Truncation};
 use crate::log::write_error::is_out_of_resources;
+use crate::types::bound::{Bound, Work};
 use crate::types::{LeaderEpoch, Offset};
 
 mod active_segment;
@@ -350,7 +351,12 @@ impl<E: Env> Log<E> {
 
     /// To be called when the flush for `end` has succeeded. Returns the durable end.
     pub fn on_flushed(&mut self, end: Offset) -> Offset {
-        self.offsets.on_flushed(self.pending_flush.finish(end));
+        let flushed = self.pending_flush.finish(end);
+        if flushed < end {
+            self.env().on_interrupted(Work::Flush);
+        }
+
+        self.offsets.on_flushed(flushed);
         self.durable_end()
     }
 
@@ -398,7 +404,8 @@ impl<E: Env> Log<E> {
             self.segments.write_index()?;
         }
         let snapshot_bytes = || producer_snapshot::encoded_len(&self.producers) as u64;
-        let with_snapshot = self.pending_checkpoint.is_snapshot_due()
+        let record_bytes = self.pending_checkpoint.bytes_since_snapshot() as usize;
+        let with_snapshot = self.env().reaches(Bound::BytesPerProducerSnapshot, record_bytes)
             && self.pending_checkpoint.justifies_snapshot(snapshot_bytes());
         self.checkpoint(with_snapshot).map(Some)
     }
@@ -449,6 +456,7 @@ impl<E: Env> Log<E> {
     /// truncated meanwhile, the checkpoint is ignored.
     pub fn on_checkpointed(&mut self, done: CompletedCheckpoint) {
         if done.truncations != self.offsets.truncations() {
+            self.env().on_interrupted(Work::Checkpoint);
             self.pending_checkpoint.discard();
             return;
         }

@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 pub mod address;
 #[doc(hidden)]
+pub mod bound;
+#[doc(hidden)]
 pub mod cold;
 #[doc(hidden)]
 pub mod csv_field;

@@ -10,11 +10,13 @@ use madsim::runtime::NodeHandle;
 use madsim::task::AbortHandle;
 use ottla::env::store::{Store, StoreError, StoreOptions};
 use ottla::env::{Env, Task, probe};
+use ottla::types::bound::{Bound, Branch};
 use tokio::sync::oneshot;
 
 use crate::clock::SimClock;
 use crate::disk::SimDisk;
 use crate::net::SimNet;
+use crate::plan::Plan;
 use crate::prng::Prng;
 use crate::scheduler::Scheduler;
 use crate::store::SimStore;
@@ -28,6 +30,14 @@ pub struct SimEnv {
     /// By transactional id. Others begin at 0.
     first_epochs: Arc<BTreeMap<String, i16>>,
     first_release: Option<&'static str>,
+    bounds: Arc<BTreeMap<Bound, usize>>,
+    slow_threads: SlowThreads,
+}
+
+#[derive(Clone, Copy, Default)]
+struct SlowThreads {
+    delay_max: Duration,
+    until: Duration,
 }
 
 /// What a process is given when it starts.
@@ -45,6 +55,7 @@ pub struct Process {
     /// Whether the process has said that it serves.
     pub serving: Arc<AtomicBool>,
     pub on_probe: Box<dyn Fn(probe::Event) + Send + Sync>,
+    pub on_branch: Box<dyn Fn(Branch) + Send + Sync>,
 }
 
 /// How many tasks of each name a process runs.
@@ -78,7 +89,19 @@ impl Drop for RunningTask {
 
 impl SimEnv {
     pub fn new(process: Process) -> SimEnv {
-        SimEnv { process: Arc::new(process), first_epochs: Arc::default(), first_release: None }
+        SimEnv {
+            process: Arc::new(process),
+            first_epochs: Arc::default(),
+            first_release: None,
+            bounds: Arc::default(),
+            slow_threads: SlowThreads::default(),
+        }
+    }
+
+    pub fn with_bounds_of(self, plan: &Plan) -> SimEnv {
+        let delay_max = Duration::from_millis(plan.offload_ms);
+        let slow_threads = SlowThreads { delay_max, until: Duration::from_millis(plan.lasts_ms) };
+        SimEnv { bounds: Arc::new(plan.bounds.clone()), slow_threads, ..self }
     }
 
     pub fn with_first_release(self, first_release: Option<&'static str>) -> SimEnv {
@@ -146,6 +169,14 @@ impl Env for SimEnv {
         self.first_epochs.get(transactional_id).copied().unwrap_or(0)
     }
 
+    fn bound(&self, bound: Bound) -> usize {
+        self.bounds.get(&bound).map_or(bound.in_production(), |value| *value.max(&1))
+    }
+
+    fn on_branch(&self, branch: Branch) {
+        (self.process.on_branch)(branch);
+    }
+
     fn spawn(
         &self,
         name: &'static str,
@@ -168,7 +199,12 @@ impl Env for SimEnv {
         work: impl FnOnce() -> R + Send + 'static,
     ) -> impl Future<Output = R> + Send {
         let mut prng = self.process.prng.lock().unwrap();
-        let (before, after) = (prng.duration(OFFLOAD), prng.duration(OFFLOAD));
+        let before = prng.duration(OFFLOAD);
+        let mut after = prng.duration(OFFLOAD);
+        let SlowThreads { delay_max, until } = self.slow_threads;
+        if !delay_max.is_zero() && self.scheduler().now() < until {
+            after += prng.log_duration(OFFLOAD.end..delay_max);
+        }
         drop(prng);
         let (scheduler, (sender, result)) = (self.scheduler().clone(), oneshot::channel());
         self.process.handle.spawn(async move {

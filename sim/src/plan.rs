@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla::types::bound::Bound;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -24,6 +25,7 @@ use crate::fields::Watch;
 use crate::net::link::Link;
 use crate::world::{Hardware, Kill};
 
+pub mod bounds;
 pub mod clients;
 pub mod consumer_members;
 mod convert;
@@ -68,6 +70,12 @@ pub struct Plan {
     /// The nodes keep the safeguards that the simulator otherwise turns off (`broker.rs`).
     #[serde(default)]
     pub has_default_safeguards: bool,
+    /// Of all nodes. The others are as in production.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub bounds: BTreeMap<Bound, usize>,
+    /// During the faults, work on another thread takes up to this time more.
+    #[serde(default)]
+    pub offload_ms: u64,
     pub link: Link,
     /// Of all nodes.
     #[serde(default)]

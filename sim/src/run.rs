@@ -40,7 +40,7 @@ use crate::lasting::{self, Scene};
 use crate::nemesis::Nemesis;
 use crate::operator::{Operator, Restart};
 use crate::plan::fault::{Class, Fault, PlannedFault};
-use crate::plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, library, queue};
+use crate::plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, bounds, library, queue};
 use crate::prng::{Prng, Subsystem};
 use crate::restore;
 use crate::trace;
@@ -202,6 +202,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
     let mut coverage = coverage::count(&history);
     coverage.extend(checker.iter().flat_map(|checker| checker.reached()));
     if plan.nodes.len() > 1 && !plan.faults.is_empty() {
+        coverage.extend(bounds::coverage(&world.branches()));
         summary.cases.add_to(&mut coverage);
         workload.iter().for_each(|workload| workload.cases().add_to(&mut coverage));
     }

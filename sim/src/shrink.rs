@@ -22,7 +22,7 @@ const FIXED: &[&str] = &["nodes", "core"];
 const STANDING: &[&str] = &["nodes", "core", "topics", "partitions"];
 
 /// Objects that are lists of names with values.
-const MAPS: &[&str] = &["options", "configs", "changes"];
+const MAPS: &[&str] = &["options", "configs", "changes", "bounds"];
 
 /// Numbers that are names, or the order of things.
 const NAMES: &[&str] = &["format", "seed", "at_ms", "node", "nodes", "core", "host", "from", "to"];
@@ -30,6 +30,7 @@ const NAMES: &[&str] = &["format", "seed", "at_ms", "node", "nodes", "core", "ho
 /// Numbers that would be too small for any broker: how wide the world is, how patient clients are.
 const NEEDS: &[&str] = &[
     "link",
+    "bounds",
     "latency",
     "disk_bytes",
     "delivery_ms",

@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use ottla::types::bound::Bound;
 use serde::{Deserialize, Serialize};
 
 /// What a broker may be in the middle of.
@@ -31,6 +32,8 @@ pub enum Window {
     Retry,
     /// Something has just happened on any node.
     After(Milestone),
+    /// On any node a step of some work has reached this bound, and another step follows.
+    Step(Bound),
 }
 
 /// What may come about in a cluster. Faults wait for these, and a batch says how many runs reached each.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use madsim::runtime::{Handle, NodeHandle};
 use ottla::env::erased::DynEnv;
 use ottla::env::probe::Event;
+use ottla::types::bound::Branch;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -25,6 +26,7 @@ use crate::disk::power_loss::SurvivingWrites;
 use crate::env::{Process, SimEnv, Tasks};
 use crate::net::network::Network;
 use crate::net::{SimNet, Watchers};
+use crate::plan::bounds::LONG_WORK;
 use crate::prng::{Prng, Subsystem};
 use crate::scheduler::Scheduler;
 use crate::store::SimStore;
@@ -51,6 +53,7 @@ pub struct World {
     nodes: Arc<Mutex<Vec<Node>>>,
     observer: Arc<Mutex<Option<Observer>>>,
     exit_hook: Arc<Mutex<Option<ExitHook>>>,
+    branches: Arc<Mutex<BTreeMap<Branch, u64>>>,
 }
 
 struct Node {
@@ -134,7 +137,8 @@ impl World {
         let store = SimStore::new(scheduler.clone(), trace.clone(), seed);
         let network = Network::new(scheduler.clone(), trace.clone(), seed);
         let (nodes, observer, exit_hook) = (Arc::default(), Arc::default(), Arc::default());
-        World { scheduler, trace, network, store, seed, nodes, observer, exit_hook }
+        let branches = Arc::default();
+        World { scheduler, trace, network, store, seed, nodes, observer, exit_hook, branches }
     }
 
     pub fn set_observer(&self, observer: Observer) {
@@ -202,6 +206,7 @@ impl World {
         let (stop, stop_asked) = oneshot::channel();
         state.stop = Some(stop);
         let world = self.clone();
+        let branching = self.clone();
         let process = Process {
             scheduler: self.scheduler.clone(),
             clock: state.clock.boot(),
@@ -214,6 +219,7 @@ impl World {
             prng: Mutex::new(prng(Subsystem::Process)),
             serving: state.serving.clone(),
             on_probe: Box::new(move |event| world.on_probe(node, event)),
+            on_branch: Box::new(move |branch| branching.on_branch(branch)),
         };
         self.record(&state.name, TraceEvent::Start { incarnation });
         let running = (state.program)(SimEnv::new(process));
@@ -357,6 +363,21 @@ impl World {
         if let Some(observer) = observer.filter(|_| self.nodes()[node].is_watched) {
             observer(self, node, &event);
         }
+    }
+
+    fn on_branch(&self, branch: Branch) {
+        *self.branches.lock().unwrap().entry(branch).or_default() += 1;
+        if let Branch::Reached(bound) = branch
+            && LONG_WORK.contains(&bound)
+        {
+            let all = Vec::from_iter(self.nodes().iter().map(|node| node.disk.triggers().clone()));
+            all.iter().for_each(|triggers| triggers.fire(Window::Step(bound)));
+        }
+    }
+
+    /// How often the nodes have taken each rare branch.
+    pub fn branches(&self) -> BTreeMap<Branch, u64> {
+        self.branches.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub fn now(&self) -> Duration {

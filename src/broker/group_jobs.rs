@@ -6,9 +6,10 @@ use std::sync::Arc;
 use tracing::debug;
 
 use crate::broker::Broker;
-use crate::env::Env;
+use crate::env::{Branches, Env};
 use crate::queues::share_groups;
 use crate::security::budget::Spender;
+use crate::types::bound::Work;
 
 /// Runs for ever.
 pub(super) async fn run<E: Env>(broker: Arc<Broker<E>>) {
@@ -37,6 +38,7 @@ fn start_work<E: Env>(broker: &Arc<Broker<E>>, partition: i32) {
             if let Err(error) =
                 broker.groups().begin_after(&taken, |it, ctx| it.on_job_finished(job, ctx))
             {
+                broker.env().on_interrupted(Work::GroupAssignment);
                 debug!(partition, %error, "result of a group's job discarded");
             }
         });

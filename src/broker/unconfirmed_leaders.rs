@@ -8,21 +8,20 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::broker::Broker;
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::metadata::topic::{LeaderRecoveryState, PartitionRegistration};
 use crate::protocol::messages::alter_partition_request::{
     AlterPartitionRequest, BrokerState, PartitionData, TopicData,
 };
 use crate::storage::replicas::HostedPartition;
 use crate::types::NodeId;
+use crate::types::bound::Bound;
 
 /// The usual wait is one fetch of a follower.
 const FIRST_REPORT_AFTER: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
-/// Partitions of one request.
-const REPORTS_MAX: usize = 1000;
 
 #[derive(Default)]
 struct Waits {
@@ -62,7 +61,7 @@ async fn report_until_confirmed<E: Env>(broker: &Broker<E>) {
             warn_of(&waits);
         }
         if !waits.unreported.is_empty() {
-            let has_more = waits.unreported.len() == REPORTS_MAX;
+            let has_more = broker.env().reaches(Bound::PartitionChanges, waits.unreported.len());
             let request = AlterPartitionRequest {
                 broker_id: broker.node().0,
                 broker_epoch: broker.epoch().0,
@@ -99,7 +98,9 @@ async fn find_waits<E: Env>(broker: &Broker<E>) -> Waits {
         let peers =
             if partition.is_responsive().await { partition.awaited_peers() } else { Vec::new() };
         let is_waiting = !peers.is_empty();
-        if is_waiting != known.awaits_peer() && waits.unreported.len() < REPORTS_MAX {
+        if is_waiting != known.awaits_peer()
+            && !broker.env().reaches(Bound::PartitionChanges, waits.unreported.len())
+        {
             let state = if is_waiting {
                 LeaderRecoveryState::Recovering
             } else {

@@ -29,8 +29,8 @@ use crate::controller::handle::ControllerHandle;
 use crate::controller::request::{ControllerError, Operation};
 use crate::controller::snapshot_generator::SnapshotGenerator;
 use crate::directory::flusher::Flusher;
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::log::LogConfig;
 use crate::metadata::authorizer::{Authorizer, Policy};
 use crate::metadata::credentials::Credentials;
@@ -45,6 +45,7 @@ use crate::quorum::driver::{self, LedEpoch, Quorum, QuorumStatus};
 use crate::quorum::raft;
 use crate::quorum::snapshot::{SnapshotContents, SnapshotId};
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
+use crate::types::bound::Bound;
 use crate::types::{DirectoryId, Offset};
 
 mod broker_watch;
@@ -55,8 +56,6 @@ mod tests;
 
 /// The most requests that wait for a decision.
 const QUEUE_LEN_MAX: usize = 1024;
-/// Requests that are decided before the controller looks at what was committed.
-const OPERATIONS_PER_BATCH_MAX: usize = 256;
 /// The pause between two attempts to read metadata while too many files are open.
 const OPEN_FILES_RETRY: Duration = Duration::from_millis(100);
 
@@ -404,6 +403,7 @@ impl<E: Env> Controller<E> {
     /// Waits for one event, and handles it.
     async fn step(&mut self) -> Result<(), StartError> {
         let mut operations = Vec::new();
+        let operations_max = self.env.bound(Bound::ControllerOperations);
         let wakes_at = self.term.as_ref().and_then(|term| term.next_wake(&self.settings));
         let clock = self.env.clock().clone();
         let wake = async {
@@ -418,10 +418,11 @@ impl<E: Env> Controller<E> {
                 changed.map_err(|_| StartError::Failed { why: "it was closed".to_owned() })?;
                 self.on_status().await
             }
-            taken = self.queue.recv_many(&mut operations, OPERATIONS_PER_BATCH_MAX) => {
+            taken = self.queue.recv_many(&mut operations, operations_max) => {
                 if taken == 0 {
                     return Err(StartError::Unused);
                 }
+                self.env.note_amount(Bound::ControllerOperations, taken);
                 self.on_operations(operations).await
             }
             () = wake, if self.brokers.can_hear() => {

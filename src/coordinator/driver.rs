@@ -22,13 +22,14 @@ use crate::coordinator::runtime::{
     Context, Decided, InTransaction, Journal, Moment, Record, RequestId, Shard, StateMachine,
     WriteError,
 };
-use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, lock_of_writers};
+use crate::env::{Branches, Env};
 use crate::log::txn_marker::TxnMarker;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
 use crate::protocol::records::compression::Compression;
+use crate::types::bound::{Bound, Work};
 use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, LeaderEpoch, Offset, VerificationGuard};
@@ -168,14 +169,15 @@ impl<S: StateMachine, L> Led<S, L> {
 }
 
 /// Puts records into batches, as Kafka's coordinators do.
-struct Batches<'a, L> {
+struct Batches<'a, E, L> {
+    env: &'a E,
     log: &'a L,
     memory: &'a MemoryLimit,
     compression: Compression,
     wall_ms: i64,
 }
 
-impl<L: Log> Journal for Batches<'_, L> {
+impl<E: Env, L: Log> Journal for Batches<'_, E, L> {
     fn append(
         &mut self,
         records: Vec<Record>,
@@ -197,6 +199,10 @@ impl<L: Log> Journal for Batches<'_, L> {
 
     fn append_marker(&mut self, marker: &TxnMarker) -> Result<Offset, WriteError> {
         self.log.append_marker(marker)
+    }
+
+    fn batch_bytes(&self, wanted: usize) -> usize {
+        self.env.fit(Bound::CoordinatorBatchBytes, wanted)
     }
 
     fn reserve(&mut self, growth: Growth) -> bool {
@@ -273,6 +279,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         };
         let mut state = led.lock(self.env.disk());
         if !matches!(*state, State::Loading) {
+            self.env.on_interrupted(Work::CoordinatorLoad);
             return;
         }
         match loaded {
@@ -387,8 +394,9 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         Moment { now: clock.now(), wall_ms: clock.wall_ms() }
     }
 
-    fn journal<'a>(&'a self, log: &'a L, moment: Moment) -> Batches<'a, L> {
+    fn journal<'a>(&'a self, log: &'a L, moment: Moment) -> Batches<'a, E, L> {
         Batches {
+            env: &self.env,
             log,
             memory: &self.memory,
             compression: self.options.compression,

@@ -18,10 +18,8 @@ use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::{EncodeError, Text};
+use crate::types::bound::Bound;
 use crate::types::{Instant, Offset, ProducerId, ProducerIdAndEpoch, VerificationGuard};
-
-/// `Context::append_all` begins with batches of about this size, far below the default of `max.message.bytes`.
-const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// A record in a coordinator's partition. The last value of a key is valid. A record without a value
 /// deletes the key.
@@ -62,6 +60,10 @@ pub trait Journal {
     ) -> Result<Offset, WriteError>;
     /// Ends a transaction in this partition. Returns the new end of the log.
     fn append_marker(&mut self, marker: &TxnMarker) -> Result<Offset, WriteError>;
+    /// How many of these bytes one batch takes, if they need not be atomic.
+    fn batch_bytes(&self, wanted: usize) -> usize {
+        wanted.min(Bound::CoordinatorBatchBytes.in_production())
+    }
     /// Whether the state may grow by so much.
     fn reserve(&mut self, _growth: Growth) -> bool {
         true
@@ -327,7 +329,8 @@ impl<S: StateMachine> Context<'_, S> {
     /// Appends records that need not be in one batch, in as many batches as `max.message.bytes` requires.
     /// After an error it also returns how many records, from the first one on, are in the log.
     pub fn append_all(&mut self, records: &[Record]) -> Result<(), (usize, WriteError)> {
-        let (mut appended, mut bytes_max) = (0, BATCH_BYTES_MAX);
+        let mut appended = 0;
+        let mut bytes_max = self.journal.batch_bytes(records.iter().map(Record::size_bytes).sum());
         while let [first, others @ ..] = &records[appended..] {
             let mut bytes = first.size_bytes();
             let fitting = others.iter().take_while(|record| {

@@ -20,6 +20,7 @@ use self::disk::{DynDisk, DynFile};
 use self::net::{DynNet, DynWriter, downcast_writer};
 use super::store::{Store, StoreError, StoreOptions};
 use super::{Env, Task, kerberos, loggers, probe, usage};
+use crate::types::bound::{Bound, Branch};
 
 mod clock;
 mod disk;
@@ -44,6 +45,8 @@ struct Parts {
     clock: DynClock,
     net: DynNet,
     disk: DynDisk,
+    /// In the order of `Bound::ALL`. Some are read for each request.
+    bounds: [usize; Bound::ALL.len()],
     env: Box<dyn EnvObject>,
 }
 
@@ -59,6 +62,7 @@ impl DynEnv {
             clock: DynClock::new(env.clock().clone()),
             net: DynNet::new(env.net().clone()),
             disk: DynDisk::new(env.disk().clone()),
+            bounds: std::array::from_fn(|at| env.bound(Bound::ALL[at])),
             env: Box::new(Erased(env)),
         }))
     }
@@ -102,6 +106,14 @@ impl Env for DynEnv {
 
     fn first_release(&self) -> Option<&str> {
         self.0.env.first_release()
+    }
+
+    fn bound(&self, bound: Bound) -> usize {
+        self.0.bounds[bound as usize]
+    }
+
+    fn on_branch(&self, branch: Branch) {
+        self.0.env.on_branch(branch);
     }
 
     fn loggers(&self) -> Option<&dyn loggers::Loggers> {
@@ -188,6 +200,7 @@ trait EnvObject: Send + Sync {
     fn conns_max(&self) -> usize;
     fn first_producer_epoch(&self, transactional_id: &str) -> i16;
     fn first_release(&self) -> Option<&str>;
+    fn on_branch(&self, branch: Branch);
     fn loggers(&self) -> Option<&dyn loggers::Loggers>;
     fn kerberos(&self) -> Option<kerberos::Library>;
     fn store(&self, options: &StoreOptions) -> Result<Arc<dyn Store>, StoreError>;
@@ -225,6 +238,10 @@ impl<E: Env> EnvObject for Erased<E> {
 
     fn first_release(&self) -> Option<&str> {
         self.0.first_release()
+    }
+
+    fn on_branch(&self, branch: Branch) {
+        self.0.on_branch(branch);
     }
 
     fn loggers(&self) -> Option<&dyn loggers::Loggers> {

@@ -20,10 +20,7 @@ use crate::types::Offset;
 
 pub const LEADER_EPOCH_FILE: &str = "leader-epoch-checkpoint";
 
-/// A checkpoint writes a new producer snapshot only if there are this many bytes of records after the last
-/// one. Recovery may have to read as much in each busy log.
-const SNAPSHOT_BYTES: u64 = 4 << 20;
-/// They must also be this many times the size of the snapshot, which has all producers of the log.
+/// The records since the last producer snapshot must be this many times its size, because it has all producers of the log.
 const RECORD_BYTES_PER_SNAPSHOT_BYTE: u64 = 8;
 
 /// What the next checkpoint of a log has to make durable.
@@ -89,8 +86,8 @@ impl<F: Clone> PendingCheckpoint<F> {
         self.bytes_since_checkpoint
     }
 
-    pub fn is_snapshot_due(&self) -> bool {
-        self.bytes_since_snapshot >= SNAPSHOT_BYTES
+    pub fn bytes_since_snapshot(&self) -> u64 {
+        self.bytes_since_snapshot
     }
 
     /// Whether the records since the last snapshot justify writing one of this size.

@@ -18,9 +18,6 @@ use crate::log::LogConfig;
 pub const OFFSET_ENTRY_BYTES: u32 = 8;
 pub const TIME_ENTRY_BYTES: u32 = 12;
 
-/// Entries are kept in memory up to this number, so that most appends write to one file only.
-const PENDING_MAX: usize = 256;
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsetEntry {
     /// The batch's last offset, relative to the segment's base.
@@ -134,8 +131,8 @@ impl SegmentIndex {
         !self.offsets.is_empty() || !self.times.is_empty()
     }
 
-    pub fn wants_write(&self) -> bool {
-        self.offsets.len().max(self.times.len()) >= PENDING_MAX
+    pub fn pending_count(&self) -> usize {
+        self.offsets.len().max(self.times.len())
     }
 
     /// The entries to write, with the positions in their files.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::env::disk::{Disk, File, Open};
-use crate::env::{Env, FileOf};
+use crate::env::{Branches, Env, FileOf};
 use crate::log::LogConfig;
 use crate::log::active_segment::ActiveSegment;
 use crate::log::atomic_write::write_unsynced;
@@ -21,6 +21,7 @@ use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::write_error::is_out_of_resources;
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::Offset;
+use crate::types::bound::Bound;
 
 /// A segment whose files are open, so that truncating them needs no more file descriptors.
 pub struct ReopenedSegment<E: Env> {
@@ -184,7 +185,7 @@ impl<E: Env> Segments<E> {
 
     pub fn on_appended(&mut self, batch: &BatchHeader, index_interval_bytes: u32) {
         self.active.on_appended(batch, index_interval_bytes);
-        if self.active.index().wants_write() {
+        if self.env.reaches(Bound::PendingIndexEntries, self.active.index().pending_count()) {
             // If this fails, the entries remain in memory. A roll reports the error.
             let _ = self.write_index();
         }

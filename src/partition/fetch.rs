@@ -9,14 +9,15 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 
 use super::tier::TieredRead;
-use crate::env::Env;
 use crate::env::disk::File;
+use crate::env::{Branches, Env};
 use crate::log::epochs::EpochEndOffset;
 use crate::log::read::{FileSlice, OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
 use crate::log::verify::{Corruption, Verified};
 use crate::log::write_error::is_out_of_resources;
 use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State, Unavailable};
+use crate::types::bound::Work;
 use crate::types::{LeaderEpoch, NodeId, Offset};
 
 /// The parameters of a fetch for one partition.
@@ -170,9 +171,13 @@ impl<E: Env> Partition<E> {
     pub fn on_read_error(&self, from: Offset, error: &ReadError) -> FetchError {
         let mut state = self.lock();
         if let Err(refused) = state.check_readable(LeaderEpoch(-1)) {
+            self.env.on_interrupted(Work::Read);
             return refused;
         }
         let (start, end) = (state.log.start(), state.log.end());
+        if from < start {
+            self.env.on_interrupted(Work::Read);
+        }
         if from < start && state.config.is_tiered() {
             return FetchError::Offloaded;
         }

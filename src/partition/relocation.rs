@@ -7,12 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::directory::offset_checkpoint::CheckpointOffsets;
-use crate::env::Env;
+use crate::env::{Branches, Env};
 use crate::log::Log;
 use crate::log::read::ReadRequest;
 use crate::partition::fetch::read_bytes;
 use crate::partition::{Partition, Unavailable};
 use crate::types::Offset;
+use crate::types::bound::Bound;
 
 /// The log that is copied, at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,19 +42,21 @@ impl<E: Env> Partition<E> {
     }
 
     /// Reads batches from `from` on, also those that are not committed yet.
-    pub async fn read_to_copy(&self, from: Offset, bytes_max: u32) -> io::Result<Bytes> {
+    pub async fn read_to_copy(&self, from: Offset) -> io::Result<Bytes> {
         let plan = {
             let log = &self.lock().log;
             let request = ReadRequest {
                 from,
                 limit: log.end(),
-                bytes_max,
+                bytes_max: self.env.bound(Bound::CopyStepBytes) as u32,
                 at_least_one: true,
                 include_aborted_txns: false,
             };
             log.read(&request).map_err(io::Error::other)?
         };
-        read_bytes(&plan.resolve().await.map_err(io::Error::other)?).await
+        let slice = plan.resolve().await.map_err(io::Error::other)?;
+        self.env.note_amount(Bound::CopyStepBytes, slice.available as usize);
+        read_bytes(&slice).await
     }
 
     /// Refuses all requests from now on. Returns false if the partition is not served anyway, or is busy.

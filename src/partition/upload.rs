@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::config::topic::TopicConfig;
-use crate::env::Env;
 use crate::env::disk::File;
+use crate::env::{Branches, Env};
 use crate::log::epochs::LeaderEpochs;
 use crate::log::read::{FileSlice, ReadError, ReadRequest};
 use crate::log::retention::SegmentSummary;
@@ -17,8 +17,8 @@ use crate::log::txn_index::AbortedTxn;
 use crate::partition::Partition;
 use crate::partition::fetch::FetchError;
 use crate::protocol::records::batch::{Batch, BatchHeader};
-use crate::remote::block::BLOCK_BYTES;
 use crate::remote::buffers::BlockBuffers;
+use crate::types::bound::{Bound, Work};
 use crate::types::{LeaderEpoch, Offset};
 
 /// The log on the disk at one moment.
@@ -87,7 +87,7 @@ impl<E: Env> Partition<E> {
         let request = ReadRequest {
             from,
             limit,
-            bytes_max: BLOCK_BYTES,
+            bytes_max: self.env.bound(Bound::BlockBytes) as u32,
             at_least_one: true,
             include_aborted_txns: false,
         };
@@ -121,8 +121,9 @@ impl<E: Env> Partition<E> {
         buffers: &BlockBuffers,
     ) -> Result<LocalBatches, FetchError> {
         let (from, slice) = (offsets.start, self.find_slice(offsets.clone()).await?);
+        self.env.note_amount(Bound::BlockBytes, slice.available as usize);
         let read = match &slice.file {
-            Some(file) => read_bytes(file, (slice.at, slice.len), buffers)
+            Some(file) => read_bytes(&self.env, file, (slice.at, slice.len), buffers)
                 .await
                 .map_err(|it| self.on_read_error(from, &it.into()))?,
             None => Bytes::new(),
@@ -134,7 +135,7 @@ impl<E: Env> Partition<E> {
             len += batch.size_bytes() as usize;
             headers.push(*batch.header());
         }
-        self.led_epoch(epoch)?;
+        self.led_epoch(epoch).inspect_err(|_| self.env.on_interrupted(Work::Upload))?;
         let ends = || std::iter::once(from).chain(headers.iter().map(BatchHeader::next_offset));
         let has_gap = headers.is_empty()
             || headers.iter().zip(ends()).any(|(it, end)| it.base_offset() > end);
@@ -170,11 +171,12 @@ impl<E: Env> Partition<E> {
 }
 
 async fn read_bytes(
+    env: &impl Env,
     file: &impl File,
     (at, len): (u64, u32),
     buffers: &BlockBuffers,
 ) -> io::Result<Bytes> {
-    if let Some(mut buffer) = buffers.take(len)
+    if let Some(mut buffer) = buffers.take(len as usize, env.bound(Bound::BlockBytes))
         && file.try_read_at(at, len, &mut buffer)? == Some(len)
     {
         return Ok(buffers.freeze(buffer));

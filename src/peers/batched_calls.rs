@@ -14,17 +14,16 @@ use tracing::{debug, info, warn};
 
 use crate::client::CallError;
 use crate::client::pool::{ConnectionPool, Peer};
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::protocol::wire::Request;
 use crate::types::Instant;
+use crate::types::bound::Bound;
 use crate::types::retry_warning::RetryWarning;
 
 const LOG_TARGET: &str = "ottla::broker::batched_calls";
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
-/// Items of one request.
-const ITEMS_MAX: usize = 1000;
 /// Requests in flight to one broker.
 const LANES: u8 = 16;
 /// Requests in flight that wait for the same logs. With two, an item need not wait for the commit of another.
@@ -65,6 +64,8 @@ pub struct BatchedCalls<E: Env, C: BatchedCall> {
 }
 
 struct Queue<C: BatchedCall> {
+    /// Of one request.
+    items_max: usize,
     waiting: Vec<Waiting<C>>,
     /// By lane.
     in_flight: BTreeMap<u8, InFlight<C>>,
@@ -101,7 +102,8 @@ impl<E: Env, C: BatchedCall> BatchedCalls<E, C> {
     ) -> oneshot::Receiver<C::Result> {
         let (sender, receiver) = oneshot::channel();
         let waiting = Waiting { key: C::key(&item), logs, item, sender };
-        let batch = self.lock().entry(to.clone()).or_insert_with(Queue::new).push(waiting);
+        let empty = || Queue::new(self.env.bound(Bound::BatchedItems));
+        let batch = self.lock().entry(to.clone()).or_insert_with(empty).push(waiting);
         if let Some(batch) = batch {
             self.spawn(to, batch);
         }
@@ -111,6 +113,7 @@ impl<E: Env, C: BatchedCall> BatchedCalls<E, C> {
     /// A request needs a task of its own, because the first caller may give up before the others have their
     /// results.
     fn spawn(self: &Arc<Self>, to: &Peer, (lane, batch): Batch<C>) {
+        self.env.note_amount(Bound::BatchedItems, batch.len());
         let (calls, to) = (self.clone(), to.clone());
         self.env.spawn(C::PURPOSE, async move {
             let sent_at = calls.env.clock().now();
@@ -182,8 +185,13 @@ impl<E: Env, C: BatchedCall> BatchedCalls<E, C> {
 }
 
 impl<C: BatchedCall> Queue<C> {
-    fn new() -> Queue<C> {
-        Queue { waiting: Vec::new(), in_flight: BTreeMap::new(), warning: RetryWarning::default() }
+    fn new(items_max: usize) -> Queue<C> {
+        Queue {
+            items_max,
+            waiting: Vec::new(),
+            in_flight: BTreeMap::new(),
+            warning: RetryWarning::default(),
+        }
     }
 
     /// Returns the item as a batch, if it may be sent at once.
@@ -208,7 +216,7 @@ impl<C: BatchedCall> Queue<C> {
             if C::DROPS_ABANDONED && waiting.sender.is_closed() {
                 continue;
             }
-            let is_taken = batch.len() < ITEMS_MAX
+            let is_taken = batch.len() < self.items_max
                 && taken.keys.first().is_none_or(|it| C::may_share_request(it, &waiting.key))
                 && self.may_send(&waiting)
                 && taken.keys.insert(waiting.key.clone());
@@ -256,7 +264,7 @@ mod tests {
 
     #[test]
     fn items_with_one_key_are_sent_one_after_the_other() {
-        let queue = &mut Queue::new();
+        let queue = &mut Queue::new(100);
         assert_eq!(push(queue, "a", 0), sent(0, &["a"]));
         assert_eq!((push(queue, "a", 0), push(queue, "a", 0)), (None, None));
         assert_eq!(push(queue, "b", 0), sent(1, &["b"]));
@@ -269,7 +277,7 @@ mod tests {
 
     #[test]
     fn items_of_a_log_that_is_stuck_gather_and_keep_no_other_item_waiting() {
-        let queue = &mut Queue::new();
+        let queue = &mut Queue::new(100);
         let stuck: Vec<Sent> = (0..30).map(|id| push(queue, &id.to_string(), 0)).collect();
         assert_eq!(stuck.iter().flatten().count(), LANES_PER_LOGS);
         assert_eq!(push(queue, "healthy", 1), sent(2, &["healthy"]));
@@ -279,7 +287,7 @@ mod tests {
 
     #[test]
     fn when_all_lanes_are_busy_the_next_request_takes_the_items_of_all_logs() {
-        let queue = &mut Queue::new();
+        let queue = &mut Queue::new(100);
         let all: Vec<Sent> = (0..18).map(|id| push(queue, &id.to_string(), id)).collect();
         assert_eq!(all.iter().flatten().count(), usize::from(LANES));
         assert_eq!(respond(queue, 5), sent(5, &["16", "17"]));

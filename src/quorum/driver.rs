@@ -25,7 +25,7 @@ use crate::directory::reserve::ReserveUse;
 use crate::env::clock::Clock;
 use crate::env::disk::File;
 use crate::env::nonblocking::NodeMutex;
-use crate::env::{Env, FileOf};
+use crate::env::{Branches, Env, FileOf};
 use crate::log::append::AppendError;
 use crate::log::flush_batch::FlushBatch;
 use crate::log::producer_state::AppendOrigin;
@@ -42,6 +42,7 @@ use crate::quorum::raft::messages::Response;
 use crate::quorum::raft::{self, Effect, Raft};
 use crate::quorum::snapshot::{self, FetchedSnapshot, SnapshotContents, SnapshotError, SnapshotId};
 use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
+use crate::types::bound::Bound;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
@@ -415,16 +416,19 @@ impl<E: Env> Quorum<E> {
             let voters = replica.raft.control().voters_before(id.end).cloned();
             (voters, replica.raft.log_id(), replica.bytes_since_snapshot)
         };
+        let batch_bytes = env.bound(Bound::SnapshotBatchBytes);
         let encode = move || {
-            snapshot::encode(
+            snapshot::encode_in_batches(
                 id,
                 last_contained_ms,
                 (voters.as_ref(), log_id),
                 values.into_iter(),
                 now_ms,
+                batch_bytes,
             )
         };
         let bytes = env.offload(encode).await;
+        env.note_amount(Bound::SnapshotBatchBytes, bytes.len());
         self.checkpoint_up_to(id.end).await?;
         let unique = env.random_u64() >> 1;
         if let Err(error) = snapshot::write(env.disk(), dir, id, bytes, unique).await {

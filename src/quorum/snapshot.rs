@@ -21,6 +21,7 @@ use crate::protocol::records::control::ControlType;
 use crate::protocol::records::record::RecordError;
 use crate::quorum::control::{self, ControlError, ControlRecord, DECOMPRESSED_BYTES_MAX, LogId};
 use crate::quorum::voters::VoterSet;
+use crate::types::bound::Bound;
 use crate::types::{LeaderEpoch, Offset};
 
 const SUFFIX: &str = ".checkpoint";
@@ -29,8 +30,6 @@ const DELETED_SUFFIX: &str = ".checkpoint.deleted";
 /// An empty file beside a snapshot: the log has to restart from it.
 const RESTART_SUFFIX: &str = ".checkpoint.restart";
 const READ_BYTES: u32 = 4 << 20;
-/// The approximate size of the batches in a snapshot.
-const BATCH_BYTES: usize = 1 << 20;
 
 /// Identifies a snapshot. It contains everything below `end`, and its last record is of `epoch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -131,6 +130,18 @@ pub fn encode(
     values: impl Iterator<Item = Bytes>,
     now_ms: i64,
 ) -> Bytes {
+    let batch_bytes = Bound::SnapshotBatchBytes.in_production();
+    encode_in_batches(id, last_contained_ms, (voters, log_id), values, now_ms, batch_bytes)
+}
+
+pub(super) fn encode_in_batches(
+    id: SnapshotId,
+    last_contained_ms: i64,
+    (voters, log_id): (Option<&VoterSet>, Option<LogId>),
+    values: impl Iterator<Item = Bytes>,
+    now_ms: i64,
+    batch_bytes: usize,
+) -> Bytes {
     let mut out = BytesMut::new();
     let mut next = Offset(0);
     let mut push = |builder: BatchBuilder| {
@@ -162,7 +173,7 @@ pub fn encode(
     let mut at = push(header);
     let mut data = BatchBuilder::new(options(at, false));
     for value in values {
-        if data.size_bytes() + value.len() > BATCH_BYTES && !data.is_empty() {
+        if data.size_bytes() + value.len() > batch_bytes && !data.is_empty() {
             at = push(data);
             data = BatchBuilder::new(options(at, false));
         }

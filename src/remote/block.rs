@@ -10,8 +10,9 @@ use crate::log::txn_index::AbortedTxn;
 use crate::protocol::records;
 use crate::protocol::records::batch::{Batch, BatchHeader};
 use crate::types::Offset;
+use crate::types::bound::Bound;
 
-pub const BLOCK_BYTES: u32 = 1 << 20;
+pub const BLOCK_BYTES: u32 = Bound::BlockBytes.in_production() as u32;
 pub(super) const RECORDS_KIND: u8 = b'r';
 
 /// Bytes of an object.

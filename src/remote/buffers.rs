@@ -5,8 +5,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Bytes, BytesMut};
 
-use super::block::BLOCK_BYTES;
-
 const FREE_MAX: usize = 64;
 
 #[derive(Clone, Default)]
@@ -16,11 +14,9 @@ struct LentBuffer(BytesMut, BlockBuffers);
 
 impl BlockBuffers {
     /// An empty one. `None` if this length does not fit, or would waste most of it.
-    pub fn take(&self, len: u32) -> Option<BytesMut> {
-        let fits = (BLOCK_BYTES / 2..=BLOCK_BYTES).contains(&len);
-        fits.then(|| {
-            self.free().pop().unwrap_or_else(|| BytesMut::with_capacity(BLOCK_BYTES as usize))
-        })
+    pub fn take(&self, len: usize, block_bytes: usize) -> Option<BytesMut> {
+        let fits = (block_bytes / 2..=block_bytes).contains(&len);
+        fits.then(|| self.free().pop().unwrap_or_else(|| BytesMut::with_capacity(block_bytes)))
     }
 
     /// The buffer comes back when the last of these bytes are dropped.
@@ -61,12 +57,12 @@ mod tests {
     #[test]
     fn a_buffer_comes_back_empty_after_its_last_use() {
         let buffers = BlockBuffers::default();
-        let mut buffer = buffers.take(BLOCK_BYTES).unwrap();
+        let mut buffer = buffers.take(1000, 1000).unwrap();
         buffer.extend(b"records");
         let part = buffers.freeze(buffer).slice(..3);
         assert!(buffers.free().is_empty());
         drop(part);
         assert_eq!(*buffers.free(), [BytesMut::new()]);
-        assert_eq!(buffers.take(100), None);
+        assert_eq!(buffers.take(100, 1000), None);
     }
 }

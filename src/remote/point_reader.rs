@@ -13,16 +13,15 @@ use super::format::{ObjectError, ObjectId, PACKS, folder_of, point_key};
 use super::manifest::RemoteSegment;
 use super::parallel::try_each;
 use super::point::{CutOffsets, RestorePoint, StoredMetadata};
-use crate::env::Env;
+use crate::env::{Branches, Env};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::build::{BatchBuilder, BatchOptions};
+use crate::types::bound::Bound;
 use crate::types::cold::ColdCollect;
 use crate::types::{LeaderEpoch, Offset, TopicIdPartition};
 
 const POINTS_AT_ONCE: usize = 16;
-/// Many partitions have a few bytes in one pack. Such packs are read once, as far as they fit into this.
-const SHARED_PACK_BYTES_MAX: u64 = 512 << 20;
 const SMALL_READ_BYTES: u32 = 256 << 10;
 
 pub struct PointReader<E: Env> {
@@ -189,7 +188,7 @@ impl<E: Env> PointReader<E> {
         let shared = packs.into_iter().filter(|(_, (small_reads, _))| *small_reads > 1).take_while(
             |(_, (_, bytes))| {
                 sum += bytes;
-                sum <= SHARED_PACK_BYTES_MAX
+                !self.bucket.env.reaches(Bound::SharedPackBytes, sum as usize)
             },
         );
         *self.shared_packs.lock().expect("nothing panics while it holds them") =

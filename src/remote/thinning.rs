@@ -23,14 +23,12 @@ use super::format::{ObjectError, ObjectId, PACKS, point_key};
 use super::parallel::try_each;
 use super::point::{REACH_MAX, RestorePoint};
 use super::writer::ObjectWriter;
-use crate::env::Env;
 use crate::env::store::ObjectVersion;
+use crate::env::{Branches, Env};
 use crate::protocol::records::batch::Batch;
+use crate::types::bound::Bound;
 use crate::types::cold::ColdCollect;
 use crate::types::{Offset, TopicIdPartition};
-
-/// So many bytes of packs are gathered, so that a partition gets few blocks.
-const GATHERED_BYTES_MAX: u64 = 32 << 20;
 
 type PackBlocks = Vec<(TopicIdPartition, RemoteBlock)>;
 
@@ -239,7 +237,7 @@ impl<'a, E: Env> Repacking<'a, E> {
                     gathered.unwritten.push(batch);
                 }
             }
-            if self.bytes >= GATHERED_BYTES_MAX {
+            if self.bucket.env.reaches(Bound::GatheredBytes, self.bytes as usize) {
                 self.write().await?;
             }
         }

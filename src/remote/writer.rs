@@ -7,15 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::block::{BLOCK_BYTES, Extent, RECORDS_KIND, RemoteBlock};
+use super::block::{Extent, RECORDS_KIND, RemoteBlock};
 use super::bucket::{Bucket, RemoteError};
 use super::format::{ObjectId, object_header};
-use crate::env::Env;
 use crate::env::store::{PutCondition, StoreError};
+use crate::env::{Branches, Env};
 use crate::protocol::records::batch::Batch;
+use crate::types::bound::Bound;
 
-/// An object ends with the block that reaches this size.
-pub const OBJECT_BYTES: u32 = 8 << 20;
+pub const OBJECT_BYTES: u32 = Bound::ObjectBytes.in_production() as u32;
 /// Of one writer.
 const IN_FLIGHT_MAX: usize = 4;
 
@@ -55,7 +55,7 @@ impl<E: Env> ObjectWriter<E> {
 
     /// Returns where the bytes are after `finish`.
     pub async fn add(&mut self, bytes: Bytes) -> Result<Extent, RemoteError> {
-        if self.len >= OBJECT_BYTES {
+        if self.bucket.env.reaches(Bound::ObjectBytes, self.len as usize) {
             self.send().await?;
         }
         Ok(self.add_to_last(bytes))
@@ -71,7 +71,7 @@ impl<E: Env> ObjectWriter<E> {
             let mut bytes = Vec::new();
             let mut headers = Vec::new();
             while let Some((batch, rest)) = batches.split_first()
-                && bytes.len() < BLOCK_BYTES as usize
+                && !self.bucket.env.reaches(Bound::BlockBytes, bytes.len())
             {
                 bytes.extend_from_slice(&batch.header().encode());
                 bytes.extend_from_slice(batch.body());

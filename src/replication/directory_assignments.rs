@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::metadata::record::MetadataVersion;
 use crate::metadata::topic::{
     DIRECTORY_LOST, DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, PartitionRegistration,
@@ -24,14 +24,13 @@ use crate::protocol::messages::assign_replicas_to_dirs_request::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };
 use crate::replication::damaged_replicas::{ReplicaRepair, is_replaceable};
+use crate::types::bound::Bound;
 use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{DirectoryId, NodeId, TopicId, Uuid};
 
 const LOG_TARGET: &str = "ottla::broker::directory_assignments";
 
-/// Replicas of one request.
-const REPLICAS_MAX: usize = 2000;
 /// While a replica waits for its new directory to be known.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A broker with several directories chooses one for each new partition, and tells of it later.
@@ -106,7 +105,7 @@ impl<E: Env> ReplicaRepair<E> {
             let Some(partition) = topic.and_then(|topic| topic.partition(index)) else { continue };
             match next_step(partition, self.cluster.node, actual, &own, had_elr) {
                 Step::Nothing => {}
-                Step::Assign if count < REPLICAS_MAX => {
+                Step::Assign if !self.cluster.env.reaches(Bound::DirectoryAssignments, count) => {
                     count += 1;
                     let topics = assignments.entry(actual).or_default();
                     topics.entry(id).or_default().push(index);

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tracing::{debug, warn};
 
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::partition::Partition;
 use crate::partition::replica::{IsrProposal, IsrProposalResult};
 use crate::peers::cluster::ClusterView;
@@ -20,13 +20,12 @@ use crate::protocol::messages::alter_partition_request::{
 };
 use crate::protocol::messages::alter_partition_response::{self, AlterPartitionResponse};
 use crate::storage::Storage;
+use crate::types::bound::Bound;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{LeaderEpoch, NodeId, TopicIdPartition};
 
 const LOG_TARGET: &str = "ottla::broker::isr";
 
-/// Partitions of one request.
-const PARTITIONS_MAX: usize = 1000;
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 type Proposals<E> = BTreeMap<TopicIdPartition, (Arc<Partition<E>>, IsrProposal)>;
@@ -40,7 +39,11 @@ impl<E: Env> IsrUpdates<E> {
     pub(crate) async fn alter_partitions(self: Arc<Self>) {
         let mut warning = RetryWarning::default();
         loop {
-            let partitions = self.storage.isr_changes.take(PARTITIONS_MAX).await;
+            let env = &self.cluster.env;
+            let partitions =
+                self.storage.isr_changes.take(env.bound(Bound::PartitionChanges)).await;
+            env.note_amount(Bound::PartitionChanges, partitions.len());
+
             let mut proposals = Proposals::new();
             let mut blocked = Vec::new();
             for partition in partitions {

@@ -8,19 +8,18 @@ use tracing::error;
 
 use crate::config::safeguards::Safeguards;
 use crate::directory::LogDirectory;
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::log::verify::Verified;
 use crate::partition::Partition;
 use crate::replication::corrupt_batches::log_unrepaired;
 use crate::replication::damaged_replicas::ReplicaRepair;
 use crate::types::Offset;
+use crate::types::bound::Bound;
 
 const LOG_TARGET: &str = "ottla::broker::corrupt_batches";
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// Retention and truncations of the log wait for one step.
-const STEP_BYTES: u64 = 1 << 20;
 /// A small segment costs a seek all the same.
 const STEP_COST_MIN: u64 = 64 << 10;
 /// After a start the disks are needed for catching up.
@@ -143,7 +142,9 @@ impl<E: Env> Scrubber<E> {
             clock.sleep(UNHEALTHY_PAUSE).await;
         }
 
-        let verified = partition.scrub(from, STEP_BYTES).await?;
+        let env = &self.repair.cluster.env;
+        let verified = partition.scrub(from, env.bound(Bound::ScrubStepBytes) as u64).await?;
+        env.note_amount(Bound::ScrubStepBytes, verified.bytes as usize);
         let cost = verified.bytes.max(STEP_COST_MIN) as f64;
         clock.sleep(Duration::from_secs_f64(cost / self.bytes_per_second)).await;
         Some(verified)

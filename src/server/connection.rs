@@ -28,13 +28,14 @@ use super::wire::Wire;
 use crate::api::table::Class;
 use crate::api::{self, ClientInfo, EncodedResponse, Response, Stage};
 use crate::config::listener::ListenerRole;
-use crate::env::Env;
 use crate::env::clock::{Clock, Elapsed};
 use crate::env::disk::File;
+use crate::env::{Branches, Env};
 use crate::protocol::api::ApiKey;
 use crate::protocol::wire::writer::Chunk;
 use crate::queues::share_partitions::EndedBy;
 use crate::types::Instant;
+use crate::types::bound::Bound;
 
 mod mute;
 mod renewal;
@@ -44,12 +45,8 @@ mod threads;
 /// The smallest buffer for a read. It grows while reads fill it, and shrinks again.
 const READ_BYTES_MIN: usize = 4 << 10;
 const READ_BYTES_MAX: usize = 32 << 10;
-/// Requests of one connection that may wait for their responses at the same time.
-const IN_FLIGHT_MAX: usize = 128;
 /// The most slices of one vectored write (the system allows 1024).
 const SLICES_MAX: usize = 256;
-/// Records up to this size are copied from their file, to leave in one write with the bytes around them.
-const COPIED_BYTES_MAX: u64 = 32 << 10;
 /// A connection is closed when less than `READ_STALL_BYTES` of a frame arrive in this time.
 const READ_STALL_MAX: Duration = Duration::from_secs(60);
 pub const READ_STALL_BYTES: usize = 4 << 10;
@@ -421,7 +418,7 @@ impl<E: Env> Connection<E> {
         class.overlaps()
             && newest.class.overlaps()
             && !matches!(newest.stage, Stage::Submitting(_))
-            && self.in_flight.len() < IN_FLIGHT_MAX
+            && !self.shared.env.reaches(Bound::RequestsInFlight, self.in_flight.len())
     }
 
     /// A Produce request appends here, before the next one is looked at.
@@ -496,9 +493,9 @@ impl<E: Env> Connection<E> {
                 Chunk::Placeholder(len) => {
                     let slice = file_slices.next().expect("each placeholder has its file slice");
                     assert_eq!(slice.len, len, "a placeholder has the length of its slice");
-                    match try_copy(&slice) {
+                    match try_copy(&self.shared.env, &slice) {
                         Some(bytes) => {
-                            if copied + len > COPIED_BYTES_MAX {
+                            if is_beyond_copy(&self.shared.env, copied + len) {
                                 self.write_all(slices).await?;
                                 copied = 0;
                             }
@@ -628,9 +625,13 @@ fn poll_permit(
     pending_permit.as_mut().map_or(Poll::Pending, |pending_permit| pending_permit.as_mut().poll(cx))
 }
 
+fn is_beyond_copy(env: &impl Env, bytes: u64) -> bool {
+    env.reaches(Bound::CopiedResponseBytes, bytes as usize)
+}
+
 /// The bytes of a small slice that can be read without waiting.
-fn try_copy<E: Env>(slice: &api::FileSlice<E>) -> Option<Bytes> {
-    if slice.len > COPIED_BYTES_MAX {
+fn try_copy<E: Env>(env: &E, slice: &api::FileSlice<E>) -> Option<Bytes> {
+    if is_beyond_copy(env, slice.len) {
         return None;
     }
     let len = slice.len as u32;

@@ -20,15 +20,13 @@ use crate::directory::error::DirectoryError;
 use crate::directory::name::TopicPartition;
 use crate::directory::offset_checkpoint::{OffsetCheckpoint, Offsets};
 use crate::directory::reserve::ReserveUse;
-use crate::env::Env;
 use crate::env::disk::Disk;
+use crate::env::{Branches, Env};
 use crate::log::checkpoint;
 use crate::log::write_error::WriteError;
 use crate::partition::Partition;
 use crate::storage::Storage;
-
-/// The most logs in one checkpoint. Each log has a few open files until they are synced.
-const LOGS_PER_CHECKPOINT_MAX: usize = 500;
+use crate::types::bound::Bound;
 
 /// The result of writing a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +118,7 @@ impl<E: Env> Storage<E> {
                 checkpoint::SYNCED_SINGLY_WITHOUT_SYNCFS_MAX
             }
             Some(_) => logs.len().max(1),
-            None => LOGS_PER_CHECKPOINT_MAX,
+            None => self.env.fit(Bound::LogsPerCheckpoint, logs.len().max(1)),
         };
         for some in logs.chunks(together_max) {
             if room.is_none() && self.is_stopping() {

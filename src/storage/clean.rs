@@ -23,8 +23,8 @@ use tracing::{debug, error, warn};
 use crate::config::broker::BrokerConfig;
 use crate::directory::LogDirectory;
 use crate::directory::disk_errors::Remedy;
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::log::cleaner::{CleanError, CleanerOptions};
 use crate::log::read::ReadError;
 use crate::log::write_error::{WriteError, is_out_of_resources};
@@ -33,6 +33,7 @@ use crate::partition::cleaning::DirtyLog;
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
 use crate::storage::{Change, Storage};
+use crate::types::bound::Work;
 use crate::types::cold::ColdSort;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, TopicIdPartition};
@@ -264,14 +265,14 @@ impl<E: Env> Storage<E> {
         };
         let mut pause = self.cleaner_backoff();
         match &error {
-            CleanError::Interrupted => {}
+            CleanError::Interrupted => self.env.on_interrupted(Work::Compaction),
             CleanError::Write(error) => {
                 if directory.flusher.on_error(error, None) == Remedy::Offline {
                     error!(%partition, %error, "cannot write a compacted segment");
                 }
             }
             CleanError::Read(ReadError::Io(error)) if is_out_of_resources(error) => {}
-            _ if partition.is_truncated_since(&dirty) => {}
+            _ if partition.is_truncated_since(&dirty) => self.env.on_interrupted(Work::Compaction),
             CleanError::Read(ReadError::Io(error)) => {
                 error!(%partition, %error, "cannot read a log for its compaction");
                 pause = READ_RETRY_INTERVAL;

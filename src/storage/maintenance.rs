@@ -9,18 +9,16 @@ use std::time::Duration;
 use tracing::{debug, error, warn};
 
 use crate::directory::LogDirectory;
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::log::write_error::{WriteError, is_disk_full};
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
 use crate::storage::{Change, Storage};
+use crate::types::bound::Bound;
 use crate::types::retry_warning::RetryWarning;
 
 const CHECKPOINT_TICK: Duration = Duration::from_secs(1);
-/// After this many bytes in one directory a checkpoint is written early. Recovery reads them in a fraction
-/// of a second.
-const UNCHECKPOINTED_BYTES_MAX: u64 = 256 << 20;
 /// The first run of retention waits until the start is over.
 const INITIAL_RETENTION_DELAY: Duration = Duration::from_secs(30);
 const PRODUCER_EXPIRATION_INTERVAL: Duration = Duration::from_secs(600);
@@ -124,7 +122,7 @@ impl<E: Env> Storage<E> {
             let bytes: u64 = logs.iter().map(|log| log.bytes_since_checkpoint()).sum();
             // A log that was opened on a full disk takes no records before its indexes are written.
             let awaited = logs.iter().any(|log| log.has_unwritten_indexes());
-            if due || awaited || bytes >= UNCHECKPOINTED_BYTES_MAX {
+            if due || awaited || self.env.reaches(Bound::UncheckpointedBytes, bytes as usize) {
                 let logs = changes.take_logs_changed();
                 waits = self.checkpoint(directory, &logs).await == CheckpointOutcome::DiskFull;
             } else if self.settings().config.log_cleaner_enable {

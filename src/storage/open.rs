@@ -23,7 +23,7 @@ use crate::directory::name::{LogState, TopicPartition};
 use crate::directory::startup::{LocatedLog, LocatedLogs, take_log};
 use crate::env::clock::Clock;
 use crate::env::disk::Disk;
-use crate::env::{Env, probe};
+use crate::env::{Branches, Env, probe};
 use crate::log::Log;
 use crate::log::recovery::{CheckpointState, OpenError};
 use crate::log::write_error::{WriteError, is_out_of_resources};
@@ -37,6 +37,7 @@ use crate::storage::replicas::HostedPartition;
 use crate::storage::state::ReplicaEvent;
 use crate::storage::topic_configs::TopicConfigs;
 use crate::storage::{Change, Storage};
+use crate::types::bound::Bound;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Offset, TopicIdPartition};
 
@@ -81,8 +82,6 @@ pub(super) type LogsToOpen<E> = BTreeMap<TopicIdPartition, LogToOpen<E>>;
 
 /// Logs that are opened or created, in about a millisecond, before other tasks run.
 const OPENED_AT_ONCE: u32 = 8;
-/// Bounds the opened logs that are not taken over yet.
-const OPENED_QUEUED_MAX: usize = 64;
 /// If a directory has at least this many logs after a crash, it is synced as a whole. Each log by itself
 /// would need up to seven syncs.
 const SYNCED_TOGETHER_MIN: usize = 8;
@@ -184,8 +183,9 @@ impl<E: Env> Storage<E> {
         self.sync_directories(&crashed).await;
         let threads = self.settings().config.num_recovery_threads_per_data_dir.max(1) as usize;
         let workers = (threads * self.directories.len()).min(openings.len());
+        let queued_max = self.env.fit(Bound::OpenedLogs, openings.len().max(1));
         let queue = Arc::new(Mutex::new(openings));
-        let (sender, mut opened) = mpsc::channel(OPENED_QUEUED_MAX);
+        let (sender, mut opened) = mpsc::channel(queued_max);
         for _ in 0..workers {
             let (storage, queue, sender) = (self.clone(), queue.clone(), sender.clone());
             let (image, crashed) = (image.clone(), crashed.clone());

@@ -20,9 +20,9 @@ use tracing::{info, warn};
 
 use crate::directory::LogDirectory;
 use crate::directory::name::{LogState, TopicPartition};
-use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, File};
+use crate::env::{Branches, Env};
 use crate::log::Log;
 use crate::log::append::AppendError;
 use crate::log::producer_snapshot;
@@ -35,14 +35,12 @@ use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
 use crate::storage::state::ReplicaEvent;
 use crate::storage::{Change, Storage};
+use crate::types::bound::{Bound, Work};
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{LeaderEpoch, Offset, TopicIdPartition, Uuid};
 
 /// The pause while a partition is truncated, or its in-sync set changes.
 const BUSY_BACKOFF: Duration = Duration::from_millis(100);
-const CHUNK_BYTES: u32 = 1 << 20;
-/// The copy is synced from time to time, so that the last sync is short.
-const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
 const THROTTLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One replica on its way.
@@ -139,7 +137,12 @@ impl<E: Env> Storage<E> {
                 self.partitions.wait_for(|| self.moves_to(&directory).into_iter().next()).await;
             let key = (moving.partition.topic_id, moving.partition.index);
             let (partition, to) = (&moving.partition, moving.to.files.path().display());
-            match self.move_one(key, &moving).await {
+            let moved = self.move_one(key, &moving).await;
+            if let Err(MoveError::LogChanged | MoveError::Cancelled) = moved {
+                self.env.on_interrupted(Work::DirectoryMove);
+            }
+
+            match moved {
                 Ok(()) => info!(%partition, %to, "replica moved to another log directory"),
                 Err(error @ MoveError::LogChanged) => {
                     if let Some(time) = warning.on_failure(self.env.clock().now()) {
@@ -173,7 +176,7 @@ impl<E: Env> Storage<E> {
                 Ok(bytes) => unsynced += bytes,
                 Err(error) => break Err(error),
             }
-            if unsynced >= UNSYNCED_BYTES_MAX {
+            if self.env.reaches(Bound::UnsyncedCopyBytes, unsynced as usize) {
                 unsynced = 0;
                 self.sync(moving, &mut copy).await?;
             }
@@ -195,7 +198,7 @@ impl<E: Env> Storage<E> {
         let LogMove { partition, to, .. } = moving;
         let name = TopicPartition::new(&*partition.topic, partition.index);
         let source = partition.copy_source();
-        let mut first = partition.read_to_copy(source.start, CHUNK_BYTES).await?;
+        let mut first = partition.read_to_copy(source.start).await?;
         let first = Batch::split(&mut first)?.map(|batch| batch.header().base_offset());
         // Compaction may have removed the first batches. The log begins where it did all the same.
         let log_start = first.map_or(source.start, |first| first.min(source.start));
@@ -233,7 +236,7 @@ impl<E: Env> Storage<E> {
         }
         let mut bytes = match from < source.end {
             // The log may begin in the middle of its first batch.
-            true => moving.partition.read_to_copy(from.max(source.start), CHUNK_BYTES).await?,
+            true => moving.partition.read_to_copy(from.max(source.start)).await?,
             false => return Ok(0),
         };
         let (mut batches, len) = (Vec::new(), bytes.len() as u64);

@@ -17,8 +17,6 @@ use crate::protocol::records::batch::Batch;
 use crate::storage::Storage;
 use crate::types::Offset;
 
-const COPIED_AT_ONCE_BYTES: u32 = 1 << 20;
-
 impl<E: Env> Storage<E> {
     /// To be called before the truncation. It goes ahead without a copy if none can be made: replication must not
     /// wait for that.
@@ -67,7 +65,7 @@ async fn copy<E: Env>(
     let file = env.disk().open(&stray.join(format!("{:020}.log", from.0)), Open::New)?;
     let (end, mut at) = (partition.copy_source().end, 0);
     while from < end {
-        let read = partition.read_to_copy(from, COPIED_AT_ONCE_BYTES).await?;
+        let read = partition.read_to_copy(from).await?;
         let (mut rest, mut len) = (read.clone(), 0);
         while let Some(batch) = Batch::split(&mut rest).map_err(io::Error::other)? {
             (from, len) = (batch.next_offset(), len + batch.size_bytes() as usize);

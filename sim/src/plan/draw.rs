@@ -128,6 +128,7 @@ impl Plan {
         let base = Plan::draw_base(seed, lasts_ms, nodes.unwrap_or(size), wanted);
         let mut plan = base.with_story(&stream).unwrap_or_else(|| base.without_story(&stream));
 
+        plan.draw_bounds(&mut stream(210));
         plan.ends_early = !plan.idles && !stream(47).happens(RESTS_AT_END);
         if plan.ends_early {
             // They begin when the cluster is at rest.
@@ -210,6 +211,8 @@ impl Plan {
             nodes: [first].into_iter().chain(others).collect(),
             options,
             has_default_safeguards: false,
+            bounds: BTreeMap::new(),
+            offload_ms: 0,
             link: link(configuration),
             device: Default::default(),
             topics: vec![],
@@ -290,6 +293,9 @@ impl Plan {
         }
         if self.seed % AFTER_RETRIES_EVERY == 2 && !self.faults.is_empty() {
             faults::add_after_retries(&mut stream(71, 0), self);
+        }
+        if self.has_faults_between_steps() {
+            faults::add_between_steps(&mut stream(211, 0), self);
         }
     }
 

@@ -18,8 +18,8 @@ use crate::controller::periodic::PeriodicTasks;
 use crate::controller::request::{ControllerError, ControllerResult, Operation, Requester};
 use crate::controller::sessions::Sessions;
 use crate::controller::topics::BATCH_RECORDS_MAX;
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::metadata::authorizer::{Access, Authorizer};
 use crate::metadata::image::Provenance;
 use crate::metadata::record::{MetadataVersion, encode};
@@ -29,6 +29,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::MetadataRecord;
 use crate::quorum::driver::{LedEpoch, Quorum};
 use crate::quorum::raft::voter_changes::KRaftVersion;
+use crate::types::bound::Bound;
 use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 /// On a full disk, the second half of a decision is tried again after this pause.
@@ -352,7 +353,15 @@ impl Term {
         (env, quorum, settings): (&E, &Quorum<E>, &Settings),
         records: &[MetadataRecord],
     ) -> Result<(), StartError> {
-        for (nth, batch) in records.chunks(BATCH_RECORDS_MAX).enumerate() {
+        // Each change of a partition is valid by itself. Other decisions are refused unless they fit one batch.
+        let changes_partitions =
+            records.iter().any(|record| matches!(record, MetadataRecord::PartitionChange(_)));
+        let records_max = match changes_partitions {
+            true => env.fit(Bound::ElectionRecords, records.len()),
+            false => BATCH_RECORDS_MAX,
+        };
+
+        for (nth, batch) in records.chunks(records_max).enumerate() {
             let changes = audited::changes(batch, self.replay.image());
             loop {
                 match self.append(env, quorum, settings, batch) {

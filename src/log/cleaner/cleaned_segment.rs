@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::env::disk::{Disk, File, Open};
-use crate::env::{Env, FileOf};
+use crate::env::{Branches, Env, FileOf};
 use crate::log::LogConfig;
 use crate::log::cleaner::CleanError;
 use crate::log::cleaner::filter::FilteredBatches;
@@ -20,9 +20,7 @@ use crate::log::txn_index::AbortedTxn;
 use crate::log::write_error::WriteError;
 use crate::protocol::records::batch::{Batch, BatchHeader};
 use crate::types::Offset;
-
-/// The file is synced after this many bytes, because the sync of a whole segment would delay other syncs.
-const UNSYNCED_BYTES_MAX: u64 = 32 << 20;
+use crate::types::bound::Bound;
 
 const KINDS: [FileKind; 4] =
     [FileKind::Log, FileKind::Index, FileKind::TimeIndex, FileKind::TxnIndex];
@@ -109,7 +107,7 @@ impl<E: Env> CleanedSegment<E> {
         self.has_rewritten |= has_rewritten;
         self.removed_last = removed_last;
         self.unsynced_bytes += bytes.len() as u64;
-        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+        if self.env.reaches(Bound::UnsyncedCleanedBytes, self.unsynced_bytes as usize) {
             self.log.sync().await.map_err(WriteError::of_sync)?;
             self.unsynced_bytes = 0;
         }

@@ -88,10 +88,10 @@ async fn a_log_is_packed_when_its_files_are_closed_and_comes_back_whole() {
         let rest = (log.dir(), log.config(), log.size_bytes(), log.epochs(), log.producers());
         format!("{offsets:?} {rest:?} {replica:?} {is_changed}")
     };
-    let (before, records) = (described(), follower.read_to_copy(Offset(1), 1000).await.unwrap());
+    let (before, records) = (described(), follower.read_to_copy(Offset(1)).await.unwrap());
     assert!(packs(&follower));
     assert_eq!(described(), before);
-    assert_eq!(follower.read_to_copy(Offset(1), 1000).await.unwrap(), records);
+    assert_eq!(follower.read_to_copy(Offset(1)).await.unwrap(), records);
 }
 
 #[tokio::test]

@@ -17,8 +17,8 @@ use crate::config::share::DeliveryConfig;
 use crate::config::topic::TopicConfig;
 use crate::coordinator::share::ShareKey;
 use crate::delivery::window::DueLetters;
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::metadata::image::ConfigResource;
 use crate::metadata::topic::Topic;
 use crate::partition::led_partition::LedPartition;
@@ -35,6 +35,7 @@ use crate::protocol::wire::{Records, Text};
 use crate::queues::Queues;
 use crate::security::budget::Spender;
 use crate::types::Instant;
+use crate::types::bound::Bound;
 use crate::types::cold::ColdCollect;
 
 mod copies;
@@ -44,7 +45,6 @@ const LOG_TARGET: &str = "ottla::broker::share_partitions::task";
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Of one batch of letters, and of the records that are read for it.
-const LETTERS_MAX: usize = 1000;
 const BYTES_MAX: usize = 1 << 20;
 /// An error of a disk or of the store does not say whether it will pass.
 const UNREADABLE_WAIT: Duration = Duration::from_secs(60);
@@ -110,8 +110,10 @@ impl<'a, E: Env> LetterWriter<'a, E> {
         due: Vec<DueLetters>,
     ) -> Result<Vec<DueLetters>, LetterError> {
         let config = prepare_topic(&self.task.queues, to).await?;
-        let mut letters =
-            Vec::from_iter(due.into_iter().flat_map(Letter::each_of).take(LETTERS_MAX));
+        let env = self.task.queues.env();
+        let all = due.into_iter().flat_map(Letter::each_of);
+        let mut letters = Vec::from_iter(all.take(env.bound(Bound::DeadLetters)));
+        env.note_amount(Bound::DeadLetters, letters.len());
         if group.copies_records {
             self.add_copies(&mut letters).await?;
         }

@@ -13,7 +13,7 @@ use super::{GroupOptions, Inactive, SharePartition, probes};
 use crate::delivery::window::Absence;
 use crate::delivery::window::acquire::{Acquired, Demand, LogBatch};
 use crate::env::clock::Clock;
-use crate::env::{Env, FileOf};
+use crate::env::{Branches, Env, FileOf};
 use crate::log::read::ReadError;
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::txn_index::AbortedTxn;
@@ -24,6 +24,7 @@ use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use crate::tiers::tiering::Tiering;
 use crate::tiers::tiering::read::{RemoteRecords, Wanted};
 use crate::types::Offset;
+use crate::types::bound::Work;
 use crate::types::cold::ColdFromIter;
 use bytes::Bytes;
 
@@ -142,7 +143,10 @@ impl SharePartition {
             .await
             .map_err(unreadable)?;
         // A former leader may have truncated the file meanwhile.
-        partition.end_offset_for(self.latest_epoch(), self.epoch).map_err(failed)?;
+        partition
+            .end_offset_for(self.latest_epoch(), self.epoch)
+            .inspect_err(|_| read.env.on_interrupted(Work::ShareRead))
+            .map_err(failed)?;
         let Some(source) = source else {
             self.change(rules, |window| window.skip(from.0..limit.0, Absence::Compacted))?;
             return Ok(None);

@@ -14,15 +14,15 @@ use bytes::BytesMut;
 
 use super::{Connection, WaitsFor};
 use crate::config::listener::ListenerRole;
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::security::budget::SLICE_TIME;
 use crate::server::incoming::IncomingFrame;
 use crate::types::Instant;
+use crate::types::bound::Bound;
 
-/// A larger frame is read and copied in pieces. Producers' requests are smaller by default.
-const AT_ONCE_BYTES_MAX: usize = 2 << 20;
-const PIECE_BYTES: usize = 128 << 10;
+/// Of the largest frame that is read whole.
+const PIECES: usize = 16;
 
 /// The times of a connection's task on its thread, in nanoseconds.
 #[derive(Default)]
@@ -88,19 +88,20 @@ impl<E: Env> Connection<E> {
 
     /// For a frame that is not whole, and has the memory for its next bytes.
     pub(super) async fn prepare_read(&mut self, incoming: IncomingFrame) -> WaitsFor {
-        let Some(readable) = incoming.readable().filter(|_| incoming.size > AT_ONCE_BYTES_MAX)
-        else {
+        let is_large = self.shared.env.reaches(Bound::WholeFrameBytes, incoming.size);
+        let Some(readable) = incoming.readable().filter(|_| is_large) else {
             return WaitsFor::Bytes(incoming.missing(), incoming.readable());
         };
 
-        let next = readable.min(PIECE_BYTES);
+        let piece_bytes = self.shared.env.bound(Bound::WholeFrameBytes).div_ceil(PIECES);
+        let next = readable.min(piece_bytes);
         let arrived = self.wire.buffer.len();
         if self.wire.buffer.capacity() < arrived + next {
             let old = std::mem::replace(
                 &mut self.wire.buffer,
                 BytesMut::with_capacity(arrived + readable),
             );
-            for piece in old.chunks(PIECE_BYTES) {
+            for piece in old.chunks(piece_bytes) {
                 self.wire.buffer.extend_from_slice(piece);
                 self.share_thread().await;
             }

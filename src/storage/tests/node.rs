@@ -227,8 +227,7 @@ impl Node {
         let (source, mut records) = (partition.copy_source(), BTreeMap::new());
         let mut from = source.start;
         while from < source.end {
-            let batches =
-                Batch::split_all(partition.read_to_copy(from, 1 << 20).await.unwrap()).unwrap();
+            let batches = Batch::split_all(partition.read_to_copy(from).await.unwrap()).unwrap();
             from = batches.last().expect("the records reach the end").next_offset();
             for batch in batches {
                 batch.verify_crc().unwrap();

@@ -6,8 +6,6 @@ use crate::remote::manifest::Manifest;
 use crate::remote::writer::OBJECT_BYTES;
 use crate::types::Offset;
 
-/// A larger range becomes several segments, so that a failure repeats little.
-const SEGMENT_BYTES: u64 = 256 << 20;
 /// Each upload rewrites the manifest. So segments grow with their number, and that costs below 1 % of their bytes.
 const BYTES_PER_LISTED_SEGMENT: u64 = 8 << 10;
 
@@ -15,8 +13,8 @@ fn bytes_min(manifest: &Manifest) -> u64 {
     (manifest.segments.len() + manifest.retired.len()) as u64 * BYTES_PER_LISTED_SEGMENT
 }
 
-pub fn segment_bytes_max(manifest: &Manifest) -> u64 {
-    bytes_min(manifest).max(SEGMENT_BYTES)
+pub fn segment_bytes_max(manifest: &Manifest, upload_bytes: u64) -> u64 {
+    bytes_min(manifest).max(upload_bytes)
 }
 
 /// With a backup, so many bytes become a segment at once. Fewer go into packs first, and so are uploaded twice.

@@ -8,8 +8,8 @@ use std::ops::Range;
 
 use tracing::warn;
 
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::partition::fetch::FetchError;
 use crate::partition::upload::{LocalBatches, LocalLog};
 use crate::remote::block::{RemoteBlock, RemoteIndex, SegmentFooter};
@@ -23,6 +23,7 @@ use crate::tiers::tiering::leader::{Claim, LedManifest};
 use crate::tiers::tiering::schedule::{closed_end, eager_bytes, rewrites_max, segment_bytes_max};
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::Offset;
+use crate::types::bound::{Bound, Work};
 
 const LOG_TARGET: &str = "ottla::broker::tiering";
 
@@ -112,7 +113,10 @@ impl<E: Env> Tiering<E> {
         match claim.led.partition.local_log(claim.led.epoch).await?.replacements == log.replacements
         {
             true => Ok(next),
-            false => Err(TierError::Compacted),
+            false => {
+                self.cluster.env.on_interrupted(Work::Upload);
+                Err(TierError::Compacted)
+            }
         }
     }
 
@@ -125,7 +129,8 @@ impl<E: Env> Tiering<E> {
         takes_compacted: bool,
     ) -> Result<Manifest, TierError> {
         // A quota is kept between segments, so they are small under one.
-        let bytes_max = segment_bytes_max(&next)
+        let upload_bytes = self.cluster.env.bound(Bound::UploadBytes) as u64;
+        let bytes_max = segment_bytes_max(&next, upload_bytes)
             .min(self.copy_rate().map_or(u64::MAX, |it| eager_bytes(&next).max(it as u64)));
         let plan = SegmentPlan { offsets: next.end..limit, bytes_max, takes_compacted };
         let segment = self.write_segment(claim, &mut next, plan).await?;
@@ -167,6 +172,7 @@ impl<E: Env> Tiering<E> {
                 blocks.push(RemoteBlock::new(writer.add(bytes).await?, &headers));
             }
         }
+        self.cluster.env.note_amount(Bound::UploadBytes, segment.bytes as usize);
         self.copy_throttle.record(segment.bytes, false, self.copy_rate(), self.now());
 
         let aborted = led.partition.aborted_between(led.epoch, start..segment.end).await?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::partitions;
 use crate::disk::faults::Fault as DiskFault;
 use crate::disk::power_loss::SurvivingWrites;
+use crate::plan::bounds::LONG_WORK;
 use crate::plan::fault::{Class, Damage, Fault, PlannedFault, Repair, Trigger};
 use crate::plan::{CONTROLLER_PORT, EARLY_SNAPSHOTS, Plan};
 use crate::prng::Prng;
@@ -103,6 +104,25 @@ pub fn add_at_rare_steps(prng: &mut Prng, plan: &mut Plan) {
             }
             drawn.push(at_ms, Some(Trigger { window: Window::RareStep, into_micros: 0 }), fault);
         }
+    }
+    let added = drawn.faults;
+    add(plan, added);
+}
+
+/// Adds short faults on any node, each of which waits until some long work is between two steps.
+pub fn add_between_steps(prng: &mut Prng, plan: &mut Plan) {
+    const EVERY_MS: u64 = 1500;
+    let mut drawn = FaultDraw { plan, faults: vec![] };
+    for at_ms in (EVERY_MS..plan.lasts_ms).step_by(EVERY_MS as usize) {
+        let node = prng.index(plan.nodes.len());
+        let class = *prng.pick(&[Class::Crash, Class::PowerLoss, Class::Pause]);
+        let mut fault = drawn.fault(prng, class, node);
+        if let Some(lasts_ms) = fault.lasts_ms() {
+            *lasts_ms %= 2 * EVERY_MS;
+        }
+
+        let window = Window::Step(*prng.pick(&LONG_WORK));
+        drawn.push(at_ms, Some(trigger_in(prng, window)), fault);
     }
     let added = drawn.faults;
     add(plan, added);
@@ -457,6 +477,7 @@ mod tests {
             Window::ALL
                 .into_iter()
                 .chain([Window::Swapping, Window::RareStep, Window::Change, Window::Retry])
+                .chain(LONG_WORK.map(Window::Step))
                 .collect()
         );
     }
