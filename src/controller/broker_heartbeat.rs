@@ -179,16 +179,21 @@ fn records(
     let leaving = (step == Step::HandOver).then_some(broker.id);
     let mut broker_presence = BrokerPresence::of(context, &changes);
     (broker_presence.lost_directories, broker_presence.leaving) = (lost_directories, leaving);
-    let mut records: Vec<MetadataRecord> = Vec::new();
-    broker_presence.update_partitions(&mut records);
     let unchanged = BrokerRegistrationChangeRecord {
         broker_id: broker.id.0,
         broker_epoch: broker.epoch.0,
         ..BrokerRegistrationChangeRecord::default()
     };
+
+    // The controller may fail between two batches, and nobody would replace a leader that has stayed fenced.
+    let mut records: Vec<MetadataRecord> = Vec::new();
+    if step == Step::Unfence {
+        records.push(BrokerRegistrationChangeRecord { fenced: -1, ..unchanged.clone() }.into());
+    }
+    broker_presence.update_partitions(&mut records);
+
     let mut change = unchanged.clone();
     match step {
-        Step::Unfence => change.fenced = -1,
         Step::Fence => change.fenced = 1,
         Step::HandOver if !broker.in_controlled_shutdown => change.in_controlled_shutdown = 1,
         _ => {}

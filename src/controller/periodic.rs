@@ -36,7 +36,8 @@ impl PeriodicTasks {
         PeriodicTasks {
             expiry: interval.map(|interval| (interval, now.after(interval))),
             balance_at: settings.balance_interval.map(|interval| now.after(interval)),
-            elect_at: now.after(ELECTION_INTERVAL),
+            // The last controller may have written only a part of its elections.
+            elect_at: now.after(ELECTION_RETRY_DELAY),
             last_append: now,
         }
     }

@@ -477,3 +477,20 @@ fn a_broker_is_silent_only_if_no_node_hears_it() {
         );
     }
 }
+
+#[test]
+fn no_part_of_a_decision_leaves_a_fenced_broker_in_the_lead() {
+    let mut controller = TestController::with_brokers(2);
+    controller.create("t", &[&[2], &[2]]);
+    controller.pass(8);
+    controller.beat(1);
+    controller.pass(1);
+
+    let heartbeat = controller.heartbeat_of(2);
+    for record in controller.with_context(|context| heartbeat.decide(context)).records {
+        controller.apply(&[record]);
+        let leads = (0..2).any(|index| controller.partition("t", index).leader.is_some());
+        assert!(!leads || !controller.image.broker(NodeId(2)).unwrap().fenced);
+    }
+    assert_eq!(controller.partition("t", 1).leader, Some(NodeId(2)));
+}
