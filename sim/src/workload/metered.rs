@@ -61,6 +61,9 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
         .iter()
         .filter(|change| matches!(change.what, Change::Quota { .. }))
         .count();
+    // The library's client sets a quota of its own, and removes it.
+    let has_own_quota = workload.plan.library().is_some_and(|plan| plan.bytes_per_second.is_some());
+    let excuses = excuses + 2 * usize::from(has_own_quota);
     let mut metered = Metered {
         workload,
         name,
