@@ -5,6 +5,8 @@ use std::{env, fs};
 
 #[path = "src/protocol/codegen.rs"]
 mod codegen;
+#[path = "src/protocol/layout_codegen.rs"]
+mod layout_codegen;
 #[path = "src/cli/version/locate.rs"]
 mod locate;
 #[path = "src/protocol/schema.rs"]
@@ -17,6 +19,7 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed=src/cli/version/locate.rs");
     println!("cargo::rerun-if-changed=src/protocol/codegen.rs");
+    println!("cargo::rerun-if-changed=src/protocol/layout_codegen.rs");
     println!("cargo::rerun-if-changed=src/protocol/schema.rs");
     println!("cargo::rerun-if-changed={TABLES}");
 
@@ -33,9 +36,20 @@ fn main() {
     let out = PathBuf::from(env::var("OUT_DIR").expect("cargo sets it"));
     write(&out.join("api_keys.rs"), codegen::api_keys(&apis));
     write(&out.join("messages.rs"), codegen::messages(&messages));
+    write(&out.join("layouts.rs"), layouts(&files));
     if env::var_os("CARGO_FEATURE_CLI").is_some() {
         write(&out.join("reflog.rs"), locate::reflog_expression());
     }
+}
+
+/// One table for each internal topic.
+fn layouts(files: &[(String, String)]) -> String {
+    let table = |name: &str| {
+        let file = files.iter().find(|(path, _)| path.ends_with(&format!("{name}.schema")));
+        let (_, messages) = schema::parse(std::slice::from_ref(file.expect("it is one of them")));
+        layout_codegen::layouts(&name.to_uppercase(), &messages)
+    };
+    ["group_records", "transaction_records", "share_records"].map(table).concat()
 }
 
 fn write(path: &Path, text: String) {

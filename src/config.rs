@@ -32,6 +32,8 @@ pub mod quota;
 mod redact;
 pub(crate) mod safeguards;
 pub(crate) mod sasl;
+#[doc(hidden)]
+pub mod schemas;
 mod security;
 pub mod settings;
 pub(crate) mod share;

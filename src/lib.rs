@@ -77,6 +77,8 @@ pub mod quorum;
 #[doc(hidden)]
 pub mod remote;
 mod replication;
+#[doc(hidden)]
+pub mod schema;
 pub mod search;
 pub mod security;
 #[cfg(not(without_server))]

@@ -13,7 +13,7 @@ const LINES_MAX: usize = 800;
 const LAYERS: &[&[&str]] = &[
     &["types", "metrics"],
     &["env", "protocol", "config"],
-    &["security", "delivery"],
+    &["security", "delivery", "schema"],
     &["log", "metadata", "client", "search"],
     &["directory", "remote", "admin"],
     &["quorum"],

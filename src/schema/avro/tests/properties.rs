@@ -1,0 +1,128 @@
+//! What holds for generated schemas, values and bytes.
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+
+/// A type, and a value of it as the decoder writes it. Each `#` in the type becomes a number of its own.
+#[derive(Clone, Debug)]
+struct Sample {
+    schema: String,
+    value: String,
+}
+
+fn sample(schema: &str, value: impl ToString) -> Sample {
+    Sample { schema: schema.to_owned(), value: value.to_string() }
+}
+
+fn leaves() -> impl Strategy<Value = Sample> {
+    let decimal = "{'type':'bytes','scale':1,'logicalType':'decimal','precision':40}";
+    let date = "{'logicalType':'date','type':'int','a':1e-7}";
+    prop_oneof![
+        any::<bool>().prop_map(|value| sample("'boolean'", value)),
+        any::<i32>().prop_map(|value| sample("{'type':'int'}", value)),
+        any::<i64>().prop_map(|value| sample("'long'", value)),
+        proptest::num::f64::NORMAL.prop_map(|value| sample("'double'", serde_json::json!(value))),
+        "[a-zé ]{0,5}".prop_map(|value| sample("'string'", format!("'{value}'"))),
+        any::<i128>().prop_map(|value| sample(decimal, format!("{value}.5"))),
+        (0..10_000, 1..13)
+            .prop_map(|(year, month)| sample(date, format!("'{year:04}-{month:02}-28'"))),
+        Just(sample(
+            "{'type':'enum','name':'a.E#','symbols':['A','B'],'aliases':['Z','b.Y']}",
+            "'B'"
+        )),
+        Just(sample("{'type':'fixed','name':'F#','namespace':'','size':2,'doc':''}", "'YWI='")),
+    ]
+}
+
+fn samples() -> impl Strategy<Value = Sample> {
+    let nested = leaves().prop_recursive(4, 12, 3, |inner| {
+        prop_oneof![
+            inner.clone().prop_map(|Sample { schema, value }| {
+                sample(
+                    &format!("{{'type':'array','items':{schema}}}"),
+                    format!("[{value},{value}]"),
+                )
+            }),
+            inner.clone().prop_map(|Sample { schema, value }| {
+                sample(
+                    &format!("{{'type':'map','values':['null',{schema}]}}"),
+                    format!("{{'j':null,'k':{value}}}"),
+                )
+            }),
+            (inner.clone(), inner, "(a\\.|b\\.)?R#").prop_map(|(a, b, name)| {
+                let fields = format!("{},{}", field("a", &a.schema), field("b", &b.schema));
+                sample(&record(&name, &fields), format!("{{'a':{},'b':{}}}", a.value, b.value))
+            }),
+        ]
+    });
+    nested.prop_map(|Sample { schema, value }| {
+        let numbered = schema.split('#').enumerate().map(|(place, part)| match place {
+            0 => part.to_owned(),
+            _ => format!("{place}{part}"),
+        });
+        Sample { schema: numbered.collect(), value }
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 128,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn printing_and_parsing_keeps_the_text(sample in samples()) {
+        let schema = parsed(&sample.schema);
+        let served = schema.text(Form::Served);
+        let normalized = schema.text(Form::Normalized);
+
+        prop_assert_eq!(&parsed(&served).text(Form::Served), &served);
+        prop_assert_eq!(&parsed(&schema.text(Form::Pretty)).text(Form::Served), &served);
+        prop_assert_eq!(&parsed(&served).text(Form::Normalized), &normalized);
+        prop_assert_eq!(&parsed(&normalized).text(Form::Normalized), &normalized);
+        prop_assert_eq!(parsed(&normalized).cannot_read(&schema, ROLES, Policy::Strict), []);
+    }
+
+    #[test]
+    fn encoding_and_decoding_keeps_the_value(sample in samples()) {
+        let schema = parsed(&sample.schema);
+        let payload = encoded(&schema, &sample.value).unwrap();
+        prop_assert_eq!(decoded(&schema, &payload), Ok(json(&sample.value)));
+    }
+
+    #[test]
+    fn any_bytes_are_decoded_if_they_are_valid(
+        sample in samples(),
+        noise in proptest::collection::vec(any::<u8>(), 0..24),
+    ) {
+        let schema = parsed(&sample.schema);
+        let valid = encoded(&schema, &sample.value).unwrap();
+        let mut payloads = vec![noise.clone()];
+        for (place, byte) in noise.iter().enumerate() {
+            let mut damaged = valid.clone();
+            damaged[place * 7 % valid.len()] = *byte;
+            payloads.push(damaged);
+        }
+
+        for payload in payloads {
+            let text = decoded(&schema, &payload);
+            prop_assert_eq!(text.clone().err(), schema.validate(&payload, &[]).err());
+            prop_assert!(text.map_or(true, |text| Json::parse(&text, Comments::Refused).is_ok()));
+        }
+    }
+
+    #[test]
+    fn a_decimal_has_the_shortest_twos_complement(number in any::<i128>(), shift in 0..128_u32) {
+        let number: i128 = number >> shift;
+        let bits = 129 - number.leading_zeros().max(number.leading_ones()) as usize;
+        let bytes = &number.to_be_bytes()[16 - bits.div_ceil(8)..];
+
+        let schema = parsed("{'type':'bytes','logicalType':'decimal','precision':39}");
+        prop_assert_eq!(encoded(&schema, &number.to_string()), Ok(bytes.to_vec()));
+        prop_assert_eq!(decoded(&schema, bytes), Ok(number.to_string()));
+    }
+}

@@ -1,0 +1,111 @@
+//! Parsing and printing.
+
+use super::*;
+
+#[test]
+fn the_served_text_has_one_spelling() {
+    let written = "\u{feff}{ 'fields': [ // why\r\n {'x': 1e3, 'type': {'type': 'string'}, 'name': 'a', \
+        'order': 'ASCENDING'}, {'name': 'b', 'type': ['null', 'shop.Order']}, {'name': 'c', 'default': '1', \
+        'type': 'double'}], 'aliases': ['shop.Old'], 'z': 0.00010, 'doc': 'd', 'name': 'shop.Order', 'type': 'record'}";
+    let served = "{'type':'record','name':'Order','namespace':'shop','doc':'d','fields':[\
+        {'name':'a','type':'string','x':1000.0},{'name':'b','type':['null','Order']},\
+        {'name':'c','type':'double','default':1.0}],'z':1.0E-4,'aliases':['Old']}";
+    assert_eq!(parsed(written).text(Form::Served), json(served));
+    assert_eq!(parsed(written).record_name(&[]).as_deref(), Some("shop.Order"));
+}
+
+#[test]
+fn normalising_sorts_properties_and_types_the_defaults() {
+    let written = "{'name':'a','type':{'type':'map','values':'float','z':1,'b':{'y':1,'x':2}},\
+        'default':{'k':16777217,'j':1},'aliases':['q','p']}";
+    let normalized = "{'name':'a','type':{'type':'map','values':'float','b':{'x':2,'y':1},'z':1},\
+        'default':{'j':1.0,'k':1.6777216E7},'aliases':['p','q']}";
+    assert_eq!(
+        parsed(&record("R", written)).text(Form::Normalized),
+        json(&record("R", normalized))
+    );
+}
+
+#[test]
+fn the_pretty_text_has_one_field_a_line() {
+    let inner = record("S", &field("b", "['null','int']"));
+    let pretty = "{'type':'record','name':'R','fields':[\n  {'name':'a','type':{'type':'record','name':'S',\
+        'fields':[\n    {'name':'b','type':['null','int']}\n  ]}}\n]}";
+    assert_eq!(parsed(&record("R", &field("a", &inner))).text(Form::Pretty), json(pretty));
+}
+
+#[test]
+fn a_reference_is_served_by_name_and_resolved_inline() {
+    let state = "{'type':'enum','name':'State','symbols':['A']}";
+    let item = record("Item", &field("state", state));
+    let imports = [import("Item", &item)];
+    let order = |fields: &str| json(&record("Order", fields));
+
+    let text = order(&format!("{},{}", field("item", "'Item'"), field("state", "'State'")));
+    let schema = Avro::parse(&text, &imports, Strictness::New).unwrap();
+    let inline = order(&format!("{},{}", field("item", &item), field("state", "'State'")));
+    assert_eq!(schema.text(Form::Served), text);
+    assert_eq!(schema.text(Form::Resolved), inline);
+
+    let repeated = order(&field("state", state));
+    let error = Avro::parse(&repeated, &imports, Strictness::New).unwrap_err();
+    assert!(error.0.contains("State is defined in a reference already"), "{error}");
+    assert_eq!(
+        Avro::parse(&repeated, &imports, Strictness::Stored).unwrap().text(Form::Served),
+        repeated
+    );
+}
+
+#[test]
+fn a_type_of_no_namespace_is_not_confused_with_its_namesake() {
+    let fields = "{'name':'a','type':{'type':'fixed','name':'R','namespace':'','size':1}},{'name':'b','type':'.R'}";
+    let text = json(&format!("{{'type':'record','name':'R','namespace':'n','fields':[{fields}]}}"));
+    assert_eq!(parsed(&text).text(Form::Served), text);
+    assert_eq!(parsed(&text).text(Form::Normalized), text);
+}
+
+#[test]
+fn an_invalid_schema_is_refused_with_its_place() {
+    for (fields, expected) in [
+        (field("a", "'Missing'"), "R.a: the type \"Missing\" is not defined"),
+        (field("a", "['int','int']"), "R.a: a union has \"int\" twice"),
+        (field("a", "['int',['long']]"), "R.a: a union has a union"),
+        (field("a", &record("R", "")), "R.a: the type R is defined twice"),
+        (field("a", "{'type':'fixed','name':'F','size':-1}"), "R.a: \"size\" must be"),
+        (
+            field("a", "{'type':'enum','name':'E','symbols':['A','A']}"),
+            "R.a: the symbol \"A\" occurs twice",
+        ),
+        (field("a", "'int'") + "," + &field("a", "'int'"), "R.a: the record has two fields"),
+        (field(&"a".repeat(513), "'int'"), "R: the name"),
+    ] {
+        let message = refusal(&record("R", &fields));
+        assert!(message.starts_with(expected), "{message}");
+    }
+}
+
+#[test]
+fn a_stored_schema_may_have_odd_names_and_defaults() {
+    for fields in [field("a-b", "'int'"), field("a", "['null','int'],'default':1")] {
+        let text = json(&record("R", &fields));
+        assert!(Avro::parse(&text, &[], Strictness::New).is_err());
+        assert_eq!(Avro::parse(&text, &[], Strictness::Stored).unwrap().text(Form::Served), text);
+    }
+}
+
+#[test]
+fn types_nest_64_levels_also_through_references() {
+    let nested = |depth: usize| {
+        (0..depth).fold("'int'".to_owned(), |inner, level| {
+            record(&format!("T{level}"), &field("a", &format!("['null',{inner}]")))
+        })
+    };
+    assert_eq!(parsed(&nested(64)).text(Form::Normalized), json(&nested(64)));
+    let arrays = "{'type':'array','items':".repeat(65) + "'int'" + &"}".repeat(65);
+    assert!(refusal(&arrays).contains("deeper than 64 levels"));
+
+    let imports = [import("Root", &chain(100, 1, "'int'"))];
+    assert!(Avro::parse("\"T63\"", &imports, Strictness::New).is_ok());
+    let error = Avro::parse("\"T64\"", &imports, Strictness::New).unwrap_err();
+    assert!(error.0.contains("with its references"), "{error}");
+}

@@ -1,0 +1,265 @@
+//! Whether one schema reads the records of another. Fields are matched by number, and messages by name.
+//!
+//! A message is compared once, and the entry of a map once for each field. So the limit on definitions bounds the work.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
+
+use super::names::{join, keyword};
+use super::types::{Field, Message, Types, is_number};
+use super::{DEFINITIONS_MAX, Protobuf};
+use crate::schema::model::{COMPARISON_STEPS_MAX, FINDINGS_MAX, Finding, Roles};
+
+/// A field is visited as the reader's and as the writer's, and a map also for its key and its value.
+const _: () = assert!(4 * DEFINITIONS_MAX as u64 <= COMPARISON_STEPS_MAX);
+
+const NEW_NUMBER: &str = "keep the field as it was, and add another with a new number";
+
+#[derive(Default)]
+pub(super) struct Verdict {
+    pub refusals: Vec<Finding>,
+    pub doubts: Vec<Finding>,
+}
+
+struct Comparison<'a> {
+    reader: &'a Types,
+    writer: &'a Types,
+    roles: Roles<'a>,
+    /// The writer's messages that are still to be compared.
+    queue: VecDeque<&'a Message>,
+    queued: BTreeSet<&'a str>,
+    verdict: Verdict,
+}
+
+/// Where the writer has a field that the reader has in a oneof.
+#[derive(PartialEq, Eq)]
+enum Origin {
+    Oneof(usize),
+    Field(u32),
+}
+
+pub(super) fn compare(reader: &Protobuf, writer: &Protobuf, roles: Roles<'_>) -> Verdict {
+    let mut comparison = Comparison {
+        reader: &reader.types,
+        writer: &writer.types,
+        roles,
+        queue: VecDeque::new(),
+        queued: BTreeSet::new(),
+        verdict: Verdict::default(),
+    };
+    if reader.package != writer.package {
+        let shown =
+            |package: &str| if package.is_empty() { "none".to_owned() } else { package.to_owned() };
+        let problem =
+            comparison.differs("the package", &shown(&reader.package), &shown(&writer.package));
+        comparison.refuse("package", problem, "keep the package, or use a new subject");
+        return comparison.verdict;
+    }
+
+    // The entry of a map comes and goes with its field.
+    let own = writer.types.positions.values().map(|&index| &writer.types.messages[index]);
+    own.filter(|message| !message.is_map_entry).for_each(|message| comparison.enqueue(message));
+    while let Some(written) = comparison.queue.pop_front() {
+        match reader.types.message(&written.name) {
+            Some(read) => comparison.message(read, written),
+            None => {
+                let problem =
+                    format!("{} has this message, and {} does not", roles.writer, roles.reader);
+                comparison.refuse(
+                    &written.name,
+                    problem,
+                    "keep the message in both, even if it is unused",
+                );
+            }
+        }
+    }
+    comparison.verdict
+}
+
+impl<'a> Comparison<'a> {
+    fn enqueue(&mut self, written: &'a Message) {
+        if self.queued.insert(&written.name) {
+            self.queue.push_back(written);
+        }
+    }
+
+    fn message(&mut self, read: &'a Message, written: &'a Message) {
+        let Roles { reader, writer } = self.roles;
+        for field in &read.fields {
+            let path = join(&read.name, &field.name);
+            let old = written.field(field.number);
+            if field.is_required() && !old.is_some_and(Field::is_required) {
+                let problem =
+                    format!("{reader} requires field {}, and {writer} does not", field.number);
+                self.refuse(
+                    &path,
+                    problem,
+                    "keep the same required fields, and make new ones optional",
+                );
+            } else if let Some(old) = old {
+                self.labels(&path, field, old);
+                self.field_types(&path, field, old);
+            }
+        }
+
+        for old in written
+            .fields
+            .iter()
+            .filter(|old| old.is_required() && read.field(old.number).is_none())
+        {
+            let problem =
+                format!("{writer} requires field {}, and {reader} does not have it", old.number);
+            self.refuse(&join(&written.name, &old.name), problem, "keep the same required fields");
+        }
+        self.oneofs(read, written);
+    }
+
+    fn labels(&mut self, path: &str, read: &Field, written: &Field) {
+        if read.label == written.label {
+            return;
+        }
+
+        let problem = self.differs(&format!("field {}", read.number), label(read), label(written));
+        if is_number(read.kind) && read.label.is_some() && written.label.is_some() {
+            self.refuse(path, problem, NEW_NUMBER);
+        } else if written.is_repeated() {
+            self.doubt(path, problem + ", so values can be lost");
+        }
+    }
+
+    fn field_types(&mut self, path: &str, read: &Field, written: &Field) {
+        let mut messages = self.reader.message_of(read).zip(self.writer.message_of(written));
+        messages = messages.filter(|_| read.kind == written.kind);
+        match messages {
+            // The name of an entry follows that of its field, which may change.
+            Some((entry, old)) if entry.is_map_entry && old.is_map_entry => {
+                for (member, old_member) in entry.fields.iter().zip(&old.fields) {
+                    self.value_types(&join(path, &member.name), member, old_member);
+                }
+            }
+            _ => self.value_types(path, read, written),
+        }
+    }
+
+    fn value_types(&mut self, path: &str, read: &Field, written: &Field) {
+        let read_type = type_name(self.reader, read);
+        let written_type = type_name(self.writer, written);
+        let is_same = read.kind == written.kind && read_type == written_type;
+        let message = self.writer.message_of(written);
+        if is_same {
+            message.into_iter().for_each(|message| self.enqueue(message));
+            return;
+        }
+
+        let problem = self.differs(&format!("field {}", read.number), &read_type, &written_type);
+        if message.is_some() || family(read.kind) != family(written.kind) {
+            self.refuse(path, problem, NEW_NUMBER);
+        } else if !holds_all(read.kind, written.kind) {
+            self.doubt(path, problem + ", so some values are read as others");
+        }
+    }
+
+    fn oneofs(&mut self, read: &Message, written: &Message) {
+        let Roles { reader, writer } = self.roles;
+        let read_oneofs: BTreeSet<&str> =
+            read.fields.iter().filter_map(|field| read.oneof_of(field)).collect();
+        let old_oneofs: BTreeSet<&str> =
+            written.fields.iter().filter_map(|old| written.oneof_of(old)).collect();
+
+        let mut origins = BTreeMap::new();
+        for old in &written.fields {
+            let path = join(&written.name, &old.name);
+            let from = written.oneof_of(old);
+            let to = read.field(old.number).and_then(|field| read.oneof_of(field));
+            if let Some(from) = from.filter(|from| read_oneofs.contains(from) && to != Some(from)) {
+                let problem = format!(
+                    "field {} is in the oneof {from} in {writer}, and not in {reader}",
+                    old.number
+                );
+                self.refuse(&path, problem, "keep the field in its oneof in both");
+                continue;
+            }
+
+            let Some(to) = to.filter(|to| from != Some(to)) else { continue };
+            let origin = || old.oneof.map_or(Origin::Field(old.number), Origin::Oneof);
+            if old_oneofs.contains(to) || *origins.entry(to).or_insert_with(origin) != origin() {
+                let problem = format!(
+                    "{writer} may set field {} together with another that {reader} has in the oneof {to}",
+                    old.number
+                );
+                self.refuse(
+                    &path,
+                    problem,
+                    "keep the field out of the oneof, and add one with a new number there",
+                );
+            }
+        }
+    }
+
+    fn differs(&self, what: &str, read: &str, written: &str) -> String {
+        format!("{what} is {read} in {}, and {written} in {}", self.roles.reader, self.roles.writer)
+    }
+
+    fn refuse(&mut self, path: &str, problem: String, remedy: &str) {
+        if self.verdict.refusals.len() < FINDINGS_MAX {
+            self.verdict.refusals.push(Finding {
+                path: path.to_owned(),
+                problem,
+                remedy: remedy.to_owned(),
+            });
+        }
+    }
+
+    fn doubt(&mut self, path: &str, problem: String) {
+        if self.verdict.doubts.len() < FINDINGS_MAX {
+            self.verdict.doubts.push(Finding {
+                path: path.to_owned(),
+                problem,
+                remedy: NEW_NUMBER.to_owned(),
+            });
+        }
+    }
+}
+
+/// One type for all that share an encoding.
+fn family(kind: Type) -> Type {
+    match kind {
+        Type::Int32 | Type::Uint32 | Type::Uint64 | Type::Bool | Type::Enum => Type::Int64,
+        Type::Sint32 => Type::Sint64,
+        Type::Sfixed32 => Type::Fixed32,
+        Type::Sfixed64 => Type::Fixed64,
+        Type::String => Type::Bytes,
+        other => other,
+    }
+}
+
+/// Whether each value of the writer's type is the same in the reader's, which is another of its family.
+fn holds_all(read: Type, written: Type) -> bool {
+    matches!(
+        (written, read),
+        (Type::Bool, _)
+            | (Type::Int32 | Type::Enum, Type::Int32 | Type::Int64)
+            | (Type::Uint32, Type::Int64 | Type::Uint64)
+            | (Type::Sint32, Type::Sint64)
+            | (Type::String, Type::Bytes)
+    )
+}
+
+fn type_name(types: &Types, field: &Field) -> String {
+    match field.kind {
+        Type::Message => types.messages[field.target].name.clone(),
+        Type::Group => format!("the group {}", types.messages[field.target].name),
+        Type::Enum => format!("the enum {}", types.enums[field.target].name),
+        scalar => keyword(scalar),
+    }
+}
+
+fn label(field: &Field) -> &'static str {
+    match field.label {
+        None => "singular",
+        Some(Label::Optional) => "optional",
+        Some(Label::Required) => "required",
+        Some(Label::Repeated) => "repeated",
+    }
+}

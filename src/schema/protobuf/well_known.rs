@@ -1,0 +1,164 @@
+//! The types of `google/protobuf/*` that have a JSON of their own: <https://protobuf.dev/programming-guides/json/>.
+
+use std::ops::RangeInclusive;
+
+use time::{Date, Month, OffsetDateTime};
+
+use super::names::lower_camel;
+
+pub(super) const NULL_VALUE: &str = "google.protobuf.NullValue";
+/// The member of an `Any` that names its type.
+pub(super) const ANY_TYPE: &str = "@type";
+/// The member of an `Any` with its bytes in base64, if the schema cannot read them.
+pub(super) const ANY_BYTES: &str = "@value";
+
+/// The years 1 to 9999.
+const TIMESTAMP_SECONDS: RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
+const DURATION_SECONDS_MAX: u64 = 315_576_000_000;
+const NANOS_END: u32 = 1_000_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WellKnown {
+    Any,
+    Timestamp,
+    Duration,
+    FieldMask,
+    Value,
+    /// It is written as its only field: the wrappers, `Struct` and `ListValue`.
+    Transparent,
+}
+
+/// A timestamp or a duration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Time {
+    pub seconds: i64,
+    pub nanos: i32,
+}
+
+impl WellKnown {
+    pub fn of(name: &str) -> Option<WellKnown> {
+        Some(match name.strip_prefix("google.protobuf.")? {
+            "Any" => WellKnown::Any,
+            "Timestamp" => WellKnown::Timestamp,
+            "Duration" => WellKnown::Duration,
+            "FieldMask" => WellKnown::FieldMask,
+            "Value" => WellKnown::Value,
+            "Struct" | "ListValue" | "DoubleValue" | "FloatValue" | "Int64Value"
+            | "UInt64Value" | "Int32Value" | "UInt32Value" | "BoolValue" | "StringValue"
+            | "BytesValue" => WellKnown::Transparent,
+            _ => return None,
+        })
+    }
+}
+
+impl Time {
+    /// RFC 3339 in UTC. `None` if it is out of range.
+    pub fn timestamp(self) -> Option<String> {
+        let nanos =
+            u32::try_from(self.nanos).ok().filter(|_| TIMESTAMP_SECONDS.contains(&self.seconds))?;
+        let moment = OffsetDateTime::from_unix_timestamp(self.seconds).ok()?;
+
+        let date =
+            format!("{:04}-{:02}-{:02}", moment.year(), u8::from(moment.month()), moment.day());
+        Some(format!(
+            "{date}T{:02}:{:02}:{:02}{}Z",
+            moment.hour(),
+            moment.minute(),
+            moment.second(),
+            fraction(nanos)?
+        ))
+    }
+
+    /// Such as `-1.500s`. `None` if it is out of range.
+    pub fn duration(self) -> Option<String> {
+        let signs_differ = self.seconds.signum() * i64::from(self.nanos.signum()) < 0;
+        if signs_differ || self.seconds.unsigned_abs() > DURATION_SECONDS_MAX {
+            return None;
+        }
+
+        let sign = if self.seconds < 0 || self.nanos < 0 { "-" } else { "" };
+        Some(format!(
+            "{sign}{}{}s",
+            self.seconds.unsigned_abs(),
+            fraction(self.nanos.unsigned_abs())?
+        ))
+    }
+
+    pub fn from_timestamp(text: &str) -> Option<Time> {
+        let (date, rest) = text.split_once(['T', 't'])?;
+        let (clock, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
+        let (clock, nanos) = split_fraction(clock)?;
+
+        let [year, month, day] = numbers(date, '-')?[..] else { return None };
+        let [hour, minute, second] = numbers(clock, ':')?[..] else { return None };
+        let small = |number: u16| u8::try_from(number).ok();
+        let date = Date::from_calendar_date(
+            year.into(),
+            Month::try_from(small(month)?).ok()?,
+            small(day)?,
+        )
+        .ok()?;
+        let local = date.with_hms(small(hour)?, small(minute)?, small(second)?).ok()?;
+
+        let seconds = local.assume_utc().unix_timestamp() - offset_seconds(zone)?;
+        TIMESTAMP_SECONDS.contains(&seconds).then_some(Time { seconds, nanos })
+    }
+
+    pub fn from_duration(text: &str) -> Option<Time> {
+        let unsigned = text.strip_prefix('-');
+        let sign = if unsigned.is_some() { -1 } else { 1 };
+        let (whole, nanos) = split_fraction(unsigned.unwrap_or(text).strip_suffix('s')?)?;
+
+        let seconds =
+            whole.parse::<u64>().ok().filter(|seconds| *seconds <= DURATION_SECONDS_MAX)?;
+        Some(Time { seconds: i64::from(sign) * seconds as i64, nanos: sign * nanos })
+    }
+}
+
+/// A path of a `FieldMask` in JSON. `None` if it could not be read back.
+pub(super) fn mask_path(path: &str) -> Option<String> {
+    Some(lower_camel(path))
+        .filter(|camel| !camel.is_empty() && !camel.contains(',') && snake(camel) == path)
+}
+
+pub(super) fn snake(camel: &str) -> String {
+    let mut snake = String::new();
+    for character in camel.chars() {
+        if character.is_ascii_uppercase() {
+            snake.push('_');
+        }
+        snake.push(character.to_ascii_lowercase());
+    }
+    snake
+}
+
+/// No digits, or 3, 6 or 9.
+fn fraction(nanos: u32) -> Option<String> {
+    (nanos < NANOS_END)
+        .then(|| format!(".{nanos:09}").trim_end_matches("000").trim_end_matches('.').to_owned())
+}
+
+/// What is before the point, and the nanoseconds after it.
+fn split_fraction(text: &str) -> Option<(&str, i32)> {
+    let (whole, digits) = text.split_once('.').unwrap_or((text, "0"));
+    let is_valid =
+        (1..=9).contains(&digits.len()) && digits.bytes().all(|digit| digit.is_ascii_digit());
+    let nanos = format!("{digits:0<9}").parse().ok().filter(|_| is_valid)?;
+    Some((whole, nanos))
+}
+
+fn offset_seconds(zone: &str) -> Option<i64> {
+    if zone.eq_ignore_ascii_case("z") {
+        return Some(0);
+    }
+
+    let [hours @ 0..24, minutes @ 0..60] = numbers(zone.strip_prefix(['+', '-'])?, ':')?[..] else {
+        return None;
+    };
+    let seconds = i64::from(hours) * 3600 + i64::from(minutes) * 60;
+    Some(if zone.starts_with('-') { -seconds } else { seconds })
+}
+
+fn numbers(text: &str, separator: char) -> Option<Vec<u16>> {
+    text.split(separator).map(|digits| digits.parse().ok()).collect()
+}
