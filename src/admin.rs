@@ -34,6 +34,7 @@ pub mod queues;
 pub mod quorum;
 pub mod quotas;
 pub mod reassignment;
+pub mod schemas;
 pub mod survey;
 pub mod transactions;
 pub mod users;

@@ -92,6 +92,7 @@ mod refusals;
 mod remove_raft_voter;
 mod report;
 mod sasl;
+mod schemas;
 mod share_acknowledge;
 mod share_fetch;
 mod share_group_describe;

@@ -20,6 +20,7 @@ use crate::controller::handle::ControllerHandle;
 use crate::coordination::coordinators::Coordinators;
 use crate::coordination::coordinators::GroupCoordinator;
 use crate::coordination::producer_ids::ProducerIds;
+use crate::coordination::schemas::Schemas;
 use crate::coordination::transactions::TransactionCoordinator;
 use crate::directory::LogDirectory;
 use crate::env::Env;
@@ -309,6 +310,10 @@ impl<E: Env> Broker<E> {
 
     pub(crate) fn coordinators(&self) -> &Arc<Coordinators<E>> {
         &self.coordinators
+    }
+
+    pub(crate) fn schemas(&self) -> &Schemas<E> {
+        &self.coordinators.schemas
     }
 
     pub(crate) fn repair(&self) -> &Arc<ReplicaRepair<E>> {

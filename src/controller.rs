@@ -34,6 +34,7 @@ pub mod producer_ids;
 pub mod reassignments;
 pub mod reports;
 pub mod request;
+mod schemas;
 pub mod scram_credentials;
 pub mod sessions;
 pub mod snapshot_generator;

@@ -3,6 +3,7 @@
 
 pub mod coordinators;
 pub(crate) mod producer_ids;
+pub(crate) mod schemas;
 pub(crate) mod share_state;
 pub mod transactions;
 mod txn_markers;

@@ -11,5 +11,6 @@ pub mod memory;
 pub mod notice;
 mod replay;
 pub mod runtime;
+pub mod schemas;
 pub mod share;
 pub mod transaction;

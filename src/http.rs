@@ -1,4 +1,4 @@
-//! The HTTP listener of a node, for metrics, health checks and the console. hyper speaks the protocol.
+//! An HTTP listener of a node: for metrics, health checks and the console, or for the schema registry. hyper speaks the protocol.
 //!
 //! **Invariant.** It shares no memory budget and no connection limit with Kafka's listeners. Connections,
 //! requests and waits are bounded (`connection`), so slow peers cannot keep others out.
@@ -25,7 +25,9 @@ pub(crate) mod handshake;
 pub mod message;
 pub mod router;
 
-const CONNECTIONS_MAX: usize = 128;
+/// Each listener takes at most a sixteenth of the descriptors.
+pub(crate) const CONSOLE_CONNECTIONS_MAX: usize = 128;
+pub(crate) const REGISTRY_CONNECTIONS_MAX: usize = 4096;
 const CONNECTIONS_MIN: usize = 8;
 
 /// How long to wait after the system refused a connection, for example for lack of file descriptors.
@@ -46,8 +48,9 @@ impl HttpServer {
         sockets: Vec<<E::Net as Net>::Listener>,
         router: Router,
         tls: Option<Arc<Handshakes>>,
+        connections_max: usize,
     ) -> HttpServer {
-        let connections_max = (env.conns_max() / 16).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
+        let connections_max = (env.conns_max() / 16).clamp(CONNECTIONS_MIN, connections_max);
         let connections = Arc::new(Connections::new(connections_max));
         let spawn = |socket| {
             let accepting =

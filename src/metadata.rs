@@ -18,5 +18,6 @@ pub mod map;
 pub mod quotas;
 pub mod record;
 pub mod replay;
+mod schema_options;
 pub mod topic;
 pub mod unmanaged;

@@ -15,6 +15,8 @@ use self::compile::Compiler;
 use self::fields::{Fields, Slots};
 use self::text::Words;
 use crate::protocol::records::record::Record;
+use crate::schema::decoder::Wanted;
+use crate::schema::model::Selection;
 
 mod compare;
 mod compile;
@@ -144,6 +146,17 @@ impl Query {
     /// Whether the filter is a text to look for, and no expression.
     pub fn is_text_search(&self) -> bool {
         self.words.is_some()
+    }
+
+    /// What must be decoded of a record before it is evaluated.
+    pub(crate) fn wanted(&self) -> Wanted {
+        match self.words {
+            Some(Words::Text(_)) => {
+                Wanted { key: Some(Selection::All), value: Some(Selection::All) }
+            }
+            Some(Words::Bytes(_)) if self.count_by.is_none() => Wanted::default(),
+            _ => self.slots.wanted(),
+        }
     }
 
     /// Whether each comparison has had two sides of one type in some record.

@@ -47,6 +47,7 @@ pub mod monitor;
 pub mod node;
 mod pending;
 pub mod recover_quorum;
+mod registry;
 pub mod restore;
 mod scrape;
 pub mod security;
@@ -97,6 +98,9 @@ fn advice(name: &str, error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::AddrInUse if name == monitor::HTTP_NAME => {
             ". The port is taken: choose another with --http HOST:PORT, or none with --http off"
+        }
+        io::ErrorKind::AddrInUse if name == monitor::REGISTRY_NAME => {
+            ". The port is taken: choose another with --schema-registry HOST:PORT"
         }
         io::ErrorKind::AddrInUse => {
             ". Another process uses this port: stop it, or choose another with --listen HOST:PORT"

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use self::scan::{Details, ScanRequest, Scanned};
+use self::scan::decoding::Decodings;
+use self::scan::{Depth, Details, ScanRequest, Scanned};
 use super::offloaded::poll_offloaded;
 use super::{
     ClientInfo, EncodedResponse, ListenerInfo, ReceivedRequest, RequestError, Response, Stage,
@@ -22,6 +23,7 @@ use crate::broker::console::Sample;
 use crate::client::envelope::{Caller, LENGTH_BYTES};
 use crate::client::store::BACKUP_NOW;
 use crate::config::listener::ListenerRole;
+use crate::coordination::schemas::User;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::File;
@@ -34,6 +36,7 @@ use crate::protocol::frame::RequestFrame;
 use crate::protocol::messages::envelope_request::EnvelopeRequest;
 use crate::protocol::messages::envelope_response::EnvelopeResponse;
 use crate::protocol::wire::writer::Chunk;
+use crate::schema::rest::{self, SCHEMAS_MARK};
 use crate::security::acl::Operation;
 use crate::security::budget::Spender;
 use crate::tiers::tiering::usage::{BackupStatus, Usage};
@@ -98,6 +101,8 @@ pub(crate) enum Call {
     DetailedScan(ScanRequest),
     Tiers,
     Backup,
+    DecodedScan(ScanRequest),
+    Schemas(rest::Call),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -117,6 +122,8 @@ pub(crate) enum Answer {
     /// All tiered topics, with the sums of the partitions that this broker leads.
     Tiers(BTreeMap<String, Usage>),
     Backup(BackupStatus),
+    DecodedScan(Scanned, Details, Decodings),
+    Schemas(rest::Reply),
 }
 
 /// A request or a response of Kafka, without its length.
@@ -167,11 +174,16 @@ pub(crate) async fn serve<E: Env>(
             let (response, pause_ms) = respond(broker, caller, frame).await?;
             return Ok(Reply { pause_ms, answer: Answer::Kafka(Frame(response)) });
         }
-        Call::Scan(request) => {
-            return scan::serve(broker, caller, request, |scanned, _| Answer::Scan(scanned)).await;
-        }
+        Call::Scan(request) => return scan::serve(broker, caller, request, Depth::Plain).await,
         Call::DetailedScan(request) => {
-            return scan::serve(broker, caller, request, Answer::DetailedScan).await;
+            return scan::serve(broker, caller, request, Depth::Detailed).await;
+        }
+        Call::DecodedScan(request) => {
+            return scan::serve(broker, caller, request, Depth::Decoded).await;
+        }
+        Call::Schemas(call) => {
+            let user = User { principal: caller.principal(), host: caller.address };
+            Answer::Schemas(Box::pin(broker.schemas().serve_any_registry(&user, &call)).await)
         }
         Call::Times(places) => {
             let (access, mut times) = (access("Console"), Vec::with_capacity(places.len()));
@@ -284,7 +296,9 @@ pub(super) fn relay<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
     let is_of_brokers = request.ctx.client.listener.role != ListenerRole::Controller;
     let decoded = (is_of_brokers && version == 0).then(|| request.decode::<EnvelopeRequest>());
     let decoded = decoded.and_then(Result::ok).filter(|it| {
-        [MARK, PEER_MARK, BACKUP_NOW].iter().any(|mark| it.1.request_data.starts_with(mark))
+        [MARK, PEER_MARK, BACKUP_NOW, SCHEMAS_MARK]
+            .iter()
+            .any(|mark| it.1.request_data.starts_with(mark))
     });
     let Some((ctx, envelope, encoder)) = decoded else {
         return Stage::Answered(Response::Close(RequestError::UnsupportedVersion { api, version }));
@@ -292,6 +306,12 @@ pub(super) fn relay<E: Env>(request: ReceivedRequest<E>) -> Stage<E> {
     if envelope.request_data.starts_with(BACKUP_NOW) {
         return Stage::Submitted(Box::pin(async move {
             encoder.encode(&super::object_store::backup_now(&ctx).await, Vec::new())
+        }));
+    }
+    if envelope.request_data.starts_with(SCHEMAS_MARK) {
+        return Stage::Submitting(Box::pin(async move {
+            let call = &envelope.request_data[SCHEMAS_MARK.len()..];
+            Stage::Answered(encoder.encode(&super::schemas::serve(&ctx, call).await, Vec::new()))
         }));
     }
     if envelope.request_data.starts_with(PEER_MARK) {

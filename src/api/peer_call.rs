@@ -37,6 +37,7 @@ pub(super) async fn serve<E: Env>(
             PeerReply::Beginnings(ctx.broker.beginnings().of(&readers, now))
         }
         PeerCall::Backup(call) => ctx.broker.backup().serve(call).await,
+        PeerCall::Schemas(call) => Box::pin(ctx.broker.schemas().serve_peer(call)).await,
     };
     Ok(postcard::to_extend(&reply, Vec::new()).expect("a vector takes all").into())
 }

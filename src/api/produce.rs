@@ -28,6 +28,7 @@ use self::refusals::Sequences;
 use super::authorization::TopicRef;
 use super::error::{self, ProduceFailure, versions};
 use super::{ReceivedRequest, RequestContext, RequestError, Response, ResponseEncoder, Stage};
+use crate::config::schemas::SchemaRules;
 use crate::coordination::transactions::Join;
 use crate::coordinator::transaction::TopicPartitions;
 use crate::coordinator::transaction::partitions::AddPartitions;
@@ -51,6 +52,7 @@ use crate::protocol::messages::produce_request::{
 use crate::protocol::messages::produce_response::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
 };
+use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::{Records, Text};
 use crate::security::acl::Operation;
 use crate::types::TopicId;
@@ -58,6 +60,7 @@ use crate::types::{Instant, ProducerId, ProducerIdAndEpoch};
 
 mod decompression;
 pub(super) mod refusals;
+mod schemas;
 
 /// Only this client may write to Kafka's internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
@@ -149,7 +152,7 @@ enum Outcome<E: Env> {
     /// Not appended yet: the coordinator of the transaction must confirm the partition first.
     Unverified(Arc<Partition<E>>, Unverified<E>),
     /// Not appended yet, because its records take long to validate.
-    Deferred(Arc<Partition<E>>, Validation, Option<Verification<E>>),
+    Deferred(Arc<Partition<E>>, Deferred<E>),
     Waiting(Arc<Partition<E>>, Appended),
     Acknowledged(Arc<Partition<E>>, Appended),
     /// The second field is set if the records were appended before the error.
@@ -163,6 +166,12 @@ struct Unverified<E: Env> {
     verification: Verification<E>,
 }
 
+struct Deferred<E: Env> {
+    validation: Validation,
+    verification: Option<Verification<E>>,
+    schemas: Option<SchemaRules>,
+}
+
 impl<E: Env> Outcome<E> {
     fn failure(&self) -> Option<&ProduceFailure> {
         match self {
@@ -173,7 +182,7 @@ impl<E: Env> Outcome<E> {
 
     fn validation(&self) -> Option<Validation> {
         match self {
-            Outcome::Deferred(_, check, _) => Some(check.clone()),
+            Outcome::Deferred(_, deferred) => Some(deferred.validation.clone()),
             _ => None,
         }
     }
@@ -310,6 +319,10 @@ impl<E: Env> Submission<'_, E> {
         if Topic::is_internal(&topic.name) && ctx.client_id.as_deref() != Some(ADMIN_CLIENT_ID) {
             return Err(ErrorCode::InvalidTopicException.into());
         }
+        if self.image.registry_owner(&topic.name).is_some() {
+            let message = Some(Text::from("only the schema registry writes to this topic"));
+            return Err(ProduceFailure { message, ..ErrorCode::InvalidTopicException.into() });
+        }
         let partition = ctx.partition(topic, index)?;
         let acks = self.acks.ok_or(ErrorCode::InvalidRequiredAcks)?;
         let records = match records {
@@ -346,13 +359,20 @@ fn append<E: Env>(
 ) -> Outcome<E> {
     let terms = AppendTerms::client(acks, verification.as_ref().map(|it| it.guard));
     let zstd_allowed = step.ctx.version >= ZSTD_SINCE;
+    let schemas = schemas::rules_of(step.ctx, &partition);
+    let is_acceptable = |batch: &Batch| {
+        schemas
+            .is_none_or(|rules| schemas::passes_at_once(step.ctx, &partition.topic, batch, &rules))
+    };
     let outcome = match step.has_time_for(records) {
-        true => partition.append(records, terms, zstd_allowed),
+        true => partition.append_if(records, terms, zstd_allowed, is_acceptable),
         false => partition.defer_append(records, terms, zstd_allowed),
     };
     match outcome {
         Ok(AppendOutcome::Appended(appended)) => Outcome::Waiting(partition, appended),
-        Ok(AppendOutcome::Deferred(check)) => Outcome::Deferred(partition, check, verification),
+        Ok(AppendOutcome::Deferred(validation)) => {
+            Outcome::Deferred(partition, Deferred { validation, verification, schemas })
+        }
         Err(error) => Outcome::Failed(Box::new(failure(&partition, error)), None),
     }
 }
@@ -464,12 +484,23 @@ impl<E: Env> PendingProduce<E> {
         for (answering, checked) in
             long.into_iter().zip(decompression::validate(ctx, checks.into()).await)
         {
-            let Outcome::Deferred(partition, check, verification) = &answering.outcome else {
+            let Outcome::Deferred(partition, deferred) = &answering.outcome else {
                 unreachable!("only these were taken")
             };
+            if let (Ok(batch), Some(rules)) = (&checked, deferred.schemas)
+                && let Err(refusal) = Box::pin(schemas::check(ctx, partition, batch, rules)).await
+            {
+                answering.outcome = Outcome::Failed(Box::new(refusal), None);
+                continue;
+            }
+
             let appended = checked.map_err(ProduceError::from).and_then(|batch| {
-                let guard = verification.as_ref().map(|it| it.guard);
-                partition.append_validated(&batch, check, AppendTerms::client(acks, guard))
+                let guard = deferred.verification.as_ref().map(|verification| verification.guard);
+                partition.append_validated(
+                    &batch,
+                    &deferred.validation,
+                    AppendTerms::client(acks, guard),
+                )
             });
             answering.outcome = match appended {
                 Ok(appended) => Outcome::Waiting(partition.clone(), appended),

@@ -252,6 +252,7 @@ impl<E: Env> Broker<E> {
             self.cluster.abort_calls_to_fenced(&image);
             self.client_throttle.on_image(&image.quotas);
             self.share_partitions().on_image(&image, self.cluster.node);
+            self.schemas().on_image(&delta, &image);
             publisher.publish(image.clone());
             self.storage.ended_epochs.forget_replaced(&image);
             self.announce_leaders(&delta);

@@ -104,6 +104,7 @@ pub(crate) fn write<E: Env>(
     out.limit(broker.settings().config.metrics_series_max as usize);
     node::write_traffic(broker, &image, out);
     broker.tiering.write_metrics(out);
+    broker.schemas().write_metrics(out);
     broker.share_partitions().write_metrics(&image, out);
     groups::write(gathered, &replicas, history, now, out);
     groups::write_shares(gathered, out);

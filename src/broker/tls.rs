@@ -11,7 +11,6 @@ use tracing::{info, warn};
 
 use crate::client::security::{checksum_of, open_stores, reopen_stores};
 use crate::config::builder::StartupConfig;
-use crate::config::http::HttpListener;
 use crate::config::layers::Layers;
 use crate::config::per_listener::{self, is_same};
 use crate::config::tls::is_tls_key;
@@ -390,7 +389,7 @@ fn usages(start: &StartupConfig) -> BTreeMap<String, Usage> {
         usage.has_login = listeners.protocol(name).has_sasl();
         listeners.protocol(name).has_tls()
     });
-    if let Some(HttpListener::On { is_tls: true, .. }) = start.config.http_listener {
+    if start.has_https() {
         let behind = start.listener_behind_http().and_then(|name| usages.get_key_value(name));
         let model =
             behind.map(|(name, usage)| Model { name: name.clone(), has_login: usage.has_login });

@@ -1,4 +1,4 @@
-//! Reads what a URL of an identity provider names: a key set, or a token.
+//! A client of HTTP: for the key sets and tokens of an identity provider, and for another schema registry.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
-use hyper::{Method, Request, Uri};
+use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 
 use super::security::open_stores;
@@ -73,6 +73,20 @@ impl Resource {
         };
         env.clock().timeout(WAIT_MAX, reading).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
     }
+
+    /// Sends one request to the server of this URL, on a new connection. It follows no redirect.
+    pub async fn send<E: Env>(
+        &self,
+        env: &E,
+        mut request: Request<Full<Bytes>>,
+        body_bytes_max: usize,
+    ) -> io::Result<Response<Bytes>> {
+        let Resource::Http { uri, tls } = self else {
+            return Err(io::ErrorKind::Unsupported.into());
+        };
+        request.headers_mut().insert(HOST, host_of(uri).parse().map_err(io::Error::other)?);
+        exchange::<E>(connect(env, uri, tls.as_ref()).await?, request, body_bytes_max).await
+    }
 }
 
 async fn fetch<E: Env>(
@@ -82,7 +96,10 @@ async fn fetch<E: Env>(
     form: Option<Form<'_>>,
 ) -> io::Result<Bytes> {
     for _ in 0..=REDIRECTS_MAX {
-        match exchange::<E>(connect(env, &uri, tls).await?, request(&uri, form.clone())?).await? {
+        let conn = connect(env, &uri, tls).await?;
+        match answer_of(
+            exchange::<E>(conn, request(&uri, form.clone())?, BODY_BYTES_MAX as usize).await?,
+        )? {
             Answer::Body(body) => return Ok(body),
             Answer::Redirect(_) if form.is_some() => {
                 return Err(io::Error::other(
@@ -126,10 +143,13 @@ async fn connect<E: Env>(env: &E, uri: &Uri, tls: Option<&TlsClient>) -> io::Res
     Err(failure)
 }
 
+fn host_of(uri: &Uri) -> &str {
+    uri.authority().and_then(|authority| authority.as_str().rsplit('@').next()).unwrap_or_default()
+}
+
 fn request(uri: &Uri, form: Option<Form<'_>>) -> io::Result<Request<Full<Bytes>>> {
-    let host = uri.authority().and_then(|it| it.as_str().rsplit('@').next()).unwrap_or_default();
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let head = Request::builder().uri(path).header(HOST, host).header(ACCEPT, ACCEPTED);
+    let head = Request::builder().uri(path).header(HOST, host_of(uri)).header(ACCEPT, ACCEPTED);
     let request = match form {
         None => head.body(Full::default()),
         Some((authorization, body)) => head
@@ -141,22 +161,31 @@ fn request(uri: &Uri, form: Option<Form<'_>>) -> io::Result<Request<Full<Bytes>>
     request.map_err(io::Error::other)
 }
 
-async fn exchange<E: Env>(conn: ConnOf<E>, request: Request<Full<Bytes>>) -> io::Result<Answer> {
+fn answer_of(response: Response<Bytes>) -> io::Result<Answer> {
+    let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+    if let Some(location) = location.filter(|_| response.status().is_redirection()) {
+        return Ok(Answer::Redirect(location.to_owned()));
+    }
+    if !response.status().is_success() {
+        return Err(io::Error::other(format!("the server answered {}", response.status())));
+    }
+    Ok(Answer::Body(response.into_body()))
+}
+
+async fn exchange<E: Env>(
+    conn: ConnOf<E>,
+    request: Request<Full<Bytes>>,
+    body_bytes_max: usize,
+) -> io::Result<Response<Bytes>> {
     let (reader, writer) = conn.split();
     let stream = TokioIo::new(tokio::io::join(reader, writer));
     let (mut sender, driver) =
         hyper::client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;
     let response = async {
-        let response = sender.send_request(request).await.map_err(io::Error::other)?;
-        let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
-        if let Some(location) = location.filter(|_| response.status().is_redirection()) {
-            return Ok(Answer::Redirect(location.to_owned()));
-        }
-        if !response.status().is_success() {
-            return Err(io::Error::other(format!("the server answered {}", response.status())));
-        }
-        let body = Limited::new(response.into_body(), BODY_BYTES_MAX as usize).collect().await;
-        Ok(Answer::Body(body.map_err(io::Error::other)?.to_bytes()))
+        let (head, body) =
+            sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+        let body = Limited::new(body, body_bytes_max).collect().await.map_err(io::Error::other)?;
+        Ok(Response::from_parts(head, body.to_bytes()))
     };
     // The response has its own error if the connection ends early.
     let driving = async {

@@ -62,9 +62,13 @@ impl ResourceType {
             ResourceType::ClientMetrics => (CLIENT_METRICS_OPTIONS, STORED_BY_CLIENT_METRICS),
             ResourceType::Group => (GROUP_OPTIONS, STORED_BY_GROUPS),
         };
-        let quotas: &[Opt] = if self == ResourceType::Broker { QUOTA_OPTIONS } else { &[] };
+        let others: &[Opt] = match self {
+            ResourceType::Broker => QUOTA_OPTIONS,
+            ResourceType::Topic => super::schemas::OF_TOPICS,
+            ResourceType::ClientMetrics | ResourceType::Group => &[],
+        };
         let of_listener = || per_listener::option(name).filter(|_| self == ResourceType::Broker);
-        let honoured = find(honoured, name).or_else(|| find(quotas, name)).or_else(of_listener);
+        let honoured = find(honoured, name).or_else(|| find(others, name)).or_else(of_listener);
         honoured.or_else(|| stored::find(kept, name))
     }
 

@@ -7,6 +7,7 @@ use super::group::GROUP_OPTIONS;
 use super::option::{Dynamic, Opt};
 use super::per_listener;
 use super::quota::QUOTA_OPTIONS;
+use super::schemas::OF_TOPICS;
 use super::security::is_security_key;
 use super::stored::{STORED_BY_BROKERS, STORED_BY_GROUPS, STORED_BY_TOPICS, StoredOption};
 use super::topic::TOPIC_OPTIONS;
@@ -156,7 +157,7 @@ pub fn page() -> String {
     table(&mut page, &[BROKER_OPTIONS, QUOTA_OPTIONS].concat(), is_dynamic);
     page.push_str(TOPIC_HEAD);
     let fallback = |it: &Opt| it.broker_name.map_or_else(String::new, |name| format!("`{name}`"));
-    table(&mut page, TOPIC_OPTIONS, fallback);
+    table(&mut page, &[TOPIC_OPTIONS, OF_TOPICS].concat(), fallback);
     page.push_str(GROUP_HEAD);
     table(&mut page, GROUP_OPTIONS, fallback);
     page.push_str(STORED_HEAD);
@@ -193,7 +194,7 @@ pub fn explain(name: &str) -> Vec<Explanation> {
     let all = of_brokers
         .flatten()
         .map(|it| ("broker", it))
-        .chain(TOPIC_OPTIONS.iter().map(|it| ("topic", it)))
+        .chain(TOPIC_OPTIONS.iter().chain(OF_TOPICS).map(|it| ("topic", it)))
         .chain(GROUP_OPTIONS.iter().map(|it| ("group", it)));
     let explained = all.filter(|(_, option)| option.name == name).map(|(scope, option)| {
         let change = if option.is_read_only() { "needs a restart" } else { "ottla config set" };

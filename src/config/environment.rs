@@ -8,7 +8,7 @@ use super::option::split_list;
 use super::sasl::JAAS_FILE;
 
 /// Variables of ours that are flags of the command line, not options.
-const FLAGS: [&str; 13] = [
+const FLAGS: [&str; 14] = [
     "BROKERS",
     "CLUSTER_ID",
     "COMMAND_CONFIG",
@@ -20,6 +20,7 @@ const FLAGS: [&str; 13] = [
     "LOG_FORMAT",
     "PORTS_FILE",
     "PROFILE",
+    "REGISTRY",
     "SHUTDOWN_GRACE",
     "STRICT_CONFIG",
 ];

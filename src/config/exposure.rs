@@ -23,7 +23,7 @@ impl StartupConfig {
         let mut names: Vec<String> = open().map(|at| at.listener.clone()).collect();
         names.extend(self.outgoing_listeners().into_iter().flatten());
         names.retain(|name| self.listeners.protocol(name).has_tls());
-        if let Some(HttpListener::On { is_tls: true, .. }) = self.config.http_listener {
+        if self.has_https() {
             names.push("http".to_owned());
         }
         for (key, setting) in self.layers.startup_settings() {
@@ -53,6 +53,20 @@ impl StartupConfig {
                 && client_auth.is_some_and(|it| it.eq_ignore_ascii_case("required")))
     }
 
+    fn http_listeners(&self) -> impl Iterator<Item = HttpListener> {
+        self.config
+            .http_listener
+            .clone()
+            .into_iter()
+            .chain([self.layers.schema_registry_listener()])
+    }
+
+    /// The listeners of the console and of the schema registry have the same stores.
+    pub(crate) fn has_https(&self) -> bool {
+        self.http_listeners()
+            .any(|listener| matches!(listener, HttpListener::On { is_tls: true, .. }))
+    }
+
     /// The value of `http.client.listener`.
     pub(crate) fn named_for_http(&self) -> Option<&str> {
         self.layers
@@ -71,7 +85,9 @@ impl StartupConfig {
                 .find(|name| name.eq_ignore_ascii_case(named));
         }
 
-        let is_exposed = matches!(&self.config.http_listener, Some(HttpListener::On { at, .. }) if !is_loopback(at));
+        let is_exposed = self
+            .http_listeners()
+            .any(|listener| matches!(listener, HttpListener::On { at, .. } if !is_loopback(&at)));
         let rank = |at: &&Endpoint| {
             let name = at.listener.as_str();
             [

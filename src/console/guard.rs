@@ -20,6 +20,15 @@ pub(super) fn header<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
 }
 
 impl Guard {
+    /// For the schema registry. A page of another name has no password, so with logins any name may do.
+    pub(crate) fn refusal(&self, request: &Request, needs_login: bool) -> Option<&'static str> {
+        if check_origin(request).is_err() {
+            return Some("the request comes from another web page");
+        }
+        let is_foreign = !needs_login && self.check_host(request).is_err();
+        is_foreign.then_some("without logins the registry does not answer to this host name: add it to console.hosts")
+    }
+
     /// A page of another name could have that name resolve to this machine.
     pub(super) fn check_host(&self, request: &Request) -> Outcome<()> {
         let authority = header(request, HOST.as_str()).and_then(|it| it.parse::<Authority>().ok());

@@ -460,6 +460,7 @@ fn check_changes(
             &resource.name,
             changes.get(TIERED).and_then(Option::as_ref),
         )?;
+        super::schemas::check_changes(context.image, &resource.name, changes, current)?;
     }
     let mut set = changes.iter().filter(|(_, value)| value.is_some()).map(|(name, _)| name);
     let of_one_broker = set.find(|name| {

@@ -109,7 +109,7 @@ fn elect_named(
         if !seen.insert((topic.id, index)) {
             return Err(not_needed());
         }
-        let elected = match elect(broker_presence, election, (topic, index), partition) {
+        let elected = match elect(context, broker_presence, election, (topic, index), partition) {
             Err(error)
                 if error.code == ErrorCode::EligibleLeadersNotAvailable
                     && context.image.has_remote_storage(name) =>
@@ -144,7 +144,7 @@ fn elect_all(
     for topic in context.image.topics_by_name(std::ops::Bound::Unbounded) {
         let mut partition_result = Vec::new();
         for (&index, partition) in topic.partitions.iter() {
-            match elect(broker_presence, election, (topic, index), partition) {
+            match elect(context, broker_presence, election, (topic, index), partition) {
                 Ok(record) => {
                     records.push(record);
                     partition_result.push(result(index, Ok(())));
@@ -164,11 +164,15 @@ fn not_needed() -> ApiError {
 }
 
 fn elect(
+    context: &Context<'_>,
     broker_presence: &BrokerPresence<'_>,
     election: Election,
     (topic, index): (&Topic, i32),
     partition: &PartitionRegistration,
 ) -> Result<MetadataRecord, ApiError> {
+    if election == Election::Unclean && (partition.leader.is_none() || partition.awaits_peer()) {
+        super::schemas::check_not_owned(context.image, &topic.name, "an unclean election")?;
+    }
     if election == Election::Unclean
         && let Some(leader) = partition.leader.filter(|_| partition.awaits_peer())
     {
@@ -244,7 +248,7 @@ pub fn balance(context: &Context<'_>, may_lead: impl Fn(NodeId) -> bool) -> Vec<
     let moved = partitions.filter(|(_, _, it)| it.leader.is_some() && !has_preferred_leader(it));
     let moved = moved.filter(|(_, _, it)| it.replicas.first().is_some_and(|id| may_lead(*id)));
     let elected = moved.filter_map(|(topic, index, partition)| {
-        elect(&broker_presence, Election::Preferred, (topic, index), partition).ok()
+        elect(context, &broker_presence, Election::Preferred, (topic, index), partition).ok()
     });
     elected.take(BALANCED_AT_ONCE_MAX).collect()
 }

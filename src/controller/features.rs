@@ -18,6 +18,8 @@ pub(crate) const OBJECT_STORE: &str = "ottla.object.store";
 pub(crate) const OBJECT_STORE_PAGES: i16 = 2;
 /// Such a broker also names this, with 1 as its highest level if it has `backup.enable`. Those of release 0.2 do not.
 pub(crate) const BACKUP: &str = "ottla.backup";
+/// A broker that has the schema registry, and validates schemas, names this.
+pub(crate) const SCHEMAS: &str = "ottla.schemas";
 
 pub struct Feature {
     pub name: &'static str,
@@ -80,6 +82,14 @@ pub(crate) fn backup(is_enabled: bool) -> broker_registration_request::Feature {
         name: Text::new(BACKUP),
         max_supported_version: is_enabled.into(),
         ..object_store()
+    }
+}
+
+pub(crate) fn schemas() -> broker_registration_request::Feature {
+    broker_registration_request::Feature {
+        name: Text::new(SCHEMAS),
+        min_supported_version: 0,
+        max_supported_version: 1,
     }
 }
 

@@ -101,6 +101,7 @@ fn create_one(
     let Some(topic) = context.image.topic(&requested.name) else {
         return Err(ApiError { code: ErrorCode::UnknownTopicOrPartition, message: None });
     };
+    super::schemas::check_not_owned(context.image, &topic.name, "another partition")?;
     let (has, wanted) = (topic.partition_count(), requested.count);
     if wanted == has {
         let message = format!("Topic already has {has} partition(s).");

@@ -16,6 +16,7 @@ use std::time::Duration;
 use crate::config::alter::{self, Changes, ResourceType};
 use crate::config::layers::{Layers, Source};
 use crate::config::option::{Opt, find};
+use crate::config::schemas::OF_TOPICS;
 use crate::config::store::TIERED;
 use crate::config::stored::STORED_BY_TOPICS;
 use crate::config::topic::{TOPIC_OPTIONS, fallbacks};
@@ -191,6 +192,7 @@ fn create_one(context: &mut Context<'_>, topic: &CreatableTopic) -> Result<Creat
     let overrides = check_configs(topic, context.layers)?;
     super::configs::check_may_tier(context.image, &topic.name, overrides.get(TIERED))?;
     let assignments = assign(context, topic)?;
+    super::schemas::check_options(context.image, &topic.name, assignments.len(), &overrides)?;
     context.admit_mutations(assignments.len())?;
 
     let id = TopicId::random(|| context.rng.next_u64());
@@ -328,7 +330,9 @@ fn effective_configs(
     layers: &Layers,
 ) -> Vec<CreatableTopicConfigs> {
     let stored = STORED_BY_TOPICS.iter().map(|stored| &stored.option);
-    let mut options: Vec<&'static Opt> = TOPIC_OPTIONS.iter().chain(stored).collect();
+    let of_schemas = OF_TOPICS.iter().filter(|option| overrides.contains_key(option.name));
+    let mut options: Vec<&'static Opt> =
+        TOPIC_OPTIONS.iter().chain(stored).chain(of_schemas).collect();
     options.cold_sort_by_key(|option| option.name);
     let entry = |option: &'static Opt| {
         let (source, value) = match overrides.get(option.name) {
@@ -502,6 +506,7 @@ fn delete_one(
         let code = ErrorCode::TopicDeletionDisabled;
         return Err(ApiError::new(code, "Topic deletion is disabled."));
     }
+    super::schemas::check_not_owned(context.image, &found.name, "its deletion")?;
     context.admit_mutations(found.partitions.len())?;
     Ok((found.name.to_string(), found.id))
 }

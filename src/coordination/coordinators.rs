@@ -1,6 +1,6 @@
 //! The coordinators of this node. It coordinates the groups in the partitions of `__consumer_offsets` that
 //! it leads, the transactions in those of `__transaction_state`, and the share partitions in those of
-//! `__share_group_state`.
+//! `__share_group_state`. If it leads `_schemas`, it has the schema registry.
 
 use std::io;
 use std::sync::Arc;
@@ -9,8 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::config::broker::BrokerConfig;
+use crate::config::schemas;
 use crate::config::value::GroupMigration;
 use crate::coordination::producer_ids::ProducerIds;
+use crate::coordination::schemas::Schemas;
 use crate::coordination::share_state::{self, RemoteCalls, ShareCoordinator};
 use crate::coordination::transactions::{
     JoinCall, TransactionCoordinator, transaction_coordinator,
@@ -31,7 +33,7 @@ use crate::log::append::AppendError;
 use crate::log::producer_state::ProducerError;
 use crate::log::txn_marker::TxnMarker;
 use crate::metadata::delta::MetadataDelta;
-use crate::metadata::image::MetadataImage;
+use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::metadata::topic::Topic;
 use crate::partition::led_partition::LedPartition;
 use crate::partition::produce::ProduceError;
@@ -58,6 +60,7 @@ pub(crate) struct Coordinators<E: Env> {
     pub(super) shares: Arc<ShareCoordinator<E>>,
     pub(super) share_calls: RemoteCalls<E>,
     pub(super) on_demand: Arc<OnDemandTopics<E>>,
+    pub(crate) schemas: Schemas<E>,
 }
 
 impl<E: Env> Log for LedPartition<E> {
@@ -225,6 +228,7 @@ impl<E: Env> Coordinators<E> {
             producer_ids: ProducerIds::default(),
             shares: share_state::share_coordinator(env, &settings.config),
             share_calls: RemoteCalls::new(env, &cluster.peers),
+            schemas: Schemas::new(&cluster, &on_demand),
             on_demand,
             cluster,
             storage,
@@ -240,6 +244,7 @@ impl<E: Env> Coordinators<E> {
                 biased;
                 () = own.groups.run() => {}
                 () = share_state::run(&own) => {}
+                () = own.schemas.coordinator.run() => {}
             }
         }));
         storage.track_task(env.spawn("group-jobs", group_jobs));
@@ -263,21 +268,23 @@ impl<E: Env> Coordinators<E> {
 
     /// Takes over what is kept in partitions that this node leads now, and gives up the rest.
     pub(crate) fn follow_coordinators(self: &Arc<Self>, image: &Arc<MetadataImage>) {
-        self.follow_coordinator(&self.groups, group::TOPIC, image);
-        self.follow_coordinator(&self.transactions, transaction::TOPIC, image);
-        self.follow_coordinator(&self.shares, share::TOPIC, image);
+        self.follow_coordinator(&self.groups, image.topic(group::TOPIC), image);
+        self.follow_coordinator(&self.transactions, image.topic(transaction::TOPIC), image);
+        self.follow_coordinator(&self.shares, image.topic(share::TOPIC), image);
+
+        let owned = image.registry_owner(schemas::TOPIC).and(image.topic(schemas::TOPIC));
+        self.follow_coordinator(&self.schemas.coordinator, owned, image);
     }
 
     fn follow_coordinator<S: StateMachine + Default>(
         self: &Arc<Self>,
         coordinator: &Arc<Coordinator<E, S, LedPartition<E>>>,
-        topic: &str,
+        topic: Option<&Arc<Topic>>,
         image: &Arc<MetadataImage>,
     ) {
         coordinator
             .set_memory_max(self.cluster.settings().config.coordinator_memory_max_bytes as usize);
         let mut led = coordinator.led();
-        let topic = image.topic(topic);
         for (&index, partition) in topic.iter().flat_map(|topic| topic.partitions.iter()) {
             let before = led.remove(&index);
             if partition.leader != Some(self.cluster.node) {
@@ -322,6 +329,12 @@ impl<E: Env> Coordinators<E> {
         if is_removed(share::TOPIC) {
             self.shares.led().into_keys().for_each(|index| self.shares.resign(index));
         }
+        // While it had no owner, others may have written to the topic.
+        if is_removed(schemas::TOPIC)
+            || delta.configs_changed.contains(&ConfigResource::topic(schemas::TOPIC))
+        {
+            self.schemas.coordinator.resign(0);
+        }
         let topics: Vec<Text> =
             delta.topics_removed.iter().map(|topic| Text::new(&topic.name)).collect();
         if topics.is_empty() {
@@ -338,7 +351,7 @@ impl<E: Env> Coordinators<E> {
 
     /// A coordinator still has the old partition, or has found it unavailable.
     pub(crate) fn reload_coordinator(self: &Arc<Self>, name: &TopicPartition) {
-        if Topic::is_internal(&name.topic) {
+        if Topic::is_internal(&name.topic) || name.topic == schemas::TOPIC {
             self.resign(name);
             self.follow_coordinators(&self.cluster.image());
         }
@@ -350,6 +363,7 @@ impl<E: Env> Coordinators<E> {
             group::TOPIC => self.groups.resign(name.partition),
             transaction::TOPIC => self.transactions.resign(name.partition),
             share::TOPIC => self.shares.resign(name.partition),
+            schemas::TOPIC => self.schemas.coordinator.resign(name.partition),
             _ => {}
         }
     }

@@ -156,6 +156,11 @@ impl<S: StateMachine, L: Log> Uncommitted<S, L> {
     pub fn epoch(&self) -> LeaderEpoch {
         self.led.log.epoch()
     }
+
+    /// The end of the log after the decision.
+    pub(crate) fn end(&self) -> Offset {
+        self.end
+    }
 }
 
 impl<S: StateMachine, L> Led<S, L> {

@@ -12,10 +12,11 @@ impl MetadataImage {
         self.cluster_option(EXCLUDED_TOPICS.name)
     }
 
-    /// Groups and transactions need the internal topics, so no pattern excludes those.
+    /// Groups, transactions and the schema registry need their topics, so no pattern excludes those.
     pub fn is_excluded_from_backup(&self, topic: &str) -> bool {
         self.backup_exclude_topics().is_some_and(|list| is_listed(list, topic))
             && !Topic::is_internal(topic)
+            && self.registry_owner(topic).is_none()
     }
 
     pub(crate) fn object_store_compare_records(&self) -> bool {

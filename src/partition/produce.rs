@@ -10,7 +10,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::log::Log;
 use crate::log::append::{AppendError, AppendInfo};
-use crate::log::producer_state::AppendOrigin;
+use crate::log::producer_state::{AppendOrigin, ProducerCheck};
 use crate::log::txn_marker::TxnMarker;
 use crate::partition::replica::LeadershipError;
 use crate::partition::validation::Validation;
@@ -91,11 +91,22 @@ impl<E: Env> Partition<E> {
         terms: AppendTerms,
         zstd_allowed: bool,
     ) -> Result<AppendOutcome, ProduceError> {
+        self.append_if(records, terms, zstd_allowed, |_| true)
+    }
+
+    /// As `append`. A valid batch is deferred, too, unless `is_acceptable`.
+    pub(crate) fn append_if(
+        self: &Arc<Self>,
+        records: &Bytes,
+        terms: AppendTerms,
+        zstd_allowed: bool,
+        is_acceptable: impl FnOnce(&Batch) -> bool,
+    ) -> Result<AppendOutcome, ProduceError> {
         let now_ms = self.env.clock().wall_ms();
         let config = self.check_writable(terms.acks)?;
         // The validation is the larger part of the work, so it happens outside the lock.
         let validation = Validation::new(records, &config, now_ms, zstd_allowed);
-        match validation.try_run_inline()? {
+        match validation.try_run_inline()?.filter(is_acceptable) {
             Some(batch) => {
                 self.append_validated(&batch, &validation, terms).map(AppendOutcome::Appended)
             }
@@ -151,6 +162,12 @@ impl<E: Env> Partition<E> {
             log_append_time_ms: if has_time { info.max_timestamp_ms } else { -1 },
             log_start: state.known_start().unwrap_or(Offset(-1)),
         })
+    }
+
+    /// Whether an append would recognize the batch as a duplicate.
+    pub(crate) fn has_batch(&self, batch: &Batch) -> bool {
+        let checked = self.lock().log.producers().check(batch, AppendOrigin::Client);
+        matches!(checked, Ok(ProducerCheck::Duplicate(_)))
     }
 
     fn check_first_sequence(

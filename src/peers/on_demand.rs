@@ -11,6 +11,7 @@ use tracing::{debug, warn};
 use crate::client::envelope::Caller;
 use crate::config::broker::BrokerConfig;
 use crate::config::quorum::sign_of_other_nodes;
+use crate::config::schemas;
 use crate::config::settings::Settings;
 use crate::controller::mutation_quota::OverQuota;
 use crate::controller::request::Requester;
@@ -120,17 +121,22 @@ impl<E: Env> OnDemandTopics<E> {
         }
     }
 
-    fn creatable(&self, name: &str, Settings { layers, config, .. }: &Settings) -> CreatableTopic {
-        let mut topic = configured(name, config);
-        if layers.startup(factor_option(name)).is_some() {
-            return topic;
-        }
+    /// Whether this is a single node, and nothing in its options says that others will join.
+    pub(crate) fn stays_alone(&self, Settings { layers, config, .. }: &Settings) -> bool {
         let expects_others =
             self.cluster.quorum.can_be_joined() && sign_of_other_nodes(config, layers).is_some();
+        self.cluster.is_alone() && !expects_others
+    }
+
+    fn creatable(&self, name: &str, settings: &Settings) -> CreatableTopic {
+        let mut topic = configured(name, &settings.config);
+        if settings.layers.startup(factor_option(name)).is_some() {
+            return topic;
+        }
         if !INTERNAL_TOPICS.contains(&name) {
             // The controller's default, which somebody may have set there.
             topic.replication_factor = -1;
-        } else if self.cluster.is_alone() && !expects_others {
+        } else if self.stays_alone(settings) {
             // Kafka's default of 3 would leave a single node without groups and transactions.
             topic.replication_factor = 1;
         }
@@ -157,13 +163,18 @@ impl<E: Env> OnDemandTopics<E> {
     /// Warns once of an internal topic that has fewer replicas than configured, as after a single node has grown.
     pub(crate) fn warn_of_missing_copies(&self, image: &MetadataImage) {
         let settings = self.cluster.settings();
-        for name in INTERNAL_TOPICS {
+        let of_registry = image.registry_owner(schemas::TOPIC).map(|_| schemas::TOPIC);
+        for name in INTERNAL_TOPICS.into_iter().chain(of_registry) {
             let Some(topic) = image.topic(name) else { continue };
             let replicas = topic.partitions.iter().map(|(_, it)| it.replicas.len()).min();
-            let (replicas, option) = (replicas.unwrap_or(0), factor_option(name));
+            let replicas = replicas.unwrap_or(0);
+            let is_of_registry = name == schemas::TOPIC;
+            let option =
+                if is_of_registry { schemas::REPLICATION_FACTOR } else { factor_option(name) };
             let wanted = match name {
                 group::TOPIC => settings.config.offsets_topic_replication_factor,
                 share::TOPIC => settings.config.share_coordinator_state_topic_replication_factor,
+                schemas::TOPIC => settings.layers.schema_registry_replication_factor(),
                 _ => settings.config.transaction_state_log_replication_factor,
             };
             let is_wanted =

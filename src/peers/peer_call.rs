@@ -1,5 +1,6 @@
 //! The calls between brokers for which Kafka has no request. Each is an Envelope that begins with `PEER_MARK`.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ use crate::protocol::messages::envelope_request::EnvelopeRequest;
 use crate::remote::catalog::Catalog;
 use crate::remote::deletion::Thinning;
 use crate::remote::point::{PartitionPoint, PointId};
+use crate::schema::content::{Resolved, SchemaKey};
+use crate::schema::rest;
 use crate::types::{Offset, TopicIdPartition};
 
 /// No request of Kafka begins so. The digit is the version of `PeerCall` and `PeerReply`.
@@ -34,6 +37,29 @@ pub(crate) enum PeerCall {
     NextRecord(TopicIdPartition, Offset),
     /// For the lag of groups without a commit.
     Beginnings(Vec<Reader>),
+    /// To the leader of `_schemas`.
+    Schemas(SchemaCall),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum SchemaCall {
+    Rest(SchemaUser, rest::Call),
+    Resolve { key: SchemaKey, is_confirmed: bool },
+}
+
+/// The principal that has sent a call to the registry.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SchemaUser {
+    pub kind: String,
+    pub name: String,
+    pub host: IpAddr,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Resolution {
+    pub schema: Option<Box<Resolved>>,
+    /// The highest id that the registry has given out.
+    pub max_id: i32,
 }
 
 /// The first four are the steps of a restore point, in order.
@@ -74,6 +100,8 @@ pub(crate) enum PeerReply {
     Thinning(Option<Thinning>),
     NextRecord(NextRecord),
     Beginnings(Vec<Option<i64>>),
+    Rest(rest::Reply),
+    Schema(Resolution),
 }
 
 impl<E: Env> ClusterView<E> {
@@ -84,10 +112,22 @@ impl<E: Env> ClusterView<E> {
         call: PeerCall,
         limit: Duration,
     ) -> Result<PeerReply, CallError> {
+        self.call_peer_in_lane(peer, purpose, 0, call, limit).await
+    }
+
+    /// Each lane of a purpose has a connection of its own.
+    pub(crate) async fn call_peer_in_lane(
+        &self,
+        peer: &Peer,
+        purpose: &'static str,
+        lane: u32,
+        call: PeerCall,
+        limit: Duration,
+    ) -> Result<PeerReply, CallError> {
         let request_data =
             postcard::to_extend(&call, PEER_MARK.to_vec()).expect("a vector takes all").into();
         let request = EnvelopeRequest { request_data, ..EnvelopeRequest::default() };
-        let (_, response) = self.peers.call_node(peer, purpose, &request, limit).await?;
+        let (_, response) = self.peers.call_in_lane(peer, purpose, lane, &request, limit).await?;
         check_error_code(response.error_code)?;
         postcard::from_bytes(&response.response_data.unwrap_or_default())
             .map_err(|_| CallError::IncompleteResponse)

@@ -15,6 +15,8 @@ use cel::context::VariableResolver;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use super::{Candidate, Work};
+use crate::schema::decoder;
+use crate::schema::model::Selection;
 
 /// The charge for one value, without the bytes of a text: about its memory.
 const VALUE_COST: usize = 64;
@@ -72,6 +74,20 @@ impl Slots {
         self.all.is_empty()
     }
 
+    pub fn wanted(&self) -> decoder::Wanted {
+        let of_part = |tree: &Wanted, wholes: &[Slot]| match wholes
+            .iter()
+            .any(|slot| self.all.contains(slot))
+        {
+            true => Some(Selection::All),
+            false => (tree.slot.is_some() || !tree.fields.is_empty()).then(|| tree.selection()),
+        };
+        decoder::Wanted {
+            key: of_part(&self.key, &[Slot::Key]),
+            value: of_part(&self.value, &[Slot::Text, Slot::ValueAsString]),
+        }
+    }
+
     /// What the user has written for this name.
     pub fn describe(&self, name: &str) -> String {
         match index_of(name).and_then(|index| self.all.get(index)) {
@@ -95,6 +111,15 @@ impl Wanted {
             self.fields.len() - 1
         });
         self.fields[at].1.add(rest, slot);
+    }
+
+    fn selection(&self) -> Selection {
+        if self.slot.is_some() {
+            return Selection::All;
+        }
+        Selection::Fields(
+            self.fields.iter().map(|(name, field)| (name.clone(), field.selection())).collect(),
+        )
     }
 
     /// Fills the slots below one whose whole value was built.

@@ -25,6 +25,9 @@ pub(crate) const CONSOLE_ATTEMPTS: Limit = Limit { all: 6, each: 4 };
 pub(crate) const CONSOLE_REQUESTS: Limit = Limit { all: 64, each: 40 };
 pub(crate) const CONSOLE_SEARCHES: Limit = Limit { all: 12, each: 8 };
 pub(crate) const CONSOLE_DOWNLOADS: Limit = Limit { all: 6, each: 4 };
+/// Logins at the schema registry, also those that wait. A fleet of producers starts at once.
+pub(crate) const REGISTRY_LOGINS: Limit = Limit { all: 1024, each: 256 };
+pub(crate) const REGISTRY_REQUESTS: Limit = Limit { all: 1024, each: 256 };
 /// Different refusals in one interval of the audit log. Logins have as many again.
 pub(crate) const AUDIT_LINES: Limit = Limit { all: 5_000, each: 200 };
 /// Of each pool of memory for requests and responses, in quarters.

@@ -119,7 +119,7 @@ impl<E: Env> NodeBackend<E> {
         if settings.gate.needs_login {
             tracing::info!(
                 listener = settings.listener.as_deref(),
-                "the console has the logins of this listener"
+                "requests over HTTP have the logins of this listener"
             );
         }
         NodeBackend {
@@ -129,6 +129,31 @@ impl<E: Env> NodeBackend<E> {
             settings,
             idle: Mutex::default(),
         }
+    }
+
+    pub fn broker(&self) -> &Arc<Broker<E>> {
+        &self.broker
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.health.stage() == Stage::Stopping
+    }
+
+    pub fn takes_logins(&self) -> bool {
+        self.accounts().is_some_and(|accounts| !accounts.settings.mechanisms.is_empty())
+    }
+
+    pub fn gate(&self) -> Gate {
+        // Other brokers may protect more than this node does. Whether TLS needs a certificate, only they know.
+        let protects = |code: i16| match self.settings.is_broker {
+            true => code >= SecurityProtocol::SaslPlaintext.code(),
+            false => code != SecurityProtocol::Plaintext.code(),
+        };
+        let image = self.broker.image();
+        let mut endpoints = image.brokers.values().flat_map(|broker| &broker.endpoints);
+        let mut gate = self.settings.gate.clone();
+        gate.needs_login |= !gate.is_named && endpoints.any(|at| protects(at.security_protocol));
+        gate
     }
 
     fn accounts(&self) -> Option<&ListenerLogins> {
@@ -180,22 +205,12 @@ impl<E: Env> NodeBackend<E> {
 
 impl<E: Env> Backend for NodeBackend<E> {
     fn facts(&self) -> Facts {
-        let is_broker = self.settings.is_broker;
-        // Other brokers may protect more than this node does. Whether TLS needs a certificate, only they know.
-        let protects = |code: i16| match is_broker {
-            true => code >= SecurityProtocol::SaslPlaintext.code(),
-            false => code != SecurityProtocol::Plaintext.code(),
-        };
-        let image = self.broker.image();
-        let mut endpoints = image.brokers.values().flat_map(|broker| &broker.endpoints);
-        let mut gate = self.settings.gate.clone();
-        gate.needs_login |= !gate.is_named && endpoints.any(|at| protects(at.security_protocol));
         let mechanisms = || self.accounts().into_iter().flat_map(|it| &it.settings.mechanisms);
         Facts {
             cluster_id: self.broker.cluster_id().to_owned(),
             node_id: self.broker.node().0,
             is_current: self.broker.quorum().has_reachable_leader(),
-            gate,
+            gate: self.gate(),
             takes_passwords: mechanisms()
                 .any(|it| matches!(it, Mechanism::Plain | Mechanism::Scram(_))),
             takes_tokens: mechanisms().any(|it| *it == Mechanism::Bearer),
@@ -244,7 +259,7 @@ impl<E: Env> Backend for NodeBackend<E> {
     ) -> Boxed<'a, Result<Reply, CallError>> {
         Box::pin(async move {
             // The HTTP listener outlives the others, and nothing may be appended while the logs are closed.
-            if self.health.stage() == Stage::Stopping {
+            if self.is_stopping() {
                 return Err(io::Error::other("this node is stopping").into());
             }
             let own = Some(self.broker.node()).filter(|_| self.settings.is_broker);

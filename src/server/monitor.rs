@@ -1,6 +1,7 @@
-//! What a node shows to the outside beside Kafka's protocol: its HTTP listener, with health, metrics and the console.
+//! What a node shows to the outside beside Kafka's protocol: its HTTP listener, with health, metrics and the console,
+//! and the listener of the schema registry.
 //!
-//! The listener opens before any data is touched, and answers until the node has stopped.
+//! They open before any data is touched, and answer until the node has stopped.
 
 use std::future::ready;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,8 +15,9 @@ use super::console::{self, ConsoleSettings, NodeBackend};
 use super::health::{CatchUpCheck, Health, Stage};
 use super::logins::Logins;
 use super::node::Ready;
+use super::registry::RegistryListener;
 use super::scrape::Scraper;
-use super::{ListenError, bind};
+use super::{BoundListener, ListenError, bind};
 use crate::broker::Broker;
 use crate::broker::tls::NodeTls;
 use crate::config::builder::StartupConfig;
@@ -25,12 +27,13 @@ use crate::config::listener::{Endpoint, ListenerRole, Listeners};
 use crate::console::Console;
 use crate::env::Env;
 use crate::env::nonblocking::without_blocking;
-use crate::http::HttpServer;
 use crate::http::handshake::Handshakes;
 use crate::http::router::Router;
+use crate::http::{CONSOLE_CONNECTIONS_MAX, HttpServer, REGISTRY_CONNECTIONS_MAX};
 
 /// In a `ListenError`. The names of Kafka's listeners are in upper case.
 pub(super) const HTTP_NAME: &str = "http";
+pub(super) const REGISTRY_NAME: &str = "schema-registry";
 
 /// What the program around a node gives to it and learns from it.
 #[derive(Default)]
@@ -39,6 +42,8 @@ pub struct Supervisor {
     pub default_http: Option<HttpListener>,
     /// Set before the node is ready, if it has an HTTP listener.
     pub http: Arc<OnceLock<HttpAddress>>,
+    /// The same for the schema registry.
+    pub schema_registry: Arc<OnceLock<HttpAddress>>,
     /// Each message has the certificates read again. It brings a new reading of the configuration, if that is valid.
     pub reloads: Option<mpsc::Receiver<Option<Layers>>>,
 }
@@ -49,6 +54,13 @@ pub struct HttpAddress {
     pub is_tls: bool,
 }
 
+/// Where a node that is ready speaks HTTP.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WebAddresses {
+    pub http: Option<HttpAddress>,
+    pub schema_registry: Option<HttpAddress>,
+}
+
 pub(super) struct Monitor<E: Env> {
     env: E,
     supervisor: Supervisor,
@@ -57,8 +69,24 @@ pub(super) struct Monitor<E: Env> {
     router: Router,
     server: OnceLock<HttpServer>,
     console: OnceLock<(Arc<Console>, ConsoleSettings)>,
+    registry: OnceLock<Registry<E>>,
     /// It is logged when the node serves, so that a start that fails still has one line.
     default_failure: OnceLock<ListenError>,
+}
+
+struct Registry<E: Env> {
+    listener: Arc<RegistryListener<E>>,
+    settings: ConsoleSettings,
+    server: HttpServer,
+}
+
+impl Supervisor {
+    /// The function is for the time when the node is ready.
+    pub fn web_addresses(&self) -> impl Fn() -> WebAddresses + Send + use<> {
+        let http = self.http.clone();
+        let registry = self.schema_registry.clone();
+        move || WebAddresses { http: http.get().copied(), schema_registry: registry.get().copied() }
+    }
 }
 
 impl HttpAddress {
@@ -87,26 +115,88 @@ impl<E: Env> Monitor<E> {
             router,
             server,
             console,
+            registry: OnceLock::new(),
             default_failure,
         }
     }
 
-    /// Opens the HTTP listener, if the node has one.
+    /// Opens the listeners that the node has.
     pub(super) async fn listen(
+        &self,
+        start: &StartupConfig,
+        stores: &Arc<NodeTls>,
+    ) -> Result<(), ListenError> {
+        self.listen_for_registry(start, stores).await?;
+        self.listen_for_console(start, stores).await
+    }
+
+    async fn listen_for_registry(
+        &self,
+        start: &StartupConfig,
+        stores: &Arc<NodeTls>,
+    ) -> Result<(), ListenError> {
+        let HttpListener::On { at, is_tls } = start.layers.schema_registry_listener() else {
+            return Ok(());
+        };
+        let at = Endpoint { listener: REGISTRY_NAME.to_owned(), ..at };
+        let bound = self.open(&start.listeners, &at).await?;
+        self.supervisor
+            .schema_registry
+            .get_or_init(|| HttpAddress { bound: bound.addresses()[0], is_tls });
+
+        let listener = Arc::new(RegistryListener::new(console::guard(start, &at.host)));
+        let router = Router::default();
+        let own = listener.clone();
+        router.add_prefix("/", move |request| own.clone().respond(request));
+
+        let tls = self.handshakes(stores, is_tls);
+        let server =
+            HttpServer::start(&self.env, bound.sockets, router, tls, REGISTRY_CONNECTIONS_MAX);
+        self.registry.get_or_init(|| Registry {
+            listener,
+            settings: ConsoleSettings::of(start, stores),
+            server,
+        });
+        Ok(())
+    }
+
+    fn handshakes(&self, stores: &Arc<NodeTls>, is_tls: bool) -> Option<Arc<Handshakes>> {
+        let new =
+            || Handshakes::new(stores, self.env.cores()).expect("the start has opened the stores");
+        is_tls.then(new).map(Arc::new)
+    }
+
+    async fn open(
+        &self,
+        listeners: &Listeners,
+        at: &Endpoint,
+    ) -> Result<BoundListener<E>, ListenError> {
+        // Kafka's listeners do not listen yet, so the system may not refuse their ports.
+        let mut others = listeners.clients.iter().chain(&listeners.controllers);
+        if others.any(|other| at.port != 0 && (other.port, &other.host) == (at.port, &at.host)) {
+            return Err(ListenError::new(at, std::io::ErrorKind::AddrInUse.into()));
+        }
+
+        let mut bound = bind(&self.env, listeners, at, ListenerRole::Client).await?;
+        bound.listen()?;
+        Ok(bound)
+    }
+
+    async fn listen_for_console(
         &self,
         start: &StartupConfig,
         stores: &Arc<NodeTls>,
     ) -> Result<(), ListenError> {
         let configured = start.config.http_listener.as_ref();
         let listener = configured.or(self.supervisor.default_http.as_ref());
-        let Some(HttpListener::On { at, .. }) = listener else { return Ok(()) };
+        let Some(HttpListener::On { at, is_tls }) = listener else { return Ok(()) };
         let at = Endpoint { listener: HTTP_NAME.to_owned(), ..at.clone() };
         if start.config.console_enable {
             let console = Arc::new(Console::new(console::guard(start, &at.host)));
             self.console.get_or_init(|| (console.clone(), ConsoleSettings::of(start, stores)));
             self.router.add_prefix("/", move |request| console.clone().respond(request));
         }
-        let tls = Handshakes::new(stores, self.env.cores()).map(Arc::new);
+        let tls = self.handshakes(stores, *is_tls);
         match self.listen_at(&start.listeners, &at, tls).await {
             Err(error) if configured.is_none() => {
                 self.default_failure.get_or_init(|| error);
@@ -122,14 +212,8 @@ impl<E: Env> Monitor<E> {
         at: &Endpoint,
         tls: Option<Arc<Handshakes>>,
     ) -> Result<(), ListenError> {
-        // Kafka's listeners do not listen yet, so the system may not refuse their ports.
-        let mut others = listeners.clients.iter().chain(&listeners.controllers);
-        if others.any(|other| at.port != 0 && (other.port, &other.host) == (at.port, &at.host)) {
-            return Err(ListenError::new(at, std::io::ErrorKind::AddrInUse.into()));
-        }
         let is_tls = tls.is_some();
-        let mut bound = bind(&self.env, listeners, at, ListenerRole::Client).await?;
-        bound.listen()?;
+        let bound = self.open(listeners, at).await?;
         self.supervisor.http.get_or_init(|| HttpAddress { bound: bound.addresses()[0], is_tls });
         let (live, health, scraper) =
             (self.health.clone(), self.health.clone(), self.scraper.clone());
@@ -138,13 +222,21 @@ impl<E: Env> Monitor<E> {
         let health = self.health.clone();
         self.router.add("/readyz/caught-up", move |request| ready(health.caught_up(&request)));
         self.router.add("/metrics", move |request| scraper.clone().respond(request));
-        self.server
-            .get_or_init(|| HttpServer::start(&self.env, bound.sockets, self.router.clone(), tls));
+        self.server.get_or_init(|| {
+            HttpServer::start(
+                &self.env,
+                bound.sockets,
+                self.router.clone(),
+                tls,
+                CONSOLE_CONNECTIONS_MAX,
+            )
+        });
         Ok(())
     }
 
     pub(super) fn close_connections(&self) {
-        self.server.get().into_iter().for_each(HttpServer::close_connections);
+        let of_registry = self.registry.get().map(|registry| &registry.server);
+        self.server.get().into_iter().chain(of_registry).for_each(HttpServer::close_connections);
     }
 
     pub(super) fn set_stage(&self, stage: Stage) {
@@ -154,6 +246,9 @@ impl<E: Env> Monitor<E> {
     /// To be called when the broker exists, before it has any metadata.
     pub(super) fn on_broker(&self, broker: &Arc<Broker<E>>) {
         self.set_stage(Stage::WaitingForQuorum);
+        if let Some(registry) = self.registry.get() {
+            registry.server.audit_with(broker.authorizer());
+        }
         if let Some(server) = self.server.get() {
             server.audit_with(broker.authorizer());
             self.scraper.set_broker(broker);
@@ -169,13 +264,14 @@ impl<E: Env> Monitor<E> {
         if let Some(error) = self.default_failure.get() {
             warn!(%error, "serving without the console, metrics and health checks");
         }
+        let backend = |settings: &ConsoleSettings| {
+            NodeBackend::new(broker, (logins, &self.health), settings.clone(), &ready.bound)
+        };
         if let Some((console, settings)) = self.console.get() {
-            console.on_ready(Arc::new(NodeBackend::new(
-                broker,
-                (logins, &self.health),
-                settings.clone(),
-                &ready.bound,
-            )));
+            console.on_ready(Arc::new(backend(settings)));
+        }
+        if let Some(registry) = self.registry.get() {
+            registry.listener.on_ready(backend(&registry.settings));
         }
         // The consoles of other nodes show this one's traffic, too.
         if self.server.get().is_some() || self.supervisor.default_http.is_some() {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::decoding::{DecodedRecord, Decoding, Decodings};
 use self::transactions::{TransactionState, Uncommitted};
 use super::{Answer, CLIENT_ID, Reply, respond};
 use crate::api::meter;
@@ -25,9 +26,12 @@ use crate::protocol::messages::fetch_response::PartitionData;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{Records, Text};
-use crate::search::{Candidate, Query, Verdict};
+use crate::schema::content::SchemaKey;
+use crate::schema::decoder::{Missing, Wanted};
+use crate::search::{Candidate, Query, TooCostly, Verdict};
 use crate::types::cold::ColdCollect;
 
+pub(crate) mod decoding;
 pub(crate) mod transactions;
 
 /// The last version that names topics.
@@ -96,6 +100,17 @@ pub(crate) struct Details {
     pub has_met_types: bool,
     /// Of the records that a page shows.
     pub uncommitted: Uncommitted,
+    /// The step has ended before a record with this schema.
+    #[serde(skip)]
+    pub missing: Option<SchemaKey>,
+}
+
+/// Which `Answer` a console understands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Depth {
+    Plain,
+    Detailed,
+    Decoded,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -117,6 +132,9 @@ pub(crate) struct Found {
     pub value: Option<Field>,
     pub headers: Vec<(Field, Option<Field>)>,
     pub header_count: usize,
+    /// It travels in `Decodings`.
+    #[serde(skip)]
+    pub decoded: DecodedRecord,
 }
 
 /// The first bytes of a key or a value.
@@ -130,8 +148,19 @@ impl Found {
     /// About its memory.
     pub fn bytes(&self) -> usize {
         let headers = self.headers.iter().flat_map(|(name, value)| [Some(name), value.as_ref()]);
-        let fields = headers.chain([self.key.as_ref(), self.value.as_ref()]).flatten();
+        let decoded =
+            [&self.decoded.key, &self.decoded.value].map(|part| Some(&part.as_ref()?.json));
+        let fields =
+            headers.chain([self.key.as_ref(), self.value.as_ref()]).chain(decoded).flatten();
         ITEM_BYTES + fields.map(|field| field.bytes.len() + ITEM_BYTES).sum::<usize>()
+    }
+}
+
+impl Field {
+    /// Copies, so that the batch is not kept.
+    fn cut(bytes: &[u8], bytes_max: Option<usize>) -> Field {
+        let kept = bytes.len().min(bytes_max.unwrap_or(usize::MAX));
+        Field { bytes: bytes[..kept].to_vec(), size: bytes.len() }
     }
 }
 
@@ -145,10 +174,26 @@ pub(super) async fn serve<E: Env>(
     broker: &Arc<Broker<E>>,
     caller: &Caller,
     request: ScanRequest,
-    answer: fn(Scanned, Details) -> Answer,
+    depth: Depth,
 ) -> Result<Reply, ErrorCode> {
     let (partitions, mut pause_ms) = fetch(broker, caller, &request).await?;
-    let (scanned, mut details) = scan_in_time(broker, caller, &request, partitions, pause_ms > 0);
+    let access = || broker.access(&caller.principal(), caller.address, "Console");
+    let mut decoding = (depth == Depth::Decoded).then(|| Decoding::new(broker.schemas(), access()));
+
+    let (mut scanned, mut details) = loop {
+        let step = Step { request: &request, partitions: &partitions, is_throttled: pause_ms > 0 };
+        let (scanned, details) = scan_in_time(broker, caller, step, decoding.as_mut());
+        // The next step begins with that record. Without progress, it is the first or has two schemas.
+        let Some((key, decoding)) =
+            details.missing.filter(|_| scanned.totals.read == 0).zip(decoding.as_mut())
+        else {
+            break (scanned, details);
+        };
+        match Box::pin(broker.schemas().resolve_for_decoder(key)).await {
+            Ok(source) => decoding.add(key, source),
+            Err(error) => decoding.on_failure(key, &error.message),
+        }
+    };
 
     if !details.uncommitted.is_empty() {
         let ranges = transactions::ranges_of(&details.uncommitted);
@@ -160,7 +205,20 @@ pub(super) async fn serve<E: Env>(
             transactions::settle(&mut details.uncommitted, data);
         }
     }
-    Ok(Reply { pause_ms, answer: answer(scanned, details) })
+
+    let answer = match decoding {
+        None if depth == Depth::Plain => Answer::Scan(scanned),
+        None => Answer::DetailedScan(scanned, details),
+        Some(Decoding { warning, .. }) => {
+            let records = scanned
+                .records
+                .iter_mut()
+                .map(|found| std::mem::take(&mut found.decoded))
+                .collect();
+            Answer::DecodedScan(scanned, details, Decodings { records, warning })
+        }
+    };
+    Ok(Reply { pause_ms, answer })
 }
 
 /// Also returns the pause that a quota asks for.
@@ -179,12 +237,19 @@ async fn fetch<E: Env>(
     Ok((response.responses.into_iter().flat_map(|topic| topic.partitions).collect(), pause_ms))
 }
 
+/// What a step has fetched.
+#[derive(Clone, Copy)]
+struct Step<'a> {
+    request: &'a ScanRequest,
+    partitions: &'a [PartitionData],
+    is_throttled: bool,
+}
+
 fn scan_in_time<E: Env>(
     broker: &Broker<E>,
     caller: &Caller,
-    request: &ScanRequest,
-    partitions: Vec<PartitionData>,
-    is_throttled: bool,
+    step: Step<'_>,
+    decoding: Option<&mut Decoding<'_>>,
 ) -> (Scanned, Details) {
     let clock = broker.env().clock();
     let (ends_at, yields_at) = (clock.now().after(TIME_MAX), Cell::new(clock.now()));
@@ -205,7 +270,7 @@ fn scan_in_time<E: Env>(
         false
     };
     let begun = clock.now();
-    let scanned = scan(request, partitions, is_throttled, &is_late);
+    let scanned = scan(step, decoding, &is_late);
     meter::on_worked(
         broker.client_throttle(),
         (caller.principal().name(), CLIENT_ID),
@@ -247,9 +312,8 @@ fn records_of(data: &PartitionData) -> Bytes {
 }
 
 fn scan(
-    request: &ScanRequest,
-    partitions: Vec<PartitionData>,
-    is_throttled: bool,
+    Step { request, partitions, is_throttled }: Step<'_>,
+    decoding: Option<&mut Decoding<'_>>,
     is_late: &dyn Fn() -> bool,
 ) -> (Scanned, Details) {
     let (filter, count_by) = (request.filter.as_deref(), request.count_by.as_deref());
@@ -267,14 +331,16 @@ fn scan(
     let out = Scanned::default();
     let mut scan = Scan {
         request,
+        wanted: query.wanted(),
         query,
+        decoding,
         is_late,
         out,
         details: Details::default(),
         found_bytes: 0,
         is_over: false,
     };
-    for data in &partitions {
+    for data in partitions {
         let Some(mut range) = ranges.get(&data.partition_index).copied() else { continue };
         if data.error_code != ErrorCode::None.code() {
             scan.out.reached.push((range.partition, Err(data.error_code)));
@@ -300,9 +366,11 @@ fn scan(
     (scan.out, scan.details)
 }
 
-struct Scan<'a> {
+struct Scan<'a, 'b> {
     request: &'a ScanRequest,
     query: Query,
+    wanted: Wanted,
+    decoding: Option<&'a mut Decoding<'b>>,
     is_late: &'a dyn Fn() -> bool,
     out: Scanned,
     details: Details,
@@ -310,7 +378,7 @@ struct Scan<'a> {
     is_over: bool,
 }
 
-impl Scan<'_> {
+impl Scan<'_, '_> {
     /// Moves `range` past what was read. It takes at most `share` records.
     fn read(
         &mut self,
@@ -323,7 +391,7 @@ impl Scan<'_> {
             format!("partition {partition} cannot be read at offset {offset}: {error}")
         };
         let found_max = request.records_max.min(self.out.records.len() + share);
-        let is_full = |scan: &Scan<'_>| scan.is_over || scan.out.records.len() >= found_max;
+        let is_full = |scan: &Scan<'_, '_>| scan.is_over || scan.out.records.len() >= found_max;
         let mut aborted =
             AbortedTransactions::new(data.aborted_transactions.as_deref().unwrap_or(&[]));
         for batch in Batch::split_all(records_of(data)).map_err(|it| corrupt(range.offset, &it))? {
@@ -355,6 +423,9 @@ impl Scan<'_> {
                         timestamp_ms,
                         record: &record,
                     })?;
+                    if self.details.missing.is_some() {
+                        return Ok(());
+                    }
                     if is_in_doubt && self.out.records.len() > kept {
                         self.details
                             .uncommitted
@@ -367,7 +438,44 @@ impl Scan<'_> {
         Ok(())
     }
 
+    /// Evaluates the filter, and decodes a record that is kept.
+    fn examine(
+        &mut self,
+        candidate: Candidate<'_>,
+    ) -> Result<(Result<Verdict, TooCostly>, DecodedRecord), Missing> {
+        let Some(decoding) = &mut self.decoding else {
+            return Ok((self.query.evaluate(candidate), DecodedRecord::default()));
+        };
+        let Candidate { topic, record, .. } = candidate;
+        let visible = decoding.for_filter(topic, record, &self.wanted)?;
+        let verdict = self
+            .query
+            .evaluate(Candidate { record: visible.as_ref().unwrap_or(record), ..candidate });
+
+        let bytes_max = self.request.field_bytes_max;
+        let is_shown = matches!(verdict, Ok(Verdict::Match(_)))
+            && self.request.count_by.is_none()
+            && bytes_max != Some(0);
+        Ok((
+            verdict,
+            if is_shown {
+                decoding.whole(topic, record, bytes_max)?
+            } else {
+                DecodedRecord::default()
+            },
+        ))
+    }
+
     fn take(&mut self, candidate: Candidate<'_>) -> Result<(), String> {
+        let (verdict, decoded) = match self.examine(candidate) {
+            Ok(examined) => examined,
+            Err(Missing(key)) => {
+                self.details.missing = Some(key);
+                self.is_over = true;
+                return Ok(());
+            }
+        };
+
         let latest_ms = self.details.latest_ms.entry(candidate.partition).or_insert(i64::MIN);
         *latest_ms = candidate.timestamp_ms.max(*latest_ms);
 
@@ -375,7 +483,7 @@ impl Scan<'_> {
         totals.read += 1;
         totals.read_bytes += candidate.record.size_bytes() as u64;
         self.is_over = totals.read.is_multiple_of(RECORDS_PER_LOOK) && (self.is_late)();
-        match self.query.evaluate(candidate).map_err(|error| error.to_string())? {
+        match verdict.map_err(|error| error.to_string())? {
             Verdict::NoMatch => {}
             Verdict::Skipped(skip) => {
                 // What is no JSON has its own count, so any other reason says more.
@@ -395,7 +503,7 @@ impl Scan<'_> {
             Verdict::Match(_) => {
                 totals.matched += 1;
                 self.check_size(candidate)?;
-                self.keep(candidate);
+                self.keep(candidate, decoded);
                 self.is_over |= self.found_bytes >= FOUND_BYTES_MAX;
             }
         }
@@ -414,20 +522,17 @@ impl Scan<'_> {
         ))
     }
 
-    /// Copies, so that the batch is not kept.
-    fn keep(&mut self, candidate: Candidate<'_>) {
+    fn keep(&mut self, candidate: Candidate<'_>, decoded: DecodedRecord) {
         let Candidate { partition, offset, timestamp_ms, record, .. } = candidate;
         let bytes_max = self.request.field_bytes_max;
-        let field = |bytes: &Bytes| {
-            let kept = bytes.len().min(bytes_max.unwrap_or(usize::MAX));
-            Field { bytes: bytes[..kept].to_vec(), size: bytes.len() }
-        };
+        let field = |bytes: &Bytes| Field::cut(bytes, bytes_max);
         let (key, value) = (record.key.as_ref().map(field), record.value.as_ref().map(field));
         let headers = record.headers.iter();
         let header_count = headers.len();
         let headers = headers.take(bytes_max.map_or(usize::MAX, |_| HEADERS_MAX));
         let headers = headers.map(|it| (field(&it.key), it.value.as_ref().map(field))).collect();
-        let found = Found { partition, offset, timestamp_ms, key, value, headers, header_count };
+        let found =
+            Found { partition, offset, timestamp_ms, key, value, headers, header_count, decoded };
         self.found_bytes += found.bytes();
         self.out.records.push(found);
     }
@@ -478,7 +583,8 @@ mod tests {
             let mut found = vec![];
             while !request.ranges.is_empty() {
                 let partitions = request.ranges.iter().map(|it| fetched(it.partition, it.offset));
-                let (step, _) = scan(&request, partitions.collect(), false, &|| is_late);
+                let fetched = Step { request: &request, partitions: &Vec::from_iter(partitions), is_throttled: false };
+                let (step, _) = scan(fetched, None, &|| is_late);
                 assert!(step.records.len() <= records_max && (from >= end || !step.reached.is_empty()));
                 found.extend(step.records.iter().map(|it| (it.partition, it.offset)));
                 for (partition, offset) in step.reached {

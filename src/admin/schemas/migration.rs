@@ -1,0 +1,195 @@
+//! Takes over from another registry, with its ids: in the same topic, or by a copy through its API.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::{Entry, Registry, ask, entry, subjects, versions};
+use crate::admin::groups::description;
+use crate::admin::options::{self, Changes, Resource};
+use crate::admin::{self, Admin};
+use crate::config::schemas::{OWNER, PINNED, TOPIC};
+use crate::schema::model::quoted;
+use crate::schema::rest::{Call, Error, Method, code, escaped, members};
+
+/// In it Confluent's registry and Karapace elect their writer.
+const REGISTRY_GROUP: &str = "schema-registry";
+const COPIED_SETTINGS: [&str; 3] = ["compatibilityLevel", "normalize", "compatibilityPolicy"];
+
+#[derive(Debug, Default, Serialize)]
+pub struct Imported {
+    pub subjects: usize,
+    pub versions: usize,
+    /// One line for each version or setting that was not copied.
+    pub failures: Vec<String>,
+}
+
+struct Copy {
+    entry: Entry,
+    is_deleted: bool,
+}
+
+/// Gives `_schemas` to the built-in registry. Returns false if it has it already.
+pub async fn adopt(admin: &Admin) -> Result<bool, admin::Error> {
+    let topic = Resource::Topic(TOPIC.to_owned());
+    let settings = options::describe(admin, &topic, None).await?;
+    if settings.iter().any(|setting| setting.name == OWNER && setting.value.is_some()) {
+        return Ok(false);
+    }
+
+    match description::describe(admin, REGISTRY_GROUP).await {
+        Ok(group) if !group.members.is_empty() => {
+            let line =
+                format!("the group {REGISTRY_GROUP} has members: stop the other registry first");
+            return Err(admin::Error::Conflict(line));
+        }
+        Ok(_) | Err(admin::Error::NotFound(_)) => {}
+        Err(error) if error.is(crate::protocol::error::ErrorCode::GroupIdNotFound) => {}
+        Err(error) => return Err(error),
+    }
+
+    let owner = format!("adopted-{}", admin.wall_ms());
+    let changes = PINNED.into_iter().chain([(OWNER, owner.as_str())]);
+    let changes =
+        Changes::from_iter(changes.map(|(name, value)| (name.to_owned(), Some(value.to_owned()))));
+    options::alter(admin, &topic, &changes).await.map(|()| true)
+}
+
+/// Copies all versions and levels. It may be repeated, and then adds what is new. `on_progress` gets the versions that
+/// are done, and all.
+pub async fn import(
+    from: &dyn Registry,
+    to: &dyn Registry,
+    on_progress: &(dyn Fn(usize, usize) + Sync),
+) -> Result<Imported, Error> {
+    let names = subjects(from, true).await?;
+    let copies = in_order_of_references(read_all(from, &names).await?);
+    let mut imported = Imported { subjects: names.len(), ..Imported::default() };
+
+    set_mode(to, "IMPORT").await?;
+    let mut stored = Vec::new();
+    for (done, copy) in copies.iter().enumerate() {
+        on_progress(done, copies.len());
+        let written = write(to, &copy.entry).await;
+        if imported.note(written, || named(&copy.entry))? {
+            imported.versions += 1;
+            stored.push(copy);
+        }
+    }
+
+    for Copy { entry, .. } in stored.into_iter().rev().filter(|copy| copy.is_deleted) {
+        let target = format!("/subjects/{}/versions/{}", escaped(&entry.subject), entry.version);
+        match to.call(&Call::without_body(Method::Delete, target)).await {
+            Err(error) if error.error_code == code::VERSION_DELETED => {}
+            deleted => {
+                _ = imported
+                    .note(deleted.map(drop), || format!("the deletion of {}", named(entry)))?
+            }
+        }
+    }
+
+    // A deletion removes the settings of its subject, so these come last.
+    for path in
+        names.iter().map(|name| format!("/config/{}", escaped(name))).chain(["/config".to_owned()])
+    {
+        let copied = copy_config(from, to, &path).await;
+        imported.note(copied, || path.clone())?;
+    }
+    set_mode(to, "READWRITE").await?;
+    Ok(imported)
+}
+
+impl Imported {
+    /// Returns whether the step has succeeded. A registry that does not answer ends the import.
+    fn note(
+        &mut self,
+        outcome: Result<(), Error>,
+        what: impl FnOnce() -> String,
+    ) -> Result<bool, Error> {
+        match outcome {
+            Ok(()) => return Ok(true),
+            Err(error) if error.is_transient() => return Err(error),
+            Err(error) => self.failures.push(format!("{}: {error}", what())),
+        }
+        Ok(false)
+    }
+}
+
+fn named(entry: &Entry) -> String {
+    format!("version {} of {} (id {})", entry.version, quoted(&entry.subject), entry.id)
+}
+
+async fn read_all(from: &dyn Registry, names: &[String]) -> Result<Vec<Copy>, Error> {
+    let mut copies = Vec::new();
+    for subject in names {
+        let live = match versions(from, subject, false).await {
+            Err(error) if error.status() == 404 => Vec::new(),
+            live => live?,
+        };
+        for version in versions(from, subject, true).await? {
+            copies.push(Copy {
+                entry: entry(from, subject, Some(version)).await?,
+                is_deleted: !live.contains(&version),
+            });
+        }
+    }
+    Ok(copies)
+}
+
+/// Those whose references are missing or cyclic come last, and fail.
+fn in_order_of_references(mut pending: Vec<Copy>) -> Vec<Copy> {
+    pending.sort_by_key(|copy| copy.entry.id);
+    let mut placed = BTreeSet::new();
+    let mut ordered = Vec::new();
+    loop {
+        let count = ordered.len();
+        ordered.extend(pending.extract_if(.., |Copy { entry, .. }| {
+            let is_ready = entry
+                .content
+                .references
+                .iter()
+                .all(|to| placed.contains(&(to.subject.clone(), to.version)));
+            is_ready && placed.insert((entry.subject.clone(), entry.version))
+        }));
+        if ordered.len() == count {
+            ordered.append(&mut pending);
+            return ordered;
+        }
+    }
+}
+
+async fn set_mode(to: &dyn Registry, mode: &str) -> Result<(), Error> {
+    to.call(&Call::with_body(Method::Put, "/mode?force=true".to_owned(), &json!({"mode": mode})))
+        .await
+        .map(drop)
+}
+
+async fn write(to: &dyn Registry, entry: &Entry) -> Result<(), Error> {
+    let mut body = Value::from(members(&entry.content));
+    body["id"] = entry.id.into();
+    body["version"] = entry.version.into();
+    body["guid"] = json!(entry.guid.map(|guid| guid.to_string()));
+
+    let target = format!("/subjects/{}/versions", escaped(&entry.subject));
+    to.call(&Call::with_body(Method::Post, target, &body)).await.map(drop)
+}
+
+/// A setting that we do not have is sent along, so that it is refused by name.
+async fn copy_config(from: &dyn Registry, to: &dyn Registry, path: &str) -> Result<(), Error> {
+    let config: Value = match ask(from, Call::get(path.to_owned())).await {
+        Err(error) if error.status() == 404 => return Ok(()),
+        config => config?,
+    };
+    let put = |body: Value| Call::with_body(Method::Put, path.to_owned(), &body);
+
+    let known = COPIED_SETTINGS.iter().filter_map(|name| Some((*name, config.get(name)?.clone())));
+    let known = Value::from_iter(known);
+    if known != json!({}) {
+        to.call(&put(known.clone())).await?;
+    }
+    if known != config {
+        to.call(&put(config)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,137 @@
+//! Schemas for people: the text of a version, how two differ, and whether a new one would be accepted.
+
+use serde::Serialize;
+use serde_json::Value;
+use similar::{Algorithm, ChangeTag, capture_diff_slices};
+
+use super::{Entry, Registry, ask, entry, with_imports};
+use crate::schema::Format;
+use crate::schema::content::{Content, Reference, Resolved};
+use crate::schema::model::{Form, Roles};
+use crate::schema::rest::{Call, Error, Method, code, escaped, members};
+
+/// The comparison takes the square of the lines that differ.
+const COMPARED_LINES_MAX: usize = 5000;
+
+#[derive(Debug, Serialize)]
+pub struct Version {
+    #[serde(flatten)]
+    pub entry: Entry,
+    pub references: Vec<Reference>,
+    /// With one field a line.
+    pub schema: String,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct Line {
+    pub change: LineChange,
+    pub text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LineChange {
+    Same,
+    Removed,
+    Added,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Review {
+    pub is_compatible: bool,
+    /// Why not.
+    pub messages: Vec<String>,
+    /// Changes that the registry accepts, and that change the meaning of values.
+    pub warnings: Vec<String>,
+    /// `None` for a new subject.
+    pub latest_version: Option<i32>,
+    /// From that version.
+    pub difference: Vec<Line>,
+}
+
+pub async fn version(
+    registry: &dyn Registry,
+    subject: &str,
+    number: Option<i32>,
+) -> Result<Version, Error> {
+    let entry = entry(registry, subject, number).await?;
+    let resolved = with_imports(registry, entry.content.clone()).await?;
+    let schema = pretty(&resolved);
+
+    Ok(Version { entry, references: resolved.content.references, schema })
+}
+
+/// A text that cannot be parsed is shown as it is.
+pub fn pretty(resolved: &Resolved) -> String {
+    resolved
+        .schema()
+        .map_or_else(|_| resolved.content.text.clone(), |schema| schema.text(Form::Pretty))
+}
+
+pub fn difference(old: &str, new: &str) -> Vec<Line> {
+    let old = Vec::from_iter(old.lines());
+    let new = Vec::from_iter(new.lines());
+    let line = |change, text: &str| Line { change, text: text.to_owned() };
+    if old.len() + new.len() > 2 * COMPARED_LINES_MAX {
+        let removed = old.iter().map(|text| line(LineChange::Removed, text));
+        return removed.chain(new.iter().map(|text| line(LineChange::Added, text))).collect();
+    }
+
+    let steps = capture_diff_slices(Algorithm::Myers, &old, &new);
+    let changes = steps.iter().flat_map(|step| step.iter_changes(&old, &new));
+    let lines = changes.map(|change| match change.tag() {
+        ChangeTag::Equal => line(LineChange::Same, change.value()),
+        ChangeTag::Delete => line(LineChange::Removed, change.value()),
+        ChangeTag::Insert => line(LineChange::Added, change.value()),
+    });
+    lines.collect()
+}
+
+/// Registers nothing. An invalid schema is an error.
+pub async fn check(
+    registry: &dyn Registry,
+    subject: &str,
+    content: Content,
+) -> Result<Review, Error> {
+    let target = format!("/compatibility/subjects/{}/versions?verbose=true", escaped(subject));
+    let verdict: Value =
+        ask(registry, Call::with_body(Method::Post, target, &members(&content).into())).await?;
+    let messages = verdict["messages"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let mut review = Review {
+        is_compatible: verdict["is_compatible"] == true,
+        messages: messages.map(str::to_owned).collect(),
+        warnings: Vec::new(),
+        latest_version: None,
+        difference: Vec::new(),
+    };
+
+    let latest = match entry(registry, subject, None).await {
+        Err(error) if error.error_code == code::NO_SUBJECT => return Ok(review),
+        latest => latest?,
+    };
+    let old = with_imports(registry, latest.content).await?;
+    let new = with_imports(registry, content).await?;
+    if let (Ok(old), Ok(new)) = (old.schema(), new.schema()) {
+        let roles =
+            Roles { reader: "the new schema", writer: &format!("version {}", latest.version) };
+        review.warnings.extend(new.doubts(old, roles).iter().map(ToString::to_string));
+    }
+    review.latest_version = Some(latest.version);
+    review.difference = difference(&pretty(&old), &pretty(&new));
+    Ok(review)
+}
+
+/// What a file without a known ending most likely is. Avro and JSON Schema can have the same text.
+pub fn guess_format(text: &str) -> Format {
+    let text = text.trim_start_matches('\u{feff}');
+    let Ok(json) = serde_json::from_str::<Value>(text) else {
+        let is_like_json = text.trim_start().starts_with(['{', '[', '"']);
+        return if is_like_json { Format::Avro } else { Format::Protobuf };
+    };
+
+    let has_keyword = ["$schema", "$ref", "properties", "oneOf", "anyOf", "allOf"]
+        .iter()
+        .any(|name| json.get(name).is_some());
+    let has_type = ["object", "number", "integer"].iter().any(|name| json["type"] == *name);
+    if json["type"] != "record" && (has_keyword || has_type) { Format::Json } else { Format::Avro }
+}

@@ -1,0 +1,199 @@
+//! The state machine of the schema registry, on the leader of `_schemas`. Pure, with its submodules.
+//!
+//! `request` reads a call, `read` and `change` answer it from the `store`, and `record` is what the log has of that.
+//! Parsing and comparing take long, so `examination` does them on a copy, outside the lock.
+//!
+//! **Invariant.** An id is given out once. A permanent deletion leaves a record of its id, and new ids skip ahead when
+//! the log may lack some: after a restore, and after another registry or an operator had the topic.
+
+use std::sync::Arc;
+
+use self::examination::Examination;
+use self::record::{Entry, Mark};
+use self::request::{Request, Route};
+use self::store::Store;
+use crate::config::schemas::TOPIC;
+use crate::coordinator::memory::Growth;
+use crate::coordinator::runtime::{Context, Record, ReplayError, StateMachine, WriteError};
+use crate::metadata::authorizer::Access;
+use crate::metadata::image::MetadataImage;
+use crate::schema::rest::{Call, Error, Reply, code};
+use crate::security::audit::Change;
+use crate::types::Offset;
+
+pub(crate) mod access;
+mod change;
+pub(crate) mod examination;
+pub(crate) mod read;
+pub(crate) mod record;
+mod registration;
+pub(crate) mod request;
+mod settings;
+mod store;
+#[cfg(test)]
+mod tests;
+
+/// The owner of a topic that the registry has created itself.
+pub(crate) const FIRST_OWNER: &str = "ottla";
+
+const GAP: i32 = 100_000;
+/// Two restores of one point must not give out the same ids either, so ids also skip by the time since 2025.
+const GAP_EPOCH_MS: i64 = 1_735_689_600_000;
+const GAP_PER_MINUTE: i64 = 100;
+/// A wrong clock must leave ids over.
+const GAP_END_MAX: i64 = 2_000_000_000;
+
+#[derive(Default)]
+pub struct Registry {
+    store: Store,
+    /// The owner and the restore that the metadata names. Empty for a topic that has always been this cluster's.
+    generation: String,
+}
+
+/// What a request needs next.
+pub(crate) enum Step {
+    Done(Answer),
+    Examine(Examination),
+}
+
+pub(crate) struct Answer {
+    pub json: read::Output,
+    pub change: Option<Change>,
+}
+
+/// What the metrics show.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counts {
+    pub subjects: usize,
+    pub versions: usize,
+    pub unreadable: u64,
+}
+
+type RegistryContext<'a> = Context<'a, Registry>;
+
+impl Registry {
+    pub(crate) fn begin(
+        &mut self,
+        request: &Request,
+        access: &Access,
+        ctx: &mut RegistryContext<'_>,
+    ) -> Result<Step, Error> {
+        match request {
+            Request::Change(change) => self.change(change, access, ctx).map(Step::Done),
+            _ => self.inspect(request, access),
+        }
+    }
+
+    /// For all requests but `Request::Change`.
+    pub(crate) fn inspect(&self, request: &Request, access: &Access) -> Result<Step, Error> {
+        match request {
+            Request::Read(read) => read::answer(&self.store, read, access).map(Step::from),
+            Request::Submit(submission) => {
+                Examination::new(&self.store, submission, access).map(Step::Examine)
+            }
+            Request::Change(change) => Err(change::refusal_without_log(change, access)),
+        }
+    }
+
+    /// For a tool that has replayed a copy of the log.
+    pub fn read_offline(&self, call: &Call) -> Reply {
+        match request::route(call)? {
+            Route::Request(Request::Read(read)) => {
+                read::answer(&self.store, &read, &Access::ALL)?.render()
+            }
+            _ => Err(Error::new(code::NOT_PERMITTED, "a copy of the log can only be read")),
+        }
+    }
+
+    pub(crate) fn counts(&self) -> Counts {
+        self.store.counts()
+    }
+
+    /// Appends the entries as one batch, and applies them as a replay would.
+    fn write(&mut self, entries: Vec<Entry>, ctx: &mut RegistryContext<'_>) -> Result<(), Error> {
+        let records = Vec::from_iter(entries.iter().map(Entry::to_record));
+        let bytes = records
+            .iter()
+            .filter_map(|record| record.value.as_ref())
+            .map(|value| store::VERSION_BYTES + value.len());
+        if entries.iter().any(Entry::is_growth) {
+            ctx.reserve(Growth { bytes: bytes.sum(), is_new: false }).map_err(not_stored)?;
+        }
+
+        ctx.append(records).map_err(not_stored)?;
+        entries.into_iter().for_each(|entry| self.store.apply(entry));
+        Ok(())
+    }
+
+    /// The mark that must be written before the next id, if the log may lack earlier ones.
+    fn due_mark(&self, wall_ms: i64) -> Option<Mark> {
+        let is_whole = match &self.store.mark {
+            Some(mark) => mark.generation == self.generation,
+            None => self.generation.is_empty(),
+        };
+        if is_whole {
+            return None;
+        }
+
+        let minutes = wall_ms.saturating_sub(GAP_EPOCH_MS) / 60_000;
+        let by_time = (minutes * GAP_PER_MINUTE).clamp(0, GAP_END_MAX) as i32;
+        let max_id = self.store.max_id().saturating_add(GAP).max(by_time);
+        Some(Mark { max_id, generation: self.generation.clone() })
+    }
+}
+
+impl From<read::Output> for Step {
+    fn from(json: read::Output) -> Step {
+        Step::Done(Answer { json, change: None })
+    }
+}
+
+fn not_stored(error: WriteError) -> Error {
+    match error {
+        WriteError::TooLarge => Error::new(
+            code::TOO_LARGE,
+            format!(
+                "the schema is above max.message.bytes of {TOPIC}: split it, and use references"
+            ),
+        ),
+        WriteError::NotLeader => {
+            Error::new(code::NO_LEADER, format!("the leader of {TOPIC} has changed: retry"))
+        }
+        WriteError::Unavailable => Error::new(
+            code::STORE_FAILED,
+            format!("{TOPIC} takes no records now: see `ottla cluster health`"),
+        ),
+        error => Error::new(code::STORE_FAILED, error.to_string()),
+    }
+}
+
+impl StateMachine for Registry {
+    type Response = ();
+    type Timer = ();
+    type Config = ();
+
+    /// A record that cannot be read is counted, so that the others are served.
+    fn replay(&mut self, at: Offset, record: Record) -> Result<(), ReplayError> {
+        self.store.replay(at, &record);
+        Ok(())
+    }
+
+    /// Another registry may have deleted only one spelling of a key, and compaction would bring the other back.
+    fn on_loaded(&mut self, ctx: &mut RegistryContext<'_>) {
+        let tombstones = self.store.stray_tombstones();
+        if ctx.append_all(&tombstones).is_ok() {
+            tombstones.iter().for_each(|record| self.store.replay(ctx.log_end(), record));
+        }
+    }
+
+    fn on_timer(&mut self, (): (), _: &mut RegistryContext<'_>) {}
+
+    fn on_metadata(&mut self, image: &Arc<MetadataImage>) {
+        let owner = image.registry_owner(TOPIC).filter(|owner| *owner != FIRST_OWNER);
+        self.generation = Vec::from_iter(owner.into_iter().chain(image.restore_id())).join(" ");
+    }
+
+    fn size_bytes(&self) -> usize {
+        self.store.size_bytes()
+    }
+}

@@ -1,0 +1,284 @@
+use std::collections::BTreeMap;
+
+use proptest::prelude::{prop_assert_eq, proptest};
+use serde_json::{Value, json};
+
+use super::examination::Verdict;
+use super::*;
+use crate::coordinator::runtime::{InTransaction, Journal, Moment, Shard};
+use crate::log::txn_marker::TxnMarker;
+use crate::schema::rest::Method::{self, Delete, Get, Post, Put};
+use crate::types::Instant;
+
+const MOMENT: Moment = Moment { now: Instant(std::time::Duration::ZERO), wall_ms: 0 };
+
+#[derive(Default)]
+struct Log(Vec<Record>);
+
+impl Journal for Log {
+    fn append(&mut self, new: Vec<Record>, _: Option<InTransaction>) -> Result<Offset, WriteError> {
+        self.0.extend(new);
+        Ok(Offset(self.0.len() as i64))
+    }
+
+    fn append_marker(&mut self, _: &TxnMarker) -> Result<Offset, WriteError> {
+        Err(WriteError::NotInTransaction)
+    }
+}
+
+struct Leader {
+    shard: Shard<Registry>,
+    log: Log,
+}
+
+impl Leader {
+    fn load(records: Vec<Record>, generation: &str) -> Leader {
+        let mut registry = Registry { generation: generation.to_owned(), ..Registry::default() };
+        for (offset, record) in (0..).zip(&records) {
+            registry.replay(Offset(offset), record.clone()).unwrap();
+        }
+
+        let mut leader = Leader { shard: Shard::new(registry, ()), log: Log(records) };
+        leader.shard.on_loaded(Offset(leader.log.0.len() as i64), MOMENT, &mut leader.log);
+        leader
+    }
+
+    fn new() -> Leader {
+        Leader::load(Vec::new(), "")
+    }
+
+    /// The next leader, after the cleaner has kept the last value of each key and dropped all tombstones.
+    fn after_compaction(&self) -> Leader {
+        let last: BTreeMap<_, _> =
+            self.log.0.iter().enumerate().map(|(at, record)| (&record.key, at)).collect();
+        let kept = self
+            .log
+            .0
+            .iter()
+            .enumerate()
+            .filter(|(at, record)| last[&record.key] == *at && record.value.is_some());
+        Leader::load(
+            kept.map(|(_, record)| record.clone()).collect(),
+            &self.shard.machine().generation,
+        )
+    }
+
+    fn step(&mut self, call: &Call) -> Result<Step, Error> {
+        let Route::Request(request) = request::route(call)? else { panic!("it is a constant") };
+        self.shard
+            .on_event(MOMENT, &mut self.log, |registry, ctx| {
+                registry.begin(&request, &Access::ALL, ctx)
+            })
+            .output
+    }
+
+    fn finish(&mut self, step: Step) -> Result<Option<read::Output>, Error> {
+        let accepted = match step {
+            Step::Done(answer) => return Ok(Some(answer.json)),
+            Step::Examine(examination) => match examination.run()? {
+                Verdict::Answer(output) => return Ok(Some(output)),
+                Verdict::Accepted(accepted) => accepted,
+            },
+        };
+        let registered = self
+            .shard
+            .on_event(MOMENT, &mut self.log, |registry, ctx| registry.register(&accepted, ctx));
+        Ok(registered.output?.map(|answer| answer.json))
+    }
+
+    /// The response, or its `error_code`.
+    fn send(&mut self, method: Method, target: &str, body: Value) -> Value {
+        let step = self.step(&Call::with_body(method, target.to_owned(), &body));
+        let reply =
+            step.and_then(|step| self.finish(step)).and_then(|output| output.unwrap().render());
+        reply.map_or_else(|error| json!(error.error_code), |json| json.parse().unwrap())
+    }
+
+    fn ask(&mut self, method: Method, target: &str) -> Value {
+        self.send(method, target, json!({}))
+    }
+
+    fn register(&mut self, subject: &str, body: Value) -> Value {
+        self.send(Post, &format!("/subjects/{subject}/versions"), body)
+    }
+}
+
+/// A record of required fields, which reads those that have all of them.
+fn record(fields: &str) -> Value {
+    let fields = Vec::from_iter(fields.chars().map(|name| json!({"name": name, "type": "int"})));
+    json!({"schema": json!({"type": "record", "name": "R", "fields": fields}).to_string()})
+}
+
+fn stored(key: &str, value: Option<Value>) -> Record {
+    Record { key: key.to_owned().into(), value: value.map(|value| value.to_string().into()) }
+}
+
+#[test]
+fn equal_content_has_one_id_and_a_repetition_adds_no_version() {
+    let mut leader = Leader::new();
+    assert_eq!(leader.register("a", json!({"schema": "{\"type\": \"string\"}"})), json!({"id": 1}));
+    assert_eq!(leader.register("a", json!({"schema": "\u{feff}\"string\"\r\n"})), json!({"id": 1}));
+    assert_eq!(leader.register("b%2Fc", json!({"schema": "\"string\""})), json!({"id": 1}));
+
+    assert_eq!(leader.ask(Get, "/subjects/a/versions/"), json!([1]));
+    assert_eq!(leader.ask(Get, "/schemas/ids/1/subjects"), json!(["a", "b/c"]));
+    let entry = json!({"subject": "a", "version": 1, "id": 1, "schema": "\"string\""});
+    assert_eq!(leader.ask(Get, "/subjects/a/versions/latest?deleted=False"), entry);
+}
+
+#[test]
+fn a_refusal_names_the_field_the_version_and_a_remedy() {
+    let mut leader = Leader::new();
+    leader.register("s", record("a"));
+
+    let verdict =
+        leader.send(Post, "/compatibility/subjects/s/versions/latest?verbose=true", record("ab"));
+    let message = verdict["messages"][0].as_str().unwrap();
+    assert!(["R.b", "version 1", "default"].iter().all(|part| message.contains(part)), "{message}");
+    assert_eq!(leader.register("s", record("ab")), 409);
+
+    leader.send(Put, "/config/s", json!({"compatibility": "forward"}));
+    assert_eq!(leader.register("s", record("ab")), json!({"id": 2}));
+}
+
+#[test]
+fn a_transitive_level_looks_at_all_versions() {
+    let mut leader = Leader::new();
+    leader.send(Put, "/config", json!({"compatibility": "NONE"}));
+    leader.register("s", record("a"));
+    leader.register("s", record("bc"));
+
+    leader.send(Put, "/config", json!({"compatibility": "BACKWARD_TRANSITIVE"}));
+    assert_eq!(leader.register("s", record("b")), 409);
+    leader.ask(Delete, "/subjects/s/versions/1");
+    assert_eq!(leader.register("s", record("b")), json!({"id": 3}));
+}
+
+#[test]
+fn an_examination_is_repeated_if_its_subject_has_changed() {
+    let mut leader = Leader::new();
+    let slow = leader
+        .step(&Call::with_body(Post, "/subjects/s/versions".to_owned(), &record("a")))
+        .unwrap();
+    leader.register("s", record("b"));
+    assert!(leader.finish(slow).unwrap().is_none());
+}
+
+#[test]
+fn deletion_takes_two_steps_and_its_id_is_never_given_out_again() {
+    let mut leader = Leader::new();
+    leader.register("s", record("a"));
+    assert_eq!(leader.ask(Delete, "/subjects/s?permanent=true"), 40405);
+    assert_eq!(leader.ask(Delete, "/subjects/s"), json!([1]));
+    assert_eq!(leader.ask(Delete, "/subjects/s"), 40404);
+    assert_eq!(leader.ask(Get, "/subjects"), json!([]));
+    assert!(leader.ask(Get, "/schemas/ids/1")["schema"].is_string());
+
+    assert_eq!(leader.ask(Delete, "/subjects/s?permanent=true"), json!([1]));
+    let mut next = leader.after_compaction();
+    assert_eq!(next.ask(Get, "/schemas/ids/1"), 40403);
+    assert_eq!(next.register("s", record("b")), json!({"id": 2}));
+
+    next.send(Put, "/mode?force=true", json!({"mode": "IMPORT"}));
+    assert_eq!(next.register("t", json!({"id": 1, "schema": "\"int\""})), 42205);
+}
+
+#[test]
+fn new_ids_skip_ahead_once_after_a_restore() {
+    let mut leader = Leader::new();
+    leader.register("s", record("a"));
+
+    let mut restored = Leader::load(leader.log.0, "restore");
+    assert_eq!(restored.register("t", record("b")), json!({"id": GAP + 2}));
+    assert_eq!(restored.after_compaction().register("u", record("c")), json!({"id": GAP + 3}));
+}
+
+#[test]
+fn a_referenced_version_stays() {
+    let mut leader = Leader::new();
+    let user = json!({"schema": "[\"null\",\"R\"]", "references": [{"name": "R", "subject": "base", "version": -1}]});
+    assert_eq!(leader.register("user", user.clone()), 42201);
+
+    leader.register("base", record("a"));
+    assert_eq!(leader.register("user", user), json!({"id": 2}));
+    assert_eq!(leader.ask(Get, "/schemas/ids/2")["references"][0]["version"], 1);
+    assert_eq!(leader.ask(Get, "/subjects/base/versions/1/referencedby"), json!([2]));
+    assert_eq!(leader.ask(Delete, "/subjects/base"), 42206);
+}
+
+#[test]
+fn modes_forbid_changes_and_an_import_keeps_its_numbers() {
+    let mut leader = Leader::new();
+    let imported = json!({"id": 40, "version": 7, "schema": "{ \"type\": \"int\" }"});
+    assert_eq!(leader.register("s", imported.clone()), 42205);
+
+    leader.send(Put, "/mode", json!({"mode": "IMPORT"}));
+    assert_eq!(
+        [0, 1].map(|_| leader.register("s", imported.clone())),
+        [json!({"id": 40}), json!({"id": 40})]
+    );
+    assert_eq!(leader.ask(Get, "/subjects/s/versions/7")["schema"], imported["schema"]);
+    assert_eq!(leader.register("t", json!({"id": 40, "schema": "\"long\""})), 42205);
+
+    leader.send(Put, "/mode", json!({"mode": "READONLY"}));
+    assert_eq!(
+        [leader.register("s", record("a")), leader.ask(Delete, "/subjects/s")],
+        [42205, 42205]
+    );
+    assert_eq!(leader.register("s", json!({"schema": "\"int\""})), json!({"id": 40}));
+}
+
+#[test]
+fn what_is_left_out_is_refused_by_name() {
+    let refusal = |method, target: &str, body: Value| {
+        request::route(&Call::with_body(method, target.to_owned(), &body)).err().unwrap().message
+    };
+    assert!(refusal(Get, "/exporters", json!({})).contains("exporters"));
+    assert!(refusal(Get, "/subjects/:.other:s/versions", json!({})).contains("contexts"));
+    assert!(
+        refusal(Put, "/config", json!({"compatibility": "FULL", "alias": "x"})).contains("alias")
+    );
+}
+
+#[test]
+fn a_deleted_schema_of_an_older_writer_stays_deleted() {
+    let value =
+        |subject| Some(json!({"subject": subject, "version": 1, "id": 5, "schema": "\"int\""}));
+    let records = vec![
+        stored(r#"{"subject":"s","version":1,"magic":0,"keytype":"SCHEMA"}"#, value("s")),
+        stored("no JSON", Some(json!({}))),
+        stored(
+            r#"{"keytype":"SCHEMA","subject":"late","version":1,"magic":1,"seq":0,"node":1}"#,
+            value("late"),
+        ),
+    ];
+    let mut leader = Leader::load(records, "");
+    assert_eq!(leader.ask(Get, "/subjects"), json!(["s"]));
+    assert_eq!(leader.shard.machine().counts().unreadable, 2);
+
+    leader.ask(Delete, "/subjects/s");
+    leader.ask(Delete, "/subjects/s?permanent=true");
+    assert_eq!(leader.after_compaction().ask(Get, "/subjects?deleted=true"), json!([]));
+}
+
+proptest! {
+    #[test]
+    fn compaction_changes_no_response(steps in proptest::collection::vec((0..7_u8, 0..2_u8, 1..4_usize), 0..40)) {
+        let mut leader = Leader::new();
+        let mut compacted = Leader::new();
+        for (kind, subject, number) in steps {
+            let (method, target, body) = match kind {
+                0 | 1 => (Post, format!("/subjects/{subject}/versions"), record(&"abc"[..number])),
+                2 | 3 => (Delete, format!("/subjects/{subject}/versions/{number}?permanent={}", kind == 3), json!({})),
+                4 | 5 => (Delete, format!("/subjects/{subject}?permanent={}", kind == 5), json!({})),
+                _ => (Put, format!("/config/{subject}"), json!({"compatibility": "NONE"})),
+            };
+            prop_assert_eq!(leader.send(method, &target, body.clone()), compacted.send(method, &target, body));
+
+            compacted = compacted.after_compaction();
+            for target in ["/schemas", "/schemas?deleted=true", "/config/0", "/config/1"] {
+                prop_assert_eq!(leader.ask(Get, target), compacted.ask(Get, target));
+            }
+        }
+    }
+}
