@@ -143,6 +143,9 @@ paths:
                 key: &content { $ref: "#/components/schemas/Content" }
                 value: *content
                 headers: { type: array, items: { type: array, items: *content, minItems: 2, maxItems: 2 } }
+                key_schema: &encodes { type: [string, "null"], description: "A subject or an id. The text is JSON, and is encoded by that schema." }
+                value_schema: *encodes
+                message: { type: [string, "null"], description: "The Protobuf message of the value, if it is not the first of its schema." }
       responses: { "200": { $ref: "#/components/responses/Produced" }, default: *problem }
   /search:
     post:
@@ -154,6 +157,7 @@ paths:
         - &where { name: filter, in: query, description: Words or an expression of docs/search.md., schema: *string }
         - &countBy { name: count_by, in: query, description: "An expression. Matches are counted by its value, and not returned.", schema: *string }
         - &uncommitted { name: uncommitted, in: query, description: Also the records of open and aborted transactions., schema: &boolean { type: boolean } }
+        - &decode { name: decode, in: query, description: "Keys and values with a schema, integers and the records of internal topics are filtered and returned as JSON, too.", schema: *boolean }
         - { name: follow, in: query, description: The search has no end., schema: *boolean }
         - { name: skip_ahead, in: query, description: "With follow: if more than `limit` records are new, only the newest matches are returned.", schema: *boolean }
         - { name: limit, in: query, description: The most records of this step., schema: { type: integer, minimum: 1, maximum: 1000, default: 100 } }
@@ -172,6 +176,7 @@ paths:
         - *where
         - *countBy
         - *uncommitted
+        - *decode
         - { name: limit, in: query, description: The most records., schema: *integer }
         - { name: format, in: query, required: true, schema: { enum: [jsonl, csv] } }
       responses:
@@ -198,6 +203,23 @@ paths:
       responses: &moved { "200": { $ref: "#/components/responses/Reset" }, default: *problem }
   /group/reset:
     post: { summary: Reset the offsets of a group without members, requestBody: *reset, responses: *moved }
+  /schemas:
+    get: { summary: List the subjects of the schema registry, parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Subjects" }, default: *problem } }
+  /schema:
+    get:
+      summary: One version of a subject, and how it differs from another
+      parameters:
+        - *name
+        - { name: version, in: query, description: The latest by default., schema: *integer }
+        - { name: against, in: query, description: The version before it by default., schema: *integer }
+      responses: { "200": { $ref: "#/components/responses/Subject" }, default: *problem }
+  /schema/check:
+    post:
+      summary: Whether a schema would be accepted. It has the format and the references of the latest version, and is not registered
+      requestBody:
+        required: true
+        content: { application/json: { schema: { type: object, required: [name, schema], properties: { name: *string, schema: *string } } } }
+      responses: { "200": { $ref: "#/components/responses/SchemaReview" }, default: *problem }
   /transactions:
     get: { summary: "Transactions: hanging ones first, then open ones", parameters: [*page, *filter, *sort], responses: { "200": { $ref: "#/components/responses/Transactions" }, default: *problem } }
   /users:
@@ -256,6 +278,16 @@ components:
         headers: { type: array, items: { type: object, required: [name, value], properties: { name: *field, value: *field } } }
         header_count: *integer
         transaction: { enum: [aborted, pending, null], description: "`pending`: its transaction is open, or behind one that is." }
+        decoded_key: &decoded { $ref: "#/components/schemas/Decoded" }
+        decoded_value: *decoded
+    Decoded:
+      type: object
+      description: The first bytes of the JSON. `size` is that of all.
+      required: [origin, size, text]
+      properties: { origin: *string, size: *integer, text: *string }
+    Difference:
+      type: array
+      items: { type: object, required: [change, text], properties: { change: { enum: [same, removed, added] }, text: *string } }
     Places:
       type: array
       items: { type: object, required: [topic, partitions], properties: { topic: *string, partitions: &integers { type: array, items: *integer } } }
@@ -706,6 +738,45 @@ components:
               warnings: *warnings
               oldest: { oneOf: [{ $ref: "#/components/schemas/RestorePoint" }, { type: "null" }] }
               points: { type: array, items: { $ref: "#/components/schemas/RestorePoint" } }
+    Subjects:
+      description: A page
+      content:
+        application/json:
+          schema:
+            allOf: *paged
+            type: object
+            required: [items]
+            properties: { items: { type: array, items: { type: object, required: [name], properties: { name: *string } } } }
+    Subject:
+      description: "`versions` are those that are not deleted. The first one has no `against`"
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [versions, level, shown, against, difference]
+            properties:
+              versions: *integers
+              level: *string
+              shown:
+                type: object
+                required: [subject, version, id, format, references, schema]
+                properties:
+                  subject: *string
+                  version: *integer
+                  id: *integer
+                  format: { enum: [AVRO, PROTOBUF, JSON] }
+                  references: { type: array, items: { type: object, required: [name, subject, version], properties: { name: *string, subject: *string, version: *integer } } }
+                  schema: *string
+              against: *maybeInteger
+              difference: &difference { $ref: "#/components/schemas/Difference" }
+    SchemaReview:
+      description: "`messages` say why it is not compatible. `warnings` are accepted changes that alter the meaning of values"
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [is_compatible, messages, warnings, latest_version, difference]
+            properties: { is_compatible: *boolean, messages: *strings, warnings: *strings, latest_version: *maybeInteger, difference: *difference }
     Transactions:
       description: A page. A hanging transaction has an offset, and no id
       content:

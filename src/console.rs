@@ -41,6 +41,7 @@ mod parameters;
 mod problem;
 mod queues;
 mod records;
+mod schemas;
 mod search;
 pub(crate) mod sessions;
 mod store;
@@ -194,7 +195,8 @@ impl Console {
     async fn route(&self, cluster: &Cluster, request: &Request) -> Outcome<Response> {
         let method = &request.head.method;
         let path = &request.path()["/api/".len()..];
-        let only_reads = *method == Method::GET || matches!(path, "search" | "group/preview");
+        let only_reads =
+            *method == Method::GET || matches!(path, "search" | "group/preview" | "schema/check");
         if self.guard.is_read_only && !only_reads {
             return Err(Problem::forbidden("this console is read-only: see console.read.only"));
         }
@@ -265,6 +267,9 @@ impl Console {
                 }
                 ("POST", "group/preview") => json(groups::reset(cluster, body(request)?, false)),
                 ("POST", "group/reset") => json(groups::reset(cluster, body(request)?, true)),
+                ("GET", "schemas") => json(schemas::list(cluster, query.read()?)),
+                ("GET", "schema") => json(schemas::describe(cluster, query.read()?, query.read()?)),
+                ("POST", "schema/check") => json(schemas::check(cluster, body(request)?)),
                 ("GET", "transactions") => json(transactions::list(cluster, query.read()?)),
                 ("GET", "users") => json(access::users(cluster, query.read()?)),
                 ("PUT", "users") => json(access::set_user(cluster, body(request)?)),

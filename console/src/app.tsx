@@ -8,6 +8,7 @@ import { Group, Groups } from "./pages/groups";
 import { Login } from "./pages/login";
 import { Overview } from "./pages/overview";
 import { Queue, Queues } from "./pages/queues";
+import { Subject, Subjects } from "./pages/schemas";
 import { Security } from "./pages/security";
 import { Backup, Tiers } from "./pages/store";
 import { Topic, Topics } from "./pages/topics";
@@ -15,7 +16,18 @@ import { Transactions } from "./pages/transactions";
 import { Alert, Badge, Empty, Heading, ReadOnly } from "./parts";
 import { href, useRoute } from "./route";
 
-const SECTIONS = ["Overview", "Topics", "Groups", "Queues", "Brokers", "Tiers", "Backup", "Transactions", "Security"];
+const SECTIONS = [
+  "Overview",
+  "Topics",
+  "Groups",
+  "Queues",
+  "Schemas",
+  "Brokers",
+  "Tiers",
+  "Backup",
+  "Transactions",
+  "Security",
+];
 const PAGES = new Map<string, (props: { name: string }) => VNode>([
   ["", Overview],
   ["overview", Overview],
@@ -25,6 +37,8 @@ const PAGES = new Map<string, (props: { name: string }) => VNode>([
   ["group", Group],
   ["queues", Queues],
   ["queue", Queue],
+  ["schemas", Subjects],
+  ["schema", Subject],
   ["brokers", Brokers],
   ["broker", Broker],
   ["tiers", Tiers],

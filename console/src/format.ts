@@ -109,3 +109,14 @@ export function hex(bytes: Uint8Array): string {
   }
   return lines.join("\n");
 }
+
+/** A key or a value as a filter sees it: its JSON if it was decoded, and a key that is a string as its text. */
+export function shownPart(record: Schemas["Record"], part: "key" | "value"): Field {
+  const decoded = record[`decoded_${part}`];
+  if (!decoded) return record[part];
+  if (part === "value" || !/^".*"$/s.test(decoded.text) || new TextEncoder().encode(decoded.text).length < decoded.size)
+    return decoded;
+
+  const text = JSON.parse(decoded.text) as string;
+  return { text, size: new TextEncoder().encode(text).length };
+}

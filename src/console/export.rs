@@ -51,6 +51,9 @@ pub(super) async fn serve(
     let head = match (format, &export.search.selection.count_by) {
         (Format::Jsonl, _) => "",
         // Without the mark, spreadsheets do not read UTF-8.
+        (Format::Csv, None) if export.search.selection.decode => {
+            "\u{feff}topic,partition,offset,timestamp,key,value,headers,decoded_key,decoded_value\r\n"
+        }
         (Format::Csv, None) => "\u{feff}topic,partition,offset,timestamp,key,value,headers\r\n",
         (Format::Csv, Some(_)) => "\u{feff}value,count\r\n",
     };
@@ -143,7 +146,8 @@ impl Export {
         let announced = self.search.notes.len();
         loop {
             for found in std::mem::take(&mut self.search.records) {
-                output.write(self.format.record(&self.search.selection.topic, &found)).await;
+                let Selection { topic, decode, .. } = &self.search.selection;
+                output.write(self.format.record(topic, &found, *decode)).await;
             }
             output.flush().await;
             if self.is_done() {

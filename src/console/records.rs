@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster::{CHANGE_MS, Cluster, Leaders, Place};
 use super::problem::{Outcome, Problem, check, only};
+use crate::admin::schemas::Encoder;
+use crate::api::console::scan::decoding::DecodedField;
 use crate::api::console::scan::transactions::TransactionState;
 use crate::api::console::scan::{Field, Found};
 use crate::client::fetch::{EARLIEST, LATEST};
@@ -20,6 +22,7 @@ use crate::protocol::messages::produce_request::{
 use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use crate::protocol::records::record::Header;
 use crate::protocol::wire::{Records, Text};
+use crate::schema::frame::Part;
 use crate::types::Offset;
 use crate::types::cold::ColdCollect;
 
@@ -32,6 +35,11 @@ pub(super) struct Produce {
     value: Option<Content>,
     #[serde(default)]
     headers: Vec<(Content, Option<Content>)>,
+    /// A subject or an id. Then the key is JSON, or the text of a string.
+    key_schema: Option<String>,
+    value_schema: Option<String>,
+    /// Of a Protobuf file, for the value.
+    message: Option<String>,
 }
 
 /// As a download writes it.
@@ -59,6 +67,18 @@ pub(super) struct Record {
     header_count: usize,
     /// `None` if it is committed, or of no transaction.
     transaction: Option<TransactionState>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_key: Option<ShownJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_value: Option<ShownJson>,
+}
+
+/// As text, so that a browser keeps all digits of a number.
+#[derive(Serialize)]
+struct ShownJson {
+    origin: String,
+    size: usize,
+    text: String,
 }
 
 #[derive(Serialize)]
@@ -135,6 +155,11 @@ impl Record {
             .headers
             .iter()
             .map(|(name, value)| ShownHeader { name: show(name), value: value.as_ref().map(show) });
+        let show_json = |DecodedField { origin, json }: &DecodedField| ShownJson {
+            origin: origin.clone(),
+            size: json.size,
+            text: text_of(json).unwrap_or_default().to_owned(),
+        };
 
         Record {
             partition: found.partition,
@@ -145,6 +170,8 @@ impl Record {
             headers: headers.collect(),
             header_count: found.header_count,
             transaction,
+            decoded_key: found.decoded.key.as_ref().map(show_json),
+            decoded_value: found.decoded.value.as_ref().map(show_json),
         }
     }
 }
@@ -161,9 +188,30 @@ impl Content {
     }
 }
 
+async fn encoded(
+    cluster: &Cluster,
+    bytes: Option<Bytes>,
+    part: Part,
+    schema: Option<&str>,
+    message: Option<&str>,
+) -> Outcome<Option<Bytes>> {
+    match (bytes, schema) {
+        (_, None) if message.is_some() => Err(Problem::invalid("message needs value_schema")),
+        (Some(json), Some(schema)) => {
+            let encoder = Encoder::open(cluster, part, schema, message).await?;
+            encoder.encode(&json).map(Some).map_err(|error| Problem::invalid(error.0))
+        }
+        (bytes, _) => Ok(bytes),
+    }
+}
+
 pub(super) async fn produce(cluster: &Cluster, form: Produce) -> Outcome<Produced> {
     let key = form.key.map(Content::into_bytes).transpose()?;
     let value = form.value.map(Content::into_bytes).transpose()?;
+    let key = encoded(cluster, key, Part::Key, form.key_schema.as_deref(), None).await?;
+    let value =
+        encoded(cluster, value, Part::Value, form.value_schema.as_deref(), form.message.as_deref())
+            .await?;
     let mut headers = Vec::new();
     for (name, value) in form.headers {
         headers.push(Header {

@@ -49,6 +49,9 @@ pub(super) struct Selection {
     skip_ahead: bool,
     #[serde(default)]
     uncommitted: bool,
+    /// Keys and values with a schema, and integers, count as their JSON.
+    #[serde(default)]
+    pub decode: bool,
     pub limit: Option<usize>,
     field_bytes: Option<usize>,
 }

@@ -1,7 +1,7 @@
 // The results of a search: records with the chosen columns, or counts.
 import type { VNode } from "preact";
 import type { Schemas } from "../api";
-import { count, NONE, oneLine, size, time, visible } from "../format";
+import { count, NONE, oneLine, shownPart, size, time, visible } from "../format";
 import { compact, isCut, type Json, lookUp, parse, pathsOf, stepsOf } from "../json";
 import { amended, currentRoute } from "../route";
 import type { Results } from "../search";
@@ -36,7 +36,7 @@ function fieldColumn(path: string): Column<Row> {
       return header ? oneLine(header.value) : NONE;
     }
 
-    const field = root === "key" ? row.key : row.value;
+    const field = shownPart(row, root === "key" ? "key" : "value");
     const found = lookUp(treeOf(field), root === "key" || root === "value" ? steps : stepsOf(path));
     return found ? compact(found) : isCut(field) ? "(too far into the record)" : NONE;
   };
@@ -72,7 +72,7 @@ export function Found({ results, isNewestFirst }: { results: Results; isNewestFi
   );
   const value = (row: Row): VNode => (
     <div class="line">
-      <TransactionState record={row} /> {oneLine(row.value, LINE_LENGTH_MAX)}
+      <TransactionState record={row} /> {oneLine(shownPart(row, "value"), LINE_LENGTH_MAX)}
     </div>
   );
 
@@ -90,7 +90,12 @@ export function Found({ results, isNewestFirst }: { results: Results; isNewestFi
             "number",
             "offset",
           ],
-          ["Key", (row) => oneLine(row.key, CELL_LENGTH_MAX), "code", (row) => row.key?.text],
+          [
+            "Key",
+            (row) => oneLine(shownPart(row, "key"), CELL_LENGTH_MAX),
+            "code",
+            (row) => shownPart(row, "key")?.text,
+          ],
           ...pathsOf(currentRoute().query.columns).map(fieldColumn),
           ["Value", value, "wide code"],
           ["Size", (row) => size(row.value?.size ?? null), "number", (row) => row.value?.size],

@@ -45,6 +45,9 @@ export function Produce({ topic, original }: { topic: string; original?: Schemas
       partition: numberOrNull(values("partition")),
       key: newKey,
       value: values("tombstone") ? null : newValue,
+      key_schema: values("key_schema") || null,
+      value_schema: values("value_schema") || null,
+      message: values("message") || null,
       headers: values("headers").split("\n").flatMap(readLine),
     });
     setWritten(`Written to partition ${partition} at offset ${offset}`);
@@ -71,6 +74,13 @@ export function Produce({ topic, original }: { topic: string; original?: Schemas
         <Area label="Value" name="value" rows={6} {...value} />
         {(key.readOnly || value.readOnly) && <p class="muted">What is no plain text is sent unchanged.</p>}
         <Check label="Send null, a tombstone" name="tombstone" defaultChecked={original?.value === null} />
+        {!original && (
+          <div class="row">
+            <Input label="Encode JSON by the subject" name="value_schema" placeholder={`such as ${topic}-value`} wide />
+            <Input label="Protobuf message" name="message" placeholder="the first" />
+            <Input label="Subject of keys" name="key_schema" placeholder="none" />
+          </div>
+        )}
         <Area
           label="Headers, one a line"
           name="headers"

@@ -2,7 +2,7 @@
 import type { VNode } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { type Body, call, type Live, Problem, type Query, type Schemas, sleep, toProblem, withQuery } from "../api";
-import { bytesOf, contentOf, count, hex, literal, oneLine, size, time, visible } from "../format";
+import { bytesOf, contentOf, count, hex, literal, oneLine, shownPart, size, time, visible } from "../format";
 import { Dialog } from "../forms";
 import { below, isCut, parse } from "../json";
 import { Badge, Copy, Loaded } from "../parts";
@@ -23,20 +23,23 @@ export function TransactionState({ record }: { record: Found }): VNode | null {
   return record.transaction === "aborted" ? <Badge kind="bad">Aborted</Badge> : <Badge kind="warn">Pending</Badge>;
 }
 
-function Bytes({ title, field }: { title: "Key" | "Value"; field: Schemas["Field"] }): VNode {
+function Bytes({ title, record }: { title: "Key" | "Value"; record: Found }): VNode {
   const [chosen, choose] = useState<string>();
-  if (field === null) return <h3>{title}: null</h3>;
+  const path = title === "Key" ? "key" : "value";
+  const stored = record[path];
+  const field = shownPart(record, path);
+  if (stored === null || field === null) return <h3>{title}: null</h3>;
 
   const bytes = bytesOf(field);
   const json = parse(field);
   const { text, schemaId } = contentOf(field);
-  const path = title.toLowerCase();
+  const origin = record[`decoded_${path}`]?.origin ?? (schemaId === undefined ? undefined : `schema id ${schemaId}`);
   const filter = `${path === "value" && field.text !== undefined ? "text" : path} == ${literal(field)}`;
 
   const views = new Map<string, () => VNode>();
   if (json && "entries" in json) views.set("JSON", () => <Tree json={json} path={path} />);
   if (text !== undefined) views.set("Text", () => <Find filter={filter}>{visible(text)}</Find>);
-  views.set("Hex", () => <Find filter={filter}>{hex(bytes)}</Find>);
+  views.set("Hex", () => <Find filter={filter}>{hex(bytesOf(stored))}</Find>);
   const view = chosen ?? [...views.keys()][0] ?? "Hex";
 
   return (
@@ -45,8 +48,8 @@ function Bytes({ title, field }: { title: "Key" | "Value"; field: Schemas["Field
         <h3 class="grow">
           {title}{" "}
           <small>
-            {isCut(field) ? `the first ${size(bytes.length)} of ${size(field.size)}` : size(field.size)}
-            {schemaId !== undefined && ` · schema id ${schemaId}`}
+            {isCut(field) ? `the first ${size(bytes.length)} of ${size(field.size)}` : size(stored.size)}
+            {origin && ` · ${origin}`}
           </small>
         </h3>
         <div class="switch" role="group" aria-label={`${title} as`}>
@@ -111,9 +114,9 @@ async function load(selection: Query): Promise<Found> {
 }
 
 /** `at` is PARTITION:OFFSET. */
-export function Record({ topic, at }: { topic: string; at: string }): VNode {
+export function Record({ topic, at, decode }: { topic: string; at: string; decode: boolean }): VNode {
   const [partition, from] = at.split(":");
-  const selection = { topic, partition, from, uncommitted: true, limit: 1 };
+  const selection = { topic, partition, from, uncommitted: true, decode, limit: 1 };
   const [live, setLive] = useState<Live<Found>>({});
   useEffect(() => {
     load(selection).then(
@@ -140,8 +143,8 @@ export function Record({ topic, at }: { topic: string; at: string }): VNode {
                   </span>
                   <span>Click a value to search for it, or a name to make it a column.</span>
                 </div>
-                <Bytes title="Key" field={record.key} />
-                <Bytes title="Value" field={record.value} />
+                <Bytes title="Key" record={record} />
+                <Bytes title="Value" record={record} />
                 {record.header_count > 0 && <Headers record={record} />}
               </>
             )}

@@ -16,12 +16,12 @@ const COLUMN_BYTES = 16 << 10;
 function Controls({ topic, onRun }: { topic: string; onRun: () => void }): VNode {
   const { query } = currentRoute();
   const [showsMore, setShowsMore] = useState(
-    !!(query.count_by || query.partition || query.uncommitted || query.columns),
+    !!(query.count_by || query.partition || query.uncommitted || query.raw || query.columns),
   );
   const submit = (event: JSX.TargetedSubmitEvent<HTMLFormElement>): void => {
     event.preventDefault();
     const values = valuesOf(event.currentTarget);
-    const names = ["partition", "filter", "count_by", "columns", "follow", "uncommitted"];
+    const names = ["partition", "filter", "count_by", "columns", "follow", "uncommitted", "raw"];
     const next = href("topic", {
       name: topic,
       from: positionOf(values),
@@ -81,6 +81,7 @@ function Controls({ topic, onRun }: { topic: string; onRun: () => void }): VNode
           placeholder="all"
         />
         <Check label="Uncommitted" name="uncommitted" defaultChecked={!!query.uncommitted} />
+        <Check label="Do not decode" name="raw" defaultChecked={!!query.raw} />
       </div>
       <p class="muted" hidden={!showsMore}>
         A filter is plain words, or CEL: <code>has(value.coupon)</code>, <code>headers.source == "shop"</code>,{" "}
@@ -145,9 +146,18 @@ function nothing({ warnings, isTextSearch, advanced }: Results, { filter, from }
 }
 
 export function Records({ topic }: { topic: string }): VNode {
-  const { from, partition, filter, count_by, follow, uncommitted, record, columns } = currentRoute().query;
+  const { from, partition, filter, count_by, follow, uncommitted, raw, record, columns } = currentRoute().query;
   const start = from || ((filter || count_by) && follow ? "end" : undefined);
-  const selection = { topic, from: start, partition, filter, count_by, follow: !!follow, uncommitted: !!uncommitted };
+  const selection = {
+    topic,
+    from: start,
+    partition,
+    filter,
+    count_by,
+    follow: !!follow,
+    uncommitted: !!uncommitted,
+    decode: !raw,
+  };
 
   const [round, setRound] = useState(0);
   const again = (): void => setRound((last) => last + 1);
@@ -182,7 +192,7 @@ export function Records({ topic }: { topic: string }): VNode {
       )}
       {matched === 0 && results.state === "done" && <Empty>{nothing(results, selection)}</Empty>}
       {matched === 0 && results.state === "running" && follow && <Empty>Waiting for records…</Empty>}
-      {record && <Record key={record} topic={topic} at={record} />}
+      {record && <Record key={record} topic={topic} at={record} decode={!raw} />}
     </>
   );
 }

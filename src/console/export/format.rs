@@ -26,8 +26,8 @@ type Piece<'a> = Cow<'a, str>;
 pub(super) type Pieces<'a> = Box<dyn Iterator<Item = Piece<'a>> + Send + 'a>;
 
 impl Format {
-    /// JSON has the fields that `ottla produce --input json` reads.
-    pub fn record<'a>(self, topic: &'a str, found: &'a Found) -> Pieces<'a> {
+    /// JSON has the fields that `ottla produce --input json` reads. The bytes are there also if the search `decodes`.
+    pub fn record<'a>(self, topic: &'a str, found: &'a Found, decodes: bool) -> Pieces<'a> {
         let Found { partition, offset, timestamp_ms, key, value, .. } = found;
         let headers = found.headers.iter().enumerate().flat_map(|(at, (name, value))| {
             joined([
@@ -39,6 +39,8 @@ impl Format {
             ])
         });
         let headers = joined([fixed("["), Box::new(headers), fixed("]")]);
+        let [key_json, value_json] =
+            [&found.decoded.key, &found.decoded.value].map(|part| Some(&part.as_ref()?.json));
 
         match self {
             Format::Jsonl => {
@@ -53,6 +55,8 @@ impl Format {
                     to_json(value.as_ref()),
                     fixed(",\"headers\":"),
                     headers,
+                    member(",\"decoded_key\":", key_json),
+                    member(",\"decoded_value\":", value_json),
                     fixed("}\n"),
                 ])
             }
@@ -68,6 +72,11 @@ impl Format {
                     to_cell(value.as_ref()),
                     fixed(","),
                     quoted("", headers),
+                    if decodes {
+                        joined([fixed(","), to_cell(key_json), fixed(","), to_cell(value_json)])
+                    } else {
+                        fixed("")
+                    },
                     fixed("\r\n"),
                 ])
             }
@@ -92,6 +101,10 @@ fn to_json(field: Option<&Field>) -> Pieces<'_> {
         Piece::from(quoted[1..quoted.len() - 1].to_owned())
     });
     joined([fixed("\""), Box::new(escaped), fixed("\"")])
+}
+
+fn member<'a>(name: &'static str, json: Option<&'a Field>) -> Pieces<'a> {
+    json.and_then(text_of).map_or_else(|| fixed(""), |json| joined([fixed(name), split(json)]))
 }
 
 fn to_cell(field: Option<&Field>) -> Pieces<'_> {
@@ -157,15 +170,18 @@ mod tests {
             value: Some(field(text.as_bytes())),
             headers,
             header_count: 2,
+            decoded: Default::default(),
         };
-        assert!(Format::Jsonl.record("t", &found).all(|piece| piece.len() <= 6 * PIECE_BYTES));
+        assert!(
+            Format::Jsonl.record("t", &found, false).all(|piece| piece.len() <= 6 * PIECE_BYTES)
+        );
 
         let line: serde_json::Value =
-            String::from_iter(Format::Jsonl.record("t", &found)).parse().unwrap();
+            String::from_iter(Format::Jsonl.record("t", &found, false)).parse().unwrap();
         assert_eq!(line["value"], text);
         assert_eq!(line["key"]["base64"], STANDARD.encode(&binary));
 
-        let line = String::from_iter(Format::Csv.record("t", &found));
+        let line = String::from_iter(Format::Csv.record("t", &found, false));
         let row = csv::Reader::from_reader(line.as_bytes()).headers().unwrap().clone();
         assert_eq!([&row[5], &row[6]], [&text, r#"[["a",null],["","b"]]"#]);
     }

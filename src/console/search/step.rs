@@ -38,14 +38,35 @@ impl Search {
         };
         let mut calls: Vec<Boxed<'_, _>> = Vec::new();
         for (leader, request) in &requests {
-            calls.push(Box::pin(ask(&self.cluster, *leader, request)));
+            calls.push(Box::pin(ask(&self.cluster, *leader, request, self.selection.decode)));
         }
         let answers = join_all(calls).await;
 
         let mut reached = Reached::new();
         for ((leader, request), answer) in requests.iter().zip(answers) {
             let (scanned, details) = match answer {
-                Ok(Answer::DetailedScan(scanned, details)) => (scanned, details),
+                Ok(Answer::DecodedScan(mut scanned, details, decodings)) => {
+                    scanned
+                        .records
+                        .iter_mut()
+                        .zip(decodings.records)
+                        .for_each(|(found, decoded)| found.decoded = decoded);
+                    if let Some(line) = decodings.warning {
+                        self.on_undecoded(request, line);
+                    }
+                    (scanned, details)
+                }
+                Ok(Answer::DetailedScan(scanned, details)) => {
+                    if self.selection.decode {
+                        self.on_undecoded(
+                            request,
+                            format!(
+                                "broker {leader} runs an older release, which decodes no records"
+                            ),
+                        );
+                    }
+                    (scanned, details)
+                }
                 Ok(Answer::Scan(Scanned { failure: Some(failure), .. })) => {
                     return Err(Problem::invalid(format!(
                         "broker {leader} runs an older release, which says: {failure}"
@@ -74,6 +95,16 @@ impl Search {
 
         self.advance(&reached);
         Ok(!reached.is_empty())
+    }
+
+    /// A download of all records lacks nothing: it has their bytes.
+    fn on_undecoded(&mut self, request: &ScanRequest, line: String) {
+        if request.field_bytes_max.is_some()
+            || request.filter.is_some()
+            || request.count_by.is_some()
+        {
+            self.note(line);
+        }
     }
 
     fn requests(
@@ -239,14 +270,20 @@ impl Search {
 }
 
 /// An older release refuses the call that it does not know.
-async fn ask(cluster: &Cluster, leader: i32, request: &ScanRequest) -> Outcome<Answer> {
-    match cluster
-        .send_within(Some(leader), Call::DetailedScan(request.clone()), SCAN_TIME_MAX)
-        .await
-    {
-        Err(problem) if problem.status == StatusCode::BAD_REQUEST => {
-            cluster.send_within(Some(leader), Call::Scan(request.clone()), SCAN_TIME_MAX).await
+async fn ask(
+    cluster: &Cluster,
+    leader: i32,
+    request: &ScanRequest,
+    decodes: bool,
+) -> Outcome<Answer> {
+    let send = |call: fn(ScanRequest) -> Call| {
+        cluster.send_within(Some(leader), call(request.clone()), SCAN_TIME_MAX)
+    };
+    for call in [Call::DecodedScan, Call::DetailedScan].into_iter().skip(usize::from(!decodes)) {
+        match send(call).await {
+            Err(problem) if problem.status == StatusCode::BAD_REQUEST => {}
+            answer => return answer,
         }
-        answer => answer,
     }
+    send(Call::Scan).await
 }

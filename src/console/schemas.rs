@@ -1,0 +1,116 @@
+//! The subjects of the schema registry: their versions, how these differ, and whether a new schema would be accepted.
+
+use hyper::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use super::cluster::Cluster;
+use super::page::{Named, Page, Paging};
+use super::problem::{Outcome, Problem};
+use crate::admin::schemas::review::{self, Line, Review, Version};
+use crate::admin::schemas::{self, Registry};
+use crate::api::console::{Answer, Call};
+use crate::env::erased::Boxed;
+use crate::schema::content::Content;
+use crate::schema::rest::{self, Error, Reply, code};
+
+/// The registry waits so long for its leader.
+const CALL_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(11);
+
+#[derive(Serialize)]
+pub(super) struct Subject {
+    name: String,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Choice {
+    version: Option<i32>,
+    /// The version before it, unless it is named.
+    against: Option<i32>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Details {
+    versions: Vec<i32>,
+    level: String,
+    shown: Version,
+    against: Option<i32>,
+    difference: Vec<Line>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Candidate {
+    name: String,
+    schema: String,
+}
+
+impl Registry for Cluster {
+    fn call<'a>(&'a self, call: &'a rest::Call) -> Boxed<'a, Reply> {
+        Box::pin(async move {
+            let unanswered = |why: String| Error::new(code::NOT_FORWARDED, why);
+            match self.send_within(None, Call::Schemas(call.clone()), CALL_TIME_MAX).await {
+                Ok(Answer::Schemas(reply)) => reply,
+                Ok(_) => Err(unanswered("a broker runs another version of Ottla".to_owned())),
+                Err(problem) => Err(unanswered(problem.line)),
+            }
+        })
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Problem {
+        let status = match error.status() {
+            _ if error.is_transient() => StatusCode::SERVICE_UNAVAILABLE,
+            401 | 403 => StatusCode::FORBIDDEN,
+            404 => StatusCode::NOT_FOUND,
+            _ => StatusCode::BAD_REQUEST,
+        };
+        Problem::new(status, error.message)
+    }
+}
+
+pub(super) async fn list(cluster: &Cluster, paging: Paging) -> Outcome<Page<Subject>> {
+    let names = schemas::subjects(cluster, false).await?;
+    let rows = names.into_iter().filter(|name| paging.matches(name)).map(|name| Subject { name });
+    paging.page(rows.collect(), Vec::new())
+}
+
+pub(super) async fn describe(
+    cluster: &Cluster,
+    Named { name }: Named,
+    choice: Choice,
+) -> Outcome<Details> {
+    let versions = schemas::versions(cluster, &name, false).await?;
+    let level = schemas::level(cluster, Some(&name)).await?;
+    let shown = review::version(cluster, &name, choice.version).await?;
+
+    let earlier = versions.iter().copied().rfind(|number| *number < shown.entry.version);
+    let against = choice.against.or(earlier);
+    let mut difference = Vec::new();
+    if against.is_some() {
+        difference = review::difference(
+            &review::version(cluster, &name, against).await?.schema,
+            &shown.schema,
+        );
+    }
+    Ok(Details { versions, level, shown, against, difference })
+}
+
+/// The candidate has the format and the references of the latest version, if there is one.
+pub(super) async fn check(
+    cluster: &Cluster,
+    Candidate { name, schema }: Candidate,
+) -> Outcome<Review> {
+    let (format, references) = match schemas::entry(cluster, &name, None).await {
+        Err(error) if error.error_code == code::NO_SUBJECT => {
+            (review::guess_format(&schema), Vec::new())
+        }
+        latest => latest.map(|latest| (latest.content.format, latest.content.references))?,
+    };
+    Ok(review::check(
+        cluster,
+        &name,
+        Content { format, text: schema, references, ..Content::default() },
+    )
+    .await?)
+}
