@@ -25,6 +25,7 @@ mod client_properties;
 mod cluster;
 mod config;
 mod consume;
+mod decoding;
 mod dev;
 mod escape;
 mod failure;
@@ -52,7 +53,9 @@ mod queue;
 mod quota;
 mod record_format;
 mod refusal;
+mod registry;
 mod restore;
+mod schema;
 mod security;
 mod serve;
 mod session;
@@ -133,6 +136,8 @@ enum Ask {
     Group(group::Arguments),
     /// Show the waiting, locked and dead records of share groups, and send dead letters back.
     Queue(queue::Arguments),
+    /// Register, compare, check and import the schemas of records.
+    Schema(schema::Arguments),
     /// Show and change the options of topics and brokers.
     Config(config::Arguments),
     /// Add, list and delete the users that log in with SCRAM.
@@ -161,6 +166,7 @@ impl Ask {
             Ask::Consume(arguments) => &arguments.flags,
             Ask::Group(arguments) => &arguments.flags,
             Ask::Queue(arguments) => &arguments.flags,
+            Ask::Schema(arguments) => &arguments.flags,
             Ask::Config(arguments) => &arguments.flags,
             Ask::User(arguments) => &arguments.flags,
             Ask::Acl(arguments) => &arguments.flags,
@@ -185,9 +191,12 @@ impl Ask {
             Ask::Quota(arguments) => arguments.only_shows(),
             Ask::Cluster(arguments) => arguments.only_shows(),
             Ask::Txn(arguments) => arguments.only_shows(),
-            Ask::Produce(_) | Ask::Consume(_) | Ask::Apply(_) | Ask::Bench(_) | Ask::Top(_) => {
-                false
-            }
+            Ask::Produce(_)
+            | Ask::Consume(_)
+            | Ask::Schema(_)
+            | Ask::Apply(_)
+            | Ask::Bench(_)
+            | Ask::Top(_) => false,
         }
     }
 
@@ -203,6 +212,7 @@ impl Ask {
             Ask::Consume(arguments) => consume::run(session, arguments).await,
             Ask::Group(arguments) => group::run(session, arguments).await,
             Ask::Queue(arguments) => Box::pin(queue::run(session, arguments)).await,
+            Ask::Schema(arguments) => Box::pin(schema::run(session, arguments)).await,
             Ask::Config(arguments) => config::run(session, arguments).await,
             Ask::User(arguments) => user::run(session, arguments).await,
             Ask::Acl(arguments) => acl::run(session, arguments).await,
@@ -240,12 +250,12 @@ Exit codes:
    0  success
    1  any other error
    2  wrong usage, or input that cannot be parsed
-   3  the topic, partition, group, broker, user or option does not exist
+   3  the topic, partition, group, subject, broker, user or option does not exist
    4  it exists already, or is in use
    5  no broker responds, or not in time; or what it knows may be out of date
    6  not authorized, or a login or a certificate was refused
    7  partial success: the errors say what was not done
-  10  a check failed: cluster health, can-stop, log verify, backup verify, acl check, --exit-code
+  10  a check failed: cluster health, can-stop, log verify, backup verify, acl check, schema check, --exit-code
   65  the data is corrupt, incomplete, rolled back, or of another node; nothing was changed
   74  a disk has failed, is full or is read-only
   75  another process has locked the data directory

@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fs;
+use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -260,4 +261,24 @@ impl ProcessState {
         }
         assert_eq!(ProcessState::now(), *self);
     }
+}
+
+#[test]
+fn each_node_serves_the_schema_registry_at_a_url_that_outlives_a_restart() {
+    let _turn = take_turn();
+    let cluster = Cluster::builder().schema_registry().start(2).unwrap();
+    let urls = cluster.schema_registry_url().unwrap();
+    let post = |url: &str| {
+        let body = r#"{"schema":"\"int\""}"#;
+        let mut stream = TcpStream::connect(url.trim_start_matches("http://")).unwrap();
+        write!(stream, "POST /subjects/s/versions HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+        std::io::read_to_string(stream).unwrap()
+    };
+
+    for url in urls.split(',') {
+        let response = post(url);
+        assert!(response.ends_with(r#"{"id":1}"#), "{response}");
+    }
+    cluster.restart().unwrap();
+    assert_eq!(cluster.schema_registry_url(), Some(urls));
 }

@@ -7,5 +7,6 @@ mod console;
 mod metrics;
 mod queues;
 mod quotas;
+mod schemas;
 mod security;
 mod tiers;

@@ -1,7 +1,7 @@
 //! What a terminal shows when the broker is ready: what listens where, where the data is, and a
 //! line to try.
 
-use ottla::server::monitor::HttpAddress;
+use ottla::server::monitor::{HttpAddress, WebAddresses};
 use ottla::server::node::Ready;
 
 use super::version::build_warning;
@@ -10,17 +10,15 @@ use super::version::build_warning;
 const DEFAULT_ADDRESS: &str = "localhost:9092";
 
 /// The banner, without a final line break.
-pub fn banner(
-    ready: &Ready,
-    http: Option<&HttpAddress>,
-    node: i32,
-    data_dirs: &[String],
-) -> String {
+pub fn banner(ready: &Ready, web: WebAddresses, node: i32, data_dirs: &[String]) -> String {
     let version = env!("CARGO_PKG_VERSION");
     let state = if ready.is_fresh { "fresh" } else { "kept" };
     let first = ready.advertised.first().map_or(DEFAULT_ADDRESS, String::as_str);
     let broker = if first == DEFAULT_ADDRESS { String::new() } else { format!(" -b {first}") };
-    let http = http.map_or(String::new(), |http| format!("  web    {}\n", http.url()));
+    let line = |label, at: Option<HttpAddress>| {
+        at.map_or(String::new(), |at| format!("  {label} {}\n", at.url()))
+    };
+    let http = line("web   ", web.http) + &line("schema", web.schema_registry);
     let build = build_line();
     format!(
         "ottla {version}  node {node}  cluster {}  data {} ({state})\n  kafka  {}\n{http}{build}  \
@@ -48,7 +46,7 @@ mod tests {
             bound: vec![],
             advertised: vec!["localhost:9092".to_owned()],
         };
-        let text = banner(&ready, None, 1, &["./data".to_owned()]);
+        let text = banner(&ready, WebAddresses::default(), 1, &["./data".to_owned()]);
         assert_eq!(text.contains("\n  build  unoptimized"), env!("BUILD_OPT_LEVEL") == "0");
         let lines: Vec<_> = text.lines().filter(|line| !line.starts_with("  build")).collect();
         assert!(lines[0].ends_with("node 1  cluster Qz3abcdefghijklmnopqrs  data ./data (fresh)"));
@@ -56,7 +54,7 @@ mod tests {
         assert_eq!(lines[1..], ["  kafka  localhost:9092", hint]);
         ready.advertised = vec!["localhost:1".to_owned()];
         let http = HttpAddress { bound: "127.0.0.1:2".parse().unwrap(), is_tls: false };
-        let text = banner(&ready, Some(&http), 1, &[]);
+        let text = banner(&ready, WebAddresses { http: Some(http), schema_registry: None }, 1, &[]);
         assert!(text.contains("\n  web    http://127.0.0.1:2\n"), "{text}");
         assert!(text.ends_with("ottla consume greetings -b localhost:1"));
     }

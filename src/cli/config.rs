@@ -8,6 +8,7 @@ use ottla::admin::options::{self, Resource, Source};
 use ottla::config::broker::BROKER_OPTIONS;
 use ottla::config::group::GROUP_OPTIONS;
 use ottla::config::option::find;
+use ottla::config::schemas::OF_TOPICS;
 use ottla::config::suggest;
 use ottla::config::topic::TOPIC_OPTIONS;
 use ottla::config::unit::Unit;
@@ -145,9 +146,9 @@ impl Changes {
 
     /// Names the option that a mistyped key of a topic resembles, for the error `code`.
     pub fn hint(&self, code: ErrorCode) -> String {
-        let mut unknown = self.0.keys().filter(|key| find(TOPIC_OPTIONS, key).is_none());
-        let known = unknown
-            .find_map(|key| suggest::nearest_of(key, TOPIC_OPTIONS.iter().map(|it| it.name)));
+        let names = || TOPIC_OPTIONS.iter().chain(OF_TOPICS).map(|option| option.name);
+        let mut unknown = self.0.keys().filter(|key| names().all(|name| name != *key));
+        let known = unknown.find_map(|key| suggest::nearest_of(key, names()));
         let known = known.filter(|_| code == ErrorCode::InvalidConfig);
         known.map(|known| format!(" (did you mean {known}?)")).unwrap_or_default()
     }

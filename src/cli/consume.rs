@@ -12,6 +12,7 @@ use ottla::env::tokio::TokioEnv;
 use ottla::types::{Offset, TopicId};
 
 use self::ends::Bounds;
+use super::decoding::{Decoding, Shown};
 use super::failure::Failure;
 use super::filter::{self, Filter};
 use super::output;
@@ -19,6 +20,7 @@ use super::pattern::Patterns;
 use super::position::{self, position};
 use super::record_format::{self, JsonRecord, RecordFormat};
 use super::refusal::{PARTLY_DONE, failed, has_partitions};
+use super::registry::RegistryFlags;
 use super::session::{Flags, Session};
 use super::stop::StopSignals;
 use super::table::Printer;
@@ -39,6 +41,7 @@ Examples:
   ottla consume orders -o @2026-01-31T08:00 --json       since a time, one JSON object a line
   ottla consume orders -o @-2h --until @-1h              the hour before the last
   ottla consume orders -e --where 'value.total > 100'    only the records that match
+  ottla consume orders --decode                          Avro, Protobuf and integers as JSON
   ottla consume orders payments -g billing               in a consumer group, from its committed offsets
   ottla consume jobs -g workers --share                  from a queue: each record goes to one member";
 
@@ -47,6 +50,8 @@ Examples:
 pub struct Arguments {
     #[command(flatten)]
     pub flags: Flags,
+    #[command(flatten)]
+    registry: RegistryFlags,
     /// The topics to read
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
@@ -85,6 +90,9 @@ pub struct Arguments {
     /// Print only the records with these words, or for which this CEL expression is true; see below
     #[arg(long = "where", value_name = "EXPRESSION", value_parser = filter::checked)]
     filter: Option<String>,
+    /// Print and filter as JSON: keys and values with a schema, integers, and the records of internal topics
+    #[arg(long)]
+    decode: bool,
     /// The output format of a record; see below
     #[arg(short, long, default_value = "%s\\n", value_parser = RecordFormat::parse)]
     format: RecordFormat,
@@ -111,6 +119,11 @@ impl Source {
             Source::Alone(consumer) => consumer,
             Source::Member(member) => member.consumer(),
         }
+    }
+
+    fn stopped_at(&mut self) -> Option<String> {
+        let at = self.consumer().damaged_at()?;
+        Some(format!("reading {}-{} stopped at offset {}", at.name, at.partition, at.fetch_offset))
     }
 
     fn is_at_end(&mut self) -> bool {
@@ -163,6 +176,7 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
         return Err(Failure::Usage(line.to_owned()));
     }
 
+    let mut decoding = arguments.decoding(&session).await?;
     let Session { client, mut output, .. } = session;
     let mut source = arguments.open(client).await?;
     let mut stop = StopSignals::listen()
@@ -179,19 +193,17 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
         };
         let what = || format!("reading {} stopped", arguments.topics.join(", "));
         // Every returned record that matches is printed, because the commit covers all of them.
-        let mut records = match polled {
-            Ok(records) => records,
-            Err(error) => {
-                let what = source.consumer().damaged_at().map_or_else(what, |at| {
-                    format!(
-                        "reading {}-{} stopped at offset {}",
-                        at.name, at.partition, at.fetch_offset
-                    )
-                });
-                break Err(failed(&what)(error));
-            }
+        let shown = match polled {
+            Ok(records) => Shown::all(records, decoding.as_mut()).await,
+            Err(error) => Err(failed(&source.stopped_at().unwrap_or_else(what))(error)),
         };
-        if let Some(Err(error)) = filter.as_mut().map(|filter| filter.apply(&mut records)) {
+        let mut records = match shown {
+            Ok(records) => records,
+            Err(failure) => break Err(failure),
+        };
+        if let Some(Err(error)) =
+            filter.as_mut().map(|filter| filter.apply(&mut records, Shown::visible))
+        {
             break Err(Failure::Other(format!("{}: {error}", what())));
         }
         if records.is_empty() {
@@ -211,20 +223,29 @@ pub async fn run(session: Session, mut arguments: Arguments) -> Result<(), Failu
     done.and(closed)
 }
 
-fn render(records: &[ConsumedRecord], format: &RecordFormat, is_json: bool) -> Vec<u8> {
+fn render(records: &[Shown], format: &RecordFormat, is_json: bool) -> Vec<u8> {
     let mut text = Vec::new();
-    for record in records {
+    for shown in records {
         if is_json {
-            serde_json::to_writer(&mut text, &JsonRecord::new(record)).expect("a Vec takes it");
+            serde_json::to_writer(&mut text, &JsonRecord::new(&shown.consumed))
+                .expect("a Vec takes it");
+            shown.decoded.append_to_object(&mut text);
             text.push(b'\n');
         } else {
-            format.write(record, &mut text);
+            format.write(&shown.visible(), &mut text);
         }
     }
     text
 }
 
 impl Arguments {
+    async fn decoding(&self, session: &Session) -> Result<Option<Decoding>, Failure> {
+        if !self.decode {
+            return Ok(None);
+        }
+        Ok(Some(Decoding::new(self.registry.open(session.client.env(), &session.admin).await?)))
+    }
+
     async fn open(&self, mut client: Client<TokioEnv>) -> Result<Source, Failure> {
         ends::check_order(self.start(), self.until.unwrap_or(Position::End))?;
 

@@ -135,10 +135,15 @@ fn announce(layout: &Layout, processes: &[Process], bootstrap: &str) -> Result<(
             &format!("  node {}  {address}  pid {}  log {}\n", node.id, child.id(), log.display());
     }
 
-    let consoles: Vec<String> =
-        processes.iter().filter_map(|process| http_url(&process.node)).collect();
+    let urls =
+        |name| Vec::from_iter(processes.iter().filter_map(|process| url(&process.node, name)));
+    let consoles = urls("http_url");
     if !consoles.is_empty() {
         text += &format!("  console {}\n", consoles.join("  "));
+    }
+    let registries = urls("schema_registry_url");
+    if !registries.is_empty() {
+        text += &format!("  schema.registry.url={}\n", registries.join(","));
     }
     if let Some(dir) = layout.security_dir() {
         text += &format!(
@@ -159,10 +164,10 @@ fn announce(layout: &Layout, processes: &[Process], bootstrap: &str) -> Result<(
     output::print_data(bootstrap)
 }
 
-fn http_url(node: &Node) -> Option<String> {
+fn url(node: &Node, name: &str) -> Option<String> {
     let ports: serde_json::Value =
         serde_json::from_slice(&fs::read(node.ports_file()).ok()?).ok()?;
-    ports["http_url"].as_str().map(str::to_owned)
+    ports[name].as_str().map(str::to_owned)
 }
 
 fn stop_all(processes: &mut [Process]) {

@@ -1,9 +1,11 @@
 //! `--where`: keeps the records for which an expression is true.
 
+use std::borrow::Cow;
 use std::sync::LazyLock;
 
 use ottla::admin::words::plural;
 use ottla::client::consumer::ConsumedRecord;
+use ottla::schema::frame::{Frame, Part};
 use ottla::search::{Candidate, Query, Skip, TooCostly, Verdict};
 
 use super::output;
@@ -59,8 +61,14 @@ impl Filter {
         }
     }
 
-    pub fn apply(&mut self, records: &mut Vec<ConsumedRecord>) -> Result<(), TooCostly> {
-        for consumed in std::mem::take(records) {
+    /// `visible` gives what the filter sees of a record.
+    pub fn apply<T>(
+        &mut self,
+        records: &mut Vec<T>,
+        visible: fn(&T) -> Cow<'_, ConsumedRecord>,
+    ) -> Result<(), TooCostly> {
+        for record in std::mem::take(records) {
+            let consumed = visible(&record);
             self.read += 1;
             match self.query.evaluate(Candidate {
                 topic: &consumed.topic,
@@ -69,7 +77,7 @@ impl Filter {
                 timestamp_ms: consumed.timestamp_ms,
                 record: &consumed.record,
             })? {
-                Verdict::Match(_) => records.push(consumed),
+                Verdict::Match(_) => records.push(record),
                 Verdict::Skipped(skip) => self.on_skipped(&consumed, &skip),
                 Verdict::NoMatch => {}
             }
@@ -109,8 +117,15 @@ impl Filter {
 
         if *count == 1 {
             let ConsumedRecord { topic, partition, offset, .. } = consumed;
+            let names_schema = Frame::find(&consumed.record, Part::Value)
+                .is_some_and(|frame| frame.may_have_schema());
+            let advice = if skip.is_not_json() && names_schema {
+                ". It may have a schema: use `ottla consume --decode`"
+            } else {
+                ""
+            };
             output::warn(&format!(
-                "skipping offset {offset} of {topic}-{partition}, and other records that --where has no result for: {}",
+                "skipping offset {offset} of {topic}-{partition}, and other records that --where has no result for: {}{advice}",
                 self.query.explain(skip)
             ));
         }

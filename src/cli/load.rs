@@ -68,6 +68,9 @@ pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
     if let Some(at) = &arguments.http {
         settings.set("http.listener", at, Origin::CommandLine);
     }
+    if let Some(at) = &arguments.schema_registry {
+        settings.set(ottla::config::schemas::LISTENER, at, Origin::CommandLine);
+    }
     if let Some(id) = arguments.node_id {
         settings.set("node.id", &id.to_string(), Origin::CommandLine);
     }

@@ -9,6 +9,7 @@ use super::failure::Failure;
 use super::table::Printer;
 
 mod dump;
+mod schemas;
 mod segment;
 mod verify;
 
@@ -20,7 +21,8 @@ Examples:
 const DUMP_EXAMPLES: &str = "\
 Examples:
   ottla log dump data/orders-0/00000000000000000000.log
-  ottla log dump data/__cluster_metadata-0 --records --from 100";
+  ottla log dump data/__cluster_metadata-0 --records --from 100
+  ottla log dump data/orders-0 --decode";
 
 const VERIFY_EXAMPLES: &str = "\
 Examples:

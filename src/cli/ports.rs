@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::{fs, io, process};
 
-use ottla::server::monitor::HttpAddress;
+use ottla::server::monitor::{HttpAddress, WebAddresses};
 use ottla::server::node::Ready;
 use serde::Serialize;
 
@@ -19,6 +19,8 @@ struct Ports<'a> {
     /// The HTTP listener. It is not among `listeners`, which all speak Kafka's protocol.
     http: Option<SocketAddr>,
     http_url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schema_registry_url: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -28,15 +30,16 @@ struct Listener<'a> {
 }
 
 /// Replaces the file in one step: a program that finds it can connect.
-pub fn write(path: &Path, ready: &Ready, http: Option<&HttpAddress>) -> io::Result<()> {
+pub fn write(path: &Path, ready: &Ready, web: WebAddresses) -> io::Result<()> {
     let listeners = ready.bound.iter().map(|(name, address)| Listener { name, address: *address });
     let ports = Ports {
         pid: process::id(),
         cluster_id: &ready.cluster_id,
         bootstrap: ready.bound.first().map(|(_, address)| *address),
         listeners: listeners.collect(),
-        http: http.map(|http| http.bound),
-        http_url: http.map(HttpAddress::url),
+        http: web.http.map(|http| http.bound),
+        http_url: web.http.as_ref().map(HttpAddress::url),
+        schema_registry_url: web.schema_registry.as_ref().map(HttpAddress::url),
     };
     let mut text = serde_json::to_vec(&ports)?;
     text.push(b'\n');
@@ -73,7 +76,7 @@ mod tests {
             advertised: vec![],
         };
         let http = HttpAddress { bound: "0.0.0.0:8092".parse().unwrap(), is_tls: false };
-        write(&path, &ready, Some(&http)).unwrap();
+        write(&path, &ready, WebAddresses { http: Some(http), schema_registry: None }).unwrap();
         let read: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         assert_eq!(read["bootstrap"], "127.0.0.1:41234");
         assert_eq!(read["listeners"][0]["name"], "PLAINTEXT");

@@ -5,10 +5,12 @@
 
 use std::io::Read;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use ottla::admin::schemas::Encoder;
 use ottla::client::partitioner::partition_of;
 use ottla::client::producer::{Producer, ProducerOptions};
 use ottla::client::{CallError, Client, Topic};
@@ -18,6 +20,7 @@ use ottla::env::tokio::TokioEnv;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::records::compression::{Codec, Compression};
 use ottla::protocol::records::record::Header;
+use ottla::schema::frame::Part;
 
 use self::input::{Framing, Input, Item, Source};
 use self::parse::{Parsed, Parser};
@@ -27,6 +30,7 @@ use super::escape::{quoted, unescape};
 use super::failure::Failure;
 use super::output;
 use super::refusal::{NOT_FOUND, PARTLY_DONE, failed, has_partitions};
+use super::registry::{RegistryFlags, refused};
 use super::session::{Flags, Session};
 use super::stop::StopSignals;
 use super::table::Printer;
@@ -50,6 +54,7 @@ const EXAMPLES: &str = r#"Examples:
   ottla produce orders -K '\t' < orders.tsv             key, tab and value in each line
   ottla produce orders -k 4711 -z zstd order.json       the whole file as one record
   ottla produce notes -D '\n\n' < notes.txt             a record for each paragraph
+  ottla produce orders --schema < orders.jsonl          each line of JSON as Avro or Protobuf
   ottla consume orders -e --json | ottla produce copy --input json
 
 Input that is split is read as text: CRLF counts as LF, a byte order mark is removed, UTF-16 becomes UTF-8,
@@ -63,6 +68,8 @@ exit code is 7 if some were. A missing topic is created, unless auto.create.topi
 pub struct Arguments {
     #[command(flatten)]
     pub flags: Flags,
+    #[command(flatten)]
+    registry: RegistryFlags,
     /// The topic to write to
     topic: String,
     /// Send each file as one record, or split it with -l, -D or --input json [default: the lines of standard input]
@@ -107,6 +114,15 @@ pub struct Arguments {
     /// Send empty values as null: tombstones, which delete their key from a compacted topic
     #[arg(short = 'Z', long)]
     null: bool,
+    /// Encode each value, which is JSON, by the latest schema of this subject, or by this id [default: TOPIC-value]
+    #[arg(long, value_name = "SUBJECT", num_args = 0..=1, alias = "value-schema")]
+    schema: Option<Option<String>>,
+    /// The same for keys [default: TOPIC-key]
+    #[arg(long, value_name = "SUBJECT", num_args = 0..=1)]
+    key_schema: Option<Option<String>>,
+    /// The Protobuf message of the values [default: the first of the schema]
+    #[arg(long, value_name = "NAME", requires = "schema")]
+    message: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -149,9 +165,11 @@ enum Acks {
 }
 
 pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> {
+    let mut framing = arguments.framing()?;
+    framing.parser.key_encoder = arguments.encoder(&session, Part::Key).await?;
+    framing.parser.value_encoder = arguments.encoder(&session, Part::Value).await?;
     let Session { mut client, mut output, input, input_is_file, timeout, is_interactive, .. } =
         session;
-    let framing = arguments.framing()?;
     let names = arguments.names(&framing);
     let (sources, is_finite) = arguments.sources(input, input_is_file)?;
     arguments.warn_of_unsplit_lines(&framing);
@@ -333,9 +351,27 @@ impl Arguments {
             key_delimiter: self.key_delimiter.as_deref().map(unescape).filter(|it| !it.is_empty()),
             headers: headers(&self.header)?,
             empty_is_null: self.null,
+            ..Parser::default()
         };
         let is_text = !self.raw && (delimiter.is_some() || is_json);
         Ok(Framing { delimiter, is_text, parser })
+    }
+
+    async fn encoder(
+        &self,
+        session: &Session,
+        part: Part,
+    ) -> Result<Option<Arc<Encoder>>, Failure> {
+        let (flag, message) = match part {
+            Part::Key => (&self.key_schema, None),
+            Part::Value => (&self.schema, self.message.as_deref()),
+        };
+        let Some(named) = flag else { return Ok(None) };
+        let schema = named.clone().unwrap_or_else(|| format!("{}-{}", self.topic, part.name()));
+
+        let registry = self.registry.open(session.client.env(), &session.admin).await?;
+        let encoder = Encoder::open(&*registry, part, &schema, message).await;
+        Ok(Some(Arc::new(encoder.map_err(refused("nothing written, because there is no schema"))?)))
     }
 
     fn warn_of_unsplit_lines(&self, framing: &Framing) {

@@ -149,7 +149,7 @@ fn node_options(
 }
 
 /// With three replicas, one node may fail, and each write still has two copies.
-pub fn replication_options(nodes: usize) -> [(&'static str, String); 7] {
+pub fn replication_options(nodes: usize) -> [(&'static str, String); 8] {
     let replicas = nodes.min(3);
     let in_sync = if replicas == 3 { 2 } else { 1 };
     [
@@ -160,6 +160,7 @@ pub fn replication_options(nodes: usize) -> [(&'static str, String); 7] {
         ("transaction.state.log.min.isr", in_sync),
         ("share.coordinator.state.topic.replication.factor", replicas),
         ("share.coordinator.state.topic.min.isr", in_sync),
+        (ottla::config::schemas::REPLICATION_FACTOR, replicas),
     ]
     .map(|(name, value)| (name, value.to_string()))
 }

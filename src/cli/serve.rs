@@ -9,7 +9,7 @@ use clap::builder::BoolishValueParser;
 use ottla::config::http::HttpListener;
 use ottla::config::unit::duration;
 use ottla::env::tokio::TokioEnv;
-use ottla::server::monitor::{HttpAddress, Supervisor};
+use ottla::server::monitor::{HttpAddress, Supervisor, WebAddresses};
 use ottla::server::node::Ready;
 use sd_notify::NotifyState;
 use tracing::{info, warn};
@@ -28,6 +28,9 @@ pub struct Arguments {
     /// The address of the web console, /metrics and the health checks, or `off` [default: 127.0.0.1:8092] [env: OTTLA_HTTP]
     #[arg(long, value_name = "HOST:PORT")]
     pub http: Option<String>,
+    /// The address of the schema registry's REST API, such as 127.0.0.1:8081 [default: off]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub schema_registry: Option<String>,
     /// The log directory; a new one is formatted [default: ./data] [env: OTTLA_DATA_DIR]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
@@ -75,8 +78,8 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
         let node = start.config.node_id;
         let default_http = HttpListener::parse(HttpListener::DEFAULT_ADDRESS);
         let supervisor = Supervisor { default_http, reloads, ..Supervisor::default() };
-        let http = supervisor.http.clone();
-        let on_ready = |ready: Ready| announce(&ready, http.get(), node, &data_dirs, arguments);
+        let web = supervisor.web_addresses();
+        let on_ready = move |ready: Ready| announce(&ready, web(), node, &data_dirs, arguments);
         let stop = stop.first_signal(start.shutdown_grace);
         let (on_ready, stop) = (Box::new(on_ready), Box::pin(stop));
         ottla::run_supervised_node(env, start, supervisor, on_ready, stop).await?;
@@ -88,19 +91,19 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
 /// Tells the terminal, or the log, and the ports file.
 fn announce(
     ready: &Ready,
-    http: Option<&HttpAddress>,
+    web: WebAddresses,
     node: i32,
     data_dirs: &[String],
     arguments: &Arguments,
 ) {
     if let Some(path) = &arguments.ports_file
-        && let Err(error) = ports::write(path, ready, http)
+        && let Err(error) = ports::write(path, ready, web)
     {
         warn!(path = %path.display(), %error, "cannot write the ports file");
     }
     supervision::notify(NotifyState::Ready);
     if logging::is_terminal() && arguments.log_format != LogFormat::Json {
-        output::print_line(&banner::banner(ready, http, node, data_dirs));
+        output::print_line(&banner::banner(ready, web, node, data_dirs));
         return;
     }
     info!(
@@ -110,7 +113,8 @@ fn announce(
         fresh = ready.is_fresh,
         data = data_dirs.join(","),
         listeners = ready.advertised.join(","),
-        http = http.map(HttpAddress::url),
+        http = web.http.as_ref().map(HttpAddress::url),
+        schema_registry = web.schema_registry.as_ref().map(HttpAddress::url),
         build = super::version::build_warning(),
         "ready"
     );

@@ -67,6 +67,12 @@ impl ClusterBuilder {
         self
     }
 
+    /// Serves the schema registry on a free port of each node: see [`Cluster::schema_registry_url`].
+    pub fn schema_registry(mut self) -> ClusterBuilder {
+        self.settings.has_schema_registry = true;
+        self
+    }
+
     /// Keeps the data in `node1`, `node2` and so on in this directory, which is never removed.
     pub fn data_dir(mut self, dir: impl AsRef<Path>) -> ClusterBuilder {
         self.settings.data_dir = Some(dir.as_ref().to_owned());
@@ -108,15 +114,17 @@ impl ClusterBuilder {
         for (id, clients, controller) in ports {
             let listeners =
                 format!("PLAINTEXT://{},CONTROLLER://{}", clients.address, controller.address);
-            let own = [
+            let mut own = vec![
                 ("node.id", id.to_string()),
                 ("listeners", listeners),
                 ("log.dirs", log_dirs(&node_dir(&dir.path, id))?),
             ];
+            let mut ports = vec![clients, controller];
+            own.extend(settings.registry_listener(&mut ports)?);
+
             let mut start = settings.configure(&[&shared[..], &own].concat())?;
             start.cluster = ExpectedCluster::Exactly(cluster_id.clone());
             start.shutdown_grace = SHUTDOWN_GRACE;
-            let ports = vec![clients, controller];
             cluster.nodes.push(Node::new(start, settings, ports, Some(dir.clone())));
         }
         cluster.restart()?;
@@ -138,6 +146,12 @@ impl Cluster {
     /// The `HOST:PORT` of all nodes, with commas between them, for the `bootstrap.servers` of a client.
     pub fn bootstrap_servers(&self) -> String {
         Vec::from_iter(self.nodes.iter().map(Node::bootstrap_servers)).join(",")
+    }
+
+    /// The URLs of all nodes, with commas between them, after [`ClusterBuilder::schema_registry`].
+    pub fn schema_registry_url(&self) -> Option<String> {
+        let urls: Option<Vec<String>> = self.nodes.iter().map(Node::schema_registry_url).collect();
+        Some(urls?.join(","))
     }
 
     /// All nodes, in the order of their ids.
@@ -195,6 +209,7 @@ fn shared_options(nodes: usize, voters: String) -> Vec<(&'static str, String)> {
         ("transaction.state.log.min.isr", in_sync.to_string()),
         ("share.coordinator.state.topic.replication.factor", replicas.to_string()),
         ("share.coordinator.state.topic.min.isr", in_sync.to_string()),
+        (crate::config::schemas::REPLICATION_FACTOR, replicas.to_string()),
     ]
 }
 

@@ -10,6 +10,7 @@ use super::process::{Event, Process};
 use super::resources::{DataDir, ReservedPort};
 use super::settings::{Settings, log_dirs};
 use crate::config::builder::StartupConfig;
+use crate::server::monitor::WebAddresses;
 
 /// While several nodes start, each is waited for in turn for so long. So the failure of any is seen at once.
 const WAIT_SLICE: Duration = Duration::from_millis(10);
@@ -37,7 +38,7 @@ pub struct Node {
     process: Mutex<Option<Process>>,
     /// Of the latest start.
     address: Mutex<String>,
-    http_url: Mutex<Option<String>>,
+    web: Mutex<WebAddresses>,
     start: StartupConfig,
     timeout: Duration,
     worker_threads: usize,
@@ -58,6 +59,12 @@ impl NodeBuilder {
     /// [`start`](Self::start) fails if the name is unknown or the value is invalid.
     pub fn option(mut self, name: impl Into<String>, value: impl ToString) -> NodeBuilder {
         self.settings.options.insert(name.into(), value.to_string());
+        self
+    }
+
+    /// Serves the schema registry on a free port: see [`Node::schema_registry_url`].
+    pub fn schema_registry(mut self) -> NodeBuilder {
+        self.settings.has_schema_registry = true;
         self
     }
 
@@ -99,6 +106,7 @@ impl NodeBuilder {
             defaults.push(("listeners", format!("PLAINTEXT://{}", port.address)));
             ports.push(port);
         }
+        defaults.extend(settings.registry_listener(&mut ports)?);
         let node = Node::new(settings.configure(&defaults)?, settings, ports, dir);
         node.restart()?;
         Ok(node)
@@ -125,7 +133,13 @@ impl Node {
     /// Where `/metrics` and the health checks are served, such as `http://127.0.0.1:41234`. A node has no such
     /// listener unless the option `http.listener` is set, for example to `127.0.0.1:0`.
     pub fn http_url(&self) -> Option<String> {
-        lock(&self.http_url).clone()
+        lock(&self.web).http.map(|address| address.url())
+    }
+
+    /// For the `schema.registry.url` of a client, after [`NodeBuilder::schema_registry`]. It stays the same across
+    /// restarts.
+    pub fn schema_registry_url(&self) -> Option<String> {
+        lock(&self.web).schema_registry.map(|address| address.url())
     }
 
     /// The `node.id`.
@@ -175,7 +189,7 @@ impl Node {
         Node {
             process: Mutex::new(None),
             address: Mutex::default(),
-            http_url: Mutex::default(),
+            web: Mutex::default(),
             start,
             timeout: settings.timeout,
             worker_threads: settings.worker_threads,
@@ -188,8 +202,8 @@ impl Node {
     fn poll_ready(&self, process: &Process, begun: Instant) -> Result<bool, Error> {
         let remaining = self.timeout.saturating_sub(begun.elapsed());
         match process.next_event(WAIT_SLICE.min(remaining)) {
-            Some(Event::Ready(ready, http)) => {
-                *lock(&self.http_url) = http.map(|http| http.url());
+            Some(Event::Ready(ready, web)) => {
+                *lock(&self.web) = web;
                 *lock(&self.address) = ready.advertised.into_iter().next().unwrap_or_default();
                 Ok(true)
             }

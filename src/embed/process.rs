@@ -14,7 +14,7 @@ use super::error::Error;
 use super::run_supervised_node;
 use crate::config::builder::StartupConfig;
 use crate::env::tokio::embedded::EmbeddedRuntime;
-use crate::server::monitor::{HttpAddress, Supervisor};
+use crate::server::monitor::{Supervisor, WebAddresses};
 use crate::server::node::Ready;
 
 /// Dropping it kills the node.
@@ -27,7 +27,7 @@ pub(super) struct Process {
 }
 
 pub(super) enum Event {
-    Ready(Ready, Option<HttpAddress>),
+    Ready(Ready, WebAddresses),
     Ended(Result<(), Error>),
 }
 
@@ -100,9 +100,8 @@ fn live(
     let node = start.config.node_id;
     let runtime = EmbeddedRuntime::new(worker_threads).map_err(Error::io("start a runtime"))?;
     let supervisor = Supervisor::default();
-    let http = supervisor.http.clone();
-    let on_ready =
-        Box::new(move |ready| drop(events.send(Event::Ready(ready, http.get().copied()))));
+    let web = supervisor.web_addresses();
+    let on_ready = Box::new(move |ready| drop(events.send(Event::Ready(ready, web()))));
     let stop = Box::pin(async {
         if stopped.await.is_err() {
             pending::<()>().await;

@@ -7,8 +7,10 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::error::Error;
+use super::resources::ReservedPort;
 use crate::config::builder::{ConfigBuilder, StartupConfig};
 use crate::config::layers::Origin;
+use crate::config::schemas;
 
 /// Far more than any machine has cores.
 const WORKER_THREADS_MAX: usize = 1024;
@@ -19,12 +21,19 @@ pub(super) struct Settings {
     pub(super) data_dir: Option<PathBuf>,
     pub(super) timeout: Duration,
     pub(super) worker_threads: usize,
+    pub(super) has_schema_registry: bool,
 }
 
 impl Default for Settings {
     fn default() -> Settings {
         let (timeout, worker_threads) = (Duration::from_secs(60), 2);
-        Settings { options: BTreeMap::new(), data_dir: None, timeout, worker_threads }
+        Settings {
+            options: BTreeMap::new(),
+            data_dir: None,
+            timeout,
+            worker_threads,
+            has_schema_registry: false,
+        }
     }
 }
 
@@ -32,6 +41,21 @@ impl Settings {
     /// The first of `names` that the user has set.
     pub(super) fn first_set<'a>(&self, names: &[&'a str]) -> Option<&'a str> {
         names.iter().copied().find(|name| self.options.contains_key(*name))
+    }
+
+    /// The option for the listener of the schema registry, if that is wanted. Its port is added to `ports`.
+    pub(super) fn registry_listener(
+        &self,
+        ports: &mut Vec<ReservedPort>,
+    ) -> Result<Option<(&'static str, String)>, Error> {
+        if !self.has_schema_registry {
+            return Ok(None);
+        }
+
+        let port = ReservedPort::new()?;
+        let address = port.address.to_string();
+        ports.push(port);
+        Ok(Some((schemas::LISTENER, address)))
     }
 
     /// The user's options over `defaults`. An unknown option is an error. The environment is not read.

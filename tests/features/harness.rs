@@ -147,8 +147,27 @@ impl Machine {
         self.http(&format!("GET {path}"), &[], "")
     }
 
-    /// `request` is a method and a path. With HTTP/1.0 no response comes in chunks.
+    /// `request` is a method and a path.
     pub fn http(&self, request: &str, headers: &[&str], body: &str) -> Response {
+        Machine::exchange(&self.port_entry("http"), request, headers, body)
+    }
+
+    /// As `http`, to the listener of the schema registry.
+    pub fn registry(&self, request: &str, headers: &[&str], body: &str) -> Response {
+        Machine::exchange(self.registry_url().trim_start_matches("http://"), request, headers, body)
+    }
+
+    pub fn registry_url(&self) -> String {
+        self.port_entry("schema_registry_url")
+    }
+
+    fn port_entry(&self, name: &str) -> String {
+        let ports: Value = serde_json::from_str(&self.read("ports.json")).unwrap();
+        ports[name].as_str().unwrap().to_owned()
+    }
+
+    /// With HTTP/1.0 no response comes in chunks.
+    fn exchange(address: &str, request: &str, headers: &[&str], body: &str) -> Response {
         let mut headers = headers.to_vec();
         if !headers.iter().any(|header| header.starts_with("Host:")) {
             headers.push("Host: localhost");
@@ -156,8 +175,7 @@ impl Machine {
         let head = format!("{request} HTTP/1.0\r\n{}", headers.join("\r\n"));
         let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
 
-        let ports: Value = serde_json::from_str(&self.read("ports.json")).unwrap();
-        let mut stream = Wire::connect(ports["http"].as_str().unwrap().parse().unwrap()).stream;
+        let mut stream = Wire::connect(address.parse().unwrap()).stream;
         stream.write_all(request.as_bytes()).unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Arguments, POLL_MAX, render};
+use crate::cli::decoding::{Decoding, Shown};
 use crate::cli::failure::Failure;
 use crate::cli::output;
 use crate::cli::refusal::failed;
@@ -47,13 +48,14 @@ enum Written {
 }
 
 pub async fn run(session: Session, arguments: &Arguments, group: &str) -> Result<(), Failure> {
+    let decoding = arguments.decoding(&session).await?;
     let Session { mut client, output, .. } = session;
     for name in &arguments.topics {
         let topic = client.retry(async |client| client.topic(name).await).await;
         topic.map_err(failed(&format!("no records of topic '{name}'")))?;
     }
     let mut member = ShareConsumer::new(client, group, &arguments.topics);
-    let done = consume(&mut member, output, arguments, group).await;
+    let done = consume(&mut member, output, decoding, arguments, group).await;
     // All records have been accepted or given back.
     let _ = member.close().await;
     done
@@ -62,6 +64,7 @@ pub async fn run(session: Session, arguments: &Arguments, group: &str) -> Result
 async fn consume(
     member: &mut Member,
     mut output: Printer,
+    mut decoding: Option<Decoding>,
     arguments: &Arguments,
     group: &str,
 ) -> Result<(), Failure> {
@@ -86,7 +89,7 @@ async fn consume(
 
         let renew_at = next_renewal(member);
         let mut held = Held { member, writing: &[], waiting: &records, renew_at, printed: 0 };
-        let printed = held.print(output, arguments, &mut stop).await;
+        let printed = held.print(output, decoding.as_mut(), arguments, &mut stop).await;
         remaining -= held.printed;
         held.finish().await;
         output = printed?;
@@ -102,6 +105,7 @@ impl Held<'_> {
     async fn print(
         &mut self,
         mut output: Printer,
+        mut decoding: Option<&mut Decoding>,
         arguments: &Arguments,
         stop: &mut StopSignals,
     ) -> Result<Printer, Failure> {
@@ -109,8 +113,9 @@ impl Held<'_> {
             let mut text = Vec::new();
             let mut count = 0;
             while count < self.waiting.len() && text.len() < WRITE_BYTES {
-                let record = std::slice::from_ref(&self.waiting[count].consumed);
-                text.extend(render(record, &arguments.format, output.json));
+                let record = vec![self.waiting[count].consumed.clone()];
+                let shown = Shown::all(record, decoding.as_deref_mut()).await?;
+                text.extend(render(&shown, &arguments.format, output.json));
                 count += 1;
             }
             (self.writing, self.waiting) = self.waiting.split_at(count);

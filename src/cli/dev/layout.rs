@@ -12,6 +12,7 @@ use std::{env, fs, io};
 
 use crate::cli::security::{self, Setup};
 use ottla::config::environment::option_name;
+use ottla::config::schemas;
 use ottla::directory::meta_properties::{self, MetaProperties};
 use ottla::types::Uuid;
 use ottla::types::cold::ColdCollect;
@@ -26,6 +27,9 @@ const NODES: u16 = 3;
 const PORTS_DRAWN: Range<u16> = 20_000..30_000;
 /// The HTTP ports begin this far below the first port, as 8092 is below 9092.
 const HTTP_BELOW: u16 = 1000;
+/// The first node serves schemas at 8081. The ports after that are those of other tools, so the next nodes take 8193 on.
+const FIRST_REGISTRY_BELOW: u16 = 1011;
+const OTHER_REGISTRIES_BELOW: u16 = 900;
 const SECURITY_DIR: &str = "security";
 const CERTIFICATE_DAYS: u16 = 730;
 const DRAWS_MAX: usize = 1000;
@@ -58,9 +62,9 @@ impl Node {
     }
 
     /// 0 lets the system choose: a taken port is no reason not to start.
-    fn http_port(&self, first_port: u16) -> u16 {
-        let wanted = first_port.checked_sub(HTTP_BELOW).map(|first| first + self.id - 1);
-        wanted.filter(|&port| is_free(port)).unwrap_or(0)
+    fn http_address(&self, first_port: u16, below: u16) -> String {
+        let wanted = first_port.checked_sub(below).map(|first| first + self.id - 1);
+        format!("127.0.0.1:{}", wanted.filter(|&port| is_free(port)).unwrap_or(0))
     }
 
     fn data_dir(&self) -> PathBuf {
@@ -181,11 +185,12 @@ impl Layout {
             // A developer's group has few members, and they come at once.
             ("group.initial.rebalance.delay.ms", "0".to_owned()),
         ];
-        if !define.iter().any(|option| option.starts_with("http.listener")) {
-            own.push((
-                "http.listener",
-                format!("127.0.0.1:{}", node.http_port(self.requested_port)),
-            ));
+        let registry_below =
+            if node.id == 1 { FIRST_REGISTRY_BELOW } else { OTHER_REGISTRIES_BELOW };
+        for (name, below) in [("http.listener", HTTP_BELOW), (schemas::LISTENER, registry_below)] {
+            if !define.iter().any(|option| option.starts_with(name)) {
+                own.push((name, node.http_address(self.requested_port, below)));
+            }
         }
         own.extend(security::replication_options(self.nodes.len()));
         if let Some(setup) = &self.security {

@@ -6,17 +6,23 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 use ottla::directory::name::METADATA_LOG;
+use ottla::env::tokio::TokioEnv;
 use ottla::protocol::messages::decode_metadata_record;
 use ottla::protocol::records::batch::{Batch, TimestampType};
 use ottla::protocol::records::control::ControlType;
 use ottla::protocol::records::record::Record;
+use ottla::schema::decoder::Decoded;
 use serde::Serialize;
+use tokio::runtime::Runtime;
 
+use super::schemas::StoredRegistry;
 use super::segment::{self, DECOMPRESSED_BYTES_MAX, Entry, Reader};
 use super::unreadable;
+use crate::cli::decoding::Decoding;
 use crate::cli::escape::visible;
 use crate::cli::failure::Failure;
 use crate::cli::record_format::JsonBytes;
+use crate::cli::registry::RegistryFlags;
 use crate::cli::table::Printer;
 
 #[derive(Args, Debug)]
@@ -27,6 +33,11 @@ pub struct Arguments {
     /// Print the records, too; those of the metadata log are decoded
     #[arg(short, long)]
     records: bool,
+    /// Print the records as JSON, as `ottla consume --decode` does, by the schemas in the same log directory
+    #[arg(long)]
+    decode: bool,
+    #[command(flatten)]
+    registry: RegistryFlags,
     /// Begin with the batch that has this offset
     #[arg(long, value_name = "OFFSET", default_value = "0")]
     from: i64,
@@ -68,25 +79,27 @@ struct RecordRow {
     headers: Vec<(JsonBytes, Option<JsonBytes>)>,
     /// The type of a control record, or a record of the metadata. Then there is no key and no value.
     decoded: Option<String>,
+    /// JSON as text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_value: Option<String>,
+}
+
+/// Decodes the records of one log.
+struct LogDecoding {
+    runtime: Runtime,
+    topic: String,
+    decoding: Decoding,
 }
 
 impl Arguments {
     pub fn run(&self, output: &mut Printer) -> Result<(), Failure> {
         let mut problems = Vec::new();
-        for path in segment::find(&self.paths)?.iter().flat_map(|log| &log.segments) {
-            let name = path.display().to_string();
-            output.text(&format!("Dumping {}", visible(&name)))?;
-            let mut reader = Reader::open(path).map_err(unreadable(path))?;
-            let mut first = None;
-            while let Some((position, entry)) = reader.next().map_err(unreadable(path))? {
-                let problem = match entry {
-                    Entry::Batch(batch) if batch.last_offset().0 < self.from => None,
-                    Entry::Batch(batch) => self.print(output, (path, position), &batch)?,
-                    Entry::Invalid(error) => Some(error.to_string()),
-                };
-                first = first.or(problem.map(|it| format!("{name} at byte {position}: {it}")));
-            }
-            problems.extend(first);
+        for log in segment::find(&self.paths)? {
+            let first = log.segments.first().filter(|_| self.decode);
+            let mut decoding = first.map(|segment| self.decoding(segment)).transpose()?;
+            self.dump(&log.segments, decoding.as_mut(), output, &mut problems)?;
         }
         if problems.is_empty() {
             Ok(())
@@ -95,20 +108,74 @@ impl Arguments {
         }
     }
 
+    fn decoding(&self, segment: &Path) -> Result<LogDecoding, Failure> {
+        let runtime = TokioEnv::runtime()
+            .map_err(|error| Failure::Other(format!("the runtime does not start: {error}")))?;
+        let env = TokioEnv::new(runtime.handle().clone());
+        let registry = match &self.registry.registry {
+            Some(url) => runtime.block_on(self.registry.open_url(&env, "--registry", url))?,
+            None => Box::new(StoredRegistry::beside(segment)?),
+        };
+
+        let whole = std::path::absolute(segment).map_err(unreadable(segment))?;
+        let directory =
+            whole.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
+        let topic = directory.rsplit_once('-').map_or(&*directory, |(topic, _)| topic).to_owned();
+        Ok(LogDecoding { runtime, topic, decoding: Decoding::new(registry) })
+    }
+
+    fn dump(
+        &self,
+        segments: &[PathBuf],
+        mut decoding: Option<&mut LogDecoding>,
+        output: &mut Printer,
+        problems: &mut Vec<String>,
+    ) -> Result<(), Failure> {
+        for path in segments {
+            let name = path.display().to_string();
+            output.text(&format!("Dumping {}", visible(&name)))?;
+            let mut reader = Reader::open(path).map_err(unreadable(path))?;
+            let mut first = None;
+            while let Some((position, entry)) = reader.next().map_err(unreadable(path))? {
+                let problem = match entry {
+                    Entry::Batch(batch) if batch.last_offset().0 < self.from => None,
+                    Entry::Batch(batch) => {
+                        self.print(output, (path, position), &batch, decoding.as_deref_mut())?
+                    }
+                    Entry::Invalid(error) => Some(error.to_string()),
+                };
+                first = first.or(problem.map(|it| format!("{name} at byte {position}: {it}")));
+            }
+            problems.extend(first);
+        }
+        Ok(())
+    }
+
     /// Returns what is wrong with the batch.
     fn print(
         &self,
         output: &mut Printer,
         at: (&Path, u64),
         batch: &Batch,
+        mut decoding: Option<&mut LogDecoding>,
     ) -> Result<Option<String>, Failure> {
         let mut problem = batch.verify_crc().err().map(|error| error.to_string());
         let mut row = BatchRow::new(at, batch, problem.is_none());
         let is_metadata = std::path::absolute(at.0)
             .is_ok_and(|it| it.parent().is_some_and(|it| it.ends_with(METADATA_LOG)));
-        for record in batch.records(DECOMPRESSED_BYTES_MAX).take_while(|_| self.records) {
+        for record in
+            batch.records(DECOMPRESSED_BYTES_MAX).take_while(|_| self.records || self.decode)
+        {
             match record {
-                Ok(record) => row.records.push(RecordRow::new(batch, &record, is_metadata)),
+                Ok(record) => {
+                    let mut shown = RecordRow::new(batch, &record, is_metadata);
+                    if let Some(decoding) =
+                        decoding.as_deref_mut().filter(|_| !is_metadata && !batch.is_control())
+                    {
+                        decoding.add_to(&mut shown, &record)?;
+                    }
+                    row.records.push(shown);
+                }
                 Err(error) => {
                     problem.get_or_insert(error.to_string());
                     break;
@@ -120,6 +187,16 @@ impl Arguments {
             false => output.text(&row.text())?,
         }
         Ok(problem)
+    }
+}
+
+impl LogDecoding {
+    fn add_to(&mut self, row: &mut RecordRow, record: &Record) -> Result<(), Failure> {
+        let parts = self.runtime.block_on(self.decoding.decode(&self.topic, row.offset, record))?;
+        let text = |decoded: Decoded| String::from_utf8_lossy(&decoded.json).into_owned();
+        row.decoded_key = parts.key.map(text);
+        row.decoded_value = parts.value.map(text);
+        Ok(())
     }
 }
 
@@ -174,9 +251,12 @@ impl BatchRow {
              deleteHorizonMs: OptionalLong{horizon} position: {position} {time}: {timestamp_ms} size: {size} \
              magic: 2 compresscodec: {codec} crc: {crc} isvalid: {valid}"
         );
-        for RecordRow { offset, timestamp_ms, key, value, headers, decoded } in &self.records {
-            let content = decoded.clone().unwrap_or_else(|| {
-                format!("headers: {} key: {} payload: {}", json(headers), json(key), json(value))
+        for record in &self.records {
+            let RecordRow { offset, timestamp_ms, headers, .. } = record;
+            let content = record.decoded.clone().unwrap_or_else(|| {
+                let key = record.decoded_key.clone().unwrap_or_else(|| json(&record.key));
+                let value = record.decoded_value.clone().unwrap_or_else(|| json(&record.value));
+                format!("headers: {} key: {key} payload: {value}", json(headers))
             });
             let _ =
                 write!(text, "\n| offset: {offset} {time}: {timestamp_ms} {}", visible(&content));
@@ -207,6 +287,8 @@ impl RecordRow {
             value: bytes(&record.value),
             headers: headers.collect(),
             decoded,
+            decoded_key: None,
+            decoded_value: None,
         }
     }
 }

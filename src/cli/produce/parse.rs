@@ -1,6 +1,9 @@
 //! Makes a record of one piece of the input: a value, a key and a value, or an object of `consume --json`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use ottla::admin::schemas::Encoder;
 use ottla::protocol::records::build::NewRecord;
 use ottla::protocol::records::record::Header;
 use serde::de::IgnoredAny;
@@ -22,6 +25,8 @@ pub struct Parser {
     /// Added to each record.
     pub headers: Vec<Header>,
     pub empty_is_null: bool,
+    pub key_encoder: Option<Arc<Encoder>>,
+    pub value_encoder: Option<Arc<Encoder>>,
 }
 
 #[derive(Debug)]
@@ -39,6 +44,10 @@ struct JsonInput {
     _topic: Option<IgnoredAny>,
     #[serde(rename = "offset")]
     _offset: Option<IgnoredAny>,
+    #[serde(rename = "decoded_key")]
+    _decoded_key: Option<IgnoredAny>,
+    #[serde(rename = "decoded_value")]
+    _decoded_value: Option<IgnoredAny>,
     partition: Option<u32>,
     timestamp_ms: Option<i64>,
     key: Option<JsonBytes>,
@@ -59,14 +68,26 @@ impl Parser {
         }
         match &self.key_delimiter {
             Some(delimiter) => piece.trim_ascii().is_empty() && find(piece, delimiter).is_none(),
+            None if self.value_encoder.is_some() && !self.empty_is_null => {
+                piece.trim_ascii().is_empty()
+            }
             None => piece.is_empty() && !self.empty_is_null,
         }
     }
 
-    pub fn parse(&self, mut value: Bytes) -> Result<Parsed, String> {
-        if self.is_json {
-            return self.parse_json(&value);
+    pub fn parse(&self, piece: Bytes) -> Result<Parsed, String> {
+        let mut parsed =
+            if self.is_json { self.parse_json(&piece) } else { self.parse_text(piece) }?;
+        let NewRecord { key, value, .. } = &mut parsed.record;
+        for (part, encoder) in [(key, &self.key_encoder), (value, &self.value_encoder)] {
+            if let Some((json, encoder)) = part.as_mut().zip(encoder.as_ref()) {
+                *json = encoder.encode(json).map_err(|error| error.0)?;
+            }
         }
+        Ok(parsed)
+    }
+
+    fn parse_text(&self, mut value: Bytes) -> Result<Parsed, String> {
         let mut key = self.key.clone();
         if let Some(delimiter) = &self.key_delimiter {
             let at = find(&value, delimiter).ok_or_else(|| {

@@ -150,7 +150,7 @@ impl Redrive<'_> {
         if let Some(filter) = &mut self.filter {
             let mut matching = vec![letter.consumed.clone()];
             filter
-                .apply(&mut matching)
+                .apply(&mut matching, |record| std::borrow::Cow::Borrowed(record))
                 .map_err(|error| Failure::Other(format!("{}: {error}", self.what)))?;
             if matching.is_empty() {
                 self.unseen += u64::from(!letter.has_copy);

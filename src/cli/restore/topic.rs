@@ -7,6 +7,7 @@ use ottla::admin::words::plural;
 use ottla::client::producer::batch::Outcome;
 use ottla::client::producer::{Producer, ProducerOptions};
 use ottla::client::{CallError, Topic, check_error_code};
+use ottla::config::schemas::OF_TOPICS;
 use ottla::config::store::TIERED;
 use ottla::env::erased::DynEnv;
 use ottla::env::tokio::TokioEnv;
@@ -80,8 +81,14 @@ pub async fn restore(
         .config(&ConfigResource::topic(old))
         .iter()
         .map(|(name, value)| (&**name, &**value));
-    let options: BTreeMap<_, _> =
+    let mut options: BTreeMap<_, _> =
         overrides.filter(|it| !it.0.ends_with(".throttled.replicas")).chain(OPTIONS).cold_collect();
+    // The registry may have lost the schemas, too, and has no subject of the new name.
+    for name in OF_TOPICS.iter().map(|option| option.name) {
+        if options.remove(name).is_some() {
+            output::warn(&format!("topic {new} is restored without its option {name}"));
+        }
+    }
     create(&mut session, new, stored, &options).await.map_err(failed(what))?;
     let Session { mut client, mut output, timeout, .. } = session;
     let bytes_max = options

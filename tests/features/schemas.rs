@@ -1,0 +1,186 @@
+//! The schema registry, decoding and validation.
+
+use std::fs;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use super::harness::{ADMIN, Machine};
+
+const LISTEN: &str = "--schema-registry 127.0.0.1:0";
+const JSON: &str = "Content-Type: application/json";
+const AVRO: &str = r#"{"type":"record","name":"Order","fields":[{"name":"total","type":"int"}]}"#;
+const PROTOBUF: &str =
+    "syntax = \"proto3\";\nmessage Other {}\nmessage Order { int32 total = 1; }\n";
+const JSON_SCHEMA: &str = r#"{"type":"object","properties":{"total":{"type":"integer"}}}"#;
+const ORDERS: &str = "{\"total\":5}\n{\"total\":500}\n";
+
+fn register(machine: &Machine, subject: &str, file: &str, text: &str) -> Value {
+    fs::write(machine.path(file), text).unwrap();
+    let line: Value =
+        machine.run(&format!("schema register {subject} {file} --json")).parse().unwrap();
+    line["id"].clone()
+}
+
+/// A line for `produce --input json`, whose value names this schema.
+fn framed(id: u8, payload: &[u8]) -> String {
+    json!({"value": {"base64": STANDARD.encode([&[0, 0, 0, 0, id], payload].concat())}}).to_string()
+}
+
+#[test]
+fn one_filter_reads_all_formats_in_consume_the_console_and_a_dump() {
+    let mut machine = Machine::with_open_node(LISTEN);
+    for (topic, file, text) in
+        [("a", "a.avsc", AVRO), ("p", "p.proto", PROTOBUF), ("j", "j.json", JSON_SCHEMA)]
+    {
+        register(&machine, &format!("{topic}-value"), file, text);
+        let message = if topic == "p" { "--message Order" } else { "" };
+        machine.pipe(ORDERS, &format!("produce {topic} --schema {message}")).succeeds();
+        machine
+            .pipe("{\"total\":\"x\"}\n", &format!("produce {topic} --schema {message}"))
+            .fails(2, "total");
+
+        assert_eq!(
+            machine.run(&format!("consume {topic} -e --decode --where value.total>100")),
+            "{\"total\":500}\n"
+        );
+        let export =
+            format!("/api/export?topic={topic}&format=jsonl&decode=true&filter=value.total%3E100");
+        assert_eq!(machine.get(&export).json()["decoded_value"], json!({"total": 500}));
+    }
+
+    let dump = machine.run("consume a -e --decode --json");
+    machine.pipe(&dump, "produce copy --input json").succeeds();
+    machine.kill();
+    assert!(machine.run("log dump data/copy-0 --decode").contains("payload: {\"total\":500}"));
+}
+
+#[test]
+fn integers_and_internal_topics_are_decoded_without_a_registry() {
+    let machine = Machine::with_open_node("-D group.initial.rebalance.delay.ms=0");
+    let count = json!({"value": {"base64": STANDARD.encode(41_i64.to_be_bytes())}});
+    machine.pipe(&count.to_string(), "produce counts --input json").succeeds();
+    assert_eq!(machine.run("consume counts -e -g readers --decode --where value>40"), "41\n");
+
+    let commits =
+        machine.run("consume __consumer_offsets -e --decode --where value.offset==1 -f %k");
+    assert!(commits.contains("readers") && commits.contains("counts"), "{commits}");
+    assert!(!machine.run("topic list").contains("_schemas"));
+}
+
+#[test]
+fn a_schema_file_is_the_same_however_it_was_saved() {
+    let machine = Machine::with_open_node("");
+    for (file, text) in [("a.avsc", AVRO), ("p.proto", PROTOBUF), ("j.json", JSON_SCHEMA)] {
+        let saved = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));
+        assert_eq!(register(&machine, file, file, text), register(&machine, file, file, &saved));
+    }
+
+    fs::write(machine.path("new.avsc"), AVRO.replace("int", "string")).unwrap();
+    machine.try_run("schema check a.avsc new.avsc").fails(10, "Order.total");
+    machine.try_run("schema register a.avsc new.avsc").fails(4, "version 1");
+    fs::write(machine.path("deep.avsc"), "[".repeat(100_000)).unwrap();
+    machine.try_run("schema register deep deep.avsc").fails(1, "levels");
+}
+
+#[test]
+fn a_topic_validates_ids_or_payloads_or_only_counts() {
+    let machine = Machine::with_open_node("");
+    machine.run("topic create orders -c confluent.value.schema.validation=true");
+    let produce = |line: &str| machine.pipe(line, "produce orders --input json");
+    produce(&framed(1, b"\x02")).fails(1, "the registry does not have");
+
+    register(&machine, "other-value", "a.avsc", AVRO);
+    produce(&framed(1, b"\x02")).fails(1, "orders-value");
+    register(&machine, "orders-value", "a.avsc", AVRO);
+    produce(&framed(1, b"\x02")).succeeds();
+    produce(r#"{"value":null}"#).succeeds();
+    produce(r#"{"value":"text"}"#).fails(1, "names no schema");
+
+    produce(&framed(1, b"\x02\x02")).succeeds();
+    machine.run("config set --topic orders schema.validation.mode=payload");
+    produce(&framed(1, b"\x02\x02")).fails(1, "INVALID_RECORD");
+    machine.run("config set --topic orders schema.validation.mode=report");
+    produce(&framed(1, b"\x02\x02")).succeeds();
+    assert!(machine.get("/metrics").body.contains("\nottla_schema_invalid_records_total 5\n"));
+}
+
+#[test]
+fn the_topic_of_another_registry_stays_ordinary_until_it_is_adopted() {
+    let machine = Machine::with_open_node(LISTEN);
+    machine.run("topic create _schemas -p 1 -c cleanup.policy=compact");
+    let value =
+        json!({"subject": "old", "version": 3, "id": 21, "schema": "\"int\"", "deleted": false});
+    let record =
+        format!("{}|{value}\n", r#"{"keytype":"SCHEMA","subject":"old","version":3,"magic":1}"#);
+    let write = || machine.pipe(&record, "produce _schemas -K |");
+    write().succeeds();
+    machine.registry("GET /subjects", &[], "").refuses(500, "ottla schema adopt");
+
+    machine.run("schema adopt");
+    assert_eq!(machine.registry("GET /subjects/old/versions/3", &[], "").json()["id"], 21);
+    assert!(register(&machine, "new", "a.avsc", AVRO).as_i64().unwrap() > 100_000);
+    write().fails(1, "only the schema registry");
+    machine.try_run("topic delete _schemas --yes").fails(1, "schema.registry.owner");
+    machine.try_run("config set --topic _schemas cleanup.policy=delete --yes").fails(1, "compact");
+}
+
+#[test]
+fn an_import_keeps_ids_and_deletions_and_another_registry_serves_decoding() {
+    let source = Machine::with_open_node(LISTEN);
+    register(&source, "first", "int.avsc", "\"int\"");
+    let id = register(&source, "orders-value", "a.avsc", AVRO);
+    source.run("schema delete first --yes");
+    source.run("schema level orders-value --set FULL");
+    let url = source.registry_url();
+
+    let target = Machine::with_open_node(&format!("-D schema.registry.external.url={url}"));
+    target.pipe(ORDERS, &format!("produce orders --schema --registry {url}")).succeeds();
+    let export = "/api/export?topic=orders&format=jsonl&decode=true&filter=value.total%3E100";
+    assert_eq!(target.get(export).json()["decoded_value"], json!({"total": 500}));
+
+    for _ in 0..2 {
+        assert_eq!(
+            target.run(&format!("schema import --from {url}")),
+            "Imported 2 versions of 2 subjects.\n"
+        );
+    }
+    let listed: Value = target.run("schema list --json").parse().unwrap();
+    assert_eq!((&listed["subject"], &listed["id"]), (&json!("orders-value"), &id));
+    assert_eq!(
+        target.run("schema get --id 1") + &target.run("schema level orders-value"),
+        "\"int\"\nFULL\n"
+    );
+    assert_eq!(target.run("consume orders -e --decode"), ORDERS);
+}
+
+#[test]
+fn the_listener_has_the_logins_and_acls_of_the_node() {
+    let mut machine = Machine::new();
+    machine.run(&format!("security init --node {}", machine.address()));
+    machine
+        .serve(&format!("--config security/node1/server.properties --cluster-id secure {LISTEN}"));
+    machine.pipe("right\n", &format!("user add shop --password-stdin {ADMIN}")).succeeds();
+    machine.run(&format!("acl allow --user shop --topic orders --operation write {ADMIN}"));
+    fs::write(machine.path("a.avsc"), AVRO).unwrap();
+    machine.run(&format!("schema register secret a.avsc {ADMIN}"));
+
+    let basic =
+        |password| format!("Authorization: Basic {}", STANDARD.encode(format!("shop:{password}")));
+    let as_shop = |request: &str| {
+        machine.registry(request, &[&basic("right"), JSON], r#"{"schema":"\"int\""}"#)
+    };
+    machine.registry("GET /subjects", &[], "").refuses(401, "log in");
+    machine.registry("GET /subjects", &[&basic("wrong")], "").refuses(401, "refused");
+    machine
+        .registry("GET /subjects", &[&basic("right"), "Origin: http://other.example"], "")
+        .refuses(403, "web page");
+
+    assert_eq!(as_shop("POST /subjects/orders-value/versions").json(), json!({"id": 2}));
+    assert_eq!(as_shop("GET /subjects").json(), json!(["orders-value"]));
+    as_shop("GET /schemas/ids/1").refuses(403, "Describe");
+    as_shop("POST /subjects/secret/versions").refuses(403, "schema:secret");
+    as_shop("DELETE /subjects/orders-value").refuses(403, "Delete");
+    assert!(machine.read("node.err").contains("RegisterSchema"));
+}
