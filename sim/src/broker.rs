@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::plan::logins::{LoginPlan, NODE_USER, USERS};
 use crate::plan::monitor::HTTP_PORT;
+use crate::plan::schemas::REGISTRY_PORT;
 use crate::plan::store::STORE_URL;
 use crate::plan::tenants::LOGIN_PORT;
 use ottla::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
@@ -170,6 +171,10 @@ pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
     set("log.dirs", DATA_DIR);
     if plan.monitor.is_some() {
         set("http.listener", &format!("0.0.0.0:{HTTP_PORT}"));
+    }
+    if plan.schemas.is_some() && plan.nodes[host].roles.contains(&NodeRole::Broker) {
+        set("schema.registry.listener", &format!("0.0.0.0:{REGISTRY_PORT}"));
+        set("http.client.listener", "PLAINTEXT");
     }
     if !plan.has_default_safeguards {
         // Plans from before there were checkers for compaction do without it; others enable it.

@@ -31,6 +31,7 @@ pub mod small_files;
 pub mod state;
 pub mod stored_records;
 pub mod streams;
+pub mod subjects;
 pub mod tables;
 
 /// Each invariant has a name that says what holds, the number that older plans know it by, and a
@@ -257,6 +258,18 @@ invariants! {
         "while health names no trouble, no partition keeps refusing writes",
     ResultsWhole "M3"
         "a search finds each record once or says what it left out, and scrapes and pages are well-formed",
+    SchemaIdsUnique "SR1"
+        "an id that anybody has seen never means another schema, also after a restore",
+    SchemasStay "SR2"
+        "every broker finds an acknowledged schema by its id, until it is deleted permanently",
+    SubjectsLinearizable "SR3"
+        "the changes and reads of a subject are linearizable, and a retry adds no version",
+    SchemaRulesHold "SR4"
+        "each version fits the level that was in force, and no live schema refers to a deleted one",
+    RegistryMatchesLog "SR5"
+        "the registry serves what a replay of its log gives, before and after compaction",
+    ValidationExact "SR6"
+        "a topic that validates takes no record without its schema, and refuses no valid one for good",
     DrillsSucceed "I73"
         "one event in a healthy cluster has the documented outcome, in time",
     FilesReplacedAtomically "I74"

@@ -277,6 +277,11 @@ pub enum HistoryEvent {
     Compared {
         action: String,
     },
+    /// The first time that a client has seen this id of the schema registry.
+    SchemaId {
+        id: i32,
+        content: String,
+    },
     /// An error that a client with good manners met and passed over.
     Trouble {
         text: String,

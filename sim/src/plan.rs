@@ -37,6 +37,7 @@ pub mod library;
 pub mod logins;
 pub mod monitor;
 pub mod queue;
+pub mod schemas;
 pub mod store;
 pub mod streams;
 pub mod tables;
@@ -116,6 +117,8 @@ pub struct Plan {
     pub store: Option<store::StorePlan>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitor: Option<monitor::MonitorPlan>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schemas: Option<schemas::SchemasPlan>,
     /// About so many times during the faults, each coordinator is compared with its log.
     #[serde(default)]
     pub audits: u64,
@@ -324,6 +327,7 @@ impl Plan {
         let others = others + self.queue_clients() + usize::from(self.library().is_some());
         let others = others + usize::from(self.logins.is_some());
         let others = others + usize::from(self.audits > 0) + usize::from(self.monitor.is_some());
+        let others = others + self.schema_clients();
         nodes.len() + producers.len() + consumers.len() + admins.len() + others + 1
     }
 }

@@ -190,7 +190,7 @@ async fn restore_and_check(
     second.start().await?;
     let earlier = history.iter().take_while(|it| u128::from(it.at) < instant.as_nanos()).cloned();
 
-    let whole: Vec<Entry> = earlier.chain(run_clients(&world, &plan).await?).collect();
+    let whole: Vec<Entry> = earlier.chain(run_clients(&world, &plan, history).await?).collect();
     history::check_restored(&whole).map_err(|it| {
         inconsistent(format!("restored as of {instant:?}: {:?}: {}", it.invariant, it.evidence))
     })?;
@@ -354,17 +354,23 @@ async fn verify_and_choose(
     Ok(chosen)
 }
 
-async fn run_clients(world: &World, plan: &Arc<Plan>) -> Result<Vec<Entry>, Violation> {
+async fn run_clients(
+    world: &World,
+    plan: &Arc<Plan>,
+    first: &[Entry],
+) -> Result<Vec<Entry>, Violation> {
     let harness =
         SimHarness { world: world.clone(), budget: Budget::of(plan), checker: Arc::default() };
     let workload = Workload::new(plan.clone(), broker::addresses(plan), Box::new(harness));
     workload.on_restored();
+    workload.remember_schema_ids(first);
     for role in plan
         .transactors
         .len()
         .checked_sub(1)
         .map(Role::Transactor)
         .into_iter()
+        .chain(plan.schemas.as_ref().map(|_| Role::RestoredSchemaClient))
         .chain([Role::LastReader])
     {
         let workload = workload.clone();

@@ -36,6 +36,7 @@ mod consume;
 mod consumer_member;
 mod excuses;
 mod hostile;
+mod http;
 mod inspect;
 mod last_reader;
 mod library;
@@ -48,6 +49,7 @@ mod prepare;
 mod produce;
 pub mod queue;
 mod record;
+mod schemas;
 mod security_admin;
 mod streams;
 mod table;
@@ -108,6 +110,10 @@ pub enum Role {
     Auditor,
     /// Probes, scrapes, searches and checks the health.
     Monitor,
+    /// Changes and reads subjects of the schema registry.
+    SchemaClient(usize),
+    /// Registers new schemas in a restored cluster.
+    RestoredSchemaClient,
     /// Comes when the others are gone.
     LastReader,
     /// Comes after the last reader.
@@ -141,6 +147,8 @@ impl fmt::Display for Role {
             Role::Library => f.write_str("library"),
             Role::Auditor => f.write_str("auditor"),
             Role::Monitor => f.write_str("monitor"),
+            Role::SchemaClient(index) => write!(f, "schema-client-{index}"),
+            Role::RestoredSchemaClient => f.write_str("restored-schema-client"),
             Role::LastReader => f.write_str("last-reader"),
             Role::Inspector => f.write_str("inspector"),
         }
@@ -176,6 +184,7 @@ pub fn roles(plan: &Plan) -> Vec<Role> {
     let later = later.chain(plan.logins.as_ref().map(|_| Role::Metered));
     let later = later.chain((plan.audits > 0).then_some(Role::Auditor));
     let later = later.chain(plan.monitor.as_ref().map(|_| Role::Monitor));
+    let later = later.chain((0..plan.schema_clients()).map(Role::SchemaClient));
     producers.chain(consumers).chain(others).chain(later).collect()
 }
 
@@ -214,6 +223,10 @@ pub async fn run_client(env: DynEnv, workload: Arc<Workload>, role: Role) {
         Role::Library => library::run(env, workload.clone()).await,
         Role::Auditor => Box::pin(auditor::run(&env, &workload, &name)).await,
         Role::Monitor => Box::pin(monitor::run(&env, &workload, &name)).await,
+        Role::SchemaClient(index) => Box::pin(schemas::run(&env, &workload, &name, index)).await,
+        Role::RestoredSchemaClient => {
+            Box::pin(schemas::register_anew(&env, &workload, &name)).await
+        }
         Role::LastReader => last_reader::run(&env, &workload, &name).await,
         Role::Inspector => inspect::run(&env, &workload, &name).await,
     }
@@ -302,6 +315,7 @@ pub struct Workload {
     queue: Mutex<queue::QueueState>,
     assignments: Mutex<AssignmentChecker>,
     streams: Mutex<streams::Application>,
+    schemas: Mutex<schemas::Knowledge>,
     excuses: Mutex<excuses::Excuses>,
 }
 
@@ -329,6 +343,7 @@ impl Workload {
             queue: Mutex::default(),
             assignments: Mutex::default(),
             streams: Mutex::default(),
+            schemas: Mutex::default(),
             excuses: Mutex::default(),
         };
         for (index, topic) in workload.plan.topics.iter().enumerate() {

@@ -54,6 +54,10 @@ rules! {
     Health,
     ConsoleSearch,
     Scrape,
+    SubjectOrder,
+    SchemaById,
+    RegistryReplay,
+    Validation,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -165,6 +165,7 @@ fn plan(arguments: &Arguments) -> Arc<Plan> {
     plan.queue = None;
     plan.streams = None;
     plan.monitor = None;
+    plan.schemas = None;
     plan.audits = 0;
     Arc::new(plan)
 }

@@ -179,6 +179,7 @@ impl Plan {
         }
         self.draw_logins(&mut stream(154));
         self.draw_monitor(&mut stream(200));
+        self.draw_schemas(&mut stream(220));
     }
 
     fn use_defaults(&mut self) {
@@ -235,6 +236,7 @@ impl Plan {
             store: None,
             streams: None,
             monitor: None,
+            schemas: None,
             audits: 0,
             faults: vec![],
             core: vec![],

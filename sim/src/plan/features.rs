@@ -19,6 +19,7 @@ pub enum Feature {
     Groups,
     Compaction,
     Monitoring,
+    Schemas,
 }
 
 impl Feature {
@@ -44,6 +45,7 @@ impl Plan {
             Feature::Groups => !self.members.is_empty() || !self.consumer_members.is_empty(),
             Feature::Compaction => !self.tables.is_empty(),
             Feature::Monitoring => self.monitor.is_some(),
+            Feature::Schemas => self.schemas.is_some(),
         }
     }
 

@@ -21,14 +21,12 @@ use ottla::types::cold::{ColdCollect, ColdSort};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{BROKER_PORT, RETRY, Workload, topic_label};
+use super::{BROKER_PORT, RETRY, Workload, http, topic_label};
 use crate::check::Invariant;
 use crate::check::cases::Rule;
 use crate::check::state::replication::id_of;
 use crate::net::address_of;
 use crate::prng::{Prng, Subsystem};
-
-mod http;
 
 const PARTITIONS: u32 = 3;
 const CALL_MS_MAX: u64 = 2000;

@@ -197,17 +197,13 @@ impl<E: Env> Session<E> {
 }
 
 /// One record for the guarded topic.
-pub(super) fn produce_request(
-    topic: &Topic,
-    value: &'static [u8],
-    timestamp_ms: i64,
-) -> ProduceRequest {
-    let value = Some(Bytes::from_static(value));
+pub(super) fn produce_request(topic: &Topic, value: &[u8], timestamp_ms: i64) -> ProduceRequest {
+    let value = Some(Bytes::copy_from_slice(value));
     let mut batch = BatchBuilder::new(BatchOptions::default());
     batch.push(NewRecord { timestamp_ms, key: None, value, headers: vec![] });
     let records = Some(Records::from(batch.build()));
     let data = TopicProduceData {
-        name: GUARDED_TOPIC.into(),
+        name: topic.name.clone().into(),
         topic_id: topic.id,
         partition_data: vec![PartitionProduceData { index: 0, records }],
     };

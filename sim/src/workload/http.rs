@@ -6,6 +6,7 @@ use std::time::Duration;
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::env::net::{Conn, Net};
+use ottla::schema::rest::ACCEPTS_UNKNOWN;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::net::address_of;
@@ -19,7 +20,20 @@ pub struct Response {
     pub body: String,
 }
 
-/// A POST if it has a body. `None`: no whole response came in time.
+pub struct Request<'a> {
+    pub port: u16,
+    pub method: &'a str,
+    pub path: &'a str,
+    pub body: &'a str,
+}
+
+/// No whole response came in time.
+pub enum Unanswered {
+    NotSent,
+    Sent,
+}
+
+/// To the console's listener. A POST if it has a body.
 pub async fn call<E: Env>(
     env: &E,
     node: usize,
@@ -27,16 +41,28 @@ pub async fn call<E: Env>(
     body: Option<&str>,
 ) -> Option<Response> {
     let method = if body.is_some() { "POST" } else { "GET" };
-    let body = body.unwrap_or_default();
+    send(env, node, Request { port: HTTP_PORT, method, path, body: body.unwrap_or_default() })
+        .await
+        .ok()
+}
+
+pub async fn send<E: Env>(
+    env: &E,
+    node: usize,
+    Request { port, method, path, body }: Request<'_>,
+) -> Result<Response, Unanswered> {
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
+        "{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{ACCEPTS_UNKNOWN}: true\r\n\
          content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
+    let connecting = env.net().connect(SocketAddr::new(address_of(node), port));
+    let Ok(Ok(conn)) = env.clock().timeout(TIME_LIMIT, connecting).await else {
+        return Err(Unanswered::NotSent);
+    };
 
     let exchange = async {
-        let address = SocketAddr::new(address_of(node), HTTP_PORT);
-        let (mut reader, mut writer) = env.net().connect(address).await.ok()?.split();
+        let (mut reader, mut writer) = conn.split();
         writer.write_all(request.as_bytes()).await.ok()?;
         writer.flush().await.ok()?;
 
@@ -44,7 +70,7 @@ pub async fn call<E: Env>(
         reader.read_to_string(&mut text).await.ok()?;
         parse(&text)
     };
-    env.clock().timeout(TIME_LIMIT, exchange).await.ok()?
+    env.clock().timeout(TIME_LIMIT, exchange).await.ok().flatten().ok_or(Unanswered::Sent)
 }
 
 fn parse(text: &str) -> Option<Response> {
