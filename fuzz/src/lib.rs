@@ -7,6 +7,7 @@ pub mod codec;
 pub mod config;
 pub mod records;
 pub mod recovery;
+pub mod schemas;
 pub mod security;
 
 pub type Target = (&'static str, fn(&[u8]));
@@ -22,4 +23,8 @@ pub const TARGETS: &[Target] = &[
     ("jaas", security::jaas),
     ("keystore", security::keystore),
     ("token", security::token),
+    ("avro", schemas::avro),
+    ("protobuf", schemas::protobuf),
+    ("json_schema", schemas::json_schema),
+    ("registry", schemas::registry),
 ];
