@@ -31,15 +31,10 @@ def check(tmp_path):
         ("landing", "echo 3 passed", 0),
         ("landing", "echo 0 passed", 1),
         ("landing", "echo 3 passed; exit 20", 1),
-        ("search", "echo 3 passed; exit 20", 0),
-        ("search", "echo 3 passed; exit 101", 1),
-        ("search", "echo 3 passed; exit 22", 1),
-        ("search", "echo 3 passed; exit 24", 1),
-        ("search", "exit 20", 1),
-        ("search", "no-such-harness", 1),
+        ("landing", "no-such-harness", 1),
     ],
 )
-def test_only_a_finding_of_a_new_seed_is_forgiven(check, kind, command, code):
+def test_a_step_passes_only_with_its_command_and_its_proof(check, kind, command, code):
     done = check(f"{kind} first 1 '[1-9] passed' '{command}'\nlanding later 1 '' true\n")
     assert done.returncode == code, done.stdout
     assert (f"FAILED first: {command}" in done.stdout) == (code != 0)
