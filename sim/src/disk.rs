@@ -84,6 +84,7 @@ struct State {
     /// Of the writes of the task that is running.
     write_time: Duration,
     stalled_until: Duration,
+    segments_stalled_until: Duration,
     /// It is slow, or was until then.
     slow_until: Duration,
     power_losses: u64,
@@ -131,6 +132,7 @@ impl NodeDisk {
             sickness: None,
             write_time: Duration::ZERO,
             stalled_until: Duration::ZERO,
+            segments_stalled_until: Duration::ZERO,
             slow_until: Duration::ZERO,
             power_losses: 0,
             is_replaced: false,
@@ -205,6 +207,7 @@ impl NodeDisk {
         state.faults.heal();
         state.sickness = None;
         state.stalled_until = Duration::ZERO;
+        state.segments_stalled_until = Duration::ZERO;
         state.slow_until = self.scheduler.now();
         state.latency = latency;
         state.volume.set_capacity(capacity_bytes);
@@ -255,7 +258,7 @@ impl NodeDisk {
     /// When it was neither stalled nor slow any more; in the future while it is.
     pub fn healthy_since(&self) -> Duration {
         let state = self.state();
-        state.stalled_until.max(state.slow_until)
+        state.stalled_until.max(state.segments_stalled_until).max(state.slow_until)
     }
 
     /// There is room for so many bytes and any number of files.
@@ -647,8 +650,10 @@ impl File for SimFile {
     }
 
     fn try_read_at(&self, at: u64, len_max: u32, into: &mut BytesMut) -> io::Result<Option<u32>> {
+        let is_stalled = self.disk().is_stalled(&self.handle.path)?;
         let mut state = self.disk().state_if_alive()?;
-        if state.volume.is_evicted(self.handle.ino) || state.prng.happens(READ_WAITS) {
+        if is_stalled || state.volume.is_evicted(self.handle.ino) || state.prng.happens(READ_WAITS)
+        {
             return Ok(None);
         }
         let mut len = len_max as usize;
@@ -659,6 +664,7 @@ impl File for SimFile {
     }
 
     async fn read_at(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
+        self.disk().wait_while_stalled(&self.handle.path).await?;
         self.disk().wait_for_device(|latency| &latency.read_micros).await?;
         let mut state = self.disk().state_if_alive()?;
         let State { volume, faults, .. } = &mut *state;

@@ -179,6 +179,9 @@ impl Nemesis {
         let world = &self.world;
         match planned.fault {
             Fault::DiskStall { node, ms } => world.disk(node).stall(Duration::from_millis(ms)),
+            Fault::SegmentsStall { node, ms } => {
+                world.disk(node).stall_segments(Duration::from_millis(ms))
+            }
             Fault::DiskSlow { node, slowness, ms } => {
                 let usual = self.plan.nodes[node].latency.clone();
                 let mut slow = usual.clone();

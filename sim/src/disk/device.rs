@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use ottla::directory::name::METADATA_LOG;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{NodeDisk, SimDisk};
@@ -31,6 +32,10 @@ pub struct Sickness {
 const HEALING_CHECK: Duration = Duration::from_millis(250);
 
 impl NodeDisk {
+    pub fn stall_segments(&self, wait: Duration) {
+        self.state().segments_stalled_until = self.scheduler.now() + wait;
+    }
+
     pub fn make_sick(&self, sickness: Sickness) {
         let mut state = self.state();
         (state.sickness, state.slow_until) = (Some(sickness), Duration::MAX);
@@ -42,7 +47,21 @@ impl SimDisk {
         self.node.state().device = device;
     }
 
+    pub(super) fn is_stalled(&self, path: &Path) -> io::Result<bool> {
+        Ok(self.node.scheduler.now() < self.state_if_alive()?.segments_stalled_until
+            && path.extension().is_some_and(|ending| ending == "log")
+            && path.parent().is_some_and(|dir| !dir.ends_with(METADATA_LOG)))
+    }
+
+    pub(super) async fn wait_while_stalled(&self, path: &Path) -> io::Result<()> {
+        while self.is_stalled(path)? {
+            self.node.scheduler.sleep(HEALING_CHECK).await;
+        }
+        Ok(())
+    }
+
     pub(super) async fn wait_for_sync(&self, path: &Path) -> io::Result<()> {
+        self.wait_while_stalled(path).await?;
         let (scheduler, begun) = (&self.node.scheduler, self.node.scheduler.now());
         let lasts =
             |it: &Sickness| path.starts_with(&it.dir) && scheduler.now() - begun < it.sync_time;

@@ -34,6 +34,9 @@ impl Plan {
 
     pub(super) fn draw_bounds(&mut self, prng: &mut Prng) {
         let is_aimed = self.has_faults_between_steps();
+        if self.has_backup() && prng.happens(0.5) {
+            self.bounds.insert(Bound::SharedPackBytes, 200);
+        }
         if self.has_default_safeguards || !(is_aimed || prng.happens(WITH_SMALL_BOUNDS)) {
             return;
         }
@@ -46,7 +49,7 @@ impl Plan {
             }
         }
         if !self.faults.is_empty() && (is_aimed || prng.happens(WITH_SLOW_THREADS)) {
-            self.offload_ms = *prng.pick(&[20, 100, 400]);
+            self.offload_ms = *prng.pick(&[20, 100, 400, 4000]);
         }
         // They compare with production's bounds.
         self.drills.clear();

@@ -60,6 +60,9 @@ const RARE_STEPS_EVERY: u64 = 5;
 /// One in so many runs has faults that cause retries, and faults just after them.
 const AFTER_RETRIES_EVERY: u64 = 5;
 
+/// One in so many runs has reads and syncs that outlast a change of leaders.
+const ACROSS_HANDOVER_EVERY: u64 = 5;
+
 /// The share of runs in which producers begin near their last epoch.
 const NEAR_LAST_EPOCH: f64 = 0.3;
 
@@ -299,6 +302,12 @@ impl Plan {
         if self.has_faults_between_steps() {
             faults::add_between_steps(&mut stream(211, 0), self);
         }
+        if self.seed % ACROSS_HANDOVER_EVERY == 4
+            && self.brokers().count() > 1
+            && !self.faults.is_empty()
+        {
+            faults::add_across_handover(&mut stream(212, 0), self);
+        }
     }
 
     fn draw_relaxed_topics(&mut self, prng: &mut Prng) {
@@ -467,7 +476,15 @@ impl Plan {
             };
             let topic = prng.index(self.topics.len());
             let partition = prng.index(self.topics[topic].partitions as usize) as i32;
-            self.moves.push(PlannedMove { at_ms: at.as_millis() as u64, topic, partition, what });
+            let planned = PlannedMove { at_ms: at.as_millis() as u64, topic, partition, what };
+            self.moves.push(planned.clone());
+            if let Move::ToDirectory { second } = planned.what
+                && directories.happens(0.5)
+            {
+                // At once, so that the copy is still under way.
+                self.moves
+                    .push(PlannedMove { what: Move::ToDirectory { second: !second }, ..planned });
+            }
             at += prng.duration(Duration::ZERO..every * 2);
         }
     }

@@ -80,6 +80,11 @@ pub enum Fault {
         node: usize,
         ms: u64,
     },
+    /// Only reads and syncs of the topics' segments wait, so the node follows the metadata while they are under way.
+    SegmentsStall {
+        node: usize,
+        ms: u64,
+    },
     DiskSlow {
         node: usize,
         slowness: u32,
@@ -301,7 +306,9 @@ impl Fault {
             },
             Fault::Stop { .. } => Class::Stop,
             Fault::Pause { .. } => Class::Pause,
-            Fault::DiskStall { .. } | Fault::DiskSlow { .. } => Class::SlowDisk,
+            Fault::DiskStall { .. } | Fault::SegmentsStall { .. } | Fault::DiskSlow { .. } => {
+                Class::SlowDisk
+            }
             Fault::DiskError { .. } => Class::DiskErrors,
             Fault::DiskFull { .. } | Fault::FewFiles { .. } => Class::Shortage,
             Fault::Damage { .. } | Fault::DamageReplica { .. } | Fault::ReplaceDisk { .. } => {
@@ -333,6 +340,7 @@ impl Fault {
             | Fault::RollBack { down_ms: ms, .. }
             | Fault::Pause { ms, .. }
             | Fault::DiskStall { ms, .. }
+            | Fault::SegmentsStall { ms, .. }
             | Fault::DiskSlow { ms, .. }
             | Fault::DiskFull { ms, .. }
             | Fault::FewFiles { ms, .. }
@@ -371,6 +379,7 @@ impl Fault {
             | Fault::Stop { node, .. }
             | Fault::Pause { node, .. }
             | Fault::DiskStall { node, .. }
+            | Fault::SegmentsStall { node, .. }
             | Fault::DiskSlow { node, .. }
             | Fault::DiskError { node, .. }
             | Fault::DiskFull { node, .. }

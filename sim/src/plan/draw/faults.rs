@@ -128,6 +128,24 @@ pub fn add_between_steps(prng: &mut Prng, plan: &mut Plan) {
     add(plan, added);
 }
 
+/// A broker loses its partitions while their reads and syncs are under way. These end after it has heard of that.
+pub fn add_across_handover(prng: &mut Prng, plan: &mut Plan) {
+    let session_ms = plan.options.get("broker.session.timeout.ms").and_then(|ms| ms.parse().ok());
+    let pause_ms = session_ms.unwrap_or(9000) + 1000;
+    let stall_ms = pause_ms + 3000;
+    let brokers: Vec<usize> = plan.brokers().collect();
+
+    let mut drawn = FaultDraw { plan, faults: vec![] };
+    let first_ms = prng.between(3000..6000);
+    for at_ms in (first_ms..plan.lasts_ms.saturating_sub(stall_ms)).step_by(stall_ms as usize) {
+        let node = *prng.pick(&brokers);
+        drawn.push(at_ms, None, Fault::SegmentsStall { node, ms: stall_ms });
+        drawn.push(at_ms + prng.between(100..1000), None, Fault::Pause { node, ms: pause_ms });
+    }
+    let added = drawn.faults;
+    add(plan, added);
+}
+
 /// Adds pairs of short faults. The first one loses the response to a change, so that it is sent again. The second
 /// one strikes when a retry has arrived, perhaps while the first attempt still waits for the disk.
 pub fn add_after_retries(prng: &mut Prng, plan: &mut Plan) {
