@@ -112,6 +112,15 @@ impl Registry {
     /// Appends the entries as one batch, and applies them as a replay would.
     fn write(&mut self, entries: Vec<Entry>, ctx: &mut RegistryContext<'_>) -> Result<(), Error> {
         let records = Vec::from_iter(entries.iter().map(Entry::to_record));
+        // A body within the limits may grow beyond them as a record.
+        let is_readable = |record| Entry::parse(ctx.log_end(), record).is_some();
+        if !records.iter().all(is_readable) {
+            return Err(Error::new(
+                code::TOO_LARGE,
+                "the metadata or the rules have too many values: send fewer",
+            ));
+        }
+
         let bytes = records
             .iter()
             .filter_map(|record| record.value.as_ref())
@@ -127,18 +136,27 @@ impl Registry {
 
     /// The mark that must be written before the next id, if the log may lack earlier ones.
     fn due_mark(&self, wall_ms: i64) -> Option<Mark> {
-        let is_whole = match &self.store.mark {
-            Some(mark) => mark.generation == self.generation,
-            None => self.generation.is_empty(),
-        };
+        let marked = self.store.mark.as_ref().map_or("", |mark| &mark.generation);
+        let is_whole = marked == self.generation();
         if is_whole {
             return None;
         }
+        Some(self.mark_beyond_all(wall_ms))
+    }
 
+    fn mark_beyond_all(&self, wall_ms: i64) -> Mark {
         let minutes = wall_ms.saturating_sub(GAP_EPOCH_MS) / 60_000;
         let by_time = (minutes * GAP_PER_MINUTE).clamp(0, GAP_END_MAX) as i32;
         let max_id = self.store.max_id().saturating_add(GAP).max(by_time);
-        Some(Mark { max_id, generation: self.generation.clone() })
+        Mark { max_id, generation: self.generation() }
+    }
+
+    /// It changes whenever ids may have been lost, also with a record that cannot be read.
+    fn generation(&self) -> String {
+        match self.store.unreadable {
+            0 => self.generation.clone(),
+            count => format!("{} unreadable-{count}", self.generation),
+        }
     }
 }
 

@@ -50,7 +50,7 @@ pub(super) struct Store {
     pub retired: BTreeMap<i32, String>,
     /// The other bytes that the log has for a key.
     spellings: BTreeMap<Key, BTreeSet<Bytes>>,
-    unreadable: u64,
+    pub unreadable: u64,
     /// Counts the changes that are no new version.
     pub revision: u64,
 }

@@ -261,6 +261,17 @@ fn a_deleted_schema_of_an_older_writer_stays_deleted() {
     assert_eq!(leader.after_compaction().ask(Get, "/subjects?deleted=true"), json!([]));
 }
 
+#[test]
+fn only_what_a_replay_can_read_is_written_and_an_unreadable_record_makes_ids_skip() {
+    let mut leader = Leader::new();
+    let body = json!({"schema": "\"int\"", "metadata": {"sensitive": vec!["a"; 49_998]}});
+    assert_eq!(leader.register("s", body), 42209);
+
+    let mut next = Leader::load(vec![stored("no JSON", Some(json!({})))], "");
+    assert_eq!(next.register("s", record("a")), json!({"id": GAP + 1}));
+    assert_eq!(next.register("t", record("b")), json!({"id": GAP + 2}));
+}
+
 proptest! {
     #[test]
     fn compaction_changes_no_response(steps in proptest::collection::vec((0..7_u8, 0..2_u8, 1..4_usize), 0..40)) {
