@@ -184,3 +184,17 @@ fn the_listener_has_the_logins_and_acls_of_the_node() {
     as_shop("DELETE /subjects/orders-value").refuses(403, "Delete");
     assert!(machine.read("node.err").contains("RegisterSchema"));
 }
+
+#[test]
+fn an_import_binds_no_reference_to_another_schema() {
+    let [source, target] = [LISTEN, ""].map(Machine::with_open_node);
+    register(&source, "order", "a.avsc", AVRO);
+    fs::write(source.path("user.avsc"), r#"["null","Order"]"#).unwrap();
+    source.run("schema register user user.avsc --reference Order=order");
+    register(&target, "order", "a.avsc", &AVRO.replace("total", "fee"));
+
+    target
+        .try_run(&format!("schema import --from {}", source.registry_url()))
+        .fails(7, "which was not imported");
+    target.try_run("schema get --id 2").fails(3, "no id 2");
+}

@@ -69,12 +69,26 @@ pub async fn import(
 
     set_mode(to, "IMPORT").await?;
     let mut stored = Vec::new();
+    let mut places = BTreeSet::new();
     for (done, copy) in copies.iter().enumerate() {
         on_progress(done, copies.len());
-        let written = write(to, &copy.entry).await;
+        // Its subject and version may stand for another schema here.
+        let mut references = copy.entry.content.references.iter();
+        let written = match references.find(|to| !places.contains(&(&to.subject, to.version))) {
+            None => write(to, &copy.entry).await,
+            Some(lacking) => {
+                let message = format!(
+                    "it refers to version {} of {}, which was not imported",
+                    lacking.version,
+                    quoted(&lacking.subject)
+                );
+                Err(Error::new(code::INVALID_SCHEMA, message))
+            }
+        };
         if imported.note(written, || named(&copy.entry))? {
             imported.versions += 1;
             stored.push(copy);
+            places.insert((&copy.entry.subject, copy.entry.version));
         }
     }
 
