@@ -153,6 +153,7 @@ fn an_import_keeps_ids_and_deletions_and_another_registry_serves_decoding() {
         "\"int\"\nFULL\n"
     );
     assert_eq!(target.run("consume orders -e --decode"), ORDERS);
+    assert!(register(&target, "new", "long.avsc", "\"long\"").as_i64().unwrap() > 100_000);
 }
 
 #[test]

@@ -67,7 +67,7 @@ pub async fn import(
     let copies = in_order_of_references(read_all(from, &names).await?);
     let mut imported = Imported { subjects: names.len(), ..Imported::default() };
 
-    set_mode(to, "IMPORT").await?;
+    set_mode(to, "IMPORT", "force").await?;
     let mut stored = Vec::new();
     let mut places = BTreeSet::new();
     for (done, copy) in copies.iter().enumerate() {
@@ -110,7 +110,8 @@ pub async fn import(
         let copied = copy_config(from, to, &path).await;
         imported.note(copied, || path.clone())?;
     }
-    set_mode(to, "READWRITE").await?;
+    // The source may have had higher ids, which it has forgotten or has not shown.
+    set_mode(to, "READWRITE", "skipIds").await?;
     Ok(imported)
 }
 
@@ -173,8 +174,8 @@ fn in_order_of_references(mut pending: Vec<Copy>) -> Vec<Copy> {
     }
 }
 
-async fn set_mode(to: &dyn Registry, mode: &str) -> Result<(), Error> {
-    to.call(&Call::with_body(Method::Put, "/mode?force=true".to_owned(), &json!({"mode": mode})))
+async fn set_mode(to: &dyn Registry, mode: &str, flag: &str) -> Result<(), Error> {
+    to.call(&Call::with_body(Method::Put, format!("/mode?{flag}=true"), &json!({"mode": mode})))
         .await
         .map(drop)
 }

@@ -112,11 +112,15 @@ impl Registry {
                 Ok(answer(json!(place.version), action, named))
             }
             Change::SetConfig { scope, config } => self.set_config(scope, *config, access, ctx),
-            Change::SetMode { scope, mode, is_forced } => {
+            Change::SetMode { scope, mode, is_forced, skips_ids } => {
                 if *mode == Mode::Import && !is_forced {
                     self.check_empty(scope)?;
                 }
-                self.write(vec![Entry::Mode(scope.clone(), *mode)], ctx)?;
+                let mark = skips_ids.then(|| Entry::Mark(self.mark_beyond_all(ctx.wall_ms)));
+                self.write(
+                    Vec::from_iter(mark.into_iter().chain([Entry::Mode(scope.clone(), *mode)])),
+                    ctx,
+                )?;
                 Ok(answer(
                     json!({"mode": mode}),
                     "SetSchemaMode",

@@ -77,7 +77,7 @@ pub(crate) enum Change {
     DeleteVersion { subject: Arc<str>, number: Number, is_permanent: bool },
     SetConfig { scope: Scope, config: Config },
     DeleteConfig { scope: Scope },
-    SetMode { scope: Scope, mode: Mode, is_forced: bool },
+    SetMode { scope: Scope, mode: Mode, is_forced: bool, skips_ids: bool },
     DeleteMode { scope: Scope },
 }
 
@@ -285,6 +285,7 @@ impl Parts<'_> {
                 scope: scope(name)?,
                 mode: Mode::parse(&body()?)?,
                 is_forced: self.flag("force")?,
+                skips_ids: name.is_empty() && self.flag("skipIds")?,
             },
             (Method::Delete, ["mode", name @ ..]) => Change::DeleteMode { scope: scope(name)? },
             _ => return Ok(None),
