@@ -199,3 +199,16 @@ fn an_import_binds_no_reference_to_another_schema() {
         .fails(7, "which was not imported");
     target.try_run("schema get --id 2").fails(3, "no id 2");
 }
+
+#[test]
+fn an_import_weakens_neither_the_level_nor_the_mode() {
+    let [source, target] = [LISTEN, LISTEN].map(Machine::with_open_node);
+    source.run("schema level --set NONE");
+    target.run("schema level --set FULL");
+    let import = || target.try_run(&format!("schema import --from {}", source.registry_url()));
+
+    import().fails(7, "the level stays");
+    assert_eq!(target.run("schema level"), "FULL\n");
+    target.registry("PUT /mode", &[JSON], r#"{"mode":"READONLY"}"#).json();
+    import().fails(1, "read-only");
+}

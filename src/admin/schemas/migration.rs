@@ -15,7 +15,8 @@ use crate::schema::rest::{Call, Error, Method, code, escaped, members};
 
 /// In it Confluent's registry and Karapace elect their writer.
 const REGISTRY_GROUP: &str = "schema-registry";
-const COPIED_SETTINGS: [&str; 3] = ["compatibilityLevel", "normalize", "compatibilityPolicy"];
+const LEVEL: &str = "compatibilityLevel";
+const COPIED_SETTINGS: [&str; 3] = [LEVEL, "normalize", "compatibilityPolicy"];
 
 #[derive(Debug, Default, Serialize)]
 pub struct Imported {
@@ -63,6 +64,14 @@ pub async fn import(
     to: &dyn Registry,
     on_progress: &(dyn Fn(usize, usize) + Sync),
 ) -> Result<Imported, Error> {
+    let mode: Value = ask(to, Call::get("/mode".to_owned())).await?;
+    if mode["mode"].as_str().is_some_and(|mode| mode.starts_with("READONLY")) {
+        return Err(Error::new(
+            code::NOT_PERMITTED,
+            "this registry is read-only: PUT READWRITE to /mode first",
+        ));
+    }
+
     let names = subjects(from, true).await?;
     let copies = in_order_of_references(read_all(from, &names).await?);
     let mut imported = Imported { subjects: names.len(), ..Imported::default() };
@@ -196,6 +205,7 @@ async fn copy_config(from: &dyn Registry, to: &dyn Registry, path: &str) -> Resu
         Err(error) if error.status() == 404 => return Ok(()),
         config => config?,
     };
+    check_level_unchanged(to, path, &config[LEVEL]).await?;
     let put = |body: Value| Call::with_body(Method::Put, path.to_owned(), &body);
 
     let known = COPIED_SETTINGS.iter().filter_map(|name| Some((*name, config.get(name)?.clone())));
@@ -207,4 +217,21 @@ async fn copy_config(from: &dyn Registry, to: &dyn Registry, path: &str) -> Resu
         to.call(&put(config)).await?;
     }
     Ok(())
+}
+
+/// A level that somebody has chosen here stays. The registry's own may just be the default.
+async fn check_level_unchanged(to: &dyn Registry, path: &str, new: &Value) -> Result<(), Error> {
+    let own: Value = match ask(to, Call::get(path.to_owned())).await {
+        Err(error) if error.status() == 404 => return Ok(()),
+        own => own?,
+    };
+
+    let own = &own[LEVEL];
+    if new.is_null() || own == new || (path == "/config" && own == "BACKWARD") {
+        return Ok(());
+    }
+    Err(Error::new(
+        code::NOT_PERMITTED,
+        format!("the level stays {own}, and the source has {new}: see `ottla schema level`"),
+    ))
 }
