@@ -34,7 +34,7 @@ impl Registry {
             _ => self.numbered(accepted, ctx)?,
         };
         let id = schema.id;
-        let is_new = self.store.version(&place).is_none();
+        let is_new = self.store.version(&place).is_none_or(|known| known.is_deleted);
         if is_new {
             self.check_room(accepted)?;
             self.write(vec![Entry::Schema(place.clone(), schema)], ctx)?;

@@ -220,6 +220,10 @@ fn modes_forbid_changes_and_an_import_keeps_its_numbers() {
     assert_eq!(leader.ask(Get, "/subjects/s/versions/7")["schema"], imported["schema"]);
     assert_eq!(leader.register("t", json!({"id": 40, "schema": "\"long\""})), 42205);
 
+    leader.ask(Delete, "/subjects/s");
+    leader.register("s", imported);
+    assert_eq!(leader.ask(Get, "/subjects/s/versions"), json!([7]));
+
     leader.send(Put, "/mode", json!({"mode": "READONLY"}));
     assert_eq!(
         [leader.register("s", record("a")), leader.ask(Delete, "/subjects/s")],
