@@ -96,7 +96,7 @@ fn a_topic_validates_ids_or_payloads_or_only_counts() {
     register(&machine, "orders-value", "a.avsc", AVRO);
     produce(&framed(1, b"\x02")).succeeds();
     produce(r#"{"value":null}"#).succeeds();
-    produce(r#"{"value":"text"}"#).fails(1, "names no schema");
+    machine.pipe("text", "produce orders -X client.id=node-1").fails(1, "names no schema");
 
     produce(&framed(1, b"\x02\x02")).succeeds();
     machine.run("config set --topic orders schema.validation.mode=payload");

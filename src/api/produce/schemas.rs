@@ -28,6 +28,7 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 const SCHEMAS_PER_BATCH_MAX: usize = 1000;
 /// The client id of a broker begins so.
 const NODE_CLIENT_ID: &str = "node-";
+const TAKES_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
 
 type Known = BTreeMap<SchemaKey, Option<Arc<Resolved>>>;
 
@@ -38,6 +39,7 @@ pub(super) fn rules_of<E: Env>(
 ) -> Option<SchemaRules> {
     let rules = ctx.broker.schemas().rules_of(partition.topic_id)?;
     let is_broker = ctx.client_id.as_ref().is_some_and(|id| is_node_id(id))
+        && ctx.broker.image().topic_config(&partition.topic, TAKES_DEAD_LETTERS).is_some()
         && ctx.access(ApiKey::Produce).allows_cluster(Operation::ClusterAction);
     (!is_broker).then_some(rules)
 }
