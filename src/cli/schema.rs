@@ -340,7 +340,7 @@ async fn import(
     let imported = migration::import(from, to, &on_progress).await;
     bar.finish_and_clear();
 
-    let imported = imported.map_err(refused("the import has not ended, so repeat it"))?;
+    let imported = imported.map_err(refused("the import has not ended"))?;
     if output.json {
         output.object(&imported)?;
     }
@@ -358,18 +358,25 @@ async fn import(
 async fn adopt(session: &mut Session) -> Result<(), Failure> {
     let is_new =
         migration::adopt(&session.admin).await.or_fail(&format!("{TOPIC} was not adopted"))?;
-    let subjects = schemas::subjects(&session.admin, false)
-        .await
-        .map_err(refused(&format!("{TOPIC} is adopted, and not read yet")))?;
+    let unread = &format!("{TOPIC} is adopted, and not read yet");
+    let subjects = schemas::subjects(&session.admin, false).await.map_err(refused(unread))?;
+    let problems = migration::problems(&session.admin).await.map_err(refused(unread))?;
 
-    if session.output.json {
-        return session.output.object(&json!({"adopted": is_new, "subjects": subjects.len()}));
+    let output = &mut session.output;
+    if output.json {
+        output.object(
+            &json!({"adopted": is_new, "subjects": subjects.len(), "problems": problems}),
+        )?;
     }
     let when = if is_new { "now" } else { "already" };
-    session.output.text(&format!(
+    output.text(&format!(
         "{TOPIC} belongs to the built-in registry {when}, with {}.",
         plural(subjects.len(), "subject")
-    ))
+    ))?;
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Several { code: PARTLY_DONE, lines: problems })
 }
 
 fn print_difference(lines: &[Line], output: &mut Printer) -> Result<(), Failure> {

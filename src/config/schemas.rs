@@ -18,6 +18,17 @@ pub const PINNED: [(&str, &str); 3] = [
     ("unclean.leader.election.enable", "false"),
 ];
 
+/// What the registry sets when it creates or adopts its topic. An operator may change these.
+pub(crate) fn initial_options(replicas: usize) -> [(&'static str, &'static str); 4] {
+    [
+        ("min.insync.replicas", if replicas >= 3 { "2" } else { "1" }),
+        ("max.message.bytes", "4194304"),
+        ("segment.bytes", "16777216"),
+        // Ten years. A replica that has missed a tombstone would bring its schema back.
+        ("delete.retention.ms", "315360000000"),
+    ]
+}
+
 const STRATEGIES: &[&str] = &[
     "io.confluent.kafka.serializers.subject.TopicNameStrategy",
     "io.confluent.kafka.serializers.subject.RecordNameStrategy",

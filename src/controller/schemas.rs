@@ -79,7 +79,7 @@ pub(super) fn check_not_owned(
     }
 
     let message = format!(
-        "The schema registry owns {TOPIC}, so {what} is refused. To go ahead, unset its option {OWNER}."
+        "The schema registry owns {TOPIC}, so {what} is refused: ids could come to mean other schemas. To go ahead, unset its option {OWNER}."
     );
     Err(ApiError::new(ErrorCode::PolicyViolation, message))
 }

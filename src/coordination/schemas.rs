@@ -14,7 +14,9 @@ use tokio::sync::OnceCell;
 use self::cache::SchemaCache;
 use self::confirmation::Confirmations;
 use crate::admin::schemas::web::WebRegistry;
-use crate::config::schemas::{OWNER, PINNED, REPLICATION_FACTOR, SchemaRules, TOPIC};
+use crate::config::schemas::{
+    OWNER, PINNED, REPLICATION_FACTOR, SchemaRules, TOPIC, initial_options,
+};
 use crate::coordinator::driver::{Coordinator, Options};
 use crate::coordinator::schemas::read::{self, no_schema};
 use crate::coordinator::schemas::request::{Change, Read, Request, Route, View, route};
@@ -337,16 +339,8 @@ impl<E: Env> Schemas<E> {
             false => settings.layers.schema_registry_replication_factor(),
         };
 
-        let isr_min = if replication_factor >= 3 { "2" } else { "1" };
-        let own = [
-            (OWNER, FIRST_OWNER),
-            ("min.insync.replicas", isr_min),
-            ("max.message.bytes", "4194304"),
-            ("segment.bytes", "16777216"),
-            // Ten years. A replica that has missed a tombstone would bring its schema back.
-            ("delete.retention.ms", "315360000000"),
-        ];
-        let configs = PINNED.into_iter().chain(own);
+        let initial = initial_options(replication_factor as usize);
+        let configs = PINNED.into_iter().chain(initial).chain([(OWNER, FIRST_OWNER)]);
         let configs = configs.map(|(name, value)| CreatableTopicConfig {
             name: name.into(),
             value: Some(value.into()),

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::{Entry, Registry, ask, entry, subjects, versions};
 use crate::admin::groups::description;
 use crate::admin::options::{self, Changes, Resource};
-use crate::admin::{self, Admin};
-use crate::config::schemas::{OWNER, PINNED, TOPIC};
+use crate::admin::{self, Admin, cluster};
+use crate::config::schemas::{OWNER, PINNED, TOPIC, initial_options};
 use crate::schema::model::quoted;
 use crate::schema::rest::{Call, Error, Method, code, escaped, members};
 
@@ -51,10 +51,19 @@ pub async fn adopt(admin: &Admin) -> Result<bool, admin::Error> {
     }
 
     let owner = format!("adopted-{}", admin.wall_ms());
-    let changes = PINNED.into_iter().chain([(OWNER, owner.as_str())]);
+    let topics = cluster::metadata(admin, Some(&[TOPIC.to_owned()])).await?.topics;
+    let partition = topics.iter().flat_map(|topic| &topic.partitions).next();
+    let initial = initial_options(partition.map_or(0, |partition| partition.replica_nodes.len()));
+
+    let changes = PINNED.into_iter().chain(initial).chain([(OWNER, owner.as_str())]);
     let changes =
         Changes::from_iter(changes.map(|(name, value)| (name.to_owned(), Some(value.to_owned()))));
     options::alter(admin, &topic, &changes).await.map(|()| true)
+}
+
+/// One line for each thing that the registry cannot serve as the former one did.
+pub async fn problems(registry: &dyn Registry) -> Result<Vec<String>, Error> {
+    ask(registry, Call::get("/problems".to_owned())).await
 }
 
 /// Copies all versions and levels. It may be repeated, and then adds what is new. `on_progress` gets the versions that

@@ -138,6 +138,10 @@ impl Registry {
 pub(super) fn answer(store: &Store, read: &Read, access: &Access) -> Result<Output, Error> {
     let reader = Reader { store, access };
     Ok(match read {
+        Read::Problems => {
+            access::check_cluster(access, Operation::DescribeConfigs)?;
+            json!(store.problems()).into()
+        }
         Read::Subjects(listing) => reader.subjects(listing).into(),
         Read::Entries { listing, latest_only, view } => {
             reader.entries(listing, *latest_only, *view)?
@@ -154,8 +158,10 @@ pub(super) fn answer(store: &Store, read: &Read, access: &Access) -> Result<Outp
         }
         Read::Schema { key, view, with_max_id } => {
             let users = reader.users(*key)?;
-            let (_, version) =
-                users.into_iter().min_by_key(|(_, version)| version.id).expect("it has a user");
+            let (_, version) = users
+                .into_iter()
+                .min_by_key(|(_, version)| version.precedence())
+                .expect("it has a user");
             let max_id = with_max_id.then(|| store.max_id());
             let sources = reader.sources(version, *view);
             Output(Shape::One {

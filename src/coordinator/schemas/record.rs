@@ -100,6 +100,11 @@ impl Key {
 
     fn parse(key: &Body) -> Option<Key> {
         let subject = key.text("subject").ok()?;
+        // Each context has ids of its own.
+        if subject.is_some_and(|name| name.starts_with(":.")) {
+            return None;
+        }
+
         let scope: Scope =
             subject.filter(|name| !name.is_empty() && *name != "__GLOBAL").map(Arc::from);
         Some(match key.text("keytype").ok()?? {

@@ -32,16 +32,50 @@ pub(crate) enum Request {
 }
 
 pub(crate) enum Read {
+    /// Confluent's registry does not have it.
+    Problems,
     Subjects(Listing),
-    Entries { listing: Listing, latest_only: bool, view: View },
-    Versions { subject: Arc<str>, listing: Listing },
-    Version { subject: Arc<str>, number: Number, shown: Shown, view: View },
-    Referrers { subject: Arc<str>, number: Number, listing: Listing },
-    Schema { key: SchemaKey, view: View, with_max_id: bool },
-    SubjectsOfSchema { key: SchemaKey, listing: Listing },
-    VersionsOfSchema { key: SchemaKey, listing: Listing },
-    Config { scope: Scope, or_global: bool },
-    Mode { scope: Scope, or_global: bool },
+    Entries {
+        listing: Listing,
+        latest_only: bool,
+        view: View,
+    },
+    Versions {
+        subject: Arc<str>,
+        listing: Listing,
+    },
+    Version {
+        subject: Arc<str>,
+        number: Number,
+        shown: Shown,
+        view: View,
+    },
+    Referrers {
+        subject: Arc<str>,
+        number: Number,
+        listing: Listing,
+    },
+    Schema {
+        key: SchemaKey,
+        view: View,
+        with_max_id: bool,
+    },
+    SubjectsOfSchema {
+        key: SchemaKey,
+        listing: Listing,
+    },
+    VersionsOfSchema {
+        key: SchemaKey,
+        listing: Listing,
+    },
+    Config {
+        scope: Scope,
+        or_global: bool,
+    },
+    Mode {
+        scope: Scope,
+        or_global: bool,
+    },
 }
 
 #[derive(Clone)]
@@ -175,6 +209,7 @@ fn no_route(method: Method, segments: &[&str]) -> Error {
 impl Parts<'_> {
     fn read(&self, segments: &[&str]) -> Result<Option<Read>, Error> {
         Ok(Some(match *segments {
+            ["problems"] => Read::Problems,
             ["subjects"] => Read::Subjects(self.listing()?),
             ["schemas"] => Read::Entries {
                 listing: self.listing()?,

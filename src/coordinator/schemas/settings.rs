@@ -109,6 +109,11 @@ impl Config {
         Ok(config)
     }
 
+    pub fn has_unsupported(stored: &[u8]) -> bool {
+        let body = std::str::from_utf8(stored).ok().and_then(|text| Body::parse(text).ok());
+        body.is_some_and(|body| UNSUPPORTED.iter().any(|name| body.is_set(name)))
+    }
+
     /// Requests and responses have different names for the level.
     pub fn parse(body: &Body, level_name: &str) -> Result<Config, Error> {
         let levels = "NONE, BACKWARD, FORWARD or FULL, or one of the last three with _TRANSITIVE";

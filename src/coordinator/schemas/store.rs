@@ -3,6 +3,7 @@
 //! **Invariant.** Everything but `spellings` and the counters follows from the last record of each key and their order,
 //! so a replay gives the same before and after a compaction.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
@@ -19,6 +20,7 @@ use crate::types::Offset;
 
 /// What a version, a setting or a retired id takes beside its text.
 pub(super) const VERSION_BYTES: usize = 600;
+const PROBLEMS_MAX: usize = 100;
 
 #[derive(Clone, Debug)]
 pub(super) struct Version {
@@ -26,6 +28,8 @@ pub(super) struct Version {
     pub content: Arc<Content>,
     pub guid: Guid,
     pub is_deleted: bool,
+    /// Of its record among the others.
+    order: u64,
     /// The first examination that needs it computes it. `None` if the text cannot be parsed.
     pub identity: Arc<OnceLock<Option<Identity>>>,
 }
@@ -53,6 +57,7 @@ pub(super) struct Store {
     pub unreadable: u64,
     /// Counts the changes that are no new version.
     pub revision: u64,
+    insertions: u64,
 }
 
 struct Index<K>(BTreeMap<K, BTreeSet<Place>>);
@@ -88,6 +93,11 @@ impl From<&Reference> for Place {
 }
 
 impl Version {
+    /// The first one gives a key its schema. If another registry has used an id twice, it served the later one.
+    pub fn precedence(&self) -> impl Ord + use<> {
+        (self.id, Reverse(self.order))
+    }
+
     pub fn stored(&self) -> StoredSchema {
         let guid = Some(self.guid).filter(|guid| *guid != self.content.guid());
         StoredSchema {
@@ -106,6 +116,12 @@ impl Store {
             self.unreadable += 1;
             return;
         };
+
+        if matches!(entry, Entry::Config(..))
+            && record.value.as_deref().is_some_and(Config::has_unsupported)
+        {
+            self.unreadable += 1;
+        }
 
         let key = entry.key();
         let is_kept = !matches!(entry, Entry::Noop | Entry::Tombstone(..));
@@ -154,8 +170,15 @@ impl Store {
         self.by_guid.insert(guid, place);
         content.references.iter().for_each(|to| self.referrers.insert(to.into(), place));
 
-        let version =
-            Version { id: schema.id, content, guid, is_deleted: schema.is_deleted, identity };
+        self.insertions += 1;
+        let version = Version {
+            id: schema.id,
+            content,
+            guid,
+            is_deleted: schema.is_deleted,
+            order: self.insertions,
+            identity,
+        };
         self.subjects.entry(place.subject.clone()).or_default().insert(place.version, version);
     }
 
@@ -312,7 +335,7 @@ impl Store {
 
     pub fn resolve(&self, key: SchemaKey) -> Option<Resolved> {
         let users = self.users(key);
-        let (_, first) = users.iter().min_by_key(|(_, version)| version.id)?;
+        let (_, first) = users.iter().min_by_key(|(_, version)| version.precedence())?;
         let users =
             Vec::from_iter(users.iter().filter(|(_, version)| version.content == first.content));
 
@@ -330,6 +353,20 @@ impl Store {
         let mut sources = Sources::new();
         self.add_sources(content, &mut sources);
         Resolved::new(content.clone(), imports_of(content, &sources).unwrap_or_default())
+    }
+
+    /// What is wrong with the records of another registry.
+    pub fn problems(&self) -> Vec<String> {
+        let unreadable = (self.unreadable > 0).then(|| {
+            format!("{} records are ignored, or a part of them: contexts, aliases, default rules, or what is not understood", self.unreadable)
+        });
+        let ambiguous = self.by_id.0.iter().filter_map(|(id, places)| {
+            let first = places.first()?;
+            let other = places.iter().find(|place| self.indexed(place).content != self.indexed(first).content)?;
+            let [one, other] = [first, other].map(|place| quoted(&place.subject));
+            Some(format!("id {id} stands for different schemas in {one} and {other}, and the later one is served"))
+        });
+        unreadable.into_iter().chain(ambiguous).take(PROBLEMS_MAX).collect()
     }
 
     pub fn counts(&self) -> Counts {

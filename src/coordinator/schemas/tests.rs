@@ -276,6 +276,26 @@ fn only_what_a_replay_can_read_is_written_and_an_unreadable_record_makes_ids_ski
     assert_eq!(next.register("t", record("b")), json!({"id": GAP + 2}));
 }
 
+#[test]
+fn contexts_are_ignored_and_an_id_with_two_schemas_is_reported() {
+    let version = |subject: &str, schema: &str| {
+        let key = format!(r#"{{"keytype":"SCHEMA","subject":"{subject}","version":1,"magic":1}}"#);
+        stored(&key, Some(json!({"id": 1, "schema": schema})))
+    };
+    let mut leader = Leader::load(
+        vec![version("a", "\"int\""), version("b", "\"string\""), version(":.other:c", "\"long\"")],
+        "",
+    );
+    assert_eq!(leader.ask(Get, "/schemas/ids/1")["schema"], "\"string\"");
+
+    let problems = leader.ask(Get, "/problems").to_string();
+    assert!(
+        problems.contains("1 records are ignored")
+            && problems.contains("id 1 stands for different"),
+        "{problems}"
+    );
+}
+
 proptest! {
     #[test]
     fn compaction_changes_no_response(steps in proptest::collection::vec((0..7_u8, 0..2_u8, 1..4_usize), 0..40)) {
