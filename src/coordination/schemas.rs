@@ -278,7 +278,7 @@ impl<E: Env> Schemas<E> {
         let Some(topic) = image.topic(TOPIC) else { return Ok(Location::NoTopic) };
         if image.registry_owner(TOPIC).is_none() {
             let message = format!(
-                "{TOPIC} belongs to another registry: stop that one, and run `ottla schema adopt`"
+                "{TOPIC} belongs to another registry: name that by --registry or schema.registry.external.url, or stop it and run `ottla schema adopt`"
             );
             return Err(Attempt::Final(Err(Error::new(code::STORE_FAILED, message))));
         }
@@ -388,7 +388,7 @@ impl<E: Env> Schemas<E> {
         );
         out.counter(
             "ottla_schema_failed_requests_total",
-            "Those that ended with a status of 500.",
+            "Requests to the schema registry that have ended with a status of 500.",
             failures.get(),
         );
         let help =
@@ -404,7 +404,11 @@ impl<E: Env> Schemas<E> {
             "Subjects, also soft-deleted ones. Only the leader of _schemas counts them.",
             subjects as u64,
         );
-        out.gauge("ottla_schema_versions", "Versions of all these subjects.", versions as u64);
+        out.gauge(
+            "ottla_schema_versions",
+            "Versions of all subjects, also soft-deleted ones.",
+            versions as u64,
+        );
         out.gauge(
             "ottla_schema_unreadable_records",
             "Records of _schemas that its leader could not read, and has skipped.",

@@ -129,7 +129,7 @@ impl Registry {
         let subject = &accepted.submission.subject;
         let Some(id) = accepted.numbers.id else {
             let message = format!(
-                "Subject {} is in import mode: send an id, or PUT READWRITE to /mode",
+                "Subject {} is in import mode: send an id, or end the import: repeat `ottla schema import`, or PUT READWRITE to /mode",
                 quoted(subject)
             );
             return Err(Error::new(code::NOT_PERMITTED, message));
