@@ -50,8 +50,13 @@ const SECURITY_OPTIONS: [(&str, &str); 4] = [
 /// empty when the cluster was there already.
 pub async fn run(env: SimEnv, plan: &Plan, host: usize, is_replaced: bool) -> Result<(), String> {
     let start = settings(plan, host)?;
-    let env =
-        env.with_first_release((!plan.has_newest_features()).then_some("4.1")).with_bounds_of(plan);
+    let env = env
+        .with_first_release((!plan.has_newest_features()).then_some("4.1"))
+        .with_bounds(plan.bounds.clone())
+        .with_slow_threads(
+            Duration::from_millis(plan.offload_ms),
+            Duration::from_millis(plan.lasts_ms),
+        );
     if plan.has_dynamic_voters() {
         let first = match is_replaced {
             true => FirstVoters::Unknown,

@@ -16,7 +16,6 @@ use tokio::sync::oneshot;
 use crate::clock::SimClock;
 use crate::disk::SimDisk;
 use crate::net::SimNet;
-use crate::plan::Plan;
 use crate::prng::Prng;
 use crate::scheduler::Scheduler;
 use crate::store::SimStore;
@@ -98,10 +97,12 @@ impl SimEnv {
         }
     }
 
-    pub fn with_bounds_of(self, plan: &Plan) -> SimEnv {
-        let delay_max = Duration::from_millis(plan.offload_ms);
-        let slow_threads = SlowThreads { delay_max, until: Duration::from_millis(plan.lasts_ms) };
-        SimEnv { bounds: Arc::new(plan.bounds.clone()), slow_threads, ..self }
+    pub fn with_bounds(self, bounds: BTreeMap<Bound, usize>) -> SimEnv {
+        SimEnv { bounds: Arc::new(bounds), ..self }
+    }
+
+    pub fn with_slow_threads(self, delay_max: Duration, until: Duration) -> SimEnv {
+        SimEnv { slow_threads: SlowThreads { delay_max, until }, ..self }
     }
 
     pub fn with_first_release(self, first_release: Option<&'static str>) -> SimEnv {
