@@ -8,6 +8,18 @@ use std::sync::{Arc, Mutex};
 use ottla::types::bound::Bound;
 use serde::{Deserialize, Serialize};
 
+/// Faults wait for a step of this work.
+pub const LONG_WORK: [Bound; 8] = [
+    Bound::LogsPerCheckpoint,
+    Bound::UnsyncedCleanedBytes,
+    Bound::CopyStepBytes,
+    Bound::ElectionRecords,
+    Bound::CoordinatorBatchBytes,
+    Bound::DeadLetters,
+    Bound::BlockBytes,
+    Bound::ObjectBytes,
+];
+
 /// What a broker may be in the middle of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -26,11 +26,11 @@ use crate::disk::power_loss::SurvivingWrites;
 use crate::env::{Process, SimEnv, Tasks};
 use crate::net::network::Network;
 use crate::net::{SimNet, Watchers};
-use crate::plan::bounds::LONG_WORK;
 use crate::prng::{Prng, Subsystem};
 use crate::scheduler::Scheduler;
 use crate::store::SimStore;
 use crate::trace::{Trace, TraceEvent};
+use crate::triggers::LONG_WORK;
 use crate::triggers::Window;
 
 /// What runs on a node, each time it starts. An `Err` says why it stopped by itself.

@@ -7,18 +7,7 @@ use ottla::types::cold::ColdCollect;
 
 use super::Plan;
 use crate::prng::Prng;
-
-/// Faults wait for a step of this work.
-pub const LONG_WORK: [Bound; 8] = [
-    Bound::LogsPerCheckpoint,
-    Bound::UnsyncedCleanedBytes,
-    Bound::CopyStepBytes,
-    Bound::ElectionRecords,
-    Bound::CoordinatorBatchBytes,
-    Bound::DeadLetters,
-    Bound::BlockBytes,
-    Bound::ObjectBytes,
-];
+use crate::triggers::LONG_WORK;
 
 const WITH_SMALL_BOUNDS: f64 = 0.4;
 const WITH_SLOW_THREADS: f64 = 0.3;
