@@ -18,6 +18,7 @@ from secure import SecureCluster
 
 OPTIONS = {**HTTP, "group.initial.rebalance.delay.ms": 0, "offsets.topic.num.partitions": 3, "transaction.state.log.num.partitions": 3}
 HOSTILE = '<img src=x onerror="window.attacked=1">\u202e\x1b/../?a=1#&'
+CURRENCY = {"name": "currency", "type": "string"}
 expect.set_options(timeout=30_000)
 
 
@@ -41,6 +42,21 @@ def order(number):
 
 def restore(target, topic, records):
     ottla(target, "produce", topic, "--input", "json", stdin="\n".join(map(json.dumps, records)).encode())
+
+
+def register_orders(cluster, subject):
+    """Registers two versions of an Avro schema, and returns their ids. The second adds a currency."""
+    ids = []
+    for schema in (order_schema(), order_schema(CURRENCY | {"default": "EUR"})):
+        with tempfile.NamedTemporaryFile("w", suffix=".avsc") as file:
+            print(schema, file=file, flush=True)
+            ids.append(json.loads(ottla(cluster, "schema", "register", subject, file.name, "--json"))["id"])
+    return ids
+
+
+def order_schema(*more_fields):
+    fields = [{"name": "item", "type": "string"}, {"name": "total", "type": "long"}, *more_fields]
+    return json.dumps({"type": "record", "name": "Order", "fields": fields})
 
 
 def hang(cluster, topic):

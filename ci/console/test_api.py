@@ -22,7 +22,20 @@ from console_api import HTTP, SEEN, SPEC, Api
 from logins import tls_context
 from secure import CLUSTER, DESCRIBE, READ, TOPIC, WRITE, SecureCluster, acl
 
-from .conftest import HOSTILE, OPTIONS, fill_queue, hang, new_topic, order, ottla, restore, with_store
+from .conftest import (
+    CURRENCY,
+    HOSTILE,
+    OPTIONS,
+    fill_queue,
+    hang,
+    new_topic,
+    order,
+    order_schema,
+    ottla,
+    register_orders,
+    restore,
+    with_store,
+)
 
 
 @pytest.fixture(scope="module")
@@ -157,6 +170,60 @@ def test_queues_tiers_and_the_backup_show_what_the_commands_do(keep, tmp_path):
 
     made = json.loads(ottla(node, "backup", "now", "--json"))
     wait_until(lambda: (made["point"], made["time_ms"]) in [(point["number"], point["time_ms"]) for point in api.get("backup")["points"]])
+
+
+def changes(difference, word):
+    return [line["change"] for line in difference if word in line["text"]]
+
+
+def test_subjects_are_listed_compared_and_checked(cluster, api):
+    first_id, second_id = register_orders(cluster, "invoices/eu-value")
+    for node in cluster.nodes.values():
+        assert Api(node).get("schemas", filter="INVOICES")["items"] == [{"name": "invoices/eu-value"}]
+
+    latest = api.get("schema", name="invoices/eu-value")
+    assert (latest["versions"], latest["level"], latest["against"]) == ([1, 2], "BACKWARD", 1)
+    assert (latest["shown"]["id"], latest["shown"]["format"]) == (second_id, "AVRO")
+    assert (changes(latest["difference"], "item"), changes(latest["difference"], "currency")) == (["same"], ["added"])
+
+    first = api.get("schema", name="invoices/eu-value", version=1)
+    assert (first["shown"]["id"], first["against"], first["difference"]) == (first_id, None, [])
+    assert json.loads(first["shown"]["schema"]) == json.loads(order_schema())
+    assert changes(api.get("schema", name="invoices/eu-value", version=1, against=2)["difference"], "currency") == ["removed"]
+    api.get("schema", name="invoices/eu-value", version=3, status=404)
+    api.get("schema", name="absent", status=404)
+
+    accepted = api.call("POST", "schema/check", {"name": "invoices/eu-value", "schema": order_schema(CURRENCY)})
+    assert (accepted["is_compatible"], accepted["messages"], accepted["latest_version"]) == (True, [], 2)
+    assert changes(accepted["difference"], "EUR") == ["removed"]
+    refused = api.call("POST", "schema/check", {"name": "invoices/eu-value", "schema": order_schema({"name": "coupon", "type": "string"})})
+    assert not refused["is_compatible"] and "coupon" in refused["messages"][0]
+    api.call("POST", "schema/check", {"name": "invoices/eu-value", "schema": "{"}, 400)
+    assert api.get("schema", name="invoices/eu-value")["versions"] == [1, 2]
+
+
+def test_records_are_encoded_and_decoded_by_their_schemas(cluster, api):
+    topic = new_topic(cluster)
+    first_id, second_id = register_orders(cluster, f"{topic}-value")
+    tea, kettle = {"item": "tea", "total": 4}, {"item": "kettle", "total": 120, "currency": "CHF"}
+    by_id = {"topic": topic, "value": json.dumps(tea), "value_schema": str(first_id)}
+    wait_until(lambda: "offset" in api.call("POST", "records", by_id, None))
+    by_subject = {"topic": topic, "key": json.dumps(kettle), "key_schema": f"{topic}-value", "value_schema": f"{topic}-value"}
+    api.call("POST", "records", {**by_subject, "value": json.dumps(kettle), "headers": [["source", "shop"]]})
+    assert "total" in api.call("POST", "records", {**by_subject, "value": '{"item": "tea", "total": "four"}'}, 400)["error"]
+    api.call("POST", "records", {"topic": topic, "value": "{}", "value_schema": "absent"}, 404)
+
+    found = api.search(topic=topic, start_at="start", decode=True)
+    assert [json.loads(record["decoded_value"]["text"]) for record in found] == [tea, kettle]
+    assert [record["decoded_value"]["origin"] for record in found] == [f"Avro schema {first_id}", f"Avro schema {second_id}"]
+    assert "decoded_key" not in found[0] and found[1]["decoded_key"] == found[1]["decoded_value"]
+    stored = [{name: part for name, part in record.items() if not name.startswith("decoded_")} for record in found]
+    assert api.search(topic=topic, start_at="start") == stored
+
+    dear = {"topic": topic, "start_at": "start", "filter": "value.total > 100"}
+    assert api.search(**dear, decode=True) == found[1:] and api.search(**dear) == []
+    printed = ottla(cluster, "consume", topic, "-e", "--json", "--decode", "--where", dear["filter"])
+    assert api.get("export", **dear, decode=True, format="jsonl") == printed != b""
 
 
 def test_a_live_tail_gets_committed_records_and_outlives_retention(cluster, api):
@@ -294,8 +361,9 @@ def test_a_read_only_console_changes_nothing_and_one_that_is_off_serves_only_met
     api = Api(node)
     assert len(api.search(topic="orders")) == 1 and api.open("GET", "/", Host="kafka.example.com").status == 200
     for path, methods in SPEC["paths"].items():
-        for method in methods.keys() - {"get"} if path not in ("/session", "/search", "/group/preview") else ():
+        for method in methods.keys() - {"get"} if path not in ("/session", "/search", "/group/preview", "/schema/check") else ():
             assert "read-only" in api.call(method.upper(), path[1:], {}, 403, name="orders")["error"]
+    assert api.call("POST", "schema/check", {"name": "orders-value", "schema": order_schema()})["is_compatible"]
     off = Api(keep(brokers.Ottla(tempfile.mkdtemp(), {**HTTP, "console.enable": "false"})).start())
     assert [off.open("GET", it).status for it in ("/", "/api/topics", "/metrics")] == [404, 404, 200]
 

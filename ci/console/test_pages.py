@@ -19,7 +19,20 @@ from console_api import HTTP, Api, url_of
 from playwright.sync_api import expect
 from secure import READ, TOPIC, acl
 
-from .conftest import HOSTILE, OPTIONS, fill_queue, hang, new_topic, order, ottla, restore, with_store
+from .conftest import (
+    CURRENCY,
+    HOSTILE,
+    OPTIONS,
+    fill_queue,
+    hang,
+    new_topic,
+    order,
+    order_schema,
+    ottla,
+    register_orders,
+    restore,
+    with_store,
+)
 
 AXE = brokers.ROOT / "console/node_modules/axe-core/axe.min.js"
 
@@ -123,6 +136,64 @@ def test_queues_tiers_and_the_backup_have_accessible_pages(page, keep, tmp_path)
         audit(page, name)
 
 
+def test_a_subject_shows_its_versions_and_changes_and_checks_a_new_schema(page, cluster, tmp_path):
+    main = page.get_by_role("main")
+    register_orders(cluster, "invoices/eu-value")
+    visit(page, cluster.nodes[2], "schemas")
+    expect(main).to_contain_text("invoices/eu-value")
+    audit(page, "schemas")
+
+    page.get_by_role("link", name="invoices/eu-value").click()
+    expect(main).to_contain_text(re.compile("FormatAVRO.*BACKWARD.*currency", re.DOTALL))
+    audit(page, "schema")
+    page.get_by_label("Version", exact=True).select_option("1")
+    expect(page.locator("pre")).not_to_contain_text("currency")
+
+    page.get_by_role("link", name="Changes").click()
+    expect(page.locator("ins", has_text="currency")).to_be_visible()
+    expect(page.locator("del", has_text="currency")).to_have_count(0)
+    audit(page, "schema-changes")
+
+    page.get_by_role("link", name="Check").click()
+    fill(page, New_schema=order_schema({"name": "coupon", "type": "string"}))
+    press(page, "Check")
+    expect(page.get_by_role("alert")).to_contain_text(re.compile("Not compatible.*coupon"))
+    audit(page, "schema-check")
+
+    file = tmp_path / "order.avsc"
+    file.write_text(order_schema(CURRENCY))
+    page.get_by_label("File").set_input_files(file)
+    expect(page.get_by_label("New schema")).to_have_value(file.read_text())
+    press(page, "Check")
+    expect(main).to_contain_text("The schema would be accepted")
+    expect(page.get_by_role("alert")).to_have_count(0)
+
+
+def test_json_is_produced_as_avro_and_shown_decoded(page, cluster):
+    main = page.get_by_role("main")
+    topic = new_topic(cluster)
+    _, schema_id = register_orders(cluster, f"{topic}-value")
+    visit(page, cluster.nodes[1], f"topic?name={topic}")
+    press(page, "Produce")
+    expect(page.get_by_role("dialog")).to_be_visible()
+    fill(page, Value='{"item": "kettle", "total": 9007199254740993}', Encode_JSON_by_the_subject=f"{topic}-value")
+    audit(page, "produce-by-schema")
+    press(page, "Send")
+    expect(page.get_by_role("cell", name=re.compile("kettle.*9007199254740993.*EUR"))).to_be_visible()
+
+    page.get_by_role("link", name="0", exact=True).click()
+    expect(page.get_by_role("dialog")).to_contain_text(f"Avro schema {schema_id}")
+    audit(page, "decoded-record")
+    page.get_by_role("link", name="9007199254740993").click()
+    expect(page.get_by_label("Filter", exact=True)).to_have_value("value.total == 9007199254740993")
+    expect(main).to_contain_text("Done1 found")
+
+    press(page, "More")
+    page.get_by_label("Do not decode").check()
+    press(page, "Search")
+    expect(main).to_contain_text("Done0 found")
+
+
 def test_records_are_paged_back_sorted_by_a_field_copied_produced_again_and_deleted(page, shop):
     topic = new_topic(shop)
     main = page.get_by_role("main")
@@ -182,7 +253,7 @@ def test_any_value_that_a_record_shows_finds_it(page, shop):
 
         for link in links:
             [copied] = urllib.parse.parse_qs(link)["filter"]
-            assert offset in [found["offset"] for found in api.search(topic=topic, filter=copied)], copied
+            assert offset in [found["offset"] for found in api.search(topic=topic, filter=copied, decode=True)], copied
 
 
 def test_the_first_minutes_by_keyboard_alone(page, keep):
@@ -205,7 +276,7 @@ def test_the_first_minutes_by_keyboard_alone(page, keep):
     page.keyboard.type("greetings\n")
     expect(page.get_by_role("main")).to_contain_text("No records here yet")
     reach("Produce")
-    expect(page.get_by_label("Key")).to_be_focused()
+    expect(page.get_by_label("Key", exact=True)).to_be_focused()
     for text in ("me", "0", '{"big": 12345678901234567890}'):
         page.keyboard.type(text)
         page.keyboard.press("Tab")

@@ -20,6 +20,7 @@ A metric appears when its feature is in use. Those that [clients push](monitorin
 # A metric stands in the first section whose pattern is in its name.
 SECTIONS = {
     "Object store and backup": "_remote|object_store|backup|restore",
+    "Schemas": "ottla_schema_",
     "Queues": "_share",
     "Consumer groups and lag": "group",
     "Controller and quorum": "controller|raft|quorum|kafka_broker",

@@ -7,7 +7,16 @@ import shlex
 from brokers import ROOT
 
 # Into how many parts the tests of a suite are divided. Raise a number if a part takes much more than 150 CPU seconds.
-SHARES = {"clients": 14, "console": 2, "operations": 11, "queues": 3, "security": 7, "store": 3, "upgrade": 1}
+SHARES = {
+    "clients": 14,
+    "console": 2,
+    "operations": 11,
+    "queues": 3,
+    "schemas": 1,
+    "security": 7,
+    "store": 3,
+    "upgrade": 1,
+}
 DIFFERENTIAL_SHARES = 3
 # One test each.
 ENGINE_SHARES = 11
