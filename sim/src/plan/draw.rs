@@ -251,29 +251,35 @@ impl Plan {
             canary: false,
             watch: None,
         };
-        let swarm = Swarm::draw(configuration);
-        plan.options.append(&mut swarm.options(configuration));
-        plan.topics = swarm.topics(configuration);
-        if nodes > 1 {
-            plan.draw_cluster_options(&mut stream(11, 0));
-            plan.draw_voter_changes(&mut stream(13, 0));
-        }
-        plan.producers = clients::producers(&|number| stream(1, number), &plan);
-        plan.consumers = clients::consumers(&|number| stream(3, number), &plan);
-        if nodes > 1 {
-            plan.draw_racks(&mut stream(12, 0));
-            plan.draw_throttles(&mut stream(13, 0));
-        }
-        plan.draw_moves(&mut stream(14, 0), &mut stream(15, 0));
-        plan.admins = swarm.admins(&|number| stream(4, number), &plan);
-        plan.peers = swarm.peers(&|number| stream(5, number), &plan);
-        plan.models = clients::models(&|number| stream(7, number), &plan);
-        plan.faults = faults::draw(&mut stream(2, 0), &plan);
-        if nodes > 1 {
-            plan.draw_ends(&mut stream(8, 0));
-        }
+        plan.draw_workload(configuration, &stream);
         plan.draw_around_faults(&stream);
         plan
+    }
+
+    /// Topics, their clients, and the random faults.
+    fn draw_workload(&mut self, configuration: &mut Prng, stream: &dyn Fn(u64, u64) -> Prng) {
+        let nodes = self.nodes.len();
+        let swarm = Swarm::draw(configuration);
+        self.options.append(&mut swarm.options(configuration));
+        self.topics = swarm.topics(configuration);
+        if nodes > 1 {
+            self.draw_cluster_options(&mut stream(11, 0));
+            self.draw_voter_changes(&mut stream(13, 0));
+        }
+        self.producers = clients::producers(&|number| stream(1, number), self);
+        self.consumers = clients::consumers(&|number| stream(3, number), self);
+        if nodes > 1 {
+            self.draw_racks(&mut stream(12, 0));
+            self.draw_throttles(&mut stream(13, 0));
+        }
+        self.draw_moves(&mut stream(14, 0), &mut stream(15, 0));
+        self.admins = swarm.admins(&|number| stream(4, number), self);
+        self.peers = swarm.peers(&|number| stream(5, number), self);
+        self.models = clients::models(&|number| stream(7, number), self);
+        self.faults = faults::draw(&mut stream(2, 0), self);
+        if nodes > 1 {
+            self.draw_ends(&mut stream(8, 0));
+        }
     }
 
     /// The parts that depend on the random faults.
