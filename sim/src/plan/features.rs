@@ -78,9 +78,10 @@ mod tests {
 
     #[test]
     fn a_plan_has_the_features_that_are_asked_for() {
-        for (seed, pair) in (0..200).zip(Feature::all().windows(2).cycle()) {
-            let plan = Plan::draw_with(seed, 20_000, None, pair);
-            assert!(pair.iter().all(|feature| plan.has(*feature)), "{pair:?} in seed {seed}");
+        let choices = Feature::all().windows(2).chain(Feature::all().windows(1));
+        for (seed, with) in (0..600).zip(choices.cycle()) {
+            let plan = Plan::draw_with(seed, 20_000, None, with);
+            assert!(with.iter().all(|feature| plan.has(*feature)), "{with:?} in seed {seed}");
         }
     }
 }

@@ -44,8 +44,9 @@ impl Plan {
 /// Adds faults to some plans of clusters. A plan without faults gets none, nor does one whose clients must know
 /// which node responds.
 pub fn add(prng: &mut Prng, plan: &mut Plan) {
-    let needs_addresses =
-        [Feature::Logins, Feature::Monitoring].iter().any(|feature| plan.wanted.contains(feature));
+    let needs_addresses = [Feature::Logins, Feature::Monitoring, Feature::Schemas]
+        .iter()
+        .any(|feature| plan.wanted.contains(feature));
     if plan.nodes.len() == 1 || plan.faults.is_empty() || needs_addresses {
         return;
     }
