@@ -297,6 +297,12 @@ impl Plan {
             && self.link.bytes_per_second >= HEALTHY_BYTES_PER_SECOND
     }
 
+    /// Whether no node stays broken after the faults.
+    pub fn heals_all_nodes(&self) -> bool {
+        self.core.is_empty()
+            && !self.faults.iter().any(|planned| matches!(planned.fault, Fault::Lasting { .. }))
+    }
+
     /// Whether nodes have two log directories.
     pub fn has_second_dir(&self) -> bool {
         self.options.contains_key(LOG_DIRS)

@@ -80,13 +80,20 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
         let broker = *prng.pick(&brokers);
         let node = prng.index(plan.nodes.len());
         match prng.index(8) {
-            0 => monitor.check_scrape(node).await,
+            0 => _ = monitor.check_scrape(node).await,
             1 => monitor.load_page(node, PAGES[prng.index(PAGES.len())]).await,
             2 => monitor.check_search(broker, prng.happens(0.5)).await,
             3 | 4 => monitor.check_health(prng.index(PARTITIONS as usize) as u32).await,
             _ => monitor.check_readiness(broker).await,
         }
         env.clock().sleep(Duration::from_millis(prng.between(0..2 * pause_ms + 1))).await;
+    }
+
+    // During the faults silence is excused. Now a run fails if this client does not end.
+    for node in brokers.into_iter().filter(|_| plan.heals_all_nodes()) {
+        while !(monitor.is_ready(node).await && monitor.check_scrape(node).await) {
+            env.clock().sleep(5 * RETRY).await;
+        }
     }
 }
 
@@ -254,12 +261,12 @@ impl<E: Env> Monitor<'_, E> {
         None
     }
 
-    /// Prometheus refuses a whole scrape for one series that stands twice.
-    async fn check_scrape(&self, node: usize) {
+    /// Prometheus refuses a whole scrape for one series that stands twice. Returns whether there was one.
+    async fn check_scrape(&self, node: usize) -> bool {
         let response = http::call(self.env, node, "/metrics", None).await;
         let response = response.filter(|response| response.status == 200);
         self.workload.judges(Rule::Scrape, response.is_none());
-        let Some(http::Response { body, .. }) = response else { return };
+        let Some(http::Response { body, .. }) = response else { return false };
 
         let samples = body.lines().filter(|line| !line.starts_with('#'));
         let series: Vec<&str> = samples.filter_map(|line| Some(line.rsplit_once(' ')?.0)).collect();
@@ -270,6 +277,7 @@ impl<E: Env> Monitor<'_, E> {
             );
             self.workload.broken(Invariant::ResultsWhole, evidence);
         }
+        true
     }
 
     /// Any page may fail during a fault, but it must say why.

@@ -9,8 +9,8 @@ use ottla::env::Env;
 use ottla::env::clock::Clock;
 use serde_json::{Value, json};
 
-use super::Workload;
 use super::http::{self, Unanswered};
+use super::{RETRY, Workload};
 use crate::check::Invariant;
 use crate::check::cases::Rule;
 use crate::check::subjects::{self, CALLS_MAX, Call, Level, Outcome, Request, Shape};
@@ -117,12 +117,21 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
     for _ in 0..LAST_STEPS {
         actor.step().await;
     }
+
+    // During the faults silence is excused. Now a run fails if this client does not end.
+    let path = format!("/subjects/{name}/versions");
+    let body = body_of(name, Shape { fields: 0, doc: 1000, reference: None });
+    for node in plan.brokers().filter(|_| plan.heals_all_nodes()) {
+        while actor.send(node, "POST", &path, &body).await.is_err() {
+            env.clock().sleep(5 * RETRY).await;
+        }
+    }
 }
 
 /// In a restored cluster, whose subjects are those of an earlier time.
 pub async fn register_anew<E: Env>(env: &E, workload: &Workload, name: &str) {
     let mut actor = Actor::new(env, workload, name, 0);
-    for doc in 1000..1003 {
+    for doc in 1001..1004 {
         actor.call("restored", Request::Register(Shape { fields: 0, doc, reference: None })).await;
     }
 }
