@@ -122,7 +122,8 @@ impl<E: Env> Monitor<'_, E> {
             Ok(_) => client.brokers().contains_key(&id_of(node)),
             Err(error) => !error.is_refused_connection(),
         };
-        if self.workload.judges(Rule::Readiness, !is_unchanged) && !serves {
+        let is_silent = described.is_err() && serves;
+        if self.workload.judges(Rule::Readiness, !is_unchanged || is_silent) && !serves {
             let brokers = described.map(|_| client.brokers());
             let evidence = format!("broker-{node} is ready, and its brokers are {brokers:?}");
             self.workload.broken(Invariant::ReadyNodeServes, evidence);
@@ -217,7 +218,10 @@ impl<E: Env> Monitor<'_, E> {
         }
         let Ok(topic) = self.client.topic(self.name).await else { return };
         let begun = self.workload.now();
-        let Some(mut found) = self.search(node, is_forward).await else { return };
+        let Some(mut found) = self.search(node, is_forward).await else {
+            self.workload.judges(Rule::ConsoleSearch, true);
+            return;
+        };
 
         let label = topic_label(&topic);
         let has_handover =
@@ -285,8 +289,11 @@ impl<E: Env> Monitor<'_, E> {
         let Some(response) = http::call(self.env, node, &format!("/api/{page}"), None).await else {
             return;
         };
-        if serde_json::from_str::<Value>(&response.body).is_err() {
-            let evidence = format!("/api/{page} of broker-{node} is no JSON: {response:?}");
+        let json = serde_json::from_str::<Value>(&response.body);
+        if !json.is_ok_and(|json| response.status == 200 || json["error"].is_string()) {
+            let evidence = format!(
+                "/api/{page} of broker-{node} is neither a page nor an error: {response:?}"
+            );
             self.workload.broken(Invariant::ResultsWhole, evidence);
         }
     }

@@ -213,9 +213,14 @@ impl<'a, E: Env> Actor<'a, E> {
         let ended = match &response {
             Ok(json) => Some(Outcome::Versions(versions_in(json))),
             // These two depend on other subjects.
-            Err(Failure::Refused(42201 | 42206) | Failure::NoEffect) => None,
+            Err(Failure::Refused(42201)) if body["references"].is_array() => None,
+            Err(Failure::Refused(42206)) if subject == SHARED => None,
+            Err(Failure::NoEffect) => None,
             Err(Failure::Refused(code)) => Some(Outcome::Refused(*code)),
-            Err(Failure::Unknown) if request.is_change() => return None,
+            Err(Failure::Unknown) if request.is_change() => {
+                self.workload.judges(Rule::SubjectOrder, true);
+                return None;
+            }
             Err(Failure::Unknown) => None,
         };
         let call = ended.map(|outcome| Call {

@@ -54,13 +54,12 @@ impl<E: Env> Actor<'_, E> {
         drop(knowledge);
 
         let is_broken = match code {
-            Some(ErrorCode::InvalidRecord) => is_valid,
-            Some(ErrorCode::None | ErrorCode::RequestTimedOut) => is_invalid,
-            _ => false,
+            Some(ErrorCode::InvalidRecord) => Some(is_valid),
+            Some(ErrorCode::None | ErrorCode::RequestTimedOut) => Some(is_invalid),
+            _ => None,
         };
-        if self.workload.judges(Rule::Validation, code.is_none() || !(is_valid || is_invalid))
-            && is_broken
-        {
+        let is_excused = is_broken.is_none() || !(is_valid || is_invalid);
+        if self.workload.judges(Rule::Validation, is_excused) && is_broken == Some(true) {
             let evidence =
                 format!("a record of {TOPIC} gets {code:?}, and its schema is {schema:?}");
             self.workload.broken(Invariant::ValidationExact, evidence);
