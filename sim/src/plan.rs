@@ -238,7 +238,10 @@ impl Plan {
     /// A field that a plan does not have yet takes its default; one that is no more is passed over.
     /// Plans of an older format are converted where that can be done.
     pub fn parse(text: &str) -> Result<Plan, String> {
-        let mut plan: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        let text = text.trim_start_matches('\u{feff}');
+        let mut file: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        // The files of the corpus and of the planted bugs have more than their plan.
+        let mut plan = file.get_mut("plan").map(Value::take).unwrap_or(file);
         convert::to_current(&mut plan)?;
         serde_json::from_value(plan).map_err(|error| error.to_string())
     }

@@ -86,7 +86,7 @@ pub fn replay(arguments: &Arguments) -> i32 {
     let mut told = run::run_with_trace(plan.clone(), kept_max);
     explain(&mut told);
     if let Some(path) = &arguments.html
-        && let Err(error) = std::fs::write(path, page(&plan, &told))
+        && let Err(error) = std::fs::write(path, page(&plan, arguments.which.file(), &told))
     {
         eprintln!("{} is not written: {error}", path.display());
     }
@@ -117,9 +117,9 @@ fn write_events(path: &Path, trace: &[trace::Entry]) -> io::Result<()> {
     file.flush()
 }
 
-fn page(plan: &Plan, told: &RunOutcome) -> String {
-    let command =
-        artifacts::replay_command(plan, &artifacts::dir_of(plan).join(artifacts::PLAN_FILE));
+fn page(plan: &Plan, file: Option<&Path>, told: &RunOutcome) -> String {
+    let kept = artifacts::dir_of(plan).join(artifacts::PLAN_FILE);
+    let command = artifacts::replay_command(plan, file.unwrap_or(&kept));
     let (command, commit) = command.split_once("   # at commit ").unwrap_or((&command, "unknown"));
     let RunOutcome { report, history, trace, faults, topics, .. } = told;
     let plan = &Plan { faults: faults.clone(), ..plan.clone() };

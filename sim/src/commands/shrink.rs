@@ -57,6 +57,9 @@ pub fn shrink(arguments: &Arguments) -> i32 {
     let defaults =
         [("link", json!(Link::default())), ("nodes/*/latency", json!(DiskLatency::default()))];
     let small = shrink::shrink(value.clone(), before.simulated_ms, &defaults, &mut court);
+    if Instant::now() >= court.until {
+        eprintln!("the time is up, and the plan may become smaller: see --minutes");
+    }
     let runs = court.runs.into_inner();
     let plan: Plan = serde_json::from_value(small.clone()).expect("it has been run");
     let after = process::run(&plan, Some(&dir), process::limit_of(&plan));

@@ -141,7 +141,10 @@ fn nearest(mut lines: Vec<Line>, moment_us: u64, alike_max: usize, count_max: us
 
 impl Line {
     fn text(&self) -> String {
-        let words: String = self.words.chars().take(WORDS_CHARS_MAX).collect();
+        let mut words: String = self.words.chars().take(WORDS_CHARS_MAX).collect();
+        if words.len() < self.words.len() {
+            words.push('…');
+        }
         format!("{:11.6} s  {:<12} {words}", self.at_us as f64 / 1e6, self.place)
     }
 }
