@@ -138,7 +138,11 @@ mod tests {
         controller.settings.idle_interval = None;
         controller.create("t", &[&[2, 1]]);
         let mut tasks = PeriodicTasks::new(&controller.settings, controller.now);
-        controller.pass(295);
+        // The search for leaders at the start of a term.
+        controller.pass(5);
+        assert_eq!(tasks.next(&controller.image, &controller.settings), Some(controller.now));
+        assert_eq!(controller.with_context(|context| tasks.run(context)), []);
+        controller.pass(290);
         controller.start(2, 2);
         let (topic_id, isr) = (controller.topic("t").id, Some(vec![1, 2]));
         controller.apply(&[PartitionChangeRecord {
@@ -149,7 +153,7 @@ mod tests {
         }
         .into()]);
         let returned = controller.now;
-        for (seconds, leader) in [(5, 1), (30, 2)] {
+        for (seconds, leader) in [(5, 1), (10, 1), (30, 2)] {
             controller.now = tasks.next(&controller.image, &controller.settings).unwrap();
             assert_eq!(controller.now.since(returned), Duration::from_secs(seconds));
             controller.beat_all(&[1, 2]);
