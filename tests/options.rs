@@ -94,7 +94,7 @@ fn broker_options_are_kafkas() {
     ];
     let is_own = |name: &str| {
         own.contains(&name)
-            || ["object.store.", "backup.", "restore."]
+            || ["object.store.", "backup.", "restore.", "schema.registry."]
                 .iter()
                 .any(|prefix| name.starts_with(prefix))
     };
