@@ -14,6 +14,10 @@ pub fn run(arguments: &Arguments) -> i32 {
         process::run(&plan, Some(&artifacts::dir_of(&plan)), process::limit_of(&plan))
     });
     println!("reached: {}", summary::milestones(&batch.reports));
+    let not_taken = summary::branches_not_taken(&batch.reports);
+    if !not_taken.is_empty() {
+        println!("branches that no run took: {}", not_taken.join(", "));
+    }
     println!("{}", cases::describe(batch.reports.iter().map(|report| &report.coverage)));
     println!("{}", summary::spending(&batch.reports, arguments));
     summary::print_drills(&batch.reports);

@@ -10,6 +10,7 @@ use super::artifacts::{self, BuildInfo};
 use super::batch::{Arguments, Batch};
 use crate::check::Invariant;
 use crate::drills::tally::Tally;
+use crate::plan::bounds;
 use crate::plan::fault::Class;
 use crate::plan::features::Feature;
 use crate::run::{Kind, Report};
@@ -124,7 +125,17 @@ pub fn never_reached(reports: &[Report]) -> Vec<String> {
             *reached.entry(name).or_default() += count;
         }
     }
-    reached.into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+    let branches = bounds::coverage(&BTreeMap::new());
+    reached.retain(|name, count| *count == 0 && !branches.contains_key(name));
+    reached.into_keys().collect()
+}
+
+/// The branches of long work that no run took. Some are too rare to be demanded of a batch.
+pub fn branches_not_taken(reports: &[Report]) -> Vec<String> {
+    let was_taken = |name: &String| {
+        reports.iter().any(|report| report.coverage.get(name).is_some_and(|count| *count > 0))
+    };
+    bounds::coverage(&BTreeMap::new()).into_keys().filter(|name| !was_taken(name)).collect()
 }
 
 /// Prints how many drills passed, and which were skipped.
@@ -190,6 +201,18 @@ mod tests {
             coverage: coverage.map(|(name, count)| (name.to_string(), count)).into(),
             ..Report::default()
         }
+    }
+
+    #[test]
+    fn a_rare_branch_is_named_and_fails_no_batch() {
+        let branch = "Interrupted(Flush)".to_owned();
+        let mut reports = vec![full(); SEEDS_THAT_REACH_ALL];
+        reports[0].coverage.insert(branch.clone(), 0);
+        assert_eq!(never_reached(&reports), ["deleted"]);
+        assert!(branches_not_taken(&reports).contains(&branch));
+
+        reports[1].coverage.insert(branch.clone(), 1);
+        assert!(!branches_not_taken(&reports).contains(&branch));
     }
 
     #[test]
