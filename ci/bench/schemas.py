@@ -1,6 +1,6 @@
 """What the schema registry costs: a look-up by id, a start, validation, and a search of Avro.
 
-Figures that are compared take turns, and are medians of the node's CPU time. OTTLA=BINARY ci/python ci/bench/schemas.py
+Figures that are compared take short turns, and are medians of the node's CPU time. OTTLA=BINARY ci/python ci/bench/schemas.py
 """
 
 import http.client
@@ -14,11 +14,11 @@ from pathlib import Path
 
 from brokers import Ottla, free_ports
 
-ROUNDS = 5
-LOOK_UPS = 20_000
+PAIRS = 40
+LOOK_UPS = 1_000
 STORED_SCHEMAS = 100_000
-PRODUCED_RECORDS = 300_000
-SEARCHED_RECORDS = 500_000
+PRODUCED_RECORDS = 20_000
+SEARCHED_RECORDS = 100_000
 TEXT_FIELDS = ["customer", "country", "item", "note"]
 
 
@@ -35,13 +35,14 @@ class Node:
 
     def compare(self, what: str, base: Callable[[], object], other: Callable[[], object], count: int) -> None:
         seconds: dict[Callable[[], object], list[float]] = {base: [], other: []}
-        for work in [base, other] * ROUNDS:
+        for work in [base, other, other, base] * (PAIRS // 2):
             before = self.broker.cpu_seconds()
             work()
             seconds[work].append(self.broker.cpu_seconds() - before)
 
         first, second = (statistics.median(taken) / count * 1e6 for taken in seconds.values())
-        print(f"{what}: {second:.2f} µs beside {first:.2f} µs, {second / first:.2f}x", flush=True)
+        low, ratio, high = statistics.quantiles(b / a for a, b in zip(seconds[base], seconds[other], strict=True))
+        print(f"{what}: {second:.2f} µs beside {first:.2f} µs, {ratio:.2f}x, quartiles {low:.2f} and {high:.2f}", flush=True)
 
 
 def get(port: int, path: str, count: int = 1) -> bytes:
