@@ -121,7 +121,9 @@ impl<E: Env> Backup<E> {
                 PeerReply::Held { cut }
             }),
             BackupCall::Release { cut } => gate.release(cut).then_some(PeerReply::Done),
-            BackupCall::ExcludedEnds => Some(PeerReply::Packed(self.excluded_ends())),
+            BackupCall::ExcludedEnds => {
+                Some(PeerReply::Packed(Box::pin(self.excluded_ends()).await))
+            }
             BackupCall::Now => self.requests.wait_for_point().await.map(PeerReply::Point),
             BackupCall::Retention => {
                 Some(PeerReply::RetentionMs(self.cluster.settings().config.backup_retention_ms))

@@ -90,28 +90,40 @@ impl<E: Env> Backup<E> {
         Ok(reports)
     }
 
-    pub(super) fn excluded_ends(&self) -> Vec<Report> {
+    /// Without its end, a restore would neither count the records that a partition lacks, nor continue after them.
+    pub(super) async fn excluded_ends(&self) -> Vec<Report> {
+        let tiering = &self.tiering;
         let image = self.cluster.image();
-        let report = |(partition, leader_epoch): (Arc<Partition<E>>, LeaderEpoch)| {
-            let end = partition
-                .gauges(true)
-                .filter(|gauges| gauges.listed_in == Some(leader_epoch))?
-                .high_watermark;
-            let led = self.tiering.led(&partition, leader_epoch);
-            let revision = self.tiering.try_claimed(&led).ok()??.revision;
 
-            let cut = CutOffsets { leader_epoch, end, ..CutOffsets::default() };
+        let mut excluded = Vec::new();
+        for (partition, epoch) in tiering.led_partitions() {
+            if !image.is_excluded_from_backup(&partition.topic) {
+                continue;
+            }
+            let led = tiering.led(&partition, epoch);
+            // This begins all claims at once.
+            if tiering.try_claimed(&led).is_ok() {
+                excluded.push(led);
+            }
+        }
+
+        let mut reports = Vec::new();
+        for led in excluded {
+            let Ok(manifest) = tiering.until(|| tiering.try_claimed(&led)).await else { continue };
+            let gauges = led.partition.gauges(true);
+            let Some(gauges) = gauges.filter(|gauges| gauges.listed_in == Some(led.epoch)) else {
+                continue;
+            };
+
+            let end = gauges.high_watermark;
             let point = PartitionPoint {
-                cut,
-                revisions: (revision, revision),
+                cut: CutOffsets { leader_epoch: led.epoch, end, ..CutOffsets::default() },
+                revisions: (manifest.revision, manifest.revision),
                 ..PartitionPoint::default()
             };
-            Some((led.id(), point.emptied()))
-        };
-        let led = self.tiering.led_partitions().into_iter();
-        led.filter(|(partition, _)| image.is_excluded_from_backup(&partition.topic))
-            .filter_map(report)
-            .collect()
+            reports.push((led.id(), point.emptied()));
+        }
+        reports
     }
 }
 
