@@ -243,7 +243,14 @@ impl Plan {
         // The files of the corpus and of the planted bugs have more than their plan.
         let mut plan = file.get_mut("plan").map(Value::take).unwrap_or(file);
         convert::to_current(&mut plan)?;
-        serde_json::from_value(plan).map_err(|error| error.to_string())
+
+        let plan: Plan = serde_json::from_value(plan).map_err(|error| error.to_string())?;
+        if !plan.has_roles() {
+            return Err(
+                "`nodes` needs a broker and a controller, and a role for each node".to_owned()
+            );
+        }
+        Ok(plan)
     }
 
     /// All that a node is told.
