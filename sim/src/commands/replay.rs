@@ -85,21 +85,22 @@ pub fn replay(arguments: &Arguments) -> i32 {
     let kept_max = if all { report::TRACE_KEPT_MAX } else { trace::KEPT_MAX };
     let mut told = run::run_with_trace(plan.clone(), kept_max);
     explain(&mut told);
+    let mut exit_code = 0;
     if let Some(path) = &arguments.html
         && let Err(error) = std::fs::write(path, page(&plan, arguments.which.file(), &told))
     {
-        eprintln!("{} is not written: {error}", path.display());
+        exit_code = super::complain(&format!("{} is not written: {error}", path.display()));
     }
     let RunOutcome { report, history, trace, .. } = told;
     if let Some(path) = &arguments.events
         && let Err(error) = write_events(path, &trace)
     {
-        eprintln!("{} is not written: {error}", path.display());
+        exit_code = super::complain(&format!("{} is not written: {error}", path.display()));
     }
     let Some(failure) = &report.failure else {
         summary::print_drills(std::slice::from_ref(&report));
         println!("{}", artifacts::headline(&report));
-        return 0;
+        return exit_code;
     };
     let dir = artifacts::dir_of(&plan);
     if let Err(error) = artifacts::write_artifacts(&dir, &plan, &report, &history) {
