@@ -16,6 +16,7 @@ use bytes::{Bytes, BytesMut};
 use ottla::env::disk::{Disk, Entry, File, Open, Space};
 use serde::{Deserialize, Serialize};
 
+use self::device::StalledCalls;
 use self::faults::{FailureReason, Fault, Faults, eio};
 use self::power_loss::SurvivingWrites;
 use self::tree::InodeId;
@@ -85,6 +86,7 @@ struct State {
     write_time: Duration,
     stalled_until: Duration,
     segments_stalled_until: Duration,
+    stalled_calls: StalledCalls,
     /// It is slow, or was until then.
     slow_until: Duration,
     power_losses: u64,
@@ -133,6 +135,7 @@ impl NodeDisk {
             write_time: Duration::ZERO,
             stalled_until: Duration::ZERO,
             segments_stalled_until: Duration::ZERO,
+            stalled_calls: StalledCalls::All,
             slow_until: Duration::ZERO,
             power_losses: 0,
             is_replaced: false,
@@ -650,7 +653,7 @@ impl File for SimFile {
     }
 
     fn try_read_at(&self, at: u64, len_max: u32, into: &mut BytesMut) -> io::Result<Option<u32>> {
-        let is_stalled = self.disk().is_stalled(&self.handle.path)?;
+        let is_stalled = self.disk().is_stalled(StalledCalls::Reads, &self.handle.path)?;
         let mut state = self.disk().state_if_alive()?;
         if is_stalled || state.volume.is_evicted(self.handle.ino) || state.prng.happens(READ_WAITS)
         {
@@ -664,7 +667,7 @@ impl File for SimFile {
     }
 
     async fn read_at(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
-        self.disk().wait_while_stalled(&self.handle.path).await?;
+        self.disk().wait_while_stalled(StalledCalls::Reads, &self.handle.path).await?;
         self.disk().wait_for_device(|latency| &latency.read_micros).await?;
         let mut state = self.disk().state_if_alive()?;
         let State { volume, faults, .. } = &mut *state;

@@ -23,6 +23,9 @@ use crate::store::SimStore;
 /// How long offloaded work waits for a thread, and its result for the event loop.
 const OFFLOAD: std::ops::Range<Duration> = Duration::from_micros(10)..Duration::from_micros(500);
 
+/// How often stalled work looks whether it may end.
+const STALL_CHECK: Duration = Duration::from_millis(100);
+
 #[derive(Clone)]
 pub struct SimEnv {
     process: Arc<Process>,
@@ -51,6 +54,7 @@ pub struct Process {
     pub stop_requested: Mutex<Option<oneshot::Receiver<()>>>,
     pub prng: Mutex<Prng>,
     pub tasks: Tasks,
+    pub threads_stalled_until: Arc<Mutex<Duration>>,
     /// Whether the process has said that it serves.
     pub serving: Arc<AtomicBool>,
     pub on_probe: Box<dyn Fn(probe::Event) + Send + Sync>,
@@ -208,10 +212,14 @@ impl Env for SimEnv {
         }
         drop(prng);
         let (scheduler, (sender, result)) = (self.scheduler().clone(), oneshot::channel());
+        let stalled_until = self.process.threads_stalled_until.clone();
         self.process.handle.spawn(async move {
             scheduler.sleep(before).await;
             let done = work();
             scheduler.sleep(after).await;
+            while scheduler.now() < *stalled_until.lock().unwrap() {
+                scheduler.sleep(STALL_CHECK).await;
+            }
             // Nobody waits when the task that offloaded was aborted.
             let _ = sender.send(done);
         });

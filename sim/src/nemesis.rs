@@ -179,8 +179,11 @@ impl Nemesis {
         let world = &self.world;
         match planned.fault {
             Fault::DiskStall { node, ms } => world.disk(node).stall(Duration::from_millis(ms)),
-            Fault::SegmentsStall { node, ms } => {
-                world.disk(node).stall_segments(Duration::from_millis(ms))
+            Fault::SegmentsStall { node, ms, calls } => {
+                world.disk(node).stall_segments(calls, Duration::from_millis(ms))
+            }
+            Fault::ThreadsStall { node, ms } => {
+                world.stall_threads(node, Duration::from_millis(ms))
             }
             Fault::DiskSlow { node, slowness, ms } => {
                 let usual = self.plan.nodes[node].latency.clone();
@@ -425,6 +428,7 @@ impl Nemesis {
             self.world.set_frozen(node, left.contains(&node));
             if core.contains(&node) {
                 disk.heal(planned.latency.clone(), planned.hardware.disk_bytes);
+                self.world.stall_threads(node, Duration::ZERO);
                 self.world.resume(node);
                 self.world.start(node);
             }

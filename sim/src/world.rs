@@ -82,6 +82,7 @@ struct Node {
     /// Asks it to end.
     stop: Option<oneshot::Sender<()>>,
     tasks: Tasks,
+    threads_stalled_until: Arc<Mutex<Duration>>,
     exits: Vec<Result<(), String>>,
 }
 
@@ -177,6 +178,7 @@ impl World {
             watchers: None,
             stop: None,
             tasks: Tasks::default(),
+            threads_stalled_until: Arc::default(),
             exits: vec![],
         });
         index
@@ -215,6 +217,7 @@ impl World {
             store: (self.store.clone(), node),
             handle: host.clone(),
             tasks: state.tasks.clone(),
+            threads_stalled_until: state.threads_stalled_until.clone(),
             stop_requested: Mutex::new(Some(stop_asked)),
             prng: Mutex::new(prng(Subsystem::Process)),
             serving: state.serving.clone(),
@@ -363,6 +366,11 @@ impl World {
         if let Some(observer) = observer.filter(|_| self.nodes()[node].is_watched) {
             observer(self, node, &event);
         }
+    }
+
+    /// Holds back the results of the node's offloaded work.
+    pub fn stall_threads(&self, node: usize, wait: Duration) {
+        *self.nodes()[node].threads_stalled_until.lock().unwrap() = self.now() + wait;
     }
 
     fn on_branch(&self, branch: Branch) {

@@ -11,6 +11,7 @@ use super::batch::{Arguments, Batch};
 use crate::check::Invariant;
 use crate::drills::tally::Tally;
 use crate::plan::bounds;
+use crate::plan::draw::interruptions::INTERRUPTED_EVERY;
 use crate::plan::fault::Class;
 use crate::plan::features::Feature;
 use crate::run::{Kind, Report};
@@ -19,6 +20,8 @@ use ottla::types::cold::ColdCollect;
 
 /// Fewer seeds may well leave something out.
 const SEEDS_THAT_REACH_ALL: usize = 300;
+/// Some branches of long work are taken only by a part of the plans that aim at them.
+const SEEDS_THAT_TAKE_ALL_BRANCHES: usize = 50 * INTERRUPTED_EVERY as usize;
 
 #[derive(Serialize)]
 pub struct Summary<'a> {
@@ -126,11 +129,13 @@ pub fn never_reached(reports: &[Report]) -> Vec<String> {
         }
     }
     let branches = bounds::coverage(&BTreeMap::new());
-    reached.retain(|name, count| *count == 0 && !branches.contains_key(name));
-    reached.into_keys().collect()
+    let is_due =
+        |name| reports.len() >= SEEDS_THAT_TAKE_ALL_BRANCHES || !branches.contains_key(name);
+    let missed = reached.iter().filter(|(name, count)| **count == 0 && is_due(*name));
+    missed.map(|(name, _)| name.clone()).collect()
 }
 
-/// The branches of long work that no run took. Some are too rare to be demanded of a batch.
+/// The branches of long work that no run took.
 pub fn branches_not_taken(reports: &[Report]) -> Vec<String> {
     let was_taken = |name: &String| {
         reports.iter().any(|report| report.coverage.get(name).is_some_and(|count| *count > 0))
@@ -204,14 +209,18 @@ mod tests {
     }
 
     #[test]
-    fn a_rare_branch_is_named_and_fails_no_batch() {
+    fn a_branch_that_no_run_took_is_named_and_fails_a_batch_of_a_thousand() {
         let branch = "Interrupted(Flush)".to_owned();
         let mut reports = vec![full(); SEEDS_THAT_REACH_ALL];
         reports[0].coverage.insert(branch.clone(), 0);
         assert_eq!(never_reached(&reports), ["deleted"]);
         assert!(branches_not_taken(&reports).contains(&branch));
 
+        reports.resize(SEEDS_THAT_TAKE_ALL_BRANCHES, full());
+        assert_eq!(never_reached(&reports), [&branch, "deleted"]);
+
         reports[1].coverage.insert(branch.clone(), 1);
+        assert_eq!(never_reached(&reports), ["deleted"]);
         assert!(!branches_not_taken(&reports).contains(&branch));
     }
 

@@ -28,12 +28,24 @@ pub struct Sickness {
     pub sync_time: Duration,
 }
 
+/// The calls on segments that wait during a stall.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StalledCalls {
+    #[default]
+    All,
+    Reads,
+    Syncs,
+}
+
 /// How often a call that hangs looks whether the disk was healed.
 const HEALING_CHECK: Duration = Duration::from_millis(250);
 
 impl NodeDisk {
-    pub fn stall_segments(&self, wait: Duration) {
-        self.state().segments_stalled_until = self.scheduler.now() + wait;
+    pub fn stall_segments(&self, calls: StalledCalls, wait: Duration) {
+        let mut state = self.state();
+        state.segments_stalled_until = self.scheduler.now() + wait;
+        state.stalled_calls = calls;
     }
 
     pub fn make_sick(&self, sickness: Sickness) {
@@ -47,21 +59,27 @@ impl SimDisk {
         self.node.state().device = device;
     }
 
-    pub(super) fn is_stalled(&self, path: &Path) -> io::Result<bool> {
-        Ok(self.node.scheduler.now() < self.state_if_alive()?.segments_stalled_until
+    pub(super) fn is_stalled(&self, call: StalledCalls, path: &Path) -> io::Result<bool> {
+        let state = self.state_if_alive()?;
+        Ok(self.node.scheduler.now() < state.segments_stalled_until
+            && [StalledCalls::All, call].contains(&state.stalled_calls)
             && path.extension().is_some_and(|ending| ending == "log")
             && path.parent().is_some_and(|dir| !dir.ends_with(METADATA_LOG)))
     }
 
-    pub(super) async fn wait_while_stalled(&self, path: &Path) -> io::Result<()> {
-        while self.is_stalled(path)? {
+    pub(super) async fn wait_while_stalled(
+        &self,
+        call: StalledCalls,
+        path: &Path,
+    ) -> io::Result<()> {
+        while self.is_stalled(call, path)? {
             self.node.scheduler.sleep(HEALING_CHECK).await;
         }
         Ok(())
     }
 
     pub(super) async fn wait_for_sync(&self, path: &Path) -> io::Result<()> {
-        self.wait_while_stalled(path).await?;
+        self.wait_while_stalled(StalledCalls::Syncs, path).await?;
         let (scheduler, begun) = (&self.node.scheduler, self.node.scheduler.now());
         let lasts =
             |it: &Sickness| path.starts_with(&it.dir) && scheduler.now() - begun < it.sync_time;

@@ -30,15 +30,25 @@ impl Plan {
             return;
         }
 
+        self.shrink_bounds(prng, |bound, prng| {
+            prng.happens(0.5) || (is_aimed && LONG_WORK.contains(&bound))
+        });
+        if !self.faults.is_empty() && (is_aimed || prng.happens(WITH_SLOW_THREADS)) {
+            self.offload_ms = *prng.pick(&[20, 100, 400, 4000]);
+        }
+    }
+
+    pub(super) fn shrink_bounds(
+        &mut self,
+        prng: &mut Prng,
+        is_chosen: impl Fn(Bound, &mut Prng) -> bool,
+    ) {
         for &bound in Bound::ALL {
             let values =
                 if bound.in_production() > ITEMS_MAX { [200, 1000, 5000] } else { [1, 2, 3] };
-            if prng.happens(0.5) || (is_aimed && LONG_WORK.contains(&bound)) {
+            if is_chosen(bound, prng) {
                 self.bounds.insert(bound, *prng.pick(&values));
             }
-        }
-        if !self.faults.is_empty() && (is_aimed || prng.happens(WITH_SLOW_THREADS)) {
-            self.offload_ms = *prng.pick(&[20, 100, 400, 4000]);
         }
         // They compare with production's bounds.
         self.drills.clear();

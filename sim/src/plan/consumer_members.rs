@@ -1,6 +1,8 @@
 //! Members of a group whose coordinator assigns the partitions (KIP-848), together with some that speak the
 //! older protocol.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
@@ -52,9 +54,17 @@ impl Plan {
     pub(super) fn draw_consumer_members(&mut self, streams: &dyn Fn(u64) -> Prng) {
         let prng = &mut streams(0);
         let is_damaged = self.may_destroy_last_copy();
-        if is_damaged || !prng.happens(0.4) {
-            return;
+        if !is_damaged && prng.happens(0.4) {
+            self.add_consumer_members(1..6, prng, streams);
         }
+    }
+
+    pub(super) fn add_consumer_members(
+        &mut self,
+        counts: Range<u64>,
+        prng: &mut Prng,
+        streams: &dyn Fn(u64) -> Prng,
+    ) {
         let options = [
             ("group.consumer.min.session.timeout.ms", 1000),
             ("group.consumer.session.timeout.ms", SESSION_MS),
@@ -68,7 +78,7 @@ impl Plan {
         for (name, value) in options {
             self.options.entry(name.to_string()).or_insert(value.to_string());
         }
-        let count = prng.between(1..6);
+        let count = prng.between(counts);
         let classic = *prng.pick(&[0.0, 0.0, 0.3, 0.6]);
         let member = |number| member(&mut streams(number), self.lasts_ms, classic);
         self.consumer_members = (1..=count).map(member).collect();

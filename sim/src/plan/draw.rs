@@ -22,6 +22,7 @@ mod addresses;
 mod cleanup;
 mod clients;
 mod faults;
+pub mod interruptions;
 mod lasting;
 mod partitions;
 mod script;
@@ -38,8 +39,8 @@ const IDLES_AT_END: f64 = 0.12;
 /// Of the others, those that wait for background work after the last reading.
 const RESTS_AT_END: f64 = 0.15;
 
-/// Runs with all features at once.
-const WITH_EVERYTHING: f64 = 0.1;
+/// Runs with all features at once, beside those of `interruptions`.
+const WITH_EVERYTHING: f64 = 0.05;
 /// Of the runs without a story, those in which the nodes have production's timeouts and sizes.
 const WITH_DEFAULTS: f64 = 0.12;
 
@@ -125,6 +126,10 @@ impl Plan {
             return Plan::draw_drills_alone(seed, nodes.unwrap_or(size), &mut stream(44));
         }
 
+        if Plan::is_interrupted(seed, lasts_ms, nodes) {
+            return Plan::draw_interrupted(seed, lasts_ms, &stream);
+        }
+
         let with = if stream(46).happens(WITH_EVERYTHING) { Feature::all() } else { with };
         let wanted: BTreeSet<Feature> = with.iter().copied().cold_collect();
         let size = if wanted.len() == Feature::all().len() { size.max(3) } else { size };
@@ -137,6 +142,16 @@ impl Plan {
             // They begin when the cluster is at rest.
             plan.drills.clear();
         }
+        plan
+    }
+
+    fn draw_interrupted(seed: u64, lasts_ms: u64, stream: &dyn Fn(u64) -> Prng) -> Plan {
+        let wanted = Feature::all().iter().copied().cold_collect();
+        let mut plan = Plan::draw_base(seed, lasts_ms, interruptions::NODES, wanted);
+        plan.draw_interruptions();
+        plan.draw_features(stream);
+        plan.shrink_bounds(&mut stream(210), |_, prng| prng.happens(0.8));
+        plan.ends_early = !plan.idles;
         plan
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::disk::device::StalledCalls;
 use crate::disk::faults::Fault as DiskFault;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::prng::{Prng, Subsystem};
@@ -82,6 +83,13 @@ pub enum Fault {
     },
     /// Only reads and syncs of the topics' segments wait, so the node follows the metadata while they are under way.
     SegmentsStall {
+        node: usize,
+        ms: u64,
+        #[serde(default)]
+        calls: StalledCalls,
+    },
+    /// The results of work on other threads wait, while the node's tasks go on.
+    ThreadsStall {
         node: usize,
         ms: u64,
     },
@@ -305,7 +313,7 @@ impl Fault {
                 Lasting::CorruptBatches => Class::Damage,
             },
             Fault::Stop { .. } => Class::Stop,
-            Fault::Pause { .. } => Class::Pause,
+            Fault::Pause { .. } | Fault::ThreadsStall { .. } => Class::Pause,
             Fault::DiskStall { .. } | Fault::SegmentsStall { .. } | Fault::DiskSlow { .. } => {
                 Class::SlowDisk
             }
@@ -341,6 +349,7 @@ impl Fault {
             | Fault::Pause { ms, .. }
             | Fault::DiskStall { ms, .. }
             | Fault::SegmentsStall { ms, .. }
+            | Fault::ThreadsStall { ms, .. }
             | Fault::DiskSlow { ms, .. }
             | Fault::DiskFull { ms, .. }
             | Fault::FewFiles { ms, .. }
@@ -380,6 +389,7 @@ impl Fault {
             | Fault::Pause { node, .. }
             | Fault::DiskStall { node, .. }
             | Fault::SegmentsStall { node, .. }
+            | Fault::ThreadsStall { node, .. }
             | Fault::DiskSlow { node, .. }
             | Fault::DiskError { node, .. }
             | Fault::DiskFull { node, .. }

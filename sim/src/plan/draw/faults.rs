@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::partitions;
+use crate::disk::device::StalledCalls;
 use crate::disk::faults::Fault as DiskFault;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::plan::fault::{Class, Damage, Fault, PlannedFault, Repair, Trigger};
@@ -139,7 +140,8 @@ pub fn add_across_handover(prng: &mut Prng, plan: &mut Plan) {
     let first_ms = prng.between(3000..6000);
     for at_ms in (first_ms..plan.lasts_ms.saturating_sub(stall_ms)).step_by(stall_ms as usize) {
         let node = *prng.pick(&brokers);
-        drawn.push(at_ms, None, Fault::SegmentsStall { node, ms: stall_ms });
+        let calls = *prng.pick(&[StalledCalls::All, StalledCalls::Reads, StalledCalls::Syncs]);
+        drawn.push(at_ms, None, Fault::SegmentsStall { node, ms: stall_ms, calls });
         drawn.push(at_ms + prng.between(100..1000), None, Fault::Pause { node, ms: pause_ms });
     }
     let added = drawn.faults;
