@@ -25,6 +25,7 @@ pub(crate) mod rate_limit;
 pub(crate) mod rate_limits;
 pub(crate) mod retry_warning;
 pub(crate) mod steps;
+pub(crate) mod work_count;
 
 /// A position in a partition's log. Offsets start at 0.
 #[derive(

@@ -41,6 +41,7 @@ use crate::protocol::messages::fetch_request::FetchRequest;
 use crate::security::acl::Operation;
 use crate::tiers::tiering::Tiering;
 use crate::tiers::tiering::read::RemoteRecords;
+use crate::types::work_count::Counted;
 use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 use bytes::Bytes;
 
@@ -355,6 +356,7 @@ pub async fn read_partitions<E: Env>(
     let mut reading =
         FetchRead::new(ctx.broker.tiering(), limits, active.collect(), session.partition_count());
     drop(image);
+    Counted::FetchedPartitions.add(reading.partitions.len());
     for index in 0..reading.partitions.len() {
         reading.read(index).await;
     }
