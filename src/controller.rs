@@ -25,6 +25,7 @@ pub mod elections;
 pub mod features;
 pub mod handle;
 pub(crate) mod heartbeat_connections;
+pub mod heartbeat_scans;
 pub mod mutation_quota;
 pub mod partition_change;
 pub mod partitions;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use crate::controller::context::Context;
 use crate::controller::elections::{BrokerPresence, is_active};
+use crate::controller::heartbeat_scans::{Scan, scan_once};
 use crate::controller::reports::BrokerReport;
 use crate::controller::request::{
     ControllerError, ControllerRequest, ControllerResult, URGENT_ATTEMPT_MAX,
@@ -74,6 +75,7 @@ impl ControllerRequest for BrokerHeartbeatRequest {
             let response = heartbeat_error(ErrorCode::StaleBrokerEpoch);
             return ControllerResult::refused(response, &why);
         };
+        context.scans.follow(context.image);
         let step = next_step(self, context, broker);
         let failed = |id: &&DirectoryId| self.offline_log_dirs.contains(*id);
         let lost: Vec<DirectoryId> = broker.directories.iter().filter(failed).copied().collect();
@@ -88,14 +90,16 @@ impl ControllerRequest for BrokerHeartbeatRequest {
             should_shut_down: self.want_shut_down && is_fenced,
             ..BrokerHeartbeatResponse::default()
         };
-        let mut records = records(context, broker, step, &lost);
+        let decide = |context: &Context<'_>| records(context, broker, step, &lost);
+        let mut records = match step {
+            Step::HandOver if lost.is_empty() => scan_once(context, self, Scan::HandOver, decide),
+            _ => decide(context),
+        };
         // Other records would change the same partitions. The next heartbeat follows soon.
         if records.is_empty() && !self.impaired_log_dirs.is_empty() {
-            BrokerPresence::of(context, &[]).relieve_impaired(
-                broker,
-                &BrokerReport::of(self),
-                &mut records,
-            );
+            records = scan_once(context, self, Scan::Relieve, |context| {
+                BrokerPresence::of(context, &[]).relieve_impaired(broker, &BrokerReport::of(self))
+            });
         }
         records.extend(cordon_record(self, context.image, broker));
         ControllerResult::new(records, response)
@@ -131,7 +135,7 @@ fn heartbeat_error(error: ErrorCode) -> BrokerHeartbeatResponse {
 
 fn next_step(
     request: &BrokerHeartbeatRequest,
-    context: &Context<'_>,
+    context: &mut Context<'_>,
     broker: &BrokerRegistration,
 ) -> Step {
     let (image, id) = (context.image, broker.id);
@@ -145,7 +149,7 @@ fn next_step(
         false if request.want_shut_down => {
             let has_successors =
                 image.brokers.keys().any(|&other| other != id && is_active(image, other));
-            match leads_any(image, id) {
+            match context.scans.leads_any(id) {
                 true if has_successors => Step::HandOver,
                 true => Step::Fence,
                 false if !broker.in_controlled_shutdown => Step::Fence,
@@ -156,11 +160,6 @@ fn next_step(
         false if context.sessions.presence(id, context.now) == Presence::Expected => Step::Return,
         false => Step::Stay,
     }
-}
-
-fn leads_any(image: &MetadataImage, id: NodeId) -> bool {
-    let mut partitions = image.topics.values().flat_map(|topic| topic.partitions.values());
-    partitions.any(|partition| partition.leader == Some(id))
 }
 
 fn records(

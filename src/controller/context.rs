@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::client::envelope::Caller;
 use crate::config::layers::Layers;
+use crate::controller::heartbeat_scans::HeartbeatScans;
 use crate::controller::mutation_quota::MutationQuota;
 use crate::controller::sessions::Sessions;
 use crate::metadata::authorizer::Access;
@@ -32,6 +33,7 @@ pub struct Context<'a> {
     /// Milliseconds since 1970.
     pub wall_ms: i64,
     pub mutations: &'a mut MutationQuota,
+    pub scans: &'a mut HeartbeatScans,
     /// It is in the quorum's own records, not in the image.
     pub kraft_version: KRaftVersion,
     pub rng: &'a mut Rng,

@@ -48,6 +48,15 @@ impl BrokerReport {
         }
     }
 
+    /// Without the peers that it hears, on which no election depends.
+    pub(super) fn of_disks_only(&self) -> BrokerReport {
+        BrokerReport {
+            directories: self.directories.clone(),
+            stalled: self.stalled.clone(),
+            ..BrokerReport::default()
+        }
+    }
+
     /// Another leader would add an impaired follower to the ISR again at once.
     pub(super) fn knows_impairment(&self) -> bool {
         self.directories.is_some()

@@ -9,6 +9,7 @@ use crate::config::layers::Layers;
 use crate::controller::broker_heartbeat;
 use crate::controller::context::{Context, Rng, Settings};
 use crate::controller::features;
+use crate::controller::heartbeat_scans::HeartbeatScans;
 use crate::controller::mutation_quota::MutationQuota;
 use crate::controller::request::{ControllerRequest, ControllerResult};
 use crate::controller::sessions::{Heartbeat, Sessions};
@@ -54,6 +55,7 @@ pub struct TestController {
     pub settings: Settings,
     pub rng: Rng,
     pub sessions: Sessions,
+    scans: HeartbeatScans,
     pub now: Instant,
     pub kraft_version: KRaftVersion,
 }
@@ -75,7 +77,9 @@ impl TestController {
         let sessions = Sessions::new(settings.node, SESSION_TIMEOUT, &image, now);
         let rng = Rng::new(1);
         let kraft_version = KRaftVersion { level: 1, obstacle: None };
-        let mut controller = TestController { image, settings, rng, sessions, now, kraft_version };
+        let scans = HeartbeatScans::default();
+        let mut controller =
+            TestController { image, settings, rng, sessions, scans, now, kraft_version };
         for feature in features::FEATURES {
             let name = Text::new(feature.name);
             let record = FeatureLevelRecord { name, feature_level: feature.default_level };
@@ -197,6 +201,7 @@ impl TestController {
             now: self.now,
             wall_ms: self.now.0.as_millis() as i64,
             mutations: &mut MutationQuota::with_window(Duration::from_secs(11)),
+            scans: &mut self.scans,
             kraft_version: self.kraft_version.clone(),
             rng: &mut self.rng,
         })

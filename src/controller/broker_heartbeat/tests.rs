@@ -7,6 +7,8 @@ use crate::protocol::messages::alter_partition_request::{
 };
 use crate::types::LeaderEpoch;
 
+mod counts;
+
 fn nodes(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }

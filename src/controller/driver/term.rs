@@ -13,6 +13,7 @@ use crate::controller::audited;
 use crate::controller::broker_heartbeat::{self, Suspect};
 use crate::controller::context::{Context, Rng, Settings};
 use crate::controller::driver::StartError;
+use crate::controller::heartbeat_scans::HeartbeatScans;
 use crate::controller::mutation_quota::{MutationQuota, OverQuota};
 use crate::controller::periodic::PeriodicTasks;
 use crate::controller::request::{ControllerError, ControllerResult, Operation, Requester};
@@ -46,6 +47,7 @@ pub struct Term {
     layers: Layers,
     rng: Rng,
     mutations: MutationQuota,
+    scans: HeartbeatScans,
     authorizer: Arc<Authorizer>,
     /// Decisions that are not committed yet, oldest first.
     pending: VecDeque<PendingBatch>,
@@ -83,6 +85,7 @@ impl Term {
             replay,
             rng: Rng::new(env.random_u64()),
             mutations: MutationQuota::new(&settings.layers),
+            scans: HeartbeatScans::default(),
             pending: VecDeque::new(),
             authorizer,
         }
@@ -233,6 +236,7 @@ impl Term {
             now,
             wall_ms: clock.wall_ms(),
             mutations: &mut self.mutations,
+            scans: &mut self.scans,
             kraft_version,
             rng: &mut self.rng,
         };

@@ -20,8 +20,8 @@ impl BrokerPresence<'_> {
         &self,
         broker: &BrokerRegistration,
         report: &BrokerReport,
-        records: &mut Vec<MetadataRecord>,
-    ) {
+    ) -> Vec<MetadataRecord> {
+        let mut records = Vec::new();
         let is_impaired = |it: &PartitionRegistration| {
             it.isr.contains(&broker.id) && report.health(broker, it) == Health::Impaired
         };
@@ -39,6 +39,7 @@ impl BrokerPresence<'_> {
                 );
             }
         }
+        records
     }
 
     /// The impaired followers, if a healthy replica can lead.
