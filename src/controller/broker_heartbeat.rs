@@ -214,16 +214,16 @@ pub fn is_dead(context: &Context<'_>, suspect: &Suspect) -> bool {
     is_active && !context.sessions.was_heard_since(broker, since)
 }
 
-/// The records that fence brokers whose processes have ended. This needs a majority of brokers that serve
-/// and have not just started. Otherwise the whole cluster was probably killed or lost its power, and the
+/// The records that fence brokers whose processes have ended. At least half of the brokers must serve,
+/// and not have just started. Otherwise the whole cluster was probably killed or lost its power, and the
 /// brokers come back soon: they should stay in the in-sync sets.
 pub fn fence_dead(context: &Context<'_>, suspects: &[Suspect]) -> Vec<MetadataRecord> {
     let dead = suspects.iter().filter(|suspect| is_dead(context, suspect));
     let dead: Vec<NodeId> = dead.map(|suspect| suspect.broker).collect();
     let active = context.image.brokers.values().filter(|broker| !broker.fenced);
     let others: Vec<NodeId> = active.map(|it| it.id).filter(|id| !dead.contains(id)).collect();
-    let are_settled = others.iter().all(|id| context.sessions.is_settled(*id, context.now));
-    if dead.is_empty() || dead.len() > others.len() || !are_settled {
+    let settled = others.iter().filter(|id| context.sessions.is_settled(**id, context.now)).count();
+    if dead.is_empty() || 2 * settled < dead.len() + others.len() {
         return vec![];
     }
     fence(context, &dead)

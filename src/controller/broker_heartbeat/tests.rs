@@ -389,6 +389,24 @@ fn a_dead_broker_is_fenced_at_once_unless_others_died_with_it() {
 }
 
 #[test]
+fn one_broker_that_has_just_started_does_not_delay_the_fencing_in_a_larger_cluster() {
+    let mut controller = TestController::with_brokers(5);
+    controller.pass(3);
+    controller.beat_all(&[1, 2, 3, 4, 5]);
+    let dead = Suspect {
+        broker: NodeId(5),
+        epoch: BrokerEpoch(controller.epoch(5)),
+        since: controller.now,
+    };
+
+    controller.start(4, 2);
+    assert_eq!(controller.with_context(|context| fence_dead(context, &[dead])).len(), 1);
+
+    controller.start(3, 2);
+    assert_eq!(controller.with_context(|context| fence_dead(context, &[dead])), [], "two of five");
+}
+
+#[test]
 fn a_broker_is_caught_up_when_it_has_read_its_registration() {
     let mut controller = TestController::empty();
     let epoch = controller.handle(&TestController::registration(1)).broker_epoch;
