@@ -59,6 +59,8 @@ const DRAIN_MAX: Duration = Duration::from_secs(10);
 /// The longest time that a controlled shutdown waits for the controller. The last nodes of a cluster that
 /// stops as a whole have none.
 const LEAVE_MAX: Duration = Duration::from_secs(5);
+/// It waits this much longer for each partition of the cluster, because the controller writes a record for many of them.
+const LEAVE_PER_PARTITION: Duration = Duration::from_micros(100);
 
 /// How long a node waits for its controllers before it warns, and how often it warns then.
 const QUORUM_PATIENCE: Duration = Duration::from_secs(5);
@@ -244,24 +246,24 @@ pub(super) struct Node<E: Env> {
     quorum: Quorum<E>,
     pub broker: Arc<Broker<E>>,
     server: Server<E>,
-    leave_max: Duration,
+    shutdown_grace: Duration,
 }
 
 impl<E: Env> Node<E> {
     /// Shuts down cleanly. With `announce` the controller is informed; this is impossible when the metadata
     /// log has failed.
     async fn stop(self, announce: bool) {
-        let Node { metadata, membership, quorum, broker, server, leave_max, .. } = self;
+        let Node { metadata, membership, quorum, broker, server, shutdown_grace, .. } = self;
         let leaves = announce && membership.is_broker;
         let is_alone = broker.is_alone();
         if leaves && !is_alone {
             // Other brokers must lead the partitions before the connections are closed.
-            leave(&broker, leave_max).await;
+            leave(&broker, shutdown_grace).await;
         }
         broker.controller().heartbeat_connections().on_stop();
         server.stop().await;
         if leaves && is_alone {
-            leave(&broker, leave_max).await;
+            leave(&broker, shutdown_grace).await;
         }
         broker.audit().flush();
         if quorum.disk().is_blocked() {
@@ -275,15 +277,21 @@ impl<E: Env> Node<E> {
     }
 }
 
-async fn leave<E: Env>(broker: &Broker<E>, wait_max: Duration) {
-    broker.backup().make_last_point(wait_max).await;
+async fn leave<E: Env>(broker: &Broker<E>, shutdown_grace: Duration) {
+    broker.backup().make_last_point(leave_max(shutdown_grace, 0)).await;
 
+    let wait_max = leave_max(shutdown_grace, broker.image().partition_count);
     let leaving = registration::controlled_shutdown(broker);
     match broker.env().clock().timeout(wait_max, leaving).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => warn!(%error, "controlled shutdown failed"),
         Err(_) => warn!("controlled shutdown timed out: no controller responds"),
     }
+}
+
+pub(super) fn leave_max(shutdown_grace: Duration, partitions: u64) -> Duration {
+    let for_partitions = LEAVE_PER_PARTITION * u32::try_from(partitions).unwrap_or(u32::MAX);
+    LEAVE_MAX.min(shutdown_grace / 6) + for_partitions.min(shutdown_grace / 3)
 }
 
 pub(super) async fn start_up<E: Env>(
@@ -406,8 +414,7 @@ async fn start_on<E: Env>(
     for (directory, path) in deleted {
         directory.files.remove_log_later(path, Duration::ZERO);
     }
-    let leave_max = LEAVE_MAX.min(shutdown_grace / 6);
-    Ok(Node { ready, metadata, membership, quorum, broker, server, leave_max })
+    Ok(Node { ready, metadata, membership, quorum, broker, server, shutdown_grace })
 }
 
 fn require_published(has_arrived: bool) -> Result<(), RunError> {
