@@ -12,8 +12,10 @@ use crate::directory::startup::LocatedLogs;
 use crate::env::Env;
 use crate::metadata::delta::MetadataDelta;
 use crate::metadata::image::{ConfigResource, MetadataImage};
+use crate::metadata::topic::PartitionRegistration;
 use crate::partition::{Partition, Unavailable};
 use crate::storage::open::LogsToOpen;
+use crate::storage::replicas::HostedPartition;
 use crate::storage::topic_configs::TopicConfigs;
 use crate::storage::{Change, Storage};
 
@@ -42,11 +44,7 @@ impl<E: Env> Storage<E> {
             }
         }
         if !delta.brokers_changed.is_empty() {
-            for hosted in self.partitions.all() {
-                if self.can_update(&hosted.partition).await {
-                    hosted.partition.on_brokers(|id| image.active_epoch(id));
-                }
-            }
+            self.apply_brokers(delta, image).await;
         }
         let mut removed = Vec::new();
         for change in &delta.partitions_changed {
@@ -77,6 +75,23 @@ impl<E: Env> Storage<E> {
         }
         self.open_all(openings, image).await;
         self.apply_topic_configs(delta, configs).await;
+    }
+
+    /// Only a leader keeps the epochs of brokers, and only those of its followers. All other partitions stay packed.
+    async fn apply_brokers(&self, delta: &MetadataDelta, image: &MetadataImage) {
+        let is_concerned = |known: &PartitionRegistration| {
+            known.leader == Some(self.node)
+                && known
+                    .replicas
+                    .iter()
+                    .any(|id| *id != self.node && delta.brokers_changed.contains(id))
+        };
+        for HostedPartition { partition, .. } in self.partitions.all() {
+            let known = image.partition(partition.topic_id, partition.index);
+            if known.is_some_and(|known| is_concerned(known)) && self.can_update(&partition).await {
+                partition.on_brokers(|id| image.active_epoch(id));
+            }
+        }
     }
 
     /// The coordinators in a blocked directory miss the image, too, and get it with the retry.

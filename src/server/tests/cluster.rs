@@ -19,6 +19,7 @@ use crate::types::{NodeId, Offset};
 mod addresses;
 mod compaction;
 mod corruption;
+mod counts;
 mod disasters;
 mod forwarding;
 mod old_disks;

@@ -1,0 +1,32 @@
+//! What a request and an event cost, by counts of locks and of visited partitions.
+
+use super::*;
+use crate::types::work_count::Counted;
+
+const IDLE_TOPICS: usize = 30;
+/// Idle partitions are packed by then.
+const REST: Duration = Duration::from_secs(3);
+
+async fn create_idle_topics(cluster: &Cluster, replicas: &[i32]) -> Vec<Topic> {
+    let mut topics = Vec::new();
+    for number in 0..IDLE_TOPICS {
+        topics.push(cluster.create_on(&format!("idle-{number}"), replicas).await);
+    }
+    sleep(REST).await;
+    topics
+}
+
+#[test]
+fn a_restart_unpacks_no_partition_without_a_replica_on_that_broker() {
+    run(async {
+        let mut cluster = Cluster::start().await;
+        create_idle_topics(&cluster, &[1, 2]).await;
+
+        Counted::UnpackedPartitions.take();
+        let disk = cluster.stop(3).await;
+        cluster.start_node(3, disk);
+        cluster.wait_until_ready().await;
+        sleep(REST).await;
+        assert_eq!(Counted::UnpackedPartitions.take(), 0);
+    });
+}
