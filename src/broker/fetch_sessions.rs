@@ -67,6 +67,8 @@ pub struct Reader {
     /// The broker that copies the partitions; `None` for a consumer.
     pub follower: Option<FollowerId>,
     pub is_unauthorized: bool,
+    /// The follower says that its log directory is impaired.
+    pub is_impaired: bool,
     /// After a change of the ACLs, idle partitions are authorized again.
     pub access: AccessKey,
     pub committed_only: bool,

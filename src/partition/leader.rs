@@ -123,6 +123,19 @@ impl Leader {
         }
     }
 
+    pub(super) fn is_kept_out(&self, id: NodeId) -> bool {
+        self.followers.iter().any(|follower| follower.id == id && follower.is_kept_out)
+    }
+
+    /// Whether `active` has another epoch for a follower outside the ISR, which may then join.
+    pub(super) fn has_new_candidate(&self, active: impl Fn(NodeId) -> Option<BrokerEpoch>) -> bool {
+        let mut outside =
+            self.followers.iter().filter(|follower| !self.isr.committed().contains(&follower.id));
+        outside.any(|follower| {
+            active(follower.id).is_some_and(|epoch| follower.active_epoch != Some(epoch))
+        })
+    }
+
     /// Whether only a follower that is kept out could take over.
     pub(super) fn keeps_out_successor(&self) -> bool {
         let is_candidate = |follower: &FollowerProgress| {

@@ -146,6 +146,7 @@ impl<E: Env> Partition<E> {
             || state.log.bytes_since_checkpoint() > 0
             || state.replica.pending_log_start().is_some()
             || state.replica.unconfirmed().is_some()
+            || state.replica.keeps_out_successor()
             || !state.replica.ignores_ticks();
         let gauges = state.gauges();
         // Every field is named, so that a new one cannot be forgotten.

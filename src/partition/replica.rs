@@ -351,8 +351,12 @@ impl Replica {
     ) {
         match &mut self.role {
             Role::Leader(leader) => {
+                // Its fetches leave the partition out until it is woken.
+                let has_new_candidate = leader.has_new_candidate(&active);
                 leader.on_brokers(active);
-                self.advance_and_wake(effects);
+                if self.advance(effects) || has_new_candidate {
+                    effects.push(Effect::Wake);
+                }
             }
             Role::Unconfirmed(waiting) => waiting.leader.on_brokers(active),
             Role::Follower(_) | Role::Leaderless => {}
@@ -594,6 +598,13 @@ impl Replica {
     /// Whether the replica on this broker is in sync.
     pub fn is_in_sync(&self, id: NodeId) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.isr().committed().contains(&id))
+    }
+
+    /// Whether the same fetch could make the follower a member. If not, a `Wake` comes before that changes.
+    pub(super) fn may_admit(&self, id: NodeId, is_impaired: bool) -> bool {
+        let Role::Leader(leader) = &self.role else { return true };
+        let stays_out = is_impaired && leader.is_kept_out(id) && self.check_isr().is_ok();
+        !self.is_in_sync(id) && leader.is_active(id) && !stays_out
     }
 
     /// Whether a follower whose empty log is at `end` may begin again earlier. Not if an election relies on that end: the

@@ -144,12 +144,17 @@ impl<E: Env> Partition<E> {
 
     /// Whether this replica leads, and only an impaired follower could take over.
     pub(crate) fn keeps_out_successor(&self) -> bool {
-        // The fetches of a follower outside the ISR keep its partition unpacked.
+        // Such a partition is not packed.
         self.lock_if_unpacked().is_some_and(|state| state.replica.keeps_out_successor())
     }
 
     pub fn is_in_sync(&self, replica: NodeId) -> bool {
         self.lock().replica.is_in_sync(replica)
+    }
+
+    /// Whether the last fetch of this follower, if it is repeated, could add it to the ISR.
+    pub(crate) fn may_admit(&self, replica: NodeId, is_impaired: bool) -> bool {
+        self.lock().replica.may_admit(replica, is_impaired)
     }
 
     /// Waits until the logs of all live replicas start at `start` or later. Returns the lowest start.

@@ -61,8 +61,6 @@ pub struct FetchLimits {
     /// This broker.
     leader: NodeId,
     lag_max: Duration,
-    /// The follower says that its log directory is impaired.
-    is_impaired: bool,
     /// Where it fetches ahead of its sync: the end of what is durable there.
     unsynced: BTreeMap<TopicIdPartition, Offset>,
 }
@@ -83,6 +81,7 @@ impl FetchLimits {
         let reader = Reader {
             follower: is_follower.then_some(FollowerId { replica, broker_epoch }),
             is_unauthorized: is_follower && !may_replicate(ctx, replica, &access),
+            is_impaired: request.is_impaired && !ctx.broker.needs_successors(),
             access: access.key(),
             committed_only: request.isolation_level == READ_COMMITTED,
             leader_only: is_follower || ctx.version < RACKS_SINCE,
@@ -100,7 +99,6 @@ impl FetchLimits {
             wait_max: Duration::from_millis(request.max_wait_ms.max(0) as u64),
             must_wait: is_follower && ctx.broker.throttles_followers(),
             leader: ctx.broker.node(),
-            is_impaired: request.is_impaired && !ctx.broker.needs_successors(),
             unsynced: request
                 .unsynced
                 .iter()
@@ -162,7 +160,7 @@ impl FetchLimits {
         let Some(follower) = self.reader.follower else { return Ok(()) };
         let (params, log_start) = (self.params(target, 0), Offset(target.log_start_offset));
         let durable_end = self.unsynced.get(&(partition.topic_id, partition.index)).copied();
-        let disk = FollowerDisk { log_start, durable_end, is_impaired: self.is_impaired };
+        let disk = FollowerDisk { log_start, durable_end, is_impaired: self.reader.is_impaired };
         let known = partition.on_follower_fetch(follower, &params, disk, self.lag_max);
         known.map_err(|error| match error {
             FetchError::Leadership(LeadershipError::UnknownReplica(_))
@@ -416,7 +414,7 @@ impl<E: Env> ActivePartition<E> {
             // A follower may become the better choice at any time.
             && reader.nearer.is_empty()
             // It is a fetch that lets a follower join the in-sync set.
-            && reader.follower.is_none_or(|follower| partition.is_in_sync(follower.replica))
+            && reader.follower.is_none_or(|follower| !partition.may_admit(follower.replica, reader.is_impaired))
     }
 
     /// Returns whether the result is news for the client.
