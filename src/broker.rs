@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use self::client_throttle::ClientThrottle;
-use self::fetch_sessions::FetchSessionCache;
+use self::fetch_sessions::cache::FetchSessionCache;
 use self::open_connections::OpenConnections;
 use self::recently_fenced::RecentlyFenced;
 use self::telemetry::Telemetry;
@@ -107,7 +107,7 @@ pub struct Broker<E: Env> {
     telemetry: Telemetry,
     meters: Arc<Meters>,
     console: console::ConsoleState,
-    fetch_sessions: NodeMutex<FetchSessionCache<E>>,
+    fetch_sessions: FetchSessionCache<E>,
     beginnings: NodeMutex<Beginnings>,
     queues: Arc<Queues<E>>,
     recently_fenced: Mutex<RecentlyFenced>,
@@ -200,8 +200,8 @@ impl<E: Env> Broker<E> {
         &self.storage.directories
     }
 
-    pub(crate) fn fetch_sessions(&self) -> NodeGuard<'_, FetchSessionCache<E>> {
-        self.fetch_sessions.lock()
+    pub(crate) fn fetch_sessions(&self) -> &FetchSessionCache<E> {
+        &self.fetch_sessions
     }
 
     pub(crate) fn beginnings(&self) -> NodeGuard<'_, Beginnings> {

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::broker::client_throttle::ClientThrottle;
 use crate::broker::config_warnings::UnsupportedConfigWarnings;
-use crate::broker::fetch_sessions::FetchSessionCache;
+use crate::broker::fetch_sessions::cache::FetchSessionCache;
 use crate::broker::reload::apply_broker_config;
 use crate::broker::telemetry::Telemetry;
 use crate::broker::tls::NodeTls;
@@ -136,7 +136,7 @@ impl<E: Env> Broker<E> {
                 client_throttle,
                 telemetry: Telemetry::default(),
                 meters,
-                fetch_sessions: NodeMutex::new(FetchSessionCache::new(slots)),
+                fetch_sessions: FetchSessionCache::new(slots),
                 beginnings: NodeMutex::default(),
                 recently_fenced: Mutex::default(),
                 open_connections: Default::default(),
