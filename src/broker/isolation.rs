@@ -80,7 +80,7 @@ impl<E: Env> IsolationCheck<E> {
 
     fn hears_peer(&self) -> bool {
         let now = self.broker.env().clock().now();
-        self.broker.cluster.contacts().has_heard_any(self.patience(), now)
+        self.broker.cluster.has_heard_any(self.patience(), now)
     }
 
     async fn are_peers_unreachable(self: &Arc<Self>) -> bool {

@@ -89,7 +89,7 @@ impl<E: Env> Broker<E> {
             env: env.clone(),
             node: NodeId(config.node_id),
             epoch: AtomicI64::new(-1),
-            contacts: Mutex::default(),
+            contacts: Default::default(),
             record_threads: Budget::of_threads(env.cores()),
             metadata,
             controller,

@@ -407,8 +407,7 @@ fn heartbeat<E: Env>(broker: &Broker<E>) -> BrokerHeartbeatRequest {
         broker.directories().iter().filter(|it| fits(it)).map(|it| it.files.id()).collect()
     };
     let silence = silence_timeout(config);
-    let (heard_brokers, silent_brokers) =
-        broker.cluster.contacts().heard_and_silent(silence, broker.env().clock().now());
+    let (heard_brokers, silent_brokers) = broker.cluster.heard_and_silent(silence);
     BrokerHeartbeatRequest {
         suspect_log_dirs: Some(ids_where(&|it| broker.storage.is_suspect(it))),
         impaired_log_dirs: ids_where(&|it| broker.storage.is_impaired(it)),

@@ -1,7 +1,8 @@
 //! What each part of a broker knows of its cluster, and how it reaches the other nodes.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
@@ -18,7 +19,8 @@ use crate::peers::contacts::Contacts;
 use crate::peers::turns::Turns;
 use crate::quorum::driver::Quorum;
 use crate::security::budget::{Budget, Spender};
-use crate::types::{BrokerEpoch, NodeId};
+use crate::types::shards::Shards;
+use crate::types::{BrokerEpoch, Instant, NodeId};
 
 pub(crate) struct ClusterView<E: Env> {
     pub env: E,
@@ -31,7 +33,7 @@ pub(crate) struct ClusterView<E: Env> {
     /// The connections to other brokers. Those to controllers are the quorum's.
     pub peers: ConnectionPool<E>,
     pub settings: Arc<ArcSwap<Settings>>,
-    pub contacts: Mutex<Contacts>,
+    pub contacts: Shards<Contacts>,
     pub record_threads: Budget,
 }
 
@@ -62,12 +64,25 @@ impl<E: Env> ClusterView<E> {
     /// To be called for each fetch of a follower, and each response of a leader.
     pub fn on_heard(&self, broker: NodeId) {
         if self.image().broker(broker).is_some() {
-            self.contacts().on_heard(broker, self.env.clock().now());
+            self.contacts.lock(broker.0.cast_unsigned()).on_heard(broker, self.env.clock().now());
         }
     }
 
-    pub(crate) fn contacts(&self) -> MutexGuard<'_, Contacts> {
-        self.contacts.lock().expect("nothing panics while it holds the contacts")
+    pub(crate) fn has_heard_any(&self, within: Duration, now: Instant) -> bool {
+        self.contacts.each().any(|contacts| contacts.has_heard_any(within, now))
+    }
+
+    /// The ids of the brokers that were heard within `timeout`, and of those that were not.
+    pub(crate) fn heard_and_silent(&self, timeout: Duration) -> (Vec<i32>, Vec<i32>) {
+        let now = self.env.clock().now();
+        let mut heard = Vec::new();
+        let mut silent = Vec::new();
+        for mut contacts in self.contacts.each() {
+            let (more_heard, more_silent) = contacts.heard_and_silent(timeout, now);
+            heard.extend(more_heard);
+            silent.extend(more_silent);
+        }
+        (heard, silent)
     }
 
     /// The listener of a broker that brokers use among themselves.

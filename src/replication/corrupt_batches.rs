@@ -30,6 +30,7 @@ use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::{Records, Text};
 use crate::replication::damaged_replicas::{ReplicaRepair, is_replaceable};
 use crate::types::retry_warning::RetryWarning;
+use crate::types::shards::Shards;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 
 mod repeated_reads;
@@ -43,6 +44,7 @@ const ERROR_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct CorruptBatches {
+    reads: Shards<RepeatedReads>,
     state: NodeMutex<State>,
     suspected: Notify,
     /// The controller may not know the directory of a replica any more.
@@ -51,7 +53,6 @@ pub(crate) struct CorruptBatches {
 
 #[derive(Default)]
 struct State {
-    reads: RepeatedReads,
     /// Offsets to verify.
     suspects: BTreeMap<TopicIdPartition, Offset>,
     given_up: BTreeMap<TopicIdPartition, GivenUp>,
@@ -92,7 +93,9 @@ impl<E: Env> ReplicaRepair<E> {
     /// To be called when a follower got records from `offset` on, or when any read there has failed.
     pub(crate) fn on_read(&self, id: TopicIdPartition, follower: Option<NodeId>, offset: Offset) {
         let now = self.cluster.env.clock().now();
-        let is_repeated = self.corrupt_batches.lock().reads.on_read(id, follower, offset, now);
+        let (topic, index) = id;
+        let shard = u32::from(topic.0[0]).wrapping_add_signed(index);
+        let is_repeated = self.corrupt_batches.reads.lock(shard).on_read(id, follower, offset, now);
         if is_repeated {
             self.corrupt_batches.suspect(id, offset);
         }

@@ -11,7 +11,7 @@
 //! **Invariant.** The task never pauses for one partition. One that fails is left out of the next rounds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -69,6 +69,8 @@ pub(crate) struct ReplicaFetchers<E: Env> {
 /// The partitions of one task. They follow the same leader.
 struct Followed<E: Env> {
     id: FetcherId,
+    /// Set as soon as that task exists.
+    twin: OnceLock<Weak<Followed<E>>>,
     partitions: Mutex<FollowedPartitions<E>>,
     changed: Notify,
     /// A truncation was added to `FollowedPartitions::postponed`.
@@ -87,7 +89,11 @@ struct FollowedPartitions<E: Env> {
 /// The active partitions of one round, with their fetch parameters.
 type Fetching<E> = BTreeMap<TopicIdPartition, (Arc<Partition<E>>, ReplicaFetch)>;
 
-type Fetchers<E> = BTreeMap<FetcherId, Arc<Followed<E>>>;
+struct Fetchers<E: Env> {
+    tasks: BTreeMap<FetcherId, Arc<Followed<E>>>,
+    /// The one task that has the partition.
+    assigned: PartitionMap<TopicIdPartition, Arc<Followed<E>>>,
+}
 
 /// The log ends after a round whose sync may still be running.
 type Syncing<E> = Vec<(Arc<Partition<E>>, Offset)>;
@@ -100,7 +106,13 @@ impl<E: Env> Followed<E> {
             failed: FailedPartitions::default(),
             postponed: BTreeMap::new(),
         });
-        Followed { id, partitions, changed: Notify::new(), truncation_postponed: Notify::new() }
+        Followed {
+            id,
+            twin: OnceLock::new(),
+            partitions,
+            changed: Notify::new(),
+            truncation_postponed: Notify::new(),
+        }
     }
 
     fn partitions(&self) -> MutexGuard<'_, FollowedPartitions<E>> {
@@ -125,14 +137,14 @@ impl<E: Env> ReplicaFetchers<E> {
         corrupt_batches: Arc<CorruptBatches>,
         meters: Arc<Meters>,
     ) -> Arc<Self> {
-        let (follower_throttle, fetchers) = Default::default();
+        let fetchers = Fetchers { tasks: BTreeMap::new(), assigned: PartitionMap::new() };
         Arc::new(ReplicaFetchers {
             cluster,
             storage,
             corrupt_batches,
             meters,
-            follower_throttle,
-            fetchers,
+            follower_throttle: ReplicationThrottle::default(),
+            fetchers: NodeMutex::new(fetchers),
         })
     }
 
@@ -166,41 +178,54 @@ impl<E: Env> ReplicaFetchers<E> {
         fetcher: Option<FetcherId>,
     ) {
         let id = (partition.topic_id, partition.index);
-        for (other, followed) in fetchers.iter().filter(|(other, _)| Some(**other) != fetcher) {
-            let mut partitions = followed.partitions();
+        let other = fetchers.assigned.get(&id).filter(|other| Some(other.id) != fetcher).cloned();
+        if let Some(other) = other {
+            let mut partitions = other.partitions();
             // After a move the same replica has a new partition, which the old one must not take away.
-            let is_concerned = |it: &Arc<_>| fetcher.is_some() || Arc::ptr_eq(it, partition);
+            let is_concerned = |known: &Arc<_>| fetcher.is_some() || Arc::ptr_eq(known, partition);
             if partitions.all.get(&id).is_some_and(is_concerned) {
                 partitions.all.remove(&id);
                 partitions.failed.remove(id);
                 partitions.active.insert(id);
-                debug!(
-                    target: LOG_TARGET,
-                    %partition,
-                    leader = other.leader.0,
-                    "no longer fetched"
-                );
+                fetchers.assigned.remove(&id);
+                debug!(target: LOG_TARGET, %partition, leader = other.id.leader.0, "no longer fetched");
             }
         }
         let Some(fetcher) = fetcher else { return };
-        let followed = fetchers.entry(fetcher).or_insert_with(|| {
-            let followed = Arc::new(Followed::new(fetcher));
-            let (this, shared) = (self.clone(), followed.clone());
-            let fetching = async move {
-                tokio::select! {
-                    biased;
-                    () = this.fetch_from(fetcher.leader, &shared) => {}
-                    () = this.retry_truncations(&shared) => {}
-                }
-            };
-            self.storage.track_task(self.cluster.env.spawn("replica-fetcher", fetching));
-            followed
-        });
+
+        let followed = self.task(fetchers, fetcher);
+        fetchers.assigned.insert(&id, followed.clone());
         let mut partitions = followed.partitions();
         partitions.all.insert(&id, partition.clone());
         partitions.failed.remove(id);
         partitions.active.insert(id);
         followed.changed.notify_one();
+    }
+
+    /// Starts the task if it does not run yet.
+    fn task(self: &Arc<Self>, fetchers: &mut Fetchers<E>, id: FetcherId) -> Arc<Followed<E>> {
+        if let Some(followed) = fetchers.tasks.get(&id) {
+            return followed.clone();
+        }
+
+        let followed = Arc::new(Followed::new(id));
+        if let Some(twin) = fetchers.tasks.get(&id.twin()) {
+            twin.twin.get_or_init(|| Arc::downgrade(&followed));
+            followed.twin.get_or_init(|| Arc::downgrade(twin));
+        }
+        fetchers.tasks.insert(id, followed.clone());
+
+        let this = self.clone();
+        let shared = followed.clone();
+        let fetching = async move {
+            tokio::select! {
+                biased;
+                () = this.fetch_from(id.leader, &shared) => {}
+                () = this.retry_truncations(&shared) => {}
+            }
+        };
+        self.storage.track_task(self.cluster.env.spawn("replica-fetcher", fetching));
+        followed
     }
 
     /// Hands a partition to the twin of its task, unless it was assigned elsewhere meanwhile.
@@ -218,9 +243,8 @@ impl<E: Env> ReplicaFetchers<E> {
     fn wait_max_ms(&self, followed: &Followed<E>, is_ahead: bool) -> i32 {
         let configured = self.cluster.settings().config.replica_fetch_wait_max_ms;
         let has_busy_twin = || {
-            self.fetchers()
-                .get(&followed.id.twin())
-                .is_some_and(|it| !it.partitions().all.is_empty())
+            let twin = followed.twin.get().and_then(Weak::upgrade);
+            twin.is_some_and(|twin| !twin.partitions().all.is_empty())
         };
         match is_ahead {
             // The acknowledgement of the running sync needs the connection.
@@ -234,7 +258,7 @@ impl<E: Env> ReplicaFetchers<E> {
     /// To be called when retention has deleted records: the leader must not send consumers here for them.
     pub(crate) fn send_log_start_to_leader(&self, partition: &Partition<E>) {
         let id = (partition.topic_id, partition.index);
-        for followed in self.fetchers().values().filter(|it| it.get(id).is_some()) {
+        if let Some(followed) = self.fetchers().assigned.get(&id) {
             followed.partitions().active.insert(id);
         }
     }

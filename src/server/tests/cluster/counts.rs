@@ -30,3 +30,29 @@ fn a_restart_unpacks_no_partition_without_a_replica_on_that_broker() {
         assert_eq!(Counted::UnpackedPartitions.take(), 0);
     });
 }
+
+#[test]
+fn a_replicated_write_takes_no_lock_of_the_node_and_reads_no_idle_partition() {
+    const WRITES: usize = 200;
+    run(async {
+        let cluster = Cluster::start().await;
+        create_idle_topics(&cluster, &[1, 2, 3]).await;
+        let topic = cluster.create_on("busy", &[1, 2, 3]).await;
+        let mut writer = Appender::new(&cluster).await;
+        writer.write(&topic, 1).await;
+
+        let began = now();
+        Counted::NodeLocks.take();
+        Counted::FetchedPartitions.take();
+        for _ in 0..WRITES {
+            writer.write(&topic, 1).await;
+        }
+        let with_writes = Counted::NodeLocks.take();
+        let fetched = Counted::FetchedPartitions.take();
+
+        sleep(now().since(began)).await;
+        let without = Counted::NodeLocks.take();
+        assert!(with_writes < without + WRITES / 4, "{with_writes} locks, {without} at rest");
+        assert!(fetched < 8 * WRITES, "{fetched} partitions were read");
+    });
+}
