@@ -32,6 +32,8 @@ const WAIT_MAX: Duration = Duration::from_millis(1);
 thread_local! {
     /// A call within another one needs no slot of its own.
     static IS_IN_CALL: Cell<bool> = const { Cell::new(false) };
+    /// A thread tries the slot of its last call first, so that busy ones do not share a cache line.
+    static LAST_SLOT: Cell<usize> = const { Cell::new(0) };
 }
 
 pub(super) struct BlockingCalls {
@@ -93,15 +95,18 @@ impl BlockingCalls {
     }
 
     fn take_slot(&self) -> Option<&Slot> {
-        let take = |slot: &&Slot| {
-            slot.0
+        let take = |index: &usize| {
+            self.slots[*index]
+                .0
                 .fetch_update(SeqCst, SeqCst, |count| (count % 2 == 0).then_some(count + 1))
                 .is_ok()
         };
         let mut begun = None;
         while !self.is_cautious.load(SeqCst) {
-            if let Some(slot) = self.slots.iter().find(take) {
-                return Some(slot);
+            let first = LAST_SLOT.get() % self.slots.len();
+            if let Some(index) = (first..self.slots.len()).chain(0..first).find(take) {
+                LAST_SLOT.set(index);
+                return Some(&self.slots[index]);
             }
             match begun.get_or_insert_with(Instant::now).elapsed() {
                 waited if waited < SPIN_MAX => std::hint::spin_loop(),
