@@ -35,6 +35,12 @@ use std::sync::Arc;
 /// A follower's response fits in one, and is neither zeroed nor moved.
 const READ_BYTES: usize = 16 << 20;
 
+/// Fetch responses of this size share one buffer. A new one would be fresh pages each time, because the allocator
+/// gives freed memory back at once.
+const REUSED_BYTES_MIN: usize = 64 << 10;
+/// That buffer is freed by the first response that comes this long after its last use.
+const REUSED_IDLE_MAX: Duration = Duration::from_secs(1);
+
 pub struct Connection<E: Env> {
     env: E,
     peer: SocketAddr,
@@ -54,6 +60,13 @@ pub struct Connection<E: Env> {
     received_bytes: u64,
     /// Set if the login must be renewed.
     session: Option<Box<Session>>,
+    reused: Option<ReusedBuffer>,
+}
+
+struct ReusedBuffer {
+    /// Empty. It gets its memory back when the last response in it is dropped.
+    bytes: BytesMut,
+    used: Instant,
 }
 
 struct Session {
@@ -192,6 +205,7 @@ impl<E: Env> Connection<E> {
             sent_bytes: 0,
             received_bytes: 0,
             session: None,
+            reused: None,
         }
     }
 
@@ -355,7 +369,7 @@ impl<E: Env> Connection<E> {
         request: &dyn AnyRequest,
     ) -> Result<AnyResponse, CallError> {
         let sent = self.send_any(request).await?;
-        let frame = self.receive_frame(sent.correlation_id).await?;
+        let frame = self.receive_frame(sent.correlation_id, request.api()).await?;
         Ok(request.decode_response(frame, sent.version)?)
     }
 
@@ -410,19 +424,26 @@ impl<E: Env> Connection<E> {
         &mut self,
         sent: InFlightRequest<R>,
     ) -> Result<R::Response, CallError> {
-        let frame = self.receive_frame(sent.correlation_id).await?;
+        let frame = self.receive_frame(sent.correlation_id, R::API).await?;
         let (_, response) = decode_response::<R>(frame, sent.version)?;
         Ok(response)
     }
 
-    async fn receive_frame(&mut self, expected: i32) -> Result<Bytes, CallError> {
+    async fn receive_frame(&mut self, expected: i32, api: ApiKey) -> Result<Bytes, CallError> {
         assert_eq!(expected, self.next_response_id, "answers are received in the order of sending");
         let len = self.reader.read_u32().await?;
         if len > self.frame_bytes_max {
             let len_max = self.frame_bytes_max;
             return Err(CallError::TooLarge { len: u64::from(len), len_max });
         }
-        let (mut frame, len) = (BytesMut::new(), len as usize);
+
+        let len = len as usize;
+        let now = self.env.clock().now();
+        let is_reused = api == ApiKey::Fetch && (REUSED_BYTES_MIN..=READ_BYTES).contains(&len);
+        let reused =
+            self.reused.take_if(|reused| is_reused || now.since(reused.used) >= REUSED_IDLE_MAX);
+        let mut frame =
+            reused.filter(|_| is_reused).map_or_else(BytesMut::new, |reused| reused.bytes);
         while frame.len() < len {
             let missing = len - frame.len();
             frame.reserve(missing.min(READ_BYTES));
@@ -430,6 +451,10 @@ impl<E: Env> Connection<E> {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
         }
+        if is_reused {
+            self.reused = Some(ReusedBuffer { bytes: frame.split_off(len), used: now });
+        }
+
         let frame = frame.freeze();
         self.received_bytes += 4 + len as u64;
         let got = correlation_id(&frame)?;
