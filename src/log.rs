@@ -308,6 +308,18 @@ impl<E: Env> Log<E> {
         if requested < start || requested > end {
             return Err(OffsetOutOfRange { requested, start, end });
         }
+
+        /// Leaves out the part of a batch with which a read of recent records ends. Its reader would fetch that again.
+        pub(crate) fn cut_to_whole_batches(&self, plan: &mut ReadPlan<E>) {
+            if let ReadPlan::Ready(slice) = plan
+                && slice.len < slice.available
+                && let Ok(at) = u32::try_from(slice.at)
+                && let Some(end) = self.segments.active().recent_batch_start(at + slice.len)
+                && end > at
+            {
+                slice.len = end - at;
+            }
+        }
         Ok(ReadPlan::new(&self.segments, wanted, end, self.has_gaps()))
     }
 

@@ -207,6 +207,12 @@ impl<F> ActiveSegment<F> {
         (after > 0).then_some(next)
     }
 
+    /// The start of the batch that has the byte at `position`, if that is a recent one.
+    pub(super) fn recent_batch_start(&self, position: u32) -> Option<u32> {
+        let after = self.recent.partition_point(|batch| batch.position <= position);
+        Some(self.recent.get(after.checked_sub(1)?)?.position)
+    }
+
     /// The file of records, if it is open.
     pub fn log_if_open(&self) -> Option<&F> {
         self.log.as_ref()

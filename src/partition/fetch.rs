@@ -241,6 +241,9 @@ impl<E: Env> State<E> {
                 at_least_one: params.at_least_one,
                 include_aborted_txns: params.read_committed,
             })?;
+            if params.from_follower {
+                self.log.cut_to_whole_batches(&mut read.plan);
+            }
         }
         Ok(read)
     }
