@@ -351,3 +351,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn both_kernels_give_the_same_checksum() {
+    let bytes: Vec<u8> =
+        (0..70_000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    for (before, range) in [(0, 0..4096), (0x1234_5678, 1..4099), (u32::MAX, 7..70_000)] {
+        let part = &bytes[range];
+        assert_eq!(super::wide_crc(before, part), crc32c::crc32c_append(before, part));
+    }
+}
