@@ -148,7 +148,7 @@ fn summarize_any(bytes: &mut &[u8]) -> Result<RecordSummary, RecordError> {
 
 /// The summary of the first record in `bytes`, and its size with the length before it. `None` for a record
 /// with long numbers or headers, for one at the very end of `bytes`, and for an invalid one.
-#[inline]
+#[inline(always)]
 fn summarize_common(bytes: &[u8]) -> Option<(RecordSummary, usize)> {
     let head: &[u8; 16] = bytes.first_chunk()?;
     let word = u64::from_le_bytes(*head.first_chunk()?);
