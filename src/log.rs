@@ -308,19 +308,19 @@ impl<E: Env> Log<E> {
         if requested < start || requested > end {
             return Err(OffsetOutOfRange { requested, start, end });
         }
-
-        /// Leaves out the part of a batch with which a read of recent records ends. Its reader would fetch that again.
-        pub(crate) fn cut_to_whole_batches(&self, plan: &mut ReadPlan<E>) {
-            if let ReadPlan::Ready(slice) = plan
-                && slice.len < slice.available
-                && let Ok(at) = u32::try_from(slice.at)
-                && let Some(end) = self.segments.active().recent_batch_start(at + slice.len)
-                && end > at
-            {
-                slice.len = end - at;
-            }
-        }
         Ok(ReadPlan::new(&self.segments, wanted, end, self.has_gaps()))
+    }
+
+    /// Leaves out the part of a batch with which a read of recent records ends. Its reader would fetch that again.
+    pub(crate) fn cut_to_whole_batches(&self, plan: &mut ReadPlan<E>) {
+        if let ReadPlan::Ready(slice) = plan
+            && slice.len < slice.available
+            && let Ok(at) = u32::try_from(slice.at)
+            && let Some(end) = self.segments.active().recent_batch_start(at + slice.len)
+            && end > at
+        {
+            slice.len = end - at;
+        }
     }
 
     /// As `read`, also below the start while a segment still has those records.
@@ -370,6 +370,13 @@ impl<E: Env> Log<E> {
 
         self.offsets.on_flushed(flushed);
         self.durable_end()
+    }
+
+    /// The file of the active segment, and how many of its bytes are durable, if that is known without a read.
+    pub(crate) fn durable_bytes(&self) -> Option<(&FileOf<E>, u32)> {
+        let active = self.segments.active();
+        let durable_end = Some(self.durable_end()).filter(|end| *end > active.base())?;
+        active.log_if_open().zip(active.recent_position(durable_end, self.end()))
     }
 
     /// Syncs everything, for a log without a flusher.

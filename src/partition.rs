@@ -30,6 +30,7 @@ use crate::log::write_error::WriteError;
 use crate::metadata::topic::PartitionRegistration;
 use crate::partition::changes::ChangedPartitions;
 use crate::partition::cut::CutGate;
+use crate::partition::eviction::Eviction;
 use crate::partition::isr_changes::IsrChanges;
 use crate::partition::maintenance::log_config;
 use crate::partition::packed::{StoredState, Usage};
@@ -45,6 +46,7 @@ pub mod changes;
 pub mod cleaning;
 pub(crate) mod cut;
 mod events;
+mod eviction;
 pub mod fetch;
 pub mod follower;
 pub mod gauges;
@@ -117,6 +119,7 @@ struct State<E: Env> {
     damage_reported: BTreeSet<Offset>,
     remote: Option<Box<RemoteState>>,
     unstable: Option<gauges::Unstable>,
+    eviction: Eviction,
 }
 
 /// Why a partition is not served any more.
@@ -170,6 +173,7 @@ impl<E: Env> Partition<E> {
             damage_reported: BTreeSet::new(),
             remote: None,
             unstable: None,
+            eviction: Eviction::default(),
         };
         state.track_unstable(high_watermark);
         let partition = Partition {
@@ -440,6 +444,7 @@ impl<E: Env> Flushable<E> for Partition<E> {
             state.waiters.wake_all();
         }
         self.apply(&mut state, |replica, effects| replica.on_durable(end, effects));
+        self.evict_copied_pages(&mut state);
     }
 
     fn on_flush_failed(&self, offline: &Arc<DirectoryOffline>) {

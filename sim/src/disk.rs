@@ -688,6 +688,12 @@ impl File for SimFile {
         Ok(())
     }
 
+    fn evict(&self, _bytes: Range<u64>) {
+        if let Ok(mut state) = self.disk().state_if_alive() {
+            state.volume.make_cold(self.handle.ino);
+        }
+    }
+
     async fn sync(&self) -> io::Result<()> {
         let path = &self.handle.path;
         self.disk().add_to_step("sync", path);

@@ -17,6 +17,7 @@
 
 use std::future::Future;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -152,6 +153,9 @@ pub trait File: Clone + Send + Sync + 'static {
     fn drop_cache(&self) -> io::Result<()> {
         Ok(())
     }
+
+    /// A hint that nobody will read these synced bytes soon, so that the next writes may have their pages. It does not wait.
+    fn evict(&self, _bytes: Range<u64>) {}
 
     /// Data and length (fdatasync).
     fn sync(&self) -> impl Future<Output = io::Result<()>> + Send;

@@ -9,6 +9,7 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 
 use super::tier::TieredRead;
+use crate::env::clock::Clock;
 use crate::env::disk::File;
 use crate::env::{Branches, Env};
 use crate::log::epochs::EpochEndOffset;
@@ -91,7 +92,11 @@ pub async fn read_bytes<E: Env>(slice: &FileSlice<E>) -> io::Result<Bytes> {
 impl<E: Env> Partition<E> {
     /// Plans a read. The caller resolves the plan outside the lock.
     pub fn read(&self, params: &FetchParams) -> Result<LogReadInfo<E>, FetchError> {
-        self.lock().read(params)
+        let mut state = self.lock();
+        if !params.leader_only && !state.replica.is_leader() {
+            state.eviction.on_consumer_read(self.env.clock().now());
+        }
+        state.read(params)
     }
 
     /// The follower that a consumer should read instead of this replica, from `offset` on.

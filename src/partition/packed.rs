@@ -170,6 +170,7 @@ impl<E: Env> Partition<E> {
             last_append_time_ms,
             damage_reported,
             remote,
+            eviction,
             // The gauges have it.
             unstable: _,
         } = state
@@ -187,7 +188,7 @@ impl<E: Env> Partition<E> {
         to.put(&gauges)?;
         log.pack(self.flusher.directory(), &mut to)?;
         to.put(&(replica, verifications, unknown_producers, is_changed, is_under_replicated))?;
-        to.put(&(replacements, last_append_time_ms, damage_reported, remote))?;
+        to.put(&(replacements, last_append_time_ms, damage_reported, remote, eviction))?;
         waiters.shrink_to_fit();
         Some(PackedState {
             bytes: to.finish(),
@@ -213,6 +214,7 @@ impl<E: Env> Partition<E> {
             last_append_time_ms: from.take(),
             damage_reported: from.take(),
             remote: from.take(),
+            eviction: from.take(),
             unstable: gauges.unstable,
             waiters: std::mem::take(&mut packed.waiters),
             config: packed.config.clone(),

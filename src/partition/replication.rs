@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::directory::reserve::ReserveUse;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::disk::File;
 use crate::log::append::AppendError;
 use crate::log::read::OffsetOutOfRange;
 use crate::log::truncate::{TruncateError, Truncation};
@@ -21,6 +22,7 @@ use crate::partition::replica::{Effect, IsrProposal, IsrProposalResult};
 use crate::partition::waiters::WaiterId;
 use crate::partition::{Partition, State};
 use crate::protocol::records::batch::Batch;
+use crate::types::bound::{Bound, Branch};
 use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset};
 
 /// The follower that sends a fetch.
@@ -298,6 +300,20 @@ impl<E: Env> Partition<E> {
             });
         }
         appended.inspect_err(|error| self.take_offline_if_failed(&state, error)).map(|_| None)
+    }
+
+    /// To be called after each flush. The cleaner reads a compacted log again, and so does its next coordinator.
+    pub(super) fn evict_copied_pages(&self, state: &mut State<E>) {
+        let Some((file, durable_bytes)) = state.log.durable_bytes() else { return };
+        let kept_bytes = self.env.bound(Bound::CachedFollowerBytes) as u64;
+        if let Some(bytes) = state.eviction.on_flushed(durable_bytes, kept_bytes)
+            && state.replica.followed_leader().is_some()
+            && !state.config.cleanup_policy.compact
+            && !state.eviction.expects_reader(self.env.clock().now())
+        {
+            self.env.on_branch(Branch::Reached(Bound::CachedFollowerBytes));
+            file.evict(bytes);
+        }
     }
 
     /// Ends a fetch that has no response.

@@ -82,6 +82,8 @@ bounds! {
     GatheredBytes = 32 * MIB,
     /// Many partitions have a few bytes in one pack. A restore reads such packs once, as far as they fit into this.
     SharedPackBytes = 512 * MIB,
+    /// Of the end of a busy follower's log, in the page cache. If it is elected, consumers near the end need no disk.
+    CachedFollowerBytes = 4 * MIB,
 }
 
 /// Work that does not hold its log's lock, and so may find that the log or its leader has changed.

@@ -398,6 +398,11 @@ impl Volume {
         std::mem::take(&mut self.file(ino).corrupted)
     }
 
+    /// The next read waits for the device, wherever it is in the file.
+    pub fn make_cold(&mut self, ino: InodeId) {
+        self.file(ino).evicted = true;
+    }
+
     /// Clean pages leave the memory.
     pub fn evict(&mut self, ino: InodeId) {
         self.with_usage(ino, |file| {

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -156,6 +157,10 @@ impl File for DynFile {
         self.0.drop_cache()
     }
 
+    fn evict(&self, bytes: Range<u64>) {
+        self.0.evict(bytes);
+    }
+
     fn sync(&self) -> impl Future<Output = io::Result<()>> + Send {
         self.0.sync()
     }
@@ -280,6 +285,7 @@ trait FileObject: Any + Send + Sync {
     fn try_read_at(&self, at: u64, len_max: u32, into: &mut BytesMut) -> io::Result<Option<u32>>;
     fn read_at(&self, at: u64, len_max: u32) -> Boxed<'_, io::Result<Bytes>>;
     fn drop_cache(&self) -> io::Result<()>;
+    fn evict(&self, bytes: Range<u64>);
     fn sync(&self) -> Boxed<'_, io::Result<()>>;
 }
 
@@ -314,6 +320,10 @@ impl<F: File> FileObject for Erased<F> {
 
     fn drop_cache(&self) -> io::Result<()> {
         self.0.drop_cache()
+    }
+
+    fn evict(&self, bytes: Range<u64>) {
+        self.0.evict(bytes);
     }
 
     fn sync(&self) -> Boxed<'_, io::Result<()>> {

@@ -5,6 +5,8 @@ use std::ffi::{OsString, c_long};
 use std::fs;
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -326,6 +328,16 @@ impl File for TokioFile {
         Ok(rustix::fs::fadvise(&*self.0.descriptor()?, 0, None, rustix::fs::Advice::DontNeed)?)
     }
 
+    fn evict(&self, bytes: Range<u64>) {
+        let Some(len) = NonZeroU64::new(bytes.end - bytes.start) else { return };
+        let Ok(descriptor) = self.0.descriptor() else { return };
+
+        // Linux keeps pages that are not synced, and a failure only leaves the others in the cache.
+        self.0.runtime().spawn_blocking(move || {
+            rustix::fs::fadvise(&*descriptor, bytes.start, Some(len), rustix::fs::Advice::DontNeed)
+        });
+    }
+
     async fn sync(&self) -> io::Result<()> {
         self.0.sync().await
     }
@@ -486,6 +498,25 @@ mod tests {
         let descriptor = file.0.descriptor().unwrap();
         rustix::fs::fadvise(&*descriptor, 0, None, rustix::fs::Advice::DontNeed).unwrap();
         assert_eq!(file.read_at(0, line.len() as u32).await.unwrap(), line);
+    }
+
+    #[test]
+    fn an_eviction_loses_no_byte_whether_it_is_synced_or_not() {
+        let runtime =
+            runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            let (disk, dir) = disk();
+            let file = disk.open(&dir.path().join("log"), Open::New).unwrap();
+            let half = "a line of thirty-two characters\n".repeat(4 << 10);
+            write(&file, 0, &half);
+            file.sync().await.unwrap();
+            write(&file, half.len() as u64, &half);
+
+            file.evict(0..2 * half.len() as u64);
+            // The one thread takes its work in order.
+            tokio::task::spawn_blocking(|| ()).await.unwrap();
+            assert_eq!(text(&file).await, half.repeat(2));
+        });
     }
 
     #[tokio::test]

@@ -619,6 +619,10 @@ impl Handle {
         self.files.blocking.run(|| self.permits().blocking.run(call))
     }
 
+    pub(super) fn runtime(&self) -> &runtime::Handle {
+        &self.files.runtime
+    }
+
     pub(super) fn permits(&self) -> &Permits {
         self.files.permits(self.directory.root.as_deref())
     }
