@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 use std::{fmt, io};
@@ -29,6 +29,7 @@ use crate::protocol::api::ApiKey;
 use crate::protocol::messages::response_header::ResponseHeader;
 use crate::protocol::wire::{Request, Text};
 use crate::types::address::format_address;
+use crate::types::shards::Shards;
 use crate::types::{Instant, NodeId};
 
 /// How long a node uses a connection whose peer has not confirmed its identity.
@@ -63,7 +64,7 @@ struct Shared<E: Env> {
     /// Set if this is the pool of a node.
     cluster_id: Option<Text>,
     is_cluster_confirmed: AtomicBool,
-    slots: Mutex<Slots<E>>,
+    slots: Shards<Slots<E>>,
     traffic: PoolTraffic,
 }
 
@@ -310,13 +311,16 @@ impl<E: Env> ConnectionPool<E> {
     }
 
     fn abort_where(&self, is_lost: impl Fn(&Peer) -> bool) {
-        for (_, slot) in self.slots().extract_if(.., |(peer, ..), _| is_lost(peer)) {
-            slot.aborted.notify_waiters();
+        for mut slots in self.shared.slots.each() {
+            for (_, slot) in slots.extract_if(.., |(peer, ..), _| is_lost(peer)) {
+                slot.aborted.notify_waiters();
+            }
         }
     }
 
     fn slot(&self, to: &Peer, purpose: &'static str, lane: u32) -> Arc<Slot<E>> {
-        let (mut slots, key) = (self.slots(), (to.clone(), purpose, lane));
+        let key = (to.clone(), purpose, lane);
+        let mut slots = self.slots_of(to.id);
         if let Some(slot) = slots.get(&key) {
             return slot.clone();
         }
@@ -327,8 +331,8 @@ impl<E: Env> ConnectionPool<E> {
         slots.entry(key).or_insert(Arc::new(unused)).clone()
     }
 
-    fn slots(&self) -> MutexGuard<'_, Slots<E>> {
-        self.shared.slots.lock().expect("nothing panics while it holds the slots")
+    fn slots_of(&self, node: NodeId) -> MutexGuard<'_, Slots<E>> {
+        self.shared.slots.lock(node.0.cast_unsigned())
     }
 }
 
