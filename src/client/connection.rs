@@ -285,7 +285,7 @@ impl<E: Env> Connection<E> {
         let clock = self.env.clock().clone();
         let exchange = async {
             let sent = self.send_version(&request, version).await?;
-            let frame = self.receive_frame(sent.correlation_id).await?;
+            let frame = self.receive_frame(sent.correlation_id, ApiKey::ApiVersions).await?;
             let decoded = decode_response::<ApiVersionsRequest>(frame.clone(), version);
             let (_, response) =
                 decoded.or_else(|_| decode_response::<ApiVersionsRequest>(frame, 0))?;
@@ -371,6 +371,10 @@ impl<E: Env> Connection<E> {
         let sent = self.send_any(request).await?;
         let frame = self.receive_frame(sent.correlation_id, request.api()).await?;
         Ok(request.decode_response(frame, sent.version)?)
+    }
+
+    pub(super) fn free_buffer(&mut self) {
+        self.reused = None;
     }
 
     /// The bytes that were sent and received since the last call.

@@ -133,7 +133,8 @@ impl<E: Env> ConnectionPool<E> {
         security: ClientSecurity,
         cluster_id: Option<Text>,
     ) -> Self {
-        let (env, slots) = (env.clone(), Mutex::default());
+        let env = env.clone();
+        let slots = Shards::default();
         let is_cluster_confirmed = AtomicBool::new(false);
         let traffic = PoolTraffic::default();
         let shared =
@@ -296,6 +297,18 @@ impl<E: Env> ConnectionPool<E> {
             closed.map_or(Poll::Pending, |_| Poll::Ready(()))
         })
         .await;
+    }
+
+    /// To be called when no call in this lane is expected for long.
+    pub(crate) fn free_buffer(&self, node: NodeId, purpose: &'static str, lane: u32) {
+        for ((peer, used_for, in_lane), slot) in self.slots_of(node).iter() {
+            if (peer.id, *used_for, *in_lane) == (node, purpose, lane)
+                && let Ok(mut place) = slot.connection.try_lock()
+                && let Some(pooled) = &mut *place
+            {
+                pooled.connection.free_buffer();
+            }
+        }
     }
 
     /// Fails the calls that wait for this address, and closes its idle connections. To be called when the process

@@ -53,6 +53,9 @@ mod session;
 
 const LOG_TARGET: &str = "ottla::broker::replica_fetchers";
 
+/// Of its connections.
+const PURPOSE: &str = "replica-fetch";
+
 /// The pause after an error that ends as soon as all brokers have the newest metadata.
 const METADATA_BACKOFF: Duration = Duration::from_millis(50);
 
@@ -272,6 +275,7 @@ impl<E: Env> ReplicaFetchers<E> {
                 syncing.clear();
                 session.reset();
                 warning.on_success();
+                self.cluster.peers.free_buffer(leader, PURPOSE, followed.id.connection());
                 followed.changed.notified().await;
                 continue;
             }
@@ -546,10 +550,7 @@ impl<E: Env> ReplicaFetchers<E> {
         request: &R,
     ) -> Result<R::Response, CallError> {
         let (pool, limit) = (&self.cluster.peers, self.fetch_limit());
-        Ok(pool
-            .call_in_lane(leader, "replica-fetch", followed.id.connection(), request, limit)
-            .await?
-            .1)
+        Ok(pool.call_in_lane(leader, PURPOSE, followed.id.connection(), request, limit).await?.1)
     }
 
     fn fetch_limit(&self) -> Duration {
