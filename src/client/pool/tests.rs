@@ -94,5 +94,5 @@ async fn the_connections_to_former_addresses_of_a_node_are_closed() {
     for host in ["a", "b", "c"] {
         ask(&pool, host).await.unwrap();
     }
-    assert_eq!(pool.slots().len(), 1);
+    assert_eq!(pool.slots_of(NodeId(2)).len(), 1);
 }

@@ -210,6 +210,26 @@ fn a_fenced_or_restarted_broker_does_not_join() {
 }
 
 #[test]
+fn a_follower_that_cannot_join_is_idle_until_a_wake() {
+    let mut replica = leader_of(&[LOCAL, OTHER], &config(2, 1));
+    assert!(replica.may_admit(THIRD, false) && !replica.may_admit(OTHER, false));
+
+    effects(|out| replica.on_brokers(|id| (id != THIRD).then_some(BrokerEpoch(7)), out));
+    assert!(!replica.may_admit(THIRD, false), "it is fenced");
+    assert_eq!(effects(|out| replica.on_brokers(all_active, out)), [Effect::Wake]);
+
+    replica.on_follower_health(THIRD, true);
+    assert!(!replica.may_admit(THIRD, true), "it is kept out");
+
+    let shrunk = PartitionRegistration { partition_epoch: 2, ..registration(LOCAL, 1, &[LOCAL]) };
+    assert!(
+        effects(|out| replica.on_registration(&shrunk, all_active, at(1), out))
+            .contains(&Effect::Wake)
+    );
+    assert!(replica.may_admit(THIRD, true), "the ISR is too small without it");
+}
+
+#[test]
 fn a_silent_member_is_dropped_and_counts_until_the_controller_agrees() {
     let mut replica = leader_of(&[LOCAL, OTHER], &config(1, 1));
     append(&mut replica, 5);

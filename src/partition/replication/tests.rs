@@ -202,3 +202,33 @@ async fn a_follower_does_not_append_while_the_disk_reserve_is_in_use() {
     append().unwrap();
     assert_eq!(follower.lock().log.end(), START.plus(1));
 }
+
+#[tokio::test]
+async fn a_follower_gets_whole_batches_only() {
+    let dir = tempfile::tempdir().unwrap();
+    let leader = follower(&dir).await;
+    leader.on_registration(&led_by(1), |_| None);
+    let mut batch = BatchBuilder::new(BatchOptions::default());
+    batch.push(NewRecord::default());
+    let batch = batch.build_batch();
+    let batches =
+        [0, 1, 2].map(|number| batch.clone().at_offset(START.plus(number), LeaderEpoch(1)));
+    leader.lock().log.append_as_follower(&batches, LeaderEpoch(1), 0).unwrap();
+
+    let size = batch.size_bytes();
+    for (bytes_max, sent) in
+        [(1, size), (2 * size - 1, size), (2 * size, 2 * size), (4 * size, 3 * size)]
+    {
+        let params = FetchParams {
+            fetch_offset: START,
+            bytes_max,
+            at_least_one: true,
+            read_committed: false,
+            from_follower: true,
+            leader_only: true,
+            current_epoch: LeaderEpoch(1),
+            last_fetched_epoch: None,
+        };
+        assert_eq!(leader.read(&params).unwrap().plan.resolve().await.unwrap().len, sent);
+    }
+}
