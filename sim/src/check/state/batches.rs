@@ -104,6 +104,17 @@ impl Batches {
         }
     }
 
+    /// All positions that a read which is under way may have found, the latest last.
+    pub fn layouts(&self) -> Vec<Vec<Batch>> {
+        let current = self.list.iter().cloned().collect();
+        self.replaced().map(<[Batch]>::to_vec).chain([current]).collect()
+    }
+
+    /// A read that began before the log was moved goes on in the old files, whose segments may begin elsewhere.
+    pub fn on_moved(&mut self, mut earlier: Vec<Vec<Batch>>) {
+        self.replaced = earlier.split_off(earlier.len().saturating_sub(REPLACED_MAX)).into();
+    }
+
     /// Whether the files of a segment may be old or new ones.
     pub fn is_being_replaced(&self, segment: Offset) -> bool {
         self.cleaned.as_ref().is_some_and(|cleaned| cleaned.old.contains(&segment))

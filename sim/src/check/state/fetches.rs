@@ -98,6 +98,19 @@ mod tests {
     }
 
     #[test]
+    fn a_read_may_end_in_the_files_from_before_a_move() {
+        let mut batches = known([batch(0, 5, 1, 0), batch(5, 6, 1, 0)]);
+        let before =
+            Batch { segment: Offset(5), position: 0, ..batches.iter().nth(1).unwrap().clone() };
+        batches.on_moved(vec![vec![before]]);
+
+        for (at, verdict) in [(0, None), (100, None), (50, Some(IndexMatchesLog))] {
+            let fetched = FetchedRange { from: Offset(5), at, len: 100, limit: Offset(6) };
+            assert_eq!(broke(fetched.check(LOG, &batches, Offset(6))), verdict);
+        }
+    }
+
+    #[test]
     fn a_search_that_goes_astray_is_caught() {
         assert_eq!(serves(5, 0, 200, 6), Some(IndexMatchesLog));
         assert_eq!(serves(3, 100, 100, 6), Some(IndexMatchesLog));

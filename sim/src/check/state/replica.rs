@@ -122,10 +122,13 @@ impl Replica {
             return broken(RecoveryKeepsDurable, evidence);
         }
         self.check_start(start)?;
+        let mut earlier = Vec::new();
         if std::mem::replace(&mut self.dir, dir.to_owned()) != dir {
+            earlier = self.batches.layouts();
             self.batches.relocate(log, (volume, dir), start)?;
         }
         let change = self.batches.recover(log, (volume, dir), (start, end))?;
+        self.batches.on_moved(earlier);
         (self.start, self.end, self.high_watermark) = (start, end, start);
         self.committed_end = self.committed_end.min(end);
         (self.expired_end, self.indexes_checked_end) = (start, Offset(0));
