@@ -264,6 +264,7 @@ impl SecondCluster {
     }
 
     async fn restore_and_serve(self, env: SimEnv, node: usize) -> Result<(), String> {
+        let env = env.with_bounds(self.plan.bounds.clone());
         let begun = env.scheduler().now();
         let point = self.chosen.get().cloned().expect("it is chosen first");
         let bucket = source(&DynEnv::new(env.clone()), &self.plan)?;

@@ -124,7 +124,8 @@ impl World {
 
     /// For a second cluster: it has a network and a store of its own, and shares the time and the trace.
     pub fn beside(&self) -> World {
-        World::within(self.scheduler.clone(), self.trace.clone(), !self.seed)
+        let world = World::within(self.scheduler.clone(), self.trace.clone(), !self.seed);
+        World { branches: self.branches.clone(), ..world }
     }
 
     /// For another cluster on this store. Each `number` gives its nodes other random values.
