@@ -87,6 +87,7 @@ struct State {
     stalled_until: Duration,
     segments_stalled_until: Duration,
     stalled_calls: StalledCalls,
+    stalled_below: PathBuf,
     /// It is slow, or was until then.
     slow_until: Duration,
     power_losses: u64,
@@ -136,6 +137,7 @@ impl NodeDisk {
             stalled_until: Duration::ZERO,
             segments_stalled_until: Duration::ZERO,
             stalled_calls: StalledCalls::All,
+            stalled_below: PathBuf::new(),
             slow_until: Duration::ZERO,
             power_losses: 0,
             is_replaced: false,

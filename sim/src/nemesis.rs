@@ -16,6 +16,7 @@ use crate::budget::{Budget, Copies, Partition};
 use crate::check::damage::recovery_point;
 use crate::check::state::image::{segment_path, segments};
 use crate::check::state::{StateChecker, log_dir};
+use crate::disk::device::StalledCalls;
 use crate::disk::faults::Fault as DiskFault;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::disk::volume::Volume;
@@ -23,7 +24,7 @@ use crate::disk::{NodeDisk, files_below};
 use crate::net::link::LinkFault;
 use crate::operator::{Operator, Restart};
 use crate::plan::fault::{Class, Damage, Fault, PlannedFault, Roles};
-use crate::plan::{DATA_DIR, Plan};
+use crate::plan::{DATA_DIR, Plan, SECOND_DIR};
 use crate::prng::{Prng, Subsystem};
 use crate::triggers::Window;
 use crate::world::{Kill, World};
@@ -180,7 +181,9 @@ impl Nemesis {
         match planned.fault {
             Fault::DiskStall { node, ms } => world.disk(node).stall(Duration::from_millis(ms)),
             Fault::SegmentsStall { node, ms, calls } => {
-                world.disk(node).stall_segments(calls, Duration::from_millis(ms))
+                // The metadata log could wait behind a flush of the first directory.
+                let below = if calls == StalledCalls::Syncs { SECOND_DIR } else { "/" };
+                world.disk(node).stall_segments(calls, Path::new(below), Duration::from_millis(ms))
             }
             Fault::ThreadsStall { node, ms } => {
                 world.stall_threads(node, Duration::from_millis(ms))

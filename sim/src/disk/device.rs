@@ -42,10 +42,11 @@ pub enum StalledCalls {
 const HEALING_CHECK: Duration = Duration::from_millis(250);
 
 impl NodeDisk {
-    pub fn stall_segments(&self, calls: StalledCalls, wait: Duration) {
+    pub fn stall_segments(&self, calls: StalledCalls, below: &Path, wait: Duration) {
         let mut state = self.state();
         state.segments_stalled_until = self.scheduler.now() + wait;
         state.stalled_calls = calls;
+        state.stalled_below = below.to_owned();
     }
 
     pub fn make_sick(&self, sickness: Sickness) {
@@ -63,6 +64,7 @@ impl SimDisk {
         let state = self.state_if_alive()?;
         Ok(self.node.scheduler.now() < state.segments_stalled_until
             && [StalledCalls::All, call].contains(&state.stalled_calls)
+            && path.starts_with(&state.stalled_below)
             && path.extension().is_some_and(|ending| ending == "log")
             && path.parent().is_some_and(|dir| !dir.ends_with(METADATA_LOG)))
     }

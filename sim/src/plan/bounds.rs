@@ -44,8 +44,12 @@ impl Plan {
         is_chosen: impl Fn(Bound, &mut Prng) -> bool,
     ) {
         for &bound in Bound::ALL {
-            let values =
-                if bound.in_production() > ITEMS_MAX { [200, 1000, 5000] } else { [1, 2, 3] };
+            let values = match bound {
+                // A coordinator's records are smaller than a batch's header.
+                Bound::CoordinatorBatchBytes => [1, 100, 1000],
+                _ if bound.in_production() > ITEMS_MAX => [200, 1000, 5000],
+                _ => [1, 2, 3],
+            };
             if is_chosen(bound, prng) {
                 self.bounds.insert(bound, *prng.pick(&values));
             }

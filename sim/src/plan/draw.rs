@@ -150,6 +150,7 @@ impl Plan {
         let mut plan = Plan::draw_base(seed, lasts_ms, interruptions::NODES, wanted);
         plan.draw_interruptions();
         plan.draw_features(stream);
+        plan.keep_queue_behind();
         plan.shrink_bounds(&mut stream(210), |_, prng| prng.happens(0.8));
         plan.ends_early = !plan.idles;
         plan

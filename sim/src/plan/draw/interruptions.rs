@@ -6,7 +6,8 @@ use super::stories::STORY_MS;
 use crate::disk::device::StalledCalls;
 use crate::plan::consumer_members::ConsumerMemberTurn;
 use crate::plan::fault::Fault;
-use crate::plan::{DATA_DIR, LOG_DIRS, Move, Plan, SECOND_DIR};
+use crate::plan::queue::QueueStep;
+use crate::plan::{DATA_DIR, LOG_DIRS, Move, Plan, PlannedMove, SECOND_DIR};
 use crate::prng::{Prng, Subsystem};
 
 /// One in so many seeds has such a plan.
@@ -38,16 +39,20 @@ impl Plan {
         script.option("broker.heartbeat.interval.ms", 300);
         script.option(LOG_DIRS, format!("{DATA_DIR},{SECOND_DIR}"));
 
-        for turn in 0..TURNS {
-            depose(&mut script, turn);
+        if script.prng.happens(0.7) {
+            // A checkpoint would wait for the stalled sync, and the truncation for the checkpoint.
+            script.option("log.flush.offset.checkpoint.interval.ms", 60_000);
         }
-        for (step, at_ms) in (0..TURNS * TURN_MS).step_by(CHANGE_EVERY_MS as usize).enumerate() {
-            script.at(at_ms).move_partition(Move::ToDirectory { second: step % 2 == 0 });
-            if script.prng.happens(0.3) {
-                // At once, so that the copy is still under way.
-                script.move_partition(Move::ToDirectory { second: step % 2 != 0 });
-            }
+
+        lose_records_during_sync(&mut script);
+        for turn in 1..TURNS {
+            depose_during_reads(&mut script, turn);
         }
+        // The second move comes while the copy of the first is under way.
+        script.at(TURN_MS + LEARN_MS + LEAD_MS);
+        script
+            .move_partition(Move::ToDirectory { second: true })
+            .move_partition(Move::ToDirectory { second: false });
         script.finish();
 
         // Only a large group is assigned on another thread, and only when it changes.
@@ -56,22 +61,39 @@ impl Plan {
         self.consumer_members[0].turns =
             times.map(|at_ms| (at_ms, ConsumerMemberTurn::Restart)).collect();
     }
+
+    /// Its members take one record at a time, so each of their fetches has something to read.
+    pub(super) fn keep_queue_behind(&mut self) {
+        let Some(queue) = &mut self.queue else { return };
+        queue.library = None;
+        queue.offset_reset = "earliest".to_owned();
+        let writes = (0..queue.partitions)
+            .flat_map(|partition| [(0, QueueStep::Write { partition, records: 40 }); 3]);
+        queue.steps.splice(0..0, writes);
+        for poll in queue.workers.iter_mut().flat_map(|worker| &mut worker.polls) {
+            poll.records_max = 1;
+            poll.bytes_min = 0;
+            poll.bytes_max = 1;
+            poll.pause_ms = 200;
+        }
+    }
 }
 
-/// The first turn is that of a leader whose last records are lost, so their sync outlasts a truncation.
-fn depose(script: &mut Script, turn: u64) {
-    let node = turn as usize % NODES;
-    let begin_ms = turn * TURN_MS;
-    if turn == 0 {
-        let ms = PAUSE_MS + LEARN_MS;
-        script.at(begin_ms + LEAD_MS);
-        script.fault(Fault::SegmentsStall { node, ms, calls: StalledCalls::Syncs });
-    } else {
-        let ms = LEAD_MS + PAUSE_MS + LEARN_MS;
-        script.at(begin_ms);
-        script.fault(Fault::SegmentsStall { node, ms, calls: StalledCalls::Reads });
-        script.fault(Fault::ThreadsStall { node, ms });
-    }
+/// The leader of the first partition is cut off, and truncates what it has begun to sync meanwhile.
+fn lose_records_during_sync(script: &mut Script) {
+    let what = Move::ToDirectory { second: true };
+    script.plan.moves.push(PlannedMove { at_ms: 500, topic: 0, partition: 0, what });
 
-    script.at(begin_ms + LEAD_MS).fault(Fault::Pause { node, ms: PAUSE_MS });
+    let stall =
+        Fault::SegmentsStall { node: 0, ms: TURN_MS + LEARN_MS, calls: StalledCalls::Syncs };
+    script.at(0).isolate(0, PAUSE_MS).at(100).fault(stall);
+}
+
+fn depose_during_reads(script: &mut Script, turn: u64) {
+    let node = turn as usize % NODES;
+    let ms = LEAD_MS + PAUSE_MS + LEARN_MS;
+    script.at(turn * TURN_MS);
+    script.fault(Fault::SegmentsStall { node, ms, calls: StalledCalls::Reads });
+    script.fault(Fault::ThreadsStall { node, ms });
+    script.at(turn * TURN_MS + LEAD_MS).fault(Fault::Pause { node, ms: PAUSE_MS });
 }
