@@ -6,15 +6,18 @@ Prints medians, spreads and ratios; with --write they replace the scenarios in d
 import argparse
 import resource
 import shlex
+import string
 import sys
 import tempfile
 import time
 import traceback
 from pathlib import Path
 
+import chart
 import coordinators
 import generator
 import go_programs
+import latency
 import machine
 import queues
 import report
@@ -23,12 +26,18 @@ import three_nodes
 from brokers import ROOT
 from contestants import contestants
 
-SCENARIOS = scenarios.SCENARIOS + coordinators.SCENARIOS + queues.SCENARIOS + three_nodes.SCENARIOS
+SCENARIOS = sorted(
+    scenarios.SCENARIOS + latency.SCENARIOS + coordinators.SCENARIOS + queues.SCENARIOS + three_nodes.SCENARIOS,
+    key=lambda scenario: int(scenario.number.rstrip(string.ascii_lowercase)),
+)
 # What --headline runs, in this order. The last two are long, and are measured once.
-HEADLINE = ["7", "1", "3", "4", "5", "15", "20", "21", "13"]
+HEADLINE = ["7", "1", "2", "20", "23", "5", "5a", "5b", "5c", "3", "4", "15", "21", "13"]
 HEADLINE_ONCE = ["21", "13"]
 # Kafka needs minutes for its restarts.
 HEADLINE_OTTLA_ALONE = ["21"]
+HEADLINE_WITH_RELAXED = ["5", "5a", "5b", "5c"]
+CHARTED = "5c"
+CHART = "latency.svg"
 
 
 def arguments():
@@ -37,7 +46,7 @@ def arguments():
         "scenarios", nargs="*", help=f"{', '.join(f'{s.number} ({s.title})' for s in SCENARIOS)}; default all"
     )
     parser.add_argument(
-        "--headline", action="store_true", help="the main scenarios, Ottla and Kafka as it ships: about 12 minutes"
+        "--headline", action="store_true", help="the main scenarios, Ottla and Kafka as it ships: about 30 minutes"
     )
     parser.add_argument(
         "--quick", action="store_true", help="a tenth of the load, one repetition: is it alive, not how fast is it"
@@ -59,9 +68,10 @@ def repeat(scenario, broker, scale, repetitions):
         return [scenario.run(broker, scale)]
     scenario.prepare(broker, scale)
     warm_at = time.monotonic() + scenario.warm_up_seconds * scale
-    scenario.run(broker, scale)
+    warm_up = scenario.warm_up or scenario.run
+    warm_up(broker, scale)
     while is_kafka(broker) and time.monotonic() < warm_at:
-        scenario.run(broker, scale)
+        warm_up(broker, scale)
     return [scenario.run(broker, scale) for _ in range(repetitions)]
 
 
@@ -102,7 +112,7 @@ def main():
     by_number = {scenario.number: scenario for scenario in SCENARIOS}
     chosen = [by_number[number] for number in args.scenarios or (HEADLINE if args.headline else by_number)]
     everyone = contestants(args.before)
-    if only := args.only or (args.headline and "Ottla,Kafka"):
+    if only := args.only or (args.headline and "Ottla,Ottla relaxed,Kafka"):
         everyone = {label: everyone[label] for label in only.split(",")}
     # Before the first page is written, which makes the checkout dirty.
     facts = {"Command": f"`{shlex.join(['ci/bench/run', *sys.argv[1:]])}`", "Commit": machine.commit()} | machine.facts()
@@ -121,6 +131,9 @@ def main():
             notes += [f"The run of {label} failed." for label in failures]
             section = f"## {scenario.number}. {scenario.title}\n\n{' '.join(notes)}\n"
             section += f"\n{report.table(results)}\n" if results else ""
+            if scenario.number == CHARTED and results and args.write:
+                (ROOT / "docs" / CHART).write_text(chart.latency_against_load(results))
+                section += f"\n![Latency against load, as in the table]({CHART})\n"
             print(f"\n{section}", flush=True)
             measured[scenario.number], sections[scenario.number] = results, section
             if args.write:
@@ -135,6 +148,8 @@ def main():
 def run(scenario, everyone, args, directory, scale, cache):
     """Returns contestant -> figure -> values, sentences on how they were measured, and the contestants that failed."""
     labels = [label for label in everyone if label not in scenario.without]
+    if args.headline and scenario.number not in HEADLINE_WITH_RELAXED:
+        labels = [label for label in labels if label != "Ottla relaxed"]
     if args.headline and scenario.number in HEADLINE_OTTLA_ALONE:
         labels = [label for label in labels if label.startswith("Ottla")]
     once = args.quick or (args.headline and scenario.number in HEADLINE_ONCE)
@@ -160,6 +175,9 @@ def run(scenario, everyone, args, directory, scale, cache):
                     for figure, value in figures.items():
                         seen[label].setdefault(figure, []).append(value)
             print(f"  {scenario.number} {label}: {time.monotonic() - began:.0f} s", flush=True)
+    if scenario.bare and labels:
+        runs = [scenario.bare(directory, scale) for _ in range(repetitions)]
+        seen["Bare disk"] = {figure: [figures[figure] for figures in runs] for figure in runs[0]}
     notes = [method(scenario, repetitions, scale)]
     if others_max > machine.OTHERS_SHARE_MAX:
         notes.append(f"The kernel and other processes used up to {others_max:.0%} of the machine meanwhile.")
@@ -181,7 +199,7 @@ def method(scenario, repetitions, scale):
 def write(facts, measured, sections):
     page, readme = ROOT / "docs/benchmark.md", ROOT / "README.md"
     in_order = [sections[s.number] for s in SCENARIOS if s.number in sections]
-    scenarios = report.document(facts, in_order, [s for s in SCENARIOS if s.number not in sections])
+    scenarios = report.document(facts, in_order)
     page.write_text(report.with_generated(page.read_text(), scenarios))
     readme.write_text(report.with_headlines(readme.read_text(), measured))
 

@@ -39,7 +39,7 @@ def table(results):
     head = ["", *labels, *(f"{ours} / {theirs}" for ours, theirs in pairs)]
     lines = ["| " + " | ".join(head) + " |", "|---" * len(head) + "|"]
     for figure in results[labels[0]]:
-        cells = [figure, *(spread(results[label][figure]) for label in labels)]
+        cells = [figure, *(spread(results[label][figure]) if figure in results[label] else "" for label in labels)]
         for ours, theirs in pairs:
             cells.append(ratio(figure, results[ours][figure], results[theirs][figure]))
         lines.append("| " + " | ".join(cells) + " |")
@@ -59,13 +59,10 @@ A scenario's number is its name on the command line: `ci/bench/run 1 4`. [ci/REA
 """
 
 
-def document(facts, sections, not_run):
+def document(facts, sections):
     parts = ["| | |\n|---|---|"]
     parts += [f"| {name} | {value} |" for name, value in facts.items()]
     parts += ["", METHOD, *sections]
-    if not_run:
-        parts += ["## Scenarios that were not in this run\n", "| Number | Scenario |\n|---|---|"]
-        parts += [f"| {scenario.number} | {scenario.title} |" for scenario in not_run] + [""]
     return "\n".join(parts)
 
 

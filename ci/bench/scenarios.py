@@ -31,6 +31,10 @@ class Scenario:
     prepare: Callable | None = None
     # For how long Kafka then runs the scenario unmeasured. Every broker does so at least once.
     warm_up_seconds: int = 0
+    # A shorter run for that purpose.
+    warm_up: Callable | None = None
+    # What the disk does without a broker. It gets a directory and the scale, and returns some of the figures.
+    bare: Callable | None = None
     # Contestants that cannot keep up with a fixed rate: their figures would be those of a growing queue.
     without: tuple = ()
     # For the page: what the title does not say about the load.
@@ -114,29 +118,6 @@ def catch_up(broker, scale):
     with Measured(broker) as used:
         messages, ms = generator.consume(broker, "load", int(2_000_000 * scale), "-p", 0)
     return {"MB/s": messages * 1024 / ms / 1e3, "CPU-s/GB": used.cpu / (messages * 1024) * GB}
-
-
-def end_to_end(broker, scale):
-    """2000 records of 100 bytes a second, each its own request, until a tailing consumer has it."""
-    seconds = max(3, int(5 * scale))
-    latencies = broker.directory / "latencies"
-    latencies.unlink(missing_ok=True)
-    reader = generator.start(broker, "-C", "load", "-p", 0, "-o", "end", "-l", "-A", latencies, "-c", 2000 * seconds)
-    time.sleep(1)
-    with Measured(broker) as used:
-        generator.produce(
-            broker, "load", 2000 * (seconds + 1), 100, "-p", 0, "-l", "-r", 2000, "-a", -1, "-X", "linger.ms=0"
-        )
-    time.sleep(1)
-    reader.terminate()
-    reader.wait()
-    seen = sorted(int(line) / 1000 for line in latencies.read_text().split()[2000:])
-    return {
-        "p50 ms": seen[len(seen) // 2],
-        "p99 ms": seen[len(seen) * 99 // 100],
-        "p99.9 ms": seen[len(seen) * 999 // 1000],
-        "CPU us/message": used.cpu / (2000 * (seconds + 1)) * 1e6,
-    }
 
 
 def many_partitions(records, *arguments, producers=1):
@@ -307,15 +288,6 @@ SCENARIOS = [
         "3", "One record a request, 16 producers, acks=all", tiny_requests, prepare=four_partitions, warm_up_seconds=25
     ),
     Scenario("4", "Catch-up read, 1 KB, from the page cache", catch_up, prepare=long_log, warm_up_seconds=8, note=WARMED),
-    Scenario(
-        "5",
-        "End-to-end latency, 100 B, 2000/s",
-        end_to_end,
-        prepare=one_partition,
-        warm_up_seconds=15,
-        without=("Kafka flush=1",),
-        note=WARMED,
-    ),
     Scenario(
         "6",
         "1000 partitions, 1 KB, two producers, each record into any of them",

@@ -1,10 +1,13 @@
 """Scenarios of a cluster: three nodes on this machine, three replicas, and Kafka's default timeouts."""
 
 import contextlib
+import os
 import random
 import signal
+import tempfile
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
 from confluent_kafka import Producer
@@ -14,9 +17,11 @@ import wire
 from clusters import ask, elect_preferred, leaders, reassign, wait_until
 from scenarios import GB, Measured, Scenario, single_records
 
+RECORDS = 300_000
 
-def create(cluster, topic, partitions):
-    asked = {"name": topic, "num_partitions": partitions, "replication_factor": 3}
+
+def create(cluster, topic, partitions, replicas=3):
+    asked = {"name": topic, "num_partitions": partitions, "replication_factor": replicas}
     wait_until(lambda: len(ask(cluster.nodes[1], "Metadata", 4, {"topics": []})["brokers"]) == 3)
     [created] = ask(cluster.nodes[1], "CreateTopics", 4, {"topics": [asked], "timeout_ms": 60_000})["topics"]
     assert created["error_code"] == 0, created
@@ -33,14 +38,58 @@ def warm_up(cluster, scale):
     single_records(cluster, "load", 3, int(2000 * scale))
 
 
-def replicate(cluster, scale):
+def with_single_copies(cluster, scale):
+    warm_up(cluster, scale)
+    create(cluster, "single", 3, replicas=1)
+
+
+def write(cluster, topic, scale):
+    """MB/s, and CPU seconds per GB."""
     with Measured(cluster) as used:
-        messages, ms = generator.produce(cluster, "load", int(300_000 * scale), 1024, "-a", -1, "-X", "linger.ms=5")
+        messages, ms = generator.produce(cluster, topic, int(RECORDS * scale), 1024, "-a", -1, "-X", "linger.ms=5")
+    return messages * 1024 / ms / 1e3, used.cpu / (messages * 1024) * GB
+
+
+def replicate(cluster, scale):
+    speed, cpu = write(cluster, "load", scale)
+    _, single_cpu = write(cluster, "single", scale)
     return {
-        "MB/s": messages * 1024 / ms / 1e3,
-        "CPU-s/GB": used.cpu / (messages * 1024) * GB,
+        "MB/s": speed,
+        "CPU-s/GB": cpu,
+        "CPU-s/GB with one replica": single_cpu,
         "peak MiB": cluster.memory_mib("VmHWM"),
     }
+
+
+def three_bare_writers(directory, scale):
+    blocks, block = max(1, int(RECORDS * scale) // 1024), random.randbytes(1 << 20)
+
+    def append(file):
+        for _ in range(blocks):
+            file.write(block)
+            os.fdatasync(file.fileno())
+
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor(3) as threads:
+        files = [stack.enter_context(tempfile.TemporaryFile(dir=directory, buffering=0)) for _ in range(3)]
+        return {"MB/s": blocks * len(block) / seconds_of(lambda: list(threads.map(append, files))) / 1e6}
+
+
+def read_from_new_leader(cluster, scale):
+    topic, count = f"moved-{time.monotonic_ns()}", int(RECORDS * scale)
+    create(cluster, topic, 1)
+    generator.produce(cluster, topic, count, 1024, "-p", 0, "-a", -1, "-X", "linger.ms=5")
+
+    def read():
+        messages, ms = generator.consume(cluster, topic, count, "-p", 0)
+        return messages * 1024 / ms / 1e3
+
+    before, first = read(), leaders(cluster.nodes[1], topic)[0]
+    order = [(first + step) % 3 + 1 for step in range(3)]
+    reassign(cluster.nodes[1], topic, {0: order})
+    time.sleep(0.5)
+    elect_preferred(cluster.nodes[1], topic)
+    wait_until(lambda: all(leaders(node, topic)[0] == order[0] for node in cluster.nodes.values()))
+    return {"from the first leader MB/s": before, "from the new leader MB/s": read()}
 
 
 def start_and_idle(cluster, scale):
@@ -202,8 +251,16 @@ PAUSES = (
 )
 
 SCENARIOS = [
-    scenario("20", "Three nodes: produce 1 KB, three replicas, acks=all", replicate, prepare=warm_up, note=WARMED),
+    scenario(
+        "20",
+        "Three nodes: produce 1 KB into three partitions, three replicas, acks=all",
+        replicate,
+        prepare=with_single_copies,
+        bare=three_bare_writers,
+        note=f"{WARMED} Three bare writers append as much, and call fdatasync after each MiB.",
+    ),
     scenario("20a", "Three nodes: start, and CPU while idle", start_and_idle),
     scenario("21", "Three nodes: failover, as a producer sees it", fail_over, note=PAUSES),
     scenario("22", "Three nodes: 100,000 partitions, three replicas", many_partitions),
+    scenario("23", "Three nodes: read 300 MB before and after a change of the leader", read_from_new_leader, repetitions=1),
 ]
