@@ -2,7 +2,8 @@
 //!
 //! A log with unsynced bytes is queued. The loop takes all queued logs, syncs them together, and tells each
 //! one how far it is durable. Logs that are queued meanwhile wait for the next flush. So a flush covers
-//! more logs when the load is higher, and no timer is needed.
+//! more logs when the load is higher, and no timer is needed. Beside a slow flush, others for a few logs may
+//! run one after another, so that a large log does not hold up the metadata log or a small one.
 //!
 //! 1. A flush covers only what was written before `begin_flush`.
 //! 2. A failed sync is never retried: the pages may be lost although they still read back. The
@@ -19,10 +20,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tracing::warn;
 
-use crate::directory::batch_sync::sync_batch;
+use self::flush::Flush;
 use crate::directory::condition::{DiskCondition, RunningCall};
 use crate::directory::reserve::DiskReserve;
-use crate::directory::sync_policy::SyncPolicy;
+use crate::directory::sync_policy::{PARALLEL_SYNCS_MAX, SyncPolicy};
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, lock_of_writers};
 use crate::env::nonblocking::assert_may_block;
@@ -32,6 +33,8 @@ use crate::log::flush_batch::FlushBatch;
 use crate::log::write_error::{is_disk_full, is_out_of_resources, is_too_many_open_files};
 use crate::metrics::histogram::{Distribution, Histogram};
 use crate::types::{DirectoryId, Instant, Offset};
+
+mod flush;
 
 /// A log, or its owner. The loop makes one call at a time for each log. The call may take a short lock, but
 /// must not wait for anything else.
@@ -49,12 +52,13 @@ pub trait Flushable<E: Env>: Send + Sync + 'static {
     fn on_flush_failed(&self, offline: &Arc<DirectoryOffline>);
 }
 
-/// Whether a log is queued, now or for later. Each `Flushable` holds one.
+/// Whether a log is queued, now or for later, and whether it is being flushed. Each `Flushable` holds one.
 #[derive(Debug, Default)]
 pub struct FlushFlags(AtomicU8);
 
 const QUEUED: u8 = 1;
 const SCHEDULED: u8 = 2;
+const FLUSHING: u8 = 4;
 
 /// Why a log directory takes no more writes.
 #[derive(Debug, thiserror::Error)]
@@ -95,6 +99,8 @@ struct Shared<E: Env> {
     flushing: tokio::sync::Mutex<()>,
     /// Wakes the loop when it waits.
     work: Notify,
+    /// Wakes `Flush::overtake`: a log was queued beside a slow flush.
+    overtake: Notify,
     offline: OnceLock<Arc<DirectoryOffline>>,
     /// Wakes those who wait for the loop to end.
     ended: Notify,
@@ -113,12 +119,17 @@ struct Queue<E: Env> {
     scheduled: BTreeMap<(Instant, u64), Arc<dyn Flushable<E>>>,
     scheduled_count: u64,
     is_waiting: bool,
+    /// Set during the loop's flush: when it begins to count as slow.
+    overtaken_from: Option<Instant>,
     closing: bool,
     ended: bool,
 }
 
 /// A flush of so many logs begins at once.
 const LOGS_MANY: usize = 32;
+
+/// A quicker flush is waited for, so that the next one covers more.
+const SLOW_FLUSH: Duration = Duration::from_millis(5);
 
 /// Operators are warned of a full disk this often, however many writes fail.
 const DISK_FULL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -127,6 +138,10 @@ impl FlushFlags {
     /// Sets a bit. Returns whether it was set before.
     fn set(&self, bit: u8) -> bool {
         self.0.fetch_or(bit, Ordering::AcqRel) & bit != 0
+    }
+
+    fn has(&self, bit: u8) -> bool {
+        self.0.load(Ordering::Acquire) & bit != 0
     }
 
     /// Clears a bit. This happens before `begin_flush`, so a later append finds the bit clear and queues
@@ -150,11 +165,13 @@ impl<E: Env> Flusher<E> {
                 scheduled: BTreeMap::new(),
                 scheduled_count: 0,
                 is_waiting: false,
+                overtaken_from: None,
                 closing: false,
                 ended: false,
             }),
             flushing: tokio::sync::Mutex::default(),
             work: Notify::new(),
+            overtake: Notify::new(),
             offline: OnceLock::new(),
             ended: Notify::new(),
             disk_full_warned: Mutex::new(None),
@@ -332,42 +349,24 @@ impl<E: Env> Flusher<E> {
 
 /// The loop.
 async fn run<E: Env>(shared: Arc<Shared<E>>) {
-    let mut batch = FlushBatch::default();
     let mut policy = SyncPolicy::new(shared.env.disk().has_syncfs(&shared.directory));
-    let mut taken: Vec<Arc<dyn Flushable<E>>> = Vec::new();
-    let mut covered: Vec<(Arc<dyn Flushable<E>>, Offset)> = Vec::new();
+    let mut flush = Flush::new(&shared);
+    let mut overtaking = Flush::new(&shared);
     while shared.wait().await {
         shared.let_others_append().await;
-        let flushing = shared.flushing.lock().await;
-        std::mem::swap(&mut taken, &mut shared.queue().queued);
-        for log in taken.drain(..) {
-            log.flush_flags().clear(QUEUED);
-            if let Some(end) = log.begin_flush(&mut batch) {
-                covered.push((log, end));
-            }
-        }
-        if covered.is_empty() {
-            assert!(batch.is_empty(), "a log with nothing to do adds nothing");
+        let _flushing = shared.flushing.lock().await;
+        if !flush.begin() {
             continue;
         }
-        if let Err(error) = shared.timed_sync(&batch, &mut policy).await {
-            shared.go_offline(error);
-            break;
-        }
-        // If another sync of the directory has failed meanwhile, this one may have skipped pages that were
-        // lost.
-        if shared.offline.get().is_some() {
-            break;
-        }
-        shared.flushes.fetch_add(1, Ordering::Relaxed);
-        shared.logs_flushed.fetch_add(covered.len() as u64, Ordering::Relaxed);
-        drop(flushing);
-        batch.clear();
-        for (log, end) in covered.drain(..) {
-            log.on_flushed(end);
-        }
+
+        shared.queue().overtaken_from = Some(shared.env.clock().now().after(SLOW_FLUSH));
+        let first = async {
+            flush.sync(&mut policy).await;
+            shared.queue().overtaken_from = None;
+        };
+        tokio::join!(biased; first, overtaking.overtake());
     }
-    shared.end(covered.into_iter().map(|(log, _)| log));
+    shared.end(flush.into_logs().chain(overtaking.into_logs()));
 }
 
 impl<E: Env> Shared<E> {
@@ -382,6 +381,10 @@ impl<E: Env> Shared<E> {
                 return Err(self.why_ended());
             }
             put(&mut queue);
+            // A timer for each flush would cost more than to look here.
+            if queue.is_overtaken(&self.env) {
+                self.overtake.notify_one();
+            }
             std::mem::take(&mut queue.is_waiting)
         };
         if wake {
@@ -436,22 +439,6 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    async fn timed_sync(
-        &self,
-        batch: &FlushBatch<FileOf<E>>,
-        policy: &mut SyncPolicy,
-    ) -> io::Result<()> {
-        let (begun, files) = (self.env.clock().now(), batch.sync_count());
-        let method = policy.choose(files, begun);
-        let _running = self.condition.syncs.begin(begun);
-        let synced = sync_batch(&self.env, &self.directory, batch, method).await;
-
-        let now = self.env.clock().now();
-        policy.on_synced(method, files, begun, now);
-        self.sync_times.record(now.since(begun));
-        synced
-    }
-
     fn go_offline(&self, error: io::Error) {
         let directory = self.directory.clone();
         if self.offline.set(Arc::new(DirectoryOffline { directory, error })).is_ok() {
@@ -468,7 +455,7 @@ impl<E: Env> Shared<E> {
         };
         let why = self.why_ended();
         for log in covered.chain(queued).chain(scheduled.into_values()) {
-            log.flush_flags().clear(QUEUED | SCHEDULED);
+            log.flush_flags().clear(QUEUED | SCHEDULED | FLUSHING);
             log.on_flush_failed(&why);
         }
         self.ended.notify_waiters();
@@ -476,6 +463,12 @@ impl<E: Env> Shared<E> {
 }
 
 impl<E: Env> Queue<E> {
+    /// Whether the queued logs should not wait for the loop's flush. Many are cheaper in its next one.
+    fn is_overtaken(&self, env: &E) -> bool {
+        self.queued.len() <= PARALLEL_SYNCS_MAX
+            && self.overtaken_from.is_some_and(|from| env.clock().now() >= from)
+    }
+
     /// Queues the logs whose deadline has come, or all of them if the loop must end.
     fn queue_due(&mut self, now: impl FnOnce() -> Instant) {
         if self.scheduled.is_empty() {

@@ -1,7 +1,7 @@
 //! The part of a log that is not durable yet.
 //!
 //! A flush syncs records: the active segment, segments that were closed since the last flush, and the
-//! directory entries of these files. There is one flush at a time, so it always covers a prefix of the log.
+//! directory entries of these files. A log is in one flush at a time, so it always covers a prefix of the log.
 
 use std::path::Path;
 

@@ -21,6 +21,8 @@ struct FakeState {
     /// One permit for each sync.
     permits: Semaphore,
     fails: AtomicBool,
+    /// The same for the file "slow", which needs both.
+    slow_permits: Semaphore,
 }
 
 #[derive(Clone)]
@@ -28,6 +30,9 @@ struct FakeFile(FakeDisk, &'static str);
 
 impl FakeDisk {
     async fn sync(&self, what: String) -> io::Result<()> {
+        if what == "slow" {
+            self.0.slow_permits.acquire().await.unwrap().forget();
+        }
         self.0.permits.acquire().await.unwrap().forget();
         self.0.synced.lock().unwrap().push(what);
         if self.0.fails.load(Ordering::SeqCst) {
@@ -173,6 +178,7 @@ fn fake(permits: usize) -> (FakeEnv, Flusher<FakeEnv>) {
         synced: Mutex::default(),
         permits: Semaphore::new(permits),
         fails: AtomicBool::new(false),
+        slow_permits: Semaphore::new(0),
     };
     let real = TokioEnv::new(tokio::runtime::Handle::current());
     let env = FakeEnv::new(real, FakeDisk(Arc::new(state)));
@@ -215,6 +221,8 @@ async fn while_one_sync_runs_the_next_one_gathers() {
     let [a, b] = members(&env, ["a", "b"]);
     a.append(&flusher).unwrap();
     env.settle().await;
+    // On a busy machine the first flush may count as slow by now.
+    flusher.shared.queue().overtaken_from = Some(Instant(Duration::MAX));
     for _ in 0..1000 {
         a.append(&flusher).unwrap();
         b.append(&flusher).unwrap();
@@ -229,6 +237,66 @@ async fn while_one_sync_runs_the_next_one_gathers() {
     assert_eq!(env.synced(), ["a", "a", "b"]);
     assert_eq!(flusher.counts(), FlushCounts { flushes: 2, logs: 3 });
     assert_eq!(a.state.lock().unwrap().begun, 2, "marked once however often it asked");
+}
+
+/// A log whose flush has been running for long.
+async fn slow_log(env: &FakeEnv, flusher: &Flusher<FakeEnv>) -> Arc<Member<FakeEnv>> {
+    let [slow] = members(env, ["slow"]);
+    slow.append(flusher).unwrap();
+    env.settle().await;
+    env.clock().sleep(2 * SLOW_FLUSH).await;
+    slow
+}
+
+#[tokio::test]
+async fn a_slow_flush_holds_up_only_its_own_logs() {
+    let (env, flusher) = fake(FOREVER);
+    let slow = slow_log(&env, &flusher).await;
+    let [quick] = members(&env, ["quick"]);
+    for _ in 0..2 {
+        slow.append(&flusher).unwrap();
+        quick.append(&flusher).unwrap();
+        env.settle().await;
+    }
+    assert_eq!(env.synced(), ["quick", "quick"]);
+    assert_eq!(quick.state.lock().unwrap().durable_end, Offset(2));
+
+    env.disk().0.slow_permits.add_permits(2);
+    slow.durable(Offset(3)).await;
+}
+
+#[tokio::test]
+async fn a_directory_is_not_synced_beside_a_flush_that_may_fail_for_it() {
+    let (env, flusher) = fake(FOREVER);
+    slow_log(&env, &flusher).await;
+    let [mut new] = members(&env, ["new"]);
+    Arc::get_mut(&mut new).unwrap().directory = Some("/data".into());
+    new.append(&flusher).unwrap();
+    env.settle().await;
+
+    env.disk().0.fails.store(true, Ordering::SeqCst);
+    env.disk().0.slow_permits.add_permits(1);
+    assert!(flusher.ended().await.is_some());
+    assert_eq!(env.synced(), ["slow"]);
+    assert_eq!(new.state.lock().unwrap().failed, 1);
+}
+
+#[tokio::test]
+async fn a_failure_beside_a_slow_flush_fails_that_one_too() {
+    let (env, flusher) = fake(FOREVER);
+    let slow = slow_log(&env, &flusher).await;
+    let [quick] = members(&env, ["quick"]);
+    env.disk().0.fails.store(true, Ordering::SeqCst);
+    quick.append(&flusher).unwrap();
+    env.settle().await;
+
+    env.disk().0.fails.store(false, Ordering::SeqCst);
+    env.disk().0.slow_permits.add_permits(1);
+    assert!(flusher.ended().await.is_some());
+    for log in [slow, quick] {
+        let state = log.state.lock().unwrap();
+        assert_eq!((state.failed, state.durable_end), (1, Offset(0)));
+    }
 }
 
 #[tokio::test]
@@ -287,6 +355,7 @@ async fn a_failed_sync_takes_the_directory_offline_for_good() {
     env.disk().0.fails.store(true, Ordering::SeqCst);
     covered.append(&flusher).unwrap();
     env.settle().await;
+    flusher.shared.queue().overtaken_from = Some(Instant(Duration::MAX));
     queued.append(&flusher).unwrap();
     flusher.request_flush_by(&timed, env.clock().now().after(Duration::from_secs(3600))).unwrap();
     assert!(flusher.offline().is_none());
