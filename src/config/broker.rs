@@ -189,7 +189,7 @@ options! {
         "max.decompressed.message.bytes", ClusterWide;
     /// The largest response to a fetch, in bytes. The first batch may be larger.
     fetch_max_bytes: i32 = "57671680" in at_least(1024), "fetch.max.bytes", ReadOnly;
-    /// How many incremental fetch sessions are kept.
+    /// How many incremental fetch sessions of consumers are kept. Followers have their own, unless this is 0.
     max_incremental_fetch_session_cache_slots: i32 = "1000" in at_least(0),
         "max.incremental.fetch.session.cache.slots", ReadOnly;
     /// The most partitions in one response to DescribeTopicPartitions.
