@@ -28,6 +28,7 @@ pub mod memory;
 pub mod net;
 pub(crate) mod nonblocking;
 pub mod probe;
+pub(crate) mod shards;
 pub mod store;
 pub mod tokio;
 pub mod usage;

@@ -24,7 +24,6 @@ pub mod partition_map;
 pub(crate) mod rate_limit;
 pub(crate) mod rate_limits;
 pub(crate) mod retry_warning;
-pub(crate) mod shards;
 pub(crate) mod steps;
 pub(crate) mod work_count;
 

@@ -24,12 +24,12 @@ use super::{CallError, ClientOptions};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::erased::Boxed;
+use crate::env::shards::Shards;
 use crate::metrics::Counter;
 use crate::protocol::api::ApiKey;
 use crate::protocol::messages::response_header::ResponseHeader;
 use crate::protocol::wire::{Request, Text};
 use crate::types::address::format_address;
-use crate::types::shards::Shards;
 use crate::types::{Instant, NodeId};
 
 /// How long a node uses a connection whose peer has not confirmed its identity.

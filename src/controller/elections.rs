@@ -23,7 +23,7 @@ use crate::metadata::topic::{
 };
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
-use crate::types::work_count::Counted;
+use crate::types::work_count::WorkCount;
 use crate::types::{DirectoryId, Instant, NodeId};
 
 mod impaired;
@@ -120,7 +120,7 @@ impl<'a> BrokerPresence<'a> {
         is_concerned: impl Fn(&PartitionRegistration) -> bool,
         records: &mut Vec<MetadataRecord>,
     ) {
-        Counted::ScannedPartitions.add(self.image.partition_count as usize);
+        WorkCount::ScannedPartitions.add(self.image.partition_count as usize);
         for topic in self.image.topics.values() {
             let mut elections = None;
             for (&index, partition) in topic.partitions.iter().filter(|(_, it)| is_concerned(it)) {

@@ -14,7 +14,7 @@ use crate::metadata::map::CowMap;
 use crate::metadata::topic::Topic;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
-use crate::types::work_count::Counted;
+use crate::types::work_count::WorkCount;
 use crate::types::{NodeId, TopicId};
 
 #[derive(Clone, Default)]
@@ -61,7 +61,7 @@ impl HeartbeatScans {
         let leaders = self.leaders.get_or_insert_with(|| {
             let mut leaders = BTreeSet::new();
             for topic in self.topics.values() {
-                Counted::ScannedPartitions.add(topic.partitions.len());
+                WorkCount::ScannedPartitions.add(topic.partitions.len());
                 leaders.extend(topic.partitions.values().filter_map(|partition| partition.leader));
             }
             leaders

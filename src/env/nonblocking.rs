@@ -9,7 +9,7 @@ use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Mutex, MutexGuard};
 
-use crate::types::work_count::Counted;
+use crate::types::work_count::WorkCount;
 
 thread_local! {
     static OPEN_SECTIONS: Cell<u32> = const { Cell::new(0) };
@@ -67,7 +67,7 @@ impl<T> NodeMutex<T> {
     }
 
     pub fn lock(&self) -> NodeGuard<'_, T> {
-        Counted::NodeLocks.add(1);
+        WorkCount::NodeLocks.add(1);
         let guard = self.0.lock().expect("a panic under the lock ends the process");
         NodeGuard { guard, _section: Section::open() }
     }

@@ -18,7 +18,7 @@ use crate::partition::changes::ChangedPartitions;
 use crate::partition::isr_changes::IsrChanges;
 use crate::partition::waiters::Waiters;
 use crate::partition::{Partition, State};
-use crate::types::work_count::Counted;
+use crate::types::work_count::WorkCount;
 
 /// A state with more producers or segments than fit is not packed, because unpacking it would take long.
 const PACKED_BYTES_MAX: usize = 2048;
@@ -200,7 +200,7 @@ impl<E: Env> Partition<E> {
     }
 
     fn unpack(&self, packed: &mut PackedState<E>) -> State<E> {
-        Counted::UnpackedPartitions.add(1);
+        WorkCount::UnpackedPartitions.add(1);
         let mut from = Unpacker(&packed.bytes);
         let gauges: Gauges = from.take();
         let state = State {

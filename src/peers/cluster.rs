@@ -13,13 +13,13 @@ use crate::config::settings::Settings;
 use crate::controller::handle::ControllerHandle;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::shards::Shards;
 use crate::metadata::handle::MetadataHandle;
 use crate::metadata::image::MetadataImage;
 use crate::peers::contacts::Contacts;
 use crate::peers::turns::Turns;
 use crate::quorum::driver::Quorum;
 use crate::security::budget::{Budget, Spender};
-use crate::types::shards::Shards;
 use crate::types::{BrokerEpoch, Instant, NodeId};
 
 pub(crate) struct ClusterView<E: Env> {

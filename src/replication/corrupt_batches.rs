@@ -18,6 +18,7 @@ use self::repeated_reads::RepeatedReads;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::nonblocking::{NodeGuard, NodeMutex};
+use crate::env::shards::Shards;
 use crate::log::verify::Corruption;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::record::MetadataVersion;
@@ -30,7 +31,6 @@ use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::{Records, Text};
 use crate::replication::damaged_replicas::{ReplicaRepair, is_replaceable};
 use crate::types::retry_warning::RetryWarning;
-use crate::types::shards::Shards;
 use crate::types::{Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 
 mod repeated_reads;

@@ -1,7 +1,7 @@
 //! Counts work in unit tests, which so show how it grows with a cluster, on a machine of any size. Other builds count nothing.
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Counted {
+pub(crate) enum WorkCount {
     /// Of a `NodeMutex`.
     NodeLocks,
     /// By the controller, for a change of brokers.
@@ -16,14 +16,14 @@ thread_local! {
     static COUNTS: [std::cell::Cell<usize>; 4] = Default::default();
 }
 
-impl Counted {
+impl WorkCount {
     #[inline]
     pub fn add(self, _amount: usize) {
         #[cfg(test)]
         COUNTS.with(|counts| counts[self as usize].update(|count| count + _amount));
     }
 
-    /// What this thread has counted since the last call.
+    /// The work of this thread since the last call.
     #[cfg(test)]
     pub fn take(self) -> usize {
         COUNTS.with(|counts| counts[self as usize].take())

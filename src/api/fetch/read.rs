@@ -41,7 +41,7 @@ use crate::protocol::messages::fetch_request::FetchRequest;
 use crate::security::acl::Operation;
 use crate::tiers::tiering::Tiering;
 use crate::tiers::tiering::read::RemoteRecords;
-use crate::types::work_count::Counted;
+use crate::types::work_count::WorkCount;
 use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
 use bytes::Bytes;
 
@@ -354,7 +354,7 @@ pub async fn read_partitions<E: Env>(
     let mut reading =
         FetchRead::new(ctx.broker.tiering(), limits, active.collect(), session.partition_count());
     drop(image);
-    Counted::FetchedPartitions.add(reading.partitions.len());
+    WorkCount::FetchedPartitions.add(reading.partitions.len());
     for index in 0..reading.partitions.len() {
         reading.read(index).await;
     }
@@ -409,12 +409,14 @@ impl<E: Env> ActivePartition<E> {
     /// Whether the same request has no effect and the same result until the partition changes.
     fn is_idle(&self, reader: &Reader) -> bool {
         let Some(partition) = &self.partition else { return false };
+        let may_join =
+            |follower: FollowerId| partition.may_admit(follower.replica, reader.is_impaired);
         self.served.is_at_end
             && self.changed_at.is_none()
             // A follower may become the better choice at any time.
             && reader.nearer.is_empty()
             // It is a fetch that lets a follower join the in-sync set.
-            && reader.follower.is_none_or(|follower| !partition.may_admit(follower.replica, reader.is_impaired))
+            && !reader.follower.is_some_and(may_join)
     }
 
     /// Returns whether the result is news for the client.

@@ -289,7 +289,7 @@ mod tests {
     use crate::partition::replication::FollowerId;
     use crate::protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
     use crate::protocol::wire::Text;
-    use crate::types::work_count::Counted;
+    use crate::types::work_count::WorkCount;
     use crate::types::{NodeId, Offset};
 
     type Cache = FetchSessionCache<MemoryEnv>;
@@ -477,12 +477,12 @@ mod tests {
     #[test]
     fn a_request_in_a_session_or_without_one_takes_no_lock_of_the_node() {
         let cache = opened();
-        Counted::NodeLocks.take();
+        WorkCount::NodeLocks.take();
 
         serve(&cache, request(ID, 1, &[1]), [full(); 3]);
         let alone = cache.begin(request(0, -1, &[1]), false, NOW).unwrap();
         assert_eq!(cache.finish(alone, 5, NOW), Ok(0));
-        assert_eq!(Counted::NodeLocks.take(), 0);
+        assert_eq!(WorkCount::NodeLocks.take(), 0);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::metadata::topic::PartitionRegistration;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
 use crate::types::NodeId;
-use crate::types::work_count::Counted;
+use crate::types::work_count::WorkCount;
 
 impl BrokerPresence<'_> {
     /// `report` is newer than the session of `broker`.
@@ -25,7 +25,7 @@ impl BrokerPresence<'_> {
         let is_impaired = |it: &PartitionRegistration| {
             it.isr.contains(&broker.id) && report.health(broker, it) == Health::Impaired
         };
-        Counted::ScannedPartitions.add(self.image.partition_count as usize);
+        WorkCount::ScannedPartitions.add(self.image.partition_count as usize);
         for topic in self.image.topics.values() {
             let mut elections = None;
             for (&index, partition) in topic.partitions.iter().filter(|(_, it)| is_impaired(it)) {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::metadata::topic::{PartitionRegistration, Topic};
 use crate::types::TopicId;
-use crate::types::work_count::Counted;
+use crate::types::work_count::WorkCount;
 
 const TOPIC_PARTITIONS: i32 = 1000;
 
@@ -36,9 +36,9 @@ fn cluster(brokers: i32, partitions: i32) -> TestController {
 }
 
 fn scanned_by(work: impl FnOnce()) -> usize {
-    Counted::ScannedPartitions.take();
+    WorkCount::ScannedPartitions.take();
     work();
-    Counted::ScannedPartitions.take()
+    WorkCount::ScannedPartitions.take()
 }
 
 fn impaired(controller: &TestController, id: i32) -> BrokerHeartbeatRequest {

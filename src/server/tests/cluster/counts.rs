@@ -1,7 +1,7 @@
 //! What a request and an event cost, by counts of locks and of visited partitions.
 
 use super::*;
-use crate::types::work_count::Counted;
+use crate::types::work_count::WorkCount;
 
 const IDLE_TOPICS: usize = 30;
 /// Idle partitions are packed by then.
@@ -22,12 +22,12 @@ fn a_restart_unpacks_no_partition_without_a_replica_on_that_broker() {
         let mut cluster = Cluster::start().await;
         create_idle_topics(&cluster, &[1, 2]).await;
 
-        Counted::UnpackedPartitions.take();
+        WorkCount::UnpackedPartitions.take();
         let disk = cluster.stop(3).await;
         cluster.start_node(3, disk);
         cluster.wait_until_ready().await;
         sleep(REST).await;
-        assert_eq!(Counted::UnpackedPartitions.take(), 0);
+        assert_eq!(WorkCount::UnpackedPartitions.take(), 0);
     });
 }
 
@@ -42,16 +42,16 @@ fn a_replicated_write_takes_no_lock_of_the_node_and_reads_no_idle_partition() {
         writer.write(&topic, 1).await;
 
         let began = now();
-        Counted::NodeLocks.take();
-        Counted::FetchedPartitions.take();
+        WorkCount::NodeLocks.take();
+        WorkCount::FetchedPartitions.take();
         for _ in 0..WRITES {
             writer.write(&topic, 1).await;
         }
-        let with_writes = Counted::NodeLocks.take();
-        let fetched = Counted::FetchedPartitions.take();
+        let with_writes = WorkCount::NodeLocks.take();
+        let fetched = WorkCount::FetchedPartitions.take();
 
         sleep(now().since(began)).await;
-        let without = Counted::NodeLocks.take();
+        let without = WorkCount::NodeLocks.take();
         assert!(with_writes < without + WRITES / 4, "{with_writes} locks, {without} at rest");
         assert!(fetched < 8 * WRITES, "{fetched} partitions were read");
     });
