@@ -256,14 +256,18 @@ impl<E: Env> Node<E> {
         let Node { metadata, membership, quorum, broker, server, shutdown_grace, .. } = self;
         let leaves = announce && membership.is_broker;
         let is_alone = broker.is_alone();
+        let began = broker.env().clock().now();
         if leaves && !is_alone {
             // Other brokers must lead the partitions before the connections are closed.
-            leave(&broker, shutdown_grace).await;
+            leave(&broker, shutdown_grace, broker.image().partition_count).await;
         }
         broker.controller().heartbeat_connections().on_stop();
-        server.stop().await;
+
+        // What many partitions have added is taken from the clients' time, and never from the disk's.
+        let leaving = broker.env().clock().now().since(began);
+        server.stop_sooner(leaving.saturating_sub(2 * leave_max(shutdown_grace, 0))).await;
         if leaves && is_alone {
-            leave(&broker, shutdown_grace).await;
+            leave(&broker, shutdown_grace, 0).await;
         }
         broker.audit().flush();
         if quorum.disk().is_blocked() {
@@ -277,10 +281,10 @@ impl<E: Env> Node<E> {
     }
 }
 
-async fn leave<E: Env>(broker: &Broker<E>, shutdown_grace: Duration) {
+async fn leave<E: Env>(broker: &Broker<E>, shutdown_grace: Duration, partitions: u64) {
     broker.backup().make_last_point(leave_max(shutdown_grace, 0)).await;
 
-    let wait_max = leave_max(shutdown_grace, broker.image().partition_count);
+    let wait_max = leave_max(shutdown_grace, partitions);
     let leaving = registration::controlled_shutdown(broker);
     match broker.env().clock().timeout(wait_max, leaving).await {
         Ok(Ok(())) => {}
@@ -289,9 +293,13 @@ async fn leave<E: Env>(broker: &Broker<E>, shutdown_grace: Duration) {
     }
 }
 
+fn drain_max(shutdown_grace: Duration) -> Duration {
+    DRAIN_MAX.min(shutdown_grace / 2)
+}
+
 pub(super) fn leave_max(shutdown_grace: Duration, partitions: u64) -> Duration {
     let for_partitions = LEAVE_PER_PARTITION * u32::try_from(partitions).unwrap_or(u32::MAX);
-    LEAVE_MAX.min(shutdown_grace / 6) + for_partitions.min(shutdown_grace / 3)
+    LEAVE_MAX.min(shutdown_grace / 6) + for_partitions.min(drain_max(shutdown_grace))
 }
 
 pub(super) async fn start_up<E: Env>(
@@ -748,7 +756,7 @@ fn limits(config: &BrokerConfig, listeners: &Listeners, shutdown_grace: Duration
         frame_bytes_max: config.socket_request_max_bytes,
         idle_max,
         queued_bytes_max: queued_bytes_max.unwrap_or(QUEUED_BYTES_MAX),
-        drain_max: DRAIN_MAX.min(shutdown_grace / 2),
+        drain_max: drain_max(shutdown_grace),
         has_controller_listener: !listeners.controllers.is_empty(),
         has_separate_inter_broker_listener: listeners.clients.len() > 1,
     }

@@ -459,9 +459,9 @@ mod log_dirs;
 mod memory;
 
 #[test]
-fn a_stop_waits_longer_for_the_hand_over_of_many_partitions_and_within_half_of_the_grace() {
+fn a_stop_waits_longer_for_the_hand_over_of_many_partitions_by_at_most_the_time_for_clients() {
     let seconds =
         |grace, partitions| node::leave_max(Duration::from_secs(grace), partitions).as_secs();
     assert_eq!([0, 20_000, 200_000].map(|partitions| seconds(30, partitions)), [5, 7, 15]);
-    assert_eq!(seconds(120, 200_000), 25);
+    assert_eq!(seconds(6, 200_000), 4);
 }
