@@ -3,7 +3,7 @@
 //! A log with unsynced bytes is queued. The loop takes all queued logs, syncs them together, and tells each
 //! one how far it is durable. Logs that are queued meanwhile wait for the next flush. So a flush covers
 //! more logs when the load is higher, and no timer is needed. Beside a slow flush, others for a few logs may
-//! run one after another, so that a large log does not hold up the metadata log or a small one.
+//! run one after another, so that a large log holds up the metadata log or a small one only if they share its flush.
 //!
 //! 1. A flush covers only what was written before `begin_flush`.
 //! 2. A failed sync is never retried: the pages may be lost although they still read back. The
@@ -23,7 +23,7 @@ use tracing::warn;
 use self::flush::Flush;
 use crate::directory::condition::{DiskCondition, RunningCall};
 use crate::directory::reserve::DiskReserve;
-use crate::directory::sync_policy::{PARALLEL_SYNCS_MAX, SyncPolicy};
+use crate::directory::sync_policy::SyncPolicy;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, lock_of_writers};
 use crate::env::nonblocking::assert_may_block;
@@ -99,7 +99,7 @@ struct Shared<E: Env> {
     flushing: tokio::sync::Mutex<()>,
     /// Wakes the loop when it waits.
     work: Notify,
-    /// Wakes `Flush::overtake`: a log was queued beside a slow flush.
+    /// Wakes `Flush::overtake`: the first log is held up.
     overtake: Notify,
     offline: OnceLock<Arc<DirectoryOffline>>,
     /// Wakes those who wait for the loop to end.
@@ -121,6 +121,8 @@ struct Queue<E: Env> {
     is_waiting: bool,
     /// Set during the loop's flush: when it begins to count as slow.
     overtaken_from: Option<Instant>,
+    /// How many logs were queued during that flush, and are in none.
+    held_up: usize,
     closing: bool,
     ended: bool,
 }
@@ -166,6 +168,7 @@ impl<E: Env> Flusher<E> {
                 scheduled_count: 0,
                 is_waiting: false,
                 overtaken_from: None,
+                held_up: 0,
                 closing: false,
                 ended: false,
             }),
@@ -196,7 +199,15 @@ impl<E: Env> Flusher<E> {
         if log.flush_flags().set(QUEUED) {
             return Ok(());
         }
-        let queued = self.shared.enqueue(|queue| queue.queued.push(log.clone()));
+        let queued = self.shared.enqueue(|queue| {
+            queue.queued.push(log.clone());
+            if queue.overtaken_from.is_some() && !log.flush_flags().has(FLUSHING) {
+                queue.held_up += 1;
+                if queue.held_up == 1 {
+                    self.shared.overtake.notify_one();
+                }
+            }
+        });
         queued.inspect_err(|_| log.flush_flags().clear(QUEUED))
     }
 
@@ -381,10 +392,6 @@ impl<E: Env> Shared<E> {
                 return Err(self.why_ended());
             }
             put(&mut queue);
-            // A timer for each flush would cost more than to look here.
-            if queue.is_overtaken(&self.env) {
-                self.overtake.notify_one();
-            }
             std::mem::take(&mut queue.is_waiting)
         };
         if wake {
@@ -463,12 +470,6 @@ impl<E: Env> Shared<E> {
 }
 
 impl<E: Env> Queue<E> {
-    /// Whether the queued logs should not wait for the loop's flush. Many are cheaper in its next one.
-    fn is_overtaken(&self, env: &E) -> bool {
-        self.queued.len() <= PARALLEL_SYNCS_MAX
-            && self.overtaken_from.is_some_and(|from| env.clock().now() >= from)
-    }
-
     /// Queues the logs whose deadline has come, or all of them if the loop must end.
     fn queue_due(&mut self, now: impl FnOnce() -> Instant) {
         if self.scheduled.is_empty() {

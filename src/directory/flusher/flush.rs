@@ -1,6 +1,6 @@
 //! One flush: the logs that it covers, their sync, and what they are told.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::task::Poll;
 
 use super::{FLUSHING, Flushable, QUEUED, Shared};
 use crate::directory::batch_sync::sync_batch;
-use crate::directory::sync_policy::SyncPolicy;
+use crate::directory::sync_policy::{PARALLEL_SYNCS_MAX, SyncPolicy};
 use crate::env::clock::Clock;
 use crate::env::{Env, FileOf};
 use crate::log::flush_batch::FlushBatch;
@@ -33,7 +33,10 @@ impl<'a, E: Env> Flush<'a, E> {
     pub fn begin(&mut self) -> bool {
         assert!(self.covered.is_empty(), "the last flush has succeeded");
         let is_free = |log: &mut Arc<dyn Flushable<E>>| !log.flush_flags().has(FLUSHING);
-        self.taken.extend(self.shared.queue().queued.extract_if(.., is_free));
+        let mut queue = self.shared.queue();
+        self.taken.extend(queue.queued.extract_if(.., is_free));
+        queue.held_up = 0;
+        drop(queue);
 
         for log in self.taken.drain(..) {
             log.flush_flags().clear(QUEUED);
@@ -70,20 +73,18 @@ impl<'a, E: Env> Flush<'a, E> {
 
     /// Flushes the logs that are queued while the loop's flush is slow. Returns when both have ended.
     pub async fn overtake(&mut self) {
-        let shared = self.shared;
         // A syncfs would wait for the slow log, too.
         let mut policy = SyncPolicy::new(false);
-        while self.is_loop_flushing() && !self.is_offline() {
-            let is_due = shared.queue().is_overtaken(&shared.env);
-            if !is_due || !self.begin() {
-                self.wait_for_news().await;
+        let mut has_flushed = false;
+        while !self.is_offline() && self.during_loop_flush(self.wait_until_due(has_flushed)).await {
+            has_flushed = self.begin();
+            if !has_flushed {
                 continue;
             }
 
             // Both may sync the same directory, or the whole file system, and only one would learn of a failure.
-            let is_apart = self.batch.sync_count() == self.batch.files().len();
-            while !is_apart && self.is_loop_flushing() {
-                self.wait_for_news().await;
+            if self.batch.sync_count() > self.batch.files().len() {
+                self.during_loop_flush(pending()).await;
             }
             if !self.is_offline() {
                 self.sync(&mut policy).await;
@@ -95,19 +96,33 @@ impl<'a, E: Env> Flush<'a, E> {
         self.covered.into_iter().map(|(log, _)| log)
     }
 
-    fn is_loop_flushing(&self) -> bool {
-        self.shared.queue().overtaken_from.is_some()
+    /// Until a few logs wait for a flush that is slow. Many are cheaper in the loop's next one. With `has_flushed`,
+    /// those of the last flush may have been queued again meanwhile.
+    async fn wait_until_due(&self, has_flushed: bool) {
+        let shared = self.shared;
+        while !has_flushed && shared.queue().held_up == 0 {
+            shared.overtake.notified().await;
+        }
+
+        let slow_from =
+            shared.queue().overtaken_from.expect("it is polled only during the loop's flush");
+        if shared.env.clock().now() < slow_from {
+            shared.env.clock().sleep_until(slow_from).await;
+        }
+        if shared.queue().held_up > PARALLEL_SYNCS_MAX {
+            pending::<()>().await;
+        }
     }
 
-    /// Until a log is queued or the loop's flush has ended. That is polled before this in the same task, so it needs no
+    /// Returns false if the loop's flush ends first. That is polled before this in the same task, so it needs no
     /// wake-up, which would also wake another thread.
-    async fn wait_for_news(&self) {
-        let mut queued = pin!(self.shared.overtake.notified());
-        poll_fn(|context| match self.is_loop_flushing() {
-            true => queued.as_mut().poll(context),
-            false => Poll::Ready(()),
+    async fn during_loop_flush(&self, wait: impl Future<Output = ()>) -> bool {
+        let mut wait = pin!(wait);
+        poll_fn(|context| {
+            let has_ended = self.shared.queue().overtaken_from.is_none();
+            if has_ended { Poll::Ready(false) } else { wait.as_mut().poll(context).map(|()| true) }
         })
-        .await;
+        .await
     }
 
     fn is_offline(&self) -> bool {

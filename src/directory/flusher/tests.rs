@@ -222,7 +222,7 @@ async fn while_one_sync_runs_the_next_one_gathers() {
     a.append(&flusher).unwrap();
     env.settle().await;
     // On a busy machine the first flush may count as slow by now.
-    flusher.shared.queue().overtaken_from = Some(Instant(Duration::MAX));
+    flusher.shared.queue().overtaken_from = Some(Instant(Duration::from_secs(3600)));
     for _ in 0..1000 {
         a.append(&flusher).unwrap();
         b.append(&flusher).unwrap();
@@ -263,6 +263,21 @@ async fn a_slow_flush_holds_up_only_its_own_logs() {
 
     env.disk().0.slow_permits.add_permits(2);
     slow.durable(Offset(3)).await;
+}
+
+#[tokio::test]
+async fn a_log_that_comes_just_after_many_busy_ones_does_not_wait_for_them() {
+    let (env, flusher) = fake(FOREVER);
+    let busy = members(&env, ["slow"; 20]);
+    for _ in 0..2 {
+        busy.iter().for_each(|log| _ = log.append(&flusher).unwrap());
+        env.settle().await;
+    }
+
+    let [quick] = members(&env, ["quick"]);
+    let end = quick.append(&flusher).unwrap();
+    assert!(env.clock().timeout(Duration::from_secs(60), quick.durable(end)).await.is_ok());
+    assert_eq!(env.synced(), ["quick"]);
 }
 
 #[tokio::test]
@@ -355,7 +370,7 @@ async fn a_failed_sync_takes_the_directory_offline_for_good() {
     env.disk().0.fails.store(true, Ordering::SeqCst);
     covered.append(&flusher).unwrap();
     env.settle().await;
-    flusher.shared.queue().overtaken_from = Some(Instant(Duration::MAX));
+    flusher.shared.queue().overtaken_from = Some(Instant(Duration::from_secs(3600)));
     queued.append(&flusher).unwrap();
     flusher.request_flush_by(&timed, env.clock().now().after(Duration::from_secs(3600))).unwrap();
     assert!(flusher.offline().is_none());
