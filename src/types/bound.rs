@@ -84,6 +84,8 @@ bounds! {
     SharedPackBytes = 512 * MIB,
     /// Of the end of a busy follower's log, in the page cache. If it is elected, consumers near the end need no disk.
     CachedFollowerBytes = 4 * MIB,
+    /// Of one partition in a response to a follower. If several have so many, each is appended by a task of its own.
+    InlineCopyBytes = 256 * KIB,
 }
 
 /// Work that does not hold its log's lock, and so may find that the log or its leader has changed.

@@ -45,8 +45,8 @@ impl Plan {
     ) {
         for &bound in Bound::ALL {
             let values = match bound {
-                // A coordinator's records are smaller than a batch's header.
-                Bound::CoordinatorBatchBytes => [1, 100, 1000],
+                // These count a few records.
+                Bound::CoordinatorBatchBytes | Bound::InlineCopyBytes => [1, 100, 1000],
                 _ if bound.in_production() > ITEMS_MAX => [200, 1000, 5000],
                 _ => [1, 2, 3],
             };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tracing::{debug, warn};
 
 use super::response::{
@@ -13,8 +14,8 @@ use super::session::FollowerSession;
 use super::{Fetching, Followed, METADATA_BACKOFF, ReplicaFetchers};
 use crate::client::CallError;
 use crate::client::pool::Peer;
-use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
 use crate::log::append::AppendError;
 use crate::partition::Partition;
 use crate::partition::follower::{ReplicaFetch, ReplicaFetchResult};
@@ -27,6 +28,7 @@ use crate::protocol::messages::list_offsets_request::{
 };
 use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::Text;
+use crate::types::bound::Bound;
 use crate::types::cold::ColdCollect;
 use crate::types::{Offset, TopicIdPartition};
 
@@ -38,6 +40,17 @@ const VERIFICATION_WAIT_MAX: Duration = Duration::from_secs(2);
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const EARLIEST_LOCAL: i64 = -4;
+
+/// What a response has for one partition.
+struct Copied<'a, E: Env> {
+    partition: &'a Arc<Partition<E>>,
+    fetch: &'a ReplicaFetch,
+    result: ReplicaFetchResult,
+    batches: Vec<Batch>,
+    has_gap: bool,
+}
+
+type Applied = Result<Option<ReplicaTruncation>, AppendError>;
 
 impl<E: Env> ReplicaFetchers<E> {
     pub(super) async fn apply_response(
@@ -85,12 +98,23 @@ impl<E: Env> ReplicaFetchers<E> {
             if has_gap {
                 partition.allow_gaps();
             }
-            results.push((partition, fetch, result, batches, has_gap));
+            results.push(Copied { partition, fetch, result, batches, has_gap });
         }
+        self.append_all(followed, results).await;
+    }
+
+    async fn append_all(self: &Arc<Self>, followed: &Followed<E>, results: Vec<Copied<'_, E>>) {
         let mut truncations = Vec::new();
-        for (partition, fetch, result, batches, has_gap) in results {
+        let mut on_applied = |partition, fetch, applied| {
+            let truncation = self.on_applied(followed, partition, fetch, applied);
+            truncations.extend(truncation.map(|truncation| (partition, fetch, truncation)));
+        };
+        let has_several_large =
+            results.iter().filter(|copied| self.is_large(&copied.batches)).count() > 1;
+        let mut appending = Vec::new();
+        for Copied { partition, fetch, result, batches, has_gap } in results {
             if has_gap && !self.storage.checkpoint_gaps(partition).await {
-                partition.on_replica_fetch_failed(fetch, backoff);
+                partition.on_replica_fetch_failed(fetch, self.fetch_backoff());
                 continue;
             }
             let applied = match unaligned_start(fetch, &batches) {
@@ -98,19 +122,70 @@ impl<E: Env> ReplicaFetchers<E> {
                     self.restart_replica(followed, partition, fetch, base, (&result, &batches))
                         .await
                 }
+                None if has_several_large && self.is_large(&batches) => {
+                    appending.push((
+                        partition,
+                        fetch,
+                        self.spawn_append(partition, *fetch, result, batches),
+                    ));
+                    continue;
+                }
                 None => partition.on_replica_fetched(fetch, &result, &batches),
             };
-            match applied.map_err(PartitionError::Append) {
-                Ok(truncation) => {
-                    followed.partitions().failed.remove((partition.topic_id, partition.index));
-                    truncations.extend(truncation.map(|truncation| (partition, fetch, truncation)));
-                }
-                Err(error) => self.on_partition_failed(followed, partition, fetch, &error),
+            on_applied(partition, fetch, applied);
+        }
+        for (partition, fetch, applied) in appending {
+            // Its task is dropped only when the node ends.
+            if let Ok(applied) = applied.await {
+                on_applied(partition, fetch, applied);
             }
         }
         for (partition, fetch, truncation) in truncations {
             self.storage.keep_committed_records(partition, truncation).await;
             self.truncate_or_postpone(followed, partition, fetch, truncation).await;
+        }
+    }
+
+    fn is_large(&self, batches: &[Batch]) -> bool {
+        let bytes = batches.iter().map(|batch| batch.size_bytes() as usize).sum();
+        self.cluster.env.reaches(Bound::InlineCopyBytes, bytes)
+    }
+
+    /// Checks and writes the batches on a task of their own, so that the partitions of one response use several cores.
+    fn spawn_append(
+        &self,
+        partition: &Arc<Partition<E>>,
+        fetch: ReplicaFetch,
+        result: ReplicaFetchResult,
+        batches: Vec<Batch>,
+    ) -> oneshot::Receiver<Applied> {
+        let (sender, applied) = oneshot::channel();
+        let partition = partition.clone();
+        self.cluster.env.spawn("replica-append", async move {
+            let applied = partition.on_replica_fetched(&fetch, &result, &batches);
+            // The next response can have their buffer only when they are gone.
+            drop(batches);
+            let _ = sender.send(applied);
+        });
+        applied
+    }
+
+    fn on_applied(
+        &self,
+        followed: &Followed<E>,
+        partition: &Arc<Partition<E>>,
+        fetch: &ReplicaFetch,
+        applied: Applied,
+    ) -> Option<ReplicaTruncation> {
+        match applied.map_err(PartitionError::Append) {
+            Ok(truncation) => {
+                followed.partitions().failed.remove((partition.topic_id, partition.index));
+                truncation
+            }
+            Err(error) => {
+                self.on_partition_failed(followed, partition, fetch, &error);
+                None
+            }
         }
     }
 
@@ -286,7 +361,7 @@ impl<E: Env> ReplicaFetchers<E> {
         fetch: &ReplicaFetch,
         batch_base: Offset,
         (result, batches): (&ReplicaFetchResult, &[Batch]),
-    ) -> Result<Option<ReplicaTruncation>, AppendError> {
+    ) -> Applied {
         let unaligned = ReplicaFetchResult::UnalignedStart { batch_base };
         // There are no records yet, so the append cannot fail.
         if let Ok(Some(truncation)) = partition.on_replica_fetched(fetch, &unaligned, &[]) {
