@@ -278,11 +278,13 @@ impl State {
         replica.has_followed = true;
         // A later leader may have committed what an earlier one lacked. A replica that nobody counts on may
         // still follow the earlier one, and copies these records again.
-        let follows_former = registered.is_some_and(|now| {
-            replica.leader_epoch < now.leader_epoch
-                && replica.committed_end <= end
-                && now.complete_replicas().all(|id| id != id_of(log.node))
+        let dispensable =
+            registered.filter(|now| now.complete_replicas().all(|id| id != id_of(log.node)));
+        let follows_former = dispensable.as_ref().is_some_and(|now| {
+            replica.leader_epoch < now.leader_epoch && replica.committed_end <= end
         });
+        // Such a replica may also begin again before its start, where the store ends. It had deleted those records already.
+        let kept_from = if dispensable.is_some() { replica.start } else { Offset(0) };
         let first = disk.with_volume(|v| image::segments(v, &replica.dir).first().copied());
         let lost = replica.on_truncated(first.unwrap_or(start), (start, end));
         sequences.on_truncated(&lost, &replica.batches);
@@ -297,7 +299,8 @@ impl State {
             self.tell_others_of_start(log);
         }
         let committed_log = self.committed_log(log);
-        if let Some(batch) = lost.iter().find(|batch| committed_log.has(batch) && !follows_former) {
+        let mut removed = lost.iter().filter(|batch| batch.end > kept_from && !follows_former);
+        if let Some(batch) = removed.find(|batch| committed_log.has(batch)) {
             let evidence = format!("{log} is cut at {end}, and this is committed: {batch:?}");
             return broken(TruncationKeepsCommitted, evidence);
         }
