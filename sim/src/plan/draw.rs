@@ -39,8 +39,8 @@ const IDLES_AT_END: f64 = 0.12;
 /// Of the others, those that wait for background work after the last reading.
 const RESTS_AT_END: f64 = 0.15;
 
-/// Runs with all features at once, beside those of `interruptions`.
-const WITH_EVERYTHING: f64 = 0.05;
+/// Runs with all features at once.
+const WITH_EVERYTHING: f64 = 0.1;
 /// Of the runs without a story, those in which the nodes have production's timeouts and sizes.
 const WITH_DEFAULTS: f64 = 0.12;
 
@@ -126,7 +126,7 @@ impl Plan {
             return Plan::draw_drills_alone(seed, nodes.unwrap_or(size), &mut stream(44));
         }
 
-        if Plan::is_interrupted(seed, lasts_ms, nodes) {
+        if with.is_empty() && Plan::is_interrupted(seed, lasts_ms, nodes) {
             return Plan::draw_interrupted(seed, lasts_ms, &stream);
         }
 
@@ -146,10 +146,12 @@ impl Plan {
     }
 
     fn draw_interrupted(seed: u64, lasts_ms: u64, stream: &dyn Fn(u64) -> Prng) -> Plan {
-        let wanted = Feature::all().iter().copied().cold_collect();
+        let wanted = BTreeSet::from([Feature::Queues]);
         let mut plan = Plan::draw_base(seed, lasts_ms, interruptions::NODES, wanted);
         plan.draw_interruptions();
-        plan.draw_features(stream);
+        // More features would keep a deposed broker busy until its calls have ended.
+        plan.draw_queue(&mut stream(160));
+        plan.draw_store(&mut stream(190));
         plan.keep_queue_behind();
         plan.shrink_bounds(&mut stream(210), |_, prng| prng.happens(0.8));
         plan.ends_early = !plan.idles;

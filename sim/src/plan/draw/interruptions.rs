@@ -18,11 +18,15 @@ const SESSION_MS: u64 = 2000;
 const PAUSE_MS: u64 = SESSION_MS + 800;
 /// The node needs this long after its pause to learn what it has lost.
 const LEARN_MS: u64 = 1200;
-const TURN_MS: u64 = 3500;
-const TURNS: u64 = 4;
+/// Also an active controller is deposed in this time.
+const ISOLATION_MS: u64 = 4000;
+/// Its fetchers have new connections by then, and it has truncated.
+const TRUNCATED_MS: u64 = 8000;
+const TURN_MS: u64 = 3300;
 /// Some work begins in this time before the pause.
 const LEAD_MS: u64 = 800;
 const CHANGE_EVERY_MS: u64 = 600;
+const WITHOUT_FLUSH: f64 = 0.6;
 
 impl Plan {
     pub(super) fn is_interrupted(seed: u64, lasts_ms: u64, nodes: Option<usize>) -> bool {
@@ -37,6 +41,8 @@ impl Plan {
         let mut script = Script::new(self, stream(0), STORY_MS);
         script.option("broker.session.timeout.ms", SESSION_MS);
         script.option("broker.heartbeat.interval.ms", 300);
+        script.option("controller.quorum.election.timeout.ms", 300);
+        script.option("controller.quorum.fetch.timeout.ms", 1000);
         script.option(LOG_DIRS, format!("{DATA_DIR},{SECOND_DIR}"));
 
         if script.prng.happens(0.7) {
@@ -45,15 +51,21 @@ impl Plan {
         }
 
         lose_records_during_sync(&mut script);
-        for turn in 1..TURNS {
-            depose_during_reads(&mut script, turn);
-        }
+        // These two lead everything by then.
+        depose_during_reads(&mut script, 1, TRUNCATED_MS - LEAD_MS);
+        depose_during_reads(&mut script, 2, TRUNCATED_MS - LEAD_MS + TURN_MS);
         // The second move comes while the copy of the first is under way.
-        script.at(TURN_MS + LEARN_MS + LEAD_MS);
+        script.at(TRUNCATED_MS + LEARN_MS);
         script
             .move_partition(Move::ToDirectory { second: true })
             .move_partition(Move::ToDirectory { second: false });
         script.finish();
+
+        // Only a follower that does not wait for its syncs fetches during one, and so learns that it must truncate.
+        if stream(100).happens(WITHOUT_FLUSH) {
+            self.disable_flush(2);
+            self.device.lacks_syncfs = true;
+        }
 
         // Only a large group is assigned on another thread, and only when it changes.
         self.add_consumer_members(5..7, &mut stream(1), &|number| stream(2 + number));
@@ -66,6 +78,10 @@ impl Plan {
     pub(super) fn keep_queue_behind(&mut self) {
         let Some(queue) = &mut self.queue else { return };
         queue.library = None;
+        queue.configs.insert("retention.bytes".to_owned(), "-1".to_owned());
+        queue.steps.retain(|(_, step)| {
+            matches!(step, QueueStep::Write { .. } | QueueStep::Transact { .. })
+        });
         queue.offset_reset = "earliest".to_owned();
         let writes = (0..queue.partitions)
             .flat_map(|partition| [(0, QueueStep::Write { partition, records: 40 }); 3]);
@@ -75,25 +91,26 @@ impl Plan {
             poll.bytes_min = 0;
             poll.bytes_max = 1;
             poll.pause_ms = 200;
+            poll.oddity = None;
         }
     }
 }
 
 /// The leader of the first partition is cut off, and truncates what it has begun to sync meanwhile.
 fn lose_records_during_sync(script: &mut Script) {
-    let what = Move::ToDirectory { second: true };
-    script.plan.moves.push(PlannedMove { at_ms: 500, topic: 0, partition: 0, what });
+    for at_ms in [500, 2500] {
+        let what = Move::ToDirectory { second: true };
+        script.plan.moves.push(PlannedMove { at_ms, topic: 0, partition: 0, what });
+    }
 
-    let stall =
-        Fault::SegmentsStall { node: 0, ms: TURN_MS + LEARN_MS, calls: StalledCalls::Syncs };
-    script.at(0).isolate(0, PAUSE_MS).at(100).fault(stall);
+    let stall = Fault::SegmentsStall { node: 0, ms: TRUNCATED_MS, calls: StalledCalls::Syncs };
+    script.at(0).isolate(0, ISOLATION_MS).at(100).fault(stall);
 }
 
-fn depose_during_reads(script: &mut Script, turn: u64) {
-    let node = turn as usize % NODES;
+fn depose_during_reads(script: &mut Script, node: usize, at_ms: u64) {
     let ms = LEAD_MS + PAUSE_MS + LEARN_MS;
-    script.at(turn * TURN_MS);
+    script.at(at_ms);
     script.fault(Fault::SegmentsStall { node, ms, calls: StalledCalls::Reads });
     script.fault(Fault::ThreadsStall { node, ms });
-    script.at(turn * TURN_MS + LEAD_MS).fault(Fault::Pause { node, ms: PAUSE_MS });
+    script.at(at_ms + LEAD_MS).fault(Fault::Pause { node, ms: PAUSE_MS });
 }
