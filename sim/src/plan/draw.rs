@@ -623,6 +623,12 @@ mod tests {
     }
 
     #[test]
+    fn a_plan_without_nodes_is_refused() {
+        let json = serde_json::to_string(&Plan { nodes: vec![], ..Plan::draw(1, 1000) }).unwrap();
+        assert!(Plan::parse(&json).err().unwrap().contains("needs a broker"));
+    }
+
+    #[test]
     fn a_cluster_is_broken_between_its_nodes_and_a_majority_is_its_core() {
         let (mut parted, mut controllers_parted, mut all_at_once) = (0, 0, 0);
         let mut read_nearby = 0;
