@@ -14,6 +14,8 @@ pub(crate) mod node;
 mod process;
 mod resources;
 mod settings;
+#[cfg(test)]
+mod tests;
 
 /// `server::node::run` for `TokioEnv`, compiled once.
 pub fn run_node<'a>(

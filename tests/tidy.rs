@@ -27,7 +27,7 @@ const LAYERS: &[&[&str]] = &[
     &["http"],
     &["console"],
     &["server"],
-    &["embed"],
+    &["embed", "chaos"],
 ];
 
 /// The layers that `broker` connects. They log under its name.
@@ -46,7 +46,7 @@ const SIMULATOR_LAYERS: &[&[&str]] = &[
     &["budget"],
     &["check", "coverage"],
     &["workload", "operator", "traffic"],
-    &["broker", "harness", "nemesis"],
+    &["broker", "harness", "nemesis", "proxy"],
     &["idle", "lasting", "restore"],
     &["drills"],
     &["run"],
@@ -108,6 +108,23 @@ const BANNED: &[(&str, &str)] = &[
     ("cfg(madsim)", "a trait in env: src never knows that it is simulated"),
     ("println!", "tracing"),
     ("eprintln!", "tracing"),
+];
+
+/// `ci/other-systems` finds the calls that this list lacks.
+const LINUX_ONLY: &[&str] = &[
+    "\"/proc",
+    "\"/sys",
+    "libc::",
+    "target_os",
+    "os::linux",
+    "fadvise",
+    "fallocate",
+    "preadv2",
+    "fs::fdatasync",
+    "fs::sendfile",
+    "fs::syncfs",
+    "set_tcp_cork",
+    "death_signal",
 ];
 
 /// Nothing that differs from process to process, in the broker as in the simulator around it.
@@ -312,6 +329,17 @@ fn the_world_is_reached_through_env() {
             }
             let hides_instant = line.contains("std::time::{") && has_word(&line, "Instant");
             assert!(!hides_instant, "{}: use types::Instant: {line}", source.name());
+        }
+    }
+}
+
+#[test]
+fn only_one_module_needs_linux() {
+    let is_portable = |source: &Source| !source.name().starts_with("src/env/tokio/sys");
+    for source in sources("src").filter(|source| !source.is_test()).filter(is_portable) {
+        for line in source.code() {
+            let found = LINUX_ONLY.iter().find(|call| line.contains(**call));
+            assert!(found.is_none(), "{}: add this to `env/tokio/sys`: {line}", source.name());
         }
     }
 }

@@ -12,7 +12,8 @@ use std::time::Duration;
 use std::{env, io};
 
 use clap::Args;
-use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use ottla::env::tokio::sys::NATIVE;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::layout::{Layout, Node};
@@ -198,10 +199,7 @@ impl Process {
         // The node gets its own process group, so that Ctrl-C reaches only this process, which then stops
         // all nodes.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
-        // SAFETY: between fork and exec it makes one system call, and allocates nothing.
-        unsafe {
-            command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?));
-        }
+        NATIVE.signal_when_orphaned(&mut command, Signal::TERM);
         let child = command.spawn().map_err(failed)?;
         Ok(Process { node, child, status: None })
     }

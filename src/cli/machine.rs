@@ -2,11 +2,13 @@
 
 use std::fs;
 
+use ottla::env::tokio::sys::NATIVE;
+
 /// As in Kafka it is the fully qualified name: in a Kubernetes pod other nodes can resolve only that one.
 pub fn name() -> String {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let name = NATIVE.host_name();
     let hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
-    match name.trim() {
+    match name.as_str() {
         "" => "localhost".to_owned(),
         name => qualified(name, &hosts).to_owned(),
     }

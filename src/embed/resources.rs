@@ -10,14 +10,16 @@ use socket2::{Domain, Socket, Type};
 use tracing::warn;
 
 use super::error::Error;
+use crate::env::tokio::sys::NATIVE;
 
 /// A free port of the loopback address that stays ours until this is dropped.
 ///
 /// The socket is bound and does not listen. So the system gives the port to no other socket that asks for a free
 /// one, and refuses connections while the node is down. `SO_REUSEADDR` lets the node listen beside it.
+/// Where it does not, the port is only known to have been free.
 pub(super) struct ReservedPort {
     pub(super) address: SocketAddr,
-    _socket: Socket,
+    _socket: Option<Socket>,
 }
 
 impl ReservedPort {
@@ -27,7 +29,7 @@ impl ReservedPort {
             socket.set_reuse_address(true)?;
             socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
             let address = socket.local_addr()?.as_socket().expect("it is an IPv4 socket");
-            Ok(ReservedPort { address, _socket: socket })
+            Ok(ReservedPort { address, _socket: NATIVE.shares_bound_ports().then_some(socket) })
         };
         reserve().map_err(Error::io("reserve a port on 127.0.0.1"))
     }

@@ -1,4 +1,4 @@
-//! The real world: Linux, tokio's multi-threaded runtime, OS entropy.
+//! The real world: the operating system, tokio's multi-threaded runtime, OS entropy.
 //!
 //! This file and those under `env/tokio/` are the only ones in `src/` that touch sockets, files,
 //! threads and clocks.
@@ -18,6 +18,7 @@ use self::disk::{TokioDisk, TokioFile};
 use self::halves::TokioWriter;
 use self::net::TokioNet;
 use self::spare_worker::SpareWorker;
+use self::sys::{NATIVE, System};
 use super::erased::{AnyValue, AnyWork, downcast_result};
 use super::store::{Store, StoreError, StoreOptions};
 use super::{Env, Task};
@@ -39,12 +40,13 @@ mod resolver;
 mod send;
 mod spare_worker;
 mod store;
-mod syncfs;
+#[doc(hidden)]
+pub mod sys;
 mod tls;
 mod usage;
 
-#[cfg(not(target_os = "linux"))]
-compile_error!("Ottla asks Linux for syncfs and for reads that do not wait; no other system yet");
+#[cfg(not(unix))]
+compile_error!("Ottla needs Linux, or for development another Unix. On Windows use WSL 2");
 
 /// The most files that are kept open, if the limit of the process allows it.
 const FILES_OPEN_MAX: usize = 8192;
@@ -78,7 +80,13 @@ impl TokioEnv {
         let (handle, spare) = (runtime.handle().clone(), SpareWorker::hold(runtime.handle()));
         Ok((
             runtime,
-            TokioEnv::build(handle, Descriptors::of(raise_open_files_limit()), None, Some(spare)),
+            TokioEnv::build(
+                NATIVE,
+                handle,
+                Descriptors::of(raise_open_files_limit()),
+                None,
+                Some(spare),
+            ),
         ))
     }
 
@@ -98,10 +106,16 @@ impl TokioEnv {
     }
 
     pub fn with_descriptors(runtime: Handle, descriptors: Descriptors) -> TokioEnv {
-        TokioEnv::build(runtime, descriptors, None, None)
+        TokioEnv::build(NATIVE, runtime, descriptors, None, None)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn portable(runtime: Handle) -> TokioEnv {
+        TokioEnv::build(&sys::portable::Portable, runtime, Descriptors::of(1024), None, None)
     }
 
     fn build(
+        system: &'static dyn System,
         runtime: Handle,
         descriptors: Descriptors,
         panics: Option<watch::Sender<Option<&'static str>>>,
@@ -109,7 +123,7 @@ impl TokioEnv {
     ) -> TokioEnv {
         let Descriptors { files_max, conns_max } = descriptors;
         let workers = runtime.metrics().num_workers() - usize::from(spare.is_some());
-        let disk = TokioDisk::new(runtime.clone(), files_max);
+        let disk = TokioDisk::on_system(system, runtime.clone(), files_max);
         if let Some(spare) = spare {
             disk.blocking_calls().spare.get_or_init(|| spare);
         }
@@ -262,7 +276,7 @@ impl Env for TokioEnv {
     }
 
     fn expect_more(&self, to: &mut TokioWriter, more: bool) {
-        to.set_cork(more);
+        to.set_cork(self.0.disk.system(), more);
     }
 }
 
@@ -284,8 +298,7 @@ impl WorkerThreads {
             .max_blocking_threads(count)
             .thread_name(name)
             .on_thread_start(|| {
-                // If this fails, the threads keep the normal priority.
-                let _ = rustix::process::nice(NICENESS);
+                NATIVE.lower_thread_priority(NICENESS);
                 blocking::allow_on_this_thread();
             })
             .build();
@@ -359,8 +372,8 @@ fn raise_open_files_limit() -> usize {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
     let now = limit.current;
-    limit.current = limit.maximum;
-    let reached = if setrlimit(Resource::Nofile, limit).is_ok() { limit.maximum } else { now };
+    limit.current = [limit.maximum, NATIVE.open_files_max()].into_iter().flatten().min();
+    let reached = if setrlimit(Resource::Nofile, limit).is_ok() { limit.current } else { now };
     // No limit is also a limit: the cache's own maximum counts then.
     reached.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
 }

@@ -2,9 +2,10 @@
 //!
 //! On an overloaded machine a call takes long because its thread waits for a core. Such a thread is runnable.
 
-use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
+
+use super::sys::NATIVE;
 
 /// Further calls are not watched: older ones are.
 const CALLS_MAX: usize = 32;
@@ -12,8 +13,8 @@ const CALLS_MAX: usize = 32;
 const THREAD_ID_BITS: u32 = 22;
 
 thread_local! {
-    /// Its name below `/proc/self/task`; 0 without that directory.
-    static THREAD_ID: u64 = own_thread_id().unwrap_or(0);
+    /// 0 if the system does not tell.
+    static THREAD_ID: u64 = NATIVE.thread_id().unwrap_or(0);
 }
 
 pub(super) struct Calls {
@@ -61,15 +62,9 @@ impl Calls {
     }
 }
 
-fn own_thread_id() -> Option<u64> {
-    let task = fs::read_link("/proc/thread-self").ok()?;
-    task.file_name()?.to_str()?.parse().ok()
-}
-
-/// False if Linux does not tell, so that a disk that hangs is still noticed.
+/// False if the system does not tell, so that a disk that hangs is still noticed.
 fn is_runnable(thread_id: u64) -> bool {
-    let stat = fs::read_to_string(format!("/proc/self/task/{thread_id}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_name, fields)| fields.starts_with('R'))
+    NATIVE.is_runnable(thread_id).unwrap_or(false)
 }
 
 #[cfg(test)]

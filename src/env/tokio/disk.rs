@@ -1,32 +1,21 @@
 //! Files by positional calls into the page cache; what waits for a device runs on another thread.
 
-use std::collections::BTreeSet;
-use std::ffi::{OsString, c_long};
 use std::fs;
 use std::io::{self, IoSlice};
-use std::mem::MaybeUninit;
-use std::num::NonZeroU64;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use bytes::{Bytes, BytesMut};
-use rustix::fs::{FallocateFlags, FileType, Mode, OFlags, RawDir};
-use rustix::io::{Errno, ReadWriteFlags};
+use rustix::io::Errno;
 use tokio::runtime;
 
 use super::files::{CloseRecent, Files, Handle};
 use super::lock::TokioLock;
+use super::sys::{NATIVE, Source, System};
 use crate::env::disk::{Disk, Entry, File, Open, SleepingCalls, Space, write_zeroes};
-
-/// Holds the names of a whole log, mostly.
-const LISTING_BYTES: usize = 4096;
-
-/// The field of a line in `/proc/self/mountinfo`, from 0.
-const MOUNTINFO_PATH: usize = 4;
 
 /// The size of the first read. Most small files are not longer.
 const SMALL_BYTES: u32 = 512;
@@ -43,8 +32,20 @@ impl TokioDisk {
     }
 
     pub fn new(runtime: runtime::Handle, files_open_max: usize) -> TokioDisk {
-        let files = Files::new(runtime, files_open_max);
+        TokioDisk::on_system(NATIVE, runtime, files_open_max)
+    }
+
+    pub(super) fn on_system(
+        system: &'static dyn System,
+        runtime: runtime::Handle,
+        files_open_max: usize,
+    ) -> TokioDisk {
+        let files = Files::new(system, runtime, files_open_max);
         TokioDisk { _close_recent: Arc::new(CloseRecent(files.clone())), files }
+    }
+
+    pub(super) fn system(&self) -> &'static dyn System {
+        self.files.system
     }
 
     pub(super) fn join_threads(&self) {
@@ -101,7 +102,9 @@ impl Disk for TokioDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
-        self.files.call(dir, || list(dir))
+        let mut entries = self.files.call(dir, || self.system().list(dir))?;
+        entries.sort();
+        Ok(entries)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -117,8 +120,8 @@ impl Disk for TokioDisk {
     async fn read(&self, path: &Path, len_max: u32) -> io::Result<Bytes> {
         let mut bytes = BytesMut::new();
         let found = {
-            let file = fs::File::from(open_to_look(path, OFlags::empty())?);
-            read(&file, 0, SMALL_BYTES.min(len_max), &mut bytes, ReadWriteFlags::empty())
+            let file = self.system().open_to_look(path)?;
+            read(self.system(), &file, 0, SMALL_BYTES.min(len_max), &mut bytes, Source::Device)
         };
         if found.is_ok_and(|count| count < SMALL_BYTES) {
             return Ok(bytes.freeze());
@@ -128,9 +131,9 @@ impl Disk for TokioDisk {
 
     async fn read_foreign(&self, path: &Path, len_max: u32) -> io::Result<Bytes> {
         let path = path.to_owned();
+        let system = self.system();
         let read = move || {
-            // Without NONBLOCK a pipe would keep the thread for ever.
-            let file = fs::File::from(open_to_look(&path, OFlags::NONBLOCK)?);
+            let file = system.open_to_look(&path)?;
             let mut bytes = Vec::new();
             io::Read::read_to_end(&mut io::Read::take(file, len_max.into()), &mut bytes)?;
             Ok(bytes.into())
@@ -160,7 +163,8 @@ impl Disk for TokioDisk {
     /// There may be thousands of directories, so only those are looked at that can lead elsewhere: links and
     /// mount points.
     fn foreign_dirs(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        let (home, mounted) = (fs::metadata(dir)?.dev(), names_of_mount_points());
+        let home = fs::metadata(dir)?.dev();
+        let mounted = self.system().names_of_mount_points();
         let mut found = Vec::new();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
@@ -176,7 +180,7 @@ impl Disk for TokioDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<TokioLock> {
-        let lock = TokioLock::take(path)?;
+        let lock = TokioLock::take_on(self.system(), path)?;
         // The directory will be written soon, and must learn of failed write-backs from now on.
         self.files.root(path.parent().unwrap_or(Path::new("")))?;
         Ok(lock)
@@ -200,49 +204,6 @@ impl Disk for TokioDisk {
     }
 }
 
-fn list(dir: &Path) -> io::Result<Vec<Entry>> {
-    let mut entries = Vec::new();
-    let mut buffer = [MaybeUninit::uninit(); LISTING_BYTES];
-    let mut listing = RawDir::new(open_to_look(dir, OFlags::DIRECTORY)?, &mut buffer);
-    while let Some(entry) = listing.next() {
-        let entry = entry?;
-        let name = entry.file_name().to_bytes();
-        if name == b"." || name == b".." {
-            continue;
-        }
-        let name = String::from_utf8_lossy(name).into_owned();
-        let is_dir = match entry.file_type() {
-            // A broken link is listed as a file.
-            FileType::Symlink | FileType::Unknown => {
-                fs::metadata(dir.join(&name)).is_ok_and(|target| target.is_dir())
-            }
-            kind => kind.is_dir(),
-        };
-        entries.push(Entry { name, is_dir });
-    }
-    entries.sort();
-    Ok(entries)
-}
-
-/// Opens a file or directory to read it once. The time of this access is not stored: that would write to the
-/// inode of each file that a start reads.
-fn open_to_look(path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
-    let flags = flags | OFlags::CLOEXEC;
-    let open = |flags| rustix::fs::open(path, flags, Mode::empty());
-    match open(flags | OFlags::NOATIME) {
-        // Only the owner of the file may ask for that.
-        Err(Errno::PERM) => Ok(open(flags)?),
-        opened => Ok(opened?),
-    }
-}
-
-/// The last parts of the paths of all mount points; `None` if the system does not tell.
-fn names_of_mount_points() -> Option<BTreeSet<OsString>> {
-    let text = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let paths = text.lines().map(|line| line.split(' ').nth(MOUNTINFO_PATH));
-    paths.map(|path| Some(Path::new(path?).file_name().unwrap_or_default().to_owned())).collect()
-}
-
 /// Syncs each file and directory below `dir`. What is removed meanwhile needs no sync.
 fn sync_below(dir: &Path) -> io::Result<()> {
     let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
@@ -264,6 +225,10 @@ impl TokioFile {
     pub fn descriptor(&self) -> io::Result<Arc<fs::File>> {
         self.0.descriptor()
     }
+
+    pub(super) fn system(&self) -> &'static dyn System {
+        self.0.system()
+    }
 }
 
 impl File for TokioFile {
@@ -280,12 +245,11 @@ impl File for TokioFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         let descriptor = self.0.descriptor_to_write()?;
-        let allocated =
-            self.0.call(|| rustix::fs::fallocate(&descriptor, FallocateFlags::empty(), 0, len));
+        let allocated = self.0.call(|| self.system().allocate(&descriptor, len));
         self.0.wrote(descriptor);
         match allocated {
-            Err(Errno::OPNOTSUPP) => write_zeroes(self, len),
-            allocated => Ok(allocated?),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => write_zeroes(self, len),
+            allocated => allocated,
         }
     }
 
@@ -297,11 +261,10 @@ impl File for TokioFile {
     }
 
     fn try_read_at(&self, at: u64, len_max: u32, into: &mut BytesMut) -> io::Result<Option<u32>> {
-        match read(&*self.0.descriptor()?, at, len_max, into, ReadWriteFlags::NOWAIT) {
+        match read(self.system(), &*self.0.descriptor()?, at, len_max, into, Source::Cache) {
             Ok(count) => Ok(Some(count)),
-            // The second: a file system that can't tell.
-            Err(Errno::AGAIN | Errno::OPNOTSUPP) => Ok(None),
-            Err(error) => Err(error.into()),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
@@ -310,7 +273,8 @@ impl File for TokioFile {
         let remaining = descriptor.metadata()?.len().saturating_sub(at);
         let len_max = u32::try_from(remaining).map_or(len_max, |remaining| remaining.min(len_max));
         let mut bytes = BytesMut::with_capacity(len_max as usize);
-        let waits = !fill(&descriptor, at, len_max, &mut bytes, ReadWriteFlags::NOWAIT)?;
+        let system = self.system();
+        let waits = !fill(system, &descriptor, at, len_max, &mut bytes, Source::Cache)?;
         if !waits {
             return Ok(bytes.freeze());
         }
@@ -318,24 +282,22 @@ impl File for TokioFile {
             .permits()
             .reads
             .run(move || {
-                fill(&descriptor, at, len_max, &mut bytes, ReadWriteFlags::empty())?;
+                fill(system, &descriptor, at, len_max, &mut bytes, Source::Device)?;
                 Ok(bytes.freeze())
             })
             .await
     }
 
     fn drop_cache(&self) -> io::Result<()> {
-        Ok(rustix::fs::fadvise(&*self.0.descriptor()?, 0, None, rustix::fs::Advice::DontNeed)?)
+        self.system().drop_pages(&*self.0.descriptor()?, None)
     }
 
     fn evict(&self, bytes: Range<u64>) {
-        let Some(len) = NonZeroU64::new(bytes.end - bytes.start) else { return };
         let Ok(descriptor) = self.0.descriptor() else { return };
+        let system = self.system();
 
         // Linux keeps pages that are not synced, and a failure only leaves the others in the cache.
-        self.0.runtime().spawn_blocking(move || {
-            rustix::fs::fadvise(&*descriptor, bytes.start, Some(len), rustix::fs::Advice::DontNeed)
-        });
+        self.0.runtime().spawn_blocking(move || system.drop_pages(&descriptor, Some(bytes)));
     }
 
     async fn sync(&self) -> io::Result<()> {
@@ -375,23 +337,24 @@ fn write_all(file: &fs::File, mut at: u64, mut parts: &[IoSlice<'_>]) -> io::Res
 
 /// Appends up to `len_max` bytes; 0 at the end of the file.
 fn read(
+    system: &dyn System,
     file: &fs::File,
     at: u64,
     len_max: u32,
     into: &mut BytesMut,
-    flags: ReadWriteFlags,
-) -> Result<u32, Errno> {
+    source: Source,
+) -> io::Result<u32> {
     if len_max == 0 {
         return Ok(0);
     }
     into.reserve(len_max as usize);
     let spare = &mut into.spare_capacity_mut()[..len_max as usize];
     loop {
-        match read_uninit(file, spare, at, flags) {
-            Err(Errno::INTR) => {}
+        match system.read_at(file, spare, at, source) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
             Ok(count) => {
-                // SAFETY: the kernel filled that many bytes behind the old length.
+                // SAFETY: `System` promises that it has filled that many bytes behind the old length.
                 unsafe { into.set_len(into.len() + count) };
                 return Ok(count as u32);
             }
@@ -399,51 +362,24 @@ fn read(
     }
 }
 
-/// `preadv2`. That of rustix takes only initialized memory, and zeroing it would be a second pass over each read.
-fn read_uninit(
-    file: &fs::File,
-    into: &mut [MaybeUninit<u8>],
-    at: u64,
-    flags: ReadWriteFlags,
-) -> Result<usize, Errno> {
-    let parts = [libc::iovec { iov_base: into.as_mut_ptr().cast(), iov_len: into.len() }];
-
-    // SAFETY: `file` is open, and the kernel writes only within `into`, which is borrowed for the call.
-    let count = unsafe {
-        libc::syscall(
-            libc::SYS_preadv2,
-            file.as_raw_fd() as c_long,
-            parts.as_ptr(),
-            parts.len(),
-            // The position takes two words. A kernel of 64 bits reads only the first.
-            at as c_long,
-            (at >> 32) as c_long,
-            flags.bits() as c_long,
-        )
-    };
-
-    usize::try_from(count).map_err(|_| {
-        Errno::from_io_error(&io::Error::last_os_error()).expect("a failed call sets errno")
-    })
-}
-
 /// Reads until `bytes` holds `len` bytes from `at` or the file ends; false when it would wait.
 fn fill(
+    system: &dyn System,
     file: &fs::File,
     at: u64,
     len: u32,
     bytes: &mut BytesMut,
-    flags: ReadWriteFlags,
+    source: Source,
 ) -> io::Result<bool> {
     while bytes.len() < len as usize {
         let remaining = len - bytes.len() as u32;
-        match read(file, at + bytes.len() as u64, remaining, bytes, flags) {
+        match read(system, file, at + bytes.len() as u64, remaining, bytes, source) {
             Ok(0) => break,
             Ok(_) => {}
-            Err(Errno::AGAIN | Errno::OPNOTSUPP) if flags.contains(ReadWriteFlags::NOWAIT) => {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock && source == Source::Cache => {
                 return Ok(false);
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
         }
     }
     Ok(true)
@@ -455,6 +391,7 @@ mod tests {
 
     use super::*;
     use crate::env::disk::conformance;
+    use crate::env::tokio::sys::portable::Portable;
 
     /// A disk with room for four descriptors.
     fn disk() -> (TokioDisk, TempDir) {
@@ -477,6 +414,12 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn it_does_the_same_with_portable_calls() {
+        let disk = TokioDisk::on_system(&Portable, runtime::Handle::current(), 4);
+        conformance::check(&disk, tempfile::tempdir().unwrap().path()).await;
+    }
+
+    #[tokio::test]
     async fn without_syncfs_every_file_below_is_synced() {
         let (disk, dir) = disk();
         disk.create_dir_all(&dir.path().join("t-0")).unwrap();
@@ -495,8 +438,7 @@ mod tests {
         let line = "a line of thirty-two characters\n".repeat(4 << 10);
         write(&file, 0, &line);
         file.sync().await.unwrap();
-        let descriptor = file.0.descriptor().unwrap();
-        rustix::fs::fadvise(&*descriptor, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        file.drop_cache().unwrap();
         assert_eq!(file.read_at(0, line.len() as u32).await.unwrap(), line);
     }
 

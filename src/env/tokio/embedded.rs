@@ -9,6 +9,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 
+use super::sys::NATIVE;
 use super::{Descriptors, TokioEnv, runtime_builder};
 
 /// A node keeps this fraction of the descriptors of the process for its files: other nodes need some, too.
@@ -31,8 +32,13 @@ impl EmbeddedRuntime {
         let mut descriptors = Descriptors::of(limit);
         descriptors.files_max = descriptors.files_max.min((limit / FILES_SHARE).max(FILES_MIN));
         let panics = watch::Sender::new(None);
-        let env =
-            TokioEnv::build(runtime.handle().clone(), descriptors, Some(panics.clone()), None);
+        let env = TokioEnv::build(
+            NATIVE,
+            runtime.handle().clone(),
+            descriptors,
+            Some(panics.clone()),
+            None,
+        );
         Ok(EmbeddedRuntime { runtime: Some(runtime), env, panics })
     }
 

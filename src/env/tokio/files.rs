@@ -33,7 +33,7 @@ use tokio::runtime;
 
 use super::blocking::BlockingCalls;
 use super::permits::Permits;
-use super::syncfs::honours_syncfs;
+use super::sys::System;
 use super::{WorkerThreads, offload};
 use crate::env::disk::Open;
 
@@ -53,6 +53,7 @@ const FREE_PAUSE_MIN: Duration = Duration::from_millis(16);
 const SCARCE_PARTS: u64 = 4;
 
 pub struct Files {
+    pub(super) system: &'static dyn System,
     pub runtime: runtime::Handle,
     pub(super) blocking: Arc<BlockingCalls>,
     /// For files outside of log directories.
@@ -163,8 +164,13 @@ struct State {
 }
 
 impl Files {
-    pub fn new(runtime: runtime::Handle, open_max: usize) -> Arc<Files> {
+    pub fn new(
+        system: &'static dyn System,
+        runtime: runtime::Handle,
+        open_max: usize,
+    ) -> Arc<Files> {
         Arc::new(Files {
+            system,
             blocking: BlockingCalls::new(runtime.clone()),
             permits: Permits::new(&runtime, open_max),
             runtime,
@@ -313,14 +319,14 @@ impl Files {
             return Ok(root.clone());
         }
         let dir_file = fs::File::open(dir)?;
-        let (has_syncfs, failure) = (honours_syncfs(&dir_file), OnceLock::new());
+        let has_syncfs = self.system.honours_syncfs(&dir_file);
         let root = Arc::new(Root {
             dir: dir_file,
             permits: Permits::new(&self.runtime, self.open_max),
             removals: WorkerThreads::new("ottla-remove", 1),
             device,
             has_syncfs,
-            failure,
+            failure: OnceLock::new(),
             syncing: RwLock::default(),
         });
         roots.insert(dir.to_owned(), root.clone());
@@ -351,7 +357,8 @@ impl Files {
         let device = root.device.clone();
         let epoch = device.epoch.fetch_add(1, Ordering::SeqCst);
         let synced = root.clone();
-        root.permits.file_system.run(move || synced.sync(|dir| rustix::fs::syncfs(dir))).await?;
+        let system = self.system;
+        root.permits.file_system.run(move || synced.sync(|dir| system.syncfs(dir))).await?;
         device.epoch_synced.fetch_max(epoch, Ordering::SeqCst);
         Ok(())
     }
@@ -607,7 +614,7 @@ impl Handle {
             }
             (descriptor, _) => descriptor?,
         };
-        self.permits().syncs.run(move || rustix::fs::fdatasync(&descriptor)).await?;
+        self.permits().syncs.run(move || descriptor.sync_data()).await?;
         let mut state = self.state();
         assert!(writes <= state.writes, "synced {writes} writes of {}", state.writes);
         state.writes_synced = state.writes_synced.max(writes);
@@ -617,6 +624,10 @@ impl Handle {
     /// Makes a call on this file that may block its thread.
     pub(super) fn call<R>(&self, call: impl FnOnce() -> R) -> R {
         self.files.blocking.run(|| self.permits().blocking.run(call))
+    }
+
+    pub(super) fn system(&self) -> &'static dyn System {
+        self.files.system
     }
 
     pub(super) fn runtime(&self) -> &runtime::Handle {
@@ -737,8 +748,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_write_back_fails_the_syncs_beside_it_and_after_it() {
-        let (files, dir) =
-            (Files::new(runtime::Handle::current(), 16), tempfile::tempdir().unwrap());
+        let (files, dir) = (
+            Files::new(crate::env::tokio::sys::NATIVE, runtime::Handle::current(), 16),
+            tempfile::tempdir().unwrap(),
+        );
         let root = files.root(dir.path()).unwrap();
         let both = std::sync::Barrier::new(2);
         std::thread::scope(|threads| {
@@ -759,8 +772,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_file_with_another_link_keeps_its_bytes() {
-        let (files, dir) =
-            (Files::new(runtime::Handle::current(), 16), tempfile::tempdir().unwrap());
+        let (files, dir) = (
+            Files::new(crate::env::tokio::sys::NATIVE, runtime::Handle::current(), 16),
+            tempfile::tempdir().unwrap(),
+        );
         let [segment, backup] = ["segment", "backup"].map(|name| dir.path().join(name));
         fs::write(&segment, "records").unwrap();
         fs::hard_link(&segment, &backup).unwrap();

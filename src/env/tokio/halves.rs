@@ -1,6 +1,7 @@
 //! The two directions of a connection, with or without TLS.
 
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
@@ -9,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
+use super::sys::System;
 use super::tls::Session;
 use crate::env::net::Closer;
 
@@ -65,13 +67,12 @@ impl TokioWriter {
         }
     }
 
-    pub(super) fn set_cork(&self, more: bool) {
+    pub(super) fn set_cork(&self, system: &dyn System, more: bool) {
         let socket = match &self.0 {
             Half::Plain(half) => half.as_ref(),
             Half::Tls(session) => &session.socket,
         };
-        // If this fails, there are only more packets.
-        let _ = rustix::net::sockopt::set_tcp_cork(socket, more);
+        system.set_cork(socket.as_fd(), more);
     }
 }
 

@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use rustix::fs::FlockOperation;
-use rustix::io::Errno;
+
+use super::sys::{NATIVE, System};
 
 #[derive(Debug)]
 pub struct TokioLock {
@@ -25,6 +26,10 @@ static LOCKS_HELD: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 impl TokioLock {
     pub fn take(path: &Path) -> io::Result<TokioLock> {
+        TokioLock::take_on(NATIVE, path)
+    }
+
+    pub(super) fn take_on(system: &dyn System, path: &Path) -> io::Result<TokioLock> {
         let parent = match path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
             _ => Path::new("."),
@@ -38,11 +43,7 @@ impl TokioLock {
         loop {
             let mut options = fs::File::options();
             let file = options.read(true).write(true).create(true).truncate(false).open(&path)?;
-            rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-            match rustix::fs::fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
-                Err(Errno::ACCESS) => return Err(io::ErrorKind::WouldBlock.into()),
-                outcome => outcome?,
-            }
+            system.lock(&file)?;
             // Its last owner may have removed the file after we opened it.
             if fs::metadata(&path).is_ok_and(|named| Some(named.ino()) == inode(&file)) {
                 held.insert(path.clone());

@@ -6,14 +6,16 @@
 
 use std::fs;
 use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::AsFd;
 
 use bytes::BytesMut;
-use rustix::io::{Errno, ReadWriteFlags};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
 use super::disk::TokioFile;
 use super::halves::TokioWriter;
+use super::sys::{Source, System};
 use super::tls::WRITE_BYTES_MAX;
 use crate::env::disk::File;
 
@@ -29,13 +31,10 @@ pub async fn send(to: &TcpStream, file: &TokioFile, at: u64, len: u64) -> io::Re
     loop {
         to.writable().await?;
         let descriptor = file.descriptor()?;
-        if !is_cached(&descriptor, at, len) {
+        if !is_cached(file.system(), &descriptor, at, len) {
             file.read_at(at, len as u32).await?;
         }
-        let send = || {
-            let mut from = at;
-            Ok(rustix::fs::sendfile(to, &*descriptor, Some(&mut from), len as usize)?)
-        };
+        let send = || file.system().send_file(to.as_fd(), &descriptor, at, len as usize);
         match to.try_io(Interest::WRITABLE, send) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(sent) => return Ok(sent as u64),
@@ -67,15 +66,12 @@ pub async fn send_encrypted(
 }
 
 /// Whether the bytes are probably in the cache. Only samples are checked.
-fn is_cached(file: &fs::File, at: u64, len: u64) -> bool {
+fn is_cached(system: &dyn System, file: &fs::File, at: u64, len: u64) -> bool {
     let last = at + len - 1;
     let samples = (at..last).step_by(PROBE_EVERY as usize).chain([last]);
-    let mut byte = [0];
-    let mut would_wait = |at| {
-        let mut into = [io::IoSliceMut::new(&mut byte)];
-        let read = rustix::io::preadv2(file, &mut into, at, ReadWriteFlags::NOWAIT);
-        // The second: a file system that can't tell.
-        matches!(read, Err(Errno::AGAIN | Errno::OPNOTSUPP))
+    let would_wait = |at: u64| {
+        let read = system.read_at(file, &mut [MaybeUninit::uninit()], at, Source::Cache);
+        read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     };
-    !samples.into_iter().any(&mut would_wait)
+    !samples.into_iter().any(would_wait)
 }

@@ -1,0 +1,207 @@
+//! Linux's own calls. No other file makes one, or reads `/proc`: `tests/tidy.rs` holds that.
+
+use std::collections::BTreeSet;
+use std::ffi::{OsString, c_long};
+use std::fs::{self, File};
+use std::io;
+use std::mem::MaybeUninit;
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use rustix::fs::{Advice, FallocateFlags, FileType, FlockOperation, Mode, OFlags, RawDir};
+use rustix::io::{Errno, ReadWriteFlags};
+use rustix::process::{Pid, Signal};
+
+use super::{ProcessEntry, ProcessUsage, Source, System};
+use crate::env::disk::Entry;
+
+mod procfs;
+mod syncfs;
+
+/// Holds the names of a whole log, mostly.
+const LISTING_BYTES: usize = 4096;
+
+pub(super) struct Linux;
+
+// SAFETY: `read_at` reports what the kernel has written.
+unsafe impl System for Linux {
+    fn open_to_look(&self, path: &Path) -> io::Result<File> {
+        open_without_access_time(path, OFlags::NONBLOCK).map(File::from)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
+        let mut entries = Vec::new();
+        let mut buffer = [MaybeUninit::uninit(); LISTING_BYTES];
+        let opened = open_without_access_time(dir, OFlags::DIRECTORY)?;
+        let mut listing = RawDir::new(opened, &mut buffer);
+
+        while let Some(entry) = listing.next() {
+            let entry = entry?;
+            let name = entry.file_name().to_bytes();
+            if name == b"." || name == b".." {
+                continue;
+            }
+
+            let name = String::from_utf8_lossy(name).into_owned();
+            let is_dir = match entry.file_type() {
+                FileType::Symlink | FileType::Unknown => {
+                    fs::metadata(dir.join(&name)).is_ok_and(|target| target.is_dir())
+                }
+                kind => kind.is_dir(),
+            };
+            entries.push(Entry { name, is_dir });
+        }
+        Ok(entries)
+    }
+
+    fn names_of_mount_points(&self) -> Option<BTreeSet<OsString>> {
+        procfs::names_of_mount_points()
+    }
+
+    fn lock(&self, file: &File) -> io::Result<()> {
+        rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)?;
+        match rustix::fs::fcntl_lock(file, FlockOperation::NonBlockingLockExclusive) {
+            Err(Errno::ACCESS) => Err(io::ErrorKind::WouldBlock.into()),
+            outcome => Ok(outcome?),
+        }
+    }
+
+    fn allocate(&self, file: &File, len: u64) -> io::Result<()> {
+        match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len) {
+            Err(Errno::OPNOTSUPP) => Err(io::ErrorKind::Unsupported.into()),
+            outcome => Ok(outcome?),
+        }
+    }
+
+    /// `preadv2`. That of rustix takes only initialized memory, and zeroing it would be a second pass over each read.
+    fn read_at(
+        &self,
+        file: &File,
+        into: &mut [MaybeUninit<u8>],
+        at: u64,
+        source: Source,
+    ) -> io::Result<usize> {
+        let parts = [libc::iovec { iov_base: into.as_mut_ptr().cast(), iov_len: into.len() }];
+        let flags = match source {
+            Source::Cache => ReadWriteFlags::NOWAIT,
+            Source::Device => ReadWriteFlags::empty(),
+        };
+
+        // SAFETY: `file` is open, and the kernel writes only within `into`, which is borrowed for the call.
+        let count = unsafe {
+            libc::syscall(
+                libc::SYS_preadv2,
+                file.as_raw_fd() as c_long,
+                parts.as_ptr(),
+                parts.len(),
+                // The position takes two words. A kernel of 64 bits reads only the first.
+                at as c_long,
+                (at >> 32) as c_long,
+                flags.bits() as c_long,
+            )
+        };
+
+        usize::try_from(count).map_err(|_| {
+            let error = io::Error::last_os_error();
+            let is_unknown = Errno::from_io_error(&error) == Some(Errno::OPNOTSUPP);
+            match source {
+                Source::Cache if is_unknown => io::ErrorKind::WouldBlock.into(),
+                Source::Cache | Source::Device => error,
+            }
+        })
+    }
+
+    fn drop_pages(&self, file: &File, bytes: Option<Range<u64>>) -> io::Result<()> {
+        let start = bytes.as_ref().map_or(0, |bytes| bytes.start);
+        let len = bytes.map(|bytes| NonZeroU64::new(bytes.end - bytes.start));
+        if len == Some(None) {
+            return Ok(());
+        }
+
+        Ok(rustix::fs::fadvise(file, start, len.flatten(), Advice::DontNeed)?)
+    }
+
+    fn honours_syncfs(&self, root: &File) -> bool {
+        syncfs::honours_syncfs(root)
+    }
+
+    fn syncfs(&self, root: &File) -> Result<(), Errno> {
+        rustix::fs::syncfs(root)
+    }
+
+    fn send_file(&self, to: BorrowedFd<'_>, file: &File, at: u64, len: usize) -> io::Result<usize> {
+        let mut from = at;
+        Ok(rustix::fs::sendfile(to, file, Some(&mut from), len)?)
+    }
+
+    fn set_cork(&self, socket: BorrowedFd<'_>, more: bool) {
+        // If this fails, there are only more packets.
+        let _ = rustix::net::sockopt::set_tcp_cork(socket, more);
+    }
+
+    fn shares_bound_ports(&self) -> bool {
+        true
+    }
+
+    fn open_files_max(&self) -> Option<u64> {
+        None
+    }
+
+    fn host_name(&self) -> String {
+        procfs::host_name()
+    }
+
+    fn usage(&self) -> ProcessUsage {
+        procfs::usage()
+    }
+
+    fn lower_thread_priority(&self, niceness: i32) {
+        // If this fails, the thread keeps the normal priority.
+        let _ = rustix::process::nice(niceness);
+    }
+
+    fn thread_id(&self) -> Option<u64> {
+        procfs::thread_id()
+    }
+
+    fn is_runnable(&self, thread_id: u64) -> Option<bool> {
+        procfs::is_runnable(thread_id)
+    }
+
+    fn signal_when_orphaned(&self, command: &mut Command, signal: Signal) {
+        let request = move || Ok(rustix::process::set_parent_process_death_signal(Some(signal))?);
+
+        // SAFETY: between fork and exec it makes one system call, and allocates nothing.
+        unsafe { command.pre_exec(request) };
+    }
+
+    fn adopt_orphans(&self) {
+        // Only Linux before 3.4 refuses it.
+        let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+    }
+
+    fn processes(&self) -> Vec<ProcessEntry> {
+        procfs::processes()
+    }
+
+    fn owner_of_connection(&self, client: SocketAddr, candidates: &[Pid]) -> Option<Pid> {
+        procfs::owner_of_connection(client, candidates)
+    }
+}
+
+/// The time of the access would be written to the inode of each file that a start reads.
+fn open_without_access_time(path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+    let flags = flags | OFlags::CLOEXEC;
+    let open = |flags: OFlags| rustix::fs::open(path, flags, Mode::empty());
+
+    match open(flags | OFlags::NOATIME) {
+        // Only the owner of the file may ask for that.
+        Err(Errno::PERM) => Ok(open(flags)?),
+        opened => Ok(opened?),
+    }
+}
