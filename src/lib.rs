@@ -1,5 +1,5 @@
 //! Ottla is an event-streaming broker that speaks Kafka's protocol and keeps Kafka's files. This crate runs it
-//! inside a Rust program or test, without Docker or a JVM. It supports Linux only.
+//! inside a Rust program or test, without Docker or a JVM. It is made for Linux, and compiles for macOS.
 //!
 //! ```
 //! let node = ottla::Node::builder().option("num.partitions", "3").start()?;
@@ -44,6 +44,8 @@ pub mod admin;
 pub mod api;
 #[doc(hidden)]
 pub mod broker;
+#[doc(hidden)]
+pub mod chaos;
 pub mod client;
 pub mod config;
 mod console;

@@ -1,6 +1,7 @@
 //! Several embedded nodes, each of them a broker and a controller.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,8 @@ const NODES_MAX: usize = 99;
 
 /// When all nodes stop, the last ones wait for a controller for a sixth of this.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+
+const PROTOCOLS_WITH_PROXY: &str = "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,PROXIED:PLAINTEXT";
 
 /// One value for all nodes would break the cluster.
 const OWN_OPTIONS: &[&str] = &[
@@ -50,6 +53,7 @@ const OWN_OPTIONS: &[&str] = &[
 #[must_use = "dropping a cluster kills it"]
 pub struct Cluster {
     nodes: Vec<Node>,
+    behind_proxies: Vec<SocketAddr>,
 }
 
 /// The options of a [`Cluster`] that has not started yet.
@@ -57,6 +61,8 @@ pub struct Cluster {
 #[must_use = "call start"]
 pub struct ClusterBuilder {
     settings: Settings,
+    /// By node.
+    proxies: Vec<SocketAddr>,
 }
 
 impl ClusterBuilder {
@@ -91,6 +97,13 @@ impl ClusterBuilder {
         self
     }
 
+    /// Gives each node a second listener, whose clients are sent to its proxy. See [`Cluster::behind_proxies`].
+    #[doc(hidden)]
+    pub fn proxies(mut self, by_node: Vec<SocketAddr>) -> ClusterBuilder {
+        self.proxies = by_node;
+        self
+    }
+
     /// Starts 1 to 99 nodes, and returns when all of them serve clients.
     pub fn start(self, nodes: usize) -> Result<Cluster, Error> {
         let settings = &self.settings;
@@ -110,16 +123,29 @@ impl ClusterBuilder {
         let ports: Vec<_> = (1..=nodes).map(reserve).collect::<Result<_, Error>>()?;
         let voters = ports.iter().map(|(id, _, controller)| format!("{id}@{}", controller.address));
         let shared = shared_options(nodes, Vec::from_iter(voters).join(","));
-        let mut cluster = Cluster { nodes: vec![] };
+        let mut cluster = Cluster { nodes: vec![], behind_proxies: vec![] };
         for (id, clients, controller) in ports {
-            let listeners =
+            let mut listeners =
                 format!("PLAINTEXT://{},CONTROLLER://{}", clients.address, controller.address);
+            let direct = clients.address;
+            let mut ports = vec![clients, controller];
             let mut own = vec![
                 ("node.id", id.to_string()),
-                ("listeners", listeners),
                 ("log.dirs", log_dirs(&node_dir(&dir.path, id))?),
             ];
-            let mut ports = vec![clients, controller];
+
+            if let Some(proxy) = self.proxies.get(id - 1) {
+                let proxied = ReservedPort::new()?;
+                listeners += &format!(",PROXIED://{}", proxied.address);
+                own.push((
+                    "advertised.listeners",
+                    format!("PLAINTEXT://{direct},PROXIED://{proxy}"),
+                ));
+                own.push(("listener.security.protocol.map", PROTOCOLS_WITH_PROXY.to_owned()));
+                cluster.behind_proxies.push(proxied.address);
+                ports.push(proxied);
+            }
+            own.push(("listeners", listeners));
             own.extend(settings.registry_listener(&mut ports)?);
 
             let mut start = settings.configure(&[&shared[..], &own].concat())?;
@@ -152,6 +178,12 @@ impl Cluster {
     pub fn schema_registry_url(&self) -> Option<String> {
         let urls: Option<Vec<String>> = self.nodes.iter().map(Node::schema_registry_url).collect();
         Some(urls?.join(","))
+    }
+
+    /// Where the proxy of each node must forward to.
+    #[doc(hidden)]
+    pub fn behind_proxies(&self) -> &[SocketAddr] {
+        &self.behind_proxies
     }
 
     /// All nodes, in the order of their ids.

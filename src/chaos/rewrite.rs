@@ -1,0 +1,152 @@
+//! The only frames that the proxy makes itself: error responses, and a smaller fetch. Pure.
+
+use bytes::Bytes;
+
+use super::fault::{Action, Fault, Moment, Until};
+use crate::protocol::api::ApiKey;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::frame::{RequestFrame, encode_request, encode_response};
+use crate::protocol::messages::end_txn_response::EndTxnResponse;
+use crate::protocol::messages::fetch_request::FetchRequest;
+use crate::protocol::messages::offset_commit_request::OffsetCommitRequest;
+use crate::protocol::messages::offset_commit_response::{
+    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use crate::protocol::messages::produce_request::ProduceRequest;
+use crate::protocol::messages::produce_response::{
+    PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
+};
+use crate::protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequest;
+use crate::protocol::messages::txn_offset_commit_response::{
+    TxnOffsetCommitResponse, TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
+};
+use crate::protocol::wire::Message;
+use crate::protocol::wire::writer::{Encoded, Writer};
+
+const LENGTH_BYTES: usize = 4;
+const ACKS_ALL: i16 = -1;
+
+pub(super) struct ErrorResponse {
+    pub code: ErrorCode,
+    pub frame: Bytes,
+}
+
+/// What a broker answers to all of `request` under `fault`. `None` where Kafka has no such error: then the
+/// connection must end.
+pub(super) fn error_response(request: &Bytes, fault: &Fault) -> Option<ErrorResponse> {
+    let frame = RequestFrame::decode(request.clone()).ok()?;
+    let is_loading = fault.action == Action::Refuse;
+    let mut code = match frame.api {
+        ApiKey::TxnOffsetCommit if frame.version < 2 => ErrorCode::CoordinatorNotAvailable,
+        _ if is_loading => ErrorCode::CoordinatorLoadInProgress,
+        _ => ErrorCode::CoordinatorNotAvailable,
+    };
+
+    let frame = match frame.api {
+        ApiKey::Produce => {
+            let body: ProduceRequest = frame.clone().body().ok()?;
+            code = produce_error(body.acks, fault)?;
+            encode(&frame, &refuse_produce(body, code))
+        }
+        ApiKey::OffsetCommit => encode(&frame, &refuse_commit(frame.clone().body().ok()?, code)),
+        ApiKey::TxnOffsetCommit => {
+            encode(&frame, &refuse_transactional_commit(frame.clone().body().ok()?, code))
+        }
+        ApiKey::EndTxn => {
+            encode(&frame, &EndTxnResponse { error_code: code.code(), ..EndTxnResponse::default() })
+        }
+        _ => None,
+    };
+    Some(ErrorResponse { code, frame: frame? })
+}
+
+/// Only `acks=all` waits for replicas.
+fn produce_error(acks: i16, fault: &Fault) -> Option<ErrorCode> {
+    let is_lasting = fault.until != Until::Now;
+    match (fault.action, acks) {
+        (Action::Refuse, ACKS_ALL) => Some(ErrorCode::NotEnoughReplicas),
+        (Action::Refuse, 1) => Some(ErrorCode::NotLeaderOrFollower),
+        (Action::TimeOut, ACKS_ALL) if is_lasting && fault.when.moment == Moment::Response => {
+            Some(ErrorCode::NotEnoughReplicasAfterAppend)
+        }
+        (Action::TimeOut, ACKS_ALL) => Some(ErrorCode::RequestTimedOut),
+        _ => None,
+    }
+}
+
+fn refuse_produce(request: ProduceRequest, code: ErrorCode) -> ProduceResponse {
+    let mut response = ProduceResponse::default();
+    for topic in request.topic_data {
+        let partitions = topic.partition_data.iter().map(|partition| PartitionProduceResponse {
+            index: partition.index,
+            error_code: code.code(),
+            base_offset: -1,
+            ..PartitionProduceResponse::default()
+        });
+        response.responses.push(TopicProduceResponse {
+            partition_responses: partitions.collect(),
+            name: topic.name,
+            topic_id: topic.topic_id,
+        });
+    }
+    response
+}
+
+fn refuse_commit(request: OffsetCommitRequest, code: ErrorCode) -> OffsetCommitResponse {
+    let mut response = OffsetCommitResponse::default();
+    for topic in request.topics {
+        let partitions = topic.partitions.iter().map(|partition| OffsetCommitResponsePartition {
+            partition_index: partition.partition_index,
+            error_code: code.code(),
+        });
+        response.topics.push(OffsetCommitResponseTopic {
+            partitions: partitions.collect(),
+            name: topic.name,
+            topic_id: topic.topic_id,
+        });
+    }
+    response
+}
+
+fn refuse_transactional_commit(
+    request: TxnOffsetCommitRequest,
+    code: ErrorCode,
+) -> TxnOffsetCommitResponse {
+    let mut response = TxnOffsetCommitResponse::default();
+    for topic in request.topics {
+        let partitions =
+            topic.partitions.iter().map(|partition| TxnOffsetCommitResponsePartition {
+                partition_index: partition.partition_index,
+                error_code: code.code(),
+            });
+        response.topics.push(TxnOffsetCommitResponseTopic {
+            partitions: partitions.collect(),
+            name: topic.name,
+            topic_id: topic.topic_id,
+        });
+    }
+    response
+}
+
+fn encode(request: &RequestFrame, body: &impl Message) -> Option<Bytes> {
+    let RequestFrame { api, version, correlation_id, .. } = *request;
+    let encoded = encode_response(&mut Writer::new(), api, version, correlation_id, body);
+    encoded.ok().map(without_length)
+}
+
+/// The same fetch with room for one byte. A broker then returns the first batch alone.
+pub(super) fn fetch_one_batch(request: &Bytes) -> Option<Bytes> {
+    let frame =
+        RequestFrame::decode(request.clone()).ok().filter(|frame| frame.api == ApiKey::Fetch)?;
+    let mut body: FetchRequest = frame.clone().body().ok()?;
+    body.max_bytes = 1;
+    body.min_bytes = body.min_bytes.min(1);
+
+    let RequestFrame { version, correlation_id, client_id, .. } = frame;
+    let encoded = encode_request(&mut Writer::new(), version, correlation_id, client_id, &body);
+    encoded.ok().map(without_length)
+}
+
+fn without_length(encoded: Encoded) -> Bytes {
+    encoded.to_bytes().slice(LENGTH_BYTES..)
+}
