@@ -7,7 +7,7 @@ use crate::history::{Answer, Entry, HistoryEvent, Operation};
 use ottla::types::cold::ColdCollect;
 
 /// All that should come about in some run of a batch.
-const NAMES: [&str; 74] = [
+const NAMES: [&str; 80] = [
     "produced",
     "produced, acks 1",
     "produced, not idempotent",
@@ -77,6 +77,12 @@ const NAMES: [&str; 74] = [
     "compared: login refused",
     "compared: request allowed",
     "compared: request denied",
+    "compared: proxy, disconnect",
+    "compared: proxy, delay",
+    "compared: proxy, late",
+    "compared: proxy, refuse",
+    "compared: proxy, timeout",
+    "compared: proxy, trickle",
     "transaction committed",
     "transaction not committed",
     "transaction perhaps committed",

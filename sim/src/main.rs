@@ -46,6 +46,8 @@ mod plan;
 #[cfg(madsim)]
 mod prng;
 #[cfg(madsim)]
+mod proxy;
+#[cfg(madsim)]
 mod report;
 #[cfg(madsim)]
 mod restore;

@@ -122,6 +122,9 @@ pub struct Plan {
     /// About so many times during the faults, each coordinator is compared with its log.
     #[serde(default)]
     pub audits: u64,
+    /// The applications reach the brokers through the proxy of `ottla chaos`, which adds its own faults.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_proxy: bool,
     /// In the order of `at_ms`.
     pub faults: Vec<PlannedFault>,
     /// Controllers lose their votes. If there are any, the voters are in the metadata log, and a controller

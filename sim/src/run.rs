@@ -42,6 +42,7 @@ use crate::operator::{Operator, Restart};
 use crate::plan::fault::{Class, Fault, PlannedFault};
 use crate::plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, bounds, library, queue};
 use crate::prng::{Prng, Subsystem};
+use crate::proxy;
 use crate::restore;
 use crate::trace;
 use crate::traffic::Traffic;
@@ -564,6 +565,9 @@ fn start_nodes(
     }
     for role in workload::roles(plan) {
         start_client(world, workload, role);
+    }
+    if plan.has_proxy && plan.suits_proxy() {
+        proxy::start(world, plan, workload, &client_hardware());
     }
 }
 

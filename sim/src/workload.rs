@@ -364,7 +364,7 @@ impl Workload {
         self.heal();
     }
 
-    fn is_healed(&self) -> bool {
+    pub fn is_healed(&self) -> bool {
         self.healed.load(Ordering::Relaxed)
     }
 
@@ -408,7 +408,7 @@ impl Workload {
         self.harness.now_nanos()
     }
 
-    fn add(&self, process: &str, what: HistoryEvent) {
+    pub fn add(&self, process: &str, what: HistoryEvent) {
         use HistoryEvent::{Answered, Denied, Listed, OutOfRange, Read};
 
         // A producer learns the outcomes of several nodes at once.

@@ -23,6 +23,17 @@ use crate::trace::{Trace, TraceEvent};
 
 const BACKLOG_LEN_MAX: usize = 1024;
 
+/// A proxy has a port for each node, from this one on.
+pub const FIRST_PROXY_PORT: u16 = 7000;
+
+/// A host's connections to `port` of the first `nodes` hosts lead to a proxy.
+#[derive(Clone, Copy)]
+pub struct Detour {
+    pub proxy: usize,
+    pub nodes: usize,
+    pub port: u16,
+}
+
 #[derive(Clone)]
 pub struct Network {
     pub scheduler: Scheduler,
@@ -50,6 +61,7 @@ struct Host {
     last_peer: Option<usize>,
     /// Whether it has closed a connection that it had opened, since the last look.
     has_disconnected: bool,
+    detour: Option<Detour>,
 }
 
 struct Backlog {
@@ -81,6 +93,10 @@ impl Network {
         let index = state.hosts.len();
         state.hosts.push(Host::default());
         index
+    }
+
+    pub fn set_detour(&self, host: usize, detour: Detour) {
+        self.state().hosts[host].detour = Some(detour);
     }
 
     pub fn power_on(&self, host: usize) {
@@ -198,6 +214,7 @@ impl Network {
     /// SYN, SYN-ACK, ACK: a cut, a dead host or a full backlog is silence, a missing listener a
     /// refusal.
     pub async fn connect(&self, host: usize, to: SocketAddr) -> io::Result<Socket> {
+        let to = self.state().after_detour(host, to);
         let peer = super::host_of(to.ip(), host).ok_or(ErrorKind::HostUnreachable)?;
         let route = self.state().links.route(host, peer, to.port());
         let peer = route.unwrap_or(peer);
@@ -447,7 +464,22 @@ impl Network {
 impl State {
     pub(super) fn on_bytes_read(&mut self, id: u64, side: usize) {
         let ends = &self.connections[&id];
-        self.hosts[ends[side].host].last_peer = Some(ends[1 - side].host);
+        let peer = &ends[1 - side];
+        let reader = &mut self.hosts[ends[side].host];
+
+        let is_proxy = reader.detour.is_some_and(|detour| detour.proxy == peer.host);
+        let behind_proxy = is_proxy.then(|| usize::from(peer.address.port() - FIRST_PROXY_PORT));
+        reader.last_peer = behind_proxy.or(Some(peer.host));
+    }
+
+    fn after_detour(&self, host: usize, to: SocketAddr) -> SocketAddr {
+        let detour = self.hosts[host].detour.filter(|detour| detour.port == to.port());
+        match detour.zip(super::host_of(to.ip(), host)) {
+            Some((detour, node)) if node < detour.nodes => {
+                SocketAddr::new(super::address_of(detour.proxy), FIRST_PROXY_PORT + node as u16)
+            }
+            _ => to,
+        }
     }
 
     pub(super) fn ends_of(&self, host: usize) -> Vec<(u64, usize)> {

@@ -39,6 +39,8 @@ const IDLES_AT_END: f64 = 0.12;
 /// Of the others, those that wait for background work after the last reading.
 const RESTS_AT_END: f64 = 0.15;
 
+/// One in so many seeds has the proxy of `ottla chaos`.
+const PROXY_EVERY: u64 = 10;
 /// Runs with all features at once.
 const WITH_EVERYTHING: f64 = 0.1;
 /// Of the runs without a story, those in which the nodes have production's timeouts and sizes.
@@ -137,12 +139,18 @@ impl Plan {
         let mut plan = base.with_story(&stream).unwrap_or_else(|| base.without_story(&stream));
 
         plan.draw_bounds(&mut stream(210));
+        plan.has_proxy = seed % PROXY_EVERY == PROXY_EVERY - 3 && plan.suits_proxy();
         plan.ends_early = !plan.idles && !stream(47).happens(RESTS_AT_END);
         if plan.ends_early {
             // They begin when the cluster is at rest.
             plan.drills.clear();
         }
         plan
+    }
+
+    /// Without faults, clients are held to times that the proxy would break. Logins have a port of their own.
+    pub fn suits_proxy(&self) -> bool {
+        !self.faults.is_empty() && self.logins.is_none()
     }
 
     fn draw_interrupted(seed: u64, lasts_ms: u64, stream: &dyn Fn(u64) -> Prng) -> Plan {
@@ -259,6 +267,7 @@ impl Plan {
             monitor: None,
             schemas: None,
             audits: 0,
+            has_proxy: false,
             faults: vec![],
             core: vec![],
             last_stop: configuration.happens(STOPS_AT_END),
