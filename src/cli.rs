@@ -21,6 +21,7 @@ mod apply;
 mod backup;
 mod banner;
 mod bench;
+mod chaos;
 mod client_properties;
 mod cluster;
 mod config;
@@ -89,6 +90,9 @@ enum Command {
     Serve(Box<serve::Arguments>),
     /// Run a cluster of several nodes on this machine, for development.
     Dev(dev::Arguments),
+    /// Find where your own program loses, doubles or reorders records.
+    #[command(subcommand, after_help = chaos::EXAMPLES)]
+    Chaos(chaos::Command),
     #[command(flatten)]
     Ask(Box<Ask>),
     /// Save clusters under names, and choose the one that commands use.
@@ -255,7 +259,8 @@ Exit codes:
    5  no broker responds, or not in time; or what it knows may be out of date
    6  not authorized, or a login or a certificate was refused
    7  partial success: the errors say what was not done
-  10  a check failed: cluster health, can-stop, log verify, backup verify, acl check, schema check, --exit-code
+  10  a check failed: cluster health, can-stop, log verify, backup verify, acl check, schema check, chaos, --exit-code
+  11  chaos is inconclusive: no client came, no fault fired, or the program stalled
   65  the data is corrupt, incomplete, rolled back, or of another node; nothing was changed
   74  a disk has failed, is full or is read-only
   75  another process has locked the data directory
@@ -287,6 +292,7 @@ pub fn run() -> ExitCode {
             man::write(Cli::command(), kafka::commands(), &directory)
         }
         Some(Command::Dev(arguments)) => dev::run(&arguments),
+        Some(Command::Chaos(command)) => chaos::run(&command),
         Some(Command::Serve(arguments)) => serve::run(&arguments),
         Some(Command::Ask(ask)) => {
             session::run(&ask.flags().clone(), async |session| ask.run(session).await)

@@ -22,6 +22,7 @@ use super::output;
 use super::stop::StopSignals;
 
 mod layout;
+mod temporary;
 
 /// How often is looked whether a node serves, until all do.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
@@ -36,6 +37,8 @@ Examples:
   ottla dev --nodes 5 --port 0       five nodes on free ports
   ottla dev --secure                 clients log in with cluster/security/admin.properties
   ottla dev -D num.partitions=6      an option for all of them
+  ottla dev -- go test ./...         a fresh cluster for one command, in BOOTSTRAP_SERVERS
+  ottla dev --chaos 7                a fresh cluster with seeded faults, for programs that you start
 
 The addresses go to standard output when all nodes are ready. Ctrl-C stops them, and the next run uses
 the same data. To restart a node that was killed: ottla --config cluster/node2.properties";
@@ -58,6 +61,12 @@ pub struct Arguments {
     /// Set an option on all nodes, by Kafka's name
     #[arg(short = 'D', value_name = "KEY=VALUE")]
     pub define: Vec<String>,
+    /// Inject the faults of this seed into the clients' traffic. The data is temporary
+    #[arg(long, value_name = "SEED", conflicts_with_all = ["data_dir", "secure"])]
+    pub chaos: Option<u64>,
+    /// Run this against a temporary cluster on free ports, and exit with its code
+    #[arg(last = true, value_name = "COMMAND", conflicts_with_all = ["data_dir", "port", "secure"])]
+    pub command: Vec<String>,
 }
 
 struct Process {
@@ -68,6 +77,10 @@ struct Process {
 }
 
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
+    if arguments.chaos.is_some() || !arguments.command.is_empty() {
+        return temporary::run(arguments);
+    }
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime =
         runtime.map_err(|error| Failure::Other(format!("the runtime does not start: {error}")))?;
@@ -243,7 +256,7 @@ impl Process {
     }
 }
 
-fn how(status: ExitStatus) -> String {
+pub fn how(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
         (None, Some(signal)) => format!("killed by signal {signal}"),

@@ -67,7 +67,9 @@ fn join_cluster_id(words: &mut Vec<OsString>) {
         let is_digit = |digit: char| digit.is_ascii_alphanumeric() || "-_".contains(digit);
         text.len() == ID_CHARS && text.starts_with('-') && text.chars().all(is_digit)
     };
-    let found = (1..words.len()).find(|&at| is_flag(word(words, at)) && is_id(word(words, at + 1)));
+    // What follows `--` is another program's.
+    let mut own = (1..words.len()).take_while(|&at| word(words, at) != "--");
+    let found = own.find(|&at| is_flag(word(words, at)) && is_id(word(words, at + 1)));
     if let Some(at) = found {
         words[at] = format!("--cluster-id={}", word(words, at + 1)).into();
         words.remove(at + 1);
@@ -102,6 +104,10 @@ mod tests {
             (
                 "storage format -t -CNSnVBNTcwNTJENDM2Qgw",
                 "storage format --cluster-id=-CNSnVBNTcwNTJENDM2Qgw",
+            ),
+            (
+                "dev -- run --cluster-id -CNSnVBNTcwNTJENDM2Qgw",
+                "dev -- run --cluster-id -CNSnVBNTcwNTJENDM2Qgw",
             ),
             ("serve ottla.toml", "serve --config ottla.toml"),
         ] {

@@ -35,9 +35,9 @@ use super::session::{Flags, Session};
 use super::stop::StopSignals;
 use super::table::Printer;
 
-mod input;
+pub mod input;
 mod kcat;
-mod parse;
+pub mod parse;
 mod report;
 pub mod text;
 mod writer;

@@ -20,6 +20,7 @@ pub const NO_ANSWER: u8 = 5;
 pub const NOT_ALLOWED: u8 = 6;
 pub const PARTLY_DONE: u8 = 7;
 pub const CHECK_FAILED: u8 = 10;
+pub const INCONCLUSIVE: u8 = 11;
 
 /// `what` says what was not done; `why` are the broker's own words.
 pub fn refused(what: &str, code: ErrorCode, why: Option<&Text>) -> Failure {

@@ -21,7 +21,7 @@ use super::Arguments;
 use crate::cli::failure::Failure;
 
 /// The number of nodes in a new directory, without `--nodes`.
-const NODES: u16 = 3;
+pub const NODES: u16 = 3;
 
 /// Ports that are drawn come from here: systems give others to outgoing connections.
 const PORTS_DRAWN: Range<u16> = 20_000..30_000;
@@ -283,7 +283,15 @@ mod tests {
 
     fn arguments(dir: &Path, nodes: Option<u16>) -> Arguments {
         let define = vec!["num.partitions=4".to_owned()];
-        Arguments { nodes, data_dir: dir.join("cluster"), port: 0, secure: false, define }
+        Arguments {
+            nodes,
+            data_dir: dir.join("cluster"),
+            port: 0,
+            secure: false,
+            define,
+            chaos: None,
+            command: vec![],
+        }
     }
 
     #[test]
