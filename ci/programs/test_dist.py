@@ -1,0 +1,52 @@
+"""What `deploy/dist` builds, installed outside the checkout, with the example of docs/testing.md."""
+
+import os
+import subprocess
+import sys
+import sysconfig
+
+import pytest
+from brokers import ROOT
+
+from programs.cases import python_example
+
+PRINT_GREETING = 'echo hello | "$0" produce greetings && "$0" consume greetings -e'
+
+
+@pytest.fixture(scope="module")
+def dist(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("dist")
+    subprocess.run([ROOT / "deploy/dist", "--debug", folder], check=True)
+    return folder
+
+
+def test_the_tarball_has_its_checksum_and_serves(dist, tmp_path):
+    [checksum] = dist.glob("*.tar.gz.sha256")
+    subprocess.run(["sha256sum", "--check", checksum], cwd=dist, check=True)
+    subprocess.run(["tar", "-xf", checksum.with_suffix("")], cwd=tmp_path, check=True)
+
+    [binary] = tmp_path.glob("ottla-*/ottla")
+    command = [binary, "dev", "--nodes=1", "--", "sh", "-c", PRINT_GREETING, binary]
+    assert subprocess.check_output(command, cwd=tmp_path, text=True, timeout=120) == "hello\n"
+
+
+def test_the_wheel_gives_pytest_a_node_and_a_cluster(dist, tmp_path):
+    [wheel] = dist.glob("*.whl")
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
+    python = tmp_path / "venv/bin/python"
+    subprocess.run([sys.executable, "-m", "pip", "--python", python, "install", "-q", "--no-index", wheel], check=True)
+
+    example = python_example("testing.md")
+    (tmp_path / "test_node.py").write_text(example)
+    (tmp_path / "test_cluster.py").write_text(example.replace("ottla_node", "ottla_cluster"))
+    (tmp_path / "test_mistake.py").write_text(example.replace("num.partitions", "num.partitoins"))
+    (tmp_path / "temporary").mkdir()
+
+    # pytest and the client come from the tests' own environment.
+    environment = os.environ | {"PYTHONPATH": sysconfig.get_path("purelib"), "TMPDIR": str(tmp_path / "temporary")}
+    command = [python, "-m", "pytest", "--strict-markers", "--ignore=venv"]
+    done = subprocess.run(
+        command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=300, check=False
+    )
+    assert "2 passed, 1 error" in done.stdout and "num.partitoins" in done.stdout, done.stdout
+    assert list((tmp_path / "temporary").glob("ottla-*")) == []
