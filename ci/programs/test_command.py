@@ -93,6 +93,8 @@ def test_a_signal_ends_all_that_it_has_started_and_nothing_else(folder, leftover
         (["run", *TOPICS, "--input-id=value.nothing", "--", "true"], "--input-id has no value"),
         (["run", *TOPICS, "--reset=echo no database; false", "--", "true"], "--reset has failed: no database"),
         (["run", *TOPICS, "--html=none/report.html", "--", "true"], "a directory that exists"),
+        (["run", *TOPICS, "--compare=last-value", "--expect=at-most-once", "--", "true"], "leave out --compare"),
+        (["run", "--input=orders=array.json", "--output=o", "--", "true"], "one record in each line"),
         (["replay", "later.json"], "the plan has format 2, and this version reads 1"),
         (["replay", "orders.jsonl"], "it is no plan"),
     ],
@@ -100,6 +102,7 @@ def test_a_signal_ends_all_that_it_has_started_and_nothing_else(folder, leftover
 )
 def test_a_mistake_gets_one_line(folder, leftovers, arguments, said):
     (folder / "later.json").write_text('{"format": 2}')
+    (folder / "array.json").write_text(json.dumps([{"id": 1}], indent=2))
     errors = [
         line for line in chaos(folder, *arguments, code=2).stderr.splitlines() if line != "running without faults"
     ]
@@ -123,6 +126,12 @@ def test_a_file_as_people_save_it_gives_the_same_plan_and_its_text_stays_text(fo
     assert "<i>é&" in ElementTree.parse(folder / "report.xml").find("testcase/failure").get("message")
     page = (folder / "saved/2.html").read_text()
     assert "&lt;i&gt;é&amp;" in page and "<i>" not in page and 'class="fault"' in page
+
+
+def test_a_program_behind_a_shell_has_time_to_stop(folder):
+    (folder / "slow.sh").write_text("trap 'sleep 0.3; touch stopped; exit' TERM; sleep 600 & wait")
+    chaos(folder, "run", *TOPICS, "--patience=3s", "--", "sh", "-c", "sh slow.sh; echo done", code=11)
+    assert (folder / "stopped").exists()
 
 
 def test_a_producer_without_input_is_tested(folder):

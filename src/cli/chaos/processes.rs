@@ -34,6 +34,7 @@ pub struct Process {
     output: Arc<Mutex<VecDeque<u8>>>,
     reader: JoinHandle<()>,
     status: Option<ExitStatus>,
+    is_terminating: bool,
 }
 
 /// Kills the descendants that have lost their parent: when it is dropped, and on request.
@@ -64,7 +65,7 @@ impl Process {
         let output = Arc::<Mutex<VecDeque<u8>>>::default();
         let kept = output.clone();
         let reader = thread::spawn(move || keep_end(pipe, &kept));
-        Ok(Process { child, output, reader, status: None })
+        Ok(Process { child, output, reader, status: None, is_terminating: false })
     }
 
     pub fn id(&self) -> Pid {
@@ -77,21 +78,33 @@ impl Process {
             return;
         }
 
-        let has_left =
-            |id: &Pid| rustix::process::getpgid(Some(*id)).is_ok_and(|group| group != self.id());
-        let others: Vec<Pid> =
-            family(&NATIVE.processes(), self.id()).into_iter().filter(has_left).collect();
+        let all = NATIVE.processes();
+        let family = family(&all, self.id());
+        let others =
+            all.iter().filter(|entry| family.contains(&entry.id) && entry.group != Some(self.id()));
+
         // Any of them may have ended meanwhile.
         let _ = kill_process_group(self.id(), signal);
-        for id in others {
-            let _ = kill_process(id, signal);
+        for entry in others {
+            let _ = kill_process(entry.id, signal);
         }
+    }
+
+    /// After this, it counts as running while any process of its group does: a shell dies before its program.
+    pub fn terminate(&mut self) {
+        self.is_terminating = true;
+        self.signal(Signal::TERM);
+    }
+
+    fn has_group(&self) -> bool {
+        NATIVE.processes().iter().any(|entry| entry.group == Some(self.id()) && !entry.has_ended)
     }
 
     /// Once it has ended, its group ends, too.
     pub fn poll(&mut self) -> Option<ExitStatus> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        if self.status.is_none() && !matches!(waitid(WaitId::Pid(self.id()), options), Ok(None)) {
+        let has_ended = || !matches!(waitid(WaitId::Pid(self.id()), options), Ok(None));
+        if self.status.is_none() && has_ended() && !(self.is_terminating && self.has_group()) {
             self.kill();
         }
         self.status

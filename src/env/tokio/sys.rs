@@ -47,6 +47,9 @@ pub struct ProcessUsage {
 pub struct ProcessEntry {
     pub id: Pid,
     pub parent: Option<Pid>,
+    pub group: Option<Pid>,
+    /// It only waits to be reaped.
+    pub has_ended: bool,
 }
 
 /// # Safety

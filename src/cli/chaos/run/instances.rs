@@ -226,7 +226,7 @@ impl<'a> Instances<'a> {
 impl Instance {
     fn signal_if_due(&mut self, now: Instant) {
         if self.terminate_at.take_if(|time| *time <= now).is_some() {
-            self.process.signal(Signal::TERM);
+            self.process.terminate();
             self.kill_at.get_or_insert(now.after(GRACE));
         }
         if self.kill_at.is_some_and(|time| time <= now) {

@@ -17,6 +17,7 @@ const TCP_INODE: usize = 9;
 /// Fields of `stat` after the name of the program.
 const STAT_STATE: usize = 0;
 const STAT_PARENT: usize = 1;
+const STAT_GROUP: usize = 2;
 
 pub(super) fn names_of_mount_points() -> Option<BTreeSet<OsString>> {
     let text = fs::read_to_string("/proc/self/mountinfo").ok()?;
@@ -51,22 +52,29 @@ pub(super) fn thread_id() -> Option<u64> {
 }
 
 pub(super) fn is_runnable(thread_id: u64) -> Option<bool> {
-    Some(stat_field(&format!("/proc/self/task/{thread_id}/stat"), STAT_STATE)? == "R")
+    Some(stat_fields(&format!("/proc/self/task/{thread_id}/stat"))?[STAT_STATE] == "R")
 }
 
 /// The name of a program may have any bytes, also spaces and brackets.
-fn stat_field(path: &str, index: usize) -> Option<String> {
+fn stat_fields(path: &str) -> Option<[String; STAT_GROUP + 1]> {
     let bytes = fs::read(path).ok()?;
     let text = String::from_utf8_lossy(&bytes);
     let (_name, fields) = text.rsplit_once(") ")?;
-    fields.split(' ').nth(index).map(str::to_owned)
+    Vec::from_iter(fields.split(' ').take(STAT_GROUP + 1).map(str::to_owned)).try_into().ok()
 }
 
 pub(super) fn processes() -> Vec<ProcessEntry> {
+    // 0 stands for the kernel, or for a process of another namespace.
+    let parse = |number: &str| Pid::from_raw(number.parse().ok().filter(|id: &i32| *id > 0)?);
     let describe = |entry: fs::DirEntry| {
-        let id: i32 = entry.file_name().to_str()?.parse().ok()?;
-        let parent: i32 = stat_field(&format!("/proc/{id}/stat"), STAT_PARENT)?.parse().ok()?;
-        Some(ProcessEntry { id: Pid::from_raw(id)?, parent: Pid::from_raw(parent) })
+        let id = parse(entry.file_name().to_str()?)?;
+        let fields = stat_fields(&format!("/proc/{}/stat", id.as_raw_nonzero()))?;
+        Some(ProcessEntry {
+            id,
+            parent: parse(&fields[STAT_PARENT]),
+            group: parse(&fields[STAT_GROUP]),
+            has_ended: fields[STAT_STATE] == "Z",
+        })
     };
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(describe).collect()
 }
