@@ -1,6 +1,6 @@
 //! `ottla dev -- COMMAND` and `ottla dev --chaos SEED`: a fresh cluster inside this process, which leaves nothing behind.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
@@ -146,7 +146,7 @@ async fn run_with_chaos(
     chaos.observe(testbed.relay.take_news().steps);
     chaos.report();
     match ended {
-        Ok(()) if chaos.fired == 0 => Err(Failure::Request {
+        Ok(()) if chaos.fired == chaos.void.len() => Err(Failure::Request {
             code: INCONCLUSIVE,
             line: "no fault has fired, so nothing was tested".to_owned(),
         }),
@@ -159,6 +159,8 @@ struct Chaos {
     members: Members,
     steps: Vec<Step>,
     fired: usize,
+    /// Which of those have had no effect.
+    void: BTreeSet<usize>,
     errors: BTreeMap<&'static str, usize>,
 }
 
@@ -194,6 +196,7 @@ impl Chaos {
 
         for strike in news.strikes {
             if let Err(error) = testbed.strike(&strike, &self.members).await {
+                self.void.insert(self.fired);
                 output::print_line(&visible(&format!("the fault has no effect: {error}")));
             }
             if strike.stage == Stage::End {
@@ -225,7 +228,7 @@ impl Chaos {
         let errors = if errors.is_empty() { "no error".to_owned() } else { errors.join(", ") };
         output::print_line(&format!(
             "{} fired; the writes and commits got {errors}",
-            plural(self.fired, "fault")
+            plural(self.fired - self.void.len(), "fault")
         ));
 
         for (hazard, example) in hazards::find(&self.steps) {
