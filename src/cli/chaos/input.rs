@@ -119,7 +119,11 @@ async fn read_file(flags: &InputFlags, path: &Path) -> Result<Vec<Parsed>, Strin
             Some(Item::Record(place, Err(failure))) => {
                 return Err(format!("line {}: {failure}", place.number));
             }
-            Some(Item::Unreadable(_, failure)) => return Err(failure.to_string()),
+            Some(Item::Unreadable(_, failure)) => {
+                // That advice names flags of `ottla produce`.
+                let problem = failure.to_string();
+                return Err(problem.split(". Use --").next().unwrap_or_default().to_owned());
+            }
             Some(Item::NotUtf8(place)) => {
                 output::warn(&format!(
                     "{}, line {} is not UTF-8; its bytes are fed unchanged",
@@ -138,6 +142,12 @@ async fn read_file(flags: &InputFlags, path: &Path) -> Result<Vec<Parsed>, Strin
     }
 
     let first = records.first().ok_or("it has no record")?;
+    if matches!(first.record.value.as_deref().map(<[u8]>::trim_ascii), Some(b"[" | b"{")) {
+        return Err(
+            "it is JSON over several lines. Write one record in each line: jq -c '.[]'".to_owned()
+        );
+    }
+
     let as_json = Parser { is_json: true, ..Parser::default() };
     if !is_json && first.record.value.clone().is_some_and(|line| as_json.parse(line).is_ok()) {
         let name = path.display();

@@ -256,6 +256,10 @@ impl Setup {
             self.dead_letters.as_ref().is_none_or(|topic| !self.outputs.contains(topic)),
             "the topic of --dead-letters is also an --output: name it once".to_owned(),
         )?;
+        require(
+            self.compare == Comparison::Counts || self.expect != Promise::AtMostOnce,
+            "a last value says nothing about at-most-once: leave out --compare".to_owned(),
+        )?;
 
         if let Some(topic) = self.input_topics().intersection(&self.output_topics()).next() {
             return Err(format!("the topic {} is both input and output", quoted(topic)));
