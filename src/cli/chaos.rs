@@ -23,6 +23,7 @@ mod baseline;
 mod explanation;
 pub mod hazards;
 mod input;
+mod letters;
 pub mod members;
 pub mod narration;
 mod plan;
@@ -36,6 +37,7 @@ mod shrink;
 pub mod testbed;
 #[cfg(test)]
 mod tests;
+mod values;
 mod verdict;
 
 pub const EXAMPLES: &str = "\

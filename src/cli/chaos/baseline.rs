@@ -13,6 +13,7 @@ use ottla::types::Instant;
 
 use super::plan::{Comparison, Setup};
 use super::run::{Ending, Outcome, Output};
+use super::values::StablePart;
 use super::verdict::{by_id, by_key};
 use crate::cli::escape::quoted;
 
@@ -22,12 +23,11 @@ const FIELDS_MAX: usize = 20;
 #[derive(Clone)]
 pub struct Baseline {
     pub outputs: Vec<Output>,
-    /// Whether both runs have written the same values. If not, only ids tell outputs apart.
-    pub has_stable_values: bool,
+    pub stable_part: StablePart,
     /// Whether both runs have written the outputs of each key in the same order.
     pub has_stable_order: bool,
-    /// The ids of the inputs that have an output with the same id. Empty if the two do not correspond.
-    pub matched_ids: BTreeSet<String>,
+    /// How many inputs have each id that an output has, too. Empty if the two do not correspond.
+    pub matched_ids: BTreeMap<String, usize>,
     pub commits_all: bool,
     pub groups: BTreeMap<String, BTreeSet<String>>,
     pub habits: Habits,
@@ -47,33 +47,30 @@ pub struct Habits {
 impl Baseline {
     /// Of two runs without faults. The error says how they differ.
     pub fn new(setup: &Setup, first: &[Output], second: &Outcome) -> Result<Baseline, String> {
-        let values = |outputs: &[&Output]| -> BTreeSet<Option<Bytes>> {
-            outputs.iter().map(|output| output.record.value.clone()).collect()
-        };
-        let earlier = by_id(first);
-        let later = by_id(&second.outputs);
-        let has_stable_values = earlier.len() == later.len()
-            && earlier.iter().all(|(name, outputs)| {
-                later.get(name).is_some_and(|same| values(same) == values(outputs))
-            });
         compare(setup, first, &second.outputs)?;
+        let stable_part = StablePart::between(first, &second.outputs);
 
         let order = |outputs: &[Output]| -> Vec<Mark> {
             by_key(outputs)
                 .into_values()
                 .flatten()
-                .map(|output| Mark::of(output, has_stable_values))
+                .map(|output| Mark::of(output, &stable_part))
                 .collect()
         };
+        let has_stable_order = order(first) == order(&second.outputs);
+
         let output_ids: BTreeSet<&String> =
             second.outputs.iter().map(|output| &output.id).collect();
-        let input_ids = second.inputs.iter().map(|fed| &fed.id);
+        let mut matched_ids = BTreeMap::<String, usize>::new();
+        for fed in second.inputs.iter().filter(|fed| output_ids.contains(&fed.id)) {
+            *matched_ids.entry(fed.id.clone()).or_default() += 1;
+        }
 
         Ok(Baseline {
             outputs: second.outputs.clone(),
-            has_stable_values,
-            has_stable_order: order(first) == order(&second.outputs),
-            matched_ids: input_ids.filter(|id| output_ids.contains(id)).cloned().collect(),
+            stable_part,
+            has_stable_order,
+            matched_ids,
             commits_all: second.ending == Ending::Finished,
             groups: second.groups.clone(),
             habits: Habits::of(setup, &second.steps),
@@ -89,11 +86,8 @@ pub struct Mark {
 }
 
 impl Mark {
-    pub fn of(output: &Output, has_stable_values: bool) -> Mark {
-        Mark {
-            id: output.id.clone(),
-            value: output.record.value.clone().filter(|_| has_stable_values),
-        }
+    pub fn of(output: &Output, stable_part: &StablePart) -> Mark {
+        Mark { id: output.id.clone(), value: stable_part.of(output) }
     }
 }
 

@@ -249,6 +249,13 @@ impl<'a> Story<'a> {
         self.plan.faults.iter().any(|planned| planned.fault == *wanted)
     }
 
+    fn reads_uncommitted(&self) -> bool {
+        let topics = self.plan.setup.input_topics();
+        self.run.steps.iter().any(|step| {
+            matches!(&step.event, Event::Reading { place, is_read_committed: false, .. } if topics.contains(place.topic.as_str()))
+        })
+    }
+
     fn has_fired(&self, is_wanted: impl Fn(Action, Point, Moment) -> bool) -> bool {
         self.steps().any(|step| {
             matches!(&step.event, Event::Fired { fault, .. } if is_wanted(fault.action, fault.when.point, fault.when.moment))
@@ -269,7 +276,10 @@ impl<'a> Story<'a> {
             Kind::BrokerLoss => {
                 "This is Ottla's fault, unless the topic is compacted or the program deletes records. Please report it with the plan."
             }
-            _ if self.has_fault(&Disturbance::AbortedInput) && kind != Kind::Lost => {
+            _ if self.has_fault(&Disturbance::AbortedInput)
+                && self.reads_uncommitted()
+                && (kind != Kind::Lost || self.plan.faults.len() == 1) =>
+            {
                 "It processes records of aborted transactions. Set isolation.level=read_committed."
             }
             _ if self.has_fault(&Disturbance::DuplicateInput) => {
@@ -285,6 +295,9 @@ impl<'a> Story<'a> {
             }
             Kind::WrongValue | Kind::Unexpected => {
                 "Its state is not kept with its offsets, so a restart or a repeated record changes the result."
+            }
+            Kind::CheckFailed if self.has_fired(|action, _, _| action == Action::Zombie) => {
+                "A frozen process goes on after another one has taken over. Make the write idempotent, or store it only if the stored offset is still the expected one."
             }
             Kind::CheckFailed
                 if self.has_fired(|action, point, moment| {

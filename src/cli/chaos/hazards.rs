@@ -19,6 +19,8 @@ pub enum Hazard {
     CommitBackwards,
     CommitSkips,
     OutputAfterRevocation,
+    /// By the outputs, and not by the traffic.
+    OtherValue,
 }
 
 /// Each with its first example.
@@ -39,6 +41,7 @@ impl Hazard {
             Hazard::NoIdempotence => {
                 "A retry can double or reorder records. Set enable.idempotence=true"
             }
+            Hazard::OtherValue => "That is right only if the value says where or when it was made",
             Hazard::WeakAcks => "A failover can lose acknowledged records. Set acks=all",
             Hazard::CommitBackwards => "The records in between are read again. Commit in order",
             Hazard::CommitSkips => {

@@ -207,6 +207,12 @@ impl Report {
         }
     }
 
+    pub fn add_note(&mut self, note: &str) {
+        if self.notes.iter().all(|known| known != note) {
+            self.notes.push(note.to_owned());
+        }
+    }
+
     pub fn conclude(&mut self, result: Verdict, summary: String) {
         self.result = result;
         self.summary = summary;

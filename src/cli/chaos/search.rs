@@ -13,12 +13,12 @@ use super::baseline::{Baseline, find_ids};
 use super::explanation::explain;
 use super::hazards::{self, Hazard};
 use super::narration;
-use super::plan::{Disturbance, Plan, Promise, Setup};
+use super::plan::{Comparison, Disturbance, Plan, Promise, Setup};
 use super::report::{Finding, Report, RunReport, RunResult, Verdict};
 use super::run::{Ending, Outcome, run};
 use super::seeds::{Choices, Seeds};
 use super::shrink::{PARTS, Part, candidates};
-use super::verdict::{self, Kind, Violation};
+use super::verdict::{self, Doubt, Kind, Violation};
 use crate::cli::escape::visible;
 use crate::cli::failure::Failure;
 use crate::cli::output;
@@ -262,6 +262,19 @@ async fn attempt(
 
     add_hazards(&plan.setup, &outcome, report);
     note_outages(plan, &outcome, report);
+    for doubt in verdict::doubts(&plan.setup, baseline, &outcome.outputs)
+        .into_iter()
+        .filter(|_| !is_violated)
+    {
+        match doubt {
+            Doubt::UnknownLetters => report.add_note(
+                "some dead letters have the id of no output, so each has excused any one missing output. Keep the input's key in them",
+            ),
+            Doubt::OtherValue { id, value } => {
+                report.add_hazard(Hazard::OtherValue, &format!("in {name} the output {id} is {value}, unlike in the runs without faults"));
+            }
+        }
+    }
     Ok(outcome)
 }
 
@@ -283,11 +296,11 @@ fn note_outages(plan: &Plan, outcome: &Outcome, report: &mut Report) {
                 == (Action::Refuse, Point::Produce, Until::ClientGivesUp)
         {
             let note = format!(
-                "a delivery failure may not be tested: the producer was not seen to give up in an outage of {} s. Lower \
-                 its delivery.timeout.ms (librdkafka: message.timeout.ms), or raise --outage",
+                "a failed delivery may be untested: the program has retried throughout an outage of {} s. If that is its \
+                 client library, lower delivery.timeout.ms (librdkafka: message.timeout.ms), or raise --outage",
                 fault.limit_ms as f64 / 1000.0
             );
-            report.notes.extend((!report.notes.contains(&note)).then_some(note));
+            report.add_note(&note);
         }
     }
 }
@@ -323,7 +336,13 @@ async fn begin(
     if !baseline.commits_all {
         report.notes.push("the program does not commit all its input while it runs, so each run ends after a silence".to_owned());
     }
-    if baseline.matched_ids.is_empty() && !setup.outputs.is_empty() && !setup.waves.is_empty() {
+    let counts_outputs = setup.compare == Comparison::Counts && !setup.outputs.is_empty();
+    if counts_outputs && verdict::has_indistinct_outputs(&baseline) {
+        report.add_note(
+            "some outputs have the same id and cannot be told apart, so a duplicate can hide a loss. Add --output-id",
+        );
+    }
+    if counts_outputs && baseline.matched_ids.is_empty() && !setup.waves.is_empty() {
         report.notes.push("no output has the id of an input, so explanations say less. Add --input-id and --output-id".to_owned());
     }
     add_hazards(setup, &outcome, report);

@@ -15,7 +15,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::baseline::Baseline;
-use super::plan::{Disturbance, Input, Planned, Promise, Setup};
+use super::plan::{Comparison, Disturbance, Input, Planned, Promise, Setup};
 use super::testbed::LOCK_MS;
 
 const SHORT_MS: u64 = 700;
@@ -147,11 +147,9 @@ impl Seeds<'_> {
 
         match template {
             Template::FirstFetch => has_input,
-            // An aborted copy of a record is only a duplicate. A share group's isolation is no setting of the program.
+            // A share group's isolation is no setting of the program.
             Template::AbortedInput => {
-                has_input
-                    && !habits.has_share_group
-                    && (self.setup.expect != Promise::AtMostOnce || !habits.reads_uncommitted)
+                has_input && !habits.has_share_group && self.may_abort_input()
             }
             Template::DuplicateInput => self.choices.duplicates_input,
             Template::Traffic(_, _, point, _) if !uses(point) => false,
@@ -162,6 +160,19 @@ impl Seeds<'_> {
             Template::Traffic(Trickle, ..) => !habits.has_share_group,
             Template::Traffic(.., Lasts::Expiry) => self.expiry_ms().is_some(),
             Template::Traffic(..) => true,
+        }
+    }
+
+    /// An aborted copy of a record is only a duplicate. But it shifts the offsets, of which outputs may be made.
+    fn may_abort_input(&self) -> bool {
+        let has_input_ids =
+            self.setup.compare == Comparison::Counts && !self.baseline.matched_ids.is_empty();
+        let ignores_offsets = self.setup.outputs.is_empty() || has_input_ids;
+
+        match self.setup.expect {
+            Promise::ExactlyOnce if self.baseline.habits.reads_uncommitted => true,
+            Promise::AtMostOnce if self.baseline.habits.reads_uncommitted => false,
+            _ => ignores_offsets,
         }
     }
 
@@ -191,7 +202,7 @@ impl Seeds<'_> {
         for (wave, inputs) in waves.iter().enumerate() {
             for (index, input) in inputs.iter().enumerate() {
                 let id = ids.of(&input.topic, &input.record());
-                let output = self.baseline.matched_ids.get(&id).cloned();
+                let output = self.baseline.matched_ids.contains_key(&id).then(|| id.clone());
                 let is_followed = last_wave.iter().any(|later: &Input| {
                     later.topic == input.topic && later.partition == input.partition
                 });

@@ -15,11 +15,11 @@ use ottla::types::Instant;
 
 use super::baseline::{Baseline, find_ids};
 use super::hazards::{self, Hazard};
-use super::plan::{Comparison, Data, Input, Plan, Promise, Setup};
+use super::plan::{Comparison, Data, Disturbance, Input, Plan, Promise, Setup};
 use super::run::{Ending, Fed, Outcome, Output};
 use super::seeds::{Choices, Seeds};
 use super::shrink::{Part, candidates};
-use super::verdict::{self, Kind};
+use super::verdict::{self, Doubt, Kind};
 
 fn setup(expect: Promise) -> Setup {
     let input = |number: u32| Input {
@@ -112,6 +112,60 @@ fn each_promise_forbids_its_own_differences() {
             promises.map(|promise| kind(&setup(promise), "k1=a k2=b k2=c", &outcome(actual)));
         assert_eq!(found, by_promise, "{actual}");
     }
+}
+
+#[test]
+fn one_dead_letter_stands_for_all_outputs_of_its_input() {
+    let exact = setup(Promise::ExactlyOnce);
+    assert_eq!(kind(&exact, "k1=a k1=b k2=c", &outcome("!k1=a k2=c")), None);
+    assert_eq!(kind(&exact, "k1=a k1=b k2=c", &outcome("!k1=a")), Some(Kind::Lost));
+}
+
+#[test]
+fn a_dead_letter_may_be_a_copy_of_its_input() {
+    let by_field = Setup { input_id: Some("value.id".to_owned()), ..setup(Promise::AtLeastOnce) };
+    assert_eq!(kind(&by_field, "o1=a o2=b", &outcome(r#"!x={"id":"o1"} o2=b"#)), None);
+    assert_eq!(kind(&by_field, "o1=a o2=b", &outcome("!k1=failed o2=b")), None);
+    assert_eq!(kind(&by_field, "o1=a o2=b", &outcome("!k1=failed o1=a")), Some(Kind::Lost));
+}
+
+#[test]
+fn what_cannot_be_judged_is_a_doubt() {
+    let setup = setup(Promise::ExactlyOnce);
+    let doubts =
+        |words| verdict::doubts(&setup, &baseline(&setup, "k1=a"), &outcome(words).outputs);
+
+    assert_eq!(doubts("k1=a"), []);
+    assert_eq!(doubts("!other=a"), [Doubt::UnknownLetters]);
+    assert_eq!(
+        doubts("k1=ERROR"),
+        [Doubt::OtherValue { id: "k1".to_owned(), value: "'ERROR'".to_owned() }]
+    );
+}
+
+#[test]
+fn a_duplicate_hides_no_loss_behind_timestamps() {
+    let setup = setup(Promise::AtLeastOnce);
+    let run = |lines: [u8; 2], at: u8| {
+        outcome(&lines.map(|line| format!(r#"k1={{"line":{line},"at":{at}}}"#)).join(" "))
+    };
+    let baseline = Baseline::new(&setup, &run([0, 1], 1).outputs, &run([0, 1], 2)).unwrap();
+
+    assert_eq!(verdict::find(&setup, &baseline, &run([0, 1], 3)), None);
+    assert_eq!(verdict::find(&setup, &baseline, &run([1, 1], 3)).unwrap().kind, Kind::Lost);
+}
+
+#[test]
+fn input_is_not_aborted_where_ids_may_be_made_of_offsets() {
+    let setup = setup(Promise::AtLeastOnce);
+    let choices = Choices { outage: Duration::ZERO, duplicates_input: false };
+    let aborts = |words| {
+        let seeds = Seeds { setup: &setup, baseline: &baseline(&setup, words), choices: &choices };
+        (1..40)
+            .flat_map(|seed| seeds.draw(seed))
+            .any(|planned| planned.fault == Disturbance::AbortedInput)
+    };
+    assert!(aborts("k1=a") && !aborts("0-0=a"));
 }
 
 #[test]

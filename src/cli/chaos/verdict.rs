@@ -11,8 +11,11 @@ use ottla::chaos::ids::short_text;
 use serde::Serialize;
 
 use super::baseline::{Baseline, Mark};
+use super::letters::Letters;
 use super::plan::{Comparison, Promise, Setup};
 use super::run::{Ending, Outcome, Output};
+use super::values::StablePart;
+use crate::cli::escape::quoted;
 
 /// In the order in which they are reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -40,6 +43,14 @@ pub struct Violation {
     pub kind: Kind,
     /// Empty for a failed check.
     pub names: Vec<Name>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Doubt {
+    /// Each has excused one missing output.
+    UnknownLetters,
+    /// It may only say which process has written it, or when.
+    OtherValue { id: String, value: String },
 }
 
 type Groups<'a> = BTreeMap<Name, Vec<&'a Output>>;
@@ -81,7 +92,7 @@ pub fn find(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Violati
         let has_all_inputs = run.inputs.len() >= setup.inputs().count();
         let is_settled = |name: &Name| {
             has_all_inputs
-                && baseline.matched_ids.contains(&name.id)
+                && baseline.matched_ids.contains_key(&name.id)
                 && inputs(name).iter().all(|fed| fed.is_committed)
         };
         for kind in [Kind::Lost, Kind::WrongValue] {
@@ -102,6 +113,25 @@ pub fn find(setup: &Setup, baseline: &Baseline, run: &Outcome) -> Option<Violati
         .map(|_| Violation { kind: Kind::CheckFailed, names: Vec::new() }))
 }
 
+/// What is no violation, and yet not known to be right.
+pub fn doubts(setup: &Setup, baseline: &Baseline, outputs: &[Output]) -> Vec<Doubt> {
+    let mut doubts = Vec::new();
+    if Letters::beyond(setup, &baseline.outputs, outputs).unknown > 0 {
+        doubts.push(Doubt::UnknownLetters);
+    }
+
+    let mark = |output: &Output| Mark::of(output, &baseline.stable_part);
+    let known: BTreeSet<Mark> = baseline.outputs.iter().map(mark).collect();
+    let mut compared = outputs.iter().filter(|output| {
+        setup.compare == Comparison::Counts && setup.outputs.contains(&output.topic)
+    });
+    if let Some(changed) = compared.find(|output| !known.contains(&mark(output))) {
+        let value = quoted(changed.record.value.as_deref().unwrap_or_default());
+        doubts.push(Doubt::OtherValue { id: changed.id.clone(), value });
+    }
+    doubts
+}
+
 /// Whether waiting could bring no further output.
 pub fn has_all_outputs(setup: &Setup, baseline: &Baseline, outputs: &[Output]) -> bool {
     let found = differences(setup, baseline, outputs);
@@ -117,24 +147,35 @@ fn differences(
     let group = if setup.compare == Comparison::Counts { by_id } else { by_key };
     let expected = group(&baseline.outputs);
     let actual = group(outputs);
+    let letters = Letters::beyond(setup, &baseline.outputs, outputs);
+    let part = if setup.compare == Comparison::Counts {
+        &baseline.stable_part
+    } else {
+        &StablePart::Whole
+    };
     let of = |groups: &Groups<'_>, name: &Name| -> Vec<Option<Bytes>> {
-        groups.get(name).into_iter().flatten().map(|output| output.record.value.clone()).collect()
+        groups.get(name).into_iter().flatten().map(|output| part.of(output)).collect()
     };
 
     let mut found = BTreeMap::<Kind, Vec<Name>>::new();
-    for name in expected.keys() {
-        let letters = setup.dead_letters.clone().filter(|topic| *topic != name.topic);
-        let letters = letters.map(|topic| Name { topic, id: name.id.clone() });
-        let dead = letters.map_or(0, |letters| {
-            of(&actual, &letters).len().saturating_sub(of(&expected, &letters).len())
-        });
+    for (name, wanted) in &expected {
+        // One letter stands for all outputs of its input.
+        let inputs = baseline.matched_ids.get(&name.id).copied().unwrap_or(1);
+        let dead = letters.of(&name.id) * wanted.len().div_ceil(inputs);
+        let dead = if setup.outputs.contains(&name.topic) { dead } else { 0 };
 
         let pair = Pair { expected: of(&expected, name), actual: of(&actual, name), dead };
         let kinds = match setup.compare {
-            Comparison::Counts => pair.by_counts(baseline.has_stable_values),
+            Comparison::Counts => pair.by_counts(),
             Comparison::LastValue => pair.by_last_value(),
         };
         kinds.into_iter().for_each(|kind| found.entry(kind).or_default().push(name.clone()));
+    }
+
+    let lost_ids: BTreeSet<&String> =
+        found.get(&Kind::Lost).into_iter().flatten().map(|name| &name.id).collect();
+    if lost_ids.len() <= letters.unknown {
+        found.remove(&Kind::Lost);
     }
 
     let is_letter = |name: &Name| Some(&name.topic) == setup.dead_letters.as_ref();
@@ -148,18 +189,17 @@ fn differences(
 struct Pair {
     expected: Vec<Option<Bytes>>,
     actual: Vec<Option<Bytes>>,
-    /// Dead letters that the run without faults lacks.
+    /// The outputs for which there are dead letters.
     dead: usize,
 }
 
 impl Pair {
-    fn by_counts(&self, has_stable_values: bool) -> Vec<Kind> {
+    fn by_counts(&self) -> Vec<Kind> {
         let mut balance = BTreeMap::<&Option<Bytes>, isize>::new();
         self.expected.iter().for_each(|value| *balance.entry(value).or_default() += 1);
 
         // By their values, a doubled record of an id cannot hide a lost one. But a value may say which process wrote it.
-        let has_known_values =
-            has_stable_values && self.actual.iter().all(|value| balance.contains_key(value));
+        let has_known_values = self.actual.iter().all(|value| balance.contains_key(value));
         let mut missing = self.expected.len().saturating_sub(self.actual.len());
         if has_known_values {
             self.actual.iter().for_each(|value| *balance.entry(value).or_default() -= 1);
@@ -167,7 +207,8 @@ impl Pair {
         }
 
         let is_lost = missing > self.dead;
-        let is_doubled = self.actual.len() + self.dead.max(missing) > self.expected.len();
+        let is_doubled =
+            self.actual.len() + missing > self.expected.len() || (self.dead > 0 && missing == 0);
         [is_lost.then_some(Kind::Lost), is_doubled.then_some(Kind::Doubled)]
             .into_iter()
             .flatten()
@@ -193,7 +234,7 @@ pub struct Swap {
 
 /// Only the first appearance of an output counts. A repetition is a duplicate, and no reordering.
 pub fn swaps(baseline: &Baseline, outputs: &[Output]) -> Vec<Swap> {
-    let mark = |output: &Output| Mark::of(output, baseline.has_stable_values);
+    let mark = |output: &Output| Mark::of(output, &baseline.stable_part);
     let actual = by_key(outputs);
     let mut swaps = Vec::new();
 
@@ -220,10 +261,18 @@ pub fn swaps(baseline: &Baseline, outputs: &[Output]) -> Vec<Swap> {
 /// Whether some key has outputs that can be told apart, and so an order.
 pub fn has_order(baseline: &Baseline) -> bool {
     let marks = |outputs: &[&Output]| -> BTreeSet<Mark> {
-        outputs.iter().map(|output| Mark::of(output, baseline.has_stable_values)).collect()
+        outputs.iter().map(|output| Mark::of(output, &baseline.stable_part)).collect()
     };
     baseline.has_stable_order
         && by_key(&baseline.outputs).values().any(|outputs| marks(outputs).len() > 1)
+}
+
+pub fn has_indistinct_outputs(baseline: &Baseline) -> bool {
+    by_id(&baseline.outputs).values().any(|outputs| {
+        let values: BTreeSet<Option<Bytes>> =
+            outputs.iter().map(|output| baseline.stable_part.of(output)).collect();
+        values.len() < outputs.len()
+    })
 }
 
 fn lost_by_broker(setup: &Setup, run: &Outcome) -> Vec<Name> {
