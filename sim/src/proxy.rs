@@ -73,11 +73,14 @@ async fn run(env: DynEnv, workload: Arc<Workload>, host: usize) {
     let relay = Relay::start(&env, Proxy::new(Ids::default()), routes, Box::new(|_| None));
 
     let mut prng = Prng::stream(workload.plan.seed, Subsystem::Workload, host as u64, 0);
+    // The last fault must be over when the cluster is healed.
+    let arming_time = Duration::from_millis(workload.plan.lasts_ms.saturating_sub(LIMIT_MS_MAX));
+    let arming_end = env.clock().now().after(arming_time.saturating_sub(PAUSE));
     loop {
-        if workload.is_healed() {
-            relay.with(Proxy::disarm);
-        } else {
+        if env.clock().now() < arming_end {
             rearm(&relay, &mut prng);
+        } else {
+            relay.with(Proxy::disarm);
         }
         env.clock().sleep(PAUSE).await;
 

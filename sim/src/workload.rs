@@ -364,7 +364,7 @@ impl Workload {
         self.heal();
     }
 
-    pub fn is_healed(&self) -> bool {
+    fn is_healed(&self) -> bool {
         self.healed.load(Ordering::Relaxed)
     }
 

@@ -139,7 +139,10 @@ impl Plan {
         let mut plan = base.with_story(&stream).unwrap_or_else(|| base.without_story(&stream));
 
         plan.draw_bounds(&mut stream(210));
-        plan.has_proxy = seed % PROXY_EVERY == PROXY_EVERY - 3 && plan.suits_proxy();
+        if seed % PROXY_EVERY == PROXY_EVERY - 3 {
+            let proxied = Plan { has_proxy: true, core: vec![], ..plan.clone() };
+            plan = if proxied.suits_proxy() { proxied } else { plan };
+        }
         plan.ends_early = !plan.idles && !stream(47).happens(RESTS_AT_END);
         if plan.ends_early {
             // They begin when the cluster is at rest.
@@ -148,9 +151,10 @@ impl Plan {
         plan
     }
 
-    /// Without faults, clients are held to times that the proxy would break. Logins have a port of their own.
+    /// Without faults, clients are held to times that the proxy would break. Logins have a port of their own. And
+    /// the proxy accepts connections for a dead node, so a client would not go on to the next one.
     pub fn suits_proxy(&self) -> bool {
-        !self.faults.is_empty() && self.logins.is_none()
+        !self.faults.is_empty() && self.logins.is_none() && self.heals_all_nodes()
     }
 
     fn draw_interrupted(seed: u64, lasts_ms: u64, stream: &dyn Fn(u64) -> Prng) -> Plan {
