@@ -56,3 +56,8 @@ def test_hazards_warn_without_a_fault(folder):
     # This seed only answers a write with a timeout, which the producer handles.
     report = search(folder, "python-exactly-once", "--seed=4", "--seeds=1", bug="offsets-outside", code=0)
     assert [hazard["kind"] for hazard in report["hazards"]] == ["offsets_outside_transaction"]
+
+
+def test_a_crash_at_the_first_assignment_fires(folder):
+    [run] = search(folder, "go-ordered", "--seed=30", "--seeds=1", code=0)["runs"]
+    assert [fault["text"].endswith("first assignment") and fault["fired"] for fault in run["faults"]] == [True]

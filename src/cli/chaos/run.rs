@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ottla::admin::groups::Kind;
 use ottla::admin::{self, transactions};
+use ottla::chaos::fault::Point;
 use ottla::chaos::history::{Event, Place, Position, Step};
 use ottla::chaos::ids::Ids;
 use ottla::chaos::proxy::{Stage, Strike};
@@ -216,9 +217,7 @@ impl<'a> Run<'a> {
     async fn supervise(&mut self) -> Result<Ending, Failure> {
         self.began = self.now();
         self.progress = Progress::new(self.began);
-        if self.setup.waves.is_empty() {
-            self.arm(0);
-        }
+        self.arm(None);
 
         loop {
             self.take_news().await?;
@@ -285,11 +284,13 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn arm(&self, wave: usize) {
+    /// `None` is the start. The first wave comes only after the first assignment, or never.
+    fn arm(&self, wave: Option<usize>) {
         for (number, planned) in self.faults.iter().enumerate() {
-            if let Disturbance::Traffic(fault) = &planned.fault
-                && planned.wave == wave
-            {
+            let Disturbance::Traffic(fault) = &planned.fault else { continue };
+            let is_early = self.setup.waves.is_empty() || fault.when.point == Point::Assignment;
+
+            if wave == (!is_early).then_some(planned.wave) {
                 self.testbed.relay.with(|proxy| proxy.arm(number, fault.clone()));
             }
         }
@@ -300,7 +301,7 @@ impl<'a> Run<'a> {
         let wave = &self.setup.waves[index];
         let not_fed = "the input is not written";
         self.waves_fed += 1;
-        self.arm(index);
+        self.arm(Some(index));
         self.note(format!("wave {} of the input is written", index + 1));
 
         let mut copies = 1;
