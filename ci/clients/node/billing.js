@@ -15,9 +15,11 @@ const producer = kafka.producer({
   retry: { initialRetryTime: 50, retries: style === "at-most-once" && bug !== "retries" ? 0 : 4 },
 });
 
+// One send for each invoice. When a leader moves to a broker that has answered its part of a send, KafkaJS 2.2.4 does
+// not retry the moved partition, and reports success.
 function bill(messages) {
   const invoices = messages.map((order) => ({ value: JSON.stringify({ order: JSON.parse(order.value).id }) }));
-  return producer.send({ topic: "invoices", messages: invoices });
+  return Promise.all(invoices.map((invoice) => producer.send({ topic: "invoices", messages: [invoice] })));
 }
 
 async function eachBatch({ batch, resolveOffset }) {
