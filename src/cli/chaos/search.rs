@@ -271,7 +271,8 @@ async fn attempt(
                 "some dead letters have the id of no output, so each has excused any one missing output. Keep the input's key in them",
             ),
             Doubt::OtherValue { id, value } => {
-                report.add_hazard(Hazard::OtherValue, &format!("in {name} the output {id} is {value}, unlike in the runs without faults"));
+                let example = format!("in {name} the output {id} is {value}, unlike without faults");
+                report.add_hazard(Hazard::OtherValue, &example);
             }
         }
     }
@@ -334,7 +335,9 @@ async fn begin(
     show(&format!("{line}, in {:.1} s", outcome.took.as_secs_f64()));
 
     if !baseline.commits_all {
-        report.notes.push("the program does not commit all its input while it runs, so each run ends after a silence".to_owned());
+        report.add_note(
+            "the program does not commit all its input while it runs, so each run ends after a silence",
+        );
     }
     let counts_outputs = setup.compare == Comparison::Counts && !setup.outputs.is_empty();
     if counts_outputs && verdict::has_indistinct_outputs(&baseline) {
@@ -343,7 +346,9 @@ async fn begin(
         );
     }
     if counts_outputs && baseline.matched_ids.is_empty() && !setup.waves.is_empty() {
-        report.notes.push("no output has the id of an input, so explanations say less. Add --input-id and --output-id".to_owned());
+        report.add_note(
+            "no output has the id of an input, so explanations say less. Add --input-id and --output-id",
+        );
     }
     add_hazards(setup, &outcome, report);
     report.timeline = Some(outcome);
