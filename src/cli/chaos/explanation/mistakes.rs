@@ -74,7 +74,8 @@ impl<'a> Story<'a> {
                 && fault.when.point == Point::Commit
                 && fault.when.moment == Moment::Response
         };
-        let was_fetched_before = |index: usize| self.positions[..index].contains(&self.positions[index]);
+        let was_fetched_before =
+            |index: usize| self.positions[..index].contains(&self.positions[index]);
 
         if self.fired().any(|fault| fault.action == Action::Zombie) {
             "A frozen process goes on after another one has taken over. Make the write idempotent, or store it \
@@ -93,7 +94,9 @@ impl<'a> Story<'a> {
         let has_failure = writes.iter().any(|write| matches!(write.reply, Reply::Error(_)));
         let is_transactional = writes.iter().any(|write| write.produce.transaction.is_some());
         let has_abort = self.steps().any(|step| match &step.event {
-            Event::Replied(call, _) => matches!(**call, Call::EndTransaction { is_commit: false, .. }),
+            Event::Replied(call, _) => {
+                matches!(**call, Call::EndTransaction { is_commit: false, .. })
+            }
             _ => false,
         });
         let has_restart = self.steps().any(|step| matches!(step.event, Event::Started { .. }));

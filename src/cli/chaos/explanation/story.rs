@@ -107,7 +107,8 @@ impl<'a> Story<'a> {
 
     fn own_positions(&self, delivery: &Delivery) -> Vec<Position> {
         let own = delivery.records.iter().filter(|record| self.ids.contains(&record.id));
-        own.map(|record| Position { place: delivery.place.clone(), offset: record.offset }).collect()
+        own.map(|record| Position { place: delivery.place.clone(), offset: record.offset })
+            .collect()
     }
 
     /// Where it was fed.
