@@ -114,6 +114,7 @@ def test_a_start_from_old_disks_is_undone(new, folder, tmp_path, remedy):
     if remedy == "newest disks after the old ones":
         ottla(None, "backup", "repair", *source(folder), "--accept-older-cluster")
         wait_for_line(node, "topics that this broker never knew")
+        wait_until((tmp_path / "store/brokers/1").exists)
     node.kill()
 
     if remedy == "restore":
@@ -122,7 +123,13 @@ def test_a_start_from_old_disks_is_undone(new, folder, tmp_path, remedy):
         ottla(None, "restore", *source(folder), "--data-dir", node.data, "-D", f"{URL}={node.settings[URL]}")
     else:
         put_back(tmp_path / "newest", node.data)
-    wait_until_healthy(node.start())
+    node.start()
+
+    if remedy == "newest disks after the old ones":
+        # The old disks have gone on, and left their mark.
+        wait_for_problem(node, "it has seen later metadata")
+        ottla(None, "backup", "repair", *source(folder), "--accept-older-cluster")
+    wait_until_healthy(node)
     assert consumed(node, "t") == "a\n" and consumed(node, "later") == "x\n"
 
 
