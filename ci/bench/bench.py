@@ -46,7 +46,7 @@ def arguments():
         "scenarios", nargs="*", help=f"{', '.join(f'{s.number} ({s.title})' for s in SCENARIOS)}; default all"
     )
     parser.add_argument(
-        "--headline", action="store_true", help="the main scenarios, Ottla and Kafka as it ships: about 30 minutes"
+        "--headline", action="store_true", help="the main scenarios, Ottla and Kafka as it ships: about 45 minutes"
     )
     parser.add_argument(
         "--quick", action="store_true", help="a tenth of the load, one repetition: is it alive, not how fast is it"
