@@ -42,8 +42,9 @@ def test_a_twin_shows_no_violation(folder, twin):
 
 
 def test_a_plan_is_shrunk_to_one_fault_and_fails_again(folder):
-    flags = [COMBINED, "--instances=2", "--replays=1", "--shrink-time=10min"]
-    found = search(folder, "python-exactly-once", *flags, bug="reads-aborted", code=10)
+    # The first of this seed's three faults loses the response to a write, and is enough.
+    flags = ["--seed=42", "--seeds=1", "--replays=1", "--shrink-time=10min"]
+    found = search(folder, "node-at-most-once", *flags, bug="retries", code=10)
     violation = found["violation"]
     assert violation["faults"] == 1 < violation["faults_before"], violation
     assert violation["records"] < violation["records_before"], violation
