@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::broker::Broker;
 use crate::broker::isolation::IsolationCheck;
@@ -34,12 +35,14 @@ pub(super) struct EpochCheck<E: Env> {
     /// The peers for which a task is running.
     busy_peers: NodeMutex<BTreeSet<NodeId>>,
     isolation: Arc<IsolationCheck<E>>,
+    is_verifying: AtomicBool,
 }
 
 impl<E: Env> EpochCheck<E> {
     pub fn new(broker: Arc<Broker<E>>) -> Arc<EpochCheck<E>> {
         let isolation = IsolationCheck::new(broker.clone());
-        Arc::new(EpochCheck { broker, busy_peers: NodeMutex::default(), isolation })
+        let is_verifying = AtomicBool::new(false);
+        Arc::new(EpochCheck { broker, busy_peers: NodeMutex::default(), isolation, is_verifying })
     }
 
     /// Runs `work`. From `due` on, the peers are asked meanwhile.
@@ -51,6 +54,7 @@ impl<E: Env> EpochCheck<E> {
         let clock = self.broker.env().clock();
         if due.is_none_or(|due| clock.now() < due) {
             self.isolation.on_contact();
+            self.start_verification();
         }
 
         let Some(mut due) = due else { return work.await };
@@ -66,6 +70,44 @@ impl<E: Env> EpochCheck<E> {
                 done = &mut work => return done,
                 () = clock.sleep_until(due) => {}
             }
+        }
+    }
+
+    fn start_verification(self: &Arc<Self>) {
+        if !self.has_ended_epochs() || self.is_verifying.swap(true, Ordering::Relaxed) {
+            return;
+        }
+
+        let check = self.clone();
+        self.broker.env().spawn("verify-epochs", async move {
+            // The next image usually replaces them.
+            check.broker.env().clock().sleep(INTERVAL).await;
+            if check.has_ended_epochs() {
+                check.verify().await;
+            }
+            check.is_verifying.store(false, Ordering::Relaxed);
+        });
+    }
+
+    fn has_ended_epochs(&self) -> bool {
+        self.broker.storage.ended_epochs.outdates(&self.broker.image())
+    }
+
+    /// The request names topics without their ids, so a peer that lags may have answered for a deleted topic of the
+    /// same name. An epoch that is still in an image from after that answer has not ended.
+    async fn verify(&self) {
+        let broker = &self.broker;
+        let reported = broker.storage.ended_epochs.all();
+        if broker.cluster.current_image().await.is_err() {
+            return;
+        }
+
+        let _locked = broker.storage.lock_replicas().await;
+        if broker.storage.ended_epochs.withdraw(&reported) {
+            info!(
+                "the metadata is current, and has leaders that a peer took for replaced: they serve again"
+            );
+            broker.coordinators.follow_coordinators(&broker.image());
         }
     }
 

@@ -1,15 +1,18 @@
 //! Leader epochs that other brokers know to be over, while the published image still has them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
 use crate::metadata::image::MetadataImage;
 use crate::types::{LeaderEpoch, TopicIdPartition};
 
+type Epochs = BTreeMap<TopicIdPartition, LeaderEpoch>;
+
 /// Each request reads it, and it is nearly always empty.
 #[derive(Default)]
-pub(crate) struct EndedEpochs(ArcSwap<BTreeMap<TopicIdPartition, LeaderEpoch>>);
+pub(crate) struct EndedEpochs(ArcSwap<Epochs>);
 
 impl EndedEpochs {
     pub fn contains(&self, id: TopicIdPartition, epoch: LeaderEpoch) -> bool {
@@ -30,6 +33,22 @@ impl EndedEpochs {
             }
             all
         });
+    }
+
+    pub fn all(&self) -> Arc<Epochs> {
+        self.0.load_full()
+    }
+
+    /// Keeps the epochs that were added since `reported` was taken. Returns whether it has removed any.
+    pub fn withdraw(&self, reported: &Epochs) -> bool {
+        let is_reported =
+            |id: &TopicIdPartition, ended: &LeaderEpoch| reported.get(id) == Some(ended);
+        let before = self.0.rcu(|known| {
+            let mut remaining = BTreeMap::clone(known);
+            remaining.retain(|id, ended| !is_reported(id, ended));
+            remaining
+        });
+        before.iter().any(|(id, ended)| is_reported(id, ended))
     }
 
     /// To be called after `image` was published.
