@@ -32,6 +32,9 @@ def check(tmp_path):
         ("landing", "echo 0 passed", 1),
         ("landing", "echo 3 passed; exit 20", 1),
         ("landing", "no-such-harness", 1),
+        ("beside", "sleep 1; echo 3 passed", 0),
+        ("beside", "echo 0 passed", 1),
+        ("beside", "echo 3 passed; exit 20", 1),
     ],
 )
 def test_a_step_passes_only_with_its_command_and_its_proof(check, kind, command, code):
