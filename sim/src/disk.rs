@@ -91,8 +91,8 @@ struct State {
     /// It is slow, or was until then.
     slow_until: Duration,
     power_losses: u64,
-    /// It is not the first disk of its node.
-    is_replaced: bool,
+    /// The disks that its node has had before.
+    replacements: u64,
     faults: Faults,
     steps: steps::Steps,
     /// A sync of everything reports a failure that happened while it ran.
@@ -140,7 +140,7 @@ impl NodeDisk {
             stalled_below: PathBuf::new(),
             slow_until: Duration::ZERO,
             power_losses: 0,
-            is_replaced: false,
+            replacements: 0,
             faults: Faults::default(),
             steps: Default::default(),
             failed_syncs: 0,
@@ -180,7 +180,7 @@ impl NodeDisk {
         let mut state = self.state();
         assert!(state.incarnation.is_none(), "a disk is not pulled from under a process");
         state.volume.wipe();
-        state.is_replaced = true;
+        state.replacements += 1;
     }
 
     /// The disk was replaced by a copy. The node must be down.
@@ -192,7 +192,11 @@ impl NodeDisk {
 
     /// Whether the node has had another disk before.
     pub fn is_replaced(&self) -> bool {
-        self.state().is_replaced
+        self.replacements() > 0
+    }
+
+    pub fn replacements(&self) -> u64 {
+        self.state().replacements
     }
 
     /// Strikes the next call that it fits, of a file in the directory `below`. `chance` decides

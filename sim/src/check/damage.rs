@@ -30,8 +30,14 @@ pub struct DamageChecker {
     budget: Budget,
     /// By node, topic and partition: the topic's name, from before it was damaged.
     names: Mutex<BTreeMap<(usize, TopicId, i32), String>>,
-    /// How far the metadata went that a node served, also before it was damaged.
-    published: Mutex<BTreeMap<usize, Offset>>,
+    /// How far the metadata went that a node served from a disk, also before it was damaged.
+    published: Mutex<BTreeMap<DiskId, Offset>>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DiskId {
+    node: usize,
+    replacements: u64,
 }
 
 impl DamageChecker {
@@ -45,7 +51,8 @@ impl DamageChecker {
             return true;
         }
         if let Event::MetadataPublished { end } = event {
-            let before = self.published.lock().unwrap().insert(node, *end).unwrap_or_default();
+            let disk = DiskId { node, replacements: world.disk(node).replacements() };
+            let before = self.published.lock().unwrap().insert(disk, *end).unwrap_or_default();
             check_metadata_kept(before, *end).unwrap_or_else(|violation| violation.raise());
         }
         if self.budget.is_metadata_damaged(node) && is_of_metadata(event) {
@@ -100,7 +107,7 @@ fn is_of_metadata(event: &Event) -> bool {
         )
 }
 
-/// A node never serves older metadata than before.
+/// A node that keeps its disk never serves older metadata than before.
 fn check_metadata_kept(before: Offset, end: Offset) -> Result<(), Violation> {
     if end >= before {
         return Ok(());

@@ -21,6 +21,7 @@ use ottla::types::{
 };
 
 use super::image::View;
+use super::replication::id_of;
 use super::{Log, Verdict, broken};
 use crate::check::Invariant::{
     AnsweredDecisionKept, CommittedMetadataKept, MetadataChangesValid, ProducerIdsUnique,
@@ -152,6 +153,11 @@ impl Metadata {
     /// A node has lost its disk. It may fetch an older snapshot than it had.
     pub fn forget(&mut self, node: usize) {
         self.snapshots.insert(node, Offset(0));
+
+        // Only a broker waits for its registration before it publishes an image.
+        if !self.broker_epochs.contains_key(&id_of(node)) {
+            self.published.remove(&node);
+        }
     }
 
     /// Somebody is told of a decision.

@@ -108,6 +108,15 @@ fn what_is_served_is_committed_and_never_goes_back() {
 }
 
 #[test]
+fn a_controller_with_an_empty_disk_may_begin_with_older_metadata() {
+    let mut metadata = history(&[&[topic(1)], &[topic(2)]]).unwrap();
+    metadata.on_published(0, Offset(2)).unwrap();
+
+    metadata.forget(0);
+    metadata.on_published(0, Offset(1)).unwrap();
+}
+
+#[test]
 fn a_partition_changes_one_step_at_a_time() {
     let led = |leader: Option<i32>, leader_epoch, partition_epoch| PartitionRegistration {
         leader: leader.map(NodeId),
