@@ -80,9 +80,15 @@ impl ClientThrottle {
 
     /// To be called before an image is published.
     pub(super) fn on_image(&self, quotas: &ClientQuotas) {
-        if !quotas.entities().is_same(self.quotas.load().entities()) {
-            self.quotas.store(Arc::new(quotas.clone()));
-            self.is_active.store(!quotas.entities().is_empty(), Ordering::Relaxed);
+        if quotas.entities().is_same(self.quotas.load().entities()) {
+            return;
+        }
+
+        let before = self.quotas.swap(Arc::new(quotas.clone()));
+        self.is_active.store(!quotas.entities().is_empty(), Ordering::Relaxed);
+
+        // A snapshot brings equal quotas in a new map, which must end no pause.
+        if before.entities() != quotas.entities() {
             self.version.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -239,3 +245,6 @@ impl ClientThrottle {
 fn lock<T>(limits: &Mutex<T>) -> MutexGuard<'_, T> {
     limits.lock().expect("nothing panics while it holds the buckets")
 }
+
+#[cfg(test)]
+mod tests;
