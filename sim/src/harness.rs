@@ -130,6 +130,10 @@ impl Harness for SimHarness {
         self.checker.access_images(since)
     }
 
+    fn quotas_changed(&self) -> Offset {
+        self.checker.quotas_changed()
+    }
+
     fn disk_bytes(&self, node: usize) -> Option<(i64, i64)> {
         let (total, free) = self.world.disk(node).with_volume(|volume| volume.space());
         Some((total as i64, free as i64))

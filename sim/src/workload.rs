@@ -284,6 +284,10 @@ pub trait Harness: Send + Sync {
     fn access_images(&self, _since: Offset) -> Vec<Arc<MetadataImage>> {
         vec![]
     }
+    /// The end of the last committed image in which quotas changed.
+    fn quotas_changed(&self) -> Offset {
+        Offset(0)
+    }
     /// Whether deleted records may come back when the broker is killed.
     fn forgets_log_starts(&self) -> bool {
         false

@@ -58,6 +58,8 @@ rules! {
     SchemaById,
     RegistryReplay,
     Validation,
+    /// Nothing is served during the pause of a quota.
+    QuotaPause,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,6 +6,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use ottla::types::Offset;
+
 use super::Invariant::{QuotaLimitsRate, QuotaTakesNoMore};
 use super::Violation;
 
@@ -83,26 +85,31 @@ impl Ledger {
     }
 }
 
-/// Holds a broker to the pauses that it names, for a client that ignores them.
-pub struct Mutes {
-    /// Each change of any quota may end one pause early.
-    pub excuses: usize,
-    /// Of the current connection.
-    pub until: Duration,
+/// A pause that a broker has named, and must enforce on a client that ignores it.
+pub struct Mute {
+    until: Duration,
+    /// The metadata that this broker served before the pause.
+    published: Offset,
 }
 
-impl Mutes {
-    pub fn on_answered(&mut self, charge: &Charge, pause: Duration) -> Result<(), Violation> {
-        let until = std::mem::replace(&mut self.until, charge.sent_at + pause.div_f64(DRIFT));
-        if charge.answered_at < until {
-            let evidence =
-                format!("a response at {:?}, in a pause until {until:?}", charge.answered_at);
-            self.excuses = self
-                .excuses
-                .checked_sub(1)
-                .ok_or_else(|| Violation::new(QuotaLimitsRate, evidence))?;
+impl Mute {
+    pub fn new(charge: &Charge, pause: Duration, published: Offset) -> Option<Mute> {
+        (!pause.is_zero()).then(|| Mute { until: charge.sent_at + pause.div_f64(DRIFT), published })
+    }
+
+    /// A broker ends its pauses when it learns of a change of any quota.
+    pub fn is_excused(&self, quotas_changed: Offset) -> bool {
+        self.published < quotas_changed
+    }
+
+    /// For the next response on the same connection.
+    pub fn check(&self, answered_at: Duration) -> Result<(), Violation> {
+        if answered_at >= self.until {
+            return Ok(());
         }
-        Ok(())
+
+        let evidence = format!("a response at {answered_at:?}, in a pause until {:?}", self.until);
+        Err(Violation::new(QuotaLimitsRate, evidence))
     }
 }
 
@@ -133,8 +140,15 @@ mod tests {
 
     #[test]
     fn nothing_is_served_during_a_pause() {
-        let mut mutes = Mutes { excuses: 1, until: Duration::ZERO };
-        let verdicts = [0; 3].map(|_| mutes.on_answered(&charge(1), BURST).is_ok());
-        assert_eq!(verdicts, [true, true, false]);
+        let mute = Mute::new(&charge(1), BURST, Offset(7)).unwrap();
+        assert!(mute.check(BURST / 2).is_err());
+        assert!(mute.check(BURST).is_ok());
+    }
+
+    #[test]
+    fn only_a_change_that_is_news_to_the_broker_ends_a_pause() {
+        let mute = Mute::new(&charge(1), BURST, Offset(7)).unwrap();
+        assert!(!mute.is_excused(Offset(7)));
+        assert!(mute.is_excused(Offset(8)));
     }
 }

@@ -312,6 +312,10 @@ impl StateChecker {
         self.state.lock().unwrap().metadata.access_images(since)
     }
 
+    pub fn quotas_changed(&self) -> Offset {
+        self.state.lock().unwrap().metadata.quotas_changed
+    }
+
     /// How many records were acknowledged: 0 means that a run tried nothing.
     pub fn acknowledged(&self) -> i64 {
         self.state.lock().unwrap().acknowledged

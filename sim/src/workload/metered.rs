@@ -17,10 +17,12 @@ use ottla::protocol::wire::Records;
 use super::tenant::produce_request;
 use super::{CALL_MS_MAX, RETRY, Workload};
 use crate::check::Invariant;
-use crate::check::quotas::{Charge, Ledger, Mutes};
+use crate::check::cases::Rule;
+use crate::check::quotas::{Charge, Ledger, Mute};
+use crate::check::state::replication::node_of;
 use crate::history::HistoryEvent;
 use crate::plan::logins::MeteredRequest;
-use crate::plan::tenants::{Change, GUARDED_TOPIC};
+use crate::plan::tenants::GUARDED_TOPIC;
 
 const VALUE: [u8; 1000] = [7; 1000];
 /// What a request or a response has beside its records.
@@ -34,14 +36,15 @@ struct Metered<'a, E: Env> {
     client: Client<E>,
     produced: Ledger,
     fetched: Ledger,
-    mutes: Mutes,
     /// Of its last record.
     offset: i64,
 }
 
 struct Leader<E: Env> {
     topic: Topic,
+    node: usize,
     connection: Connection<E>,
+    mute: Option<Mute>,
 }
 
 struct Answer {
@@ -55,22 +58,12 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     if !workload.logins().contains_key(name) {
         return;
     }
-    let excuses = workload
-        .plan
-        .access_changes
-        .iter()
-        .filter(|change| matches!(change.what, Change::Quota { .. }))
-        .count();
-    // The library's client sets a quota of its own, and removes it.
-    let has_own_quota = workload.plan.library().is_some_and(|plan| plan.bytes_per_second.is_some());
-    let excuses = excuses + 2 * usize::from(has_own_quota);
     let mut metered = Metered {
         workload,
         name,
         client: workload.client(env, name),
         produced: Ledger::new(plan.bytes_per_second()),
         fetched: Ledger::new(plan.bytes_per_second()),
-        mutes: Mutes { excuses, until: Duration::ZERO },
         offset: 0,
     };
 
@@ -98,6 +91,8 @@ impl<E: Env> Metered<'_, E> {
             None => self.connect().await?,
         };
 
+        let harness = &self.workload.harness;
+        let published = harness.published(leader.node);
         let sent_at = Duration::from_nanos(self.workload.now());
         let (answer, ledger) = match request {
             MeteredRequest::Produce => (self.produce(&mut leader).await, &mut self.produced),
@@ -116,11 +111,17 @@ impl<E: Env> Metered<'_, E> {
             bytes: answer.record_bytes..=answer.record_bytes + FRAME_BYTES_MAX,
         };
         let pause = Duration::from_millis(answer.throttle_time_ms as u64);
-        if let Err(violation) =
-            self.mutes.on_answered(&charge, pause).and(ledger.on_answered(charge, pause))
+        if let Some(mute) = &leader.mute
+            && self.workload.judges(Rule::QuotaPause, mute.is_excused(harness.quotas_changed()))
+            && let Err(violation) = mute.check(answered_at)
         {
-            self.workload.harness.broken(violation);
+            harness.broken(violation);
         }
+        leader.mute = Mute::new(&charge, pause, published);
+        if let Err(violation) = ledger.on_answered(charge, pause) {
+            harness.broken(violation);
+        }
+
         let action = if pause.is_zero() { "within quota" } else { "above quota" }.to_string();
         self.workload.add(self.name, HistoryEvent::Compared { action });
         check_error_code(answer.error_code).map(|()| leader)
@@ -128,12 +129,13 @@ impl<E: Env> Metered<'_, E> {
 
     async fn connect(&mut self) -> Result<Leader<E>, CallError> {
         let topic = self.client.topic(GUARDED_TOPIC).await?;
-        let connection =
-            self.client.take_connection(topic.leaders.first().copied().flatten()).await?;
+        let leaderless = CallError::ErrorResponse { code: ErrorCode::LeaderNotAvailable };
+        let id = topic.leaders.first().copied().flatten().ok_or(leaderless)?;
+        let connection = self.client.take_connection(Some(id)).await?;
+
         self.produced.on_connected();
         self.fetched.on_connected();
-        self.mutes.until = Duration::ZERO;
-        Ok(Leader { topic, connection })
+        Ok(Leader { topic, node: node_of(id), connection, mute: None })
     }
 
     async fn produce(&mut self, leader: &mut Leader<E>) -> Result<Answer, CallError> {

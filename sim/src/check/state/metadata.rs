@@ -43,6 +43,8 @@ pub struct Metadata {
     images: BTreeMap<Offset, Arc<MetadataImage>>,
     /// Each image in which ACLs or credentials changed, by its end.
     access_images: BTreeMap<Offset, Arc<MetadataImage>>,
+    /// The end of the last image in which quotas changed.
+    pub quotas_changed: Offset,
     /// Of all topics there ever were.
     topic_ids: BTreeSet<TopicId>,
     /// The end of the first image without the topic.
@@ -234,6 +236,9 @@ impl Metadata {
         let was = &self.image;
         if image.acls.digest() != was.acls.digest() || image.credentials != was.credentials {
             self.access_images.insert(end, image.clone());
+        }
+        if image.quotas != was.quotas {
+            self.quotas_changed = end;
         }
         self.images.insert(end, image.clone());
         self.image = image;
