@@ -85,6 +85,7 @@ struct State {
     /// Of the writes of the task that is running.
     write_time: Duration,
     stalled_until: Duration,
+    segments_stalled_at: Duration,
     segments_stalled_until: Duration,
     stalled_calls: StalledCalls,
     stalled_below: PathBuf,
@@ -135,6 +136,7 @@ impl NodeDisk {
             sickness: None,
             write_time: Duration::ZERO,
             stalled_until: Duration::ZERO,
+            segments_stalled_at: Duration::ZERO,
             segments_stalled_until: Duration::ZERO,
             stalled_calls: StalledCalls::All,
             stalled_below: PathBuf::new(),

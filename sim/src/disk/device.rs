@@ -36,7 +36,11 @@ pub enum StalledCalls {
     All,
     Reads,
     Syncs,
+    /// Those of its first moments. Later ones overtake them.
+    FirstReads,
 }
+
+const FIRST_READS_WITHIN: Duration = Duration::from_millis(300);
 
 /// How often a call that hangs looks whether the disk was healed.
 const HEALING_CHECK: Duration = Duration::from_millis(250);
@@ -45,6 +49,7 @@ impl NodeDisk {
     pub fn stall_segments(&self, calls: StalledCalls, below: &Path, wait: Duration) {
         let mut state = self.state();
         state.segments_stalled_until = self.scheduler.now() + wait;
+        state.segments_stalled_at = self.scheduler.now();
         state.stalled_calls = calls;
         state.stalled_below = below.to_owned();
     }
@@ -61,9 +66,27 @@ impl SimDisk {
     }
 
     pub(super) fn is_stalled(&self, call: StalledCalls, path: &Path) -> io::Result<bool> {
+        self.is_stalled_since(self.node.scheduler.now(), call, path)
+    }
+
+    fn is_stalled_since(
+        &self,
+        begun: Duration,
+        call: StalledCalls,
+        path: &Path,
+    ) -> io::Result<bool> {
         let state = self.state_if_alive()?;
+        let is_affected = match state.stalled_calls {
+            StalledCalls::All => true,
+            StalledCalls::FirstReads => {
+                call == StalledCalls::Reads
+                    && begun < state.segments_stalled_at + FIRST_READS_WITHIN
+            }
+            stalled => stalled == call,
+        };
+
         Ok(self.node.scheduler.now() < state.segments_stalled_until
-            && [StalledCalls::All, call].contains(&state.stalled_calls)
+            && is_affected
             && path.starts_with(&state.stalled_below)
             && path.extension().is_some_and(|ending| ending == "log")
             && path.parent().is_some_and(|dir| !dir.ends_with(METADATA_LOG)))
@@ -74,7 +97,8 @@ impl SimDisk {
         call: StalledCalls,
         path: &Path,
     ) -> io::Result<()> {
-        while self.is_stalled(call, path)? {
+        let begun = self.node.scheduler.now();
+        while self.is_stalled_since(begun, call, path)? {
             self.node.scheduler.sleep(HEALING_CHECK).await;
         }
         Ok(())

@@ -24,6 +24,7 @@ mod clients;
 mod faults;
 pub mod interruptions;
 mod lasting;
+mod overtaken_reads;
 mod partitions;
 mod script;
 pub mod stories;
@@ -133,6 +134,10 @@ impl Plan {
         }
 
         let with = if stream(46).happens(WITH_EVERYTHING) { Feature::all() } else { with };
+        if with.is_empty() && Plan::has_overtaken_reads(seed, lasts_ms, nodes.unwrap_or(size)) {
+            return Plan::draw_overtaken_reads(seed, lasts_ms, stream(214));
+        }
+
         let wanted: BTreeSet<Feature> = with.iter().copied().cold_collect();
         let size = if wanted.len() == Feature::all().len() { size.max(3) } else { size };
         let base = Plan::draw_base(seed, lasts_ms, nodes.unwrap_or(size), wanted);

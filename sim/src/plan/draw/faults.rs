@@ -140,7 +140,7 @@ pub fn add_across_handover(prng: &mut Prng, plan: &mut Plan) {
     let first_ms = prng.between(3000..6000);
     for at_ms in (first_ms..plan.lasts_ms.saturating_sub(stall_ms)).step_by(stall_ms as usize) {
         let node = *prng.pick(&brokers);
-        let calls = *prng.pick(&[StalledCalls::All, StalledCalls::Reads]);
+        let calls = *prng.pick(&[StalledCalls::All, StalledCalls::Reads, StalledCalls::FirstReads]);
         drawn.push(at_ms, None, Fault::SegmentsStall { node, ms: stall_ms, calls });
         drawn.push(at_ms + prng.between(100..1000), None, Fault::Pause { node, ms: pause_ms });
     }
