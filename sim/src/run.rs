@@ -202,8 +202,10 @@ fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
     let checker = remains.checker.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let mut coverage = coverage::count(&history);
     coverage.extend(checker.iter().flat_map(|checker| checker.reached()));
-    if plan.nodes.len() > 1 && !plan.faults.is_empty() {
+    if !plan.faults.is_empty() {
         coverage.extend(bounds::coverage(&world.branches()));
+    }
+    if plan.nodes.len() > 1 && !plan.faults.is_empty() {
         summary.cases.add_to(&mut coverage);
         workload.iter().for_each(|workload| workload.cases().add_to(&mut coverage));
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use clap::Args;
 
 use crate::plan::Plan;
+use crate::plan::draw::stories::STORY_MS;
 use crate::plan::features::Feature;
 use crate::run::Report;
 use ottla::types::cold::ColdSort;
@@ -44,9 +45,22 @@ pub struct Arguments {
     pub keep_going: bool,
 }
 
+/// The kinds of plans that a batch draws.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mix {
+    Whole,
+    /// Its flags rule out some of the plans that aim at the branches of long work.
+    Narrowed,
+}
+
 impl Arguments {
     pub fn plan(&self, seed: u64) -> Plan {
         Plan::draw_with(seed, self.time * 1000, self.nodes.map(usize::from), &self.with)
+    }
+
+    pub fn mix(&self) -> Mix {
+        let is_whole = self.nodes.is_none() && self.with.is_empty() && self.time * 1000 >= STORY_MS;
+        if is_whole { Mix::Whole } else { Mix::Narrowed }
     }
 }
 

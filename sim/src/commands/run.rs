@@ -22,7 +22,7 @@ pub fn run(arguments: &Arguments) -> i32 {
     println!("{}", summary::spending(&batch.reports, arguments));
     summary::print_drills(&batch.reports);
     println!("{}", batch.line());
-    let never_reached = summary::never_reached(&batch.reports);
+    let never_reached = summary::never_reached(&batch.reports, arguments.mix());
     if !never_reached.is_empty() {
         println!("a vacuous batch, which never reached: {}", never_reached.join(", "));
     }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use super::artifacts::{self, BuildInfo};
-use super::batch::{Arguments, Batch};
+use super::batch::{Arguments, Batch, Mix};
 use crate::check::Invariant;
 use crate::drills::tally::Tally;
 use crate::plan::bounds;
@@ -69,7 +69,7 @@ impl<'a> Summary<'a> {
             took_ms: batch.took.as_millis() as u64,
             simulated_ms: batch.simulated_ms(),
             exit_code,
-            never_reached: never_reached(&batch.reports),
+            never_reached: never_reached(&batch.reports, arguments.mix()),
             drills_skipped: batch.reports.iter().map(|report| report.drills.skipped.len()).sum(),
             surroundings: BuildInfo::collect(),
             runs: batch.reports.iter().map(|report| run(report, arguments)).collect(),
@@ -112,7 +112,7 @@ fn run<'a>(report: &'a Report, arguments: &Arguments) -> Run<'a> {
 
 /// Classes of faults and kinds of work that no run of a large batch came to: it tested less than it
 /// seems. A run that failed came to nothing more, so that a batch is judged when all are sound.
-pub fn never_reached(reports: &[Report]) -> Vec<String> {
+pub fn never_reached(reports: &[Report], mix: Mix) -> Vec<String> {
     let is_sound = reports.iter().all(|report| !report.is_bad());
     if reports.len() < SEEDS_THAT_REACH_ALL || !is_sound {
         return vec![];
@@ -129,8 +129,8 @@ pub fn never_reached(reports: &[Report]) -> Vec<String> {
         }
     }
     let branches = bounds::coverage(&BTreeMap::new());
-    let is_due =
-        |name| reports.len() >= SEEDS_THAT_TAKE_ALL_BRANCHES || !branches.contains_key(name);
+    let needs_branches = mix == Mix::Whole && reports.len() >= SEEDS_THAT_TAKE_ALL_BRANCHES;
+    let is_due = |name| needs_branches || !branches.contains_key(name);
     let missed = reached.iter().filter(|(name, count)| **count == 0 && is_due(*name));
     missed.map(|(name, _)| name.clone()).collect()
 }
@@ -213,28 +213,29 @@ mod tests {
         let branch = "Interrupted(Flush)".to_owned();
         let mut reports = vec![full(); SEEDS_THAT_REACH_ALL];
         reports[0].coverage.insert(branch.clone(), 0);
-        assert_eq!(never_reached(&reports), ["deleted"]);
+        assert_eq!(never_reached(&reports, Mix::Whole), ["deleted"]);
         assert!(branches_not_taken(&reports).contains(&branch));
 
         reports.resize(SEEDS_THAT_TAKE_ALL_BRANCHES, full());
-        assert_eq!(never_reached(&reports), [&branch, "deleted"]);
+        assert_eq!(never_reached(&reports, Mix::Whole), [&branch, "deleted"]);
+        assert_eq!(never_reached(&reports, Mix::Narrowed), ["deleted"]);
 
         reports[1].coverage.insert(branch.clone(), 1);
-        assert_eq!(never_reached(&reports), ["deleted"]);
+        assert_eq!(never_reached(&reports, Mix::Whole), ["deleted"]);
         assert!(!branches_not_taken(&reports).contains(&branch));
     }
 
     #[test]
     fn a_large_batch_that_left_something_out_is_vacuous() {
         let mut reports = vec![full(); SEEDS_THAT_REACH_ALL - 1];
-        assert_eq!(never_reached(&reports), Vec::<String>::new(), "too few to say");
+        assert_eq!(never_reached(&reports, Mix::Whole), Vec::<String>::new(), "too few to say");
         reports.push(full());
-        assert_eq!(never_reached(&reports), ["deleted"]);
+        assert_eq!(never_reached(&reports, Mix::Whole), ["deleted"]);
         reports[7].coverage.insert("deleted".to_string(), 1);
-        assert_eq!(never_reached(&reports), Vec::<String>::new());
+        assert_eq!(never_reached(&reports, Mix::Whole), Vec::<String>::new());
         for report in &mut reports {
             report.faults.remove(&Class::Clock);
         }
-        assert_eq!(never_reached(&reports), ["Clock"]);
+        assert_eq!(never_reached(&reports, Mix::Whole), ["Clock"]);
     }
 }
