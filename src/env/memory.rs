@@ -60,6 +60,8 @@ struct State {
     open_files_max: Mutex<Option<u64>>,
     /// Every other read that must not wait says that it would.
     cold: AtomicBool,
+    /// Each read yields once, so a test can act in the middle of it.
+    are_reads_waiting: AtomicBool,
     reads: AtomicU64,
     sleeping: Mutex<Option<SleepingCalls>>,
     pub writes: AtomicU64,
@@ -257,6 +259,10 @@ impl MemoryDisk {
 
     pub fn set_sleeping_calls(&self, calls: SleepingCalls) {
         *self.0.sleeping.lock().unwrap() = Some(calls);
+    }
+
+    pub fn set_reads_waiting(&self, are_waiting: bool) {
+        self.0.are_reads_waiting.store(are_waiting, Ordering::Relaxed);
     }
 
     pub fn set_cold(&self, cold: bool) {
@@ -677,7 +683,8 @@ impl File for MemoryFile {
     fn try_read_at(&self, at: u64, len_max: u32, into: &mut BytesMut) -> io::Result<Option<u32>> {
         self.disk.on_call(Call::Read)?;
         let reads = self.disk.0.reads.fetch_add(1, Ordering::Relaxed);
-        if self.disk.0.cold.load(Ordering::Relaxed) && reads.is_multiple_of(2) {
+        let is_cold = self.disk.0.cold.load(Ordering::Relaxed) && reads.is_multiple_of(2);
+        if is_cold || self.disk.0.are_reads_waiting.load(Ordering::Relaxed) {
             return Ok(None);
         }
         let visible = &self.contents.lock().unwrap().visible;
@@ -688,6 +695,10 @@ impl File for MemoryFile {
     }
 
     async fn read_at(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
+        if self.disk.0.are_reads_waiting.load(Ordering::Relaxed) {
+            tokio::task::yield_now().await;
+        }
+
         self.disk.on_call(Call::Read)?;
         let visible = &self.contents.lock().unwrap().visible;
         let start = (at as usize).min(visible.len());

@@ -4,7 +4,7 @@
 //! A follower serves consumers, too, up to its own high watermark (KIP-392). That of the leader may be
 //! higher, so a consumer may get nothing for a moment.
 
-use std::io;
+use std::{io, mem};
 
 use bytes::{Bytes, BytesMut};
 
@@ -20,6 +20,9 @@ use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State, Unavailable};
 use crate::types::bound::Work;
 use crate::types::{LeaderEpoch, NodeId, Offset};
+
+#[cfg(test)]
+mod tests;
 
 /// The parameters of a fetch for one partition.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +57,12 @@ pub struct LogReadInfo<E: Env> {
     /// The reader has everything that it may read.
     pub is_at_end: bool,
     pub plan: ReadPlan<E>,
+}
+
+pub(crate) struct FoundRecords<E: Env> {
+    /// Its plan is spent.
+    pub log: LogReadInfo<E>,
+    pub slice: FileSlice<E>,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -92,7 +101,50 @@ pub async fn read_bytes<E: Env>(slice: &FileSlice<E>) -> io::Result<Bytes> {
 impl<E: Env> Partition<E> {
     /// Plans a read. The caller resolves the plan outside the lock.
     pub fn read(&self, params: &FetchParams) -> Result<LogReadInfo<E>, FetchError> {
-        let mut state = self.lock();
+        self.plan_read(&mut self.lock(), params)
+    }
+
+    /// Plans a read and resolves it.
+    pub(crate) async fn find_records(
+        &self,
+        params: &FetchParams,
+    ) -> Result<FoundRecords<E>, FetchError> {
+        loop {
+            let replacements;
+            let mut log = {
+                let mut state = self.lock();
+                replacements = state.replacements;
+                self.plan_read(&mut state, params)?
+            };
+            let lookup = match mem::replace(&mut log.plan, ReadPlan::Ready(FileSlice::empty())) {
+                ReadPlan::Ready(slice) => return Ok(FoundRecords { log, slice }),
+                ReadPlan::Lookup(lookup) => lookup,
+            };
+
+            let found = lookup.resolve().await;
+            if !self.is_lookup_outdated(replacements) {
+                let slice =
+                    found.map_err(|error| self.on_read_error(params.fetch_offset, &error))?;
+                return Ok(FoundRecords { log, slice });
+            }
+        }
+    }
+
+    /// A lookup opens files by their names. After a compaction it may have missed some, or have paired old records
+    /// with a new index, which no longer lists their aborted transactions.
+    pub(super) fn is_lookup_outdated(&self, replacements_before: u64) -> bool {
+        let is_outdated = self.lock().replacements != replacements_before;
+        if is_outdated {
+            self.env.on_interrupted(Work::Lookup);
+        }
+        is_outdated
+    }
+
+    fn plan_read(
+        &self,
+        state: &mut State<E>,
+        params: &FetchParams,
+    ) -> Result<LogReadInfo<E>, FetchError> {
         if !params.leader_only && !state.replica.is_leader() {
             state.eviction.on_consumer_read(self.env.clock().now());
         }

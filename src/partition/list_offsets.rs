@@ -109,13 +109,7 @@ impl<E: Env> Partition<E> {
         timestamp_ms: i64,
         params: ListOffsetsParams,
     ) -> Result<Option<ListedOffset>, ListOffsetsError> {
-        let (limit, lookup) = {
-            let state = self.lock();
-            (state.last_fetchable_offset(params)?, state.log.timestamp_lookup())
-        };
-        let found = lookup.at_or_after(timestamp_ms, limit).await;
-        let found = found.map_err(|error| self.on_read_error(lookup.start(), &error))?;
-        Ok(found.map(ListedOffset::from))
+        self.search_by_time(Some(timestamp_ms), params).await
     }
 
     /// The first record with the largest timestamp.
@@ -123,13 +117,38 @@ impl<E: Env> Partition<E> {
         &self,
         params: ListOffsetsParams,
     ) -> Result<Option<ListedOffset>, ListOffsetsError> {
-        let (limit, lookup) = {
-            let state = self.lock();
-            (state.last_fetchable_offset(params)?, state.log.timestamp_lookup())
-        };
-        let found = lookup.largest_timestamp(limit).await;
-        let found = found.map_err(|error| self.on_read_error(lookup.start(), &error))?;
-        Ok(found.map(ListedOffset::from))
+        self.search_by_time(None, params).await
+    }
+
+    /// Without a time: the first record with the largest one. It begins again if segments have left meanwhile.
+    pub(crate) async fn search_by_time(
+        &self,
+        timestamp_ms: Option<i64>,
+        params: ListOffsetsParams,
+    ) -> Result<Option<ListedOffset>, ListOffsetsError> {
+        loop {
+            let limit;
+            let replacements;
+            let lookup = {
+                let state = self.lock();
+                limit = state.last_fetchable_offset(params)?;
+                replacements = state.replacements;
+                state.log.timestamp_lookup()
+            };
+
+            let found = match timestamp_ms {
+                Some(timestamp_ms) => lookup.at_or_after(timestamp_ms, limit).await,
+                None => lookup.largest_timestamp(limit).await,
+            };
+            if self.is_lookup_outdated(replacements) {
+                continue;
+            }
+
+            match found.map_err(|error| self.on_read_error(lookup.start(), &error)) {
+                Err(FetchError::Offloaded) => {}
+                found => return Ok(found?.map(ListedOffset::from)),
+            }
+        }
     }
 }
 

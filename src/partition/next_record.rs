@@ -56,13 +56,12 @@ impl<E: Env> Partition<E> {
                 current_epoch,
                 last_fetched_epoch: None,
             };
-            let plan = match self.read(&params) {
+            let mut slice = match self.find_records(&params).await {
                 Err(FetchError::Tiered(_)) => {
                     return Some(NextRecord::At { offset, timestamp_ms: None, is_stable: true });
                 }
-                read => read.ok()?.plan,
+                found => found.ok()?.slice,
             };
-            let mut slice = plan.resolve().await.ok()?;
             slice.len = slice.len.min(HEADER_BYTES as u32);
             let batch = BatchHeader::parse(&read_bytes(&slice).await.ok()?).ok()?;
 

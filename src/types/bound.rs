@@ -101,6 +101,8 @@ pub enum Work {
     CoordinatorLoad,
     GroupAssignment,
     ShareRead,
+    /// Of an offset or a time, in the indexes of a compacted log.
+    Lookup,
 }
 
 impl Work {
@@ -114,6 +116,7 @@ impl Work {
         Work::CoordinatorLoad,
         Work::GroupAssignment,
         Work::ShareRead,
+        Work::Lookup,
     ];
 }
 

@@ -30,7 +30,7 @@ use crate::metadata::authorizer::Access;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::Topic;
 use crate::partition::Partition;
-use crate::partition::fetch::{FetchError, FetchParams, LogReadInfo};
+use crate::partition::fetch::{FetchError, FetchParams, FoundRecords, LogReadInfo};
 use crate::partition::replica::LeadershipError;
 use crate::partition::replication::{FollowerDisk, FollowerId};
 use crate::partition::tier::TieredRead;
@@ -603,6 +603,7 @@ async fn read<E: Env>(
     requested: &FetchParams,
 ) -> Result<PartitionRead<E>, FetchError> {
     let partition_bytes_max = target.partition_bytes_max.max(0) as u32;
+    let FoundRecords { log, slice } = partition.find_records(requested).await?;
     let LogReadInfo {
         high_watermark,
         epoch_start,
@@ -611,13 +612,8 @@ async fn read<E: Env>(
         version,
         diverging,
         is_at_end,
-        plan,
         ..
-    } = partition.read(requested)?;
-    let slice = plan
-        .resolve()
-        .await
-        .map_err(|error| partition.on_read_error(requested.fetch_offset, &error))?;
+    } = log;
     partition.report_fetched(requested, high_watermark, &slice);
     Ok(PartitionRead {
         error: ErrorCode::None,

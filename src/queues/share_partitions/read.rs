@@ -18,7 +18,7 @@ use crate::log::read::ReadError;
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::txn_index::AbortedTxn;
 use crate::partition::Partition;
-use crate::partition::fetch::{FetchError, FetchParams};
+use crate::partition::fetch::{FetchError, FetchParams, FoundRecords};
 use crate::partition::tier::TieredRead;
 use crate::protocol::records::batch::{BatchHeader, HEADER_BYTES};
 use crate::tiers::tiering::Tiering;
@@ -125,14 +125,13 @@ impl SharePartition {
         let unreadable = |error| failed(partition.on_read_error(from, &error));
         let read_committed = options.config.read_committed;
         let params = FetchParams { bytes_max, at_least_one, read_committed, ..self.params(from) };
-        let log = match partition.read(&params) {
+        let FoundRecords { log, slice } = match partition.find_records(&params).await {
             Err(FetchError::Tiered(log)) => {
                 return self.fetch_tiered(wanted, read, &log, &params).await;
             }
-            log => log.map_err(failed)?,
+            found => found.map_err(failed)?,
         };
         let limit = if read_committed { log.last_stable_offset } else { log.high_watermark };
-        let slice = log.plan.resolve().await.map_err(unreadable)?;
         let is_short = slice.available < read.bytes_min && !slice.has_more;
         if log.is_at_end || (slice.available > 0 && (is_short || slice.len == 0)) {
             return Ok(Some(Found::TooLittle { bytes: slice.available, version: log.version }));

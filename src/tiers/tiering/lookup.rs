@@ -103,15 +103,7 @@ impl<E: Env> Tiering<E> {
         params: ListOffsetsParams,
         deadline: Instant,
     ) -> Listed {
-        let local = loop {
-            let found = match time_ms {
-                Some(time_ms) => partition.offset_for_timestamp(time_ms, params).await,
-                None => partition.max_timestamp_offset(params).await,
-            };
-            if !matches!(found, Err(ListOffsetsError::Fetch(FetchError::Offloaded))) {
-                break found?;
-            }
-        };
+        let local = partition.search_by_time(time_ms, params).await?;
         let Some((manifest, start, local_start)) =
             self.remote_part(partition, params.current_epoch).await?
         else {
