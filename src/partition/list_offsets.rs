@@ -145,7 +145,7 @@ impl<E: Env> Partition<E> {
             }
 
             match found.map_err(|error| self.on_read_error(lookup.start(), &error)) {
-                Err(FetchError::Offloaded) => {}
+                Err(FetchError::Offloaded | FetchError::OutOfRange(_)) => {}
                 found => return Ok(found?.map(ListedOffset::from)),
             }
         }

@@ -200,3 +200,15 @@ async fn a_search_by_time_that_compaction_overtakes_skips_no_segment() {
 
     assert_eq!(search.await.unwrap().unwrap().offset, Offset(3));
 }
+
+#[tokio::test]
+async fn a_search_by_time_that_retention_overtakes_begins_again() {
+    let hosted = Hosted::with_segments(2).await;
+    hosted.elect(NodeId(1), 1);
+    let search = hosted.begin(hosted.0.offset_for_timestamp(time_of(0), SEARCHER));
+
+    assert_eq!(hosted.0.delete_old_segments().await.unwrap(), 2);
+    hosted.remove_deleted_files();
+
+    assert_eq!(search.await.unwrap(), None);
+}
