@@ -241,13 +241,23 @@ impl Plan {
     /// A field that a plan does not have yet takes its default; one that is no more is passed over.
     /// Plans of an older format are converted where that can be done.
     pub fn parse(text: &str) -> Result<Plan, String> {
+        Plan::parse_and_report(text, &mut drop)
+    }
+
+    /// `on_unknown` gets the path of each field that is passed over.
+    pub fn parse_and_report(
+        text: &str,
+        on_unknown: &mut dyn FnMut(String),
+    ) -> Result<Plan, String> {
         let text = text.trim_start_matches('\u{feff}');
         let mut file: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
         // The files of the corpus and of the planted bugs have more than their plan.
         let mut plan = file.get_mut("plan").map(Value::take).unwrap_or(file);
         convert::to_current(&mut plan)?;
 
-        let plan: Plan = serde_json::from_value(plan).map_err(|error| error.to_string())?;
+        let plan: Plan =
+            serde_ignored::deserialize(plan, |path| on_unknown(path.to_string().replace(".?", "")))
+                .map_err(|error| error.to_string())?;
         if !plan.has_roles() {
             return Err(
                 "`nodes` needs a broker and a controller, and a role for each node".to_owned()

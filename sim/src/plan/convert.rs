@@ -51,6 +51,20 @@ mod tests {
     use crate::world::Kill;
 
     #[test]
+    fn unknown_fields_are_reported_and_change_nothing() {
+        let plan = Plan::draw(1, 1000);
+        let mut edited = serde_json::to_value(&plan).unwrap();
+        edited["nodes"][0]["option"] = json!({});
+        edited["last_kill"]["node"] = json!(0);
+
+        let mut unknown = vec![];
+        let read = Plan::parse_and_report(&edited.to_string(), &mut |field| unknown.push(field));
+        unknown.sort();
+        assert!(read.unwrap() == plan);
+        assert_eq!(unknown, ["last_kill.node", "nodes.0.option"]);
+    }
+
+    #[test]
     fn a_plan_of_one_broker_is_read_as_one_of_one_node() {
         let latency = r#"{"sync_micros":{"start":1,"end":2},"read_micros":{"start":1,"end":2}}"#;
         let latency = latency.replace("}}", r#"},"slowness":1}"#);
