@@ -6,7 +6,7 @@ use ottla::env::probe::Event;
 use ottla::types::cold::ColdCollect;
 use serde::Serialize;
 
-use super::names::{Mentions, TopicNames};
+use super::names::{Mentions, TopicNames, name_nodes};
 use super::{Source, micros, series, thousands};
 use crate::net::host_of;
 use crate::trace::{Entry, TraceEvent};
@@ -154,7 +154,7 @@ pub(super) fn words(names: &TopicNames, hosts: &[&str], what: &TraceEvent) -> St
                 let fields = format!("topic: {topic}, partition: {partition}");
                 words = words.replace(&fields, &names.of_log(topic, partition));
             }
-            unwrapped(&words)
+            name_nodes(&unwrapped(&words))
         }
         other => names.replace_ids(&other.to_string()),
     }

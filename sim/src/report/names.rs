@@ -1,4 +1,4 @@
-//! Topics by their names instead of their ids, and which names a text has.
+//! Topics and nodes by their names instead of their ids, and which names a text has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,12 +31,27 @@ impl TopicNames {
 
     pub fn replace_ids(&self, text: &str) -> String {
         let present = self.0.iter().filter(|(id, _)| text.contains(*id));
-        present.fold(text.to_string(), |text, (id, label)| {
+        present.fold(name_nodes(text), |text, (id, label)| {
             let text = text.replace(&incarnation(topic_name(label), id), label);
             // In the keys of the store the partition follows a slash.
             text.replace(&format!("{id}/"), &format!("{label}-")).replace(id, label)
         })
     }
+}
+
+/// Plans and traces count nodes from 0, and `node.id` from 1: `NodeId(1)` becomes `broker-0`.
+pub fn name_nodes(text: &str) -> String {
+    const ID: &str = "NodeId(";
+    let named = |after: &str| {
+        let (id, rest) = after.split_once(')')?;
+        let node = id.parse::<usize>().ok()?.checked_sub(1)?;
+        Some(format!("broker-{node}{rest}"))
+    };
+
+    let mut parts = text.split(ID);
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    result.extend(parts.map(|after| named(after).unwrap_or_else(|| format!("{ID}{after}"))));
+    result
 }
 
 /// The words of a text.
@@ -63,4 +78,19 @@ impl<'a> Mentions<'a> {
 fn words(text: &str) -> impl Iterator<Item = &str> {
     let is_separator = |letter: char| !letter.is_alphanumeric() && !"-_#.".contains(letter);
     text.split(is_separator).map(|word| word.trim_end_matches('.'))
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla::types::NodeId;
+
+    use super::*;
+    use crate::check::state::replication::id_of;
+
+    #[test]
+    fn a_node_is_named_as_in_the_plan() {
+        let evidence = format!("{:?} of {:?}", Some(id_of(0)), [id_of(2), NodeId(-1)]);
+        let named = TopicNames::new(&BTreeMap::new()).replace_ids(&evidence);
+        assert_eq!(named, "Some(broker-0) of [broker-2, NodeId(-1)]");
+    }
 }

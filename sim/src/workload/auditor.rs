@@ -62,7 +62,7 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
                 };
                 let mut audit = Audit { workload, client: &mut client, node, partition, log: &log };
                 if let Err(Violation { invariant, evidence }) = audit.run(&topic.name).await {
-                    let place = format!("{}-{index} on node {}", topic.name, node.0);
+                    let place = format!("{}-{index} on {node:?}", topic.name);
                     workload.broken(invariant, format!("{place}, below {}: {evidence}", log.end));
                 }
             }

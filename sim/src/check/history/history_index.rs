@@ -309,7 +309,7 @@ impl<'a> HistoryIndex<'a> {
             ),
             other => format!("{other:?}"),
         };
-        let from = node.map_or(String::new(), |node| format!(", from node {node}"));
+        let from = node.map_or(String::new(), |id| format!(", from NodeId({id})"));
         format!("at {:.6} s {process}{from}: {what}", *at as f64 / 1e9)
     }
 }

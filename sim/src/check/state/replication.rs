@@ -153,9 +153,9 @@ impl State {
         if let Some(lacking) = partition.isr.iter().find(lacks) {
             let end = self.acked_end(node_of(*lacking), log);
             let evidence = format!(
-                "{log} is committed below {offset} in epoch {}, and broker {} has it below {end:?}: \
+                "{log} is committed below {offset} in epoch {}, and {lacking:?} has it below {end:?}: \
                  {partition:?}",
-                epoch.0, lacking.0
+                epoch.0
             );
             return broken(HighWatermarkNeverFalls, evidence);
         }
@@ -217,7 +217,7 @@ impl State {
                 self.count_change(&old, &new);
             }
             let PartitionRegistration { leader, isr, elr, leader_epoch, .. } = &*new;
-            let (leader, epoch) = (leader.map(|id| id.0), leader_epoch.0);
+            let epoch = leader_epoch.0;
             self.elections.push(format!(
                 "{topic}-{partition}: leader {leader:?} in epoch {epoch}, in sync {isr:?}, eligible {elr:?}"
             ));
@@ -235,9 +235,8 @@ impl State {
                     }
                 } else if kept < end {
                     let evidence = format!(
-                        "{log} is committed below {end}, and broker {}, which has it below {kept}, \
-                         may lead: {new:?}",
-                        member.0
+                        "{log} is committed below {end}, and {member:?}, which has it below {kept}, \
+                         may lead: {new:?}"
                     );
                     return broken(InSyncReplicasComplete, evidence);
                 }

@@ -517,9 +517,9 @@ impl<'a, E: Env> TransactionalProducer<'a, E> {
         };
         if !fatal::is_acceptable(api, code, circumstances) {
             let evidence = format!(
-                "{} got {code} to {api} from node {}, as producer {} in epoch {}, after {open_for:?} \
+                "{} got {code} to {api} from {from:?}, as producer {} in epoch {}, after {open_for:?} \
                  of a transaction: {circumstances:?}",
-                self.name, from.0, self.producer_id, self.epoch
+                self.name, self.producer_id, self.epoch
             );
             self.workload.broken(Invariant::FatalErrorsHaveCause, evidence);
         }
