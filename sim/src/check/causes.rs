@@ -99,13 +99,23 @@ impl Causes {
 
     /// Whether a term ended in this time, or had ended without the knowledge of its leader.
     pub fn has_handover(&self, log: LogName, during: RangeInclusive<u64>) -> bool {
+        self.first_handover(log, during).is_some()
+    }
+
+    /// When the earliest of those terms ended.
+    pub fn first_handover(&self, log: LogName, during: RangeInclusive<u64>) -> Option<u64> {
         let (from, to) = during.into_inner();
         let elections = self.elections(log);
-        elections.iter().enumerate().any(|(index, election)| {
-            let Some(leader) = election.leader else { return false };
+        elections.iter().enumerate().find_map(|(index, election)| {
+            let leader = election.leader?;
             match elections.get(index + 1).filter(|next| next.committed.at <= to) {
-                Some(next) => self.published(leader, from) < next.committed.end,
-                None => self.started(leader, to) >= from.max(election.committed.at),
+                Some(Election { committed, .. }) => {
+                    (self.published(leader, from) < committed.end).then_some(committed.at)
+                }
+                None => {
+                    let started = self.started(leader, to);
+                    (started >= from.max(election.committed.at)).then_some(started)
+                }
             }
         })
     }

@@ -47,9 +47,9 @@ impl Workload {
         self.excuses().causes.standing(node, log, asked..=self.now())
     }
 
-    /// Whether a former leader of this log may have responded since then.
-    pub(super) fn has_handover(&self, log: LogName, since: u64) -> bool {
-        self.excuses().causes.has_handover(log, since..=self.now())
+    /// If a former leader of this log may have responded since then: when its term ended.
+    pub(super) fn first_handover(&self, log: LogName, since: u64) -> Option<u64> {
+        self.excuses().causes.first_handover(log, since..=self.now())
     }
 
     /// As `standing`, for a request about a group.

@@ -2,7 +2,7 @@
 //!
 //! It has a topic of its own, which it writes to and searches.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ottla::admin::Admin;
@@ -50,7 +50,8 @@ struct Monitor<'a, E: Env> {
     workload: &'a Workload,
     name: &'a str,
     client: Client<E>,
-    acknowledged: BTreeSet<RecordId>,
+    /// With the time of the response.
+    acknowledged: BTreeMap<RecordId, u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -73,7 +74,7 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     let brokers: Vec<usize> = plan.brokers().collect();
     let mut prng = Prng::stream(plan.seed, Subsystem::Workload, u64::MAX - 2, 0);
     let client = workload.client(env, name);
-    let mut monitor = Monitor { env, workload, name, client, acknowledged: BTreeSet::new() };
+    let mut monitor = Monitor { env, workload, name, client, acknowledged: BTreeMap::new() };
 
     workload.wait_for_topics(env).await;
     while !workload.is_healed() {
@@ -196,7 +197,8 @@ impl<E: Env> Monitor<'_, E> {
         let response = self.client.call(Some(leader), &request).await?;
         let response = &response.responses[0].partition_responses[0];
         check_error_code(response.error_code)?;
-        self.acknowledged.insert(RecordId { partition, offset: response.base_offset });
+        let record = RecordId { partition, offset: response.base_offset };
+        self.acknowledged.insert(record, self.workload.now());
         Ok(())
     }
 
@@ -211,7 +213,8 @@ impl<E: Env> Monitor<'_, E> {
         self.client.topic(self.name).await
     }
 
-    /// A search that gives no warning finds each acknowledged record once, unless it has read from a former leader.
+    /// A search that gives no warning finds each acknowledged record once. A former leader lacks only those that came
+    /// after its term.
     async fn check_search(&mut self, node: usize, is_forward: bool) {
         if self.acknowledged.is_empty() {
             return;
@@ -224,18 +227,20 @@ impl<E: Env> Monitor<'_, E> {
         };
 
         let label = topic_label(&topic);
-        let has_handover =
-            (0..PARTITIONS).any(|partition| self.workload.has_handover((&label, partition), begun));
-        if !self.workload.judges(Rule::ConsoleSearch, has_handover) {
-            return;
+        let mut expected = vec![];
+        for (record, acknowledged_at) in &self.acknowledged {
+            let handover = self.workload.first_handover((&label, record.partition), begun);
+            let is_excused = handover.is_some_and(|at| at <= *acknowledged_at);
+            if self.workload.judges(Rule::ConsoleSearch, is_excused) {
+                expected.push(*record);
+            }
         }
 
-        found.retain(|record| self.acknowledged.contains(record));
+        found.retain(|record| expected.contains(record));
         found.cold_sort();
-        if !found.iter().eq(&self.acknowledged) {
+        if found != expected {
             let evidence = format!(
-                "a search of {label} at broker-{node} gives no warning, and finds {found:?} of {:?}",
-                self.acknowledged
+                "a search of {label} at broker-{node} gives no warning, and finds {found:?} of {expected:?}"
             );
             self.workload.broken(Invariant::ResultsWhole, evidence);
         }
