@@ -60,8 +60,8 @@ struct State {
     open_files_max: Mutex<Option<u64>>,
     /// Every other read that must not wait says that it would.
     cold: AtomicBool,
-    /// Each read yields once, so a test can act in the middle of it.
-    are_reads_waiting: AtomicBool,
+    /// Each read and each sync of a directory yields once, so a test can act in the middle of it.
+    are_calls_waiting: AtomicBool,
     reads: AtomicU64,
     sleeping: Mutex<Option<SleepingCalls>>,
     pub writes: AtomicU64,
@@ -261,8 +261,14 @@ impl MemoryDisk {
         *self.0.sleeping.lock().unwrap() = Some(calls);
     }
 
-    pub fn set_reads_waiting(&self, are_waiting: bool) {
-        self.0.are_reads_waiting.store(are_waiting, Ordering::Relaxed);
+    pub fn set_calls_waiting(&self, are_waiting: bool) {
+        self.0.are_calls_waiting.store(are_waiting, Ordering::Relaxed);
+    }
+
+    async fn yield_if_waiting(&self) {
+        if self.0.are_calls_waiting.load(Ordering::Relaxed) {
+            tokio::task::yield_now().await;
+        }
     }
 
     pub fn set_cold(&self, cold: bool) {
@@ -605,6 +611,7 @@ impl Disk for MemoryDisk {
     }
 
     async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.yield_if_waiting().await;
         self.on_call(Call::Sync)?;
         self.on_sync();
         let Tree { entries, durable, renamed } = &mut *self.tree();
@@ -684,7 +691,7 @@ impl File for MemoryFile {
         self.disk.on_call(Call::Read)?;
         let reads = self.disk.0.reads.fetch_add(1, Ordering::Relaxed);
         let is_cold = self.disk.0.cold.load(Ordering::Relaxed) && reads.is_multiple_of(2);
-        if is_cold || self.disk.0.are_reads_waiting.load(Ordering::Relaxed) {
+        if is_cold || self.disk.0.are_calls_waiting.load(Ordering::Relaxed) {
             return Ok(None);
         }
         let visible = &self.contents.lock().unwrap().visible;
@@ -695,10 +702,7 @@ impl File for MemoryFile {
     }
 
     async fn read_at(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
-        if self.disk.0.are_reads_waiting.load(Ordering::Relaxed) {
-            tokio::task::yield_now().await;
-        }
-
+        self.disk.yield_if_waiting().await;
         self.disk.on_call(Call::Read)?;
         let visible = &self.contents.lock().unwrap().visible;
         let start = (at as usize).min(visible.len());

@@ -122,12 +122,20 @@ impl<E: Env> Partition<E> {
             };
 
             let found = lookup.resolve().await;
+            if found.is_err() {
+                self.wait_for_replacement().await;
+            }
             if !self.is_lookup_outdated(replacements) {
                 let slice =
                     found.map_err(|error| self.on_read_error(params.fetch_offset, &error))?;
                 return Ok(FoundRecords { log, slice });
             }
         }
+    }
+
+    /// A replacement renames its files some syncs before it is counted. A lookup that fails in between has met no damage.
+    pub(super) async fn wait_for_replacement(&self) {
+        drop(Box::pin(self.hold_segments()).await);
     }
 
     /// A lookup opens files by their names. After a compaction it may have missed some, or have paired old records

@@ -140,6 +140,10 @@ impl<E: Env> Partition<E> {
                 Some(timestamp_ms) => lookup.at_or_after(timestamp_ms, limit).await,
                 None => lookup.largest_timestamp(limit).await,
             };
+            let lacks_largest = timestamp_ms.is_none() && matches!(found, Ok(None));
+            if found.is_err() || lacks_largest {
+                self.wait_for_replacement().await;
+            }
             if self.is_lookup_outdated(replacements) {
                 continue;
             }

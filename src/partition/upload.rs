@@ -91,8 +91,27 @@ impl<E: Env> Partition<E> {
             at_least_one: true,
             include_aborted_txns: false,
         };
-        let plan = self.lock().log.read_undeleted(&request)?;
-        plan.resolve().await.map_err(|error| self.on_read_error(from, &error))
+        loop {
+            let replacements = self.lock().replacements;
+            let plan = self.lock().log.read_undeleted(&request)?;
+            match plan.resolve().await {
+                Ok(slice) => return Ok(slice),
+                Err(error) => self.fail_unless_outdated(replacements, from, error).await?,
+            }
+        }
+    }
+
+    async fn fail_unless_outdated(
+        &self,
+        replacements_before: u64,
+        from: Offset,
+        error: ReadError,
+    ) -> Result<(), FetchError> {
+        self.wait_for_replacement().await;
+        if self.is_lookup_outdated(replacements_before) {
+            return Ok(());
+        }
+        Err(self.on_read_error(from, &error))
     }
 
     pub(crate) async fn bytes_between(
@@ -164,9 +183,14 @@ impl<E: Env> Partition<E> {
         epoch: LeaderEpoch,
         offsets: Range<Offset>,
     ) -> Result<Vec<AbortedTxn>, FetchError> {
-        let reading = self.lock().log.aborted_txns(offsets.start, offsets.end);
-        let aborted = reading.await.map_err(|error| self.on_read_error(offsets.start, &error))?;
-        self.led_epoch(epoch).map(|_| aborted)
+        loop {
+            let replacements = self.lock().replacements;
+            let reading = self.lock().log.aborted_txns(offsets.start, offsets.end);
+            match reading.await {
+                Ok(aborted) => return self.led_epoch(epoch).map(|_| aborted),
+                Err(error) => self.fail_unless_outdated(replacements, offsets.start, error).await?,
+            }
+        }
     }
 }
 

@@ -1,9 +1,10 @@
 //! Reads that wait for the disk while retention or compaction changes their segments.
 
+use std::future::poll_fn;
 use std::path::Path;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 
 use super::*;
 use crate::config::topic::TopicConfig;
@@ -52,6 +53,7 @@ impl Hosted {
         let hosted =
             Hosted(Partition::new(&env, name, NodeId(1), log, Offset(0), config.into(), flusher));
         hosted.0.on_hosted(Arc::default(), Arc::default());
+        hosted.0.allow_gaps();
         hosted.elect(NodeId(2), 0);
         for number in 0..count {
             hosted.replicate_segment(number).await;
@@ -99,7 +101,6 @@ impl Hosted {
             keeps_tombstones: false,
         };
         let dirty = self.0.find_dirty_log(true).await.unwrap().unwrap();
-        self.0.allow_gaps();
 
         let mut cleaning = self.0.begin_cleaning(&dirty, options, f64::MAX).unwrap();
         while let Some(segment) = cleaning.next_segment().await.unwrap() {
@@ -121,9 +122,9 @@ impl Hosted {
     /// Runs `read` until it waits for the disk for the first time.
     fn begin<F: Future>(&self, read: F) -> Pin<Box<F>> {
         let mut read = Box::pin(read);
-        self.0.env.disk().set_reads_waiting(true);
+        self.0.env.disk().set_calls_waiting(true);
         assert!(read.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        self.0.env.disk().set_reads_waiting(false);
+        self.0.env.disk().set_calls_waiting(false);
         read
     }
 }
@@ -137,8 +138,8 @@ fn segment(number: i64) -> [Batch; 3] {
     [0, 1, 2].map(|index| {
         let offset = 3 * number + index;
         let is_marker = index == 2;
-        let base_sequence = if is_marker { -1 } else { 0 };
-        let producer = Producer { id: ProducerId(number), epoch: 0, base_sequence };
+        let base_sequence = if is_marker { -1 } else { number as i32 };
+        let producer = Producer { id: ProducerId(1), epoch: 0, base_sequence };
         let mut batch = BatchBuilder::new(BatchOptions {
             base_offset: Offset(offset),
             leader_epoch: LeaderEpoch(0),
@@ -211,4 +212,49 @@ async fn a_search_by_time_that_retention_overtakes_begins_again() {
     hosted.remove_deleted_files();
 
     assert_eq!(search.await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_search_by_time_succeeds_at_each_step_of_a_compaction() {
+    let hosted = Hosted::with_segments(3).await;
+    let disk = hosted.0.env.disk();
+    let mut compaction = pin!(hosted.compact());
+    let mut results = vec![];
+    let mut waiting = vec![];
+
+    poll_fn(|cx| {
+        disk.set_calls_waiting(true);
+        let step = compaction.as_mut().poll(cx);
+        disk.set_calls_waiting(false);
+
+        let mut search = Box::pin(hosted.0.offset_for_timestamp(time_of(1), SEARCHER));
+        match search.as_mut().poll(cx) {
+            Poll::Ready(result) => results.push(result),
+            Poll::Pending => waiting.push(search),
+        }
+        step
+    })
+    .await;
+
+    for search in waiting {
+        results.push(search.await);
+    }
+    assert!(results.len() > 4, "a replacement alone has four syncs");
+    for result in results {
+        assert_eq!(result.unwrap().unwrap().offset, Offset(3));
+    }
+    assert!(hosted.0.lock().damage_reported.is_empty());
+}
+
+#[tokio::test]
+async fn an_upload_that_compaction_overtakes_reports_no_damage() {
+    let hosted = Hosted::with_segments(3).await;
+    hosted.elect(NodeId(1), 1);
+    let read = hosted.begin(hosted.0.aborted_between(LeaderEpoch(1), Offset(0)..Offset(6)));
+
+    hosted.compact().await;
+    hosted.remove_deleted_files();
+
+    assert_eq!(read.await.unwrap().len(), 2);
+    assert!(hosted.0.lock().damage_reported.is_empty());
 }
