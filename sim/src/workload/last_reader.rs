@@ -3,13 +3,16 @@
 
 use ottla::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST};
 use ottla::client::{CallError, Client, Topic};
+use ottla::config::store::TIERED;
 use ottla::env::Env;
+use ottla::env::clock::Clock;
 use ottla::protocol::error::ErrorCode;
 use ottla::types::Offset;
 
 use super::consume::{Position, record_fetched, record_out_of_range, record_position};
-use super::{SeenTopics, Workload, topic_label, transact};
+use super::{RETRY, SeenTopics, Workload, topic_label, transact};
 use crate::history::HistoryEvent;
+use crate::plan::Plan;
 
 /// An answer must fit through the narrowest link before its client gives up.
 const FETCH: FetchOptions = FetchOptions { wait_ms_max: 100, bytes_min: 1, bytes_max: 64 << 10 };
@@ -32,7 +35,16 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
             while let Err(error) =
                 read_rest(workload, name, &mut client, topic, partition, &mut position).await
             {
-                workload.back_off(env, name, &error).await;
+                let is_refused = matches!(
+                    error,
+                    CallError::ErrorResponse { code: ErrorCode::NotLeaderOrFollower }
+                );
+                if is_refused && may_await_store(&workload.plan, &topic.name) {
+                    workload.note(name, format!("is told: {error}"));
+                    env.clock().sleep(RETRY).await;
+                } else {
+                    workload.back_off(env, name, &error).await;
+                }
             }
         }
     }
@@ -40,6 +52,14 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {
     if !workload.plan.transactors.is_empty() {
         transact::read::read_last(env, workload, name).await;
     }
+}
+
+/// The last kill may have cost a relaxed topic records. If it is tiered, its leader first reads the manifest.
+fn may_await_store(plan: &Plan, name: &str) -> bool {
+    let Some(topic) = plan.topics.iter().find(|topic| topic.name == name) else { return false };
+    let is_tiered = topic.configs.get(TIERED).is_some_and(|value| value == "true");
+    let is_relaxed = topic.configs.get("flush.messages").is_some_and(|value| value != "1");
+    plan.last_kill.is_some() && is_tiered && is_relaxed
 }
 
 /// Goes on from `position` to the end.
