@@ -134,6 +134,10 @@ impl Harness for SimHarness {
         self.checker.quotas_changed()
     }
 
+    fn stored_start(&self, of: TopicIdPartition) -> Option<Offset> {
+        self.checker.stored_start(of)
+    }
+
     fn disk_bytes(&self, node: usize) -> Option<(i64, i64)> {
         let (total, free) = self.world.disk(node).with_volume(|volume| volume.space());
         Some((total as i64, free as i64))

@@ -288,6 +288,10 @@ pub trait Harness: Send + Sync {
     fn quotas_changed(&self) -> Offset {
         Offset(0)
     }
+    /// The start in the manifest of a tiered log.
+    fn stored_start(&self, _of: TopicIdPartition) -> Option<Offset> {
+        None
+    }
     /// Whether deleted records may come back when the broker is killed.
     fn forgets_log_starts(&self) -> bool {
         false
@@ -448,6 +452,14 @@ impl Workload {
 
     fn assignments(&self) -> MutexGuard<'_, AssignmentChecker> {
         self.assignments.lock().expect("nobody panics with it")
+    }
+
+    /// During an outage a leader names a start that it cannot store, and the next process goes by the manifest.
+    fn on_fetched_start(&self, place: TopicIdPartition, start: i64) {
+        if self.plan.nodes.len() == 1 {
+            let stored = self.harness.stored_start(place);
+            self.on_log_start(place, stored.map_or(start, |stored| start.min(stored.0)));
+        }
     }
 
     fn on_log_start(&self, place: TopicIdPartition, start: i64) {

@@ -254,7 +254,7 @@ impl<'a, E: Env> ConsumerClient<'a, E> {
         for topic in &answer.responses {
             for data in &topic.partitions {
                 let place = (topic.topic_id, data.partition_index);
-                self.workload.on_log_start(place, data.log_start_offset);
+                self.workload.on_fetched_start(place, data.log_start_offset);
             }
         }
         Ok(fetched_partitions(answer, wanted))

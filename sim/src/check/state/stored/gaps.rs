@@ -35,6 +35,14 @@ impl StateChecker {
         }
     }
 
+    /// `None` unless the log is tiered.
+    pub fn stored_start(&self, id: TopicIdPartition) -> Option<Offset> {
+        let state = self.state.lock().unwrap();
+        let manifest = state.stored.as_ref()?.manifests.get(&id);
+        let is_tiered = config_of(state.metadata.image(), id.0)?.is_tiered();
+        is_tiered.then(|| manifest.map_or(Offset(0), |manifest| manifest.start))
+    }
+
     pub fn on_manifest_put_back(&self, id: TopicIdPartition) {
         self.state
             .lock()
