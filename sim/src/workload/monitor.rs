@@ -227,20 +227,24 @@ impl<E: Env> Monitor<'_, E> {
         };
 
         let label = topic_label(&topic);
-        let mut expected = vec![];
-        for (record, acknowledged_at) in &self.acknowledged {
-            let handover = self.workload.first_handover((&label, record.partition), begun);
-            let is_excused = handover.is_some_and(|at| at <= *acknowledged_at);
-            if self.workload.judges(Rule::ConsoleSearch, is_excused) {
-                expected.push(*record);
+        let mut missing = vec![];
+        let mut is_excused = false;
+        for (record, acknowledged_at) in
+            self.acknowledged.iter().filter(|(id, _)| !found.contains(id))
+        {
+            match self.workload.first_handover((&label, record.partition), begun) {
+                Some(at) if at <= *acknowledged_at => is_excused = true,
+                _ => missing.push(record),
             }
         }
+        self.workload.judges(Rule::ConsoleSearch, is_excused);
 
-        found.retain(|record| expected.contains(record));
         found.cold_sort();
-        if found != expected {
+        let doubled = found.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
+        let doubled: Vec<RecordId> = doubled.collect();
+        if !missing.is_empty() || !doubled.is_empty() {
             let evidence = format!(
-                "a search of {label} at broker-{node} gives no warning, and finds {found:?} of {expected:?}"
+                "a search of {label} at broker-{node} gives no warning; it misses {missing:?}, and repeats {doubled:?}"
             );
             self.workload.broken(Invariant::ResultsWhole, evidence);
         }
