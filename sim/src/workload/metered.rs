@@ -16,10 +16,10 @@ use ottla::protocol::wire::Records;
 
 use super::tenant::produce_request;
 use super::{CALL_MS_MAX, RETRY, Workload};
-use crate::check::Invariant;
 use crate::check::cases::Rule;
 use crate::check::quotas::{Charge, Ledger, Mute};
 use crate::check::state::replication::node_of;
+use crate::check::{Invariant, Violation};
 use crate::history::HistoryEvent;
 use crate::plan::logins::MeteredRequest;
 use crate::plan::tenants::GUARDED_TOPIC;
@@ -111,15 +111,19 @@ impl<E: Env> Metered<'_, E> {
             bytes: answer.record_bytes..=answer.record_bytes + FRAME_BYTES_MAX,
         };
         let pause = Duration::from_millis(answer.throttle_time_ms as u64);
+        let report = |Violation { invariant, evidence }| {
+            let evidence = format!("broker-{} gives {} {evidence}", leader.node, self.name);
+            self.workload.broken(invariant, evidence);
+        };
         if let Some(mute) = &leader.mute
             && self.workload.judges(Rule::QuotaPause, mute.is_excused(harness.quotas_changed()))
             && let Err(violation) = mute.check(answered_at)
         {
-            harness.broken(violation);
+            report(violation);
         }
         leader.mute = Mute::new(&charge, pause, published);
         if let Err(violation) = ledger.on_answered(charge, pause) {
-            harness.broken(violation);
+            report(violation);
         }
 
         let action = if pause.is_zero() { "within quota" } else { "above quota" }.to_string();
