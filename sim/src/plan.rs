@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ottla::controller::topics::check_name;
 use ottla::types::bound::Bound;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -262,6 +263,12 @@ impl Plan {
             return Err(
                 "`nodes` needs a broker and a controller, and a role for each node".to_owned()
             );
+        }
+        if let Some(topic) = plan.topics.iter().find(|topic| check_name(&topic.name).is_err()) {
+            return Err(format!(
+                "`topics` has the name {:?}; use up to 249 ASCII letters, digits, '.', '_' and '-'",
+                topic.name
+            ));
         }
         Ok(plan)
     }

@@ -641,6 +641,14 @@ mod tests {
     }
 
     #[test]
+    fn a_plan_with_an_illegal_topic_name_is_refused() {
+        let mut plan = Plan::draw(1, 1000);
+        plan.topics[0].name.push(' ');
+        let json = serde_json::to_string(&plan).unwrap();
+        assert!(Plan::parse(&json).err().unwrap().contains("`topics` has the name"));
+    }
+
+    #[test]
     fn a_plan_without_nodes_is_refused() {
         let json = serde_json::to_string(&Plan { nodes: vec![], ..Plan::draw(1, 1000) }).unwrap();
         assert!(Plan::parse(&json).err().unwrap().contains("needs a broker"));
