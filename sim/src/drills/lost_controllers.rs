@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ottla::config::schemas;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use ottla::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
@@ -226,6 +227,14 @@ impl Drills {
     /// Afterwards no disk has the only copy of a partition.
     pub(super) async fn delete_all_topics(&self) -> Outcome {
         let image = self.checker.image();
+        if image.topic(schemas::TOPIC).is_some() {
+            // The registry protects its topic until it is handed back.
+            let unset = [(schemas::OWNER.to_owned(), None)].into();
+            let broker = self.plan.brokers().next().expect("each plan has one");
+            let released = self.client(broker).alter_topic(schemas::TOPIC, &unset).await;
+            released.map_err(|error| error.to_string())?;
+        }
+
         let named = |name| DeleteTopicState { name: Some(Text::new(name)), ..Default::default() };
         let topics = image.topics.values().map(|topic| named(&topic.name)).collect();
         self.ask(&DeleteTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() }).await?;
