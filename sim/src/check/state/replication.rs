@@ -15,6 +15,7 @@ use crate::check::Invariant::{
 use crate::check::coordinators::ReplicaLog;
 use crate::check::state::expected_producers::ExpectedProducers;
 use crate::disk::NodeDisk;
+use crate::disk::faults::FailureReason;
 use crate::plan::Plan;
 use crate::plan::fault::ReplicatedLog;
 use crate::triggers::Milestone;
@@ -403,6 +404,12 @@ impl StateChecker {
         let image = state.metadata.image().clone();
         let replica = &state.logs.get(&Log { node, topic, partition })?.replica;
         if replica.deleted || state.metadata.published(node) < image.provenance.end {
+            return None;
+        }
+
+        // A directory that goes offline fails an append after its write, and the coordinator rolls that back.
+        let has_disk_error = world.disk(node).reasons().contains(&FailureReason::Error);
+        if has_disk_error && replica.high_watermark < replica.end {
             return None;
         }
 
