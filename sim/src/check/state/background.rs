@@ -169,6 +169,11 @@ impl LogFiles<'_> {
             self.reaches(which.file_name(), self.checkpointed(which).max(*start), *wanted)?;
         }
         let newest = image::newest_snapshot(self.volume, dir, *end);
+        // A power loss may bring back the snapshot of a deleted segment. Recovery takes no state from it.
+        if image::segment_of(self.volume, dir, newest).is_none() {
+            return Ok(());
+        }
+
         let snapshot = self.read(&dir.join(format!("{:020}.snapshot", newest.0)));
         let error = snapshot.and_then(|bytes| producer_snapshot::decode(&bytes).err());
         self.expect(error.is_none(), || format!("the producer snapshot at {newest}: {error:?}"))
