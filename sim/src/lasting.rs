@@ -12,7 +12,6 @@ use ottla::client::{CallError, Client, ClientOptions};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::env::erased::DynEnv;
-use ottla::metadata::record::MetadataVersion;
 use ottla::metadata::topic::PartitionRegistration;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::alter_partition_reassignments_request::{
@@ -65,7 +64,6 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Has three replicas. Partition `n` is led by node `n` at first.
 const WRITTEN: &str = "lasting";
-const REPAIRED: &str = "lasting-repaired";
 const ONLY_COPY: &str = "lasting-only-copy";
 const OLD_BATCHES: u64 = 8;
 
@@ -206,33 +204,23 @@ impl Prober {
         }
     }
 
-    /// The partition with another copy is repaired. The other one delays no write to a third partition.
+    /// A partition that cannot be copied delays no write to another one.
     async fn corrupt_batches(&self, node: usize, planned: &PlannedFault) {
-        let Scene { world, plan, checker, .. } = &self.scene;
-        let (all, prng) = ([node, self.nodes[0], self.nodes[1]], &mut planned.prng(plan.seed));
-        for (topic, copies) in [(ONLY_COPY, 1), (REPAIRED, 2)] {
-            self.create(topic, &[all[..copies].to_vec()]).await;
-            for _ in 0..OLD_BATCHES {
-                self.write(topic, 0).await;
-            }
-            // The controller can be told of a lost replica only since it knows log directories.
-            let is_repairable = MetadataVersion::of(&checker.image()).has_directories()
-                && self.partition(topic, 0).leader == Some(id_of(node));
-            let end = Offset(OLD_BATCHES as i64);
-            if copies > 1 && !(is_repairable && checker.give_up_replica(node, topic, end).is_some())
-            {
-                return;
-            }
-            let dir = world.disk(node).with_volume(|volume| log_dir(volume, &format!("{topic}-0")));
-            // Not the last batch: only the next one shows that its offset is wrong.
-            let at = prng.between(0..(OLD_BATCHES - 1) * self.batch().len() as u64);
-            world.disk(node).flip_bit(&segment_path(&dir, Offset(0)), at, prng.index(8) as u8);
-            world.record("nemesis", format!("a bit flips in byte {at} of {}", dir.display()));
-            self.reassign(topic, &all).await;
+        let Scene { world, plan, .. } = &self.scene;
+        let prng = &mut planned.prng(plan.seed);
+        self.create(ONLY_COPY, &[vec![node]]).await;
+        for _ in 0..OLD_BATCHES {
+            self.write(ONLY_COPY, 0).await;
         }
+
+        let dir = world.disk(node).with_volume(|volume| log_dir(volume, &format!("{ONLY_COPY}-0")));
+        // Not the last batch: only the next one shows that its offset is wrong.
+        let at = prng.between(0..(OLD_BATCHES - 1) * self.batch().len() as u64);
+        world.disk(node).flip_bit(&segment_path(&dir, Offset(0)), at, prng.index(8) as u8);
+        world.record("nemesis", format!("a bit flips in byte {at} of {}", dir.display()));
+
+        self.reassign(ONLY_COPY, &[node, self.nodes[0], self.nodes[1]]).await;
         self.expect_quick_writes(node as i32, "a corrupt batch").await;
-        self.wait_for_isr(REPAIRED, 0..1, 3).await;
-        self.write(REPAIRED, 0).await;
     }
 
     async fn expect_quick_writes(&self, index: i32, beside: &str) {

@@ -102,12 +102,7 @@ impl<E: Env> Broker<E> {
             let (metadata, settings) = (cluster.metadata.clone(), cluster.settings.clone());
             let storage = Storage::new(env, disks, metadata, settings, on_change);
             let (corrupt_batches, meters): (Arc<CorruptBatches>, Arc<Meters>) = Default::default();
-            let fetchers = ReplicaFetchers::new(
-                cluster.clone(),
-                storage.clone(),
-                corrupt_batches.clone(),
-                meters.clone(),
-            );
+            let fetchers = ReplicaFetchers::new(cluster.clone(), storage.clone(), meters.clone());
             let on_demand = OnDemandTopics::new(cluster.clone());
             let coordinators =
                 Coordinators::new(cluster.clone(), storage.clone(), on_demand.clone());
@@ -122,7 +117,6 @@ impl<E: Env> Broker<E> {
                 repair: Arc::new(ReplicaRepair {
                     cluster: cluster.clone(),
                     storage: storage.clone(),
-                    fetchers: fetchers.clone(),
                     health_changed: Notify::new(),
                     corrupt_batches,
                 }),
@@ -246,7 +240,6 @@ impl<E: Env> Broker<E> {
             if std::mem::take(&mut first) {
                 self.storage.quarantine_stray_logs(std::mem::take(&mut places), &image).await;
             }
-            self.repair.close_given_up(&image).await;
             self.storage.warn_of_unopened(&mut warning);
             self.recently_fenced().on_image(&self.image(), &image, clock.now());
             self.cluster.abort_calls_to_fenced(&image);

@@ -19,7 +19,6 @@ use crate::protocol::messages::list_offsets_request::{
 };
 use crate::protocol::wire::Text;
 use crate::replication::corrupt_batches::CorruptBatches;
-use crate::replication::replica_fetchers::ReplicaFetchers;
 use crate::storage::Storage;
 use crate::storage::open::LogToOpen;
 use crate::types::{NodeId, TopicId};
@@ -50,7 +49,6 @@ fn must_report(
 pub(crate) struct ReplicaRepair<E: Env> {
     pub(crate) cluster: Arc<ClusterView<E>>,
     pub(crate) storage: Arc<Storage<E>>,
-    pub(crate) fetchers: Arc<ReplicaFetchers<E>>,
     pub(crate) corrupt_batches: Arc<CorruptBatches>,
     /// The controller must know soon which replicas are in an unhealthy directory.
     pub(crate) health_changed: Notify,

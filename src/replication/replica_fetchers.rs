@@ -37,7 +37,6 @@ use crate::protocol::messages::fetch_request::{
 };
 use crate::protocol::messages::fetch_response::FetchResponse;
 use crate::protocol::wire::{Records, Request};
-use crate::replication::corrupt_batches::CorruptBatches;
 use crate::storage::Storage;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::types::cold::ColdCollect;
@@ -62,7 +61,6 @@ const METADATA_BACKOFF: Duration = Duration::from_millis(50);
 pub(crate) struct ReplicaFetchers<E: Env> {
     cluster: Arc<ClusterView<E>>,
     storage: Arc<Storage<E>>,
-    corrupt_batches: Arc<CorruptBatches>,
     meters: Arc<Meters>,
     /// What the replicas that are behind get from other brokers.
     follower_throttle: ReplicationThrottle,
@@ -137,14 +135,12 @@ impl<E: Env> ReplicaFetchers<E> {
     pub fn new(
         cluster: Arc<ClusterView<E>>,
         storage: Arc<Storage<E>>,
-        corrupt_batches: Arc<CorruptBatches>,
         meters: Arc<Meters>,
     ) -> Arc<Self> {
         let fetchers = Fetchers { tasks: BTreeMap::new(), assigned: PartitionMap::new() };
         Arc::new(ReplicaFetchers {
             cluster,
             storage,
-            corrupt_batches,
             meters,
             follower_throttle: ReplicationThrottle::default(),
             fetchers: NodeMutex::new(fetchers),
@@ -155,7 +151,7 @@ impl<E: Env> ReplicaFetchers<E> {
     /// tasks changed, or when it was removed.
     pub(crate) fn update_fetcher(self: &Arc<Self>, partition: &Arc<Partition<E>>) {
         let id = (partition.topic_id, partition.index);
-        let leader = partition.followed_leader().filter(|_| !self.corrupt_batches.is_given_up(id));
+        let leader = partition.followed_leader();
         let directory = self
             .storage
             .directories

@@ -44,44 +44,6 @@ fn a_partition_that_cannot_be_copied_delays_no_other() {
     });
 }
 
-#[test]
-fn a_corrupt_batch_on_the_leader_is_repaired_from_a_follower() {
-    run(async {
-        // In the offset, the length, the leader epoch, the magic byte, and the records.
-        for byte in [5, 11, 14, 16, 70] {
-            let cluster = Cluster::start_with(vec![("replica.fetch.backoff.ms", "20")]).await;
-            let old = cluster.create_on("old", &[1, 2]).await;
-            let mut writer = Appender::new(&cluster).await;
-            writer.write(&old, 10).await;
-            let intact = cluster.segment(1);
-            cluster.corrupt(1, byte);
-            cluster.begin_move(&old, &[1, 2, 3]).await;
-            let what = format!("all replicas are intact after a flip in byte {byte}");
-            wait_until(&what, || (1..=3).all(|id| cluster.segment(id) == intact)).await;
-            cluster.wait_for_isr(&old, 3).await;
-            writer.write(&old, 2).await;
-            assert_eq!(cluster.read(&old, 12).await, writer.written);
-        }
-    });
-}
-
-#[test]
-fn a_flipped_offset_of_a_batch_that_is_fetched_alone_is_not_copied() {
-    run(async {
-        let options = vec![("replica.fetch.backoff.ms", "20"), ("replica.fetch.max.bytes", "1")];
-        let cluster = Cluster::start_with(options).await;
-        let old = cluster.create_on("old", &[1, 2]).await;
-        Appender::new(&cluster).await.write(&old, 10).await;
-        let intact = cluster.segment(1);
-
-        cluster.corrupt(1, 7);
-        cluster.begin_move(&old, &[1, 2, 3]).await;
-
-        wait_until("all replicas are intact", || (1..=3).all(|id| cluster.segment(id) == intact))
-            .await;
-    });
-}
-
 /// The first segment of the topic is closed, and has more than five batches.
 async fn scrubbed_topic(replicas: &[i32]) -> (Cluster, Topic) {
     let options = vec![
@@ -93,23 +55,6 @@ async fn scrubbed_topic(replicas: &[i32]) -> (Cluster, Topic) {
     let old = cluster.create_on("old", replicas).await;
     Appender::new(&cluster).await.write(&old, 20).await;
     (cluster, old)
-}
-
-#[test]
-fn the_scrubber_repairs_a_batch_that_nobody_reads() {
-    run(async {
-        // The leader and a follower; in the offset, the length and the records.
-        for (node, byte) in [(1, 70), (2, 7), (2, 11), (2, 70)] {
-            let (cluster, old) = scrubbed_topic(&[1, 2, 3]).await;
-            let intact = cluster.segment(node);
-
-            cluster.corrupt(node, byte);
-
-            wait_until("it is copied again", || cluster.segment(node).starts_with(&intact)).await;
-            cluster.wait_for_isr(&old, 3).await;
-            assert_eq!(cluster.read(&old, 20).await.len(), 20);
-        }
-    });
 }
 
 #[test]
@@ -129,19 +74,15 @@ fn the_scrubber_keeps_replicas_of_which_none_is_intact() {
 }
 
 #[test]
-fn the_scrubber_waits_until_writes_can_do_without_the_replica() {
+fn a_replica_with_a_corrupt_batch_keeps_its_log_and_stays_in_the_isr() {
     run(async {
-        let (mut cluster, old) = scrubbed_topic(&[1, 2, 3]).await;
-        let disk = cluster.stop(3).await;
-        cluster.wait_for_isr(&old, 2).await;
-        let intact = cluster.segment(2);
+        let (cluster, old) = scrubbed_topic(&[1, 2, 3]).await;
         cluster.corrupt(2, 70);
         let corrupt = cluster.segment(2);
 
         sleep(Duration::from_secs(5)).await;
-        assert_eq!(cluster.segment(2), corrupt);
 
-        cluster.start_node(3, disk);
-        wait_until("it is copied again", || cluster.segment(2).starts_with(&intact)).await;
+        assert_eq!(cluster.segment(2), corrupt);
+        cluster.wait_for_isr(&old, 3).await;
     });
 }
