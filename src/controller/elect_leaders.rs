@@ -253,10 +253,13 @@ pub fn balance(context: &Context<'_>, may_lead: impl Fn(NodeId) -> bool) -> Vec<
     elected.take(BALANCED_AT_ONCE_MAX).collect()
 }
 
-/// Leaders for partitions without one, also unclean ones where the topic allows it.
+/// Leaders for partitions without one, also unclean ones where the topic allows it. Also ends the
+/// reassignments that have waited for a live leader, and have seen no change since its election.
 pub fn elect_missing(context: &Context<'_>) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
-    let is_leaderless = |partition: &PartitionRegistration| partition.leader.is_none();
-    BrokerPresence::of(context, &[]).update_where(is_leaderless, &mut records);
+    let is_waiting = |partition: &PartitionRegistration| {
+        partition.leader.is_none() || partition.is_reassigning()
+    };
+    BrokerPresence::of(context, &[]).update_where(is_waiting, &mut records);
     records
 }

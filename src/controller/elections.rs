@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use crate::config::layers::Layers;
 use crate::config::topic::TopicConfig;
 use crate::controller::context::{Context, owned_overrides};
-use crate::controller::partition_change::{Election, PartitionChangeBuilder, Target};
+use crate::controller::partition_change::{Election, NoLiveLeader, PartitionChangeBuilder, Target};
 use crate::controller::sessions::{Presence, Sessions};
 use crate::metadata::image::{ConfigOverrides, ConfigResource, MetadataImage};
 use crate::metadata::record::MetadataVersion;
@@ -27,6 +27,8 @@ use crate::types::work_count::WorkCount;
 use crate::types::{DirectoryId, Instant, NodeId};
 
 mod impaired;
+
+const KEEPS_REPLICAS: &str = "a target that keeps all replicas is never refused";
 
 /// The options of a topic that matter for elections.
 #[derive(Clone, Copy, Debug)]
@@ -133,7 +135,12 @@ impl<'a> BrokerPresence<'a> {
     fn concerns(&self, partition: &PartitionRegistration) -> bool {
         let is_member = |id: &NodeId| partition.isr.contains(id) || partition.elr.contains(id);
         let is_absent = |id: &NodeId| self.presence(partition, *id) == Presence::Absent;
-        let is_waiting = || partition.leader.is_none() || partition.isr.iter().any(is_absent);
+        // A reassignment may wait for a live leader among the replicas that stay.
+        let is_waiting = || {
+            partition.leader.is_none()
+                || partition.is_reassigning()
+                || partition.isr.iter().any(is_absent)
+        };
         let mut changes = self.changes.iter();
         let is_changed = changes.any(|(id, presence)| match presence {
             Presence::Present => partition.replicas.contains(id) && is_waiting(),
@@ -236,6 +243,7 @@ impl TopicElections<'_> {
         self.options.unclean
     }
 
+    /// Changes a partition to a `target` that has all of its replicas.
     pub fn change(
         &self,
         index: i32,
@@ -243,6 +251,17 @@ impl TopicElections<'_> {
         target: Target,
         election: Election,
     ) -> Option<PartitionChangeRecord> {
+        self.change_replicas(index, partition, target, election).expect(KEEPS_REPLICAS)
+    }
+
+    /// Changes a partition to a `target` that may lack some of its replicas.
+    pub(super) fn change_replicas(
+        &self,
+        index: i32,
+        partition: &PartitionRegistration,
+        target: Target,
+        election: Election,
+    ) -> Result<Option<PartitionChangeRecord>, NoLiveLeader> {
         let avoided = self.broker_presence.avoided_leaders(partition, &target);
         let can_lead = |id| self.broker_presence.can_lead(partition, id) && !avoided.contains(&id);
         self.build(index, partition, (target, election), &can_lead)
@@ -262,7 +281,7 @@ impl TopicElections<'_> {
         // An eligible replica is elected only into an empty ISR. The former members become eligible.
         let isr = if partition.isr.contains(&successor) { partition.isr.clone() } else { vec![] };
         let change = (Target::with_isr(partition, isr), Election::Online);
-        self.build(index, partition, change, &|id| id == successor)
+        self.build(index, partition, change, &|id| id == successor).expect(KEEPS_REPLICAS)
     }
 
     fn build(
@@ -271,13 +290,15 @@ impl TopicElections<'_> {
         partition: &PartitionRegistration,
         (target, election): (Target, Election),
         is_acceptable_leader: &dyn Fn(NodeId) -> bool,
-    ) -> Option<PartitionChangeRecord> {
+    ) -> Result<Option<PartitionChangeRecord>, NoLiveLeader> {
+        let is_live = |id| self.broker_presence.presence(partition, id) == Presence::Present;
         let image = self.broker_presence.image;
         let change = PartitionChangeBuilder {
             partition,
             target,
             election,
             is_acceptable_leader,
+            is_live: &is_live,
             isr_min: self.options.isr_min,
             elr_enabled: image.elr_enabled(),
             shrink_bumps_epoch: MetadataVersion::of(image).bumps_epoch_when_isr_shrinks(),

@@ -2,6 +2,10 @@
 //!
 //! The order of the steps matters: first the eligible leader replicas, then the election among the
 //! ISR and these, then the record that says what changed.
+//!
+//! A broker deletes a replica that is removed here. Unlike Kafka's, our ISR keeps fenced brokers,
+//! whose disks may be gone, so a name in it does not prove that another copy exists. A replica that
+//! could be elected is therefore removed only while a live leader stays.
 
 use crate::metadata::apply::NO_LEADER_CHANGE;
 use crate::metadata::topic::{LeaderRecoveryState, PartitionRegistration};
@@ -25,6 +29,8 @@ pub struct PartitionChangeBuilder<'a> {
     pub election: Election,
     /// The broker is active, and the replica's directory is online.
     pub is_acceptable_leader: &'a dyn Fn(NodeId) -> bool,
+    /// This controller has heard the broker lately. An acceptable leader may only be presumed alive.
+    pub is_live: &'a dyn Fn(NodeId) -> bool,
     /// `min.insync.replicas`
     pub isr_min: usize,
     pub elr_enabled: bool,
@@ -44,7 +50,13 @@ pub struct Target {
     pub removing_replicas: Vec<NodeId>,
     pub isr: Vec<NodeId>,
     pub leader_recovery_state: LeaderRecoveryState,
+    /// The user has asked for these replicas even if committed records are lost.
+    pub allows_loss: bool,
 }
+
+/// The change would remove a replica that could be elected, and no live leader would stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NoLiveLeader;
 
 impl Target {
     /// Everything but the ISR stays as it is.
@@ -56,6 +68,7 @@ impl Target {
             removing_replicas: partition.removing_replicas.clone(),
             isr,
             leader_recovery_state: partition.leader_recovery_state,
+            allows_loss: false,
         }
     }
 
@@ -94,11 +107,26 @@ struct ElectionResult {
 
 impl PartitionChangeBuilder<'_> {
     /// Builds the record with the changes. `None` if nothing changes.
-    pub fn build(&self, topic_id: TopicId, partition_id: i32) -> Option<PartitionChangeRecord> {
+    ///
+    /// Fails only if the target itself lacks a replica. A reassignment that cannot end yet waits.
+    pub fn build(
+        &self,
+        topic_id: TopicId,
+        partition_id: i32,
+    ) -> Result<Option<PartitionChangeRecord>, NoLiveLeader> {
         let was = self.partition;
         let mut target = self.target.clone();
         target.complete_reassignment();
-        let elected = self.elect(&target);
+        let mut elected = self.elect(&target);
+
+        if self.risks_last_copy(&target, &elected) {
+            target = self.target.clone();
+            elected = self.elect(&target);
+            if self.risks_last_copy(&target, &elected) && !target.allows_loss {
+                return Err(NoLiveLeader);
+            }
+        }
+
         let is_in_sync = |leader| elected.isr.contains(&leader);
         assert!(elected.leader.is_none_or(is_in_sync), "a leader is in its own ISR");
         assert!(!elected.elr.iter().copied().any(is_in_sync), "the ELR is outside the ISR");
@@ -129,7 +157,23 @@ impl PartitionChangeBuilder<'_> {
             leader_recovery_state: if is_recovery_new { recovery.to_wire() } else { -1 },
             ..unchanged.clone()
         };
-        (record != unchanged).then_some(record)
+        Ok((record != unchanged).then_some(record))
+    }
+
+    /// Whether `target` removes a replica that could be elected, without a live, complete leader.
+    fn risks_last_copy(&self, target: &Target, elected: &ElectionResult) -> bool {
+        let was = self.partition;
+        let mut electable = was.complete_replicas().chain(was.last_known_elr.iter().copied());
+        let is_removed = |id| was.replicas.contains(&id) && !target.replicas.contains(&id);
+        if !electable.any(is_removed) {
+            return false;
+        }
+
+        // A restarted leader that waits for a peer does not know yet whether its log is complete.
+        let is_unconfirmed = elected.leader == was.leader
+            && target.leader_recovery_state == LeaderRecoveryState::Recovering;
+        let stays_alive = |leader| target.replicas.contains(&leader) && (self.is_live)(leader);
+        elected.unclean || is_unconfirmed || !elected.leader.is_some_and(stays_alive)
     }
 
     /// Whether the record must raise the leader epoch: replicas were removed, and must not be taken for
@@ -293,6 +337,7 @@ mod tests {
                 target: Target::with_isr(&partition, isr.clone()),
                 election,
                 is_acceptable_leader: &acceptable,
+                is_live: &acceptable,
                 isr_min: 2,
                 elr_enabled,
                 shrink_bumps_epoch: false,
@@ -386,6 +431,7 @@ mod tests {
             target: Target::with_isr(partition, isr),
             election,
             is_acceptable_leader: acceptable,
+            is_live: acceptable,
             isr_min,
             elr_enabled,
             shrink_bumps_epoch: false,
@@ -396,13 +442,13 @@ mod tests {
     #[test]
     fn the_only_broker_goes_and_comes_back_as_kafka_writes_it() {
         let partition = one(&[1], &[], Some(1));
-        let record = change(&partition, &[], &|_| false).build(TopicId::ZERO, 0).unwrap();
+        let record = change(&partition, &[], &|_| false).build(TopicId::ZERO, 0).unwrap().unwrap();
         assert_eq!((record.leader, record.isr), (-1, Some(vec![])));
         assert_eq!(record.eligible_leader_replicas, Some(vec![1]));
         assert_eq!(record.last_known_elr, Some(vec![1]));
 
         let partition = one(&[], &[1], None);
-        let record = change(&partition, &[], &|_| true).build(TopicId::ZERO, 0).unwrap();
+        let record = change(&partition, &[], &|_| true).build(TopicId::ZERO, 0).unwrap().unwrap();
         assert_eq!((record.leader, record.isr), (1, Some(vec![1])));
         assert_eq!(record.eligible_leader_replicas, Some(vec![]));
         assert_eq!(record.last_known_elr, Some(vec![]));
@@ -414,14 +460,14 @@ mod tests {
         let partition = one(&[1], &[], Some(1));
         let mut gone = change(&partition, &[], &|_| false);
         gone.unclean_shutdown_replica = Some(NodeId(1));
-        let record = gone.build(TopicId::ZERO, 0).unwrap();
+        let record = gone.build(TopicId::ZERO, 0).unwrap().unwrap();
         assert_eq!((record.leader, record.eligible_leader_replicas), (-1, None));
         assert_eq!(record.last_known_elr, Some(vec![1]));
 
         let partition = one(&[], &[], None);
-        let record = change(&partition, &[], &|_| true).build(TopicId::ZERO, 0).unwrap();
+        let record = change(&partition, &[], &|_| true).build(TopicId::ZERO, 0).unwrap().unwrap();
         assert_eq!((record.leader, record.leader_recovery_state), (1, 1));
-        assert_eq!(change(&partition, &[], &|_| false).build(TopicId::ZERO, 0), None);
+        assert_eq!(change(&partition, &[], &|_| false).build(TopicId::ZERO, 0), Ok(None));
     }
     #[test]
     fn a_reassignment_is_complete_when_the_new_replicas_are_in_sync() {
@@ -435,10 +481,12 @@ mod tests {
             leader: Some(NodeId(1)),
             ..PartitionRegistration::default()
         };
-        let grown = change(&partition, &[1, 3], &|_| true).build(TopicId::ZERO, 0).unwrap();
+        let grown =
+            change(&partition, &[1, 3], &|_| true).build(TopicId::ZERO, 0).unwrap().unwrap();
         assert_eq!((grown.replicas, grown.leader), (None, NO_LEADER_CHANGE));
 
-        let done = change(&partition, &[1, 2, 3, 4], &|_| true).build(TopicId::ZERO, 0).unwrap();
+        let done =
+            change(&partition, &[1, 2, 3, 4], &|_| true).build(TopicId::ZERO, 0).unwrap().unwrap();
         assert_eq!((done.replicas, done.isr), (Some(vec![3, 4]), Some(vec![3, 4])));
         assert_eq!((done.adding_replicas, done.removing_replicas), (Some(vec![]), Some(vec![])));
         assert_eq!(done.directories, Some([3, 4].map(|id| DirectoryId([id; 16])).to_vec()));

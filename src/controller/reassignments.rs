@@ -14,8 +14,8 @@ use std::time::Duration;
 use crate::controller::api_error::ApiError;
 use crate::controller::context::Context;
 use crate::controller::cordon;
-use crate::controller::elections::BrokerPresence;
-use crate::controller::partition_change::{Election, Target};
+use crate::controller::elections::{BrokerPresence, TopicElections};
+use crate::controller::partition_change::{Election, NoLiveLeader, Target};
 use crate::controller::partitions::{check_replicas, default_directory};
 use crate::controller::request::{self, ControllerError, ControllerRequest, ControllerResult};
 use crate::controller::topics::BATCH_RECORDS_MAX;
@@ -33,6 +33,7 @@ use crate::protocol::messages::list_partition_reassignments_request::ListPartiti
 use crate::protocol::messages::list_partition_reassignments_response::{
     ListPartitionReassignmentsResponse, OngoingPartitionReassignment, OngoingTopicReassignment,
 };
+use crate::protocol::messages::partition_change_record::PartitionChangeRecord;
 use crate::protocol::wire::Text;
 use crate::types::NodeId;
 use crate::types::cold::ColdCollect;
@@ -60,22 +61,24 @@ impl ControllerRequest for AlterPartitionReassignmentsRequest {
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message));
             }
             let elections = broker_presence.topic(topic);
-            let (target, election) = match &requested.replicas {
+            let record = match &requested.replicas {
                 Some(replicas) => {
                     if !self.allow_replication_factor_change {
                         check_replication_factor(partition, replicas.len())?;
                     }
-                    let target = reassigned(context.image, partition, replicas)?;
-                    let wanted = replicas.iter().copied().map(NodeId);
-                    cordon::check(context, wanted.filter(|id| !partition.replicas.contains(id)))?;
-                    (target, Election::Online)
+                    let wanted = check_replicas(context.image, replicas, None)?;
+                    let added =
+                        wanted.iter().copied().filter(|id| !partition.replicas.contains(id));
+                    cordon::check(context, added)?;
+                    start(context.image, &elections, index, partition, &wanted)
                 }
                 None => {
                     let target = reverted((topic, index), partition, elections.allows_unclean())?;
-                    (target, elections.election(partition))
+                    elections
+                        .change_replicas(index, partition, target, elections.election(partition))
+                        .map_err(|NoLiveLeader| unclean_cancellation(topic, index))?
                 }
             };
-            let record = elections.change(index, partition, target, election);
             records.extend(record.map(MetadataRecord::from));
             Ok(())
         };
@@ -169,40 +172,58 @@ fn check_replication_factor(
     Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message))
 }
 
+/// Starts a reassignment. The replicas that only an unfinished earlier one needed are removed at
+/// once if that is safe, and otherwise when the new one ends.
+fn start(
+    image: &MetadataImage,
+    elections: &TopicElections<'_>,
+    index: i32,
+    partition: &PartitionRegistration,
+    wanted: &[NodeId],
+) -> Option<PartitionChangeRecord> {
+    let mut abandoned = partition.adding_replicas.clone();
+    abandoned.retain(|id| !wanted.contains(id));
+
+    let target = reassigned(image, partition, wanted, &abandoned);
+    if !target.isr.is_empty()
+        && let Ok(record) = elections.change_replicas(index, partition, target, Election::Online)
+    {
+        return record;
+    }
+
+    let target = reassigned(image, partition, wanted, &[]);
+    elections.change(index, partition, target, Election::Online)
+}
+
 /// The state of a partition whose reassignment begins. The target replicas come first, so that the first of
 /// them becomes the preferred leader.
 fn reassigned(
     image: &MetadataImage,
     partition: &PartitionRegistration,
-    broker_ids: &[i32],
-) -> Result<Target, ApiError> {
-    let wanted = check_replicas(image, broker_ids, None)?;
+    wanted: &[NodeId],
+    removed_at_once: &[NodeId],
+) -> Target {
     let without = |from: &[NodeId], others: &[NodeId]| -> Vec<NodeId> {
         let rest: BTreeSet<NodeId> =
             from.iter().copied().filter(|id| !others.contains(id)).cold_collect();
         rest.into_iter().collect()
     };
-    // Replicas that an unfinished earlier move was adding are removed at once, unless no other replica is
-    // in sync.
-    let mut current = partition.replicas.clone();
+    let current = without(&partition.replicas, removed_at_once);
     let mut isr = partition.isr.clone();
-    let is_wanted = |id: &NodeId| !partition.adding_replicas.contains(id) || wanted.contains(id);
-    if isr.iter().any(is_wanted) {
-        current.retain(is_wanted);
-        isr.retain(is_wanted);
-    }
-    let removing_replicas = without(&current, &wanted);
-    let adding_replicas = without(&wanted, &original_replicas(partition));
+    isr.retain(|id| current.contains(id));
+
+    let removing_replicas = without(&current, wanted);
+    let adding_replicas = without(wanted, &original_replicas(partition));
     let replicas: Vec<NodeId> = wanted.iter().chain(&removing_replicas).copied().collect();
     let directory =
         |&id| partition.directory_of(id).unwrap_or_else(|| default_directory(image, id));
-    Ok(Target {
+    Target {
         directories: replicas.iter().map(directory).collect(),
         replicas,
         adding_replicas,
         removing_replicas,
         ..Target::with_isr(partition, isr)
-    })
+    }
 }
 
 /// The state of a partition whose reassignment is cancelled.
@@ -222,22 +243,25 @@ fn reverted(
         directories: replicas.iter().map(directory).collect(),
         adding_replicas: vec![],
         removing_replicas: vec![],
+        allows_loss: allows_unclean,
         ..Target::with_isr(partition, isr)
     };
     if target.isr.is_empty() && !partition.elr.iter().any(is_original) {
         let first = replicas.first().filter(|_| allows_unclean).copied();
-        let Some(first) = first else {
-            let message = format!(
-                "Unable to revert partition assignment for {}:{index} because it would require an unclean \
-                 leader election.",
-                topic.name
-            );
-            return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
-        };
+        let first = first.ok_or_else(|| unclean_cancellation(topic, index))?;
         target.isr = vec![first];
         target.leader_recovery_state = LeaderRecoveryState::Recovering;
     }
     Ok(Target { replicas, ..target })
+}
+
+fn unclean_cancellation(topic: &Topic, index: i32) -> ApiError {
+    let message = format!(
+        "Unable to revert partition assignment for {}:{index} because it would require an unclean \
+         leader election.",
+        topic.name
+    );
+    ApiError::new(ErrorCode::InvalidReplicaAssignment, message)
 }
 
 impl ControllerRequest for ListPartitionReassignmentsRequest {

@@ -126,17 +126,19 @@ impl State {
             ..PartitionRegistration::default()
         };
         partition.directories.resize(partition.replicas.len(), Default::default());
+        let is_active = |id| change.active & bits(&[id]) != 0;
         let builder = PartitionChangeBuilder {
             partition: &partition,
             target: Target::with_isr(&partition, ids(change.isr)),
             election: change.election,
-            is_acceptable_leader: &|id| change.active & bits(&[id]) != 0,
+            is_acceptable_leader: &is_active,
+            is_live: &is_active,
             isr_min: self.isr_min as usize,
             elr_enabled: self.elr_enabled,
             shrink_bumps_epoch: false,
             unclean_shutdown_replica: ids(change.lost).pop(),
         };
-        if let Some(record) = builder.build(TopicId::ZERO, 0) {
+        if let Some(record) = builder.build(TopicId::ZERO, 0).expect("no replica is removed") {
             partition.change(&record).map_err(|error| error.to_string())?;
         }
         let (isr, elr) = (bits(&partition.isr), bits(&partition.elr));

@@ -2,7 +2,7 @@
 //!
 //! An impaired replica has lost nothing, so it still leads where no other can.
 
-use super::{BrokerPresence, TopicElections};
+use super::{BrokerPresence, KEEPS_REPLICAS, TopicElections};
 use crate::controller::partition_change::{Election, Target};
 use crate::controller::reports::BrokerReport;
 use crate::controller::sessions::Presence;
@@ -98,5 +98,6 @@ impl TopicElections<'_> {
         assert!(isr.contains(&leader), "the partition keeps a leader");
         let change = (Target::with_isr(partition, isr), Election::Online);
         self.build(index, partition, change, &|id| id == leader || healthy.contains(&id))
+            .expect(KEEPS_REPLICAS)
     }
 }

@@ -12,8 +12,17 @@ fn nodes(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
-fn controller() -> TestController {
+/// The controller has a node of its own, since it never fences the broker in its process.
+fn four_brokers() -> TestController {
     let mut controller = TestController::with_brokers(4);
+    controller.settings.node = NodeId(100);
+    controller.begin_term();
+    controller.hear_all();
+    controller
+}
+
+fn controller() -> TestController {
+    let mut controller = four_brokers();
     controller.create("t", &[&[1, 2]]);
     controller
 }
@@ -32,12 +41,17 @@ fn move_to(controller: &mut TestController, index: i32, replicas: Option<&[i32]>
 
 /// The leader says who is in sync.
 fn sync(controller: &mut TestController, isr: &[i32]) -> i16 {
+    propose(controller, isr, LeaderRecoveryState::Recovered)
+}
+
+fn propose(controller: &mut TestController, isr: &[i32], recovery: LeaderRecoveryState) -> i16 {
     let partition = controller.partition("t", 0);
     let member = |&id: &i32| BrokerState { broker_id: id, broker_epoch: controller.epoch(id) };
     let proposal = PartitionData {
         leader_epoch: partition.leader_epoch.0,
         partition_epoch: partition.partition_epoch,
         new_isr_with_epochs: isr.iter().map(member).collect(),
+        leader_recovery_state: recovery.to_wire(),
         ..PartitionData::default()
     };
     let broker_id = partition.leader.unwrap().0;
@@ -152,20 +166,128 @@ fn moves_that_cannot_be_are_refused() {
     );
 }
 
+/// A partition that grows from broker 1 to brokers 1, 2 and 3, of which 3 is not in sync yet.
+fn half_grown() -> TestController {
+    let mut controller = four_brokers();
+    controller.create("t", &[&[1]]);
+    controller.configure("t", "min.insync.replicas", "2");
+    assert_eq!(move_to(&mut controller, 0, Some(&[1, 2, 3])).0, 0);
+    assert_eq!(sync(&mut controller, &[1, 2]), 0);
+    controller
+}
+
+/// Lets the sessions of all other brokers end.
+fn keep_alive(controller: &mut TestController, ids: &[i32]) {
+    for _ in 0..10 {
+        controller.beat_all(ids);
+        controller.pass(1);
+    }
+}
+
+fn assert_cancellation_refused(controller: &mut TestController) {
+    let before = controller.partition("t", 0);
+    assert_eq!(move_to(controller, 0, None).0, ErrorCode::InvalidReplicaAssignment.code());
+    assert_eq!(controller.partition("t", 0), before);
+}
+
 #[test]
-fn a_leader_that_was_moved_away_is_not_the_last_resort() {
-    let mut controller = TestController::with_brokers(3);
-    controller.create("t", &[&[2]]);
-    controller.configure("t", "flush.messages", "100");
-    move_to(&mut controller, 0, Some(&[3]));
-    // A new controller has not heard broker 3 yet, so the move ends without a leader.
+fn a_move_is_not_cancelled_in_favour_of_a_dead_replica() {
+    // Broker 1 stays eligible if broker 2 takes over, and in the ISR if nobody does.
+    for alive in [&[2, 3, 4][..], &[3, 4]] {
+        let mut controller = half_grown();
+        keep_alive(&mut controller, alive);
+        assert!(controller.partition("t", 0).complete_replicas().any(|id| id == NodeId(1)));
+        assert_cancellation_refused(&mut controller);
+
+        controller.beat(1);
+        assert_eq!(move_to(&mut controller, 0, None).0, 0);
+        let partition = controller.partition("t", 0);
+        assert_eq!((partition.replicas, partition.leader), (nodes(&[1]), Some(NodeId(1))));
+    }
+}
+
+#[test]
+fn a_move_is_not_cancelled_before_a_new_controller_has_heard_the_leader() {
+    let mut controller = half_grown();
     controller.begin_term();
-    controller.beat(2);
-    sync(&mut controller, &[2, 3]);
-    assert_eq!(controller.partition("t", 0).leader, None);
-    // After a crash broker 3 may lack records, but broker 2 has none any more.
-    controller.start(3, 2);
-    assert_eq!(controller.partition("t", 0).leader, Some(NodeId(3)));
+    assert_cancellation_refused(&mut controller);
+
+    controller.beat(1);
+    assert_eq!(move_to(&mut controller, 0, None).0, 0);
+}
+
+#[test]
+fn a_move_is_not_cancelled_while_a_restarted_leader_waits_for_the_new_replica() {
+    let mut controller = half_grown();
+    assert_eq!(propose(&mut controller, &[1, 2], LeaderRecoveryState::Recovering), 0);
+    assert_cancellation_refused(&mut controller);
+
+    assert_eq!(sync(&mut controller, &[1, 2]), 0);
+    assert_eq!(move_to(&mut controller, 0, None).0, 0);
+}
+
+#[test]
+fn a_move_without_a_complete_new_replica_is_cancelled_without_a_leader() {
+    let mut controller = controller();
+    move_to(&mut controller, 0, Some(&[3, 4]));
+    keep_alive(&mut controller, &[3, 4]);
+
+    assert_eq!(move_to(&mut controller, 0, None).0, 0);
+    let partition = controller.partition("t", 0);
+    assert_eq!((partition.replicas, partition.leader), (nodes(&[1, 2]), None));
+}
+
+#[test]
+fn a_move_that_replaces_another_keeps_its_complete_replicas_without_a_live_leader() {
+    for wanted in [&[1][..], &[1, 4], &[4]] {
+        let mut controller = half_grown();
+        keep_alive(&mut controller, &[3, 4]);
+        assert_eq!(move_to(&mut controller, 0, Some(wanted)).0, 0);
+        assert!(controller.partition("t", 0).removing_replicas.contains(&NodeId(2)));
+
+        controller.beat(2);
+        assert_eq!(controller.partition("t", 0).leader, Some(NodeId(2)));
+    }
+}
+
+#[test]
+fn a_move_to_a_fenced_member_of_the_isr_waits_for_it() {
+    for allows_unclean in ["false", "true"] {
+        let mut controller = controller();
+        controller.configure("t", "unclean.leader.election.enable", allows_unclean);
+        keep_alive(&mut controller, &[3, 4]);
+        assert_eq!(move_to(&mut controller, 0, Some(&[2])).0, 0);
+        assert_eq!(moving(&mut controller), [(vec![2, 1], vec![], vec![1])]);
+
+        controller.beat(2);
+        let partition = controller.partition("t", 0);
+        assert_eq!((partition.replicas, partition.leader), (nodes(&[2]), Some(NodeId(2))));
+    }
+}
+
+#[test]
+fn a_move_ends_with_the_first_heartbeat_of_its_new_leader() {
+    let mut controller = controller();
+    move_to(&mut controller, 0, Some(&[3]));
+    controller.begin_term();
+    controller.beat(1);
+    assert_eq!(sync(&mut controller, &[1, 2, 3]), 0);
+    assert_eq!(controller.partition("t", 0).leader, Some(NodeId(1)));
+
+    controller.beat(3);
+    let partition = controller.partition("t", 0);
+    assert_eq!((partition.replicas, partition.leader), (nodes(&[3]), Some(NodeId(3))));
+}
+
+#[test]
+fn a_leader_that_an_unclean_cancellation_removes_is_not_the_last_resort() {
+    let mut controller = half_grown();
+    controller.configure("t", "unclean.leader.election.enable", "true");
+    keep_alive(&mut controller, &[2, 3, 4]);
+
+    assert_eq!(move_to(&mut controller, 0, None).0, 0);
+    let partition = controller.partition("t", 0);
+    assert_eq!((partition.leader, partition.last_known_elr), (None, nodes(&[1])));
 }
 
 #[test]
