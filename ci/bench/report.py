@@ -66,11 +66,10 @@ def document(facts, sections):
     return "\n".join(parts)
 
 
+# No latency is among them: on a shared host, two scenarios of one rate disagree about which broker is faster.
 HEADLINES = [
     ("1", "CPU-s/GB", "Produce 1 KB records: broker CPU seconds per GB"),
     ("3", "requests/s", "One record per request, 16 producers: requests per second"),
-    ("5", "p50 ms", "End-to-end latency at 2,000 records per second: median, ms"),
-    ("5", "p99 ms", "The same: p99, ms"),
     ("15", "10 at once: transactions/s", "Transactions per second, 10 producers"),
     ("20", "CPU-s/GB", "Three replicas: CPU seconds of all brokers per GB"),
     ("7", "at rest MiB", "Memory at rest, MiB"),
