@@ -1,6 +1,6 @@
-"""The cells of the fault matrix: the fewest in which each pair of values occurs."""
+"""The cells of the fault matrix: the fewest in which each pair of values occurs, and some with an option at 0."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 
 from faults import FAULTS, Fault
@@ -27,21 +27,44 @@ class Roles(Enum):
 
 
 @dataclass(frozen=True)
+class Switch:
+    """An option whose 0 turns a mechanism off. That must not turn off any other."""
+
+    name: str
+    option: str
+    # The cells in which the mechanism acts, or one that could depend on it.
+    cells: tuple[str, ...]
+
+
+FROZEN_METADATA = "writes-frozen.metadata-disk.separate.2"
+SWITCHES = [
+    Switch("no-silence", "broker.silence.timeout.ms", (FROZEN_METADATA, "cut-one-way.leader.combined.3")),
+    Switch("no-impairment", "log.dir.impaired.ms", (FROZEN_METADATA, "writes-frozen.one-disk.combined.3")),
+    Switch("no-restart-wait", "controller.quorum.restart.wait.ms", ("doubled.controller.separate.3",)),
+    Switch("no-scrubber", "log.scrub.interval.ms", ("corrupt.leader.combined.2",)),
+    Switch("no-idle-records", "metadata.max.idle.interval.ms", (FROZEN_METADATA,)),
+]
+
+
+@dataclass(frozen=True)
 class Cell:
     fault: Fault
     place: Place
     roles: Roles
     # `min.insync.replicas` is one less.
     replicas: int
+    off: Switch | None = None
 
     @property
     def name(self) -> str:
-        return f"{self.fault.name}.{self.place.value}.{self.roles.value}.{self.replicas}"
+        name = f"{self.fault.name}.{self.place.value}.{self.roles.value}.{self.replicas}"
+        return f"{name}.{self.off.name}" if self.off else name
 
     @property
     def shape(self) -> Shape:
         controllers = 3 if self.place is Place.CONTROLLER else 1
-        return Shape(controllers if self.roles is Roles.SEPARATE else 0, self.place.is_disk)
+        option_off = self.off.option if self.off else None
+        return Shape(controllers if self.roles is Roles.SEPARATE else 0, self.place.is_disk, option_off)
 
 
 # Any three in a row have both values of each kind.
@@ -59,6 +82,16 @@ def pairwise() -> list[Cell]:
         for row, fault in enumerate(FAULTS)
         for column, place in enumerate(places(fault))
     ]
+
+
+def usual() -> list[Cell]:
+    """The cells of a whole run."""
+    by_name = {cell.name: cell for cell in every()}
+    return pairwise() + [replace(by_name[name], off=switch) for switch in SWITCHES for name in switch.cells]
+
+
+def with_each_switch(some: list[Cell]) -> list[Cell]:
+    return [replace(cell, off=switch) for switch in [None, *SWITCHES] for cell in some]
 
 
 def every() -> list[Cell]:

@@ -16,6 +16,9 @@ from testbed import CLIENT_PORT, CONTROLLER_PORT, DIES_WITH_US, DISK_BYTES, TWIN
 
 SNAPSHOT_AGE_SECONDS = 3
 BATCH_HEADER_BYTES = 61
+# Longer than Ottla's silence timeout, and shorter than a session.
+SHORT_CUT_SECONDS = 4
+READS = "pread64,preadv,preadv2,sendfile"
 
 
 @dataclass(frozen=True)
@@ -69,6 +72,19 @@ def cut_one_way(victim: Victim) -> Iterator[None]:
         run(f"{ip} rule delete {rule}")
 
 
+def cut_briefly(victim: Victim) -> Iterator[None]:
+    """All that it sends to other nodes is lost for a few seconds. Clients reach it throughout."""
+    ip = f"ip -n node{victim.node.slot}"
+    others = [host(node.slot) for node in victim.bed.nodes.values() if node is not victim.node]
+
+    with contextlib.ExitStack() as cuts:
+        for other in others:
+            run(f"{ip} neighbour replace {other} lladdr 02:00:00:00:00:00 dev eth0")
+            cuts.callback(run, f"{ip} neighbour delete {other} dev eth0")
+        time.sleep(SHORT_CUT_SECONDS)
+    yield
+
+
 def double(victim: Victim) -> Iterator[None]:
     """A second process with its id, on another machine with new disks."""
     twin = Node(victim.bed, victim.node.id, TWIN_SLOT)
@@ -89,8 +105,16 @@ def freeze(victim: Victim) -> Iterator[None]:
 
 
 def delay_syncs(victim: Victim, seconds: int) -> Iterator[None]:
+    return inject(victim, SYNCS, f"delay_enter={seconds}s")
+
+
+def fail_reads(victim: Victim) -> Iterator[None]:
+    return inject(victim, READS, "error=EIO")
+
+
+def inject(victim: Victim, calls: str, action: str) -> Iterator[None]:
     pid = victim.node.process.pid
-    options = ["-e", f"trace={SYNCS}", "-e", f"inject={SYNCS}:delay_enter={seconds}s"]
+    options = ["-e", f"trace={calls}", "-e", f"inject={calls}:{action}"]
     if victim.disks != victim.node.disks:
         paths = [path for disk in victim.disks for path in disk.root.rglob("*")]
         options += [f"--trace-path={path}{suffix}" for path in paths for suffix in ("", ".tmp")]
@@ -181,4 +205,6 @@ FAULTS = [
     Fault("old", roll_back, is_of_disk=True),
     Fault("empty", erase, is_of_disk=True),
     Fault("corrupt", corrupt, is_of_disk=True),
+    Fault("reads-fail", fail_reads, is_of_disk=True),
+    Fault("cut-briefly", cut_briefly),
 ]

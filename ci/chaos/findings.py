@@ -25,6 +25,9 @@ def delays(cell: Cell, outcome: Outcome) -> list[str]:
     if cell.fault.name == "syncs-slow" and cell.replicas == 2:
         # The last follower stays in the ISR, so each commit takes seconds.
         stalled -= {"acks=all", "group", "probe"}
+    if cell.off and cell.off.option == "log.dir.impaired.ms" and cell.fault.is_of_disk:
+        # The operator has asked that a leader on a sick disk stays.
+        stalled -= {*CLIENTS, "probe"}
 
     found = [f"{client} stands still" for client in sorted(stalled)]
     found += [f"the health check passes while {trouble}" for trouble in outcome.unreported]
@@ -34,7 +37,8 @@ def delays(cell: Cell, outcome: Outcome) -> list[str]:
 
 
 def table_row(cell: Cell, ottla: Outcome | None, kafka: Outcome | None) -> str:
-    names = [cell.fault.name, cell.place.value, f"{cell.roles.value}, {cell.replicas}"]
+    cluster = f"{cell.roles.value}, {cell.replicas}" + (f", `{cell.off.option}=0`" if cell.off else "")
+    names = [cell.fault.name, cell.place.value, cluster]
     return f"| {' | '.join([*names, *columns(ottla), *columns(kafka)])} |"
 
 

@@ -1,6 +1,8 @@
 """The fault matrix: one fault in one place of one kind of cluster, under real clients.
 
-A cell is named FAULT.PLACE.ROLES.REPLICAS. The run fails if Ottla loses a record that it acknowledged with acks=all,
+A cell is named FAULT.PLACE.ROLES.REPLICAS, with .SWITCH after it if an option is 0.
+
+The run fails if Ottla loses a record that it acknowledged with acks=all,
 panics, does not recover, does not serve during the fault, or passes its health check while something is wrong.
 """
 
@@ -33,7 +35,8 @@ KAFKA_CELLS_MAX = 9
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser("ci/chaos/matrix", description=__doc__)
-    parser.add_argument("cells", nargs="*", default=["*"], help="names, or patterns for the pairwise cells: 'full.*'")
+    parser.add_argument("cells", nargs="*", default=["*"], help="names, or patterns for the usual cells: 'full.*'")
+    parser.add_argument("--off", choices=[switch.name for switch in cells.SWITCHES], help="sets its option to 0 in all cells")
     parser.add_argument("--broker", choices=["ottla", "kafka"], default="ottla")
     parser.add_argument("--results", type=Path, help="keeps outcomes and logs; a cell that has an outcome is not run")
     parser.add_argument("--jobs", type=int, default=3, help="clusters at once")
@@ -52,14 +55,18 @@ def parse_arguments() -> argparse.Namespace:
     return args
 
 
-def select(patterns: list[str]) -> list[Cell]:
+def select(patterns: list[str], off: str | None) -> list[Cell]:
     selected = []
     for pattern in patterns:
-        named = [cell for cell in cells.every() if cell.name == pattern]
-        matching = named or [cell for cell in cells.pairwise() if fnmatch.fnmatch(cell.name, pattern)]
+        named = [cell for cell in cells.with_each_switch(cells.every()) if cell.name == pattern]
+        matching = named or [cell for cell in cells.usual() if fnmatch.fnmatch(cell.name, pattern)]
         if not matching:
             sys.exit(f"no cell matches {pattern}; a name looks like {cells.pairwise()[0].name}")
         selected += matching
+
+    if off:
+        [switch] = [switch for switch in cells.SWITCHES if switch.name == off]
+        selected = [dataclasses.replace(cell, off=switch) for cell in selected]
     return list(dict.fromkeys(selected))
 
 
@@ -152,7 +159,7 @@ def run_and_judge(selected: list[Cell], args: argparse.Namespace) -> None:
 
 def main() -> None:
     args = parse_arguments()
-    selected = select(args.cells)
+    selected = select(args.cells, args.off)
     if args.in_namespaces:
         run_batch(selected, args)
     elif args.table:

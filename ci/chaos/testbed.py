@@ -99,6 +99,8 @@ class Shape:
     separate_controllers: int
     # A broker has one disk for the metadata and two for records, instead of one for all.
     has_several_disks: bool
+    # All nodes set this option to 0.
+    option_off: str | None
 
     @property
     def voters(self) -> tuple[int, ...]:
@@ -149,7 +151,7 @@ class Node:
         self.start()
 
     def options(self, shape: Shape) -> dict[str, object]:
-        """All timeouts keep their defaults."""
+        """All timeouts keep their defaults, unless the shape turns one off."""
         listeners = {}
         if self.id in BROKER_IDS:
             listeners["broker"] = f"PLAINTEXT://{self.address}"
@@ -170,6 +172,7 @@ class Node:
             "auto.leader.rebalance.enable": "false",
             "group.initial.rebalance.delay.ms": 0,
             "log.cleaner.dedupe.buffer.size": 4 << 20,
+            **({shape.option_off: 0} if shape.option_off else {}),
         }
 
     def start(self) -> None:

@@ -2,6 +2,7 @@
 
 import dataclasses
 import itertools
+import re
 import sys
 from pathlib import Path
 
@@ -21,6 +22,14 @@ def pairs(some):
 
 def test_the_cells_have_all_pairs_of_values():
     assert pairs(cells.pairwise()) == pairs(cells.every())
+
+
+def test_each_option_that_0_turns_off_has_a_cell():
+    manual = (Path(__file__).resolve().parents[2] / "docs/configuration.md").read_text()
+    documented = set(re.findall(r"^\| `([a-z.]+)` .* 0 turns \w+ off", manual, re.MULTILINE))
+
+    assert documented
+    assert documented <= {cell.shape.option_off for cell in cells.usual()}
 
 
 @pytest.mark.parametrize(
