@@ -25,82 +25,38 @@
 //! The other modules are the inner layers of the broker. They are hidden here, and may change in any release, except
 //! for `server::node::run` and for reading a log with `log::Log`.
 
-// `ARCHITECTURE.md` is the map. Imports point downward only; `tests/tidy.rs` holds that.
+// This package only gives the crates of `src/` the paths that users know. `ARCHITECTURE.md` is the
+// map of those crates.
 
-// Tests may stand on the real world.
-#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
-// `expect` says why it cannot fail.
-#![cfg_attr(not(any(test, fuzzing)), deny(clippy::unwrap_used))]
-// `server` generates the code of the whole broker, and the targets of `ci/fuzz` need none of it.
-#![cfg_attr(without_server, allow(dead_code))]
-
-// Some files are also compiled into other test crates, so they use the same name for this crate.
-#[cfg(test)]
-extern crate self as ottla;
-
-#[doc(hidden)]
-pub mod admin;
-#[doc(hidden)]
-pub mod api;
-#[doc(hidden)]
-pub mod broker;
-#[doc(hidden)]
-pub mod chaos;
-pub mod client;
-pub mod config;
-mod console;
-#[doc(hidden)]
-pub mod controller;
-#[doc(hidden)]
-pub mod coordination;
-#[doc(hidden)]
-pub mod coordinator;
-#[doc(hidden)]
-pub mod delivery;
-#[doc(hidden)]
-pub mod directory;
-pub mod env;
-#[doc(hidden)]
-pub mod http;
-#[doc(hidden)]
-pub mod log;
-#[doc(hidden)]
-pub mod metadata;
-#[doc(hidden)]
-pub mod metrics;
-#[doc(hidden)]
-pub mod partition;
-mod peers;
-pub mod protocol;
-#[doc(hidden)]
-pub mod queues;
-#[doc(hidden)]
-pub mod quorum;
-#[doc(hidden)]
-pub mod remote;
-mod replication;
-#[doc(hidden)]
-pub mod schema;
-pub mod search;
-pub mod security;
-#[cfg(not(without_server))]
-#[doc(hidden)]
-pub mod server;
-#[doc(hidden)]
-pub mod storage;
-mod tiers;
-pub mod types;
-
-#[cfg(not(without_server))]
-#[deny(missing_docs)]
-mod embed;
-
-#[cfg(not(without_server))]
-pub use embed::{
-    cluster::{Cluster, ClusterBuilder},
-    error::Error,
-    node::{Node, NodeBuilder},
+#[doc(inline)]
+pub use {
+    ottla_base::types,
+    ottla_client::client,
+    ottla_config::{config, security},
+    ottla_protocol as protocol,
+    ottla_schema::search,
+    ottla_server::{Cluster, ClusterBuilder, Error, Node, NodeBuilder},
 };
-#[cfg(not(without_server))]
+
+/// The environment of the broker: clock, network, disk, random numbers and tasks.
+///
+/// [`Env`](env::Env) is the way to all of them, and [`tokio`](env::tokio) has the real ones.
+pub mod env {
+    #[doc(inline)]
+    pub use {ottla_base::env::*, ottla_os as tokio};
+}
+
 #[doc(hidden)]
-pub use embed::{run_node, run_supervised_node};
+pub use {
+    ottla_admin as admin,
+    ottla_base::metrics,
+    ottla_broker::{api, broker, coordination, queues},
+    ottla_chaos as chaos,
+    ottla_client::delivery,
+    ottla_config::metadata,
+    ottla_controller::{controller, quorum},
+    ottla_coordinator as coordinator,
+    ottla_schema::schema,
+    ottla_server::{http, run_node, run_supervised_node, server},
+    ottla_storage::{directory, log, partition, remote, storage},
+};

@@ -6,7 +6,9 @@
 use std::ffi::{c_int, c_long};
 use std::process::ExitCode;
 
-mod cli;
+#[cfg(test)]
+mod tests;
+mod version;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -33,7 +35,7 @@ fn main() -> ExitCode {
     if cfg!(panic = "unwind") {
         abort_on_panic();
     }
-    cli::run()
+    ottla_cli::run(version::text())
 }
 
 /// As the release profile does. Otherwise a panic would end only its task, and the broker would go on with a broken

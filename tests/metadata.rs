@@ -13,6 +13,7 @@ use ottla::controller::driver::{Options, Started, start};
 use ottla::controller::features;
 use ottla::controller::snapshot_generator::write_snapshot;
 use ottla::directory::flusher::Flusher;
+use ottla::env::erased::DynEnv;
 use ottla::env::tokio::TokioEnv;
 use ottla::log::LogConfig;
 use ottla::metadata::image::{ConfigResource, MetadataImage};
@@ -68,8 +69,8 @@ fn directory_id() -> DirectoryId {
     DirectoryId::parse("dNSyhqcwRnafEM9FIKcE8A").unwrap()
 }
 
-async fn open(data: &Path, directory_id: DirectoryId) -> (Started<TokioEnv>, Flusher<TokioEnv>) {
-    let env = TokioEnv::new(tokio::runtime::Handle::current());
+async fn open(data: &Path, directory_id: DirectoryId) -> (Started, Flusher) {
+    let env = DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
     let flusher = Flusher::start(&env, data, directory_id);
     let settings = Settings {
         node: NodeId(1),
@@ -200,7 +201,7 @@ async fn opens_and_goes_on(name: &str) {
     // From the log alone, and from a snapshot of ours.
     let (second, flusher) = open(&golden.data(), directory_id()).await;
     assert!(second.image.has_same_contents(&image), "{:#?}\n{image:#?}", second.image);
-    let env = TokioEnv::new(tokio::runtime::Handle::current());
+    let env = DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
     write_snapshot(&env, &second.quorum, second.image.clone()).await.unwrap();
     flusher.close().await.unwrap();
     let (third, _flusher) = open(&golden.data(), directory_id()).await;
@@ -209,7 +210,7 @@ async fn opens_and_goes_on(name: &str) {
     check(&third.image, &golden.expected);
 }
 
-async fn committed_image(mut started: Started<TokioEnv>, end: Offset) -> Arc<MetadataImage> {
+async fn committed_image(mut started: Started, end: Offset) -> Arc<MetadataImage> {
     loop {
         let (_, image) = started.updates.next().await.unwrap();
         if image.provenance.end >= end {

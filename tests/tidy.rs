@@ -8,62 +8,68 @@ use std::path::{Path, PathBuf};
 
 const LINES_MAX: usize = 800;
 
-/// Lowest first. A module may import itself and what stands in a higher line of this list, but
-/// not its neighbours: they meet only in the layers below and above them.
-const LAYERS: &[&[&str]] = &[
-    &["types", "metrics"],
-    &["env", "protocol", "config"],
-    &["security", "delivery", "schema"],
-    &["log", "metadata", "client", "search"],
-    &["directory", "remote", "admin"],
-    &["quorum"],
-    &["partition", "controller", "coordinator"],
-    &["storage", "peers"],
-    &["replication", "coordination"],
-    &["tiers"],
-    &["queues"],
-    &["broker"],
-    &["api"],
-    &["http"],
-    &["console"],
-    &["server"],
-    &["embed", "chaos"],
+/// Lowest first. A module may import itself and what stands in an earlier layer, but not its
+/// neighbours: they meet only in the layers below and above them.
+type Layers = &'static [&'static [&'static str]];
+
+/// The layers inside each crate that has several. Cargo holds the order of the crates.
+const LAYERS: &[(&str, Layers)] = &[
+    ("src/base", &[&["types", "metrics", "logging"], &["env"]]),
+    ("src/config", &[&["config"], &["security"], &["metadata"]]),
+    ("src/schema", &[&["schema"], &["search"]]),
+    ("src/client", &[&["delivery"], &["client"]]),
+    ("src/storage", &[&["log"], &["directory", "remote"], &["partition"], &["storage"]]),
+    ("src/controller", &[&["quorum"], &["controller"]]),
+    (
+        "src/broker",
+        &[
+            &["peers", "to_code"],
+            &["replication", "coordination"],
+            &["tiers"],
+            &["queues"],
+            &["broker"],
+            &["api"],
+        ],
+    ),
+    ("src/server", &[&["http"], &["console"], &["server"], &["embed"]]),
+    (
+        "sim/world",
+        &[
+            &["prng", "trace", "history", "fields"],
+            &["scheduler", "triggers"],
+            &["clock"],
+            &["disk", "net", "store"],
+            &["env"],
+            &["world"],
+        ],
+    ),
+    (
+        "sim/run",
+        &[
+            &["deadline", "coverage"],
+            &["operator", "traffic"],
+            &["broker", "harness", "nemesis", "proxy"],
+            &["idle", "lasting", "restore"],
+            &["drills"],
+            &["run"],
+        ],
+    ),
 ];
 
 /// The layers that `broker` connects. They log under its name.
-const BROKER_PARTS: &[&str] =
-    &["src/peers", "src/replication", "src/coordination", "src/tiers", "src/queues"];
-
-/// The layers of the simulator.
-const SIMULATOR_LAYERS: &[&[&str]] = &[
-    &["deadline", "prng", "trace", "history", "shrink", "fields"],
-    &["scheduler", "triggers"],
-    &["clock"],
-    &["disk", "net", "store"],
-    &["env"],
-    &["world"],
-    &["plan"],
-    &["budget"],
-    &["check", "coverage"],
-    &["workload", "operator", "traffic"],
-    &["broker", "harness", "nemesis", "proxy"],
-    &["idle", "lasting", "restore"],
-    &["drills"],
-    &["run"],
-    &["report"],
-    &["explore"],
-    &["commands"],
-    &["mutants", "fields/command"],
-    &["cli"],
+const BROKER_PARTS: &[&str] = &[
+    "src/broker/peers",
+    "src/broker/replication",
+    "src/broker/coordination",
+    "src/broker/tiers",
+    "src/broker/queues",
 ];
 
-/// Lower, and yet none of its business.
+/// In a lower crate, and yet none of its business.
 const STRANGERS: &[(&str, &str, &str)] = &[
+    ("log", "metadata", "a log knows nothing of its topic"),
     ("quorum", "metadata", "the quorum does not know what a record means"),
-    ("storage", "controller", "storage reports its changes, and the broker acts"),
-    ("storage", "coordinator", "storage reports its changes, and the broker acts"),
-    ("storage", "client", "storage knows no network"),
-    ("controller", "broker", "the controller speaks in metadata records alone"),
+    ("controller", "partition", "the controller speaks in metadata records alone"),
 ];
 
 /// Given the same events, a pure file does the same thing, for ever. Its header says so in a sentence that begins
@@ -82,9 +88,14 @@ const BANNED_IN_PURE: &[(&str, &str)] = &[
     ("Mutex", "an owner, who calls"),
     ("RwLock", "an owner, who calls"),
     ("tracing", "effects, which the driver may log"),
+    ("error!", "effects, which the driver may log"),
+    ("warn!", "effects, which the driver may log"),
+    ("info!", "effects, which the driver may log"),
+    ("debug!", "effects, which the driver may log"),
+    ("event!", "effects, which the driver may log"),
 ];
 
-/// Only `env/tokio`, `embed` and the binary touch the real world.
+/// Only `os`, `embed`, the commands and the build scripts touch the real world.
 const BANNED: &[(&str, &str)] = &[
     ("std::fs", "env::disk"),
     ("std::thread", "Env::spawn or Env::offload"),
@@ -170,15 +181,10 @@ const BANNED_IN_RUNS: &[(&str, &str)] = &[
 
 /// These stand around the runs, in the real world.
 const AROUND_RUNS: &[&str] = &[
-    "sim/src/cli.rs",
-    "sim/src/commands",
-    "sim/src/explore",
-    "sim/src/fields/command.rs",
-    "sim/src/main.rs",
-    "sim/src/mutants",
-    "sim/src/record",
+    "sim/explore",
+    "sim/src",
     // It gives the run its thread.
-    "sim/src/run.rs",
+    "sim/run/run.rs",
 ];
 
 /// Nothing of these is left behind, in any of our code.
@@ -214,14 +220,13 @@ const PAGES_WITH_PATHS: &[&str] =
 
 #[test]
 fn imports_point_downward() {
-    for (root, layers) in [("src", LAYERS), ("sim/src", SIMULATOR_LAYERS)] {
+    for (root, layers) in LAYERS {
         for source in sources(root) {
-            let module = source.module(root, layers);
+            let module = source.module(root);
             let Some(layer) = layer_of(layers, &module) else { continue };
             for target in source.imports() {
-                let Some(target_layer) = layer_of(layers, &target) else { continue };
                 assert!(
-                    target == module || target_layer < layer,
+                    target == module || layer_of(layers, &target).is_none_or(|other| other < layer),
                     "{}: `{module}` may not import `{target}`, which stands beside or above it",
                     source.name()
                 );
@@ -239,12 +244,11 @@ fn imports_point_downward() {
 
 #[test]
 fn every_module_has_a_layer() {
-    for (root, layers) in [("src", LAYERS), ("sim/src", SIMULATOR_LAYERS)] {
+    for (root, layers) in LAYERS {
         for source in sources(root) {
-            let module = source.module(root, layers);
+            let module = source.module(root);
             assert!(
-                layer_of(layers, &module).is_some()
-                    || ["lib", "main", "cli"].contains(&module.as_str()),
+                layer_of(layers, &module).is_some() || module == "lib",
                 "{}: say in tests/tidy.rs which layer `{module}` is",
                 source.name()
             );
@@ -254,7 +258,9 @@ fn every_module_has_a_layer() {
 
 #[test]
 fn one_place_decides_what_a_disk_error_means_for_a_replica() {
-    let folders = ["src/partition", "src/storage", "src/broker"].iter().chain(BROKER_PARTS);
+    let folders = ["src/storage/partition", "src/storage/storage", "src/broker/broker"]
+        .iter()
+        .chain(BROKER_PARTS);
     for source in folders.copied().flat_map(sources) {
         for call in [".take_offline(", ".warn_disk_full("] {
             assert!(
@@ -268,10 +274,11 @@ fn one_place_decides_what_a_disk_error_means_for_a_replica() {
 
 #[test]
 fn the_parts_of_the_broker_are_types_of_their_own() {
-    for source in sources("src") {
+    for source in sources("src/broker") {
         assert!(
-            !source.text.contains("> Broker<E> {")
-                || ["src/broker.rs", "src/broker/lifecycle.rs"].contains(&source.name().as_str()),
+            !source.text.contains("\nimpl Broker {")
+                || ["src/broker/broker.rs", "src/broker/broker/lifecycle.rs"]
+                    .contains(&source.name().as_str()),
             "{}: give these methods a type that has only the fields they need",
             source.name()
         );
@@ -300,18 +307,18 @@ fn the_parts_of_the_broker_log_under_its_name() {
 /// A logger whose module has moved still accepts a level, and changes nothing.
 #[test]
 fn each_logger_names_a_target_that_exists() {
-    let table = fs::read_to_string("src/api/broker_loggers.rs").expect("it has the loggers");
+    let table = fs::read_to_string("src/broker/api/broker_loggers.rs").expect("it has the loggers");
     let modules: Vec<_> =
         table.split('"').filter_map(|text| text.strip_prefix("ottla::")).collect();
     assert!(!modules.is_empty(), "the table of the loggers has moved");
 
     for module in modules {
-        let file = format!("src/{}.rs", module.replace("::", "/"));
+        let file = module.replace("::", "/");
         let constant = format!("LOG_TARGET: &str = \"ottla::{module}\"");
         assert!(
-            Path::new(&file).exists()
+            exists_in_a_crate(&file)
                 || sources("src").any(|source| source.text.contains(&constant)),
-            "src/api/broker_loggers.rs: nothing logs as `ottla::{module}`"
+            "src/broker/api/broker_loggers.rs: nothing logs as `ottla::{module}`"
         );
     }
 }
@@ -335,11 +342,11 @@ fn the_world_is_reached_through_env() {
 
 #[test]
 fn only_one_module_needs_linux() {
-    let is_portable = |source: &Source| !source.name().starts_with("src/env/tokio/sys");
+    let is_portable = |source: &Source| !source.name().starts_with("src/os/sys");
     for source in sources("src").filter(|source| !source.is_test()).filter(is_portable) {
         for line in source.code() {
             let found = LINUX_ONLY.iter().find(|call| line.contains(**call));
-            assert!(found.is_none(), "{}: add this to `env/tokio/sys`: {line}", source.name());
+            assert!(found.is_none(), "{}: add this to `src/os/sys`: {line}", source.name());
         }
     }
 }
@@ -372,7 +379,7 @@ fn a_file_is_pure_by_its_own_header_or_that_of_its_folder() {
 
 #[test]
 fn nothing_differs_from_process_to_process() {
-    for source in sources("src").chain(sources("sim/src")).filter(|source| !source.is_test()) {
+    for source in sources("src").chain(simulator_sources()).filter(|source| !source.is_test()) {
         for line in source.code() {
             // The exhaustive search's own hash has no random key.
             let line = line.replace("HashMap<u64, V, BuildHasherDefault<Fingerprint>>", "");
@@ -390,7 +397,7 @@ fn nothing_differs_from_process_to_process() {
 #[test]
 fn a_simulated_run_reaches_nothing_but_its_world() {
     let around = |source: &Source| AROUND_RUNS.iter().any(|start| source.name().starts_with(start));
-    for source in sources("sim/src").filter(|source| !source.is_test() && !around(source)) {
+    for source in simulator_sources().filter(|source| !source.is_test() && !around(source)) {
         for line in source.code().map(|line| foreign(&line)) {
             for (banned, instead) in BANNED_IN_RUNS {
                 assert!(
@@ -443,7 +450,10 @@ fn nothing_is_left_behind() {
 
 #[test]
 fn there_is_one_path_to_each_thing() {
-    for source in all_sources().filter(|source| !source.is_unit_test()) {
+    let is_facade =
+        |source: &Source| ["src/lib.rs", "sim/check/lib.rs"].contains(&source.name().as_str());
+
+    for source in all_sources().filter(|source| !source.is_unit_test() && !is_facade(source)) {
         let name = source.name();
         assert!(!name.ends_with("/mod.rs"), "{name}: name it after its folder, beside the folder");
         let code: Vec<_> = source.code().collect();
@@ -462,7 +472,8 @@ fn there_is_one_path_to_each_thing() {
             assert!(!(is_use && line.ends_with("::*;")), "{name}: import by name: {line}");
             let is_export = line.starts_with("pub use ") || line.starts_with("pub(crate) use ");
             // `embed` is private, so the root has the only public path to its items.
-            let is_export = is_export && !(source.is_crate_root() && line.contains(" embed::"));
+            let is_export =
+                is_export && !(name == "src/server/lib.rs" && line.contains(" embed::"));
             assert!(!(is_export && line.contains("::")), "{name}: no re-exports: {line}");
         }
     }
@@ -497,17 +508,50 @@ fn parts_of(name: &str) -> Vec<String> {
     parts
 }
 
-/// `a/b` in a page stands for a file or a folder, in the repository or in `src`.
+/// `a/b` in a page, or in the header of a crate, stands for a file or a folder.
 #[test]
 fn the_files_that_pages_name_exist() {
-    for page in PAGES_WITH_PATHS {
-        let text = fs::read_to_string(page).expect("the pages of this list exist");
+    let crate_roots = crate_folders().map(|folder| folder.join("lib.rs"));
+
+    for page in PAGES_WITH_PATHS.iter().map(PathBuf::from).chain(crate_roots) {
+        let text = fs::read_to_string(&page).expect("the pages of this list exist");
+        let text = if page.ends_with("lib.rs") { header(&text) } else { text };
+
         for name in text.split('`').skip(1).step_by(2).filter(|name| is_path(name)) {
-            let exists = |root: &str| {
-                let path = Path::new(root).join(name);
-                path.exists() || path.with_extension("rs").exists()
-            };
-            assert!(exists("") || exists("src"), "{page} names `{name}`, which does not exist");
+            assert!(
+                exists_in_a_crate(name),
+                "{} names `{name}`, which does not exist",
+                page.display()
+            );
+        }
+    }
+}
+
+#[test]
+fn cargo_test_at_the_root_tests_each_crate() {
+    let manifest = fs::read_to_string("Cargo.toml").expect("the root has one");
+    let (_, rest) = manifest.split_once("default-members = [").expect("the workspace lists them");
+    let (members, _) = rest.split_once(']').expect("the list ends");
+
+    for folder in crate_folders().filter(|folder| folder.starts_with("src")) {
+        let entry = format!("\"{}\"", folder.display());
+        assert!(members.contains(&entry), "Cargo.toml: add {entry} to `default-members`");
+    }
+}
+
+/// The macros of `tracing` would name the crate, and `RUST_LOG=ottla::log=debug` would miss a line.
+#[test]
+fn log_targets_do_not_name_a_crate() {
+    for source in sources("src").filter(|source| source.name() != "src/base/logging.rs") {
+        for line in source.code().filter(|line| line.contains("tracing::")) {
+            for name in ["error", "warn", "info", "debug", "trace", "event", "enabled"] {
+                let is_imported = line.contains("use tracing::{") && has_word(&line, name);
+                assert!(
+                    !is_imported && !has_word(&line, &format!("tracing::{name}")),
+                    "{}: take `{name}!` from `ottla_base`: {line}",
+                    source.name()
+                );
+            }
         }
     }
 }
@@ -528,7 +572,7 @@ fn the_rules_bite() {
     assert!(has_word(&foreign("use tokio::{io, time};"), "tokio::time"));
     assert!(!has_word("env.random_u64()", "rand"));
     let source = Source {
-        path: PathBuf::from("src/log/x.rs"),
+        path: PathBuf::from("src/storage/log/x.rs"),
         text: "//! x\nuse crate::{env::disk, broker};\nlet a = 1; // std::fs\n\
                let url = \"a://b\";\n#[cfg(test)]\nmod tests {\nuse std::fs;\n}\n"
             .to_owned(),
@@ -537,13 +581,12 @@ fn the_rules_bite() {
     let code: Vec<_> = source.code().collect();
     assert!(!code.iter().any(|line| line.contains("std::fs")), "{code:?}");
     assert!(code.iter().any(|line| line.contains("a://b")), "{code:?}");
-    assert_eq!(source.module("src", LAYERS), "log");
+    assert_eq!(source.module("src/storage"), "log");
     let names: Vec<_> = source.names().collect();
     assert_eq!(names[..5], ["use", "crate", "env", "disk", "broker"]);
     assert!(names.contains(&"url".to_owned()) && !names.contains(&"b".to_owned()), "{names:?}");
     assert_eq!(parts_of("was_toldTwice"), ["was", "told", "twice"]);
-    let layer = |module| layer_of(LAYERS, module);
-    assert!(layer("env") < layer("log") && layer("log") < layer("broker"));
+    assert!(exists_in_a_crate("log/append") && !exists_in_a_crate("log/absent"));
 }
 
 struct Source {
@@ -556,24 +599,28 @@ impl Source {
         self.path.display().to_string()
     }
 
-    /// The top module that the file belongs to, or the part of it that has a layer of its own.
-    fn module(&self, root: &str, layers: &[&[&str]]) -> String {
+    /// The top module that the file belongs to.
+    fn module(&self, root: &str) -> String {
         let inside = self.path.strip_prefix(root).expect("only asked of files below the root");
         let inside = inside.with_extension("").display().to_string();
-        if layer_of(layers, &inside).is_some() {
-            return inside;
-        }
         inside.split('/').next().expect("a file has a name").to_owned()
     }
 
     fn may_touch_the_world(&self) -> bool {
         let name = self.name();
-        let real = ["src/env/tokio", "src/embed", "src/cli", "src/main.rs"];
-        real.iter().any(|start| name.starts_with(start)) || self.is_test()
+        let real = [
+            "src/os",
+            "src/server/embed",
+            "src/tools",
+            "src/chaos/engine",
+            "src/cli",
+            "src/main.rs",
+        ];
+        real.iter().any(|start| name.starts_with(start)) || self.is_build_script() || self.is_test()
     }
 
-    fn is_crate_root(&self) -> bool {
-        self.path == Path::new("src/lib.rs")
+    fn is_build_script(&self) -> bool {
+        ["src/protocol/build.rs", "src/version/build.rs"].contains(&self.name().as_str())
     }
 
     fn is_test(&self) -> bool {
@@ -588,7 +635,8 @@ impl Source {
 
     fn is_pure(&self) -> bool {
         let is_pure_folder = |folder: &Path| {
-            let module = fs::read_to_string(folder.with_extension("rs"));
+            let module = fs::read_to_string(folder.with_extension("rs"))
+                .or_else(|_| fs::read_to_string(folder.join("lib.rs")));
             module.is_ok_and(|text| header(&text).contains(PURE_FOLDER))
         };
 
@@ -646,7 +694,7 @@ fn header(text: &str) -> String {
     text.lines().map_while(|line| line.strip_prefix("//!")).collect()
 }
 
-fn layer_of(layers: &[&[&str]], module: &str) -> Option<usize> {
+fn layer_of(layers: Layers, module: &str) -> Option<usize> {
     layers.iter().position(|layer| layer.contains(&module))
 }
 
@@ -672,10 +720,27 @@ fn foreign(line: &str) -> String {
     line
 }
 
+fn simulator_sources() -> impl Iterator<Item = Source> {
+    sources("sim").filter(|source| !source.path.starts_with("sim/weaver"))
+}
+
+fn crate_folders() -> impl Iterator<Item = PathBuf> {
+    let entries =
+        ["src", "sim"].into_iter().flat_map(|root| fs::read_dir(root).expect("it exists"));
+    let paths = entries.map(|entry| entry.expect("the folder is ours to read").path());
+    paths.filter(|path| path.join("lib.rs").exists())
+}
+
+/// Whether `name` is a file or a folder below the root, `src`, `sim` or the folder of a crate.
+fn exists_in_a_crate(name: &str) -> bool {
+    let roots = ["", "src", "sim"].map(PathBuf::from).into_iter().chain(crate_folders());
+    roots
+        .map(|root| root.join(name))
+        .any(|path| path.exists() || path.with_extension("rs").exists())
+}
+
 fn all_sources() -> impl Iterator<Item = Source> {
-    ["src", "sim/src", "sim/weaver", "tests", "examples", "fuzz", "ci"]
-        .into_iter()
-        .flat_map(sources)
+    ["src", "sim", "tests", "examples", "fuzz", "ci"].into_iter().flat_map(sources)
 }
 
 fn sources(root: &str) -> impl Iterator<Item = Source> {
@@ -691,7 +756,7 @@ fn sources(root: &str) -> impl Iterator<Item = Source> {
 fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).expect("the folders of this list stand in the repository") {
         let path = entry.expect("the folder is ours to read").path();
-        if path.is_dir() && !path.ends_with("target") {
+        if path.is_dir() && !path.ends_with("target") && !path.ends_with("node_modules") {
             walk(&path, found);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             found.push(path);

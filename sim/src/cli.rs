@@ -6,10 +6,10 @@ use clap::{Parser, Subcommand};
 
 use crate::check::Invariant;
 use crate::commands::{
-    batch, canary, corpus, determinism, drill, judge, process, replay, run, shrink, stories,
+    batch, canary, corpus, determinism, drill, fields, judge, process, replay, run, shrink, stories,
 };
 use crate::plan::fault::Class;
-use crate::{explore, fields, mutants};
+use crate::{explore, mutants};
 
 #[derive(Parser)]
 #[command(name = "cargo sim", about = "Ottla's broker under a seed, with every fault")]
@@ -43,7 +43,7 @@ enum Verb {
     /// Walk every state that the cores can reach in a small world
     Explore(explore::Arguments),
     /// List the fields of the protocol: who varies each, who checks it
-    Fields(fields::command::Arguments),
+    Fields(fields::Arguments),
     /// Write down what clients see of a real broker
     Record(super::commands::record::Arguments),
     /// Check what was written down
@@ -68,7 +68,7 @@ pub fn main() -> i32 {
         Verb::Canary(arguments) => canary::run(&arguments),
         Verb::Mutants(arguments) => mutants::command::run(&arguments, batch::draw_seed()),
         Verb::Explore(arguments) => explore::run(&arguments),
-        Verb::Fields(arguments) => fields::command::run(&arguments),
+        Verb::Fields(arguments) => fields::run(&arguments),
         Verb::Record(arguments) => super::commands::record::record(&arguments),
         Verb::Judge(arguments) => judge::judge(&arguments),
         Verb::List => list(),

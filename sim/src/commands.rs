@@ -16,6 +16,7 @@ pub mod canary;
 pub mod corpus;
 pub mod determinism;
 pub mod drill;
+pub mod fields;
 pub mod judge;
 pub mod process;
 pub mod record;

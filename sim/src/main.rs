@@ -1,74 +1,27 @@
 //! The simulator's command line: see `docs/contributing/simulation.md`.
+//!
+//! This package stands in the real world, around the runs of `sim/run`. `cli` lists the `commands`,
+//! which give each run a process of its own. `shrink` makes a failing plan small, `report` shows a
+//! run in the browser, and `mutants` tests the simulator with planted bugs.
 
 #[cfg(madsim)]
-mod broker;
-#[cfg(madsim)]
-mod budget;
-#[cfg(madsim)]
-mod check;
+use {
+    ottla_sim_check as check, ottla_sim_explore as explore, ottla_sim_plan as plan,
+    ottla_sim_run::{drills, run},
+    ottla_sim_workload as workload,
+    ottla_sim_world::{disk, fields, history, net, prng, trace, triggers},
+};
+
 #[cfg(madsim)]
 mod cli;
 #[cfg(madsim)]
-mod clock;
-#[cfg(madsim)]
 mod commands;
-#[cfg(madsim)]
-mod coverage;
-mod deadline;
-#[cfg(madsim)]
-mod disk;
-#[cfg(madsim)]
-mod drills;
-#[cfg(madsim)]
-mod env;
-#[cfg(madsim)]
-mod explore;
-#[cfg(madsim)]
-mod fields;
-#[cfg(madsim)]
-mod harness;
-#[cfg(madsim)]
-mod history;
-#[cfg(madsim)]
-mod idle;
-#[cfg(madsim)]
-mod lasting;
 #[cfg(madsim)]
 mod mutants;
 #[cfg(madsim)]
-mod nemesis;
-#[cfg(madsim)]
-mod net;
-#[cfg(madsim)]
-mod operator;
-#[cfg(madsim)]
-mod plan;
-#[cfg(madsim)]
-mod prng;
-#[cfg(madsim)]
-mod proxy;
-#[cfg(madsim)]
 mod report;
 #[cfg(madsim)]
-mod restore;
-#[cfg(madsim)]
-mod run;
-#[cfg(madsim)]
-mod scheduler;
-#[cfg(madsim)]
 mod shrink;
-#[cfg(madsim)]
-mod store;
-#[cfg(madsim)]
-mod trace;
-#[cfg(madsim)]
-mod traffic;
-#[cfg(madsim)]
-mod triggers;
-#[cfg(madsim)]
-mod workload;
-#[cfg(madsim)]
-mod world;
 
 #[cfg(madsim)]
 #[global_allocator]

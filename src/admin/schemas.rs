@@ -259,7 +259,7 @@ pub async fn resolve(registry: &dyn Registry, key: SchemaKey) -> Result<Option<R
     }
 }
 
-pub(crate) async fn resolve_with_subjects(
+pub async fn resolve_with_subjects(
     registry: &dyn Registry,
     key: SchemaKey,
 ) -> Result<Option<Resolved>, Error> {

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, mpsc};
 use super::history::{ProcessNumber, Step};
 use super::proxy::{ConnectionId, Effect, Proxy, Side, Strike};
 use crate::env::clock::Clock;
+use crate::env::erased::net::DynListener;
 use crate::env::erased::{DynEnv, DynTask};
 use crate::env::net::{Conn, Listener, Net};
 use crate::env::{ConnOf, Env, ReaderOf, Task, WriterOf};
@@ -27,13 +28,11 @@ const FRAMES_MAX: usize = 128;
 const STEPS_MAX: usize = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(5);
 
-pub type ListenerOf = <<DynEnv as Env>::Net as Net>::Listener;
-
 /// Finds the process of a client by its address.
 pub type FindProcess = Box<dyn Fn(SocketAddr) -> Option<ProcessNumber> + Send + Sync>;
 
 pub struct Route {
-    pub listener: ListenerOf,
+    pub listener: DynListener,
     pub node: NodeId,
     pub to: SocketAddr,
 }

@@ -4,15 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use clap::Subcommand;
-use ottla::admin::words::plural;
-use ottla::client::store::{PointOutcome, backup_now};
-use ottla::env::store::StoreError;
-use ottla::env::tokio::TokioEnv;
-use ottla::remote::bucket::{RemoteCause, RemoteError, split_damage};
-use ottla::remote::identity::{IDENTITY_KEY, StoreIdentity};
-use ottla::remote::point::{PointId, RestorePoint};
-use ottla::types::cold::ColdCollect;
-use ottla::types::date;
+use ottla_admin::words::plural;
+use ottla_base::env::store::StoreError;
+use ottla_base::types::cold::ColdCollect;
+use ottla_base::types::date;
+use ottla_client::client::store::{PointOutcome, backup_now};
+use ottla_os::TokioEnv;
+use ottla_storage::remote::bucket::{RemoteCause, RemoteError, split_damage};
+use ottla_storage::remote::identity::{IDENTITY_KEY, StoreIdentity};
+use ottla_storage::remote::point::{PointId, RestorePoint};
+use ottla_tools::cluster::health::still_needed;
 use serde_json::json;
 
 use self::source::{Points, Source, Store, Wanted};
@@ -69,17 +70,13 @@ pub enum Command {
     Delete(repair::Delete),
 }
 
-impl From<RemoteError> for Failure {
-    fn from(error: RemoteError) -> Failure {
-        let line = error.to_string();
-        match error.cause {
-            _ if error.is_damage() => Failure::Data(line),
-            _ if error.is_refusal() => Failure::Config(vec![line]),
-            RemoteCause::Store(StoreError::Denied(_)) => {
-                Failure::Request { code: NOT_ALLOWED, line }
-            }
-            _ => Failure::Request { code: NO_ANSWER, line },
-        }
+pub fn store_failure(error: RemoteError) -> Failure {
+    let line = error.to_string();
+    match error.cause {
+        _ if error.is_damage() => Failure::Data(line),
+        _ if error.is_refusal() => Failure::Config(vec![line]),
+        RemoteCause::Store(StoreError::Denied(_)) => Failure::Request { code: NOT_ALLOWED, line },
+        _ => Failure::Request { code: NO_ANSWER, line },
     }
 }
 
@@ -96,8 +93,11 @@ pub fn run(command: &Command) -> Result<(), Failure> {
         Command::List { source, limit, quick, json } => {
             with_store(&source.store, *json, async |points, output| {
                 let listed = read_points(points, source.find(points).await?, *limit).await?;
-                let damage =
-                    if *quick { None } else { Some(points.bucket.damaged_points(&listed).await?) };
+                let damage = if *quick {
+                    None
+                } else {
+                    Some(points.bucket.damaged_points(&listed).await.map_err(store_failure)?)
+                };
                 list(points, &listed, damage, output).await
             })
         }
@@ -156,7 +156,8 @@ async fn read_points(
 
     let mut all = Vec::new();
     while all.len() < limit
-        && let Some(point) = points.bucket.readable_point(&mut numbers).await?
+        && let Some(point) =
+            points.bucket.readable_point(&mut numbers).await.map_err(store_failure)?
     {
         all.push(point);
         bar.inc(1);
@@ -193,7 +194,10 @@ async fn list(
     if let Some((number, error)) = damage.as_ref().and_then(BTreeMap::last_key_value) {
         output.text(&format!("point {number} needs {error}"))?;
     }
-    let count = plural(points.bucket.count_points(points.catalog).await?, "restore point");
+    let count = plural(
+        points.bucket.count_points(points.catalog).await.map_err(store_failure)?,
+        "restore point",
+    );
     output.text(&format!("{count}; the oldest is {}", name_of(points.oldest().await?.id)))
 }
 
@@ -219,10 +223,15 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
     let mut logs = Vec::new();
     let mut verified = Vec::new();
     if let Some(reader) = &reader {
-        logs = reader.logs_with_holes(&|_| true).await?;
+        logs = reader.logs_with_holes(&|_| true).await.map_err(store_failure)?;
         bar.set_length(logs.iter().map(|log| log.bytes_from(log.cut.start)).sum());
         problems.extend(
-            reader.verify(&logs, &|bytes| bar.inc(bytes)).await?.iter().map(ToString::to_string),
+            reader
+                .verify(&logs, &|bytes| bar.inc(bytes))
+                .await
+                .map_err(store_failure)?
+                .iter()
+                .map(ToString::to_string),
         );
         let topics = plural(reader.image.topics.len(), "topic");
         let name = name_of(reader.point.id);
@@ -233,9 +242,14 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
     let mut needed: BTreeSet<_> =
         segments.flat_map(|segment| &segment.source).cloned().cold_collect();
     if source.takes_newest() {
-        let tiers = points.bucket.verify_tiers(&logs, &|bytes| bar.inc(bytes)).await?;
+        let tiers = points
+            .bucket
+            .verify_tiers(&logs, &|bytes| bar.inc(bytes))
+            .await
+            .map_err(store_failure)?;
         problems.extend(tiers.damage.iter().map(ToString::to_string));
-        let identity = split_damage(points.bucket.find::<StoreIdentity>(IDENTITY_KEY).await)?;
+        let identity = split_damage(points.bucket.find::<StoreIdentity>(IDENTITY_KEY).await)
+            .map_err(store_failure)?;
         problems.extend(identity.err().map(|error| error.to_string()));
         needed.extend(tiers.sources);
         verified.extend(
@@ -270,8 +284,4 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
         true => verified.iter().try_for_each(|line| output.text(line)),
         false => Err(Failure::Several { code: CHECK_FAILED, lines: Vec::from_iter(problems) }),
     }
-}
-
-pub fn still_needed(url: &str) -> String {
-    format!("{url} is still needed: not all its records are copied")
 }

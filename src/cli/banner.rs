@@ -1,10 +1,10 @@
 //! What a terminal shows when the broker is ready: what listens where, where the data is, and a
 //! line to try.
 
-use ottla::server::monitor::{HttpAddress, WebAddresses};
-use ottla::server::node::Ready;
+use ottla_server::server::monitor::{HttpAddress, WebAddresses};
+use ottla_server::server::node::Ready;
 
-use super::version::build_warning;
+use super::optimization::build_warning;
 
 /// Where the commands look for a broker by themselves.
 const DEFAULT_ADDRESS: &str = "localhost:9092";
@@ -47,7 +47,7 @@ mod tests {
             advertised: vec!["localhost:9092".to_owned()],
         };
         let text = banner(&ready, WebAddresses::default(), 1, &["./data".to_owned()]);
-        assert_eq!(text.contains("\n  build  unoptimized"), env!("BUILD_OPT_LEVEL") == "0");
+        assert_eq!(text.contains("\n  build  unoptimized"), build_warning().is_some());
         let lines: Vec<_> = text.lines().filter(|line| !line.starts_with("  build")).collect();
         assert!(lines[0].ends_with("node 1  cluster Qz3abcdefghijklmnopqrs  data ./data (fresh)"));
         let hint = "  try    echo hello | ottla produce greetings; ottla consume greetings";

@@ -5,21 +5,22 @@
 //! the nodes stop, too.
 
 use std::fs;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 use std::{env, io};
 
 use clap::Args;
-use ottla::env::tokio::sys::NATIVE;
+use ottla_chaos::engine::processes::how;
+use ottla_os::sys::NATIVE;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::layout::{Layout, Node};
 use super::failure::Failure;
 use super::output;
-use super::stop::StopSignals;
+use super::signals::StopSignals;
 
 mod layout;
 mod temporary;
@@ -253,13 +254,5 @@ impl Process {
             Some(75) => Failure::Locked(line),
             _ => Failure::Other(line),
         }
-    }
-}
-
-pub fn how(status: ExitStatus) -> String {
-    match (status.code(), status.signal()) {
-        (Some(code), _) => format!("exit code {code}"),
-        (None, Some(signal)) => format!("killed by signal {signal}"),
-        (None, None) => "in an unknown way".to_owned(),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use ottla::config::unit::duration;
+use ottla_config::config::unit::duration;
 
 /// The flags of all commands that ask brokers, and whether each takes a value.
 const CLIENT_FLAGS: [(&str, bool); 7] = [

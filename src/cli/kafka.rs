@@ -1,33 +1,23 @@
-//! Kafka's command-line tools: called by one of their names, the binary takes their flags and prints their output.
+//! Finds and starts one of Kafka's command-line tools by the name that the binary was called by.
 //!
-//! Scripts read that output, so its wording and layout are Kafka's. As there, the exit code of any error is 1.
+//! Most tools only ask brokers, and are in `ottla-tools`. The two here read a node's directories.
 
 use std::ffi::OsString;
-use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{ArgMatches, Args, Command, FromArgMatches};
+use clap::{ArgMatches, Args, Command};
+use ottla_tools::escape::visible as plain;
+use ottla_tools::kafka::{
+    acls, api_versions, arguments, configs, connection, consumer, error, groups, join, offsets,
+    print, print_line, producer, reassign, topics,
+};
 
 use self::error::Error;
-use super::escape::visible as plain;
-use super::{output, version};
+use super::output;
 
-mod acls;
-mod api_versions;
-mod configs;
-mod connection;
-mod consumer;
-pub mod error;
-mod groups;
-pub mod java;
-mod offsets;
-mod producer;
-mod properties;
 mod quorum;
-mod reassign;
 mod storage;
-mod topics;
 
 /// The release of Kafka whose tools these follow. Scripts read it from `--version`.
 const KAFKA_VERSION: &str = "4.3.1";
@@ -92,13 +82,13 @@ impl Tool {
             .arg_required_else_help(true)
     }
 
-    fn start(&self, words: &[OsString]) -> Result<(), Error> {
+    fn start(&self, words: &[OsString], version: &str) -> Result<(), Error> {
         let command = self.command();
         let words = with_two_dashes(&command, words);
         match command.no_binary_name(true).try_get_matches_from(words) {
             Ok(matches) => (self.run)(&matches),
             Err(error) if error.kind() == clap::error::ErrorKind::DisplayVersion => {
-                print_line(&format!("{KAFKA_VERSION} (Ottla {})", version::text()))
+                print_line(&format!("{KAFKA_VERSION} (Ottla {version})"))
             }
             Err(error) if error.use_stderr() => {
                 output::print_line(error.to_string().trim_end());
@@ -115,16 +105,16 @@ pub fn commands() -> impl Iterator<Item = Command> {
 }
 
 /// Runs the tool that the program or its first argument is named after. `None` if neither is.
-pub fn run(words: &[OsString]) -> Option<ExitCode> {
+pub fn run(words: &[OsString], version: &str) -> Option<ExitCode> {
     let program = Path::new(words.first()?).file_name().unwrap_or_default().to_string_lossy();
     let done = match Tool::named(&program) {
-        Some(tool) => tool.start(&words[1..]),
+        Some(tool) => tool.start(&words[1..], version),
         // Otherwise a link named `kafka-dump-log` would start a broker.
         None if program.starts_with("kafka-") && !program.starts_with("kafka-server-start") => {
             let names: Vec<&str> = TOOLS.iter().map(|tool| tool.name).collect();
             Err(Error::Other(format!("Ottla has no {program}. It has {}", names.join(", "))))
         }
-        None => Tool::named(words.get(1)?.to_str()?)?.start(&words[2..]),
+        None => Tool::named(words.get(1)?.to_str()?)?.start(&words[2..], version),
     };
     let code = match done {
         Ok(()) | Err(Error::OutputClosed) => ExitCode::SUCCESS,
@@ -149,34 +139,6 @@ fn with_two_dashes(command: &Command, words: &[OsString]) -> Vec<OsString> {
         _ => word.clone(),
     };
     words.iter().map(rewrite).collect()
-}
-
-fn arguments<T: FromArgMatches>(matches: &ArgMatches) -> T {
-    T::from_arg_matches(matches).expect("the matches are those of this tool")
-}
-
-fn print(bytes: &[u8]) -> Result<(), Error> {
-    let mut stdout = io::stdout().lock();
-    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| match error.kind() {
-        io::ErrorKind::BrokenPipe => Error::OutputClosed,
-        _ => Error::Other(format!("standard output cannot be written: {error}")),
-    })
-}
-
-fn print_line(line: &str) -> Result<(), Error> {
-    print(format!("{line}\n").as_bytes())
-}
-
-/// For progress reports. A reader that has left must not stop the remaining changes.
-fn report(line: &str) -> Result<(), Error> {
-    match print_line(line) {
-        Err(Error::OutputClosed) => Ok(()),
-        printed => printed,
-    }
-}
-
-fn join<T: ToString>(items: impl IntoIterator<Item = T>, separator: &str) -> String {
-    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(separator)
 }
 
 #[cfg(test)]

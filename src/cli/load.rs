@@ -1,22 +1,20 @@
 //! Reads what the configuration is made of: a file, the environment, the flags.
 
-use std::io::{self, Read};
+use std::env;
+use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
-use std::{env, fs};
 
-use ottla::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
-use ottla::config::environment::CLUSTER_ID_VARIABLES;
-use ottla::config::layers::Origin;
-use ottla::config::variable::Variable;
-use ottla::config::{encoding, properties};
-use ottla::directory::{meta_properties, startup};
+use ottla_config::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
+use ottla_config::config::environment::CLUSTER_ID_VARIABLES;
+use ottla_config::config::layers::Origin;
+use ottla_storage::directory::{meta_properties, startup};
 
+use super::config_file::{lookup, read};
 use super::failure::Failure;
 use super::serve::Arguments;
 
 const CLUSTER_ID_BYTES_MAX: usize = 200;
-const FILE_BYTES_MAX: u64 = 4 << 20;
 const OWN_IMAGE_DIR: &str = "OTTLA_IMAGE_LOG_DIRS";
 
 /// A variable that only users of an image set, and where that image keeps its data by default.
@@ -69,7 +67,7 @@ pub fn load(arguments: &Arguments) -> Result<StartupConfig, Failure> {
         settings.set("http.listener", at, Origin::CommandLine);
     }
     if let Some(at) = &arguments.schema_registry {
-        settings.set(ottla::config::schemas::LISTENER, at, Origin::CommandLine);
+        settings.set(ottla_config::config::schemas::LISTENER, at, Origin::CommandLine);
     }
     if let Some(id) = arguments.node_id {
         settings.set("node.id", &id.to_string(), Origin::CommandLine);
@@ -182,31 +180,6 @@ fn add_shorthands(
     }
 }
 
-pub fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
-    }
-    Ok(bytes)
-}
-
-pub fn lookup(reference: Variable<'_>) -> Result<String, String> {
-    match reference {
-        Variable::Env(name) => env::var(name).map_err(|error| error.to_string()),
-        Variable::File { path, key } => {
-            let bytes = read(Path::new(path)).map_err(|error| error.to_string())?;
-            let text = encoding::decode(&bytes).map_err(|error| error.to_string())?;
-            if key.is_empty() {
-                return Ok(text);
-            }
-            let found = properties::parse(&text).map_err(|error| error.to_string())?;
-            let property = found.into_iter().rfind(|property| property.key == key);
-            property.map(|property| property.value).ok_or_else(|| "no such key there".to_owned())
-        }
-    }
-}
-
 fn resolve(host: &str) -> Result<Vec<IpAddr>, String> {
     let addresses = (host, 0).to_socket_addrs().map_err(|error| error.to_string())?;
     Ok(addresses.map(|address| address.ip()).collect())
@@ -227,6 +200,8 @@ fn variable(name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn arguments(config: Option<&Path>) -> Arguments {

@@ -6,9 +6,10 @@ use std::io::{self, IsTerminal};
 use std::sync::OnceLock;
 
 use clap::ValueEnum;
-use ottla::env::loggers::Loggers;
+use ottla_base::env::loggers::Loggers;
+use ottla_base::warn;
+use tracing::Level;
 use tracing::field::Field;
-use tracing::{Level, warn};
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
@@ -60,7 +61,7 @@ pub fn start(format: LogFormat) {
         }
     };
     let (filter, handle) = reload::Layer::new(filter);
-    ottla::env::tokio::loggers::install(LEVELS.get_or_init(|| Levels(handle)));
+    ottla_os::loggers::install(LEVELS.get_or_init(|| Levels(handle)));
     tracing_subscriber::registry().with(filter).with(log).init();
     if let Some(error) = error {
         warn!(%error, "RUST_LOG is invalid, using `info`");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use ottla::env::tokio::sys::NATIVE;
+use ottla_os::sys::NATIVE;
 
 /// As in Kafka it is the fully qualified name: in a Kubernetes pod other nodes can resolve only that one.
 pub fn name() -> String {

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::{fs, io, process};
 
-use ottla::server::monitor::{HttpAddress, WebAddresses};
-use ottla::server::node::Ready;
+use ottla_server::server::monitor::{HttpAddress, WebAddresses};
+use ottla_server::server::node::Ready;
 use serde::Serialize;
 
 #[derive(Serialize)]

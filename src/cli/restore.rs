@@ -3,17 +3,19 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use super::backup::store_failure;
+use super::serve::node_failure;
 use clap::Args;
-use ottla::admin::words::plural;
-use ottla::config::builder::StartupConfig;
-use ottla::config::store::RETENTION_PAUSED;
-use ottla::env::tokio::TokioEnv;
-use ottla::metadata::topic::Topic;
-use ottla::server::format::FirstVoters;
-use ottla::server::restore::layout::RestoreOptions;
-use ottla::server::restore::{RestoreError, Restored, restore};
-use ottla::types::NodeId;
-use ottla::types::cold::ColdCollect;
+use ottla_admin::words::plural;
+use ottla_base::types::NodeId;
+use ottla_base::types::cold::ColdCollect;
+use ottla_config::config::builder::StartupConfig;
+use ottla_config::config::store::RETENTION_PAUSED;
+use ottla_config::metadata::topic::Topic;
+use ottla_os::TokioEnv;
+use ottla_server::server::format::FirstVoters;
+use ottla_server::server::restore::layout::RestoreOptions;
+use ottla_server::server::restore::{RestoreError, Restored, restore};
 use serde_json::json;
 
 use self::missing::{fail_if_any, missing_records, with_remedy, without_backup};
@@ -70,7 +72,7 @@ pub struct Arguments {
 }
 
 fn topic_name(name: &str) -> Result<String, &'static str> {
-    match ottla::controller::topics::check_name(name) {
+    match ottla_controller::controller::topics::check_name(name) {
         Ok(()) if Topic::is_internal(name) || name == "__cluster_metadata" => {
             Err("an internal topic comes back only with its cluster")
         }
@@ -126,7 +128,7 @@ fn restore_node(
     // Stores are told apart by their URLs, also if `restore.source.endpoint` names another server.
     let from = &source.store.from.0;
     if start.config.object_store_url.as_ref().is_some_and(|own| own.0 == *from) {
-        return Err(RestoreError::SameStore(from.clone()).into());
+        return Err(restore_failure(RestoreError::SameStore(from.clone())));
     }
 
     let runtime = storage::runtime()?;
@@ -140,8 +142,9 @@ fn restore_node(
         bar.set_length(total);
         bar.inc(bytes);
     };
-    let Restored { cluster_id, tiered_topics, damaged } =
-        runtime.block_on(restore(&reader, (&start, &voters), &options, &on_progress))?;
+    let Restored { cluster_id, tiered_topics, damaged } = runtime
+        .block_on(restore(&reader, (&start, &voters), &options, &on_progress))
+        .map_err(restore_failure)?;
     let (bytes, id, node) = (bar.position(), reader.point.id, start.config.node_id);
     drop(bar);
     let mut missing = missing_records(&reader, &damaged, &options.excluded);
@@ -197,17 +200,15 @@ fn brokers(
     Ok(ids.into_iter().map(NodeId).cold_collect())
 }
 
-impl From<RestoreError> for Failure {
-    fn from(error: RestoreError) -> Failure {
-        let line = error.to_string();
-        match error {
-            RestoreError::NotEmpty(_) | RestoreError::StoreInUse(_) => {
-                Failure::Request { code: CONFLICT, line }
-            }
-            RestoreError::SameStore(_) => Failure::Config(vec![line]),
-            RestoreError::Disk { .. } => Failure::Disk(line),
-            RestoreError::Remote(error) => with_remedy(error),
-            RestoreError::Node(error) => error.into(),
+fn restore_failure(error: RestoreError) -> Failure {
+    let line = error.to_string();
+    match error {
+        RestoreError::NotEmpty(_) | RestoreError::StoreInUse(_) => {
+            Failure::Request { code: CONFLICT, line }
         }
+        RestoreError::SameStore(_) => Failure::Config(vec![line]),
+        RestoreError::Disk { .. } => Failure::Disk(line),
+        RestoreError::Remote(error) => with_remedy(store_failure(error)),
+        RestoreError::Node(error) => node_failure(error),
     }
 }

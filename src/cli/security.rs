@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use ottla::config::authorizer::STANDARD_AUTHORIZER;
-use ottla::config::listener::parse_address;
-use ottla::security::sasl::scram::{self, Hash};
-use ottla::types::Uuid;
-use ottla::types::address::format_address;
+use ottla_base::types::Uuid;
+use ottla_base::types::address::format_address;
+use ottla_config::config::authorizer::STANDARD_AUTHORIZER;
+use ottla_config::config::listener::parse_address;
+use ottla_config::security::sasl::scram::{self, Hash};
 
 use self::authority::Authority;
 use super::escape::quoted;
@@ -160,7 +160,7 @@ pub fn replication_options(nodes: usize) -> [(&'static str, String); 8] {
         ("transaction.state.log.min.isr", in_sync),
         ("share.coordinator.state.topic.replication.factor", replicas),
         ("share.coordinator.state.topic.min.isr", in_sync),
-        (ottla::config::schemas::REPLICATION_FACTOR, replicas),
+        (ottla_config::config::schemas::REPLICATION_FACTOR, replicas),
     ]
     .map(|(name, value)| (name, value.to_string()))
 }

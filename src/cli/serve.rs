@@ -3,21 +3,23 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::supervision;
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use ottla::config::http::HttpListener;
-use ottla::config::unit::duration;
-use ottla::env::tokio::TokioEnv;
-use ottla::server::monitor::{HttpAddress, Supervisor, WebAddresses};
-use ottla::server::node::Ready;
+use ottla_base::{info, warn};
+use ottla_config::config::http::HttpListener;
+use ottla_config::config::unit::duration;
+use ottla_os::TokioEnv;
+use ottla_server::server::monitor::{HttpAddress, Supervisor, WebAddresses};
+use ottla_server::server::node::{Ready, RunError};
+use ottla_storage::directory::error::DirectoryError;
 use sd_notify::NotifyState;
-use tracing::{info, warn};
 
 use super::failure::Failure;
 use super::logging::{self, LogFormat};
 use super::ports;
-use super::stop::StopSignals;
+use super::signals::StopSignals;
+use super::stop::first_signal;
+use super::supervision;
 use super::{banner, load, output};
 
 #[derive(Args, Clone, Debug, Default)]
@@ -80,9 +82,11 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
         let supervisor = Supervisor { default_http, reloads, ..Supervisor::default() };
         let web = supervisor.web_addresses();
         let on_ready = move |ready: Ready| announce(&ready, web(), node, &data_dirs, arguments);
-        let stop = stop.first_signal(start.shutdown_grace);
+        let stop = first_signal(stop, start.shutdown_grace);
         let (on_ready, stop) = (Box::new(on_ready), Box::pin(stop));
-        ottla::run_supervised_node(env, start, supervisor, on_ready, stop).await?;
+        ottla_server::run_supervised_node(env, start, supervisor, on_ready, stop)
+            .await
+            .map_err(node_failure)?;
         arguments.ports_file.iter().for_each(|path| ports::remove(path));
         Ok(())
     })
@@ -115,7 +119,27 @@ fn announce(
         listeners = ready.advertised.join(","),
         http = web.http.as_ref().map(HttpAddress::url),
         schema_registry = web.schema_registry.as_ref().map(HttpAddress::url),
-        build = super::version::build_warning(),
+        build = super::optimization::build_warning(),
         "ready"
     );
+}
+
+/// The exit code of a node that did not start, or could not go on.
+pub fn node_failure(error: RunError) -> Failure {
+    let line = error.to_string();
+    match error {
+        RunError::Directory(DirectoryError::Locked { .. }) => Failure::Locked(line),
+        RunError::Directory(DirectoryError::Io { .. } | DirectoryError::DiskFull { .. })
+        | RunError::Offline(_) => Failure::Disk(line),
+        RunError::Directory(_) => Failure::Data(line),
+        RunError::Controller(error) if error.is_unrecoverable() => Failure::Data(line),
+        RunError::Controller(_) => Failure::Disk(line),
+        RunError::Listen(error) if error.is_of_security() => Failure::Config(vec![line]),
+        RunError::Listen(it) if it.error.kind() == std::io::ErrorKind::AddrInUse => {
+            Failure::Request { code: crate::refusal::CONFLICT, line }
+        }
+        RunError::Listen(_) | RunError::Membership(_) | RunError::Unpublished => {
+            Failure::Other(line)
+        }
+    }
 }

@@ -6,22 +6,24 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::table::Printer;
+use super::serve::node_failure;
 use clap::{Args, Subcommand};
-use ottla::config::builder::{StartupConfig, StartupConfigError};
-use ottla::config::quorum::initial_controllers;
-use ottla::controller::bootstrap;
-use ottla::directory::meta_properties::{self, MetaProperties};
-use ottla::directory::startup;
-use ottla::env::tokio::TokioEnv;
-use ottla::protocol::messages::MetadataRecord;
-use ottla::security::sasl::scram_argument;
-use ottla::server::format::{self, FirstVoters};
-use ottla::server::recover_quorum::{RecoverError, recover_quorum};
-use ottla::types::Uuid;
-use ottla::types::cold::ColdSort;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::Uuid;
+use ottla_base::types::cold::ColdSort;
+use ottla_config::config::builder::{StartupConfig, StartupConfigError};
+use ottla_config::config::quorum::initial_controllers;
+use ottla_config::security::sasl::scram_argument;
+use ottla_controller::controller::bootstrap;
+use ottla_os::TokioEnv;
+use ottla_protocol::messages::MetadataRecord;
+use ottla_server::server::format::{self, FirstVoters};
+use ottla_server::server::recover_quorum::{RecoverError, recover_quorum};
+use ottla_storage::directory::meta_properties::{self, MetaProperties};
+use ottla_storage::directory::startup;
 
 use super::failure::Failure;
+use super::table::Printer;
 use super::{load, output, serve};
 
 const FORMAT_HELP: &str = "\
@@ -170,10 +172,10 @@ fn format(arguments: &Format) -> Result<(), Failure> {
         )));
     }
     let runtime = runtime()?;
-    let env = TokioEnv::new(runtime.handle().clone());
+    let env = DynEnv::new(TokioEnv::new(runtime.handle().clone()));
     let formatted = runtime
         .block_on(format::format_with(&env, &start, &first, &users))
-        .map_err(Failure::from)?;
+        .map_err(node_failure)?;
     if formatted.is_empty() {
         return output::print_data("All of the log directories are already formatted.");
     }
@@ -190,10 +192,10 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 fn recover(arguments: &RecoverQuorum) -> Result<(), Failure> {
     let start = load_with(&arguments.configuration, None)?;
     let runtime = runtime()?;
-    let env = TokioEnv::new(runtime.handle().clone());
+    let env = DynEnv::new(TokioEnv::new(runtime.handle().clone()));
     let stored = runtime.block_on(recover_quorum(&env, &start, arguments.dry_run));
     let stored = stored.map_err(|error| match error {
-        RecoverError::Node(error) => Failure::from(error),
+        RecoverError::Node(error) => node_failure(error),
         RecoverError::NotController => Failure::Config(vec![error.to_string()]),
         RecoverError::NoMetadata { .. } => Failure::Data(error.to_string()),
         RecoverError::QuorumIsRunning { .. } => Failure::Other(error.to_string()),

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use ottla::config::layers::Layers;
+use ottla_base::{debug, info, warn};
+use ottla_config::config::layers::Layers;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
-use tracing::{debug, info, warn};
 
 use super::{load, serve};
 

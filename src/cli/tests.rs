@@ -3,16 +3,17 @@
 use std::io::{self, Cursor, Read, Write};
 use std::sync::{Arc, Mutex};
 
-use ottla::client::{Client, ClientOptions};
-use ottla::env::Env;
-use ottla::env::tokio::TokioEnv;
+use ottla_base::env::Env;
+use ottla_client::client::{Client, ClientOptions};
+use ottla_os::TokioEnv;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::*;
+use crate::failure::Failure;
+use crate::session::Session;
 
-mod allocator;
 mod consume;
 mod group;
 mod help;
@@ -55,7 +56,7 @@ impl Broker {
         let env = TokioEnv::new(Handle::current());
         let (ready, is_ready) = oneshot::channel();
         let on_ready = Box::new(|told| drop(ready.send(told)));
-        let node = ottla::run_node(
+        let node = ottla_server::run_node(
             env.clone(),
             start.unwrap(),
             on_ready,
@@ -83,7 +84,7 @@ impl Broker {
         let Some(Command::Ask(ask)) = cli.unwrap().command else { panic!("{line}") };
         let mut session = Session::new(self.env.clone(), ask.flags(), input, output);
         session.input_is_file = true;
-        Box::pin(ask.run(session)).await
+        ask.run(session, config_check::run).await
     }
 
     /// The objects that a command prints with `--json`.

@@ -11,28 +11,32 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 use std::time::Duration;
 
 use bytes::Bytes;
+use ottla_base::{debug, error, warn};
 use tokio::sync::{Notify, oneshot};
-use tracing::{debug, error, warn};
 
 use self::warnings::{AppendWarnings, MemoryWarnings};
-use crate::coordinator::memory::{Growth, MemoryLimit};
-use crate::coordinator::notice::Notice;
-use crate::coordinator::replay::{Replay, ReplayFailure};
-use crate::coordinator::runtime::{
+use crate::env::clock::Clock;
+use crate::env::disk::{Disk, lock_of_writers};
+use crate::env::erased::DynEnv;
+use crate::env::{Branches, Env};
+use crate::log::txn_marker::TxnMarker;
+use crate::memory::{Growth, MemoryLimit};
+use crate::metadata::image::MetadataImage;
+use crate::notice::Notice;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use crate::protocol::records::compression::Compression;
+use crate::replay::{Replay, ReplayFailure};
+use crate::runtime::{
     Context, Decided, InTransaction, Journal, Moment, Record, RequestId, Shard, StateMachine,
     WriteError,
 };
-use crate::env::clock::Clock;
-use crate::env::disk::{Disk, lock_of_writers};
-use crate::env::{Branches, Env};
-use crate::log::txn_marker::TxnMarker;
-use crate::metadata::image::MetadataImage;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use crate::protocol::records::compression::Compression;
 use crate::types::bound::{Bound, Work};
 use crate::types::cold::ColdCollect;
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, LeaderEpoch, Offset, VerificationGuard};
+
+mod partition_log;
 
 mod notices;
 mod warnings;
@@ -95,8 +99,8 @@ pub struct Options<C> {
     pub memory_bytes_max: usize,
 }
 
-pub struct Coordinator<E: Env, S: StateMachine, L: Log> {
-    env: E,
+pub struct Coordinator<S: StateMachine, L: Log> {
+    env: DynEnv,
     options: Options<S::Config>,
     shards: RwLock<Shards<S, L>>,
     next_request: AtomicU64,
@@ -158,7 +162,7 @@ impl<S: StateMachine, L: Log> Uncommitted<S, L> {
     }
 
     /// The end of the log after the decision.
-    pub(crate) fn end(&self) -> Offset {
+    pub fn end(&self) -> Offset {
         self.end
     }
 }
@@ -174,15 +178,15 @@ impl<S: StateMachine, L> Led<S, L> {
 }
 
 /// Puts records into batches, as Kafka's coordinators do.
-struct Batches<'a, E, L> {
-    env: &'a E,
+struct Batches<'a, DynEnv, L> {
+    env: &'a DynEnv,
     log: &'a L,
     memory: &'a MemoryLimit,
     compression: Compression,
     wall_ms: i64,
 }
 
-impl<E: Env, L: Log> Journal for Batches<'_, E, L> {
+impl<L: Log> Journal for Batches<'_, DynEnv, L> {
     fn append(
         &mut self,
         records: Vec<Record>,
@@ -223,8 +227,8 @@ impl<E: Env, L: Log> Journal for Batches<'_, E, L> {
     }
 }
 
-impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
-    pub fn new(env: &E, options: Options<S::Config>) -> Coordinator<E, S, L> {
+impl<S: StateMachine + Default, L: Log> Coordinator<S, L> {
+    pub fn new(env: &DynEnv, options: Options<S::Config>) -> Coordinator<S, L> {
         Coordinator {
             env: env.clone(),
             options,
@@ -334,12 +338,12 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         self.env.spawn("end-shard", async move { *led.lock(&disk) = State::Ended });
     }
 
-    pub(crate) fn has_blocked_shard(&self) -> bool {
+    pub fn has_blocked_shard(&self) -> bool {
         self.read_shards().values().any(|led| led.log.is_blocked())
     }
 
     /// The partitions that this node coordinates, without those whose disk is blocked.
-    pub(crate) fn responsive(&self) -> Vec<i32> {
+    pub fn responsive(&self) -> Vec<i32> {
         let shards = self.read_shards();
         shards.values().filter(|led| !led.log.is_blocked()).map(|led| led.partition).collect()
     }
@@ -399,7 +403,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
         Moment { now: clock.now(), wall_ms: clock.wall_ms() }
     }
 
-    fn journal<'a>(&'a self, log: &'a L, moment: Moment) -> Batches<'a, E, L> {
+    fn journal<'a>(&'a self, log: &'a L, moment: Moment) -> Batches<'a, DynEnv, L> {
         Batches {
             env: &self.env,
             log,
@@ -487,7 +491,7 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
     }
 
     /// Looks at the state without waiting for a commit. `read` gets the high watermark, too.
-    pub(crate) fn read<T>(
+    pub fn read<T>(
         &self,
         partition: Option<i32>,
         read: impl FnOnce(&S, Offset) -> T,
@@ -553,10 +557,10 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
     }
 
     /// Waits for decisions that were made together, and for all of them only as long as for one.
-    pub async fn all_committed<T, X: for<'a> From<&'a CoordinatorError>>(
+    pub async fn all_committed<T>(
         &self,
-        decisions: Vec<Result<Pending<T, S, L>, X>>,
-    ) -> Vec<Result<T, X>> {
+        decisions: Vec<Result<Pending<T, S, L>, ErrorCode>>,
+    ) -> Vec<Result<T, ErrorCode>> {
         let clock = self.env.clock();
         let deadline = clock.now().after(self.options.commit_timeout);
         let mut results = Vec::with_capacity(decisions.len());
@@ -566,7 +570,9 @@ impl<E: Env, S: StateMachine + Default, L: Log> Coordinator<E, S, L> {
                     let committed = led.log.committed(end);
                     let committed = clock.timeout(deadline.since(clock.now()), committed).await;
                     let committed = committed.unwrap_or(Err(WriteError::TimedOut));
-                    committed.map(|()| output).map_err(|error| X::from(&error.into()))
+                    committed
+                        .map(|()| output)
+                        .map_err(|error| CoordinatorError::from(error).to_code())
                 }
                 Err(error) => Err(error),
             });

@@ -19,9 +19,6 @@ use self::pending::PendingOffsets;
 use self::record::GroupRecord;
 use self::streams::settings::StreamsConfig;
 use self::uncommitted::UncommittedChanges;
-use crate::coordinator::runtime::{
-    Context, Record, ReplayError, RequestId, StateMachine, WriteError,
-};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
@@ -32,6 +29,7 @@ use crate::protocol::messages::leave_group_response::MemberResponse;
 use crate::protocol::messages::sync_group_request::SyncGroupRequest;
 use crate::protocol::messages::sync_group_response::SyncGroupResponse;
 use crate::protocol::wire::Text;
+use crate::runtime::{Context, Record, ReplayError, RequestId, StateMachine, WriteError};
 use crate::types::{Offset, ProducerId};
 
 pub mod admin;
@@ -53,7 +51,7 @@ mod size;
 pub mod streams;
 #[cfg(test)]
 pub mod tests;
-pub(crate) mod uncommitted;
+pub mod uncommitted;
 
 /// The topic that keeps groups.
 pub const TOPIC: &str = "__consumer_offsets";

@@ -4,10 +4,10 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::coordinator::runtime::{Record, ReplayError, Shard, StateMachine, WriteError};
 use crate::protocol::records::batch::{Batch, BatchError};
 use crate::protocol::records::control::ControlType;
 use crate::protocol::records::record::RecordError;
+use crate::runtime::{Record, ReplayError, Shard, StateMachine, WriteError};
 use crate::types::Offset;
 
 /// The most bytes of one batch after decompression.
@@ -96,8 +96,8 @@ impl<S: StateMachine> Replay<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coordinator::group::tests::CONFIG;
-    use crate::coordinator::group::{Groups, record};
+    use crate::group::tests::CONFIG;
+    use crate::group::{Groups, record};
     use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 
     /// Replays this record, and an offset after it.

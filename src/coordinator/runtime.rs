@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::coordinator::memory::Growth;
-use crate::coordinator::notice::Notice;
 use crate::log::txn_marker::TxnMarker;
+use crate::memory::Growth;
 use crate::metadata::image::MetadataImage;
+use crate::notice::Notice;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::{EncodeError, Text};
@@ -357,11 +357,11 @@ impl<S: StateMachine> Context<'_, S> {
         *self.failed_append = Some(FailedAppend { error, owner });
     }
 
-    pub(crate) fn high_watermark(&self) -> Offset {
+    pub fn high_watermark(&self) -> Offset {
         self.journal.high_watermark()
     }
 
-    pub(crate) fn report(&mut self, notice: Notice<'_>) {
+    pub fn report(&mut self, notice: Notice<'_>) {
         self.journal.report(notice);
     }
 

@@ -13,28 +13,28 @@ use self::record::{Entry, Mark};
 use self::request::{Request, Route};
 use self::store::Store;
 use crate::config::schemas::TOPIC;
-use crate::coordinator::memory::Growth;
-use crate::coordinator::runtime::{Context, Record, ReplayError, StateMachine, WriteError};
+use crate::memory::Growth;
 use crate::metadata::authorizer::Access;
 use crate::metadata::image::MetadataImage;
+use crate::runtime::{Context, Record, ReplayError, StateMachine, WriteError};
 use crate::schema::rest::{Call, Error, Reply, code};
 use crate::security::audit::Change;
 use crate::types::Offset;
 
-pub(crate) mod access;
+pub mod access;
 mod change;
-pub(crate) mod examination;
-pub(crate) mod read;
-pub(crate) mod record;
+pub mod examination;
+pub mod read;
+pub mod record;
 mod registration;
-pub(crate) mod request;
+pub mod request;
 mod settings;
 mod store;
 #[cfg(test)]
 mod tests;
 
 /// The owner of a topic that the registry has created itself.
-pub(crate) const FIRST_OWNER: &str = "ottla";
+pub const FIRST_OWNER: &str = "ottla";
 
 const GAP: i32 = 100_000;
 /// Two restores of one point must not give out the same ids either, so ids also skip by the time since 2025.
@@ -51,19 +51,19 @@ pub struct Registry {
 }
 
 /// What a request needs next.
-pub(crate) enum Step {
+pub enum Step {
     Done(Answer),
     Examine(Examination),
 }
 
-pub(crate) struct Answer {
+pub struct Answer {
     pub json: read::Output,
     pub change: Option<Change>,
 }
 
 /// What the metrics show.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Counts {
+pub struct Counts {
     pub subjects: usize,
     pub versions: usize,
     pub unreadable: u64,
@@ -72,7 +72,7 @@ pub(crate) struct Counts {
 type RegistryContext<'a> = Context<'a, Registry>;
 
 impl Registry {
-    pub(crate) fn begin(
+    pub fn begin(
         &mut self,
         request: &Request,
         access: &Access,
@@ -85,7 +85,7 @@ impl Registry {
     }
 
     /// For all requests but `Request::Change`.
-    pub(crate) fn inspect(&self, request: &Request, access: &Access) -> Result<Step, Error> {
+    pub fn inspect(&self, request: &Request, access: &Access) -> Result<Step, Error> {
         match request {
             Request::Read(read) => read::answer(&self.store, read, access).map(Step::from),
             Request::Submit(submission) => {
@@ -105,7 +105,7 @@ impl Registry {
         }
     }
 
-    pub(crate) fn counts(&self) -> Counts {
+    pub fn counts(&self) -> Counts {
         self.store.counts()
     }
 

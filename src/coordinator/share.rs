@@ -10,14 +10,14 @@ use std::fmt;
 
 use self::record::ShareRecord;
 use self::state::{Epochs, NO_LEADER, ShareState, Summary};
-use crate::coordinator::memory::Growth;
-use crate::coordinator::runtime::{Context, Record, ReplayError, StateMachine, WriteError};
 use crate::delivery::stored::{StoredState, UNSET};
+use crate::memory::Growth;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::runtime::{Context, Record, ReplayError, StateMachine, WriteError};
 use crate::types::{Offset, TopicId};
 
-pub(crate) mod record;
+pub mod record;
 pub mod state;
 #[cfg(test)]
 mod tests;
@@ -58,7 +58,7 @@ pub struct ShareStates {
 
 impl ShareKey {
     /// Reads the key of FindCoordinator. The group may have colons, too.
-    pub(crate) fn parse(text: &str) -> Option<ShareKey> {
+    pub fn parse(text: &str) -> Option<ShareKey> {
         let (rest, partition) = text.rsplit_once(':')?;
         let (group, topic) = rest.rsplit_once(':').filter(|(group, _)| !group.trim().is_empty())?;
         let (topic, partition) = (TopicId::parse(topic)?, partition.parse().ok()?);

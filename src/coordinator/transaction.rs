@@ -17,13 +17,11 @@ use std::time::Duration;
 
 use self::partitions::AddPartitions;
 use self::state::{Transaction, TransactionState};
-use crate::coordinator::memory::Growth;
-use crate::coordinator::runtime::{
-    Alarm, Context, Record, ReplayError, RequestId, StateMachine, WriteError,
-};
+use crate::memory::Growth;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::runtime::{Alarm, Context, Record, ReplayError, RequestId, StateMachine, WriteError};
 use crate::types::cold::ColdCollect;
 use crate::types::{Instant, Offset, ProducerIdAndEpoch};
 

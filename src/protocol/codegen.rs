@@ -111,9 +111,9 @@ fn metadata_record(messages: &[Message], out: &mut String) {
     }
 }
 
-const USES: &str = "    use crate::protocol::wire::reader::Reader;
-    use crate::protocol::wire::writer::Writer;
-    use crate::protocol::wire::{
+const USES: &str = "    use crate::wire::reader::Reader;
+    use crate::wire::writer::Writer;
+    use crate::wire::{
         DecodeError, EncodeError, Kind, Message, Nullable, Records, Request, Text, Value,
     };
     use crate::types::{DirectoryId, IncarnationId, TopicId, Uuid};
@@ -157,9 +157,9 @@ impl<'a> Module<'a> {
                 out,
                 format!(
                     "impl Request for {name} {{\n    type Response = \
-                     crate::protocol::messages::{}_response::{api}Response;\n    \
-                     const API: crate::protocol::api::ApiKey = \
-                     crate::protocol::api::ApiKey::{api};\n}}",
+                     crate::messages::{}_response::{api}Response;\n    \
+                     const API: crate::api::ApiKey = \
+                     crate::api::ApiKey::{api};\n}}",
                     snake(api)
                 ),
             );
@@ -386,7 +386,7 @@ impl<'a> Module<'a> {
             (_, Some(_)) => format!("{this} != Some(Default::default())"),
             (None, None) if sized => format!("!{this}.is_empty()"),
             (None, None) if field.ty == Type::Bool => this,
-            (None, None) => format!("!crate::protocol::wire::is_default(&{this})"),
+            (None, None) => format!("!crate::wire::is_default(&{this})"),
             (Some(literal), None) if literal == "true" => format!("!{this}"),
             (Some(literal), None) => format!("{this} != {literal}"),
         }

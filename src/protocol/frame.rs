@@ -142,8 +142,8 @@ fn encode(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
-    use crate::protocol::messages::heartbeat_response::HeartbeatResponse;
+    use crate::messages::heartbeat_request::HeartbeatRequest;
+    use crate::messages::heartbeat_response::HeartbeatResponse;
 
     #[test]
     fn a_request_arrives_as_it_was_sent() {

@@ -5,15 +5,15 @@ use super::schema::{Field, Kind, Message, Type};
 /// A static with this name, for the keys and values among `messages`.
 pub fn layouts(name: &str, messages: &[Message]) -> String {
     let layout = |message: &Message| {
-        let part = match message.kind {
-            Kind::Key => "Key",
-            Kind::Value => "Value",
+        let is_key = match message.kind {
+            Kind::Key => true,
+            Kind::Value => false,
             _ => return None,
         };
         let Message { key, name, versions: (first, last), flexible_from, .. } = message;
         let fields = fields(message, &message.fields);
         Some(format!(
-            "Layout {{ part: Part::{part}, key: {key}, name: {name:?}, versions: {first}..={last}, \
+            "Layout {{ is_key: {is_key}, key: {key}, name: {name:?}, versions: {first}..={last}, \
              flexible_from: {flexible_from}, fields: {fields} }},\n"
         ))
     };

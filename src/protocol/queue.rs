@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 /// Begins an Envelope that asks a broker for its `InFlight`s. The name of the group follows, and the response is a
 /// JSON array. No request of Kafka begins so.
-pub(crate) const IN_FLIGHT_MARK: &[u8] = b"\xff\xffqueue1";
+#[doc(hidden)]
+pub const IN_FLIGHT_MARK: &[u8] = b"\xff\xffqueue1";
 
 /// The records of a share group that only the leader of their partition knows of.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +22,9 @@ pub struct InFlight {
 }
 
 /// The headers of a dead letter. All but the last three are those of KIP-1191.
-pub(crate) mod header {
-    use crate::protocol::records::record::{Header, Record};
+#[doc(hidden)]
+pub mod header {
+    use crate::records::record::{Header, Record};
 
     pub const TOPIC: &str = "__dlq.errors.topic";
     pub const PARTITION: &str = "__dlq.errors.partition";

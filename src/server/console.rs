@@ -1,291 +1,324 @@
-//! Connects the console to its node: calls to this broker and to others, threads, and accounts.
+//! The web console: its files, and the JSON API that they use (`docs/openapi.yaml`).
+//!
+//! Each handler sends Kafka's requests in the name of its user (`cluster`), so ACLs, quotas and the audit log apply
+//! as on a Kafka port. The layer is not generic: it reaches its node through `Backend`.
+//! **Invariant.** No handler runs before `guard` and `http/gate` have passed its request.
 
-use std::collections::BTreeMap;
-use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::health::{Health, Stage};
-use super::logins::{ListenerLogins, Logins};
-use crate::api::console::{self, Call, Reply};
-use crate::api::offloaded::poll_offloaded;
-use crate::broker::Broker;
-use crate::broker::tls::{self, NodeTls};
-use crate::client::connection::Connection;
+use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY};
+use hyper::{Method, StatusCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use self::cluster::Cluster;
+use self::guard::Guard;
+use self::parameters::Parameters;
+use self::problem::{Outcome, Problem};
+use self::sessions::{Proof, Sessions, User};
+use crate::api::console::{Call, Reply};
+use crate::client::CallError;
 use crate::client::envelope::Caller;
-use crate::client::{CallError, check_error_code};
-use crate::config::builder::StartupConfig;
-use crate::config::listener::SecurityProtocol;
-use crate::console::guard::Guard;
-use crate::console::sessions::{Proof, User};
-use crate::console::{Backend, Facts};
-use crate::env::Env;
-use crate::env::clock::Clock;
 use crate::env::erased::Boxed;
 use crate::http::gate::Gate;
-use crate::http::message::Response;
-use crate::protocol::api::ApiKey;
-use crate::security::acl::{Operation, ResourceType};
-use crate::security::budget::Spender;
+use crate::http::message::{self, Body, Request, Response};
+use crate::security::budget::{self, Budget, Spender};
 use crate::security::principal::Principal;
-use crate::security::sasl::Mechanism;
-use crate::security::sasl::scram::random_text;
-use crate::security::tls::settings::ClientAuth;
-use crate::types::{Instant, NodeId};
+use crate::types::Instant;
 
-mod login;
+mod access;
+mod brokers;
+mod cluster;
+mod export;
+mod groups;
+pub(crate) mod guard;
+mod options;
+mod overview;
+mod page;
+mod parameters;
+mod problem;
+mod queues;
+mod records;
+mod schemas;
+mod search;
+pub(crate) mod sessions;
+mod store;
+mod topics;
+mod transactions;
+mod trim;
 
-/// Connections to each other broker that are kept between calls, and for how long.
-const IDLE_MAX: usize = 4;
-const IDLE_TIME_MAX: Duration = Duration::from_secs(10);
-/// The console gives up earlier.
-const CALL_TIME_MAX: Duration = Duration::from_secs(60);
+/// Built from `console/` by `npm run build`.
+const FILES: [(&str, &str, &str); 4] = [
+    ("/", "text/html; charset=utf-8", include_str!("console/assets/index.html")),
+    ("/app.js", "text/javascript; charset=utf-8", include_str!("console/assets/app.js")),
+    ("/app.css", "text/css; charset=utf-8", include_str!("console/assets/app.css")),
+    ("/icon.svg", "image/svg+xml", include_str!("console/assets/icon.svg")),
+];
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'";
 
-/// What the configuration of a node says about its console.
-#[derive(Clone)]
-pub(super) struct ConsoleSettings {
-    is_broker: bool,
-    /// The listener that the HTTP listener stands for.
-    listener: Option<String>,
-    gate: Gate,
-}
-
-pub(super) struct NodeBackend<E: Env> {
-    broker: Arc<Broker<E>>,
-    logins: Arc<Logins>,
-    health: Arc<Health>,
-    settings: ConsoleSettings,
-    idle: Mutex<Idle<E>>,
-}
-
-/// By broker, with the time of the last response.
-type Idle<E> = BTreeMap<NodeId, Vec<(Connection<E>, Instant)>>;
-
-pub(super) fn guard(start: &StartupConfig, own_host: &str) -> Guard {
-    let advertised =
-        start.listeners.advertised.iter().chain(&start.listeners.advertised_controllers);
-    let hosts = advertised.map(|at| at.host.clone()).chain(start.config.console_hosts.clone());
-    Guard {
-        hosts: hosts.chain([own_host.to_owned()]).collect(),
-        is_read_only: start.config.console_read_only,
-    }
-}
-
-impl ConsoleSettings {
-    pub fn of(start: &StartupConfig, stores: &NodeTls) -> ConsoleSettings {
-        let listeners = &start.listeners;
-        let listener = start.listener_behind_http();
-        let protocol = listener.map(|name| listeners.protocol(name)).unwrap_or_default();
-        let credentials = listener.and_then(|name| stores.credentials(name));
-        let needs_certificate =
-            credentials.is_some_and(|stores| stores.settings.client_auth == ClientAuth::Required);
-
-        let own_auth = start.layers.prefixed(tls::HTTP, "ssl.client.auth");
-        let has_own_certificates = own_auth.is_some_and(|value| {
-            ["requested", "required"].iter().any(|word| value.eq_ignore_ascii_case(word))
-        });
-        let is_named = start.named_for_http().is_some();
-        let all =
-            listeners.clients.iter().chain(&listeners.controllers).map(|at| at.listener.as_str());
-        let gate = Gate {
-            needs_tls: protocol.has_tls(),
-            needs_certificate,
-            certificate_names_user: protocol == SecurityProtocol::Ssl
-                || (has_own_certificates && !needs_certificate),
-            needs_login: all
-                .filter(|name| !is_named || Some(*name) == listener)
-                .any(|name| start.authenticates(name)),
-            is_named,
-            addresses: Vec::new(),
-        };
-        ConsoleSettings {
-            is_broker: start.membership.is_broker,
-            listener: listener.map(str::to_owned),
-            gate,
-        }
-    }
-}
-
-impl<E: Env> NodeBackend<E> {
-    pub fn new(
-        broker: &Arc<Broker<E>>,
-        (logins, health): (&Arc<Logins>, &Arc<Health>),
-        mut settings: ConsoleSettings,
-        bound: &[(String, std::net::SocketAddr)],
-    ) -> NodeBackend<E> {
-        let for_clients = bound.iter().filter(|(name, _)| settings.listener.as_ref() == Some(name));
-        settings.gate.addresses = for_clients.map(|(_, at)| at.ip()).collect();
-        if settings.gate.needs_login {
-            tracing::info!(
-                listener = settings.listener.as_deref(),
-                "requests over HTTP have the logins of this listener"
-            );
-        }
-        NodeBackend {
-            broker: broker.clone(),
-            logins: logins.clone(),
-            health: health.clone(),
-            settings,
-            idle: Mutex::default(),
-        }
-    }
-
-    pub fn broker(&self) -> &Arc<Broker<E>> {
-        &self.broker
-    }
-
-    pub fn is_stopping(&self) -> bool {
-        self.health.stage() == Stage::Stopping
-    }
-
-    pub fn takes_logins(&self) -> bool {
-        self.accounts().is_some_and(|accounts| !accounts.settings.mechanisms.is_empty())
-    }
-
-    pub fn gate(&self) -> Gate {
-        // Other brokers may protect more than this node does. Whether TLS needs a certificate, only they know.
-        let protects = |code: i16| match self.settings.is_broker {
-            true => code >= SecurityProtocol::SaslPlaintext.code(),
-            false => code != SecurityProtocol::Plaintext.code(),
-        };
-        let image = self.broker.image();
-        let mut endpoints = image.brokers.values().flat_map(|broker| &broker.endpoints);
-        let mut gate = self.settings.gate.clone();
-        gate.needs_login |= !gate.is_named && endpoints.any(|at| protects(at.security_protocol));
-        gate
-    }
-
-    fn accounts(&self) -> Option<&ListenerLogins> {
-        self.logins.of_listener(self.settings.listener.as_deref()?)
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Idle<E>> {
-        self.idle.lock().expect("nothing panics while it holds them")
-    }
-
-    async fn relay(&self, node: NodeId, caller: &Caller, call: &Call) -> Result<Reply, CallError> {
-        let clock = self.broker.env().clock();
-        let kept = self.idle().get_mut(&node).and_then(|idle| {
-            idle.retain_mut(|(it, since)| {
-                clock.now().since(*since) < IDLE_TIME_MAX && !it.is_closed()
-            });
-            idle.pop()
-        });
-        let mut connection = match kept {
-            Some((connection, _)) => connection,
-            None => {
-                let unknown =
-                    || io::Error::other("it has no listener named as inter.broker.listener.name");
-                self.broker.cluster().connect_to_broker(node).await.ok_or_else(unknown)??
-            }
-        };
-        connection.assume_served(ApiKey::Envelope, 0);
-        let response = connection.call(&caller.envelope_of(call.encode())?, CALL_TIME_MAX).await?;
-        let mut idle = self.idle();
-        let idle = idle.entry(node).or_default();
-        if idle.len() < IDLE_MAX {
-            idle.push((connection, clock.now()));
-        }
-        check_error_code(response.error_code)?;
-        postcard::from_bytes(&response.response_data.unwrap_or_default())
-            .map_err(|_| CallError::IncompleteResponse)
-    }
-
-    fn allows(
-        &self,
-        caller: &Caller,
-        (operation, kind, name): (Operation, ResourceType, &str),
-    ) -> bool {
-        self.broker
-            .access(&caller.principal(), caller.address, "Console")
-            .allows(operation, kind, name)
-    }
-}
-
-impl<E: Env> Backend for NodeBackend<E> {
-    fn facts(&self) -> Facts {
-        let mechanisms = || self.accounts().into_iter().flat_map(|it| &it.settings.mechanisms);
-        Facts {
-            cluster_id: self.broker.cluster_id().to_owned(),
-            node_id: self.broker.node().0,
-            is_current: self.broker.quorum().has_reachable_leader(),
-            gate: self.gate(),
-            takes_passwords: mechanisms()
-                .any(|it| matches!(it, Mechanism::Plain | Mechanism::Scram(_))),
-            takes_tokens: mechanisms().any(|it| *it == Mechanism::Bearer),
-        }
-    }
-
-    fn now(&self) -> Instant {
-        self.broker.env().clock().now()
-    }
-
-    fn now_ms(&self) -> i64 {
-        self.broker.env().clock().wall_ms()
-    }
-
-    fn random_text(&self) -> String {
-        random_text(|| self.broker.env().random_u64())
-    }
-
-    fn sleep(&self, time: Duration) -> Boxed<'_, ()> {
-        Box::pin(self.broker.env().clock().sleep(time))
-    }
-
-    fn yield_now(&self) -> Boxed<'_, ()> {
-        Box::pin(crate::env::yield_once())
-    }
-
-    fn run(&self, spender: Spender, work: Boxed<'static, Response>) -> Boxed<'_, Response> {
-        Box::pin(async move {
-            poll_offloaded(self.broker.env(), || self.broker.console().threads.take(&spender), work)
-                .await
-        })
-    }
-
-    fn spawn(&self, spender: Spender, work: Boxed<'static, ()>) {
-        let broker = self.broker.clone();
-        self.broker.env().spawn("console", async move {
-            poll_offloaded(broker.env(), || broker.console().threads.take(&spender), work).await;
-        });
-    }
-
+/// The node of a console.
+pub(crate) trait Backend: Send + Sync {
+    fn facts(&self) -> Facts;
+    fn now(&self) -> Instant;
+    fn now_ms(&self) -> i64;
+    fn random_text(&self) -> String;
+    fn sleep(&self, time: Duration) -> Boxed<'_, ()>;
+    /// Lets other work have the thread.
+    fn yield_now(&self) -> Boxed<'_, ()>;
+    /// Runs `work` on the console's threads. `Self::spawn` does so in a task of its own.
+    fn run(&self, spender: Spender, work: Boxed<'static, Response>) -> Boxed<'_, Response>;
+    fn spawn(&self, spender: Spender, work: Boxed<'static, ()>);
+    /// Sends to `node`, or to any broker.
     fn send<'a>(
         &'a self,
         node: Option<i32>,
         caller: &'a Caller,
         call: Call,
-    ) -> Boxed<'a, Result<Reply, CallError>> {
-        Box::pin(async move {
-            // The HTTP listener outlives the others, and nothing may be appended while the logs are closed.
-            if self.is_stopping() {
-                return Err(io::Error::other("this node is stopping").into());
-            }
-            let own = Some(self.broker.node()).filter(|_| self.settings.is_broker);
-            let any = || self.broker.image().brokers_alive().next().map(|broker| broker.id);
-            let node = node.map(NodeId).or(own).or_else(any);
-            match node.ok_or_else(|| io::Error::other("no broker is up"))? {
-                node if Some(node) == own => console::serve(&self.broker, caller, call)
-                    .await
-                    .map_err(|code| CallError::ErrorResponse { code }),
-                node => self.relay(node, caller, &call).await,
-            }
-        })
+    ) -> Boxed<'a, Result<Reply, CallError>>;
+    /// Whether the caller has Describe on the cluster. Asking leaves no line in the audit log.
+    fn may_describe_cluster(&self, caller: &Caller) -> bool;
+    fn log_in(&self, proof: Proof, host: IpAddr) -> Boxed<'_, Option<User>>;
+    /// `None` if no rule maps its subject.
+    fn user_of_certificate(&self, certificate: &[u8]) -> Option<Principal>;
+}
+
+pub(crate) struct Facts {
+    pub cluster_id: String,
+    pub node_id: i32,
+    /// Whether the node reaches the leader of the quorum. If not, its metadata may be stale.
+    pub is_current: bool,
+    pub gate: Gate,
+    pub takes_passwords: bool,
+    pub takes_tokens: bool,
+}
+
+#[derive(Serialize)]
+struct Session {
+    needs_login: bool,
+    takes_passwords: bool,
+    takes_tokens: bool,
+    node: Option<SessionNode>,
+}
+
+#[derive(Serialize)]
+struct SessionNode {
+    user: String,
+    cluster_id: String,
+    node_id: i32,
+    version: &'static str,
+    is_current: bool,
+    is_read_only: bool,
+}
+
+/// Its arguments are read, and it has not begun.
+type Handler<'a> = Boxed<'a, Outcome<Response>>;
+
+pub(crate) struct Console {
+    guard: Guard,
+    /// Set when the node serves.
+    backend: OnceLock<Arc<dyn Backend>>,
+    sessions: Sessions,
+    requests: Budget,
+    searches: Budget,
+    exports: Budget,
+}
+
+impl Console {
+    pub fn new(guard: Guard) -> Console {
+        Console {
+            guard,
+            backend: OnceLock::new(),
+            sessions: Sessions::new(),
+            requests: Budget::new(budget::CONSOLE_REQUESTS),
+            searches: Budget::new(budget::CONSOLE_SEARCHES),
+            exports: Budget::new(budget::CONSOLE_DOWNLOADS),
+        }
     }
 
-    fn may_describe_cluster(&self, caller: &Caller) -> bool {
-        self.allows(
-            caller,
-            (Operation::Describe, ResourceType::Cluster, crate::security::acl::CLUSTER_NAME),
-        )
+    pub fn on_ready(&self, backend: Arc<dyn Backend>) {
+        self.backend.get_or_init(|| backend);
     }
 
-    fn log_in(&self, proof: Proof, host: IpAddr) -> Boxed<'_, Option<User>> {
-        Box::pin(login::run(&self.broker, &self.logins, self.accounts(), proof, host))
+    pub async fn respond(self: Arc<Self>, request: Request) -> Response {
+        let mut response = self.serve(request).await.unwrap_or_else(Problem::into_response);
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
+        headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
+        response
     }
 
-    fn user_of_certificate(&self, certificate: &[u8]) -> Option<Principal> {
-        self.broker.tls().principal(tls::HTTP, certificate).ok()
+    async fn serve(self: Arc<Self>, request: Request) -> Outcome<Response> {
+        self.guard.check_host(&request)?;
+        if let Some((_, kind, text)) = FILES.iter().find(|file| file.0 == request.path()) {
+            let file = || message::response(StatusCode::OK, kind, Body::full(*text));
+            return Ok(request.refuse_unless_get().unwrap_or_else(file));
+        }
+        if !request.path().starts_with("/api/") {
+            return Err(Problem::not_found("this port has /, /metrics, /livez and /readyz"));
+        }
+        guard::check_origin(&request)?;
+        let backend = self.backend.get().cloned();
+        let backend = backend.ok_or_else(|| Problem::unavailable("this node is starting"))?;
+
+        // Logins do not wait for the console's threads, and who has not logged in does not get there.
+        let facts = backend.facts();
+        let logged_in = self.sessions.user(&*backend, &request);
+        let user = facts
+            .gate
+            .admit(&request, logged_in, |certificate| backend.user_of_certificate(certificate))?;
+        match (request.head.method.as_str(), request.path()) {
+            ("GET", "/api/session") => return Ok(ok(&self.describe(&facts, user.as_ref()))),
+            ("POST", "/api/session") => return self.sessions.log_in(&*backend, &request).await,
+            ("DELETE", "/api/session") => return Ok(self.sessions.log_out(&request)),
+            _ => {}
+        }
+        let user = user.ok_or_else(|| Problem::new(StatusCode::UNAUTHORIZED, "log in first"))?;
+
+        let cluster = Cluster::new(backend.clone(), &user, request.peer.ip());
+        let spender = cluster.spender();
+        let _turn = self
+            .requests
+            .try_take(&spender)
+            .ok_or_else(|| Problem::busy("requests", budget::CONSOLE_REQUESTS))?;
+        let work = async move {
+            self.route(&cluster, &request).await.unwrap_or_else(Problem::into_response)
+        };
+        Ok(backend.run(spender, Box::pin(work)).await)
     }
+
+    async fn route(&self, cluster: &Cluster, request: &Request) -> Outcome<Response> {
+        let method = &request.head.method;
+        let path = &request.path()["/api/".len()..];
+        let only_reads =
+            *method == Method::GET || matches!(path, "search" | "group/preview" | "schema/check");
+        if self.guard.is_read_only && !only_reads {
+            return Err(Problem::forbidden("this console is read-only: see console.read.only"));
+        }
+
+        let mut query = Parameters::new(request.head.uri.query().unwrap_or_default());
+        let handler = self.handler(cluster, request, &mut query)?;
+        let ignored = query.check_all_known()?;
+
+        let mut response = handler.await?;
+        warn(&mut response, ignored);
+        Ok(response)
+    }
+
+    fn handler<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+        request: &Request,
+        query: &mut Parameters<'_>,
+    ) -> Outcome<Handler<'a>> {
+        let handler: Handler<'a> =
+            match (request.head.method.as_str(), &request.path()["/api/".len()..]) {
+                ("GET", "overview") => json(overview::describe(cluster)),
+                ("GET", "traffic") => json(overview::traffic(cluster)),
+                ("GET", "brokers") => json(brokers::list(cluster)),
+                ("GET", "broker/options") => json(options::of_broker(cluster, query.read()?)),
+                ("PATCH", "broker/options") => {
+                    json(options::alter_broker(cluster, query.read()?, body(request)?))
+                }
+                ("GET", "reassignments") => json(brokers::reassignments(cluster, query.read()?)),
+                ("GET", "topics") => json(topics::list(cluster, query.read()?)),
+                ("POST", "topics") => json(topics::create(cluster, body(request)?)),
+                ("GET", "topic") => json(topics::describe(cluster, query.read()?, query.read()?)),
+                ("PATCH", "topic") => json(topics::alter(cluster, query.read()?, body(request)?)),
+                ("DELETE", "topic") => json(topics::delete(cluster, query.read()?)),
+                ("GET", "topic/options") => json(topics::options(cluster, query.read()?)),
+                ("GET", "topic/summary") => json(topics::summary(cluster, query.read()?)),
+                ("GET", "topic/trim") => json(trim::preview(cluster, query.read()?)),
+                ("POST", "topic/trim") => {
+                    json(trim::delete(cluster, query.read()?, body(request)?))
+                }
+                ("GET", "tiers") => json(store::tiers(cluster, query.read()?)),
+                ("GET", "backup") => json(store::backup(cluster)),
+                ("GET", "queues") => json(queues::list(cluster, query.read()?)),
+                ("GET", "queue") => json(queues::describe(cluster, query.read()?, query.read()?)),
+                ("GET", "queue/options") => json(queues::options(cluster, query.read()?)),
+                ("PATCH", "queue/options") => {
+                    json(queues::alter(cluster, query.read()?, body(request)?))
+                }
+                ("POST", "options/preview") => json(options::preview(cluster, body(request)?)),
+                ("POST", "records") => json(records::produce(cluster, body(request)?)),
+                ("POST", "search") => {
+                    json(search::serve(cluster, &self.searches, query.read()?, body(request)?))
+                }
+                ("GET", "export") => {
+                    Box::pin(export::serve(cluster, &self.exports, query.read()?, query.read()?))
+                }
+                ("GET", "overview/lag") => json(groups::overview(cluster)),
+                ("GET", "topic/groups") => {
+                    json(groups::of_topic(cluster, query.read()?, query.read()?))
+                }
+                ("GET", "groups") => json(groups::list(cluster, query.read()?)),
+                ("GET", "group") => {
+                    json(groups::details::describe(cluster, query.read()?, query.read()?))
+                }
+                ("DELETE", "group") => json(groups::delete(cluster, query.read()?)),
+                ("GET", "group/members") => {
+                    json(groups::details::members(cluster, query.read()?, query.read()?))
+                }
+                ("POST", "group/preview") => json(groups::reset(cluster, body(request)?, false)),
+                ("POST", "group/reset") => json(groups::reset(cluster, body(request)?, true)),
+                ("GET", "schemas") => json(schemas::list(cluster, query.read()?)),
+                ("GET", "schema") => json(schemas::describe(cluster, query.read()?, query.read()?)),
+                ("POST", "schema/check") => json(schemas::check(cluster, body(request)?)),
+                ("GET", "transactions") => json(transactions::list(cluster, query.read()?)),
+                ("GET", "users") => json(access::users(cluster, query.read()?)),
+                ("PUT", "users") => json(access::set_user(cluster, body(request)?)),
+                ("DELETE", "users") => json(access::delete_user(cluster, query.read()?)),
+                ("GET", "acls") => json(access::acls(cluster, query.read()?)),
+                ("POST", "acls") => json(access::add_acl(cluster, body(request)?)),
+                ("DELETE", "acls") => json(access::delete_acl(cluster, query.read()?)),
+                ("GET", "quotas") => json(access::quotas(cluster, query.read()?)),
+                ("PUT", "quotas") => json(access::set_quota(cluster, body(request)?)),
+                _ => return Err(Problem::not_found("the API has no such method and path")),
+            };
+        Ok(handler)
+    }
+
+    /// Who has not logged in learns only how to.
+    fn describe(&self, facts: &Facts, user: Option<&Principal>) -> Session {
+        let node = user.map(|user| SessionNode {
+            user: user.to_string(),
+            cluster_id: facts.cluster_id.clone(),
+            node_id: facts.node_id,
+            version: env!("CARGO_PKG_VERSION"),
+            is_current: facts.is_current,
+            is_read_only: self.guard.is_read_only,
+        });
+        Session {
+            needs_login: facts.gate.needs_login,
+            takes_passwords: facts.takes_passwords,
+            takes_tokens: facts.takes_tokens,
+            node,
+        }
+    }
+}
+
+fn warn(response: &mut Response, lines: impl IntoIterator<Item = String>) {
+    for line in lines.into_iter().filter_map(|line| HeaderValue::try_from(line).ok()) {
+        response.headers_mut().append("ottla-warning", line);
+    }
+}
+
+fn ok(value: &impl Serialize) -> Response {
+    message::json(StatusCode::OK, value)
+}
+
+fn json<'a, T: Serialize>(work: impl Future<Output = Outcome<T>> + Send + 'a) -> Handler<'a> {
+    Box::pin(async move { work.await.map(|value| ok(&value)) })
+}
+
+fn body<T: DeserializeOwned>(request: &Request) -> Outcome<T> {
+    guard::check_json(request)?;
+    serde_json::from_slice(&request.body)
+        .map_err(|error| Problem::invalid(format!("the body is invalid: {error}")))
 }

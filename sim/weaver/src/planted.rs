@@ -20,7 +20,12 @@ const FIRST_NUMBER: u32 = 60_001;
 /// that something else is wrong.
 const ROUNDS_MAX: usize = 20;
 
-const LIBRARY_ROOT: &str = "src/lib.rs";
+/// The switch goes into the crate that all others depend on.
+const BASE_ROOT: &str = "src/base/lib.rs";
+const SWITCH_PATH: &str = "src/base/mutant.rs";
+
+/// The base crate gets its own name too, so that one path leads to the switch from everywhere.
+const SWITCH_DECLARATION: &str = "\nextern crate self as ottla_base;\npub mod mutant;\n";
 
 /// Woven files by their paths below the repository.
 type Files = BTreeMap<String, Woven>;
@@ -109,9 +114,9 @@ impl Bugs {
             woven.insert(path.clone(), original.woven(versions, &base));
         }
 
-        let root = weave(&workshop.read_text(LIBRARY_ROOT)?, &[]);
-        woven.entry(LIBRARY_ROOT.to_string()).or_insert(root).text += "\npub mod mutant;\n";
-        woven.insert("src/mutant.rs".to_string(), weave(SWITCH, &[]));
+        let root = weave(&workshop.read_text(BASE_ROOT)?, &[]);
+        woven.entry(BASE_ROOT.to_string()).or_insert(root).text += SWITCH_DECLARATION;
+        woven.insert(SWITCH_PATH.to_string(), weave(SWITCH, &[]));
         Ok(woven)
     }
 
@@ -184,7 +189,7 @@ impl Functions {
             woven.extend(base, copied..in_base.start);
             woven.text += "{ ";
             for (number, other) in others {
-                woven.push(number, &format!("if crate::mutant::is({number}) {other}"));
+                woven.push(number, &format!("if ottla_base::mutant::is({number}) {other}"));
                 woven.text += " else ";
             }
             copied = in_base.end;
@@ -242,13 +247,14 @@ mod tests {
         let (a, b) = (version(1, "{ A }", "{ 7 }"), version(2, "{ A }", "{ 8 }"));
         let c = version(3, "f(); }", "}");
         let woven = source.woven(&[a, b, c], &weave(SOURCE, &[]));
-        let expected = "fn f() -> u8 { if crate::mutant::is(1) { 7 } else if crate::mutant::is(2) { 8 } else { A } }";
+        let expected = "fn f() -> u8 { if ottla_base::mutant::is(1) { 7 } else if ottla_base::mutant::is(2) { 8 } else { A } }";
         assert!(woven.text.contains(expected), "{}", woven.text);
-        assert!(woven.text.contains("fn g() { if crate::mutant::is(3) { } else { f(); } }"));
+        assert!(woven.text.contains("fn g() { if ottla_base::mutant::is(3) { } else { f(); } }"));
         syn::parse_file(&woven.text).unwrap();
         for (number, place) in &woven.places {
             assert!(
-                woven.text[place.clone()].starts_with(&format!("if crate::mutant::is({number})"))
+                woven.text[place.clone()]
+                    .starts_with(&format!("if ottla_base::mutant::is({number})"))
             );
         }
         assert_eq!(source.woven(&[], &weave(SOURCE, &[])).text, SOURCE);

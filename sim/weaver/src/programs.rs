@@ -11,16 +11,15 @@ use crate::planted::Bugs;
 use crate::workshop::{BROKER, Goal, SIMULATOR, Workshop, install, write};
 
 /// What the programs are made of, beside the patches. Plans and the corpus are read at run time.
-const INPUTS: [&str; 9] = [
+const INPUTS: [&str; 8] = [
     ".cargo",
     "Cargo.lock",
     "Cargo.toml",
-    "build.rs",
     "src",
-    "sim/Cargo.toml",
-    "sim/cargo-sim.toml",
-    "sim/src",
-    "sim/weaver",
+    "sim",
+    ":(exclude)sim/corpus",
+    ":(exclude)sim/fields.*",
+    ":(exclude)sim/mutants",
 ];
 
 /// Weaves all planted bugs, and builds both programs. If that fails, no outdated program is left.

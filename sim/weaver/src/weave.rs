@@ -81,7 +81,7 @@ pub fn weave(source: &str, changes: &[&Numbered]) -> Woven {
     for Numbered { number, change, .. } in changes {
         assert!(change.at.start >= copied, "changes that collide are not chosen");
         woven.text += &source[copied..change.at.start];
-        woven.push(*number, &change.woven(&format!("crate::mutant::is({number})")));
+        woven.push(*number, &change.woven(&format!("ottla_base::mutant::is({number})")));
         copied = change.at.end;
     }
     woven.text += &source[copied..];

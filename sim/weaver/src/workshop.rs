@@ -215,12 +215,13 @@ impl Workshop {
             Goal::Check => cargo.args(["--profile", "dev"]),
             Goal::Simulator => cargo.args(["--profile", "sim"]),
             Goal::Programs => cargo.args(["--profile", "sim", "-p", BROKER]),
-            // The tests take less time than optimizing them would.
             Goal::Tests => cargo
-                .args(["--profile", "sim", "-p", "ottla-weaver"])
-                .args(["--config", "profile.sim.package.ottla-sim.opt-level=0"]),
+                .args(["--profile", "sim", "-p", "ottla-sim*", "-p", "ottla-weaver"])
+                .args(["--config", "sim/cargo-test.toml"]),
         };
 
+        // The simulator alone leaves these out, and would not share its build with the broker.
+        cargo.arg("--features").arg(format!("{BROKER}/default"));
         for feature in self.features().split([',', ' ']).filter(|name| !name.is_empty()) {
             cargo.arg("--features").arg(format!("{BROKER}/{feature}"));
         }

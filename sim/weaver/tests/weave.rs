@@ -17,7 +17,9 @@ fn main() { print!("{}", ottla::answer::answer()); }
 fn the_answer_is_one() { assert_eq!(ottla::answer::answer(), 1); }
 "#;
 const WORKSPACE: &str = r#"
+features.default = []
 features.gssapi = []
+dependencies.ottla-base.path = "src/base"
 workspace.members = ["sim", "sim/weaver"]
 profile.sim.inherits = "dev"
 profile.sim.debug = false
@@ -40,8 +42,16 @@ impl Repository {
         repository.write("src/lib.rs", "pub mod answer;");
         repository.write("src/answer.rs", ANSWER);
         repository.write("src/main.rs", MAIN);
-        repository
-            .write("sim/Cargo.toml", &manifest("ottla-sim", "dependencies.ottla.path = '..'"));
+        repository.write("src/base/Cargo.toml", &manifest("ottla-base", "lib.path = 'lib.rs'"));
+        repository.write("src/base/lib.rs", ANSWER);
+        repository.write("sim/cargo-test.toml", "");
+        repository.write(
+            "sim/Cargo.toml",
+            &manifest(
+                "ottla-sim",
+                "dependencies.ottla = { path = '..', default-features = false }",
+            ),
+        );
         repository.write("sim/cargo-sim.toml", "build.target-dir = 'target/sim'");
         repository.write("sim/src/main.rs", MAIN);
         repository.write("sim/weaver/Cargo.toml", &manifest("ottla-weaver", "lib.doctest = false"));
@@ -110,6 +120,20 @@ fn every_planted_bug_of_this_repository_can_be_woven() {
     let workshop = Workshop::open_at(&root, &empty_dir("all")).unwrap();
     let bugs = Bugs::read(&workshop).unwrap_or_else(|why| panic!("{why}"));
     assert!(!bugs.numbers.is_empty());
+}
+
+#[test]
+fn one_switch_turns_on_a_bug_in_several_crates() {
+    let repository = Repository::new("crates");
+    let in_root = patch(&ANSWER.replace('1', "10 + ottla_base::answer()"));
+    let in_base = patch(&ANSWER.replace('1', "5")).replace("src/answer.rs", "src/base/lib.rs");
+    repository.write("sim/mutants/both.patch", &(in_root + &in_base));
+    repository.weave(&[]).unwrap();
+
+    let numbers = numbers(&repository.workshop().patches().unwrap());
+    let program = repository.root.join("target/mutants/bin/ottla-sim");
+    assert_eq!(answer(&program, None), "1");
+    assert_eq!(answer(&program, Some(numbers["both"])), "15");
 }
 
 #[test]
@@ -201,7 +225,10 @@ fn a_generated_change_that_the_compiler_refuses_is_left_out() {
         let mut file = Woven { text: "pub fn answer() -> u8 {".to_string(), places: vec![] };
         for (number, value) in [(1, "true"), (2, "9")] {
             if !refused.contains(&number) {
-                file.push(number, &format!("if crate::mutant::is({number}) {{ return {value}; }}"));
+                file.push(
+                    number,
+                    &format!("if ottla_base::mutant::is({number}) {{ return {value}; }}"),
+                );
             }
         }
         file.text += " 1 }\n";

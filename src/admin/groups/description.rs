@@ -5,10 +5,9 @@
 use std::collections::BTreeMap;
 
 use super::{COORDINATORS, Kind};
-use crate::admin::cluster::{self, PartitionId};
-use crate::admin::{Admin, Error, check};
 use crate::client::group::assignor::decode_assignment;
 use crate::client::group::tasks::Inputs;
+use crate::cluster::{self, PartitionId};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::consumer_group_describe_request::ConsumerGroupDescribeRequest;
 use crate::protocol::messages::describe_groups_request::DescribeGroupsRequest;
@@ -19,6 +18,7 @@ use crate::protocol::messages::{
     share_group_describe_response as share, streams_group_describe_response as streams,
 };
 use crate::protocol::wire::Text;
+use crate::{Admin, Error, check};
 
 /// The partitions of each topic, in order.
 pub type Assignment = BTreeMap<Text, Vec<i32>>;

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::description::{self, Group, Member};
 use super::progress::{self, ByTopic, Progress};
 use super::{Kind, Listed};
-use crate::admin::cluster::PartitionId;
-use crate::admin::offsets::Offsets;
-use crate::admin::words::{examples, plural};
-use crate::admin::{Admin, Error, join_all, offsets};
 use crate::client::fetch::{EARLIEST, LATEST};
+use crate::cluster::PartitionId;
 use crate::env::erased::Boxed;
+use crate::offsets::Offsets;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
 use crate::types::cold::ColdSort;
+use crate::words::{examples, plural};
+use crate::{Admin, Error, join_all, offsets};
 
-pub(crate) mod beginnings;
+pub mod beginnings;
 
 const GROUPS_PER_REQUEST: usize = 200;
 

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::description::Group;
 use super::{COORDINATORS, Kind};
-use crate::admin::cluster::{PartitionId, by_topic};
-use crate::admin::offsets::Offsets;
-use crate::admin::{Admin, Error, check, only};
 use crate::client::group::share_offsets::{alter_request, describe_request, read_offsets};
+use crate::cluster::{PartitionId, by_topic};
+use crate::offsets::Offsets;
 use crate::protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -19,6 +18,7 @@ use crate::protocol::messages::offset_fetch_request::{
 };
 use crate::protocol::messages::offset_fetch_response::OffsetFetchResponseGroup;
 use crate::protocol::wire::Text;
+use crate::{Admin, Error, check, only};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {

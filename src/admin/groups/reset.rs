@@ -7,13 +7,13 @@ use serde::Serialize;
 
 use super::description::{Group, describe};
 use super::{Kind, progress};
-use crate::admin::cluster::PartitionId;
-use crate::admin::offsets::{self, Offsets};
-use crate::admin::{Admin, Error};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Position;
+use crate::cluster::PartitionId;
+use crate::offsets::{self, Offsets};
 use crate::protocol::error::ErrorCode;
 use crate::types::cold::ColdCollect;
+use crate::{Admin, Error};
 
 #[derive(Debug, Serialize)]
 pub struct NewOffset {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use super::trouble::{Kind, Replication, Trouble};
 use super::{Health, reports};
-use crate::admin::cluster::Partition;
-use crate::admin::survey::Survey;
-use crate::admin::words::plural;
-use crate::admin::{Admin, Error, disks, options};
+use crate::cluster::Partition;
+use crate::survey::Survey;
+use crate::words::plural;
+use crate::{Admin, Error, disks, options};
 
-pub(crate) const MIN_ISR: &str = "min.insync.replicas";
+pub const MIN_ISR: &str = "min.insync.replicas";
 
 #[derive(Clone, Copy, Debug)]
 pub struct Stop {

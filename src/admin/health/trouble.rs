@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::admin::options::Resource;
-use crate::admin::words::{examples, plural};
+use crate::options::Resource;
 use crate::protocol::messages::describe_configs_request::DescribeConfigsRequest;
+use crate::words::{examples, plural};
 
 /// The option whose value is a `Report` in JSON. Kafka and release 0.2 know no such option, and answer with none.
-pub(crate) const REPORT_KEY: &str = "ottla.broker.report";
+pub const REPORT_KEY: &str = "ottla.broker.report";
 
 /// The worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -63,12 +63,12 @@ pub struct Report {
     /// The user may not describe some topics.
     pub hides_topics: bool,
     /// The partitions of those topics on this broker: how many there are of each kind. `None` from an earlier release.
-    pub(crate) hidden_partitions: Option<Vec<(Replication, usize)>>,
+    pub hidden_partitions: Option<Vec<(Replication, usize)>>,
 }
 
 /// What decides whether a partition can do without a broker.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Replication {
+pub struct Replication {
     pub replicas: usize,
     pub isr: Vec<i32>,
     pub min_isr: usize,
@@ -76,7 +76,7 @@ pub(crate) struct Replication {
 
 impl Kind {
     /// What a `Report` can have.
-    pub(crate) const OF_BROKERS: [Kind; 10] = [
+    pub const OF_BROKERS: [Kind; 10] = [
         Kind::DiskOffline,
         Kind::DiskFull,
         Kind::DiskSlow,
@@ -159,12 +159,12 @@ impl Kind {
 }
 
 impl Trouble {
-    pub(crate) fn new(kind: Kind, detail: String) -> Trouble {
+    pub fn new(kind: Kind, detail: String) -> Trouble {
         Trouble { kind, count: 1, detail, remedy: kind.remedy().to_owned(), broker: None }
     }
 
     /// It counts all partitions, and names a few. `None` if there are none.
-    pub(crate) fn of_partitions(kind: Kind, what: &str, names: Vec<String>) -> Option<Trouble> {
+    pub fn of_partitions(kind: Kind, what: &str, names: Vec<String>) -> Option<Trouble> {
         let count = names.len();
         let detail = format!("{} {what}: {}", plural(count, "partition"), examples(names));
         (count > 0).then(|| Trouble { count, ..Trouble::new(kind, detail) })
@@ -176,12 +176,12 @@ impl Trouble {
 }
 
 impl Report {
-    pub(crate) fn request(broker: i32) -> DescribeConfigsRequest {
+    pub fn request(broker: i32) -> DescribeConfigsRequest {
         let resources = vec![Resource::Broker(broker).to_describe(Some(&[REPORT_KEY]))];
         DescribeConfigsRequest { resources, ..Default::default() }
     }
 
-    pub(crate) fn count(&self, kind: Kind) -> usize {
+    pub fn count(&self, kind: Kind) -> usize {
         self.troubles
             .iter()
             .filter(|trouble| trouble.kind == kind)

@@ -7,14 +7,14 @@ use serde::Serialize;
 
 use super::Queue;
 use super::logs::Logs;
-use crate::admin::cluster::PartitionId;
-use crate::admin::options::{self, Resource};
-use crate::admin::{Admin, Error};
 use crate::client::queue::journal::Journal;
 use crate::client::queue::letters::DeadLetter;
+use crate::cluster::PartitionId;
+use crate::options::{self, Resource};
 use crate::protocol::queue::header;
 use crate::types::Instant;
 use crate::types::cold::ColdCollect;
+use crate::{Admin, Error};
 
 const TOPIC_OPTION: &str = "errors.deadletterqueue.topic.name";
 const NEWEST_MAX: usize = 50;

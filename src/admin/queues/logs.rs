@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 
-use crate::admin::cluster::{self, PartitionId};
-use crate::admin::offsets::{self, Offsets};
-use crate::admin::{Admin, Error, check, only};
 use crate::client::consumer::ConsumedRecord;
 use crate::client::fetch::{EARLIEST, FetchOptions, FetchTarget, LATEST, fetched_partitions};
 use crate::client::fetch_session::request_without_session;
 use crate::client::{CallError, Topic, read_topic};
+use crate::cluster::{self, PartitionId};
+use crate::offsets::{self, Offsets};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::records::batch::Batch;
 use crate::types::{Instant, Offset};
+use crate::{Admin, Error, check, only};
 
 const DECOMPRESSED_BYTES_MAX: usize = 128 << 20;
 /// Often the first record is enough.

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::running::Running;
 use super::{Move, POLL_INTERVAL, PROPAGATION_MAX, Report};
-use crate::admin::cluster::PartitionId;
-use crate::admin::disks::LogDirs;
-use crate::admin::{Admin, Error, check, only};
+use crate::cluster::PartitionId;
+use crate::disks::LogDirs;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
@@ -14,6 +13,7 @@ use crate::protocol::messages::alter_replica_log_dirs_request::{
 use crate::protocol::wire::Text;
 use crate::types::Instant;
 use crate::types::cold::ColdCollect;
+use crate::{Admin, Error, check, only};
 
 /// The directory of each replica, by its partition and its broker.
 #[derive(Default)]

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::Move;
-use crate::admin::cluster::{Partition, PartitionId};
+use crate::cluster::{Partition, PartitionId};
 use crate::types::cold::ColdSort;
 
 /// `--generate` prints these two lines, each above a file.

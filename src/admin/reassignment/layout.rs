@@ -8,14 +8,14 @@ use super::directories::{self, Places};
 use super::file::Assignment;
 use super::planner::{self, Aim, Broker, Placement, Role, TooFewBrokers};
 use super::{Move, Plan, load, running};
-use crate::admin::cluster::{self, Partition, PartitionId};
-use crate::admin::disks::LogDirs;
-use crate::admin::quorum::NO_LEADER;
-use crate::admin::survey::Survey;
-use crate::admin::words::{examples, joined, plural};
-use crate::admin::{Admin, Error};
+use crate::cluster::{self, Partition, PartitionId};
+use crate::disks::LogDirs;
 use crate::protocol::error::ErrorCode;
+use crate::quorum::NO_LEADER;
+use crate::survey::Survey;
 use crate::types::cold::{ColdCollect, ColdSort};
+use crate::words::{examples, joined, plural};
+use crate::{Admin, Error};
 
 /// No rule names this topic, so only a user who may describe all topics learns that it does not exist.
 const ANY_TOPIC: &str = "-any-topic-";

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::{PARTITIONS_PER_REQUEST, Report};
-use crate::admin::cluster::{self, Partition, PartitionId, by_topic};
-use crate::admin::{Admin, Error, check};
+use crate::cluster::{self, Partition, PartitionId, by_topic};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::elect_leaders_request::{ElectLeadersRequest, TopicPartitions};
+use crate::{Admin, Error, check};
 
 /// With the numbers of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Plan;
 use super::layout::Layout;
-use crate::admin::cluster::Partition;
+use crate::cluster::Partition;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {

@@ -1,11 +1,11 @@
 //! The first and the last step of removing a broker: its cordon, and the end of its registration.
 
 use super::Report;
-use crate::admin::cluster::{self, RegisteredBroker};
-use crate::admin::options::{self, Changes};
-use crate::admin::{Admin, Error, check};
+use crate::cluster::{self, RegisteredBroker};
 use crate::config::cordon::CORDONED_LOG_DIRS;
+use crate::options::{self, Changes};
 use crate::protocol::messages::unregister_broker_request::UnregisterBrokerRequest;
+use crate::{Admin, Error, check};
 
 /// The broker gets no new replicas until it is unregistered.
 pub(super) async fn cordon(admin: &Admin, node: i32, report: &mut Report) -> Result<(), Error> {

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use super::directories::Places;
 use super::{Move, PROPAGATION_MAX, layout, without};
-use crate::admin::cluster::{self, PartitionId};
-use crate::admin::disks::LogDirs;
-use crate::admin::{Admin, Error, check};
+use crate::cluster::{self, PartitionId};
+use crate::disks::LogDirs;
 use crate::protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsRequest;
 use crate::types::cold::{ColdCollect, ColdSort};
+use crate::{Admin, Error, check};
 
 pub struct Running {
     /// Between brokers and between disks, with the bytes that are still to copy.

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Move, Report, running};
-use crate::admin::options::{self, Changes};
-use crate::admin::words::joined;
-use crate::admin::{Admin, Error, cluster};
+use crate::options::{self, Changes};
 use crate::protocol::error::ErrorCode;
 use crate::types::cold::ColdCollect;
+use crate::words::joined;
+use crate::{Admin, Error, cluster};
 
 /// Of leaders, and of followers.
 pub const REPLICAS: [&str; 2] =

@@ -6,12 +6,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{Entry, Registry, ask, entry, subjects, versions};
-use crate::admin::groups::description;
-use crate::admin::options::{self, Changes, Resource};
-use crate::admin::{self, Admin, cluster};
 use crate::config::schemas::{OWNER, PINNED, TOPIC, initial_options};
+use crate::groups::description;
+use crate::options::{self, Changes, Resource};
 use crate::schema::model::quoted;
 use crate::schema::rest::{Call, Error, Method, code, escaped, members};
+use crate::{Admin, cluster};
 
 /// In it Confluent's registry and Karapace elect their writer.
 const REGISTRY_GROUP: &str = "schema-registry";
@@ -32,7 +32,7 @@ struct Copy {
 }
 
 /// Gives `_schemas` to the built-in registry. Returns false if it has it already.
-pub async fn adopt(admin: &Admin) -> Result<bool, admin::Error> {
+pub async fn adopt(admin: &Admin) -> Result<bool, crate::Error> {
     let topic = Resource::Topic(TOPIC.to_owned());
     let settings = options::describe(admin, &topic, None).await?;
     if settings.iter().any(|setting| setting.name == OWNER && setting.value.is_some()) {
@@ -43,9 +43,9 @@ pub async fn adopt(admin: &Admin) -> Result<bool, admin::Error> {
         Ok(group) if !group.members.is_empty() => {
             let line =
                 format!("the group {REGISTRY_GROUP} has members: stop the other registry first");
-            return Err(admin::Error::Conflict(line));
+            return Err(crate::Error::Conflict(line));
         }
-        Ok(_) | Err(admin::Error::NotFound(_)) => {}
+        Ok(_) | Err(crate::Error::NotFound(_)) => {}
         Err(error) if error.is(crate::protocol::error::ErrorCode::GroupIdNotFound) => {}
         Err(error) => return Err(error),
     }

@@ -58,7 +58,7 @@ impl<E: Env> WebRegistry<E> {
         Ok(WebRegistry { env: env.clone(), resource, url, base_path, authorization })
     }
 
-    pub(crate) async fn send(&self, call: &Call) -> Reply {
+    pub async fn send(&self, call: &Call) -> Reply {
         let failed = |why: String| {
             Error::new(code::NOT_FORWARDED, format!("the registry at {} {why}", self.url))
         };

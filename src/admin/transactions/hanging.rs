@@ -10,11 +10,10 @@ use serde::Serialize;
 
 use super::visibility::{self, Visibility};
 use super::{COORDINATORS, describe, read_list};
-use crate::admin::cluster::{self, Partition, by_topic};
-use crate::admin::offsets::{self, ByLeader};
-use crate::admin::{Admin, Error, check, only};
 use crate::client::fetch::LATEST;
 use crate::client::offsets::Isolation;
+use crate::cluster::{self, Partition, by_topic};
+use crate::offsets::{self, ByLeader};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_producers_request::{
     DescribeProducersRequest, TopicRequest,
@@ -24,6 +23,7 @@ use crate::protocol::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
 };
 use crate::protocol::wire::Text;
+use crate::{Admin, Error, check, only};
 
 const RIGHTS: &str = "to tell a hanging transaction from a running one, the user needs Describe on all \
     transactional ids, on the cluster and on the topic __transaction_state";

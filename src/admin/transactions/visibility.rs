@@ -2,11 +2,11 @@
 //! an error, so a running transaction would look as if no coordinator knew it.
 
 use super::COORDINATORS;
-use crate::admin::{Admin, Error, acls, cluster, only};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_transactions_request::DescribeTransactionsRequest;
 use crate::protocol::wire::Text;
 use crate::security::acl::{AclFilter, PatternType, ResourceType};
+use crate::{Admin, Error, acls, cluster, only};
 
 /// No ACL is expected to name this id, or to end with it.
 const UNNAMED: &str = "\u{1}ottla-probe";

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use siphasher::sip::SipHasher13;
 
 use super::{ConnectionId, Target};
-use crate::chaos::fault::{Action, Fault, Moment, Point, Until};
-use crate::chaos::history::{Call, Delivery, Event, Place, Position, ProcessNumber, Produce};
+use crate::fault::{Action, Fault, Moment, Point, Until};
+use crate::history::{Call, Delivery, Event, Place, Position, ProcessNumber, Produce};
 use crate::types::Instant;
 
 pub(super) struct Armed {

@@ -1,7 +1,7 @@
 //! The proxy between a scripted client and a scripted broker.
 
 use super::*;
-use crate::chaos::fault::{Point, Trigger};
+use crate::fault::{Point, Trigger};
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::frame::{decode_response, encode_request, encode_response};

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::{DECOMPRESSED_BYTES_MAX, Header, Memory, Request, Traffic, batches};
 use crate::admin::groups::Kind;
-use crate::chaos::history::{Call, DeliveredRecord, Delivery, Event, Place, Reply};
 use crate::client::aborted::AbortedTransactions;
+use crate::history::{Call, DeliveredRecord, Delivery, Event, Place, Reply};
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
@@ -31,7 +31,7 @@ use crate::protocol::wire::{DecodeError, Message, Text};
 use crate::types::TopicId;
 
 #[derive(Default)]
-pub(in crate::chaos) struct Response {
+pub(crate) struct Response {
     /// Of the whole request, where it has one.
     error_code: Option<i16>,
     error_codes: BTreeMap<Place, i16>,

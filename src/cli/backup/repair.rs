@@ -1,19 +1,20 @@
 //! `ottla backup repair` and `ottla backup delete`: the commands that change a store.
 
 use clap::Args;
-use ottla::admin::words::plural;
-use ottla::remote::catalog::{CATALOG_KEY, Catalog};
-use ottla::remote::format::manifest_key;
-use ottla::remote::identity::IDENTITY_KEY;
-use ottla::remote::point::RestorePoint;
+use ottla_admin::words::plural;
+use ottla_storage::remote::catalog::{CATALOG_KEY, Catalog};
+use ottla_storage::remote::format::manifest_key;
+use ottla_storage::remote::identity::IDENTITY_KEY;
+use ottla_storage::remote::point::RestorePoint;
 use serde_json::json;
 
 use super::not_found;
 use super::source::{Points, Store, time};
-use crate::cli::failure::Failure;
-use crate::cli::progress;
-use crate::cli::refusal::{CONFLICT, PARTLY_DONE};
-use crate::cli::table::Printer;
+use crate::backup::store_failure;
+use crate::failure::Failure;
+use crate::progress;
+use crate::refusal::{CONFLICT, PARTLY_DONE};
+use crate::table::Printer;
 
 #[derive(Args, Clone, Debug)]
 pub struct Repair {
@@ -58,7 +59,7 @@ impl Repair {
         Points { bucket, .. }: &Points,
         mut output: Printer,
     ) -> Result<(), Failure> {
-        if !bucket.exists(IDENTITY_KEY).await? {
+        if !bucket.exists(IDENTITY_KEY).await.map_err(store_failure)? {
             return Err(not_found(format!(
                 "{} is no store of a cluster: check the URL",
                 bucket.url()
@@ -67,19 +68,22 @@ impl Repair {
 
         let bar = progress::waiting().with_message("reading");
         let mut rows = Vec::new();
-        if let Some(repair) = bucket.plan_catalog_repair().await? {
+        if let Some(repair) = bucket.plan_catalog_repair().await.map_err(store_failure)? {
             if !self.dry_run {
-                bucket.swap_catalog(repair.catalog, repair.replaces).await?;
+                bucket
+                    .swap_catalog(repair.catalog, repair.replaces)
+                    .await
+                    .map_err(store_failure)?;
             }
             rows.push(json!({"object": CATALOG_KEY, "start": repair.catalog.first, "end": repair.catalog.end, "written": !self.dry_run}));
         }
 
         let mut lines = Vec::new();
-        for repair in bucket.plan_manifest_repairs().await? {
+        for repair in bucket.plan_manifest_repairs().await.map_err(store_failure)? {
             let key = manifest_key(repair.id);
             let writes = !self.dry_run && (self.skip_damaged || !repair.leaves_out_segments);
             if writes {
-                bucket.repair_manifest(&repair).await?;
+                bucket.repair_manifest(&repair).await.map_err(store_failure)?;
             }
             if repair.leaves_out_segments {
                 let advice = if writes {
@@ -98,7 +102,7 @@ impl Repair {
 
         output.rows(&["object", "start", "end", "written"], &rows)?;
         if self.accept_older_cluster {
-            bucket.accept_older_cluster().await?;
+            bucket.accept_older_cluster().await.map_err(store_failure)?;
             output.text("The store accepts its cluster as that is now.")?;
         } else if rows.is_empty() {
             output.text("The manifests and the list of points need no repair.")?;
@@ -113,15 +117,26 @@ impl Delete {
         let oldest = points.oldest().await?;
         let mut kept = None;
         if let Some(time_ms) = self.before {
-            let last = bucket.point_at(*catalog, time_ms).await?.unwrap_or_else(|| oldest.clone());
-            let complete = bucket.complete_point(*catalog, &last).await?;
+            let last = bucket
+                .point_at(*catalog, time_ms)
+                .await
+                .map_err(store_failure)?
+                .unwrap_or_else(|| oldest.clone());
+            let complete = bucket.complete_point(*catalog, &last).await.map_err(store_failure)?;
             let number = complete.map_or(oldest.id.number, |point| point.id.number);
-            kept = Some(bucket.point_to_keep(*catalog, number).await?.unwrap_or(oldest));
+            kept = Some(
+                bucket
+                    .point_to_keep(*catalog, number)
+                    .await
+                    .map_err(store_failure)?
+                    .unwrap_or(oldest),
+            );
         }
         assert_eq!(kept.is_none(), self.all, "only --all deletes the last point");
 
         let end = kept.as_ref().map_or(catalog.end, |point| point.id.number);
-        let count = bucket.count_points(Catalog { end, ..*catalog }).await?;
+        let count =
+            bucket.count_points(Catalog { end, ..*catalog }).await.map_err(store_failure)?;
         let deleted = plural(count, "restore point");
         if let Some(kept) = kept.as_ref().filter(|_| count > 0) {
             check_one_stays_intact(points, kept).await?;
@@ -132,7 +147,7 @@ impl Delete {
             )));
         }
 
-        bucket.delete_points(*catalog, kept.as_ref()).await?;
+        bucket.delete_points(*catalog, kept.as_ref()).await.map_err(store_failure)?;
         match output.json {
             true => output.object(&json!({"deleted": count})),
             false => output.text(&format!(
@@ -145,15 +160,24 @@ impl Delete {
 /// Looks at the oldest point that stays, and at the last complete one.
 async fn check_one_stays_intact(points: &Points, oldest: &RestorePoint) -> Result<(), Failure> {
     let Points { bucket, catalog } = points;
-    let Some((_, error)) = bucket.damaged_points(std::slice::from_ref(oldest)).await?.pop_first()
+    let Some((_, error)) = bucket
+        .damaged_points(std::slice::from_ref(oldest))
+        .await
+        .map_err(store_failure)?
+        .pop_first()
     else {
         return Ok(());
     };
 
-    let newest =
-        bucket.point_before(*catalog, catalog.end).await?.unwrap_or_else(|| oldest.clone());
-    let complete = bucket.complete_point(*catalog, &newest).await?;
-    if complete.is_some() && bucket.damaged_points(complete.as_slice()).await?.is_empty() {
+    let newest = bucket
+        .point_before(*catalog, catalog.end)
+        .await
+        .map_err(store_failure)?
+        .unwrap_or_else(|| oldest.clone());
+    let complete = bucket.complete_point(*catalog, &newest).await.map_err(store_failure)?;
+    if complete.is_some()
+        && bucket.damaged_points(complete.as_slice()).await.map_err(store_failure)?.is_empty()
+    {
         return Ok(());
     }
 

@@ -3,24 +3,25 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use ottla::admin::words::plural;
-use ottla::client::offsets::Position;
-use ottla::config::builder::StartupConfig;
-use ottla::config::store::StoreUrl;
-use ottla::env::erased::DynEnv;
-use ottla::env::tokio::TokioEnv;
-use ottla::remote::bucket::{Bucket, split_damage};
-use ottla::remote::catalog::Catalog;
-use ottla::remote::point::RestorePoint;
-use ottla::remote::point_reader::PointReader;
-use ottla::types::{TopicId, TopicIdPartition};
+use ottla_admin::words::plural;
+use ottla_base::env::erased::DynEnv;
+use ottla_base::types::{TopicId, TopicIdPartition};
+use ottla_client::client::offsets::Position;
+use ottla_config::config::builder::StartupConfig;
+use ottla_config::config::store::StoreUrl;
+use ottla_os::TokioEnv;
+use ottla_storage::remote::bucket::{Bucket, split_damage};
+use ottla_storage::remote::catalog::Catalog;
+use ottla_storage::remote::point::RestorePoint;
+use ottla_storage::remote::point_reader::PointReader;
 
 use super::{name_of, not_found};
-use crate::cli::escape::quoted;
-use crate::cli::failure::Failure;
-use crate::cli::refusal::CONFLICT;
-use crate::cli::storage::Configuration;
-use crate::cli::{output, position, progress};
+use crate::backup::store_failure;
+use crate::escape::quoted;
+use crate::failure::Failure;
+use crate::refusal::CONFLICT;
+use crate::storage::Configuration;
+use crate::{output, position, progress};
 
 /// A restore does not go further back for a complete point without being told to.
 const FALLBACK_MS_MAX: i64 = 15 * 60_000;
@@ -58,7 +59,7 @@ pub enum Wanted<'a> {
 
 /// The restore points of a store.
 pub struct Points {
-    pub bucket: Bucket<DynEnv>,
+    pub bucket: Bucket,
     pub catalog: Catalog,
 }
 
@@ -69,7 +70,7 @@ pub fn time(text: &str) -> Result<i64, String> {
     }
 }
 
-pub fn partition_name(reader: &PointReader<DynEnv>, (topic, index): TopicIdPartition) -> String {
+pub fn partition_name(reader: &PointReader, (topic, index): TopicIdPartition) -> String {
     let name =
         reader.image.topic_by_id(topic).map_or(topic.to_string(), |topic| topic.name.to_string());
     format!("{name}:{index}")
@@ -80,7 +81,10 @@ impl Store {
         let bucket =
             Bucket::open(&DynEnv::new(env.clone()), &self.from.0, &start.config, &start.layers)
                 .map_err(|error| Failure::Config(vec![error.to_string()]))?;
-        Ok(Points { catalog: bucket.checked_catalog().await?, bucket: bucket.with_one_listing() })
+        Ok(Points {
+            catalog: bucket.checked_catalog().await.map_err(store_failure)?,
+            bucket: bucket.with_one_listing(),
+        })
     }
 }
 
@@ -97,7 +101,10 @@ impl Source {
                 Some(points.numbered(number).await?)
             }
             Some(_) => None,
-            None => bucket.point_at(*catalog, self.at.unwrap_or(i64::MAX)).await?,
+            None => bucket
+                .point_at(*catalog, self.at.unwrap_or(i64::MAX))
+                .await
+                .map_err(store_failure)?,
         };
         let Some(point) = found else {
             let oldest = name_of(points.oldest().await?.id);
@@ -120,7 +127,7 @@ impl Source {
         env: &TokioEnv,
         start: &StartupConfig,
         wanted: Wanted<'_>,
-    ) -> Result<PointReader<DynEnv>, Failure> {
+    ) -> Result<PointReader, Failure> {
         let points = self.store.open(env, start).await?;
         let mut newest = self.find(&points).await?;
         if let Wanted::Topic(name) = wanted
@@ -159,8 +166,8 @@ impl Source {
         points: &Points,
         point: RestorePoint,
         wanted: Wanted<'_>,
-    ) -> Result<PointReader<DynEnv>, Failure> {
-        let reader = PointReader::open(&points.bucket, point).await?;
+    ) -> Result<PointReader, Failure> {
+        let reader = PointReader::open(&points.bucket, point).await.map_err(store_failure)?;
         let is_wanted = |id: &TopicIdPartition| wanted.has(&reader, id.0);
         let stale: Vec<String> = reader
             .point
@@ -189,7 +196,7 @@ impl Source {
         let earlier = points.last_without_stale(&reader.point, &is_wanted).await?;
         let earlier = earlier.ok_or_else(|| not_found(advice.clone()))?;
         output::warn(&advice);
-        Ok(PointReader::open(&points.bucket, earlier).await?)
+        Ok(PointReader::open(&points.bucket, earlier).await.map_err(store_failure)?)
     }
 }
 
@@ -201,7 +208,7 @@ impl<'a> Wanted<'a> {
         }
     }
 
-    fn has(self, reader: &PointReader<DynEnv>, id: TopicId) -> bool {
+    fn has(self, reader: &PointReader, id: TopicId) -> bool {
         let name = reader.image.topic_by_id(id).map(|topic| &*topic.name);
         match self {
             Wanted::Topic(wanted) => name == Some(wanted),
@@ -212,13 +219,16 @@ impl<'a> Wanted<'a> {
 
 impl Points {
     pub async fn oldest(&self) -> Result<RestorePoint, Failure> {
-        let oldest =
-            self.bucket.readable_point(&mut (self.catalog.first..self.catalog.end)).await?;
+        let oldest = self
+            .bucket
+            .readable_point(&mut (self.catalog.first..self.catalog.end))
+            .await
+            .map_err(store_failure)?;
         oldest.ok_or_else(|| self.none())
     }
 
     async fn numbered(&self, number: u64) -> Result<RestorePoint, Failure> {
-        split_damage(self.bucket.point(number).await)?.map_err(|error| {
+        split_damage(self.bucket.point(number).await).map_err(store_failure)?.map_err(|error| {
             Failure::Data(format!(
                 "{error}; old points may be thinned out, and --at takes one that is left"
             ))
@@ -238,12 +248,14 @@ impl Points {
         is_wanted: &dyn Fn(&TopicIdPartition) -> bool,
     ) -> Result<Option<RestorePoint>, Failure> {
         let mut numbers = (self.catalog.first..partial.id.number).rev().take(PARTIAL_POINTS_MAX);
-        while let Some(point) = self.bucket.readable_point(&mut numbers).await? {
+        while let Some(point) =
+            self.bucket.readable_point(&mut numbers).await.map_err(store_failure)?
+        {
             if !point.stale.iter().any(is_wanted) {
                 return Ok(Some(point));
             }
         }
-        Ok(self.bucket.complete_point(self.catalog, partial).await?)
+        Ok(self.bucket.complete_point(self.catalog, partial).await.map_err(store_failure)?)
     }
 
     /// Points share their metadata until it changes, so this reads few of them.
@@ -252,12 +264,14 @@ impl Points {
         from: RestorePoint,
         name: &str,
         other_than: Option<TopicId>,
-    ) -> Result<Option<PointReader<DynEnv>>, Failure> {
+    ) -> Result<Option<PointReader>, Failure> {
         let bar = progress::items(self.catalog.end - self.catalog.first).with_message("searching");
         let mut next = Some(from);
         while let Some(point) = next {
             let end = point.metadata.serial.min(point.id.number);
-            match split_damage(PointReader::open(&self.bucket, point).await)? {
+            match split_damage(PointReader::open(&self.bucket, point).await)
+                .map_err(store_failure)?
+            {
                 Ok(reader)
                     if reader
                         .image
@@ -270,17 +284,13 @@ impl Points {
                 Err(error) => output::warn(&format!("{error}; its points are passed over")),
             }
             bar.set_position(self.catalog.end - end);
-            next = self.bucket.point_before(self.catalog, end).await?;
+            next = self.bucket.point_before(self.catalog, end).await.map_err(store_failure)?;
         }
         Ok(None)
     }
 
     /// A client may have created a deleted topic again.
-    async fn warn_of_earlier_topic(
-        &self,
-        reader: &PointReader<DynEnv>,
-        name: &str,
-    ) -> Result<(), Failure> {
+    async fn warn_of_earlier_topic(&self, reader: &PointReader, name: &str) -> Result<(), Failure> {
         let id = reader.image.topic(name).map(|topic| topic.id);
         let is_in_all_points =
             self.oldest().await?.partitions.keys().any(|(topic, _)| Some(*topic) == id);

@@ -10,15 +10,15 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-use crate::cli::security::{self, Setup};
-use ottla::config::environment::option_name;
-use ottla::config::schemas;
-use ottla::directory::meta_properties::{self, MetaProperties};
-use ottla::types::Uuid;
-use ottla::types::cold::ColdCollect;
+use ottla_base::types::Uuid;
+use ottla_base::types::cold::ColdCollect;
+use ottla_config::config::environment::option_name;
+use ottla_config::config::schemas;
+use ottla_storage::directory::meta_properties::{self, MetaProperties};
 
 use super::Arguments;
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
+use crate::security::{self, Setup};
 
 /// The number of nodes in a new directory, without `--nodes`.
 pub const NODES: u16 = 3;
@@ -301,7 +301,7 @@ mod tests {
         assert_eq!(layout.nodes.len(), 3);
         for node in &layout.nodes {
             let config = Some(node.properties());
-            let start = crate::cli::load::load(&crate::cli::serve::Arguments {
+            let start = crate::load::load(&crate::serve::Arguments {
                 config,
                 strict_config: true,
                 ..Default::default()

@@ -5,28 +5,28 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-use ottla::Cluster;
-use ottla::admin::words::plural;
-use ottla::chaos::fault::draw_sampled;
-use ottla::chaos::history::{Event, Step};
-use ottla::chaos::ids::Ids;
-use ottla::chaos::proxy::Stage;
-use ottla::env::tokio::TokioEnv;
-use ottla::env::tokio::sys::NATIVE;
+use ottla_admin::words::plural;
+use ottla_chaos::engine::members::Members;
+use ottla_chaos::engine::processes::{Orphans, start_failure};
+use ottla_chaos::engine::testbed::{Shape, Testbed, set_variables, start_cluster};
+use ottla_chaos::engine::{Signals, hazards, in_runtime, narration};
+use ottla_chaos::fault::draw_sampled;
+use ottla_chaos::history::{Event, Step};
+use ottla_chaos::ids::Ids;
+use ottla_chaos::proxy::Stage;
+use ottla_os::TokioEnv;
+use ottla_os::sys::NATIVE;
+use ottla_server::Cluster;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, SeedableRng};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Arguments;
 use super::layout::NODES;
-use crate::cli::chaos::members::Members;
-use crate::cli::chaos::processes::{Orphans, start_failure};
-use crate::cli::chaos::testbed::{Shape, Testbed, set_variables, start_cluster};
-use crate::cli::chaos::{Signals, hazards, in_runtime, narration};
-use crate::cli::escape::visible;
-use crate::cli::failure::Failure;
-use crate::cli::output;
-use crate::cli::refusal::INCONCLUSIVE;
+use crate::escape::visible;
+use crate::failure::Failure;
+use crate::output;
+use crate::refusal::INCONCLUSIVE;
 
 const TICK: Duration = Duration::from_millis(10);
 /// For the command to end by itself after a signal.
@@ -213,7 +213,7 @@ impl Chaos {
                     self.fired += 1;
                     output::print_line(&visible(&narration::step(&step, &|_| false)));
                 }
-                Event::Replied(_, ottla::chaos::history::Reply::Error(code)) => {
+                Event::Replied(_, ottla_chaos::history::Reply::Error(code)) => {
                     *self.errors.entry(code.name()).or_default() += 1
                 }
                 _ => {}

@@ -3,21 +3,21 @@
 use std::path::Path;
 
 use clap::{ArgGroup, ArgMatches, Args, Subcommand};
-use ottla::admin::Admin;
-use ottla::admin::quorum::{self, NO_LEADER, Quorum};
-use ottla::admin::voters::Voter;
-use ottla::protocol::messages::add_raft_voter_request::Listener;
-use ottla::protocol::messages::describe_cluster_request::DescribeClusterRequest;
-use ottla::protocol::messages::describe_quorum_response::ReplicaState;
-use ottla::protocol::wire::Text;
-use ottla::types::DirectoryId;
-use ottla::types::address::format_address;
-use ottla::types::cold::ColdSort;
+use ottla_admin::Admin;
+use ottla_admin::quorum::{self, NO_LEADER, Quorum};
+use ottla_admin::voters::Voter;
+use ottla_base::types::DirectoryId;
+use ottla_base::types::address::format_address;
+use ottla_base::types::cold::ColdSort;
+use ottla_protocol::messages::add_raft_voter_request::Listener;
+use ottla_protocol::messages::describe_cluster_request::DescribeClusterRequest;
+use ottla_protocol::messages::describe_quorum_response::ReplicaState;
+use ottla_protocol::wire::Text;
 
 use super::connection::{AdminFlags, CONTROLLERS, Connection};
 use super::error::{Error, check, fail};
 use super::{arguments, join, plain, print_line};
-use crate::cli::{load, serve, storage};
+use crate::{load, serve, storage};
 
 const COLUMNS: [&str; 7] = [
     "NodeId",

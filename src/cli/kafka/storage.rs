@@ -4,8 +4,8 @@ use clap::{ArgMatches, Args, Subcommand};
 
 use super::error::Error;
 use super::{arguments, print_line};
-use crate::cli::failure::Failure;
-use crate::cli::storage::{self, Configuration, Format};
+use crate::failure::Failure;
+use crate::storage::{self, Configuration, Format};
 
 #[derive(Args, Debug)]
 #[command(about = "Format and inspect log directories, with the flags of Kafka's tool.")]

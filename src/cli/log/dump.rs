@@ -5,25 +5,25 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use ottla::directory::name::METADATA_LOG;
-use ottla::env::tokio::TokioEnv;
-use ottla::protocol::messages::decode_metadata_record;
-use ottla::protocol::records::batch::{Batch, TimestampType};
-use ottla::protocol::records::control::ControlType;
-use ottla::protocol::records::record::Record;
-use ottla::schema::decoder::Decoded;
+use ottla_os::TokioEnv;
+use ottla_protocol::messages::decode_metadata_record;
+use ottla_protocol::records::batch::{Batch, TimestampType};
+use ottla_protocol::records::control::ControlType;
+use ottla_protocol::records::record::Record;
+use ottla_schema::schema::decoder::Decoded;
+use ottla_storage::directory::name::METADATA_LOG;
 use serde::Serialize;
 use tokio::runtime::Runtime;
 
 use super::schemas::StoredRegistry;
 use super::segment::{self, DECOMPRESSED_BYTES_MAX, Entry, Reader};
 use super::unreadable;
-use crate::cli::decoding::Decoding;
-use crate::cli::escape::visible;
-use crate::cli::failure::Failure;
-use crate::cli::record_format::JsonBytes;
-use crate::cli::registry::RegistryFlags;
-use crate::cli::table::Printer;
+use crate::decoding::Decoding;
+use crate::escape::visible;
+use crate::failure::Failure;
+use crate::record_format::JsonBytes;
+use crate::registry::RegistryFlags;
+use crate::table::Printer;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
@@ -295,7 +295,7 @@ impl RecordRow {
 
 /// Dumps are pasted into reports, so the keys of users and the values of passwords are left out.
 fn metadata(value: Bytes) -> Option<String> {
-    use ottla::protocol::messages::MetadataRecord::{Config, UserScramCredential};
+    use ottla_protocol::messages::MetadataRecord::{Config, UserScramCredential};
     let is_secret =
         |name: &str| ["password", "jaas", "secret", ".key"].iter().any(|it| name.contains(it));
     Some(match decode_metadata_record(value).ok()?.0 {

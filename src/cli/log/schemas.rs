@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
-use ottla::admin::schemas::Registry;
-use ottla::config::schemas::TOPIC;
-use ottla::coordinator::runtime::{Record, StateMachine};
-use ottla::coordinator::schemas::Registry as State;
-use ottla::env::erased::Boxed;
-use ottla::schema::rest::{Call, Reply};
+use ottla_admin::schemas::Registry;
+use ottla_base::env::erased::Boxed;
+use ottla_config::config::schemas::TOPIC;
+use ottla_coordinator::runtime::{Record, StateMachine};
+use ottla_coordinator::schemas::Registry as State;
+use ottla_schema::schema::rest::{Call, Reply};
 
 use super::segment::{self, DECOMPRESSED_BYTES_MAX, Entry, Reader};
 use super::unreadable;
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 pub struct StoredRegistry(State);
 

@@ -5,12 +5,12 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use ottla::directory::name::{LogState, TopicPartition};
-use ottla::protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
-use ottla::types::cold::ColdSort;
+use ottla_base::types::cold::ColdSort;
+use ottla_protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
+use ottla_storage::directory::name::{LogState, TopicPartition};
 
 use super::unreadable;
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 /// Above the largest request. A corrupt length must not take the memory.
 const BATCH_BYTES_MAX: u64 = 256 << 20;

@@ -5,19 +5,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
-use ottla::admin::words::plural;
-use ottla::directory::name::TopicPartition;
-use ottla::directory::offset_checkpoint::{OffsetCheckpoint, Offsets, parse_offsets};
-use ottla::log::index::OFFSET_ENTRY_BYTES;
-use ottla::protocol::records::batch::{Batch, BatchError};
+use ottla_admin::words::plural;
+use ottla_protocol::records::batch::{Batch, BatchError};
+use ottla_storage::directory::name::TopicPartition;
+use ottla_storage::directory::offset_checkpoint::{OffsetCheckpoint, Offsets, parse_offsets};
+use ottla_storage::log::index::OFFSET_ENTRY_BYTES;
 use serde::Serialize;
 
 use super::segment::{self, DECOMPRESSED_BYTES_MAX, Entry, Log, Reader, base_offset};
 use super::unreadable;
-use crate::cli::failure::Failure;
-use crate::cli::progress;
-use crate::cli::refusal::CHECK_FAILED;
-use crate::cli::table::Printer;
+use crate::failure::Failure;
+use crate::progress;
+use crate::refusal::CHECK_FAILED;
+use crate::table::Printer;
 
 const CORRUPT: &str = "corrupt";
 

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use ottla::env::erased::DynEnv;
-use ottla::remote::point_reader::{PointReader, StoredLog};
-use ottla::types::TopicId;
+use ottla_base::types::TopicId;
+use ottla_storage::remote::point_reader::{PointReader, StoredLog};
 use serde::Serialize;
 
-use crate::cli::failure::Failure;
-use crate::cli::refusal::PARTLY_DONE;
+use crate::failure::Failure;
+use crate::refusal::PARTLY_DONE;
 
 #[derive(Serialize)]
 pub struct MissingRecords {
@@ -21,7 +20,7 @@ pub struct MissingRecords {
 }
 
 pub fn missing_records(
-    reader: &PointReader<DynEnv>,
+    reader: &PointReader,
     logs: &[StoredLog],
     excluded: &BTreeSet<String>,
 ) -> Vec<MissingRecords> {
@@ -56,7 +55,7 @@ pub fn missing_records(
 }
 
 /// The records of the topics that `backup.exclude.topics` names. The point does not know where those began.
-pub fn without_backup(reader: &PointReader<DynEnv>, topics: &[&str]) -> Vec<MissingRecords> {
+pub fn without_backup(reader: &PointReader, topics: &[&str]) -> Vec<MissingRecords> {
     let mut all = Vec::new();
     for topic in topics.iter().filter_map(|name| reader.image.topic(name)) {
         let partitions = reader.point.partitions.range((topic.id, 0)..=(topic.id, i32::MAX));
@@ -83,8 +82,8 @@ pub fn fail_if_any(missing: &[MissingRecords]) -> Result<(), Failure> {
 }
 
 /// Adds the ways out to an error of damage.
-pub fn with_remedy(failure: impl Into<Failure>) -> Failure {
-    match failure.into() {
+pub fn with_remedy(failure: Failure) -> Failure {
+    match failure {
         Failure::Data(line) => Failure::Data(format!(
             "{line}; `ottla backup repair` rebuilds a manifest, `ottla backup list` shows the intact points, and --skip-damaged restores all that can be read"
         )),

@@ -3,32 +3,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ottla::admin::words::plural;
-use ottla::client::producer::batch::Outcome;
-use ottla::client::producer::{Producer, ProducerOptions};
-use ottla::client::{CallError, Topic, check_error_code};
-use ottla::config::schemas::OF_TOPICS;
-use ottla::config::store::TIERED;
-use ottla::env::erased::DynEnv;
-use ottla::env::tokio::TokioEnv;
-use ottla::metadata::image::ConfigResource;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::create_topics_request::{
+use ottla_admin::words::plural;
+use ottla_base::types::cold::ColdCollect;
+use ottla_client::client::producer::batch::Outcome;
+use ottla_client::client::producer::{Producer, ProducerOptions};
+use ottla_client::client::{CallError, Topic, check_error_code};
+use ottla_config::config::schemas::OF_TOPICS;
+use ottla_config::config::store::TIERED;
+use ottla_config::metadata::image::ConfigResource;
+use ottla_os::TokioEnv;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
-use ottla::protocol::records::batch::Batch;
-use ottla::protocol::records::build::NewRecord;
-use ottla::protocol::wire::Text;
-use ottla::remote::point_reader::{PointReader, StoredLog};
-use ottla::types::cold::ColdCollect;
+use ottla_protocol::records::batch::Batch;
+use ottla_protocol::records::build::NewRecord;
+use ottla_protocol::wire::Text;
+use ottla_storage::remote::point_reader::{PointReader, StoredLog};
 use serde_json::json;
 
-use crate::cli::backup::name_of;
-use crate::cli::failure::Failure;
-use crate::cli::refusal::{NOT_FOUND, PARTLY_DONE, failed, refused};
-use crate::cli::restore::missing::{fail_if_any, missing_records, with_remedy};
-use crate::cli::session::Session;
-use crate::cli::{output, progress};
+use crate::backup::name_of;
+use crate::backup::store_failure;
+use crate::failure::Failure;
+use crate::refusal::{NOT_FOUND, PARTLY_DONE, failed, refused};
+use crate::restore::missing::{fail_if_any, missing_records, with_remedy};
+use crate::session::Session;
+use crate::{output, progress};
 
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
 /// Before compression.
@@ -44,7 +44,7 @@ const OPTIONS: [(&str, &str); 3] = [
 ];
 
 pub async fn find_logs(
-    reader: &PointReader<DynEnv>,
+    reader: &PointReader,
     name: &str,
     skips_damaged: bool,
 ) -> Result<Vec<StoredLog>, Failure> {
@@ -58,19 +58,19 @@ pub async fn find_logs(
 
     let topic = reader.image.topic(name).expect("the point was chosen for it").id;
     if !skips_damaged {
-        return reader.logs(&|id| id.0 == topic).await.map_err(with_remedy);
+        return reader.logs(&|id| id.0 == topic).await.map_err(store_failure).map_err(with_remedy);
     }
 
-    let mut logs = reader.logs_with_holes(&|id| id.0 == topic).await?;
+    let mut logs = reader.logs_with_holes(&|id| id.0 == topic).await.map_err(store_failure)?;
     for log in &mut logs {
-        *log = reader.salvage(log, log.cut.start).await?;
+        *log = reader.salvage(log, log.cut.start).await.map_err(store_failure)?;
     }
     Ok(logs)
 }
 
 pub async fn restore(
     mut session: Session,
-    reader: &PointReader<DynEnv>,
+    reader: &PointReader,
     logs: &[StoredLog],
     (old, new): (&str, &str),
 ) -> Result<(), Failure> {
@@ -114,9 +114,11 @@ pub async fn restore(
         };
         writer.producer.init_producer_id().await.map_err(failed(what))?;
         for log in logs {
-            let (hidden, mut batches) =
-                (reader.uncommitted(log).await?, reader.batches(log, log.cut.start));
-            while let Some(mut some) = batches.next().await? {
+            let (hidden, mut batches) = (
+                reader.uncommitted(log).await.map_err(store_failure)?,
+                reader.batches(log, log.cut.start),
+            );
+            while let Some(mut some) = batches.next().await.map_err(store_failure)? {
                 bar.inc(some.iter().map(|it| u64::from(it.size_bytes())).sum());
                 some.retain(|it| !hidden.contains(it));
                 writer.write(log.id.1 as u32, &some, log.cut.start.0).await?;
@@ -143,7 +145,7 @@ pub async fn restore(
 async fn create(
     session: &mut Session,
     name: &str,
-    stored: &ottla::metadata::topic::Topic,
+    stored: &ottla_config::metadata::topic::Topic,
     options: &BTreeMap<&str, &str>,
 ) -> Result<(), CallError> {
     let replicas =

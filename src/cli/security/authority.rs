@@ -7,7 +7,7 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose,
 };
 
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 /// The unit in the subject of every node, and the user that the nodes are.
 pub const NODES: &str = "ottla-nodes";

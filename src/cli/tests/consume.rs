@@ -1,14 +1,14 @@
 //! `ottla consume`, and the offsets that commands show: at the end of a log that grows, and behind an open transaction.
 
-use ottla::client::check_error_code;
-use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use ottla::protocol::messages::init_producer_id_request::InitProducerIdRequest;
-use ottla::protocol::messages::produce_request::{
+use ottla_base::types::ProducerId;
+use ottla_client::client::check_error_code;
+use ottla_protocol::messages::find_coordinator_request::FindCoordinatorRequest;
+use ottla_protocol::messages::init_producer_id_request::InitProducerIdRequest;
+use ottla_protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
-use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use ottla::protocol::wire::{Records, Text};
-use ottla::types::ProducerId;
+use ottla_protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use ottla_protocol::wire::{Records, Text};
 
 use super::*;
 

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ottla::client::check_error_code;
-use ottla::client::group::Committer;
-use ottla::client::group::assignor::{encode_assignment, encode_subscription};
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
-use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use ottla::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
-use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
-use ottla::protocol::wire::Text;
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_client::client::check_error_code;
+use ottla_client::client::group::Committer;
+use ottla_client::client::group::assignor::{encode_assignment, encode_subscription};
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
+use ottla_protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla_protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
+use ottla_protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
+use ottla_protocol::wire::Text;
 use serde_json::json;
 
 use super::*;

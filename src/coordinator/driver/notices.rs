@@ -1,8 +1,8 @@
 //! Logs what happens to groups.
 
-use tracing::info;
+use ottla_base::info;
 
-use crate::coordinator::notice::Notice;
+use crate::notice::Notice;
 
 /// Clients choose the names, up to 32 KB long.
 const NAME_CHARS_MAX: usize = 255;

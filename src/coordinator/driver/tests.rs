@@ -2,10 +2,11 @@
 
 use std::sync::atomic::AtomicBool;
 
+use ottla_os::TokioEnv;
+
 use super::*;
-use crate::coordinator::group::tests::CONFIG;
-use crate::coordinator::group::{Groups, record};
-use crate::env::tokio::TokioEnv;
+use crate::group::tests::CONFIG;
+use crate::group::{Groups, record};
 use crate::protocol::messages::offset_commit_value::OffsetCommitValue;
 
 /// It has one record of an earlier leader, an offset of the group "g".
@@ -64,9 +65,11 @@ async fn groups_are_loaded_and_read_while_nothing_can_be_committed() {
         load_bytes: 1000,
         memory_bytes_max: 1 << 20,
     };
-    let (env, log) =
-        (TokioEnv::new(tokio::runtime::Handle::current()), Arc::new(StalledLog::default()));
-    let coordinator: Coordinator<_, Groups, _> = Coordinator::new(&env, options);
+    let (env, log) = (
+        DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current())),
+        Arc::new(StalledLog::default()),
+    );
+    let coordinator: Coordinator<Groups, _> = Coordinator::new(&env, options);
     let visible = || {
         coordinator.read(Some(0), |groups, high_watermark| {
             groups.visible_offsets("g", high_watermark).get("t", 0).map(|it| it.offset)

@@ -4,13 +4,13 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tracing::{info, warn};
+use ottla_base::{info, warn};
 
-use crate::coordinator::driver::{Coordinator, Led, Log};
-use crate::coordinator::memory::{MemoryLimit, Usage};
-use crate::coordinator::runtime::{FailedAppend, StateMachine, WriteError};
+use crate::driver::{Coordinator, Led, Log};
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::memory::{MemoryLimit, Usage};
+use crate::runtime::{FailedAppend, StateMachine, WriteError};
 use crate::types::retry_warning::RetryWarning;
 use crate::types::{Instant, Offset};
 
@@ -19,7 +19,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A state may stay above half of the limit for weeks.
 const HALF_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
-impl<E: Env, S: StateMachine, L: Log> Coordinator<E, S, L> {
+impl<S: StateMachine, L: Log> Coordinator<S, L> {
     pub(super) async fn warn_while_loading(&self, led: &Led<S, L>) -> Infallible {
         let (clock, mut warning) = (self.env.clock(), RetryWarning::default());
         loop {

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use crate::admin::groups::lag::beginnings::ClientKey;
 use crate::client::group::assignor::decode_assignment;
 use crate::client::group::tasks::Inputs;
-use crate::coordinator::group::classic::{CONSUMER, State};
-use crate::coordinator::group::consumer::assignor::Assignor;
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::{Group, GroupContext, GroupError, Groups};
-use crate::coordinator::notice::Notice;
-use crate::coordinator::runtime::WriteError;
+use crate::group::classic::{CONSUMER, State};
+use crate::group::consumer::assignor::Assignor;
+use crate::group::kind::GroupKind;
+use crate::group::{Group, GroupContext, GroupError, Groups};
 use crate::metadata::image::MetadataImage;
+use crate::notice::Notice;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::consumer_group_describe_response;
 use crate::protocol::messages::describe_groups_response::DescribedGroup;
 use crate::protocol::messages::list_groups_response::ListedGroup;
 use crate::protocol::wire::Text;
+use crate::runtime::WriteError;
 use crate::types::TopicIdPartition;
 
 /// The state in descriptions of groups that do not exist.
@@ -29,12 +29,12 @@ impl Groups {
         self.groups.get(id)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Group> {
+    pub fn iter(&self) -> impl Iterator<Item = &Group> {
         self.groups.values()
     }
 
     /// The partitions whose offsets the members of a group commit, each with its member's client if that is known.
-    pub(crate) fn assigned_partitions(
+    pub fn assigned_partitions(
         &self,
         group: &Group,
         image: &MetadataImage,

@@ -17,12 +17,12 @@ use self::membership::MemberAlarms;
 use self::reconcile::CurrentAssignment;
 use self::settings::GroupSettings;
 use self::target::Assignment;
-use crate::coordinator::group::job::JobSlot;
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::{GroupConfig, GroupContext};
-use crate::coordinator::runtime::Record;
+use crate::group::job::JobSlot;
+use crate::group::kind::GroupKind;
+use crate::group::{GroupConfig, GroupContext};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::wire::{EncodeError, Text};
+use crate::runtime::Record;
 
 pub mod change;
 pub mod commits;

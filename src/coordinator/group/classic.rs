@@ -10,15 +10,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::coordinator::group::member::{Member, have_common_protocol};
-use crate::coordinator::group::{GroupContext, GroupTimer};
-use crate::coordinator::runtime::{Alarm, Record, WriteError};
+use crate::group::member::{Member, have_common_protocol};
+use crate::group::{GroupContext, GroupTimer};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::consumer_protocol_subscription::ConsumerProtocolSubscription;
 use crate::protocol::messages::group_metadata_value::GroupMetadataValue;
 use crate::protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::{Message, Text};
+use crate::runtime::{Alarm, Record, WriteError};
 
 /// The protocol type of consumers. Others (Connect, schema registries) are opaque to us.
 pub const CONSUMER: &str = "consumer";

@@ -11,15 +11,14 @@ use bytes::Bytes;
 use self::assignor::Assignor;
 use self::lookup::Lookups;
 use self::record::ConsumerRecord;
-use crate::coordinator::group::assigned::commits::Commits;
-use crate::coordinator::group::assigned::settings::GroupSettings;
-use crate::coordinator::group::assigned::subscriptions::{Subscription, Subscriptions};
-use crate::coordinator::group::assigned::target::Assignment;
-use crate::coordinator::group::assigned::{AssignedGroup, Member, Protocol};
-use crate::coordinator::group::classic::CONSUMER;
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::{GroupConfig, size};
-use crate::coordinator::runtime::Record;
+use crate::group::assigned::commits::Commits;
+use crate::group::assigned::settings::GroupSettings;
+use crate::group::assigned::subscriptions::{Subscription, Subscriptions};
+use crate::group::assigned::target::Assignment;
+use crate::group::assigned::{AssignedGroup, Member, Protocol};
+use crate::group::classic::CONSUMER;
+use crate::group::kind::GroupKind;
+use crate::group::{GroupConfig, size};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::consumer_group_member_metadata_value::{
     ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,
@@ -27,6 +26,7 @@ use crate::protocol::messages::consumer_group_member_metadata_value::{
 use crate::protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue;
 use crate::protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
 use crate::protocol::wire::{EncodeError, Text};
+use crate::runtime::Record;
 use crate::types::TopicIdPartition;
 
 pub mod assignor;

@@ -7,12 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::coordinator::group::classic::State;
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::offsets::{CommittedOffset, Offsets};
-use crate::coordinator::group::{Group, GroupContext, GroupTimer, Groups};
-use crate::coordinator::runtime::WriteError;
+use crate::group::classic::State;
+use crate::group::kind::GroupKind;
+use crate::group::offsets::{CommittedOffset, Offsets};
+use crate::group::{Group, GroupContext, GroupTimer, Groups};
 use crate::protocol::wire::Text;
+use crate::runtime::WriteError;
 use crate::types::Offset;
 use crate::types::cold::ColdCollect;
 

@@ -8,12 +8,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::coordinator::group::assigned::{AssignedGroup, Protocol};
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::{GroupContext, Groups};
-use crate::coordinator::runtime::WriteError;
+use crate::group::assigned::{AssignedGroup, Protocol};
+use crate::group::kind::GroupKind;
+use crate::group::{GroupContext, Groups};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::wire::Text;
+use crate::runtime::WriteError;
 use crate::types::Instant;
 
 /// After the log has refused a result.

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::assigned::{AssignedGroup, Protocol};
-use crate::coordinator::group::classic::ClassicGroup;
-use crate::coordinator::group::consumer::ConsumerGroup;
-use crate::coordinator::group::share::ShareGroup;
-use crate::coordinator::group::streams::StreamsGroup;
-use crate::coordinator::group::{Group, GroupContext, GroupError, GroupTimer, Groups, record};
-use crate::coordinator::runtime::Record;
+use crate::group::assigned::change::Change;
+use crate::group::assigned::{AssignedGroup, Protocol};
+use crate::group::classic::ClassicGroup;
+use crate::group::consumer::ConsumerGroup;
+use crate::group::share::ShareGroup;
+use crate::group::streams::StreamsGroup;
+use crate::group::{Group, GroupContext, GroupError, GroupTimer, Groups, record};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::wire::{EncodeError, Text};
+use crate::runtime::Record;
 
 #[derive(Clone)]
 pub enum GroupKind {

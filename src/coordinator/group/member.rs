@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::coordinator::runtime::{Alarm, RequestId};
 use crate::protocol::messages::describe_groups_response::DescribedGroupMember;
 use crate::protocol::messages::group_metadata_value::MemberMetadata;
 use crate::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
 use crate::protocol::messages::join_group_response::JoinGroupResponseMember;
 use crate::protocol::wire::Text;
+use crate::runtime::{Alarm, RequestId};
 use crate::types::cold::ColdCollect;
 
 #[derive(Clone, Debug)]

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::coordinator::group::classic::{ClassicGroup, State};
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::uncommitted::Change;
-use crate::coordinator::group::{Group, GroupContext, Groups, record, size};
-use crate::coordinator::runtime::{InTransaction, Record, StateMachine, WriteError};
+use crate::group::classic::{ClassicGroup, State};
+use crate::group::kind::GroupKind;
+use crate::group::uncommitted::Change;
+use crate::group::{Group, GroupContext, Groups, record, size};
 use crate::log::txn_marker::TxnMarker;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::offset_commit_request::OffsetCommitRequest;
 use crate::protocol::messages::offset_commit_value::OffsetCommitValue;
 use crate::protocol::wire::Text;
+use crate::runtime::{InTransaction, Record, StateMachine, WriteError};
 use crate::types::cold::ColdCollect;
 use crate::types::{Offset, TopicId};
 

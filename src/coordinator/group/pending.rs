@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::coordinator::group::offsets::Offsets;
+use crate::group::offsets::Offsets;
 use crate::protocol::messages::offset_commit_value::OffsetCommitValue;
 use crate::protocol::wire::Text;
 use crate::types::{Offset, ProducerId};

@@ -1,8 +1,8 @@
 //! The rebalance of a classic group: from one generation to the next.
 
-use crate::coordinator::group::classic::{ClassicGroup, InitialDelay, State};
-use crate::coordinator::group::{GroupContext, GroupResponse, GroupTimer};
-use crate::coordinator::notice::Notice;
+use crate::group::classic::{ClassicGroup, InitialDelay, State};
+use crate::group::{GroupContext, GroupResponse, GroupTimer};
+use crate::notice::Notice;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
 

@@ -5,10 +5,9 @@
 
 use bytes::Bytes;
 
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::consumer::record::ConsumerRecord;
-use crate::coordinator::group::{consumer, share, streams};
-use crate::coordinator::runtime::{Record, ReplayError};
+use crate::group::assigned::change::Change;
+use crate::group::consumer::record::ConsumerRecord;
+use crate::group::{consumer, share, streams};
 use crate::protocol::messages::group_metadata_key::GroupMetadataKey;
 use crate::protocol::messages::group_metadata_value::GroupMetadataValue;
 use crate::protocol::messages::legacy_offset_commit_key::LegacyOffsetCommitKey;
@@ -18,6 +17,7 @@ use crate::protocol::messages::offset_commit_value::OffsetCommitValue;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{DecodeError, EncodeError, Message, Text};
+use crate::runtime::{Record, ReplayError};
 
 const KEY_VERSION: i16 = 0;
 const GROUP_VERSION: i16 = 3;

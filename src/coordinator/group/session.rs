@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::coordinator::group::classic::{ClassicGroup, State};
-use crate::coordinator::group::{GroupContext, GroupResponse, GroupTimer};
-use crate::coordinator::memory::Growth;
-use crate::coordinator::notice::{LEFT, Notice, SESSION_EXPIRED};
-use crate::coordinator::runtime::RequestId;
+use crate::group::classic::{ClassicGroup, State};
+use crate::group::{GroupContext, GroupResponse, GroupTimer};
+use crate::memory::Growth;
+use crate::notice::{LEFT, Notice, SESSION_EXPIRED};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
 use crate::protocol::messages::leave_group_request::MemberIdentity;
@@ -17,6 +16,7 @@ use crate::protocol::messages::leave_group_response::MemberResponse;
 use crate::protocol::messages::sync_group_request::SyncGroupRequest;
 use crate::protocol::messages::sync_group_response::SyncGroupResponse;
 use crate::protocol::wire::Text;
+use crate::runtime::RequestId;
 use crate::types::cold::ColdCollect;
 
 impl ClassicGroup {

@@ -6,17 +6,17 @@
 use std::sync::Arc;
 
 use self::state::{StateProgress, StateTopics};
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::assigned::settings::GroupSettings;
-use crate::coordinator::group::assigned::subscriptions::{Subscription, Subscriptions};
-use crate::coordinator::group::assigned::target::Assignment;
-use crate::coordinator::group::assigned::{AssignedGroup, Member, Protocol};
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::{GroupConfig, size};
-use crate::coordinator::runtime::Record;
+use crate::group::assigned::change::Change;
+use crate::group::assigned::settings::GroupSettings;
+use crate::group::assigned::subscriptions::{Subscription, Subscriptions};
+use crate::group::assigned::target::Assignment;
+use crate::group::assigned::{AssignedGroup, Member, Protocol};
+use crate::group::kind::GroupKind;
+use crate::group::{GroupConfig, size};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::share_group_member_metadata_value::ShareGroupMemberMetadataValue;
 use crate::protocol::wire::{EncodeError, Text};
+use crate::runtime::Record;
 use crate::types::TopicIdPartition;
 
 mod assignor;

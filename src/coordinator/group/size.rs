@@ -1,17 +1,17 @@
 //! Estimates of the memory that groups take, and of what a request adds to it. The constants include the nodes of
 //! the maps, which are mostly empty in a small group.
 
-use crate::coordinator::group::classic::ClassicGroup;
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::member::Member;
-use crate::coordinator::group::offsets::Offsets;
-use crate::coordinator::group::{Group, GroupContext, Groups};
-use crate::coordinator::memory::Growth;
-use crate::coordinator::runtime::WriteError;
+use crate::group::classic::ClassicGroup;
+use crate::group::kind::GroupKind;
+use crate::group::member::Member;
+use crate::group::offsets::Offsets;
+use crate::group::{Group, GroupContext, Groups};
+use crate::memory::Growth;
 use crate::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
 use crate::protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use crate::protocol::messages::offset_commit_request::OffsetCommitRequest;
 use crate::protocol::wire::Text;
+use crate::runtime::WriteError;
 
 const GROUP_BYTES: usize = 1500;
 /// For each topic in which a group has offsets.

@@ -13,15 +13,14 @@ use self::internal_topics::Creation;
 use self::layout::Layout;
 use self::task::{Role, Task};
 use self::topology::Topology;
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::assigned::commits::Commits;
-use crate::coordinator::group::assigned::settings::GroupSettings;
-use crate::coordinator::group::assigned::subscriptions::{Subscription, Subscriptions};
-use crate::coordinator::group::assigned::target::{Assignment, NewTarget};
-use crate::coordinator::group::assigned::{AssignedGroup, Member, Protocol};
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::{GroupConfig, GroupContext, GroupTimer, size};
-use crate::coordinator::runtime::{Alarm, Record};
+use crate::group::assigned::change::Change;
+use crate::group::assigned::commits::Commits;
+use crate::group::assigned::settings::GroupSettings;
+use crate::group::assigned::subscriptions::{Subscription, Subscriptions};
+use crate::group::assigned::target::{Assignment, NewTarget};
+use crate::group::assigned::{AssignedGroup, Member, Protocol};
+use crate::group::kind::GroupKind;
+use crate::group::{GroupConfig, GroupContext, GroupTimer, size};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
 use crate::protocol::messages::streams_group_member_metadata_value::StreamsGroupMemberMetadataValue;
@@ -29,6 +28,7 @@ use crate::protocol::messages::streams_group_metadata_value::{
     LastAssignmentConfig, StreamsGroupMetadataValue,
 };
 use crate::protocol::wire::{EncodeError, Text};
+use crate::runtime::{Alarm, Record};
 
 mod assignor;
 mod describe;

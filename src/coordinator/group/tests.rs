@@ -6,16 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::*;
-use crate::coordinator::runtime::{InTransaction, Journal, Moment, Shard, WriteError};
 use crate::log::txn_marker::TxnMarker;
 use crate::protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use crate::protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use crate::protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use crate::runtime::{InTransaction, Journal, Moment, Shard, WriteError};
 use crate::types::{Instant, ProducerIdAndEpoch, TopicId, Uuid};
 
-use crate::coordinator::group::consumer::tests::{CONSUMERS, MEMBERSHIP, STREAMS};
+use crate::group::consumer::tests::{CONSUMERS, MEMBERSHIP, STREAMS};
 
 mod offsets;
 mod rebalances;

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::coordinator::group::offsets::CommittedOffset;
-use crate::coordinator::group::{Group, GroupContext, Groups};
+use crate::group::offsets::CommittedOffset;
+use crate::group::{Group, GroupContext, Groups};
 use crate::protocol::wire::Text;
 use crate::types::Offset;
 use crate::types::cold::ColdCollect;
@@ -28,7 +28,7 @@ pub(super) struct Change {
 }
 
 /// The offsets of one group without the changes that are not committed.
-pub(crate) struct VisibleOffsets<'a> {
+pub struct VisibleOffsets<'a> {
     group: Option<&'a Group>,
     /// What the first such change of a partition replaced, and whether a transaction made any of them.
     replaced: BTreeMap<&'a str, BTreeMap<i32, (&'a Change, bool)>>,
@@ -68,7 +68,7 @@ impl UncommittedChanges {
 }
 
 impl Groups {
-    pub(crate) fn visible_offsets(&self, id: &str, high_watermark: Offset) -> VisibleOffsets<'_> {
+    pub fn visible_offsets(&self, id: &str, high_watermark: Offset) -> VisibleOffsets<'_> {
         let changes = self.uncommitted.0.range(self.uncommitted.committed_count(high_watermark)..);
         let mut replaced: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         for change in changes.filter(|change| change.group_id == *id) {

@@ -16,7 +16,7 @@ fn resource_of(subject: &str) -> String {
 }
 
 /// It leaves no line in the audit log.
-pub(crate) fn allows(access: &Access, operation: Operation, subject: &str) -> bool {
+pub fn allows(access: &Access, operation: Operation, subject: &str) -> bool {
     access.is_unlimited() || access.allows_topic(operation, &resource_of(subject))
 }
 
@@ -28,7 +28,7 @@ pub(super) fn check(access: &Access, operation: Operation, subject: &str) -> Res
     })
 }
 
-pub(crate) fn check_cluster(access: &Access, operation: Operation) -> Result<(), Error> {
+pub fn check_cluster(access: &Access, operation: Operation) -> Result<(), Error> {
     let refusal = |_| {
         Error::new(code::NOT_ALLOWED, format!("this needs {} on the cluster", operation.name()))
     };
@@ -36,7 +36,7 @@ pub(crate) fn check_cluster(access: &Access, operation: Operation) -> Result<(),
 }
 
 /// Passes if one of these subjects may be described. The refusal names none of them.
-pub(crate) fn check_any<'a>(
+pub fn check_any<'a>(
     access: &Access,
     subjects: impl IntoIterator<Item = &'a str>,
 ) -> Result<(), Error> {

@@ -23,7 +23,7 @@ const DELETED_AT_ONCE: usize = 100;
 
 impl Change {
     /// Whether it can succeed in a registry that has nothing yet.
-    pub(crate) fn needs_log(&self) -> bool {
+    pub fn needs_log(&self) -> bool {
         matches!(
             self,
             Change::SetConfig { .. }
@@ -34,7 +34,7 @@ impl Change {
     }
 
     /// The least that it needs. `SetConfig` needs more if it changes something.
-    pub(crate) fn check_access(&self, access: &Access) -> Result<(), Error> {
+    pub fn check_access(&self, access: &Access) -> Result<(), Error> {
         match self {
             Change::DeleteSubject { subject, .. } | Change::DeleteVersion { subject, .. } => {
                 access::check(access, Operation::Delete, subject)

@@ -37,7 +37,7 @@ pub(super) struct Basis {
     versions: usize,
 }
 
-pub(crate) struct Examination {
+pub struct Examination {
     /// With its references pinned.
     submission: Submission,
     basis: Basis,
@@ -47,13 +47,13 @@ pub(crate) struct Examination {
     mode: Mode,
 }
 
-pub(crate) enum Verdict {
+pub enum Verdict {
     Answer(Output),
     Accepted(Accepted),
 }
 
 /// A schema that may become a version.
-pub(crate) struct Accepted {
+pub struct Accepted {
     pub(super) submission: Submission,
     pub(super) numbers: Numbers,
     pub(super) basis: Basis,
@@ -102,7 +102,7 @@ fn invalid(why: impl std::fmt::Display) -> Error {
 }
 
 impl Submission {
-    pub(crate) fn check_access(&self, access: &Access) -> Result<(), Error> {
+    pub fn check_access(&self, access: &Access) -> Result<(), Error> {
         let is_write = matches!(self.purpose, Purpose::Register(_));
         access::check(
             access,
@@ -159,7 +159,7 @@ impl Examination {
         })
     }
 
-    pub(crate) fn run(self) -> Result<Verdict, Error> {
+    pub fn run(self) -> Result<Verdict, Error> {
         let content = &self.submission.content;
         let is_registration = matches!(self.submission.purpose, Purpose::Register(_));
         let is_import = is_registration && self.mode == Mode::Import;

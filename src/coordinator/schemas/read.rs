@@ -20,7 +20,7 @@ use crate::security::acl::Operation;
 /// Of the schemas in one response.
 const LISTED_BYTES_MAX: usize = 32 << 20;
 
-pub(crate) struct Output(Shape);
+pub struct Output(Shape);
 
 enum Shape {
     Json(Value),
@@ -87,7 +87,7 @@ impl Output {
     }
 }
 
-pub(crate) fn body(content: &Content, guid: Guid, view: View) -> Value {
+pub fn body(content: &Content, guid: Guid, view: View) -> Value {
     let mut json = Value::from(members(content));
     if view.accepts_unknown {
         json["guid"] = guid.to_string().into();
@@ -126,11 +126,11 @@ fn converted(content: &Content, view: View, sources: &Sources) -> Result<Option<
 }
 
 impl Registry {
-    pub(crate) fn resolve(&self, key: SchemaKey) -> Option<Resolved> {
+    pub fn resolve(&self, key: SchemaKey) -> Option<Resolved> {
         self.store.resolve(key)
     }
 
-    pub(crate) fn max_id(&self) -> i32 {
+    pub fn max_id(&self) -> i32 {
         self.store.max_id()
     }
 }
@@ -209,7 +209,7 @@ pub(super) fn no_subject(subject: &str) -> Error {
     Error::new(code::NO_SUBJECT, format!("Subject '{subject}' not found."))
 }
 
-pub(crate) fn no_schema(key: SchemaKey) -> Error {
+pub fn no_schema(key: SchemaKey) -> Error {
     Error::new(code::NO_SCHEMA, format!("Schema {key} not found"))
 }
 

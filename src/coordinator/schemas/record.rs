@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::settings::{Config, Mode};
-use crate::coordinator::runtime::Record;
+use crate::runtime::Record;
 use crate::schema::content::{Content, Guid};
 use crate::schema::rest::{Body, members};
 use crate::types::Offset;
@@ -69,7 +69,7 @@ pub(super) enum Entry {
 }
 
 /// A record that changes nothing. Its commit confirms the leader.
-pub(crate) fn noop() -> Record {
+pub fn noop() -> Record {
     Entry::Noop.to_record()
 }
 

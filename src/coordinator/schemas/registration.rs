@@ -18,7 +18,7 @@ const VERSIONS_MAX: usize = 10_000;
 
 impl Registry {
     /// `None` if the state has changed since the examination, which must then be repeated.
-    pub(crate) fn register(
+    pub fn register(
         &mut self,
         accepted: &Accepted,
         ctx: &mut RegistryContext<'_>,

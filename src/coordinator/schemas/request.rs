@@ -19,19 +19,19 @@ const LEFT_OUT: [(&str, &str); 4] = [
     ("exporters", "exporters"),
 ];
 
-pub(crate) enum Route {
+pub enum Route {
     /// The same in every registry.
     Constant(&'static str),
     Request(Request),
 }
 
-pub(crate) enum Request {
+pub enum Request {
     Read(Read),
     Submit(Submission),
     Change(Change),
 }
 
-pub(crate) enum Read {
+pub enum Read {
     /// Confluent's registry does not have it.
     Problems,
     Subjects(Listing),
@@ -79,7 +79,7 @@ pub(crate) enum Read {
 }
 
 #[derive(Clone)]
-pub(crate) struct Submission {
+pub struct Submission {
     pub subject: Arc<str>,
     pub content: Arc<Content>,
     pub normalize: bool,
@@ -88,7 +88,7 @@ pub(crate) struct Submission {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     Register(Numbers),
     LookUp(Shown),
     /// Without a number, the level says against which versions.
@@ -100,13 +100,13 @@ pub(crate) enum Purpose {
 
 /// What an import keeps of another registry.
 #[derive(Clone, Copy)]
-pub(crate) struct Numbers {
+pub struct Numbers {
     pub id: Option<i32>,
     pub version: Option<i32>,
     pub guid: Option<Guid>,
 }
 
-pub(crate) enum Change {
+pub enum Change {
     DeleteSubject { subject: Arc<str>, is_permanent: bool },
     DeleteVersion { subject: Arc<str>, number: Number, is_permanent: bool },
     SetConfig { scope: Scope, config: Config },
@@ -116,19 +116,19 @@ pub(crate) enum Change {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Number {
+pub enum Number {
     Latest,
     Exactly(i32),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shown {
+pub enum Shown {
     Live,
     All,
     Deleted,
 }
 
-pub(crate) struct Listing {
+pub struct Listing {
     pub prefix: String,
     pub shown: Shown,
     pub offset: usize,
@@ -137,7 +137,7 @@ pub(crate) struct Listing {
 
 /// How a response shows a schema.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct View {
+pub struct View {
     /// `None`: as it is stored.
     pub form: Option<Form>,
     /// Only its text.
@@ -167,7 +167,7 @@ struct Parts<'a> {
     query: Vec<(String, String)>,
 }
 
-pub(crate) fn route(call: &Call) -> Result<Route, Error> {
+pub fn route(call: &Call) -> Result<Route, Error> {
     let (path, query) = call.target.split_once('?').unwrap_or((&call.target, ""));
     // A subject may have an escaped slash.
     let decode = |segment| percent_decode_str(segment).decode_utf8();

@@ -20,7 +20,7 @@ const UNSUPPORTED: [&str; 7] = [
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub(crate) enum Level {
+pub enum Level {
     None,
     #[default]
     Backward,
@@ -33,7 +33,7 @@ pub(crate) enum Level {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub(crate) enum Mode {
+pub enum Mode {
     #[default]
     ReadWrite,
     ReadOnly,
@@ -52,7 +52,7 @@ enum PolicyName {
 
 /// What is not set comes from the registry's own, or from the defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Config {
+pub struct Config {
     pub level: Option<Level>,
     pub normalize: Option<bool>,
     policy: Option<PolicyName>,

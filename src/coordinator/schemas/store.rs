@@ -13,7 +13,7 @@ use super::Counts;
 use super::examination::Identity;
 use super::record::{Entry, Key, Mark, Place, Scope, StoredSchema};
 use super::settings::{Config, Mode};
-use crate::coordinator::runtime::Record;
+use crate::runtime::Record;
 use crate::schema::content::{Content, Guid, Reference, Resolved, SchemaKey};
 use crate::schema::model::{IMPORT_BYTES_MAX, IMPORTS_MAX, quoted};
 use crate::types::Offset;

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use super::examination::Verdict;
 use super::*;
-use crate::coordinator::runtime::{InTransaction, Journal, Moment, Shard};
 use crate::log::txn_marker::TxnMarker;
+use crate::runtime::{InTransaction, Journal, Moment, Shard};
 use crate::schema::rest::Method::{self, Delete, Get, Post, Put};
 use crate::types::Instant;
 

@@ -5,9 +5,6 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::coordinator::runtime::{Record, ReplayError};
-use crate::coordinator::share::ShareKey;
-use crate::coordinator::share::state::{Epochs, ShareState};
 use crate::delivery::stored::{Outcome, StoredState};
 use crate::protocol::messages as m;
 use crate::protocol::messages::share_snapshot_key::ShareSnapshotKey;
@@ -16,6 +13,9 @@ use crate::protocol::messages::share_update_value::ShareUpdateValue;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{EncodeError, Message};
+use crate::runtime::{Record, ReplayError};
+use crate::share::ShareKey;
+use crate::share::state::{Epochs, ShareState};
 use crate::types::cold::ColdSort;
 
 const SNAPSHOT: i16 = 0;
@@ -29,7 +29,7 @@ pub(super) enum ShareRecord {
 }
 
 /// A range with its outcome. Four messages have a struct of their own for it.
-pub(crate) trait StateBatch: Sized {
+pub trait StateBatch: Sized {
     fn new(range: (Range<i64>, Outcome)) -> Self;
     fn range(&self) -> (Range<i64>, Outcome);
 }
@@ -58,11 +58,11 @@ state_batches!(
     write_share_group_state_request
 );
 
-pub(crate) fn to_batches<B: StateBatch>(state: &StoredState) -> Vec<B> {
+pub fn to_batches<B: StateBatch>(state: &StoredState) -> Vec<B> {
     state.outcomes().map(B::new).collect()
 }
 
-pub(crate) fn from_batches(start: i64, complete: i32, batches: &[impl StateBatch]) -> StoredState {
+pub fn from_batches(start: i64, complete: i32, batches: &[impl StateBatch]) -> StoredState {
     let mut ranges = Vec::from_iter(batches.iter().map(StateBatch::range));
     // In this order each range replaces all that it covers, so ranges that overlap cost no quadratic time.
     ranges.cold_sort_by_key(|(_, outcome)| *outcome);

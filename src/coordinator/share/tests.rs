@@ -1,7 +1,7 @@
 use super::*;
-use crate::coordinator::runtime::{InTransaction, Journal, Moment, Shard};
 use crate::delivery::stored::{ACKNOWLEDGED, Outcome};
 use crate::log::txn_marker::TxnMarker;
+use crate::runtime::{InTransaction, Journal, Moment, Shard};
 use crate::types::Instant;
 
 const CONFIG: ShareStateConfig = ShareStateConfig { updates_per_snapshot: 3, prune_interval_ms: 1 };

@@ -1,13 +1,13 @@
 //! Requests of operators: list and describe transactions.
 
-use crate::coordinator::transaction::Transactions;
-use crate::coordinator::transaction::state::{Transaction, TransactionState};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_transactions_response::{
     TopicData, TransactionState as Described,
 };
 use crate::protocol::messages::list_transactions_response::TransactionState as Listed;
 use crate::protocol::wire::Text;
+use crate::transaction::Transactions;
+use crate::transaction::state::{Transaction, TransactionState};
 use crate::types::ProducerId;
 
 /// State names that Kafka also accepts. No transaction stays in these states.

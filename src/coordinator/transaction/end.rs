@@ -4,13 +4,13 @@
 //! all transactions of a producer have the same epoch, so a late retry may end the next transaction
 //! (KAFKA-17754). Since version 2 each end raises the epoch, which prevents this.
 
-use crate::coordinator::runtime::WriteError;
-use crate::coordinator::transaction::state::{
-    EPOCH_MAX, EPOCHS_RAISED_SINCE, EndedBy, NO_EPOCH, Transaction, TransactionState,
-};
-use crate::coordinator::transaction::{Refusal, TopicPartitions, TransactionContext, Transactions};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::runtime::WriteError;
+use crate::transaction::state::{
+    EPOCH_MAX, EPOCHS_RAISED_SINCE, EndedBy, NO_EPOCH, Transaction, TransactionState,
+};
+use crate::transaction::{Refusal, TopicPartitions, TransactionContext, Transactions};
 use crate::types::{ProducerId, ProducerIdAndEpoch};
 
 #[derive(Clone, Debug)]

@@ -3,12 +3,10 @@
 //! A higher epoch fences every earlier producer with the same transactional id. Its open transaction is
 //! aborted first.
 
-use crate::coordinator::transaction::state::{
-    EPOCH_MAX, EndedBy, NO_EPOCH, Transaction, TransactionState,
-};
-use crate::coordinator::transaction::{Refusal, TransactionContext, Transactions};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::transaction::state::{EPOCH_MAX, EndedBy, NO_EPOCH, Transaction, TransactionState};
+use crate::transaction::{Refusal, TransactionContext, Transactions};
 use crate::types::{ProducerId, ProducerIdAndEpoch};
 
 #[derive(Clone, Debug)]

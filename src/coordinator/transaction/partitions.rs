@@ -3,13 +3,11 @@
 //! The first partition begins the transaction. If the previous transaction has not ended yet, the request
 //! waits a moment for that, because the client would retry only after a pause.
 
-use crate::coordinator::runtime::RequestId;
-use crate::coordinator::transaction::state::{EPOCH_MAX, TransactionState};
-use crate::coordinator::transaction::{
-    TopicPartitions, TransactionContext, TransactionTimer, Transactions,
-};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::runtime::RequestId;
+use crate::transaction::state::{EPOCH_MAX, TransactionState};
+use crate::transaction::{TopicPartitions, TransactionContext, TransactionTimer, Transactions};
 use crate::types::ProducerIdAndEpoch;
 
 /// Requests that wait for the end of one transaction.

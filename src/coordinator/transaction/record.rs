@@ -5,16 +5,14 @@
 
 use bytes::Bytes;
 
-use crate::coordinator::runtime::{Record, ReplayError};
-use crate::coordinator::transaction::TopicPartitions;
-use crate::coordinator::transaction::state::{
-    EPOCHS_RAISED_SINCE, NO_EPOCH, Transaction, TransactionState,
-};
 use crate::protocol::messages::transaction_log_key::TransactionLogKey;
 use crate::protocol::messages::transaction_log_value::{PartitionsSchema, TransactionLogValue};
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::writer::Writer;
 use crate::protocol::wire::{EncodeError, Message, Text};
+use crate::runtime::{Record, ReplayError};
+use crate::transaction::TopicPartitions;
+use crate::transaction::state::{EPOCHS_RAISED_SINCE, NO_EPOCH, Transaction, TransactionState};
 use crate::types::cold::ColdCollect;
 use crate::types::{ProducerId, ProducerIdAndEpoch};
 

@@ -9,8 +9,8 @@ use super::end::EndTransaction;
 use super::init::InitProducer;
 use super::state::{EPOCH_MAX, TransactionState};
 use super::*;
-use crate::coordinator::runtime::{InTransaction, Journal, Moment, Shard};
 use crate::log::txn_marker::TxnMarker;
+use crate::runtime::{InTransaction, Journal, Moment, Shard};
 use crate::types::{Instant, ProducerId, ProducerIdAndEpoch};
 
 mod walk;

@@ -67,14 +67,16 @@ impl Iterator for RecordIter {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RecordTime {
+#[doc(hidden)]
+pub struct RecordTime {
     pub offset: Offset,
     pub timestamp_ms: i64,
 }
 
 impl Batch {
     /// The first record that is wanted. Unlike `records`, it holds only a chunk of the batch in memory.
-    pub(crate) fn find_time(
+    #[doc(hidden)]
+    pub fn find_time(
         &self,
         decompressed_bytes_max: usize,
         is_wanted: &dyn Fn(RecordTime) -> bool,
@@ -367,7 +369,7 @@ mod tests {
     use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
 
     use super::*;
-    use crate::protocol::records::record::Header;
+    use crate::records::record::Header;
 
     fn field(bytes_max: usize) -> impl Strategy<Value = Option<Bytes>> {
         let bytes = proptest::collection::vec(any::<u8>(), 0..bytes_max).prop_map(Bytes::from);

@@ -87,12 +87,14 @@ impl Writer {
     }
 
     /// For one response, whose `throttle_time_ms` is written as at least this.
-    pub(crate) fn with_throttle_time(throttle_time_ms: i32) -> Writer {
+    #[doc(hidden)]
+    pub fn with_throttle_time(throttle_time_ms: i32) -> Writer {
         Writer { throttle_time_ms_min: Some(throttle_time_ms), throttle_time_ms, ..Writer::new() }
     }
 
     /// The pause of the response, also if its version has no field for it.
-    pub(crate) fn throttle_time_ms(&self) -> i32 {
+    #[doc(hidden)]
+    pub fn throttle_time_ms(&self) -> i32 {
         self.throttle_time_ms
     }
 
@@ -320,7 +322,7 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::wire::Text;
+    use crate::wire::Text;
 
     #[test]
     fn large_bytes_become_pieces_without_a_copy() {

@@ -11,12 +11,8 @@ use ottla::env::disk::{Disk, Entry, File, Open, Space};
 use ottla::env::tokio::TokioEnv;
 use ottla::env::tokio::disk::{TokioDisk, TokioFile};
 use ottla::env::{Env, FileOf};
+use ottla_testkit::with_disk::WithDisk;
 use tokio::runtime::Handle;
-
-use self::with_disk::WithDisk;
-
-#[path = "../../../src/env/with_disk.rs"]
-mod with_disk;
 
 /// What goes wrong; shared between a test and the node it watches.
 #[derive(Clone, Default)]

@@ -18,16 +18,16 @@ const PERIOD_ANSWERS_MAX: usize = 10_000;
 
 /// A checksum, so that a long client id takes no memory. Brokers send it to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct ClientKey(u32);
+pub struct ClientKey(u32);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Reader {
+pub struct Reader {
     pub client: ClientKey,
     pub partition: TopicIdPartition,
 }
 
 #[derive(Default)]
-pub(crate) struct Beginnings {
+pub struct Beginnings {
     current: BTreeMap<Reader, i64>,
     previous: BTreeMap<Reader, i64>,
     period_start: Instant,

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::coordinator::group::assigned::reconcile::CurrentAssignment;
-use crate::coordinator::group::assigned::{AssignedGroup, FIRST_EPOCH, Member, Protocol};
-use crate::coordinator::runtime::Record;
+use crate::group::assigned::reconcile::CurrentAssignment;
+use crate::group::assigned::{AssignedGroup, FIRST_EPOCH, Member, Protocol};
 use crate::protocol::wire::{EncodeError, Text};
+use crate::runtime::Record;
 
 /// One record of a group. Without a value it deletes its key.
 #[derive(Clone, Debug)]

@@ -1,6 +1,6 @@
 //! Which members may commit and read the offsets of their group.
 
-use crate::coordinator::group::assigned::{AssignedGroup, Member, Protocol};
+use crate::group::assigned::{AssignedGroup, Member, Protocol};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestTopic,

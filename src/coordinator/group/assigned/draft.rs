@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::assigned::membership::JOIN;
-use crate::coordinator::group::assigned::reconcile::LEFT_FOR_A_WHILE;
-use crate::coordinator::group::assigned::settings::GroupSettings;
-use crate::coordinator::group::assigned::{AssignedGroup, FIRST_EPOCH, Protocol};
-use crate::coordinator::group::{GroupConfig, GroupContext, GroupError};
-use crate::coordinator::notice::Notice;
-use crate::coordinator::runtime::{Record, WriteError};
+use crate::group::assigned::change::Change;
+use crate::group::assigned::membership::JOIN;
+use crate::group::assigned::reconcile::LEFT_FOR_A_WHILE;
+use crate::group::assigned::settings::GroupSettings;
+use crate::group::assigned::{AssignedGroup, FIRST_EPOCH, Protocol};
+use crate::group::{GroupConfig, GroupContext, GroupError};
 use crate::metadata::image::MetadataImage;
+use crate::notice::Notice;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::{EncodeError, Text};
+use crate::runtime::{Record, WriteError};
 use crate::types::cold::ColdCollect;
 
 pub struct Draft<'a, P: Protocol> {

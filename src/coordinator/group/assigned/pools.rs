@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::coordinator::group::assigned::reconcile::PartitionSet;
-use crate::coordinator::group::assigned::subscriptions::{Subscription, Subscriptions};
-use crate::coordinator::group::assigned::target::NewTarget;
-use crate::coordinator::group::assigned::{AssignedGroup, Protocol};
+use crate::group::assigned::reconcile::PartitionSet;
+use crate::group::assigned::subscriptions::{Subscription, Subscriptions};
+use crate::group::assigned::target::NewTarget;
+use crate::group::assigned::{AssignedGroup, Protocol};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue as Resolved;
 use crate::protocol::wire::Text;

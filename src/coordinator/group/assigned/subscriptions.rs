@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use siphasher::sip::SipHasher13;
 
-use crate::coordinator::group::size;
+use crate::group::size;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::map::CowMap;
 use crate::metadata::topic::Topic;

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::coordinator::group::GroupContext;
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::assigned::settings::GroupSettings;
-use crate::coordinator::group::assigned::{AssignedGroup, Protocol};
-use crate::coordinator::group::job::Job;
-use crate::coordinator::runtime::{Record, WriteError};
+use crate::group::GroupContext;
+use crate::group::assigned::change::Change;
+use crate::group::assigned::settings::GroupSettings;
+use crate::group::assigned::{AssignedGroup, Protocol};
+use crate::group::job::Job;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::wire::{EncodeError, Text};
+use crate::runtime::{Record, WriteError};
 
 /// Up to these sizes an assignment takes less time than its hand-over to another thread and the next heartbeat.
 const INLINE_MEMBERS_MAX: usize = 3;

@@ -1,8 +1,8 @@
 //! Who gets which partitions: the assignors that the coordinator offers. Pure, and the same members with
 //! the same subscriptions get the same.
 
-use crate::coordinator::group::assigned::pools::{Pool, Subscriber, TopicSizes, pools};
-use crate::coordinator::group::assigned::reconcile::PartitionSet;
+use crate::group::assigned::pools::{Pool, Subscriber, TopicSizes, pools};
+use crate::group::assigned::reconcile::PartitionSet;
 use crate::types::steps;
 
 #[cfg(test)]

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::coordinator::group::assigned::draft::Draft;
-use crate::coordinator::group::assigned::reconcile::{MemberState, PartitionSet, by_topic};
-use crate::coordinator::group::classic::CONSUMER;
-use crate::coordinator::group::consumer::{ConsumerGroup, ConsumerMember};
-use crate::coordinator::group::join::{Joiner, MEMBER_ID_REQUIRED_SINCE};
-use crate::coordinator::group::member::have_common_protocol;
-use crate::coordinator::group::{GroupContext, GroupError};
-use crate::coordinator::notice::LEFT;
+use crate::group::assigned::draft::Draft;
+use crate::group::assigned::reconcile::{MemberState, PartitionSet, by_topic};
+use crate::group::classic::CONSUMER;
+use crate::group::consumer::{ConsumerGroup, ConsumerMember};
+use crate::group::join::{Joiner, MEMBER_ID_REQUIRED_SINCE};
+use crate::group::member::have_common_protocol;
+use crate::group::{GroupContext, GroupError};
 use crate::metadata::image::MetadataImage;
+use crate::notice::LEFT;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::consumer_group_member_metadata_value::{
     ClassicMemberMetadata, ClassicProtocol, ConsumerGroupMemberMetadataValue,

@@ -1,8 +1,8 @@
 //! What operators see of a consumer group.
 
-use crate::coordinator::group::assigned::reconcile::by_topic;
-use crate::coordinator::group::consumer::ConsumerGroup;
-use crate::coordinator::group::consumer::assignor::Assignor;
+use crate::group::assigned::reconcile::by_topic;
+use crate::group::consumer::ConsumerGroup;
+use crate::group::consumer::assignor::Assignor;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::consumer_group_describe_response::{
     Assignment, DescribedGroup, Member, TopicPartitions,

@@ -3,15 +3,14 @@
 
 use std::sync::Arc;
 
-use crate::coordinator::group::assigned::Protocol;
-use crate::coordinator::group::assigned::draft::Draft;
-use crate::coordinator::group::assigned::membership::{Accepted, HeartbeatClient, JOIN, LEAVE};
-use crate::coordinator::group::assigned::reconcile::{LEFT_FOR_A_WHILE, by_topic, partition_set};
-use crate::coordinator::group::consumer::record::ConsumerRecord;
-use crate::coordinator::group::consumer::settings::ConsumerConfig;
-use crate::coordinator::group::consumer::{ConsumerGroup, Consumers, regex};
-use crate::coordinator::group::{GroupContext, GroupError};
-use crate::coordinator::runtime::Record;
+use crate::group::assigned::Protocol;
+use crate::group::assigned::draft::Draft;
+use crate::group::assigned::membership::{Accepted, HeartbeatClient, JOIN, LEAVE};
+use crate::group::assigned::reconcile::{LEFT_FOR_A_WHILE, by_topic, partition_set};
+use crate::group::consumer::record::ConsumerRecord;
+use crate::group::consumer::settings::ConsumerConfig;
+use crate::group::consumer::{ConsumerGroup, Consumers, regex};
+use crate::group::{GroupContext, GroupError};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
@@ -20,6 +19,7 @@ use crate::protocol::messages::consumer_group_heartbeat_response::{
 };
 use crate::protocol::messages::consumer_group_member_metadata_value::ConsumerGroupMemberMetadataValue;
 use crate::protocol::wire::Text;
+use crate::runtime::Record;
 
 /// From here on a client makes its member id itself.
 const OWN_MEMBER_ID_SINCE: i16 = 1;

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::coordinator::group::assigned::draft::Draft;
-use crate::coordinator::group::consumer::record::ConsumerRecord;
-use crate::coordinator::group::consumer::{ConsumerGroup, regex};
-use crate::coordinator::group::job::Job;
-use crate::coordinator::group::{GroupContext, Groups};
-use crate::coordinator::runtime::WriteError;
+use crate::group::assigned::draft::Draft;
+use crate::group::consumer::record::ConsumerRecord;
+use crate::group::consumer::{ConsumerGroup, regex};
+use crate::group::job::Job;
+use crate::group::{GroupContext, Groups};
 use crate::metadata::acls::Acls;
 use crate::metadata::authorizer::Access;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::map::CowMap;
 use crate::protocol::messages::consumer_group_regular_expression_value::ConsumerGroupRegularExpressionValue;
 use crate::protocol::wire::Text;
+use crate::runtime::WriteError;
 use crate::security::acl::Operation;
 use crate::types::{Instant, TopicId};
 
@@ -43,7 +43,7 @@ pub enum Scope {
 
 impl Groups {
     /// Notes who has sent the heartbeat of a member. Its expression is looked up with that client's rights.
-    pub(crate) fn on_subscriber(
+    pub fn on_subscriber(
         &mut self,
         (group_id, member_id): (&str, &str),
         access: Access,

@@ -9,19 +9,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::coordinator::group::assigned::Protocol;
-use crate::coordinator::group::assigned::draft::Draft;
-use crate::coordinator::group::assigned::membership::HeartbeatClient;
-use crate::coordinator::group::assigned::reconcile::{CurrentAssignment, PartitionSet};
-use crate::coordinator::group::classic::{CONSUMER, ClassicGroup, State};
-use crate::coordinator::group::consumer::classic_member::{format_of, read_subscription};
-use crate::coordinator::group::consumer::heartbeat::leaves;
-use crate::coordinator::group::consumer::record::ConsumerRecord;
-use crate::coordinator::group::consumer::{ConsumerGroup, Consumers};
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::member::Member;
-use crate::coordinator::group::{GroupContext, GroupError, GroupTimer, Groups, record, size};
-use crate::coordinator::runtime::{Record, WriteError};
+use crate::group::assigned::Protocol;
+use crate::group::assigned::draft::Draft;
+use crate::group::assigned::membership::HeartbeatClient;
+use crate::group::assigned::reconcile::{CurrentAssignment, PartitionSet};
+use crate::group::classic::{CONSUMER, ClassicGroup, State};
+use crate::group::consumer::classic_member::{format_of, read_subscription};
+use crate::group::consumer::heartbeat::leaves;
+use crate::group::consumer::record::ConsumerRecord;
+use crate::group::consumer::{ConsumerGroup, Consumers};
+use crate::group::kind::GroupKind;
+use crate::group::member::Member;
+use crate::group::{GroupContext, GroupError, GroupTimer, Groups, record, size};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::consumer_group_heartbeat_request::ConsumerGroupHeartbeatRequest;
@@ -33,6 +32,7 @@ use crate::protocol::messages::consumer_protocol_assignment::ConsumerProtocolAss
 use crate::protocol::messages::group_metadata_value::{GroupMetadataValue, MemberMetadata};
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::{Message, Text};
+use crate::runtime::{Record, WriteError};
 use crate::types::cold::ColdCollect;
 
 impl Groups {
@@ -98,7 +98,7 @@ impl Groups {
 
     /// Follows each event of a member that the coordinator assigns to. This is the one place that makes a group with members
     /// classic again, so a downgrade that the log has refused is repeated with the next event.
-    pub(in crate::coordinator::group) fn after_member_event(
+    pub(in crate::group) fn after_member_event(
         &mut self,
         group_id: &str,
         ctx: &mut GroupContext<'_>,
@@ -116,7 +116,7 @@ impl Groups {
     }
 
     /// Replaces a consumer group by a classic one with the same members and offsets.
-    pub(in crate::coordinator::group) fn make_classic(
+    pub(in crate::group) fn make_classic(
         &mut self,
         group_id: &str,
         image: &MetadataImage,
@@ -281,7 +281,7 @@ impl ConsumerGroup {
 
 impl ClassicGroup {
     /// Its members are members of another group now. Who waits joins again, and finds it.
-    pub(in crate::coordinator::group) fn end(&mut self, ctx: &mut GroupContext<'_>) {
+    pub(in crate::group) fn end(&mut self, ctx: &mut GroupContext<'_>) {
         let ids: Vec<Text> =
             self.members.keys().chain(self.pending_joins.keys()).cloned().collect();
         for id in ids {

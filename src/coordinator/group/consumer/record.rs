@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::assigned::reconcile::{
+use crate::group::assigned::change::Change;
+use crate::group::assigned::reconcile::{
     Assigned, CurrentAssignment, MemberState, PartitionSet, by_topic,
 };
-use crate::coordinator::group::consumer::Consumers;
-use crate::coordinator::group::record::{decode_key, decode_value, record};
-use crate::coordinator::runtime::{Record, ReplayError};
+use crate::group::consumer::Consumers;
+use crate::group::record::{decode_key, decode_value, record};
 use crate::protocol::messages::consumer_group_current_member_assignment_key::ConsumerGroupCurrentMemberAssignmentKey as CurrentKey;
 use crate::protocol::messages::consumer_group_current_member_assignment_value::{
     ConsumerGroupCurrentMemberAssignmentValue as CurrentValue, TopicPartitions,
@@ -25,6 +24,7 @@ use crate::protocol::messages::consumer_group_target_assignment_metadata_key::Co
 use crate::protocol::messages::consumer_group_target_assignment_metadata_value::ConsumerGroupTargetAssignmentMetadataValue as TargetEpochValue;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::{EncodeError, Message, Text};
+use crate::runtime::{Record, ReplayError};
 use crate::types::cold::ColdCollect;
 
 pub type ConsumerRecord = Change<Consumers>;

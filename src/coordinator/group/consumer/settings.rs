@@ -1,8 +1,8 @@
 //! The options of consumer groups: the broker's, and those that a group has of its own.
 
-use crate::coordinator::group::assigned::settings::{GroupSettings, MembershipConfig};
-use crate::coordinator::group::classic::CONSUMER;
-use crate::coordinator::group::consumer::assignor::Assignor;
+use crate::group::assigned::settings::{GroupSettings, MembershipConfig};
+use crate::group::classic::CONSUMER;
+use crate::group::consumer::assignor::Assignor;
 use crate::metadata::image::MetadataImage;
 
 /// What the operator chose for all groups.

@@ -4,15 +4,12 @@ use std::time::Duration;
 
 use super::settings::{ConsumerConfig, MigrationPolicy};
 use super::*;
-use crate::coordinator::group::assigned::membership::HeartbeatClient;
-use crate::coordinator::group::assigned::reconcile::{LEFT_FOR_A_WHILE, PartitionSet, by_topic};
-use crate::coordinator::group::assigned::settings::MembershipConfig;
-use crate::coordinator::group::job::Job;
-use crate::coordinator::group::streams::settings::StreamsConfig;
-use crate::coordinator::group::{GroupConfig, GroupContext, GroupError, Groups};
-use crate::coordinator::runtime::{
-    InTransaction, Journal, Moment, Record, RequestId, Shard, StateMachine, WriteError,
-};
+use crate::group::assigned::membership::HeartbeatClient;
+use crate::group::assigned::reconcile::{LEFT_FOR_A_WHILE, PartitionSet, by_topic};
+use crate::group::assigned::settings::MembershipConfig;
+use crate::group::job::Job;
+use crate::group::streams::settings::StreamsConfig;
+use crate::group::{GroupConfig, GroupContext, GroupError, Groups};
 use crate::log::txn_marker::TxnMarker;
 use crate::metadata::map::CowMap;
 use crate::metadata::topic::{PartitionRegistration, Topic};
@@ -23,6 +20,9 @@ use crate::protocol::messages::consumer_group_heartbeat_request::{
 use crate::protocol::messages::consumer_group_heartbeat_response::ConsumerGroupHeartbeatResponse;
 use crate::protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use crate::runtime::{
+    InTransaction, Journal, Moment, Record, RequestId, Shard, StateMachine, WriteError,
 };
 use crate::types::{Instant, NodeId, Offset, TopicId};
 
@@ -120,7 +120,7 @@ struct World {
     log: Memory,
     image: Arc<MetadataImage>,
     now_ms: u64,
-    answers: Vec<(RequestId, crate::coordinator::group::GroupResponse)>,
+    answers: Vec<(RequestId, crate::group::GroupResponse)>,
 }
 
 fn moment(now_ms: u64) -> Moment {

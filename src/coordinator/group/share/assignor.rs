@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::coordinator::group::assigned::pools::{Pool, Subscriber, TopicSizes, pools};
-use crate::coordinator::group::assigned::reconcile::PartitionSet;
+use crate::group::assigned::pools::{Pool, Subscriber, TopicSizes, pools};
+use crate::group::assigned::reconcile::PartitionSet;
 use crate::types::TopicIdPartition;
 
 pub const NAME: &str = "simple";

@@ -1,10 +1,10 @@
 //! What operators see of a share group.
 
-use crate::coordinator::group::assigned::Protocol;
-use crate::coordinator::group::assigned::reconcile::by_topic;
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::share::{Share, assignor};
-use crate::coordinator::group::{GroupError, Groups};
+use crate::group::assigned::Protocol;
+use crate::group::assigned::reconcile::by_topic;
+use crate::group::kind::GroupKind;
+use crate::group::share::{Share, assignor};
+use crate::group::{GroupError, Groups};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::share_group_describe_response::{
     Assignment, DescribedGroup, Member, TopicPartitions,

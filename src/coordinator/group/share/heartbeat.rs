@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::coordinator::group::assigned::Protocol;
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::assigned::membership::{HeartbeatClient, JOIN, LEAVE};
-use crate::coordinator::group::assigned::reconcile::{PartitionSet, by_topic};
-use crate::coordinator::group::assigned::subscriptions::Subscription;
-use crate::coordinator::group::share::{Share, ShareGroup};
-use crate::coordinator::group::{GroupContext, GroupError, Groups, size};
+use crate::group::assigned::Protocol;
+use crate::group::assigned::change::Change;
+use crate::group::assigned::membership::{HeartbeatClient, JOIN, LEAVE};
+use crate::group::assigned::reconcile::{PartitionSet, by_topic};
+use crate::group::assigned::subscriptions::Subscription;
+use crate::group::share::{Share, ShareGroup};
+use crate::group::{GroupContext, GroupError, Groups, size};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest as Request;
 use crate::protocol::messages::share_group_heartbeat_response::{

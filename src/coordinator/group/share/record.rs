@@ -4,14 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::assigned::reconcile::{
-    CurrentAssignment, PartitionSet, by_topic, partition_set,
-};
-use crate::coordinator::group::record::{decode_key, decode_value, record};
-use crate::coordinator::group::share::Share;
-use crate::coordinator::group::share::state::StateTopics;
-use crate::coordinator::runtime::{Record, ReplayError};
+use crate::group::assigned::change::Change;
+use crate::group::assigned::reconcile::{CurrentAssignment, PartitionSet, by_topic, partition_set};
+use crate::group::record::{decode_key, decode_value, record};
+use crate::group::share::Share;
+use crate::group::share::state::StateTopics;
 use crate::protocol::messages::share_group_current_member_assignment_key::ShareGroupCurrentMemberAssignmentKey as CurrentKey;
 use crate::protocol::messages::share_group_current_member_assignment_value::{
     ShareGroupCurrentMemberAssignmentValue as CurrentValue, TopicPartitions,
@@ -31,6 +28,7 @@ use crate::protocol::messages::share_group_target_assignment_metadata_key::Share
 use crate::protocol::messages::share_group_target_assignment_metadata_value::ShareGroupTargetAssignmentMetadataValue as TargetEpochValue;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::{EncodeError, Message, Text};
+use crate::runtime::{Record, ReplayError};
 use crate::types::cold::ColdCollect;
 
 pub const TYPES: [i16; 6] = [

@@ -7,15 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::assigned::draft::Draft;
-use crate::coordinator::group::share::{Share, ShareGroup};
-use crate::coordinator::group::{GroupContext, GroupError, GroupTimer, Groups, size};
-use crate::coordinator::memory::Growth;
-use crate::coordinator::runtime::WriteError;
+use crate::group::assigned::change::Change;
+use crate::group::assigned::draft::Draft;
+use crate::group::share::{Share, ShareGroup};
+use crate::group::{GroupContext, GroupError, GroupTimer, Groups, size};
+use crate::memory::Growth;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
+use crate::runtime::WriteError;
 use crate::types::cold::ColdCollect;
 use crate::types::{TopicId, TopicIdPartition};
 
@@ -109,21 +109,21 @@ impl StateTopics {
 
 impl Groups {
     /// Marks a share group if it may have state to initialize or to delete.
-    pub(in crate::coordinator::group) fn check_share_state(&mut self, id: &str) {
+    pub(in crate::group) fn check_share_state(&mut self, id: &str) {
         if let Some((group, _)) = self.assigned::<Share>(id).filter(|it| it.0.is_change_due()) {
             let id = group.id.clone();
             self.state_changes_due.insert(id);
         }
     }
 
-    pub(in crate::coordinator::group) fn on_share_state_timer(&mut self, id: &str) {
+    pub(in crate::group) fn on_share_state_timer(&mut self, id: &str) {
         if let Some((group, _)) = self.assigned::<Share>(id) {
             group.kind.progress.waits_for_retry = false;
             self.check_share_state(id);
         }
     }
 
-    pub(in crate::coordinator::group) fn forget_deleted_share_topics(
+    pub(in crate::group) fn forget_deleted_share_topics(
         &mut self,
         id: &str,
         ctx: &mut GroupContext<'_>,

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 
 use self::loads::Loads;
 use self::room::Room;
-use crate::coordinator::group::streams::task::{Role, Task, TaskSet};
+use crate::group::streams::task::{Role, Task, TaskSet};
 use crate::protocol::wire::Text;
 use crate::types::cold::ColdSort;
 

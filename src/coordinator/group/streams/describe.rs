@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::coordinator::group::assigned::Protocol;
-use crate::coordinator::group::kind::GroupKind;
-use crate::coordinator::group::streams::layout::Layout;
-use crate::coordinator::group::streams::task::{Role, Task, by_role};
-use crate::coordinator::group::streams::{Streams, StreamsGroup, assignor};
-use crate::coordinator::group::{GroupError, Groups};
+use crate::group::assigned::Protocol;
+use crate::group::kind::GroupKind;
+use crate::group::streams::layout::Layout;
+use crate::group::streams::task::{Role, Task, by_role};
+use crate::group::streams::{Streams, StreamsGroup, assignor};
+use crate::group::{GroupError, Groups};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::streams_group_describe_response::{
     Assignment, DescribedGroup, Endpoint, KeyValue, Member, Subtopology, TaskIds, TaskOffset,

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use crate::coordinator::group::streams::Streams;
-use crate::coordinator::group::{GroupContext, GroupError, Groups, size};
-use crate::coordinator::memory::Growth;
+use crate::group::streams::Streams;
+use crate::group::{GroupContext, GroupError, Groups, size};
+use crate::memory::Growth;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::streams_group_describe_response::{
     TopologyDescription, TopologyDescriptionGlobalStore, TopologyDescriptionNode,

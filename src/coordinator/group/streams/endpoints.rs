@@ -1,8 +1,8 @@
 //! Which partitions lie behind the endpoint of each member. Applications route their interactive queries by it.
 
-use crate::coordinator::group::streams::StreamsGroup;
-use crate::coordinator::group::streams::task::by_role;
-use crate::coordinator::group::streams::topology::inputs;
+use crate::group::streams::StreamsGroup;
+use crate::group::streams::task::by_role;
+use crate::group::streams::topology::inputs;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::streams_group_heartbeat_response::{
     Endpoint, EndpointToPartitions, TopicPartition,
@@ -16,7 +16,7 @@ impl StreamsGroup {
     }
 
     /// The epoch is not stored, but each step of it came with a record. So no member has seen this one.
-    pub(in crate::coordinator::group) fn restart_endpoint_epoch(&mut self, log_end: Offset) {
+    pub(in crate::group) fn restart_endpoint_epoch(&mut self, log_end: Offset) {
         self.kind.endpoint_epoch = log_end.0 as i32;
     }
 

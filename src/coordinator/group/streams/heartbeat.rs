@@ -3,20 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::coordinator::group::assigned::Protocol;
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::assigned::draft::Draft;
-use crate::coordinator::group::assigned::membership::{Accepted, HeartbeatClient, JOIN, LEAVE};
-use crate::coordinator::group::assigned::reconcile::LEFT_FOR_A_WHILE;
-use crate::coordinator::group::streams::layout::Layout;
-use crate::coordinator::group::streams::settings::required_tags;
-use crate::coordinator::group::streams::status::StatusCode;
-use crate::coordinator::group::streams::task::{TaskSet, by_role, task_set};
-use crate::coordinator::group::streams::topology::Topology;
-use crate::coordinator::group::streams::{Shutdown, Streams, StreamsGroup, member_bytes};
-use crate::coordinator::group::{GroupContext, GroupError, GroupTimer, Groups, size};
-use crate::coordinator::memory::Growth;
-use crate::coordinator::runtime::{Record, WriteError};
+use crate::group::assigned::Protocol;
+use crate::group::assigned::change::Change;
+use crate::group::assigned::draft::Draft;
+use crate::group::assigned::membership::{Accepted, HeartbeatClient, JOIN, LEAVE};
+use crate::group::assigned::reconcile::LEFT_FOR_A_WHILE;
+use crate::group::streams::layout::Layout;
+use crate::group::streams::settings::required_tags;
+use crate::group::streams::status::StatusCode;
+use crate::group::streams::task::{TaskSet, by_role, task_set};
+use crate::group::streams::topology::Topology;
+use crate::group::streams::{Shutdown, Streams, StreamsGroup, member_bytes};
+use crate::group::{GroupContext, GroupError, GroupTimer, Groups, size};
+use crate::memory::Growth;
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::streams_group_heartbeat_request::StreamsGroupHeartbeatRequest as Request;
 use crate::protocol::messages::streams_group_heartbeat_response::{
@@ -26,6 +25,7 @@ use crate::protocol::messages::streams_group_member_metadata_value::{
     Endpoint, KeyValue, StreamsGroupMemberMetadataValue as Metadata,
 };
 use crate::protocol::wire::Text;
+use crate::runtime::{Record, WriteError};
 use crate::types::cold::ColdCollect;
 
 /// From this version on, a client can describe its topology, and knows the status for missing tags.
@@ -152,11 +152,7 @@ impl Groups {
     }
 
     /// A small group gets its targets with the next heartbeat.
-    pub(in crate::coordinator::group) fn on_initial_delay_end(
-        &mut self,
-        id: &Text,
-        ctx: &mut GroupContext<'_>,
-    ) {
+    pub(in crate::group) fn on_initial_delay_end(&mut self, id: &Text, ctx: &mut GroupContext<'_>) {
         if let Some((group, _)) = self.assigned::<Streams>(id)
             && group.kind.initial_delay.is_due(GroupTimer::InitialDelay(id.clone()), ctx)
         {

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::coordinator::group::streams::Streams;
-use crate::coordinator::group::streams::status::some_of;
-use crate::coordinator::group::streams::topology::internal_topics;
-use crate::coordinator::group::{GroupContext, Groups};
+use crate::group::streams::Streams;
+use crate::group::streams::status::some_of;
+use crate::group::streams::topology::internal_topics;
+use crate::group::{GroupContext, Groups};
 use crate::protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use crate::types::Instant;
 use crate::types::cold::ColdCollect;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::coordinator::group::streams::status::{StatusCode, some_of, status};
-use crate::coordinator::group::streams::topology::{Topology, inputs, internal_topics, members};
+use crate::group::streams::status::{StatusCode, some_of, status};
+use crate::group::streams::topology::{Topology, inputs, internal_topics, members};
 use crate::metadata::image::MetadataImage;
 use crate::protocol::messages::streams_group_heartbeat_response::Status;
 use crate::protocol::wire::Text;

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::coordinator::group::assigned::change::Change;
-use crate::coordinator::group::assigned::reconcile::{Assigned, CurrentAssignment, MemberState};
-use crate::coordinator::group::record::{decode_key, decode_value, record};
-use crate::coordinator::group::streams::Streams;
-use crate::coordinator::group::streams::task::{Role, Task, TaskSet, by_role, task_set};
-use crate::coordinator::group::streams::topology::Topology;
-use crate::coordinator::runtime::{Record, ReplayError};
+use crate::group::assigned::change::Change;
+use crate::group::assigned::reconcile::{Assigned, CurrentAssignment, MemberState};
+use crate::group::record::{decode_key, decode_value, record};
+use crate::group::streams::Streams;
+use crate::group::streams::task::{Role, Task, TaskSet, by_role, task_set};
+use crate::group::streams::topology::Topology;
 use crate::protocol::messages::streams_group_current_member_assignment_key::StreamsGroupCurrentMemberAssignmentKey as CurrentKey;
 use crate::protocol::messages::streams_group_current_member_assignment_value::{
     StreamsGroupCurrentMemberAssignmentValue as CurrentValue, TaskIds,
@@ -27,6 +26,7 @@ use crate::protocol::messages::streams_group_target_assignment_metadata_value::S
 use crate::protocol::messages::streams_group_topology_key::StreamsGroupTopologyKey as TopologyKey;
 use crate::protocol::wire::reader::Reader;
 use crate::protocol::wire::{EncodeError, Message, Text};
+use crate::runtime::{Record, ReplayError};
 
 /// The states of members have other numbers here than in consumer groups.
 const FIRST_STATE: i8 = 1;

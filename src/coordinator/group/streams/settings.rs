@@ -1,6 +1,6 @@
 //! The options of streams groups: the broker's, and those that a group has of its own.
 
-use crate::coordinator::group::assigned::settings::{MembershipConfig, number};
+use crate::group::assigned::settings::{MembershipConfig, number};
 use crate::metadata::image::{ConfigResource, MetadataImage};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The statuses of a heartbeat's response. They are no errors, and each response has them while they hold.
 
-use crate::coordinator::group::streams::StreamsGroup;
+use crate::group::streams::StreamsGroup;
 use crate::protocol::messages::streams_group_heartbeat_response::Status;
 use crate::protocol::wire::Text;
 

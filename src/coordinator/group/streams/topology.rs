@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::coordinator::group::{GroupError, size};
+use crate::group::{GroupError, size};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::streams_group_heartbeat_request as request;
 use crate::protocol::messages::streams_group_topology_value::{

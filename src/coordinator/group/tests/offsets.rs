@@ -1,5 +1,5 @@
 use super::*;
-use crate::coordinator::runtime::partition_of;
+use crate::runtime::partition_of;
 use crate::types::steps;
 
 fn nobody() -> Text {

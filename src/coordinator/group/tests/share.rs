@@ -1,9 +1,9 @@
 //! Share groups, with share coordinators that do what the test says.
 
 use super::*;
-use crate::coordinator::group::assigned::membership::HeartbeatClient;
-use crate::coordinator::group::consumer::tests::image;
-use crate::coordinator::group::share::state::{StateChange, StateOutcome};
+use crate::group::assigned::membership::HeartbeatClient;
+use crate::group::consumer::tests::image;
+use crate::group::share::state::{StateChange, StateOutcome};
 use crate::protocol::messages::share_group_heartbeat_request::ShareGroupHeartbeatRequest;
 
 const A: TopicId = TopicId([1; 16]);

@@ -2,10 +2,10 @@
 
 use super::share::client;
 use super::*;
-use crate::coordinator::group::consumer::tests::image;
-use crate::coordinator::group::streams::Streams;
-use crate::coordinator::group::streams::heartbeat::Heartbeat;
-use crate::coordinator::group::streams::topology::Topology;
+use crate::group::consumer::tests::image;
+use crate::group::streams::Streams;
+use crate::group::streams::heartbeat::Heartbeat;
+use crate::group::streams::topology::Topology;
 use crate::protocol::messages::streams_group_heartbeat_request::{
     self as request, StreamsGroupHeartbeatRequest as Request, Subtopology, TaskIds, TopicInfo,
 };

@@ -2,7 +2,7 @@
 //! state, and no partition has two owners.
 
 use super::*;
-use crate::coordinator::group::offsets::Offsets;
+use crate::group::offsets::Offsets;
 
 const STEPS: usize = 1000;
 /// Replaying a log is slow, so it happens only after this many steps.

@@ -3,12 +3,12 @@
 use bytes::{BufMut, BytesMut};
 
 use super::*;
-use crate::protocol::error::ErrorCode;
-use crate::protocol::records::batch::Attributes;
-use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
-use crate::protocol::records::compression::compress;
-use crate::protocol::records::record::Record;
-use crate::protocol::records::varint::write_varint;
+use crate::error::ErrorCode;
+use crate::records::batch::Attributes;
+use crate::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use crate::records::compression::compress;
+use crate::records::record::Record;
+use crate::records::varint::write_varint;
 use crate::types::{LeaderEpoch, Offset, ProducerId};
 
 const NOW_MS: i64 = 1_795_262_305_459;

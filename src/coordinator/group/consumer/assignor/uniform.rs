@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
-use crate::coordinator::group::assigned::pools::{Pool, Subscriber};
-use crate::coordinator::group::assigned::reconcile::PartitionSet;
+use crate::group::assigned::pools::{Pool, Subscriber};
+use crate::group::assigned::reconcile::PartitionSet;
 use crate::types::{TopicId, TopicIdPartition, steps};
 
 /// Equal subscriptions need one pass. Only a long chain of overlapping ones needs more than this, and the next

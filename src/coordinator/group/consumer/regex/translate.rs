@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::coordinator::group::consumer::regex::RegexError;
-use crate::coordinator::group::consumer::regex::class::Class;
+use crate::group::consumer::regex::RegexError;
+use crate::group::consumer::regex::class::Class;
 
 const REPETITIONS_MAX: u32 = 1000;
 

@@ -1,9 +1,9 @@
 //! Groups that change their protocol while they have members.
 
 use super::*;
-use crate::coordinator::group::GroupResponse;
-use crate::coordinator::group::classic::State;
-use crate::coordinator::group::join::Joiner;
+use crate::group::GroupResponse;
+use crate::group::classic::State;
+use crate::group::join::Joiner;
 use crate::protocol::messages::consumer_protocol_assignment::{
     ConsumerProtocolAssignment, TopicPartition,
 };

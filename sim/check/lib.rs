@@ -1,0 +1,33 @@
+//! The checkers that watch a run: they see probes, disks, the store and the clients' history.
+//!
+//! Invariants:
+//! - A checker names the [`Invariant`] that broke, and shows the least evidence that convinces.
+//! - Lost data is excused only if `budget` has permitted the fault that destroyed its last copy.
+//! - No workload depends on this crate, so a change here is quick to compile.
+//!
+//! Start at `state`, which watches from inside and compares every probe with the disk. `history`
+//! judges from outside, by what clients were told, so it can judge any broker. `objects` reads the
+//! store without the broker's code, and `damage` has what must hold after a loss. Each of the other
+//! files checks one rule.
+
+#![cfg(madsim)]
+
+pub use ottla_sim_invariants::{
+    Invariant, Kind, Violation, cases, causes, coordinators, partition_changes, queues,
+};
+use ottla_sim_plan as plan;
+use ottla_sim_world::{disk, fields, store, trace, triggers, world};
+
+use crate as check;
+
+pub mod addresses;
+pub mod budget;
+pub mod damage;
+pub mod error_codes;
+pub mod failed_syncs;
+pub mod history;
+pub mod latency;
+pub mod objects;
+pub mod small_files;
+pub mod state;
+pub mod stored_records;

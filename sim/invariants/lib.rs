@@ -1,0 +1,341 @@
+//! What must hold, and how a run says that it did not.
+//!
+//! [`Invariant`] lists every promise. Kept plans and planted bugs refer to their names and numbers,
+//! so these never change. A [`Violation`] names one, and shows the least evidence that convinces.
+//!
+//! The modules are the models that workloads and `explore` consult while they run, such as
+//! `groups`, `queues` and `subjects`. They are told what happened, and do no I/O. `causes` says
+//! which fault excuses a response, and `cases` counts the excuses.
+//!
+//! A change here compiles the workloads again. A checker that no client calls belongs in
+//! `sim/check`.
+
+#![cfg(madsim)]
+
+use std::fmt;
+use std::str::FromStr;
+
+use ottla_sim_plan as plan;
+use ottla_sim_world::history;
+use serde::{Deserialize, Serialize};
+
+pub mod access;
+pub mod assignments;
+pub mod cases;
+pub mod causes;
+pub mod coordinators;
+pub mod fatal_errors;
+pub mod fetch_sessions;
+pub mod groups;
+pub mod partition_changes;
+pub mod queues;
+pub mod quotas;
+pub mod streams;
+pub mod subjects;
+pub mod tables;
+
+/// Each invariant has a name that says what holds, the number that older plans know it by, and a
+/// sentence.
+macro_rules! invariants {
+    ($($name:ident $number:literal $sentence:literal,)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum Invariant {
+            $(#[serde(alias = $number)] $name,)*
+        }
+
+        impl Invariant {
+            pub const ALL: &[Invariant] = &[$(Invariant::$name,)*];
+
+            pub fn number(self) -> &'static str {
+                match self {
+                    $(Invariant::$name => $number,)*
+                }
+            }
+
+            pub fn describe(self) -> &'static str {
+                match self {
+                    $(Invariant::$name => $sentence,)*
+                }
+            }
+        }
+    };
+}
+
+invariants! {
+    OffsetNeverChanges "I2"
+        "an offset shows the same record to everybody, for ever",
+    CommittedNeverChanges "I3"
+        "what is committed never changes",
+    OffsetsContiguous "I5"
+        "offsets are contiguous, and an answer names the right ones",
+    RecordsIntact "I6"
+        "records come back as they were sent, batches whole",
+    EpochsNeverFall "I7"
+        "epochs never fall along a log, and their boundaries are those of its batches",
+    HighWatermarkNeverFalls "I8"
+        "the high watermark never falls and never passes what is durable",
+    DurableBeforeAck "I9"
+        "what is acknowledged is on the disk at that moment",
+    AcknowledgedNeverLost "I10"
+        "what was acknowledged is never lost",
+    OnlySentIsRead "I11"
+        "nothing is read that was not sent, or was refused",
+    NoDuplicates "I17"
+        "no record of an idempotent producer is there twice",
+    SequencesContiguous "I18"
+        "a producer's sequences follow each other, and a retry gets the first answer",
+    ProducerOrderKept "I19"
+        "a producer's records stand in the order of sending",
+    ProducerIdsUnique "I20"
+        "no producer id is given out twice",
+    InSyncReplicasComplete "I12"
+        "every replica that may lead holds all that is committed",
+    TruncationKeepsCommitted "I15"
+        "a replica cuts off only what was never committed",
+    ProducerStateMatchesLog "I21"
+        "what is remembered of producers is what the log says",
+    SingleOwner "I30"
+        "a partition has one owner in each generation of a group",
+    OldGenerationFenced "I31"
+        "who belongs to an older generation commits nothing",
+    CommittedOffsetKept "I32"
+        "a committed offset stays until a later one replaces it",
+    CoordinatorMatchesLog "I33"
+        "the next coordinator finds the same state in the log",
+    MembersSurvive "I90"
+        "a member that follows the protocol gets no error that ends a real client",
+    GroupTypeFollowsMembers "I91"
+        "a consumer group with members has one of the consumer protocol, unless the policy forbids the downgrade",
+    OnlyCommittedIsRead "I22"
+        "who reads committed records sees nothing of a transaction that is open or aborted",
+    EndDecidesOwnTransaction "I25"
+        "since transaction version 2, an EndTxn decides no other transaction than its own",
+    TransactionsAtomic "I24"
+        "a committed transaction is there in all its partitions, each record once, and no other is in any",
+    TransactionsEnd "I26"
+        "a transaction ends, at the latest after its timeout",
+    FencedProducerSilent "I27"
+        "a producer whose transactional id was taken over writes and commits nothing more",
+    CopiedOnce "I29"
+        "who commits offsets with the results handles each record once",
+    OneVotePerEpoch "I36"
+        "a voter votes for one candidate in each epoch, whatever happens to it meanwhile",
+    OneLeaderPerEpoch "I65"
+        "an epoch of the quorum has one leader",
+    QuorumEpochNeverFalls "I66"
+        "no node goes back to an earlier epoch of the quorum",
+    VotersChangeOneByOne "I40"
+        "every majority of the voters has a member of every majority before the last change",
+    CommittedMetadataKept "I37"
+        "what the metadata log committed stays, and is what everybody applies",
+    AdminLinearizable "I38"
+        "one order of administrators' requests explains every answer",
+    MetadataChangesValid "I39"
+        "a cluster takes only allowed steps, and uses no id again",
+    SnapshotMatchesLog "I41"
+        "a snapshot is whole and says what the log says",
+    RecoveryKeepsDurable "I42"
+        "recovery keeps everything that was durable",
+    DamageReported "I43"
+        "damage below the recovery point is reported, never cut away",
+    FailedSyncNeverDurable "I44"
+        "what a failed sync was to cover never counts as durable",
+    NoFailureWithoutCause "I45"
+        "what is within a limit is taken, what is beyond it refused; a broker gives up only over its \
+         disk, and invents nothing",
+    RetentionFollowsRules "I46"
+        "a log lets go of what its rules name below the high watermark, and of no more",
+    IndexMatchesLog "I48"
+        "a search through an index finds what a walk would find",
+    ErrorCodesKnown "I87"
+        "a response has only error codes that the clients of its version know",
+    FatalErrorsHaveCause "I88"
+        "a producer gets an error that ends a real client only when it was fenced or took too long",
+    ServesOnceHealed "I50"
+        "once healed, the broker takes and serves records within a minute",
+    ProgressDuringFault "I54"
+        "while one node of three stays full, dead or cut off, the others change metadata and take records",
+    DeposedLeaderStops "I130"
+        "seconds after it was replaced, a leader neither acknowledges nor names itself",
+    NothingLeaked "I53"
+        "a broker keeps nothing of clients that are gone",
+    NoErrorsWithoutFaults "I55"
+        "where nothing is broken nothing goes wrong",
+    FetchWaitsOnlyForNews "I58"
+        "a fetch waits only for what is not there, and goes on when it comes",
+    DescriptionsMatchCluster "I61"
+        "every description of the cluster says what is there",
+    SegmentsSyncedInTime "I62"
+        "each segment is closed and synced in time, whoever waits for that",
+    FetchSessionComplete "I63"
+        "an answer in a fetch session speaks of what is asked for and has news, and of all that",
+    AnswersMatchModel "I64"
+        "a client that is alone with a topic is told exactly what it knows to be there",
+    AnsweredDecisionKept "I67"
+        "a decision that somebody was told of is committed",
+    CompactionKeepsLatest "I70"
+        "compaction removes only what a later record of the key replaces, and tombstones after their time",
+    CompactedLogKeepsMeaning "I47"
+        "on every replica a reader of committed records finds the latest value of each key, and nothing \
+         that was aborted or deleted",
+    CompactionMakesProgress "I80"
+        "while clients write, every log that is worth cleaning gets its turn",
+    BackgroundWorkDone "I71"
+        "an idle cluster finishes its checkpoints, snapshots and compactions, and removes what is deleted",
+    CommitsWithoutDelay "I60"
+        "where nothing is broken a commit waits for no timer",
+    DeadBrokerFenced "I72"
+        "a broker whose process has ended is fenced before its session ends",
+    HealthyBrokerKept "I85"
+        "a broker that runs and reaches its controller is neither fenced nor replaced by a twin",
+    AccessFollowsAcls "I92"
+        "a request is served or denied as one image between it and its response has it",
+    LoginFollowsCredentials "I93"
+        "a login follows one image between its start and its end, and a deleted user is served no more",
+    QuotaLimitsRate "A1"
+        "a client above its quota is given the pause that it owes, and is not served during it",
+    QuotaTakesNoMore "A2"
+        "a client pauses no longer than it owes, and not at all within its quota",
+    TaskHasOneOwner "S1"
+        "a task has one active owner at most, and a process one copy of it",
+    NoTasksUnlessReady "S2"
+        "no target has tasks while the topics of a streams group do not fit",
+    StableGroupRunsAllTasks "S3"
+        "in a stable streams group each task is active, with as many standbys as can be",
+    InternalTopicsFitTopology "S4"
+        "internal topics have the partitions that a model of the topology gives them",
+    TaskCommitsFenced "S5"
+        "no commit for a task is taken from an epoch before it was assigned",
+    CompactedGroupIsSame "S6"
+        "every compaction of its log gives the same streams group",
+    ShutdownReachesAll "S7"
+        "a request to shut down reaches every member while the coordinator stays",
+    RecordLockedOnce "I100"
+        "a record has one lock in a leader epoch, and a deposed leader stores nothing after its successor has read",
+    CompletedNeverDelivered "I101"
+        "a record that was accepted or rejected is not delivered again, until a reset",
+    NoRecordSkipped "I102"
+        "a share group passes only records that were accepted, have failed, or are not there for it",
+    DeliveryCountsRise "I103"
+        "a delivery count rises by one, stays within the limit, and never falls below the stored one",
+    OnlyReadableIsAcquired "I104"
+        "a member gets only committed offsets that it has asked for, and all their records",
+    ShareStateKept "I105"
+        "a leader loads all that was stored, and the count of complete records is right",
+    AcknowledgementsAtomic "I106"
+        "an acknowledgement applies whole if the member holds its records, and else not at all",
+    DeadLettersComplete "I107"
+        "every record that was given up has a dead letter, and no accepted one has",
+    QueueDrains "I108"
+        "once healed, the lag of a share group reaches 0",
+    RetriesWait "Q1"
+        "a record that has failed is not delivered before its backoff has passed",
+    HealthyWorkDone "Q2"
+        "while members accept at once no record is given up, and without faults none is delivered twice or loses an attempt",
+    LibraryReadsAll "Q3"
+        "the library's consumers return every record as the log has it, and a plain one in order",
+    RedrivenOnce "Q4"
+        "each dead letter is sent back once, however often the redrive is interrupted",
+    RecordsInSomeTier "O1"
+        "a committed record of a tiered topic leaves the disks only when the store has it, or it is deleted",
+    StoredObjectsComplete "O2"
+        "segments are contiguous, committed and stable, and all objects that they and the restore points need exist",
+    ManifestFenced "O3"
+        "each swap follows the last one, and none is of an earlier leader",
+    TiersUnnoticed "O4"
+        "a replica that begins from the store knows the producers of the earlier records",
+    TiersKeepRetention "O5"
+        "retention removes nothing from the store that the options keep, counting each byte once",
+    StoreCatchesUp "O6"
+        "once healed, uploads and restore points catch up, and no garbage stays",
+    RestoreIsConsistent "O7"
+        "a restore point is the committed state of one instant, and its cluster keeps all promises made by then",
+    StoreOutlivesOldDisks "O8"
+        "old or cloned disks, or an older store, cost the store no record, and the health check says what is not served",
+    ReadyNodeServes "M1"
+        "a broker that is ready accepts connections, and is among the brokers that it names",
+    HealthyClusterTakesWrites "M2"
+        "while health names no trouble, no partition keeps refusing writes",
+    ResultsWhole "M3"
+        "a search finds each record once or says what it left out, and scrapes and pages are well-formed",
+    SchemaIdsUnique "SR1"
+        "an id that anybody has seen never means another schema, also after a restore",
+    SchemasStay "SR2"
+        "every broker finds an acknowledged schema by its id, until it is deleted permanently",
+    SubjectsLinearizable "SR3"
+        "the changes and reads of a subject are linearizable, and a retry adds no version",
+    SchemaRulesHold "SR4"
+        "each version fits the level that was in force, and no live schema refers to a deleted one",
+    RegistryMatchesLog "SR5"
+        "the registry serves what a replay of its log gives, before and after compaction",
+    ValidationExact "SR6"
+        "a topic that validates takes no record without its schema, and refuses no valid one for good",
+    DrillsSucceed "I73"
+        "one event in a healthy cluster has the documented outcome, in time",
+    FilesReplacedAtomically "I74"
+        "a small file is written under another name, synced, and only then renamed",
+}
+
+impl Invariant {
+    /// Something good did not happen, rather than something bad.
+    pub fn is_liveness(self) -> bool {
+        matches!(
+            self,
+            Invariant::ServesOnceHealed
+                | Invariant::ProgressDuringFault
+                | Invariant::TransactionsEnd
+                | Invariant::CompactionMakesProgress
+                | Invariant::BackgroundWorkDone
+                | Invariant::DeadBrokerFenced
+                | Invariant::QueueDrains
+                | Invariant::StoreCatchesUp
+                | Invariant::DrillsSucceed
+        )
+    }
+}
+
+impl FromStr for Invariant {
+    type Err = String;
+
+    /// By its name, or by its number.
+    fn from_str(text: &str) -> Result<Invariant, String> {
+        let is_it = |known: &&Invariant| format!("{known:?}") == text || known.number() == text;
+        Invariant::ALL.iter().find(is_it).copied().ok_or(format!("no invariant is called {text}"))
+    }
+}
+
+impl fmt::Display for Invariant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self:?} ({})", self.describe())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Violation {
+    pub invariant: Invariant,
+    pub evidence: String,
+}
+
+impl Violation {
+    pub fn new(invariant: Invariant, evidence: String) -> Violation {
+        Violation { invariant, evidence }
+    }
+
+    /// Ends the run, from wherever in it.
+    pub fn raise(self) -> ! {
+        std::panic::panic_any(self)
+    }
+}
+
+/// Why a run failed; the numbers are exit codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    Safety = 20,
+    Liveness = 21,
+    /// A panic or a failed assertion of the broker, or it stopped by itself.
+    Panic = 22,
+    NonDeterminism = 23,
+    /// The simulator itself.
+    Harness = 24,
+}

@@ -1,0 +1,377 @@
+//! What a run will do: configuration, workload and faults as explicit data.
+//!
+//! A seed becomes a plan before anything runs, a plan is JSON, and a run is a function of its plan.
+//! So a failing run can be kept, read and shrunk. What remains to the seed while the run lasts are
+//! the small things (latencies, torn sectors, the order of tasks), each from a stream of its own.
+//! There are no fractions in a plan: they would not survive JSON to the last bit.
+//!
+//! Start at [`Plan`]. `draw` makes one from a seed, `fault` lists what can go wrong, `clients` has
+//! the common clients, and `drills` chooses how the run ends. Most other files hold the part of one
+//! feature. Plans are kept for years, so a new field needs a default.
+
+#![cfg(madsim)]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ottla::controller::topics::check_name;
+use ottla::types::bound::Bound;
+use ottla_sim_world::{disk, fields, history, net, prng, triggers, world};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use self::clients::{
+    AdminPlan, CommitterStep, ConsumerPlan, MemberPlan, ModelPlan, PeerPlan, ProducerPlan,
+    TopicPlan, TransactorPlan,
+};
+use self::consumer_members::ConsumerMemberPlan;
+use self::fault::{Fault, PlannedFault};
+use self::tables::TablePlan;
+use self::tenants::{AccessChange, TenantPlan};
+use crate as plan;
+use crate::disk::DiskLatency;
+use crate::disk::device::Device;
+use crate::fields::Watch;
+use crate::net::link::Link;
+use crate::world::{Hardware, Kill};
+
+pub mod bounds;
+pub mod clients;
+pub mod consumer_members;
+mod convert;
+pub mod draw;
+pub mod drills;
+pub mod fault;
+pub mod features;
+pub mod library;
+pub mod logins;
+pub mod monitor;
+pub mod queue;
+pub mod schemas;
+pub mod store;
+pub mod streams;
+pub mod tables;
+pub mod tenants;
+
+/// Raised when old plans mean something else.
+pub const FORMAT: u32 = 3;
+
+/// On a narrower link a request may time out although nothing is broken.
+pub const HEALTHY_BYTES_PER_SECOND: u64 = 1 << 20;
+
+/// Where brokers listen.
+pub const BROKER_PORT: u16 = 9092;
+/// Where controllers listen.
+pub const CONTROLLER_PORT: u16 = 9093;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Plan {
+    pub format: u32,
+    pub seed: u64,
+    /// How long faults strike, in simulated time. Then everything heals and is read back.
+    pub lasts_ms: u64,
+    /// The features that were not left to chance when it was drawn. A run does not read this.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub wanted: BTreeSet<features::Feature>,
+    /// In the order of their host numbers; clients come behind them.
+    pub nodes: Vec<NodePlan>,
+    /// What all nodes are told, by Kafka's names. A node's own options come on top.
+    #[serde(default)]
+    pub options: BTreeMap<String, String>,
+    /// The nodes keep the safeguards that the simulator otherwise turns off (`broker.rs`).
+    #[serde(default)]
+    pub has_default_safeguards: bool,
+    /// Of all nodes. The others are as in production.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub bounds: BTreeMap<Bound, usize>,
+    /// During the faults, work on another thread takes up to this time more.
+    #[serde(default)]
+    pub offload_ms: u64,
+    pub link: Link,
+    /// Of all nodes.
+    #[serde(default)]
+    pub device: Device,
+    pub topics: Vec<TopicPlan>,
+    pub producers: Vec<ProducerPlan>,
+    pub consumers: Vec<ConsumerPlan>,
+    pub admins: Vec<AdminPlan>,
+    pub peers: Vec<PeerPlan>,
+    /// Of one group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<MemberPlan>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub committer: Vec<CommitterStep>,
+    #[serde(default)]
+    pub models: Vec<ModelPlan>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tables: Vec<TablePlan>,
+    /// Of one group, whose coordinator assigns the partitions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub consumer_members: Vec<ConsumerMemberPlan>,
+    /// Some write transactions, and others copy them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub transactors: Vec<TransactorPlan>,
+    /// They log in. If there are any, the nodes have an authorizer, and clients without a login are super users.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tenants: Vec<TenantPlan>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub access_changes: Vec<AccessChange>,
+    /// The nodes and the ordinary clients log in, too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logins: Option<logins::LoginPlan>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub streams: Option<streams::StreamsPlan>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queue: Option<queue::QueuePlan>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<store::StorePlan>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub monitor: Option<monitor::MonitorPlan>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schemas: Option<schemas::SchemasPlan>,
+    /// About so many times during the faults, each coordinator is compared with its log.
+    #[serde(default)]
+    pub audits: u64,
+    /// The applications reach the brokers through the proxy of `ottla chaos`, which adds its own faults.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_proxy: bool,
+    /// In the order of `at_ms`.
+    pub faults: Vec<PlannedFault>,
+    /// Controllers lose their votes. If there are any, the voters are in the metadata log, and a controller
+    /// without a vote asks for one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub voter_changes: Vec<VoterChange>,
+    /// Partitions that move to other brokers, in the order of `at_ms`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub moves: Vec<PlannedMove>,
+    /// When faults are over these nodes are healed, and must be enough; none stands for all. The
+    /// others stay as they are until the clients are served again.
+    #[serde(default)]
+    pub core: Vec<usize>,
+    /// Whether the nodes are stopped in order, one after the other, before the last kill.
+    #[serde(default)]
+    pub last_stop: bool,
+    /// Whether the cluster must finish its background work before that, and survive the death of a broker.
+    #[serde(default)]
+    pub idles: bool,
+    /// What happens to nodes, at the same moment, before the last reading.
+    pub last_kill: Option<LastKill>,
+    /// Nobody waits for background work and leaks after the last reading. That takes minutes of an idle cluster.
+    #[serde(default)]
+    pub ends_early: bool,
+    /// After all other checks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "drills::read_drills")]
+    pub drills: Vec<drills::Drill>,
+    /// The disk breaks a promise then: it loses the end of a log that was synced. Such a run must
+    /// fail, or the alarm is broken.
+    #[serde(default)]
+    pub canary: bool,
+    /// Reads, and changes, what clients and brokers say to each other.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watch: Option<Watch>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NodePlan {
+    #[serde(default = "NodeRole::both")]
+    pub roles: Vec<NodeRole>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rack: Option<String>,
+    pub hardware: Hardware,
+    pub latency: DiskLatency,
+    /// By Kafka's names.
+    #[serde(default)]
+    pub options: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeRole {
+    Broker,
+    Controller,
+}
+
+impl NodeRole {
+    pub fn both() -> Vec<NodeRole> {
+        vec![NodeRole::Broker, NodeRole::Controller]
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct VoterChange {
+    pub at_ms: u64,
+    pub node: usize,
+    /// It loses its disk, and comes back as another voter. If not, an administrator takes its vote.
+    #[serde(default)]
+    pub loses_disk: bool,
+}
+
+/// Where the brokers of the simulation keep their data.
+pub const DATA_DIR: &str = "/data";
+
+/// Some nodes have this log directory, too, on the same disk. The metadata stays in the first one.
+pub const SECOND_DIR: &str = "/more";
+/// Until a node has a snapshot of the metadata, each start syncs the whole file system, and so hides a missing sync.
+pub const EARLY_SNAPSHOTS: (&str, &str) =
+    ("metadata.log.max.record.bytes.between.snapshots", "1000");
+
+/// The option that gives nodes a second log directory.
+pub const LOG_DIRS: &str = "log.dirs";
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PlannedMove {
+    pub at_ms: u64,
+    /// Its number among the topics of the plan.
+    pub topic: usize,
+    pub partition: i32,
+    pub what: Move,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Move {
+    /// To as many of these brokers as there are replicas.
+    To { brokers: Vec<usize> },
+    /// What is under way is taken back.
+    Cancel,
+    /// The preferred replica of each partition is to lead it.
+    Elect,
+    /// The leader's replica, to the other log directory or back.
+    ToDirectory { second: bool },
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LastKill {
+    pub how: Kill,
+    pub nodes: Vec<usize>,
+}
+
+impl Plan {
+    /// A field that a plan does not have yet takes its default; one that is no more is passed over.
+    /// Plans of an older format are converted where that can be done.
+    pub fn parse(text: &str) -> Result<Plan, String> {
+        Plan::parse_and_report(text, &mut drop)
+    }
+
+    /// `on_unknown` gets the path of each field that is passed over.
+    pub fn parse_and_report(
+        text: &str,
+        on_unknown: &mut dyn FnMut(String),
+    ) -> Result<Plan, String> {
+        let text = text.trim_start_matches('\u{feff}');
+        let mut file: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        // The files of the corpus and of the planted bugs have more than their plan.
+        let mut plan = file.get_mut("plan").map(Value::take).unwrap_or(file);
+        convert::to_current(&mut plan)?;
+
+        let plan: Plan =
+            serde_ignored::deserialize(plan, |path| on_unknown(path.to_string().replace(".?", "")))
+                .map_err(|error| error.to_string())?;
+        if !plan.has_roles() {
+            return Err(
+                "`nodes` needs a broker and a controller, and a role for each node".to_owned()
+            );
+        }
+        if let Some(topic) = plan.topics.iter().find(|topic| check_name(&topic.name).is_err()) {
+            return Err(format!(
+                "`topics` has the name {:?}; use up to 249 ASCII letters, digits, '.', '_' and '-'",
+                topic.name
+            ));
+        }
+        Ok(plan)
+    }
+
+    /// All that a node is told.
+    pub fn options_of(&self, node: usize) -> BTreeMap<String, String> {
+        let NodePlan { roles, rack, options, .. } = &self.nodes[node];
+        let mut all = self.options.clone();
+        if let [role] = &roles[..] {
+            all.insert("process.roles".to_string(), format!("{role:?}").to_lowercase());
+        }
+        if let Some(rack) = rack {
+            all.insert("broker.rack".to_string(), rack.clone());
+        }
+        all.extend(options.clone());
+        all
+    }
+
+    /// The nodes that clients talk to.
+    pub fn brokers(&self) -> impl Iterator<Item = usize> + '_ {
+        self.nodes_as(NodeRole::Broker)
+    }
+
+    /// The nodes that commit the metadata log.
+    pub fn controllers(&self) -> impl Iterator<Item = usize> + '_ {
+        self.nodes_as(NodeRole::Controller)
+    }
+
+    /// Whether there is somebody to serve and to decide, and nobody idle.
+    pub fn has_roles(&self) -> bool {
+        self.brokers().next().is_some()
+            && self.controllers().next().is_some()
+            && self.nodes.iter().all(|node| !node.roles.is_empty())
+    }
+
+    fn nodes_as(&self, role: NodeRole) -> impl Iterator<Item = usize> + '_ {
+        (0..self.nodes.len()).filter(move |node| self.nodes[*node].roles.contains(&role))
+    }
+
+    /// Whether the voters are in the metadata log.
+    pub fn has_dynamic_voters(&self) -> bool {
+        !self.voter_changes.is_empty()
+    }
+
+    /// Whether the cluster begins with the feature levels of the newest Kafka. If not, it begins with those of
+    /// 4.1, as one that was upgraded.
+    pub fn has_newest_features(&self) -> bool {
+        self.streams.is_some() || self.queue.is_some()
+    }
+
+    /// Whether the nodes, the store and the network work throughout.
+    pub fn is_fault_free(&self) -> bool {
+        self.faults.is_empty()
+            && self.store.as_ref().is_none_or(|store| store.faults.is_empty())
+            && self.link.loss_ppm == 0
+            && self.link.bytes_per_second >= HEALTHY_BYTES_PER_SECOND
+    }
+
+    /// Whether no node stays broken after the faults.
+    pub fn heals_all_nodes(&self) -> bool {
+        self.core.is_empty()
+            && !self.faults.iter().any(|planned| matches!(planned.fault, Fault::Lasting { .. }))
+    }
+
+    /// Whether nodes have two log directories.
+    pub fn has_second_dir(&self) -> bool {
+        self.options.contains_key(LOG_DIRS)
+    }
+
+    /// Whether a fault may destroy something that no other node has.
+    pub fn may_destroy_last_copy(&self) -> bool {
+        self.faults.iter().any(|planned| matches!(planned.fault, Fault::Damage { .. }))
+    }
+
+    /// One of committed records and one of all, where there are transactions.
+    pub fn transaction_readers(&self) -> usize {
+        if self.transactors.is_empty() { 0 } else { 2 }
+    }
+
+    /// The nodes, then the clients by their kinds, then who prepares.
+    pub fn hosts(&self) -> usize {
+        let Plan { nodes, producers, consumers, admins, peers, models, .. } = self;
+        let groups = self.members.len()
+            + self.consumer_members.len()
+            + usize::from(!self.committer.is_empty());
+        let others = peers.len() + models.len() + self.tables.len() + groups;
+        let others = others + self.transactors.len() + self.transaction_readers();
+        let others = others + usize::from(self.has_dynamic_voters());
+        let others = others + usize::from(!self.moves.is_empty());
+        let others = others + self.tenants.len() + usize::from(!self.tenants.is_empty());
+        let others = others + self.streams_clients();
+        let others = others + self.queue_clients() + usize::from(self.library().is_some());
+        let others = others + usize::from(self.logins.is_some());
+        let others = others + usize::from(self.audits > 0) + usize::from(self.monitor.is_some());
+        let others = others + self.schema_clients();
+        nodes.len() + producers.len() + consumers.len() + admins.len() + others + 1
+    }
+}

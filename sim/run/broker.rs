@@ -1,0 +1,226 @@
+//! Boots the node that production runs, on a simulated machine.
+
+use std::time::Duration;
+
+use crate::plan::logins::{LoginPlan, NODE_USER, USERS};
+use crate::plan::monitor::HTTP_PORT;
+use crate::plan::schemas::REGISTRY_PORT;
+use crate::plan::store::STORE_URL;
+use crate::plan::tenants::LOGIN_PORT;
+use ottla::config::builder::{ConfigBuilder, ExpectedCluster, StartupConfig};
+use ottla::config::layers::{Layers, Origin};
+use ottla::config::quorum::InitialController;
+use ottla::env::Env;
+use ottla::env::erased::DynEnv;
+use ottla::remote::bucket::Bucket;
+use ottla::server::format::{self, FirstVoters};
+use ottla::server::monitor::Supervisor;
+use ottla::server::node;
+use ottla::server::recover_quorum::recover_quorum;
+use ottla::types::DirectoryId;
+use ottla::types::cold::ColdCollect;
+use tokio::sync::mpsc;
+
+use crate::env::SimEnv;
+use crate::net::address_of;
+use crate::plan::{CONTROLLER_PORT, DATA_DIR, NodeRole, Plan};
+use crate::workload::BROKER_PORT;
+use crate::workload::transact::transactional_id;
+
+/// The id that all nodes of a cluster are formatted with.
+pub const CLUSTER_ID: &str = "simulated-cluster";
+
+/// Among the options of a node, these stand for the command line: another cluster id, and
+/// `ottla storage recover-quorum` before the start.
+pub const CLUSTER_ID_FLAG: &str = "--cluster-id";
+pub const RECOVER_QUORUM_FLAG: &str = "--recover-quorum";
+
+/// For a plan with tenants.
+const SECURITY_OPTIONS: [(&str, &str); 4] = [
+    (
+        "listener.security.protocol.map",
+        "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT",
+    ),
+    ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+    ("super.users", "User:ANONYMOUS"),
+    ("sasl.enabled.mechanisms", "SCRAM-SHA-256"),
+];
+
+/// Runs until the node is killed, or asked to stop. `Err` says why it stopped by itself. A `replaced` disk was
+/// empty when the cluster was there already.
+pub async fn run(env: SimEnv, plan: &Plan, host: usize, is_replaced: bool) -> Result<(), String> {
+    let start = settings(plan, host)?;
+    let env = env
+        .with_first_release((!plan.has_newest_features()).then_some("4.1"))
+        .with_bounds(plan.bounds.clone())
+        .with_slow_threads(
+            Duration::from_millis(plan.offload_ms),
+            Duration::from_millis(plan.lasts_ms),
+        );
+    if plan.has_dynamic_voters() {
+        let first = match is_replaced {
+            true => FirstVoters::Unknown,
+            false => FirstVoters::Initial(plan.controllers().map(first_controller).collect()),
+        };
+        format::format(&DynEnv::new(env.clone()), &start, &first)
+            .await
+            .map_err(|error| error.to_string())?;
+    }
+    let first_epochs =
+        plan.transactors.iter().map(|it| (transactional_id(plan, it), it.first_epoch));
+    let env = env.with_first_epochs(first_epochs.cold_collect());
+    if plan.options_of(host).contains_key(RECOVER_QUORUM_FLAG) {
+        Box::pin(recover_quorum(&DynEnv::new(env.clone()), &start, false))
+            .await
+            .map_err(|error| error.to_string())?;
+    }
+    env.disk().set_device(plan.device);
+    let stop = env.stop_requested();
+    let serving = env.clone();
+    let supervisor =
+        Supervisor { reloads: start_reloads(&env, plan, host)?, ..Supervisor::default() };
+    node::run_supervised(env, start, supervisor, |_ready| serving.set_serving(), stop)
+        .await
+        .map_err(|error| error.to_string())
+}
+
+/// During the faults the node's configuration changes back and forth. It ends as it began.
+fn start_reloads(
+    env: &SimEnv,
+    plan: &Plan,
+    host: usize,
+) -> Result<Option<mpsc::Receiver<Option<Layers>>>, String> {
+    let Some(reload_ms) = plan.monitor.as_ref().and_then(|monitor| monitor.reload_ms) else {
+        return Ok(None);
+    };
+    let mut changed = plan.clone();
+    changed.nodes[host].options.insert("num.replica.fetchers".to_string(), "4".to_string());
+    let readings = [settings(&changed, host)?.layers, settings(plan, host)?.layers];
+
+    let (sender, reloads) = mpsc::channel(1);
+    let scheduler = env.scheduler().clone();
+    let end = Duration::from_millis(plan.lasts_ms);
+    let pause = Duration::from_millis(reload_ms.max(1));
+    env.spawn("signals", async move {
+        while scheduler.now() + 2 * pause < end {
+            for layers in readings.clone() {
+                scheduler.sleep(pause).await;
+                // The node may be stopping.
+                let _ = sender.send(Some(layers)).await;
+            }
+        }
+    });
+    Ok(Some(reloads))
+}
+
+/// On top of `SECURITY_OPTIONS`. Nodes must be super users, because they meet before any ACL is loaded.
+fn login_options(logins: &LoginPlan) -> [(&'static str, String); 7] {
+    let module = "org.apache.kafka.common.security.plain.PlainLoginModule";
+    let accounts = USERS.map(|user| format!(r#"user_{user}="{user}""#)).join(" ");
+    let protocols = "PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT";
+    [
+        ("listener.security.protocol.map", protocols.to_string()),
+        ("super.users", format!("User:ANONYMOUS;User:{NODE_USER}")),
+        ("sasl.enabled.mechanisms", "SCRAM-SHA-256,PLAIN".to_string()),
+        ("sasl.mechanism.inter.broker.protocol", "PLAIN".to_string()),
+        ("sasl.mechanism.controller.protocol", "PLAIN".to_string()),
+        (
+            "sasl.jaas.config",
+            format!("{module} required username={NODE_USER} password={NODE_USER} {accounts};"),
+        ),
+        ("connections.max.reauth.ms", logins.session_ms().to_string()),
+    ]
+}
+
+fn first_controller(node: usize) -> InitialController {
+    let (id, host) = (node as i32 + 1, address_of(node).to_string());
+    InitialController { id, host, port: CONTROLLER_PORT, directory: DirectoryId([id as u8; 16]) }
+}
+
+/// What clients bootstrap from.
+pub fn addresses(plan: &Plan) -> Vec<(String, u16)> {
+    plan.brokers().map(|node| (address_of(node).to_string(), BROKER_PORT)).collect()
+}
+
+/// The store of the first cluster, as a command opens it.
+pub fn source(env: &DynEnv, plan: &Plan) -> Result<Bucket, String> {
+    let start = settings(plan, 0)?;
+    Bucket::open(env, STORE_URL, &start.config, &start.layers).map_err(|error| error.to_string())
+}
+
+pub fn settings(plan: &Plan, host: usize) -> Result<StartupConfig, String> {
+    let mut settings = ConfigBuilder::default();
+    let mut set = |name: &str, value: &str| settings.set(name, value, Origin::CommandLine);
+    let is_alone = plan.nodes.len() == 1;
+    let (mut listeners, mut advertised) = (vec![], vec![]);
+    let roles = [
+        (NodeRole::Broker, "PLAINTEXT", BROKER_PORT),
+        (NodeRole::Controller, "CONTROLLER", CONTROLLER_PORT),
+    ];
+    for (role, name, port) in roles {
+        // A node that is alone needs no listener for controllers.
+        if plan.nodes[host].roles.contains(&role) && !(is_alone && role == NodeRole::Controller) {
+            listeners.push(format!("{name}://0.0.0.0:{port}"));
+            advertised.push(format!("{name}://{}:{port}", address_of(host)));
+        }
+    }
+    if plan.is_secured() {
+        SECURITY_OPTIONS.into_iter().for_each(|(name, value)| set(name, value));
+        if plan.nodes[host].roles.contains(&NodeRole::Broker) {
+            listeners.push(format!("SASL_PLAINTEXT://0.0.0.0:{LOGIN_PORT}"));
+            advertised.push(format!("SASL_PLAINTEXT://{}:{LOGIN_PORT}", address_of(host)));
+        }
+    }
+    for (name, value) in plan.logins.iter().flat_map(login_options) {
+        set(name, &value);
+    }
+    set("node.id", &(host + 1).to_string());
+    set("listeners", &listeners.join(","));
+    set("advertised.listeners", &advertised.join(","));
+    set("log.dirs", DATA_DIR);
+    if plan.monitor.is_some() {
+        set("http.listener", &format!("0.0.0.0:{HTTP_PORT}"));
+    }
+    if plan.schemas.is_some() && plan.nodes[host].roles.contains(&NodeRole::Broker) {
+        set("schema.registry.listener", &format!("0.0.0.0:{REGISTRY_PORT}"));
+        set("http.client.listener", "PLAINTEXT");
+    }
+    if !plan.has_default_safeguards {
+        // Plans from before there were checkers for compaction do without it; others enable it.
+        set("log.cleaner.enable", "false");
+        // The same for these: stories and drills count on a whole session, and on a slow leader that stays.
+        set("broker.silence.timeout.ms", "0");
+        set("log.dir.impaired.ms", "0");
+        set("log.scrub.interval.ms", "0");
+        set("controller.quorum.restart.wait.ms", "0");
+    }
+    set("object.store.merge.segments", "0");
+    set("object.store.page.segments", "0");
+    // A run waits until the store has no garbage.
+    set("object.store.quarantine.ms", &crate::plan::store::QUARANTINE.as_millis().to_string());
+    if !is_alone {
+        let voter = |node| format!("{}@{}:{CONTROLLER_PORT}", node + 1, address_of(node));
+        let server = |node| format!("{}:{CONTROLLER_PORT}", address_of(node));
+        if plan.has_dynamic_voters() {
+            let servers: Vec<String> = plan.controllers().map(server).collect();
+            set("controller.quorum.bootstrap.servers", &servers.join(","));
+            set("controller.quorum.auto.join.enable", "true");
+        } else {
+            let voters: Vec<String> = plan.controllers().map(voter).collect();
+            set("controller.quorum.voters", &voters.join(","));
+        }
+    }
+    let options = plan.options_of(host);
+    for (name, value) in options.iter().filter(|(name, _)| !name.starts_with("--")) {
+        set(name, value);
+    }
+    let mut start = settings.build(&format!("host-{host}"), true).map_err(|errors| {
+        let errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
+        errors.join("; ")
+    })?;
+    if !is_alone {
+        let id = options.get(CLUSTER_ID_FLAG).map_or(CLUSTER_ID, String::as_str);
+        start.cluster = ExpectedCluster::Exactly(id.to_string());
+    }
+    Ok(start)
+}

@@ -1,0 +1,770 @@
+//! One plan, one run, one report.
+//!
+//! The run has a thread of its own, so that nothing the process did before can leak into it, and a
+//! process of its own, because two runs in one process are not the same run (tokio keeps counters).
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use madsim::runtime::Runtime;
+use ottla::env::probe::Event;
+use ottla::types::TopicId;
+use ottla::types::cold::ColdCollect;
+use serde::{Deserialize, Serialize};
+
+use crate::broker;
+use crate::budget::Budget;
+pub use crate::check::Kind;
+use crate::check::addresses::AddressChecker;
+use crate::check::damage::{self, DamageChecker};
+use crate::check::failed_syncs::FailedSyncChecker;
+use crate::check::history::{self, Conditions, Summary};
+use crate::check::latency::LatencyChecker;
+use crate::check::small_files;
+use crate::check::state::StateChecker;
+use crate::check::{Invariant, Violation};
+use crate::coverage;
+use crate::deadline::Deadline;
+use crate::disk::{NodeDisk, files_below};
+use crate::drills;
+use crate::drills::tally::Tally;
+
+use crate::fields::{Fields, Seen};
+use crate::harness::{CauseRecorder, SimHarness};
+use crate::history::{Entry, HistoryEvent};
+use crate::idle;
+use crate::lasting::{self, Scene};
+use crate::nemesis::Nemesis;
+use crate::operator::{Operator, Restart};
+use crate::plan::fault::{Class, Fault, PlannedFault};
+use crate::plan::{DATA_DIR, LastKill, Plan, SECOND_DIR, bounds, library, queue};
+use crate::prng::{Prng, Subsystem};
+use crate::proxy;
+use crate::restore;
+use crate::trace;
+use crate::traffic::Traffic;
+use crate::workload::transact::copies;
+use crate::workload::{self, Role, Workload};
+use crate::world::{ClientPanic, Hardware, Kill, Running, World, client_program};
+
+/// Once healed, everything that was begun must end within this.
+const SETTLE_MAX: Duration = Duration::from_secs(90);
+/// Followers and the copying client may take longer for their backlog, if they never pause for so long.
+const BACKLOG_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Longer than any run.
+const FOREVER_MS: u64 = 1 << 40;
+
+/// How long a broker may keep resources of clients that have left, and open files of deleted
+/// segments, which wait for the next checkpoint. There is one a minute.
+const IDLE_WAIT: Duration = Duration::from_secs(70);
+
+/// In a cluster without faults no record takes longer than this.
+const PATIENCE_MS_MIN: u64 = 2000;
+
+/// Created when the first member of a group comes, and the first transactional producer.
+const GROUP_TOPIC: &str = "__consumer_offsets";
+const TRANSACTION_TOPIC: &str = "__transaction_state";
+
+const STACK_BYTES: usize = 16 << 20;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Failure {
+    pub kind: Kind,
+    pub invariant: Option<Invariant>,
+    pub evidence: String,
+    /// The last of what happened, oldest first.
+    pub events: Vec<String>,
+}
+
+const VACUOUS: &str = "a vacuous run";
+
+impl Failure {
+    /// Nothing was wrong, but nothing was proved.
+    pub fn is_vacuous(&self) -> bool {
+        self.kind == Kind::Harness && self.evidence.starts_with(VACUOUS)
+    }
+}
+
+impl Report {
+    /// Something was wrong. A run that proved nothing is none of these: a batch counts them.
+    pub fn is_bad(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| !failure.is_vacuous())
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Report {
+    pub seed: u64,
+    pub hash: u64,
+    pub events: u64,
+    pub simulated_ms: u64,
+    /// Of its process, as the parent has measured it.
+    #[serde(skip)]
+    pub cpu_ms: u64,
+    pub acknowledged: u64,
+    pub unknown: u64,
+    pub refused: u64,
+    pub faults: BTreeMap<Class, u64>,
+    /// What else came about, and how often. What could have and did not is there with 0.
+    pub coverage: BTreeMap<String, u64>,
+    #[serde(default)]
+    pub drills: Tally,
+    /// When the plan asks for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fields: Option<Seen>,
+    pub failure: Option<Failure>,
+    /// The events that concern the failure, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub explanation: Vec<String>,
+}
+
+/// What outlives a run that panics.
+#[derive(Clone, Default)]
+struct RunState {
+    world: Arc<Mutex<Option<World>>>,
+    workload: Arc<Mutex<Option<Arc<Workload>>>>,
+    nemesis: Arc<Mutex<Option<Nemesis>>>,
+    checker: Arc<Mutex<Option<Arc<StateChecker>>>>,
+    drills: Arc<Mutex<Tally>>,
+    panic: Arc<Mutex<String>>,
+}
+
+/// All that a run leaves.
+pub struct RunOutcome {
+    pub report: Report,
+    pub history: Vec<Entry>,
+    /// The last of it.
+    pub trace: Vec<trace::Entry>,
+    /// Some of what came before that.
+    pub earlier: Vec<trace::Entry>,
+    pub topics: BTreeMap<TopicId, String>,
+    /// Those of the plan, with nodes instead of roles.
+    pub faults: Vec<PlannedFault>,
+}
+
+/// Keeps that many of the last entries of the trace.
+pub fn run_with_trace(plan: Plan, kept_max: usize) -> RunOutcome {
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+    let running = thread
+        .spawn(move || run_on_this_thread(plan, kept_max))
+        .expect("the system has a thread left");
+    running.join().expect("a run catches its panics")
+}
+
+fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
+    let remains = RunState::default();
+    record_first_panic(remains.panic.clone());
+    let seed = plan.seed;
+    let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
+    // The records that the disk loses must still be expected at the end.
+    let plan = if plan.canary { plan.without_deletion() } else { plan };
+    let plan = Arc::new(plan);
+    let scenario = scenario(plan.clone(), remains.clone(), kept_max);
+    let ended = catch_unwind(AssertUnwindSafe(|| runtime.block_on(scenario)));
+    // Tasks that are left may panic when they are dropped. The process ends soon.
+    std::mem::forget(runtime);
+
+    let world = remains.world.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone();
+    let world = world.expect("a run begins with its world");
+    let panic = remains.panic.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone();
+    let (summary, failure) = match ended {
+        Ok(Ok(summary)) => (summary, None),
+        Ok(Err(failure)) => (Summary::default(), Some(failure)),
+        Err(payload) => (Summary::default(), Some(panic_failure(payload, &panic))),
+    };
+    let trace = world.trace.kept();
+    let failure = failure.map(|failure| {
+        let silent = trace.len().saturating_sub(trace::KEPT_MAX);
+        let events = trace[silent..].iter().map(trace::Entry::to_string).collect();
+        Failure { events, ..failure }
+    });
+    let nemesis = remains.nemesis.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let faults = nemesis.as_ref().map(|nemesis| nemesis.struck()).unwrap_or_default();
+    let workload = remains.workload.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let history = workload.as_ref().map(|workload| workload.history.entries()).unwrap_or_default();
+    let checker = remains.checker.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let mut coverage = coverage::count(&history);
+    coverage.extend(checker.iter().flat_map(|checker| checker.reached()));
+    if !plan.faults.is_empty() {
+        coverage.extend(bounds::coverage(&world.branches()));
+    }
+    if plan.nodes.len() > 1 && !plan.faults.is_empty() {
+        summary.cases.add_to(&mut coverage);
+        workload.iter().for_each(|workload| workload.cases().add_to(&mut coverage));
+    }
+    let mut drills = remains.drills.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone();
+    if failure.as_ref().is_none_or(Failure::is_vacuous) {
+        drills.skip_remaining(&plan);
+    }
+    let report = Report {
+        seed,
+        hash: world.trace.hash(),
+        events: world.trace.events(),
+        simulated_ms: world.scheduler.now().as_millis() as u64,
+        cpu_ms: 0,
+        acknowledged: summary.acknowledged,
+        unknown: summary.unknown,
+        refused: summary.refused,
+        faults,
+        coverage,
+        drills,
+        fields: world.network.fields().map(Fields::seen),
+        failure,
+        explanation: vec![],
+    };
+    let faults = nemesis.as_ref().map(Nemesis::faults).unwrap_or_default();
+    let earlier = world.trace.take_earlier();
+    RunOutcome { report, history, trace, earlier, topics: world.trace.topics(), faults }
+}
+
+async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result<Summary, Failure> {
+    let world = World::new(plan.seed);
+    world.trace.keep(kept_max);
+    *remains.world.lock().unwrap() = Some(world.clone());
+    world.network.with_links(|links| links.set_usual(plan.link.clone()));
+    if let Some(watch) = &plan.watch {
+        world.network.watch_fields(Fields::new(watch));
+    }
+    let checker = Arc::new(StateChecker::of(&plan));
+    *remains.checker.lock().unwrap() = Some(checker.clone());
+    let (budget, operator) = (Budget::of(&plan), Arc::new(Operator::default()));
+
+    let harness =
+        SimHarness { world: world.clone(), budget: budget.clone(), checker: checker.clone() };
+    let workload = Workload::new(plan.clone(), broker::addresses(&plan), Box::new(harness));
+    *remains.workload.lock().unwrap() = Some(workload.clone());
+    install_hooks(&world, &workload, &budget, &checker, &operator);
+    let backup = restore::watch_store(&world, &plan, &checker);
+    start_nodes(&world, &plan, &operator, &workload);
+
+    let nemesis = Nemesis::new(
+        world.clone(),
+        plan.clone(),
+        operator.clone(),
+        budget.clone(),
+        checker.clone(),
+    );
+    *remains.nemesis.lock().unwrap() = Some(nemesis.clone());
+    nemesis.run().await;
+    run_lasting_fault(&world, &plan, &checker, &nemesis, &operator).await?;
+    let nodes: BTreeSet<usize> = (0..plan.nodes.len()).cold_collect();
+    if !recover(&world, &nodes, &nemesis, &operator, &budget, &checker, &workload).await? {
+        return Ok(Summary::default());
+    }
+    if budget.is_intact() {
+        wait_until_replicated(&world, &checker).await?;
+        if plan.idles {
+            stay_idle(&world, &checker, &plan).await?;
+        }
+    }
+    if plan.last_stop {
+        stop_nodes(&world, &operator, &nodes).await?;
+    }
+    kill_at_end(&world, &plan);
+    nodes.iter().for_each(|node| world.start(*node));
+    wait_for_metadata(&world, &operator, &checker, &plan).await?;
+    wait_for_ports(&world, &plan).await;
+    restore::keep_remains(&world, &backup);
+    start_client(&world, &workload, Role::LastReader);
+    wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
+    check_unexpected_stop(&operator)?;
+
+    let entries =
+        damage::without_damaged(&budget, workload.history.entries()).map_err(violation_failure)?;
+    if !workload.running().is_empty() {
+        // A client still waits for destroyed records, so the history is not complete.
+        return Ok(Summary::default());
+    }
+    let summary = history::check(&entries, &conditions(&plan)).map_err(violation_failure)?;
+    if budget.is_intact() {
+        wait_for_votes(&world, &checker, &plan).await?;
+        start_client(&world, &workload, Role::Inspector);
+        wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
+        if !plan.ends_early {
+            check_at_rest(&world, &checker, &plan).await.map_err(violation_failure)?;
+        }
+        check_not_vacuous(&plan, &checker, &summary, &nemesis)?;
+        let cluster = drills::Cluster { world, plan, checker, operator, tally: remains.drills };
+        run_last_steps(cluster, &backup, &workload).await?;
+    }
+    Ok(summary)
+}
+
+/// Without clients the background work must end. Then all files are compared once more.
+async fn check_at_rest(
+    world: &World,
+    checker: &StateChecker,
+    plan: &Plan,
+) -> Result<(), Violation> {
+    wait_until_idle(world, plan).await;
+    idle::wait_for_background_work(world, checker, plan).await?;
+    restore::wait_until_settled(world, plan, checker).await?;
+
+    checker.finish(world, plan.nodes.len());
+    Ok(())
+}
+
+fn kill_at_end(world: &World, plan: &Plan) {
+    if let Some(LastKill { how, nodes }) = &plan.last_kill {
+        nodes.iter().for_each(|node| world.kill(*node, *how));
+        if plan.canary {
+            nodes.iter().for_each(|node| lose_synced_records(world, *node, &plan.topics[0].name));
+        }
+    }
+}
+
+/// The drills, and the starts from old disks and from the backup, which end the cluster.
+async fn run_last_steps(
+    cluster: drills::Cluster,
+    backup: &restore::Remains,
+    workload: &Workload,
+) -> Result<(), Failure> {
+    run_drills(cluster.clone()).await?;
+    let drills::Cluster { world, plan, checker, .. } = &cluster;
+    let history = workload.history.entries();
+    let compared = restore::check_remains(world, plan, checker, backup, &history).await;
+    for action in compared.map_err(violation_failure)? {
+        let event = HistoryEvent::Compared { action: action.to_string() };
+        workload.history.add(world.now().as_nanos() as u64, "restore", event);
+    }
+    Ok(())
+}
+
+/// Each step of a drill has a time limit, so this ends.
+async fn run_drills(cluster: drills::Cluster) -> Result<(), Failure> {
+    let (world, operator) = (cluster.world.clone(), cluster.operator.clone());
+    let program = client_program(move |env| drills::run(env, cluster.clone()));
+    let client = world.add_node("drills", &client_hardware(), program);
+    world.start(client);
+    while world.is_running(client) {
+        world.sleep(Duration::from_secs(1)).await;
+        check_unexpected_stop(&operator)?;
+    }
+    Ok(())
+}
+
+/// Each of its operations has a time limit, so this ends.
+async fn run_lasting_fault(
+    world: &World,
+    plan: &Arc<Plan>,
+    checker: &Arc<StateChecker>,
+    nemesis: &Nemesis,
+    operator: &Operator,
+) -> Result<(), Failure> {
+    if lasting::planned(plan).is_none() {
+        return Ok(());
+    }
+    let (plan, checker, nemesis) = (plan.clone(), checker.clone(), nemesis.clone());
+    let scene = Scene { world: world.clone(), plan, checker, nemesis };
+    let program = client_program(move |env| lasting::run(env, scene.clone()));
+    let client = world.add_node("prober", &client_hardware(), program);
+    world.start(client);
+    while world.is_running(client) {
+        world.sleep(Duration::from_millis(200)).await;
+        check_unexpected_stop(operator)?;
+    }
+    Ok(())
+}
+
+async fn stay_idle(world: &World, checker: &StateChecker, plan: &Plan) -> Result<(), Failure> {
+    idle::wait_for_rare_tasks(world, plan).await;
+    idle::replace_disk(world, checker, plan).await;
+    wait_until_replicated(world, checker).await?;
+    idle::wait_for_background_work(world, checker, plan).await.map_err(violation_failure)?;
+    idle::fail_over(world, checker, plan).await.map_err(violation_failure)?;
+    wait_until_replicated(world, checker).await
+}
+
+/// Ends the faults, and waits until the clients were served. False: the data of the cluster is damaged.
+async fn recover(
+    world: &World,
+    nodes: &BTreeSet<usize>,
+    nemesis: &Nemesis,
+    operator: &Arc<Operator>,
+    budget: &Budget,
+    checker: &StateChecker,
+    workload: &Workload,
+) -> Result<bool, Failure> {
+    // To create a topic takes as many brokers as it has replicas.
+    let Plan { members, committer, consumer_members, transactors, .. } = &*workload.plan;
+    let has_no_groups = members.is_empty()
+        && committer.is_empty()
+        && consumer_members.is_empty()
+        && !transactors.iter().any(|it| it.copies);
+    let has_groups = has_no_groups || checker.has_topic(GROUP_TOPIC);
+    // The topics of a Streams application may be missing at any time.
+    let has_groups = has_groups && workload.plan.streams.is_none();
+    let has_transactions = transactors.is_empty()
+        || (checker.has_topic(TRANSACTION_TOPIC) && checker.has_topic(&copies(&workload.plan)));
+    let of_queue = [queue::TOPIC, GROUP_TOPIC, TRANSACTION_TOPIC, ottla::coordinator::share::TOPIC];
+    let has_queue =
+        workload.plan.queue.is_none() || of_queue.iter().all(|it| checker.has_topic(it));
+    let has_library = workload.plan.library().is_none() || checker.has_topic(library::TOPIC);
+    let has_topics = has_groups && has_transactions && has_queue && has_library;
+    // Without faults none is cut off at the end either.
+    let has_faults = !workload.plan.faults.is_empty();
+    let mut core = match has_faults && workload.is_prepared() && has_topics {
+        true => nemesis.core(),
+        false => nodes.clone(),
+    };
+    nemesis.heal(&core);
+    workload.heal();
+    if budget.is_cluster_damaged() {
+        // The broker may refuse everything now, but it must not serve records that nobody sent.
+        world.sleep(SETTLE_MAX).await;
+        check_unexpected_stop(operator)?;
+        damage::without_damaged(budget, workload.history.entries()).map_err(violation_failure)?;
+        return Ok(false);
+    }
+    // A broker that restarted after a crash may lack records, and leaves the in-sync sets: then others must
+    // come back.
+    let is_enough = |core: &BTreeSet<usize>| checker.core_with(core.clone()) == *core;
+    while !wait_for_clients(world, operator, budget, workload, || is_enough(&core)).await? {
+        core = checker.core_with(core);
+        nemesis.heal(&core);
+    }
+    if core != *nodes {
+        nemesis.heal(nodes);
+    }
+    Ok(true)
+}
+
+/// Who sees the probes, and who starts a broker that stopped.
+fn install_hooks(
+    world: &World,
+    workload: &Arc<Workload>,
+    budget: &Budget,
+    checker: &Arc<StateChecker>,
+    operator: &Arc<Operator>,
+) {
+    let (plan, workload) = (&workload.plan, workload.clone());
+    let (checker, watch) = (checker.clone(), DamageChecker::new(budget.clone()));
+    let (observing, seed, syncs) = (operator.clone(), plan.seed, FailedSyncChecker::default());
+    let latency = LatencyChecker::of(plan);
+    let addresses = AddressChecker::of(plan);
+    let causes = (plan.nodes.len() > 1).then(CauseRecorder::default);
+    world.set_observer(Arc::new(move |world, node, event| {
+        workload.observe_queue(event);
+        syncs.observe(world, node, event);
+        small_files::observe(world, node, event);
+        latency.observe(world.now(), event).unwrap_or_else(|violation| violation.raise());
+        if let Event::LogNotOpened { .. } = event {
+            observing.on_log_refused(world, node);
+            if checker.is_given_up(node, event) {
+                return;
+            }
+        }
+        if watch.observe(world, node, event) {
+            checker.forget(node, event);
+        } else {
+            observing.on_probe(world, seed, node, event);
+            checker.observe(world, node, event);
+            addresses.observe(world, &checker, event);
+        }
+        if let Some(causes) = &causes {
+            causes.observe(world, &checker, &workload, node, event);
+        }
+    }));
+    let (operator_hook, brokers) = (operator.clone(), plan.nodes.len());
+    world.set_exit_hook(Arc::new(move |world, node, exit| {
+        if node < brokers {
+            operator_hook.on_exit(world, seed, node, exit);
+        }
+    }));
+}
+
+/// What the plan allows that the history does not tell.
+fn conditions(plan: &Plan) -> Conditions {
+    let faults = || plan.faults.iter().map(|planned| &planned.fault);
+    let power = |kill: &Kill| matches!(kill, Kill::Power(_));
+    // A sync that fails takes from memory what a power loss would.
+    let is_power = |fault: &Fault| match fault {
+        Fault::Kill { how, .. } => power(how),
+        Fault::Stop { power, .. } => power.is_some(),
+        Fault::DiskError { .. } | Fault::RollBack { .. } => true,
+        Fault::DiskFull { repair, .. } | Fault::FewFiles { repair, .. } => repair.power.is_some(),
+        _ => false,
+    };
+    let link = &plan.link;
+    let is_cluster = plan.nodes.len() > 1;
+    // Between several nodes, or through a tiny window, a record takes longer than the most impatient producers wait.
+    let is_patient = (!is_cluster && link.tiny_window_ppm == 0)
+        || plan.producers.iter().all(|it| it.delivery_ms >= PATIENCE_MS_MIN);
+    Conditions {
+        // Who moves away is no leader any more, and clients hear of it.
+        fault_free: plan.is_fault_free() && plan.moves.is_empty() && is_patient,
+        power_failed: plan.last_kill.as_ref().is_some_and(|last| power(&last.how))
+            || faults().any(is_power),
+        clock_jumped: faults().any(|fault| matches!(fault, Fault::WallJump { .. })),
+        replicas_keep_up: plan.faults.is_empty()
+            && plan.moves.is_empty()
+            && !plan.has_dynamic_voters()
+            && plan.link.loss_ppm == 0,
+        ..Conditions::default()
+    }
+}
+
+/// Ends all clients. What the broker still holds for them after a while is a leak.
+async fn wait_until_idle(world: &World, plan: &Plan) {
+    // The last reader comes behind all hosts of the plan.
+    (plan.nodes.len()..=plan.hosts()).for_each(|client| world.kill(client, Kill::Process));
+    world.sleep(IDLE_WAIT).await;
+}
+
+/// Loses half of the largest segment of a topic.
+fn lose_synced_records(world: &World, node: usize, topic: &str) {
+    let disk = world.disk(node);
+    let victim = disk.with_volume(|volume| {
+        let files = [DATA_DIR, SECOND_DIR].map(|dir| files_below(volume, Path::new(dir)));
+        let files = files.into_iter().flatten();
+        let logs = files.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
+        let topics = logs.filter(|path| path.to_string_lossy().contains(topic));
+        topics.max_by_key(|path| volume.find(path).map(|ino| volume.len(ino)))
+    });
+    if let Some(path) = victim {
+        disk.lose_second_half(&path);
+    }
+}
+
+/// Brokers, producers, reader, in the order of their host numbers.
+fn start_nodes(
+    world: &World,
+    plan: &Arc<Plan>,
+    operator: &Arc<Operator>,
+    workload: &Arc<Workload>,
+) {
+    let traffic = Traffic::default();
+    for (index, planned) in plan.nodes.iter().enumerate() {
+        let (given, disk) = (plan.clone(), Arc::new(OnceLock::<NodeDisk>::new()));
+        let (own_disk, operator) = (disk.clone(), operator.clone());
+        let running = move |env| -> Running {
+            let plan = operator.with_options(&given);
+            let is_replaced = own_disk.get().is_some_and(NodeDisk::is_replaced);
+            Box::pin(async move { broker::run(env, &plan, index, is_replaced).await })
+        };
+        let node = world.add_node(&format!("broker-{index}"), &planned.hardware, Arc::new(running));
+        world.disk(node).set_latency(planned.latency.clone());
+        let _ = disk.set(world.disk(node));
+        world.watch_connections(node, traffic.watchers(world.disk(node).triggers().clone()));
+        world.start(node);
+    }
+    for role in workload::roles(plan) {
+        start_client(world, workload, role);
+    }
+    if plan.has_proxy && plan.suits_proxy() {
+        proxy::start(world, plan, workload, &client_hardware());
+    }
+}
+
+fn start_client(world: &World, workload: &Arc<Workload>, role: Role) {
+    workload.on_start(role);
+    let workload = workload.clone();
+    let playing = client_program(move |env| workload::run_client(env, workload.clone(), role));
+    let node = world.add_node(&role.to_string(), &client_hardware(), playing);
+    world.start(node);
+}
+
+fn client_hardware() -> Hardware {
+    Hardware { drift_ppm: 0, wall_offset_ms: 0, disk_bytes: 1 << 20 }
+}
+
+/// Waits until all clients have finished. Nothing is broken any more, so they must. False: the nodes that
+/// were healed are not enough any more.
+async fn wait_for_clients(
+    world: &World,
+    operator: &Operator,
+    budget: &Budget,
+    workload: &Workload,
+    is_enough: impl Fn() -> bool,
+) -> Result<bool, Failure> {
+    let mut deadline = Deadline::new(world.now() + SETTLE_MAX, BACKLOG_PAUSE_MAX);
+    while let [first, ..] = &workload.running()[..] {
+        check_unexpected_stop(operator)?;
+        let is_late = deadline.has_passed(world.now(), workload.copied_offsets());
+        if is_late && !budget.is_intact() {
+            // It may wait for destroyed records.
+            return Ok(true);
+        }
+        if !is_enough() {
+            return Ok(false);
+        }
+        if is_late {
+            let evidence = format!("{first} did not end within {SETTLE_MAX:?} of healing");
+            return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));
+        }
+        world.sleep(Duration::from_millis(50)).await;
+    }
+    Ok(true)
+}
+
+/// Waits until all replicas are in sync, and all reassignments have ended. A restart would hide a leader that is stuck.
+async fn wait_until_replicated(world: &World, checker: &StateChecker) -> Result<(), Failure> {
+    let mut deadline = Deadline::new(world.now() + SETTLE_MAX, BACKLOG_PAUSE_MAX);
+    while let Some(partition) = checker.under_replicated() {
+        if deadline.has_passed(world.now(), checker.replicated_offsets()) {
+            let evidence = format!("not in sync within {SETTLE_MAX:?} of healing: {partition}");
+            return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));
+        }
+        world.sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
+}
+
+/// Waits until every controller has its vote again.
+async fn wait_for_votes(world: &World, checker: &StateChecker, plan: &Plan) -> Result<(), Failure> {
+    let (until, all) = (world.now() + SETTLE_MAX, plan.controllers().collect::<Vec<_>>());
+    while plan.has_dynamic_voters() && checker.voters() != all {
+        if world.now() > until {
+            let voters = checker.voters();
+            let evidence = format!("of the controllers {all:?} only {voters:?} have a vote");
+            return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));
+        }
+        world.sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
+}
+
+/// Waits until every broker of a cluster knows what is committed by now. One that was cut off may answer
+/// from what it knew before.
+async fn wait_for_metadata(
+    world: &World,
+    operator: &Operator,
+    checker: &StateChecker,
+    plan: &Plan,
+) -> Result<(), Failure> {
+    let (until, end) = (world.scheduler.now() + SETTLE_MAX, checker.metadata_end());
+    let mut brokers: Vec<usize> = plan.brokers().filter(|_| plan.nodes.len() > 1).collect();
+    loop {
+        brokers.retain(|&node| checker.published(node) < end);
+        let [first, ..] = brokers[..] else { return Ok(()) };
+        check_unexpected_stop(operator)?;
+        if world.scheduler.now() > until {
+            let evidence = format!(
+                "{} does not know of the metadata below {end} within {SETTLE_MAX:?} of healing",
+                world.name(first)
+            );
+            return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));
+        }
+        world.sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// A broker refuses connections until it serves, and in a run without faults no client may see an error. One that
+/// never serves is found by the next client.
+async fn wait_for_ports(world: &World, plan: &Plan) {
+    let until = world.now() + SETTLE_MAX;
+    let is_starting = || plan.brokers().any(|node| !world.is_serving(node));
+    while plan.faults.is_empty() && is_starting() && world.now() < until {
+        world.sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Stops all nodes in order, and leaves them so: nothing is broken, and it must not take long.
+async fn stop_nodes(
+    world: &World,
+    operator: &Operator,
+    nodes: &BTreeSet<usize>,
+) -> Result<(), Failure> {
+    let until = world.now() + SETTLE_MAX;
+    let asked = nodes.iter().map(|&node| (node, world.incarnation(node)));
+    let mut asked: Vec<(usize, u64)> = asked.collect();
+    for node in nodes {
+        let fate = Prng::stream(0, Subsystem::Fault, 0, 0);
+        let restart = Restart { down_ms: FOREVER_MS, power: None, fault_id: 0, prng: fate };
+        operator.stop(world, *node, FOREVER_MS, restart);
+    }
+    loop {
+        // An earlier fault may have it started again just then.
+        asked.retain(|&(node, asked)| world.is_running(node) && world.incarnation(node) == asked);
+        let Some((node, _)) = asked.first() else { return check_unexpected_stop(operator) };
+        if world.now() > until {
+            let evidence = format!("{} did not stop within {SETTLE_MAX:?}", world.name(*node));
+            return Err(violation_failure(Violation::new(Invariant::ServesOnceHealed, evidence)));
+        }
+        world.sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Fails when a broker stopped and no fault of its disk was the reason.
+fn check_unexpected_stop(operator: &Operator) -> Result<(), Failure> {
+    operator.unexpected_stop().map_or(Ok(()), |why| {
+        Err(failure(Kind::Panic, Some(Invariant::NoFailureWithoutCause), why))
+    })
+}
+
+/// A run that tried nothing proves nothing.
+fn check_not_vacuous(
+    plan: &Plan,
+    checker: &StateChecker,
+    summary: &Summary,
+    nemesis: &Nemesis,
+) -> Result<(), Failure> {
+    let lacks = if plan.has_drills_alone() {
+        return Ok(());
+    } else if summary.acknowledged == 0 || summary.read + summary.consumed == 0 {
+        "nothing was acknowledged or read"
+    } else if checker.acknowledged() == 0 {
+        "the broker told the checkers of no acknowledgement"
+    } else if nemesis.struck().values().sum::<u64>() + nemesis.missed() != plan.faults.len() as u64
+    {
+        "not every planned fault struck"
+    } else {
+        return Ok(());
+    };
+    Err(failure(Kind::Harness, None, format!("{VACUOUS}: {lacks}")))
+}
+
+fn failure(kind: Kind, invariant: Option<Invariant>, evidence: String) -> Failure {
+    Failure { kind, invariant, evidence, events: vec![] }
+}
+
+fn violation_failure(violation: Violation) -> Failure {
+    let Violation { invariant, evidence } = violation;
+    let kind = if invariant.is_liveness() { Kind::Liveness } else { Kind::Safety };
+    failure(kind, Some(invariant), evidence)
+}
+
+fn panic_failure(payload: Box<dyn Any + Send>, panic: &str) -> Failure {
+    let is_of_client = payload.is::<ClientPanic>();
+    let payload = payload.downcast::<ClientPanic>().map_or_else(|other| other, |client| client.0);
+    match payload.downcast::<Violation>() {
+        Ok(violation) => violation_failure(*violation),
+        Err(_) if is_of_client => {
+            failure(Kind::Harness, None, format!("{panic}\nin a simulated client"))
+        }
+        Err(_) if panic.contains("panicked at sim/") => {
+            failure(Kind::Harness, None, panic.to_string())
+        }
+        Err(_) => failure(Kind::Panic, None, panic.to_string()),
+    }
+}
+
+/// Records the first panic. Later ones come from the clean-up.
+fn record_first_panic(to: Arc<Mutex<String>>) {
+    std::panic::set_hook(Box::new(move |info| {
+        let mut kept = to.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        if kept.is_empty() {
+            *kept = info.to_string();
+        }
+    }));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_panic_in_the_library_is_judged_by_its_host() {
+        let kind = |payload| panic_failure(payload, "panicked at src/protocol.rs:1:2").kind;
+        let lost = Violation::new(Invariant::AcknowledgedNeverLost, String::new());
+
+        assert_eq!(kind(Box::new("empty")), Kind::Panic);
+        assert_eq!(kind(Box::new(ClientPanic(Box::new("empty")))), Kind::Harness);
+        assert_eq!(kind(Box::new(ClientPanic(Box::new(lost)))), Kind::Safety);
+    }
+}

@@ -1,0 +1,355 @@
+//! Serves the calls of a console, in the name of its user.
+//!
+//! A console calls its own node directly. For another broker it puts the call into an Envelope that begins with
+//! `MARK`, and sends that to a listener of that broker, where no other Envelope is served.
+//! **Invariant.** A call is judged and charged as its user. Only a peer with ClusterAction may name a user.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use self::scan::decoding::Decodings;
+use self::scan::{Depth, Details, ScanRequest, Scanned};
+use super::offloaded::poll_offloaded;
+use super::{
+    ClientInfo, EncodedResponse, ListenerInfo, ReceivedRequest, RequestError, Response, Stage,
+    meter,
+};
+use crate::broker::Broker;
+use crate::broker::console::Sample;
+use crate::client::envelope::{Caller, LENGTH_BYTES};
+use crate::client::store::BACKUP_NOW;
+use crate::config::listener::ListenerRole;
+use crate::coordination::schemas::User;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::disk::File;
+use crate::env::erased::DynEnv;
+use crate::metadata::authorizer::Access;
+use crate::partition::next_record::NextRecord;
+use crate::peers::peer_call::PEER_MARK;
+use crate::protocol::api::ApiKey;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::frame::RequestFrame;
+use crate::protocol::messages::envelope_request::EnvelopeRequest;
+use crate::protocol::messages::envelope_response::EnvelopeResponse;
+use crate::protocol::wire::writer::Chunk;
+use crate::schema::rest::{self, SCHEMAS_MARK};
+use crate::security::acl::Operation;
+use crate::security::budget::Spender;
+use crate::tiers::tiering::usage::{BackupStatus, Usage};
+use crate::types::Offset;
+use crate::types::cold::ColdCollect;
+
+pub mod scan;
+
+pub const CLIENT_ID: &str = "ottla-console";
+/// No request of Kafka begins so. The digit is the version of `Call` and `Reply`.
+const MARK: &[u8] = b"\xff\xffconsole1";
+
+/// The core is offered to others after each read.
+const READ_BYTES_MAX: u64 = 128 << 10;
+
+/// What a console sends. Nothing else may be sent in the name of another principal.
+const APIS: &[ApiKey] = &[
+    ApiKey::AlterClientQuotas,
+    ApiKey::AlterShareGroupOffsets,
+    ApiKey::AlterUserScramCredentials,
+    ApiKey::ConsumerGroupDescribe,
+    ApiKey::CreateAcls,
+    ApiKey::CreatePartitions,
+    ApiKey::CreateTopics,
+    ApiKey::DeleteAcls,
+    ApiKey::DeleteGroups,
+    ApiKey::DeleteRecords,
+    ApiKey::DeleteTopics,
+    ApiKey::DescribeAcls,
+    ApiKey::DescribeClientQuotas,
+    ApiKey::DescribeCluster,
+    ApiKey::DescribeConfigs,
+    ApiKey::DescribeGroups,
+    ApiKey::DescribeLogDirs,
+    ApiKey::DescribeProducers,
+    ApiKey::DescribeQuorum,
+    ApiKey::DescribeShareGroupOffsets,
+    ApiKey::DescribeTransactions,
+    ApiKey::DescribeUserScramCredentials,
+    ApiKey::Fetch,
+    ApiKey::FindCoordinator,
+    ApiKey::IncrementalAlterConfigs,
+    ApiKey::ListGroups,
+    ApiKey::ListOffsets,
+    ApiKey::ListPartitionReassignments,
+    ApiKey::ListTransactions,
+    ApiKey::Metadata,
+    ApiKey::OffsetCommit,
+    ApiKey::OffsetFetch,
+    ApiKey::Produce,
+    ApiKey::ShareGroupDescribe,
+    ApiKey::StreamsGroupDescribe,
+];
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Call {
+    Kafka(Frame),
+    Scan(ScanRequest),
+    /// The times of the first records from these topics, partitions and offsets on; `i64::MAX` where none follows.
+    Times(Vec<(String, i32, i64)>),
+    Samples,
+    DetailedScan(ScanRequest),
+    Tiers,
+    Backup,
+    DecodedScan(ScanRequest),
+    Schemas(rest::Call),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Reply {
+    /// The user has exceeded a quota, and must wait so long.
+    pub pause_ms: i32,
+    pub answer: Answer,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Answer {
+    Kafka(Frame),
+    Scan(Scanned),
+    Times(Vec<Option<i64>>),
+    Samples(Vec<Sample>),
+    DetailedScan(Scanned, Details),
+    /// All tiered topics, with the sums of the partitions that this broker leads.
+    Tiers(BTreeMap<String, Usage>),
+    Backup(BackupStatus),
+    DecodedScan(Scanned, Details, Decodings),
+    Schemas(rest::Reply),
+}
+
+/// A request or a response of Kafka, without its length.
+#[derive(Debug)]
+pub struct Frame(pub Bytes);
+
+/// Postcard's form of a `Vec<u8>`, copied at once instead of byte by byte.
+impl Serialize for Frame {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Frame {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Frame, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(|bytes| Frame(Bytes::copy_from_slice(bytes)))
+    }
+}
+
+impl Call {
+    /// The `request_data` of its Envelope.
+    pub fn encode(&self) -> Bytes {
+        postcard::to_extend(self, MARK.to_vec()).expect("a vector takes all").into()
+    }
+}
+
+pub async fn serve(broker: &Arc<Broker>, caller: &Caller, call: Call) -> Result<Reply, ErrorCode> {
+    let access = |api| broker.access(&caller.principal(), caller.address, api);
+    let answer = match call {
+        Call::Kafka(Frame(frame)) => {
+            let api = RequestFrame::decode(frame.clone())
+                .ok()
+                .filter(is_allowed)
+                .ok_or(ErrorCode::InvalidRequest)?
+                .api;
+            if api == ApiKey::Produce {
+                let user = caller.principal();
+                meter::admit_write(
+                    broker.client_throttle(),
+                    (user.name(), CLIENT_ID),
+                    broker.env().clock().now(),
+                )?;
+            }
+            let (response, pause_ms) = respond(broker, caller, frame).await?;
+            return Ok(Reply { pause_ms, answer: Answer::Kafka(Frame(response)) });
+        }
+        Call::Scan(request) => return scan::serve(broker, caller, request, Depth::Plain).await,
+        Call::DetailedScan(request) => {
+            return scan::serve(broker, caller, request, Depth::Detailed).await;
+        }
+        Call::DecodedScan(request) => {
+            return scan::serve(broker, caller, request, Depth::Decoded).await;
+        }
+        Call::Schemas(call) => {
+            let user = User { principal: caller.principal(), host: caller.address };
+            Answer::Schemas(Box::pin(broker.schemas().serve_any_registry(&user, &call)).await)
+        }
+        Call::Times(places) => {
+            let (access, mut times) = (access("Console"), Vec::with_capacity(places.len()));
+            for (topic, index, offset) in places {
+                access.check_topic(Operation::Describe, &topic)?;
+                times.push(time_at(broker, (&topic, index), Offset(offset)).await);
+            }
+            Answer::Times(times)
+        }
+        Call::Tiers => Answer::Tiers(tiers(broker, &access("Console"))?),
+        Call::Backup => {
+            // It names the URL of the store.
+            access("Console").check_cluster(Operation::DescribeConfigs)?;
+            Answer::Backup(Box::pin(broker.tiering().backup_status()).await)
+        }
+        Call::Samples => {
+            access("Console").check_cluster(Operation::Describe)?;
+            Answer::Samples(broker.console().samples())
+        }
+    };
+    Ok(Reply { pause_ms: 0, answer })
+}
+
+/// Of the Envelopes only that for the records in flight, which names no other principal.
+fn is_allowed(frame: &RequestFrame) -> bool {
+    APIS.contains(&frame.api)
+        || (frame.api == ApiKey::Envelope && super::share_in_flight::group_of(frame).is_some())
+}
+
+fn tiers(broker: &Broker, access: &Access) -> Result<BTreeMap<String, Usage>, ErrorCode> {
+    access.check_cluster(Operation::Describe)?;
+    let image = broker.image();
+    let usage = broker.tiering().usage();
+
+    let names = image.topics.values().map(|topic| &*topic.name);
+    let shown = names.filter(|name| {
+        image.has_remote_storage(name) && access.allows_topic(Operation::Describe, name)
+    });
+    Ok(shown
+        .map(|name| (name.to_owned(), usage.get(name).copied().unwrap_or_default()))
+        .cold_collect())
+}
+
+/// Serves a request as if it had come on a connection of `caller`. Returns the response and its pause.
+async fn respond(
+    broker: &Arc<Broker>,
+    caller: &Caller,
+    frame: Bytes,
+) -> Result<(Bytes, i32), ErrorCode> {
+    // Every broker has this listener, so Metadata names all of them.
+    let name = broker.settings().config.inter_broker_listener().into();
+    let listener = ListenerInfo { name, role: ListenerRole::Client };
+    let client = ClientInfo::new((caller.address, 0).into(), listener, caller.principal());
+    let mut stage = super::handle(broker.clone(), Arc::new(client), frame);
+    poll_fn(|cx| stage.poll_answered(cx)).await;
+    let Stage::Answered(Response::Send(response)) = stage else {
+        return Err(ErrorCode::InvalidRequest);
+    };
+    let pause_ms = response.throttle_time_ms;
+    let frame = read_whole(broker.env(), response).await.ok_or(ErrorCode::KafkaStorageError)?;
+    Ok((frame.slice(LENGTH_BYTES..), pause_ms))
+}
+
+async fn read_whole(env: &DynEnv, response: EncodedResponse) -> Option<Bytes> {
+    let mut frame = BytesMut::with_capacity(response.encoded.len as usize);
+    let mut slices = response.file_slices.into_iter();
+    for chunk in response.encoded.chunks {
+        let Chunk::Bytes(bytes) = chunk else {
+            let slice = slices.next().expect("each placeholder has its file slice");
+            let (mut at, end) = (slice.at, slice.at + slice.len);
+            while at < end {
+                env.yield_core();
+                let len = (end - at).min(READ_BYTES_MAX) as u32;
+                at += match slice.file.try_read_at(at, len, &mut frame).ok()? {
+                    Some(read) if read > 0 => u64::from(read),
+                    _ => {
+                        let read = slice.file.read_at(at, len).await.ok();
+                        let read = read.filter(|read| !read.is_empty())?;
+                        frame.extend_from_slice(&read);
+                        read.len() as u64
+                    }
+                };
+            }
+            continue;
+        };
+        frame.extend_from_slice(&bytes);
+    }
+    Some(frame.freeze())
+}
+
+async fn time_at(broker: &Broker, (topic, index): (&str, i32), from: Offset) -> Option<i64> {
+    let partition = broker.partition(broker.image().topic(topic)?, index).ok()?;
+    match partition.next_record(from).await? {
+        NextRecord::At { timestamp_ms, .. } => timestamp_ms,
+        NextRecord::NoneBelow(_) => Some(i64::MAX),
+        NextRecord::NotBefore(_) => None,
+    }
+}
+
+/// An Envelope on a listener that is not the controller's. The sender's `inter.broker.listener.name` may differ from ours.
+pub(super) fn relay(request: ReceivedRequest) -> Stage {
+    let (api, version) = (request.frame.api, request.frame.version);
+    let is_of_brokers = request.ctx.client.listener.role != ListenerRole::Controller;
+    let decoded = (is_of_brokers && version == 0).then(|| request.decode::<EnvelopeRequest>());
+    let decoded = decoded.and_then(Result::ok).filter(|it| {
+        [MARK, PEER_MARK, BACKUP_NOW, SCHEMAS_MARK]
+            .iter()
+            .any(|mark| it.1.request_data.starts_with(mark))
+    });
+    let Some((ctx, envelope, encoder)) = decoded else {
+        return Stage::Answered(Response::Close(RequestError::UnsupportedVersion { api, version }));
+    };
+    if envelope.request_data.starts_with(BACKUP_NOW) {
+        return Stage::Submitted(Box::pin(async move {
+            encoder.encode(&super::object_store::backup_now(&ctx).await, Vec::new())
+        }));
+    }
+    if envelope.request_data.starts_with(SCHEMAS_MARK) {
+        return Stage::Submitting(Box::pin(async move {
+            let call = &envelope.request_data[SCHEMAS_MARK.len()..];
+            Stage::Answered(encoder.encode(&super::schemas::serve(&ctx, call).await, Vec::new()))
+        }));
+    }
+    if envelope.request_data.starts_with(PEER_MARK) {
+        return Stage::Submitted(Box::pin(async move {
+            let served =
+                super::peer_call::serve(&ctx, &envelope.request_data[PEER_MARK.len()..]).await;
+            let error_code = served.as_ref().err().map_or(0, |code| code.code());
+            encoder.encode(&EnvelopeResponse { response_data: served.ok(), error_code }, Vec::new())
+        }));
+    }
+    let caller = ctx
+        .check_whole(ApiKey::Envelope)
+        .and_then(|()| Caller::of_envelope(&envelope, Some(CLIENT_ID.into())));
+    let spender = caller.as_ref().map_or_else(
+        |_| ctx.client.spender(),
+        |caller| Spender::of(&caller.principal(), caller.address),
+    );
+    let broker = ctx.broker.clone();
+    let serving = Box::pin(async move {
+        let served = async {
+            let caller = caller?;
+            let call = postcard::from_bytes(&envelope.request_data[MARK.len()..]);
+            serve(&ctx.broker, &caller, call.map_err(|_| ErrorCode::InvalidRequest)?).await
+        };
+        let response = match served.await {
+            Ok(reply) => {
+                let bytes = postcard::to_extend(&reply, Vec::new()).expect("a vector takes all");
+                EnvelopeResponse { response_data: Some(bytes.into()), error_code: 0 }
+            }
+            Err(code) => EnvelopeResponse { response_data: None, error_code: code.code() },
+        };
+        encoder.encode(&response, Vec::new())
+    });
+    Stage::Submitted(Box::pin(async move {
+        poll_offloaded(broker.env(), || broker.console().threads.take(&spender), serving).await
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_has_the_encoding_that_earlier_releases_read_and_write() {
+        let bytes = Vec::from_iter(0..=u8::MAX);
+        let earlier = postcard::to_extend(&bytes, Vec::new()).unwrap();
+
+        assert_eq!(postcard::from_bytes::<Frame>(&earlier).unwrap().0, bytes);
+        assert_eq!(postcard::to_extend(&Frame(bytes.into()), Vec::new()).unwrap(), earlier);
+    }
+}

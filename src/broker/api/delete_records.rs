@@ -1,0 +1,131 @@
+//! DeleteRecords (key 21), versions 0 to 2: raise the start of partitions we lead.
+//!
+//! The response waits until the new starts are durable on all replicas that are alive, so that deleted records
+//! do not come back after a crash. One checkpoint for each directory is enough for all partitions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::RequestContext;
+use crate::api::error::versions;
+use crate::env::clock::Clock;
+use crate::env::{Env, probe};
+use crate::metadata::authorizer::Access;
+use crate::metadata::image::MetadataImage;
+use crate::metadata::topic::Topic;
+use crate::partition::Partition;
+use crate::partition::maintenance::HIGH_WATERMARK;
+use crate::protocol::api::ApiKey;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::delete_records_request::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
+};
+use crate::protocol::messages::delete_records_response::{
+    DeleteRecordsPartitionResult, DeleteRecordsResponse, DeleteRecordsTopicResult,
+};
+use crate::protocol::wire::Text;
+use crate::security::acl::Operation;
+use crate::to_code::ToCode;
+use crate::types::{Instant, Offset};
+
+const UNKNOWN: i64 = -1;
+
+pub async fn handle(
+    ctx: RequestContext,
+    request: DeleteRecordsRequest,
+    access: Access,
+) -> DeleteRecordsResponse {
+    let image = ctx.broker.image();
+    let begin_topic = |topic: &DeleteRecordsTopic| {
+        let allowed = access.check_topic(Operation::Delete, &topic.name);
+        let begin =
+            |requested| allowed.and_then(|()| start_deletion(&ctx, &image, &topic.name, requested));
+        topic.partitions.iter().map(begin).collect::<Vec<_>>()
+    };
+    let begun: Vec<_> = request.topics.iter().map(begin_topic).collect();
+    let partitions = begun.iter().flatten().flatten().map(|(partition, _)| partition.clone());
+    ctx.broker.storage().make_log_starts_durable(&partitions.collect::<Vec<_>>()).await;
+    let clock = ctx.broker.env().clock();
+    let deadline = clock.now().after(Duration::from_millis(request.timeout_ms.max(0) as u64));
+
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for (topic, begun) in request.topics.iter().zip(begun) {
+        let mut partitions = Vec::with_capacity(begun.len());
+        for (requested, begun) in topic.partitions.iter().zip(begun) {
+            let ended = match begun {
+                Ok((partition, start)) => {
+                    end_deletion(&ctx, &partition, (requested.offset, start), deadline).await
+                }
+                Err(error) => Err(error),
+            };
+            let (low_watermark, error) = match ended {
+                Ok(start) => (start.0, ErrorCode::None),
+                Err(error) => (UNKNOWN, error),
+            };
+            partitions.push(DeleteRecordsPartitionResult {
+                partition_index: requested.partition_index,
+                low_watermark,
+                error_code: versions::for_version(ApiKey::DeleteRecords, ctx.version, error).code(),
+            });
+        }
+        topics.push(DeleteRecordsTopicResult { name: Text::new(&topic.name), partitions });
+    }
+    DeleteRecordsResponse { topics, ..DeleteRecordsResponse::default() }
+}
+
+/// Begins the deletion. Returns the partition, and the offset at which its log will start.
+fn start_deletion(
+    ctx: &RequestContext,
+    image: &MetadataImage,
+    topic: &str,
+    requested: &DeleteRecordsPartition,
+) -> Result<(Arc<Partition>, Offset), ErrorCode> {
+    let topic = image.topic(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    if Topic::is_internal(&topic.name) {
+        return Err(ErrorCode::InvalidTopicException);
+    }
+    let partition = ctx.partition(topic, requested.partition_index)?;
+    let start = partition.delete_records(requested.offset).map_err(|error| error.to_code())?;
+    Ok((partition, start))
+}
+
+/// Waits until all replicas have deleted the records. Returns the lowest start offset of them.
+async fn end_deletion(
+    ctx: &RequestContext,
+    partition: &Arc<Partition>,
+    (requested, start): (i64, Offset),
+    deadline: Instant,
+) -> Result<Offset, ErrorCode> {
+    let clock = ctx.broker.env().clock();
+    let limit = deadline.since(clock.now());
+    let deleting = async {
+        let tiering = ctx.broker.tiering();
+        let mut in_store = Offset(i64::MAX);
+        if tiering.has_records(partition) {
+            let to = if requested == HIGH_WATERMARK { start } else { Offset(requested) };
+            in_store =
+                tiering.delete_records(partition, to).await.map_err(|error| error.to_code())?;
+        }
+
+        check_deleted(ctx, partition, start)?;
+        let on_disks = partition.wait_for_low_watermark(start).await;
+        on_disks.map(|start| start.min(in_store)).map_err(|error| error.to_code())
+    };
+    clock.timeout(limit, deleting).await.map_err(|_| ErrorCode::RequestTimedOut)?
+}
+
+/// Checks that the log starts at the requested offset or later.
+fn check_deleted(
+    ctx: &RequestContext,
+    partition: &Partition,
+    start: Offset,
+) -> Result<(), ErrorCode> {
+    if partition.log_start() < start {
+        // The partition was deleted meanwhile, or its directory failed or is full.
+        let unavailable = partition.unavailable();
+        return Err(unavailable.as_ref().map_or(ErrorCode::KafkaStorageError, ToCode::to_code));
+    }
+    let (topic, partition) = (partition.topic_id, partition.index);
+    ctx.broker.env().probe(|| probe::Event::RecordsDeleted { topic, partition, start });
+    Ok(())
+}

@@ -1,0 +1,168 @@
+//! DescribeConfigs (key 32), versions 1 to 4: every option of a topic or of this broker, with its value,
+//! the source of the value, and the values of all other sources.
+//!
+//!    3  type and documentation
+//!
+//! A broker describes only itself. The broker resource with an empty name stands for all brokers: it has
+//! only the options that are set dynamically for all brokers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::admin::health::trouble::Report;
+use crate::api::{RequestContext, broker_loggers};
+use crate::config::alter::ResourceType;
+use crate::config::describe::{
+    ConfigEntry, describe_broker, describe_cluster, describe_stored, describe_topic,
+};
+use crate::controller::topics::check_name;
+use crate::env::Env;
+use crate::metadata::authorizer::{Access, refusal_message};
+use crate::metadata::image::{ConfigResource, MetadataImage};
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::describe_configs_request::{
+    DescribeConfigsRequest, DescribeConfigsResource,
+};
+use crate::protocol::messages::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
+    DescribeConfigsSynonym,
+};
+use crate::protocol::wire::Text;
+use crate::security::acl::Operation;
+use crate::types::cold::ColdCollect;
+
+pub async fn handle(
+    ctx: RequestContext,
+    request: DescribeConfigsRequest,
+    access: Access,
+) -> DescribeConfigsResponse {
+    if request.resources == Report::request(ctx.broker.node().0).resources {
+        return Box::pin(super::report::serve(&ctx, access)).await;
+    }
+
+    let image = ctx.broker.image();
+    // A resource that is named twice is described once, because a description is long.
+    let mut answered = BTreeSet::new();
+    let mut is_new = |resource: &&DescribeConfigsResource| {
+        answered.insert((resource.resource_type, resource.resource_name.clone()))
+    };
+    let results = request.resources.iter().filter(|each| is_new(each)).map(|resource| {
+        let result = DescribeConfigsResult {
+            resource_type: resource.resource_type,
+            resource_name: Text::new(&resource.resource_name),
+            error_message: Some(Text::default()),
+            ..DescribeConfigsResult::default()
+        };
+        let (kind, name) = (resource.resource_type, &resource.resource_name);
+        let allowed = access.check_config(Operation::DescribeConfigs, kind, name);
+        let allowed =
+            allowed.map_err(|code| (code, refusal_message(code).unwrap_or_default().to_owned()));
+        match allowed.and_then(|()| describe(&ctx, &image, resource)) {
+            Ok(configs) => {
+                let keys = resource.configuration_keys.iter().flatten();
+                let keys: BTreeSet<&Text> = keys.cold_collect();
+                let requested = |config: &&mut DescribeConfigsResourceResult| {
+                    keys.is_empty() || keys.contains(&config.name)
+                };
+                let mut configs = configs;
+                let mut shown: Vec<_> =
+                    configs.iter_mut().filter(requested).map(std::mem::take).collect();
+                for config in &mut shown {
+                    if !request.include_synonyms {
+                        config.synonyms.clear();
+                    }
+                    if !request.include_documentation {
+                        config.documentation = None;
+                    }
+                }
+                DescribeConfigsResult { configs: shown, ..result }
+            }
+            Err((error, message)) => DescribeConfigsResult {
+                error_code: error.code(),
+                error_message: Some(Text::from(message)),
+                ..result
+            },
+        }
+    });
+    DescribeConfigsResponse { results: results.collect(), ..DescribeConfigsResponse::default() }
+}
+
+fn describe(
+    ctx: &RequestContext,
+    image: &MetadataImage,
+    resource: &DescribeConfigsResource,
+) -> Result<Vec<DescribeConfigsResourceResult>, (ErrorCode, String)> {
+    let name = &*resource.resource_name;
+    let settings = ctx.broker.settings();
+    let stored = || stored(image, resource);
+    match resource.resource_type {
+        ConfigResource::TOPIC => {
+            check_name(name).map_err(|bad| (bad.code, bad.message.unwrap_or_default()))?;
+            if image.topic(name).is_none() {
+                return Err((ErrorCode::UnknownTopicOrPartition, String::new()));
+            }
+            Ok(response_configs(describe_topic(&stored(), &settings.layers)))
+        }
+        ConfigResource::BROKER if name.is_empty() => {
+            Ok(response_configs(describe_cluster(&settings.layers)))
+        }
+        ConfigResource::BROKER => {
+            check_broker_name(ctx, name)?;
+            Ok(response_configs(describe_broker(&settings.layers)))
+        }
+        ConfigResource::CLIENT_METRICS | ConfigResource::GROUP if name.is_empty() => {
+            Err((ErrorCode::InvalidRequest, "The name must not be empty".to_owned()))
+        }
+        ConfigResource::CLIENT_METRICS => {
+            Ok(response_configs(describe_stored(ResourceType::ClientMetrics, &stored())))
+        }
+        ConfigResource::GROUP => {
+            Ok(response_configs(describe_stored(ResourceType::Group, &stored())))
+        }
+        ConfigResource::BROKER_LOGGER => check_broker_name(ctx, name)
+            .map(|()| broker_loggers::describe(ctx.broker.env().loggers())),
+        other => {
+            let message = format!("Unsupported resource type: {other}");
+            Err((ErrorCode::InvalidRequest, message))
+        }
+    }
+}
+
+fn check_broker_name(ctx: &RequestContext, name: &str) -> Result<(), (ErrorCode, String)> {
+    let own = ctx.broker.node().0;
+    let message = match name.parse::<i32>() {
+        Ok(node) if node == own => return Ok(()),
+        Ok(node) => {
+            format!("Unexpected broker id, expected {own} or empty string, but received {node}")
+        }
+        Err(_) => format!("Broker id must be an integer, but it is: {name}"),
+    };
+    Err((ErrorCode::InvalidRequest, message))
+}
+
+fn stored(image: &MetadataImage, resource: &DescribeConfigsResource) -> BTreeMap<String, String> {
+    let resource = ConfigResource::new(resource.resource_type, &resource.resource_name);
+    let overrides = image.config(&resource).iter();
+    overrides.map(|(name, value)| (name.to_string(), value.to_string())).cold_collect()
+}
+
+fn response_configs(entries: Vec<ConfigEntry>) -> Vec<DescribeConfigsResourceResult> {
+    let to_result = |entry: ConfigEntry| DescribeConfigsResourceResult {
+        name: Text::from(entry.name),
+        value: entry.value.map(Text::from),
+        read_only: entry.is_read_only,
+        config_source: entry.source as i8,
+        is_sensitive: entry.is_sensitive,
+        synonyms: entry
+            .synonyms
+            .into_iter()
+            .map(|synonym| DescribeConfigsSynonym {
+                name: Text::from(synonym.name),
+                value: synonym.value.map(Text::from),
+                source: synonym.source as i8,
+            })
+            .collect(),
+        config_type: entry.kind.map_or(0, |kind| kind as i8),
+        documentation: Some(Text::from(entry.doc)),
+    };
+    entries.into_iter().map(to_result).collect()
+}

@@ -1,0 +1,684 @@
+//! Reads the partitions of a fetch until there is enough for a response, or the wait time is over.
+//!
+//! A waiting fetch reads again only the partitions that changed.
+//!
+//! As in Kafka, some requests are answered without waiting:
+//!
+//!   the request has no partitions, or only unknown ones
+//!   a partition has an error, or its log diverges from that of the client
+//!   there are records in an older segment: waiting would not bring more of them
+//!   the consumer should read a follower in its own rack (`replica.selector.class`, KIP-392)
+//!
+//! One unknown topic among known ones does not end the wait. Otherwise a client that keeps asking for a
+//! deleted topic would send thousands of requests a second.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::RequestContext;
+use crate::broker::fetch_sessions::{
+    FetchSession, PartitionKey, PartitionOutcome, Place, Reader, RequestedPartition, TopicKey,
+};
+use crate::config::listener::ListenerRole;
+use crate::config::value::ReplicaSelector;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::erased::disk::DynFile;
+use crate::log::txn_index::AbortedTxn;
+use crate::metadata::authorizer::Access;
+use crate::metadata::image::MetadataImage;
+use crate::metadata::topic::Topic;
+use crate::partition::Partition;
+use crate::partition::fetch::{FetchError, FetchParams, FoundRecords, LogReadInfo};
+use crate::partition::replica::LeadershipError;
+use crate::partition::replication::{FollowerDisk, FollowerId};
+use crate::partition::tier::TieredRead;
+use crate::partition::watch::{PartitionWatch, Watched};
+use crate::protocol::api::ApiKey;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::fetch_request::FetchRequest;
+use crate::security::acl::Operation;
+use crate::tiers::tiering::Tiering;
+use crate::tiers::tiering::read::RemoteRecords;
+use crate::to_code::ToCode;
+use crate::types::work_count::WorkCount;
+use crate::types::{BrokerEpoch, Instant, LeaderEpoch, NodeId, Offset, TopicIdPartition};
+use bytes::Bytes;
+
+const READ_COMMITTED: i8 = 1;
+const RACKS_SINCE: i16 = 11;
+const UNKNOWN: Offset = Offset(-1);
+const FOLLOWER_WAIT_MIN: Duration = Duration::from_millis(10);
+
+pub struct FetchLimits {
+    pub reader: Reader,
+    access: Access,
+    bytes_max: u32,
+    bytes_min: u64,
+    wait_max: Duration,
+    /// Followers that are behind get nothing now from throttled partitions.
+    must_wait: bool,
+    /// This broker.
+    leader: NodeId,
+    lag_max: Duration,
+    /// Where it fetches ahead of its sync: the end of what is durable there.
+    unsynced: BTreeMap<TopicIdPartition, Offset>,
+}
+
+impl FetchLimits {
+    pub fn of(ctx: &RequestContext, request: &FetchRequest, access: Access) -> FetchLimits {
+        let config = &ctx.broker.settings().config;
+        let bytes_max = request.max_bytes.min(config.fetch_max_bytes).max(0) as u32;
+        // Up to version 14 the replica id is a field of its own.
+        let replica = NodeId(request.replica_id.max(request.replica_state.replica_id));
+        let epoch = request.replica_state.replica_epoch;
+        let broker_epoch = (epoch >= 0).then_some(BrokerEpoch(epoch));
+        let is_follower = replica.0 >= 0;
+        let reader = Reader {
+            follower: is_follower.then_some(FollowerId { replica, broker_epoch }),
+            is_unauthorized: is_follower && !may_replicate(ctx, replica, &access),
+            is_impaired: request.is_impaired && !ctx.broker.needs_successors(),
+            access: access.key(),
+            committed_only: request.isolation_level == READ_COMMITTED,
+            leader_only: is_follower || ctx.version < RACKS_SINCE,
+            nearer: match config.replica_selector_class {
+                Some(ReplicaSelector::RackAware) => brokers_in_rack(ctx, request.rack_id.as_str()),
+                Some(ReplicaSelector::Leader) | None => Vec::new(),
+            },
+        };
+        FetchLimits {
+            reader,
+            access,
+            bytes_max,
+            // A response never has more than the maximum, so waiting for more would not end.
+            bytes_min: (request.min_bytes.max(0) as u64).min(u64::from(bytes_max)),
+            wait_max: Duration::from_millis(request.max_wait_ms.max(0) as u64),
+            must_wait: is_follower && ctx.broker.throttles_followers(),
+            leader: ctx.broker.node(),
+            unsynced: request
+                .unsynced
+                .iter()
+                .map(|it| ((it.topic_id, it.partition), Offset(it.durable_offset)))
+                .collect(),
+            lag_max: Duration::from_millis(config.replica_lag_time_max_ms.max(0) as u64),
+        }
+    }
+
+    /// The parameters for one partition, if the others have `bytes_other` bytes.
+    fn params(&self, target: &RequestedPartition, bytes_other: u64) -> FetchParams {
+        let room = u64::from(self.bytes_max).saturating_sub(bytes_other);
+        let fetched = LeaderEpoch(target.last_fetched_epoch);
+        FetchParams {
+            fetch_offset: Offset(target.fetch_offset),
+            bytes_max: (target.partition_bytes_max.max(0) as u32).min(room as u32),
+            // Otherwise a batch that is larger than every limit could never be read.
+            at_least_one: bytes_other == 0,
+            read_committed: self.reader.committed_only,
+            from_follower: self.reader.follower.is_some(),
+            leader_only: self.reader.leader_only,
+            current_epoch: LeaderEpoch(target.current_leader_epoch),
+            last_fetched_epoch: (fetched.0 >= 0).then_some(fetched),
+        }
+    }
+
+    /// Sends a consumer to a replica that is nearer, and lets a throttled follower wait.
+    fn redirect_or_hold_back(
+        &self,
+        partition: &Arc<Partition>,
+        target: &RequestedPartition,
+        served: &mut PartitionRead,
+    ) {
+        if let Some(FollowerId { replica, .. }) = self.reader.follower {
+            served.is_throttled = partition.is_throttled_at(self.leader);
+            // A replica that is in sync must remain so.
+            served.is_in_sync = served.is_throttled && partition.is_in_sync(replica);
+            if served.is_throttled && self.must_wait && !served.is_in_sync {
+                served.drop_records();
+                served.is_held_back = true;
+            }
+        } else if !self.reader.nearer.is_empty() && served.error == ErrorCode::None {
+            let is_near = |node| self.reader.nearer.contains(&node);
+            let nearest = partition.nearest_replica(Offset(target.fetch_offset), is_near);
+            if nearest.is_some() {
+                served.drop_records();
+                served.preferred_replica = nearest;
+            }
+        }
+    }
+
+    /// Takes the offset of a follower as its acknowledgement of all earlier records. An error comes with the log start for
+    /// its response.
+    fn acknowledge(
+        &self,
+        partition: &Arc<Partition>,
+        target: &RequestedPartition,
+    ) -> Result<(), (ErrorCode, Offset)> {
+        let Some(follower) = self.reader.follower else { return Ok(()) };
+        let (params, log_start) = (self.params(target, 0), Offset(target.log_start_offset));
+        let durable_end = self.unsynced.get(&(partition.topic_id, partition.index)).copied();
+        let disk = FollowerDisk { log_start, durable_end, is_impaired: self.reader.is_impaired };
+        let known = partition.on_follower_fetch(follower, &params, disk, self.lag_max);
+        known.map_err(|error| match error {
+            FetchError::Leadership(LeadershipError::UnknownReplica(_))
+                if target.current_leader_epoch < 0 =>
+            {
+                (ErrorCode::NotLeaderOrFollower, UNKNOWN)
+            }
+            FetchError::MovedToTier(start) => (error.to_code(), start),
+            error => (error.to_code(), UNKNOWN),
+        })
+    }
+}
+
+/// During a rolling change a follower may use another listener than this broker would. Without an authorizer, it is
+/// then known only by the id that it claims.
+fn may_replicate(ctx: &RequestContext, replica: NodeId, access: &Access) -> bool {
+    match ctx.broker.authorizer().is_enabled() {
+        true => access.check_cluster(Operation::ClusterAction).is_ok(),
+        false => {
+            ctx.client.listener.role == ListenerRole::InterBroker
+                || (replica != ctx.broker.node() && ctx.broker.image().broker(replica).is_some())
+        }
+    }
+}
+
+/// Authorizes the partitions of a fetch, once for each run of the same topic.
+struct TopicCheck<'a> {
+    access: &'a Access,
+    is_follower: bool,
+    last: Option<(TopicKey, Result<(), ErrorCode>)>,
+}
+
+impl<'a> TopicCheck<'a> {
+    fn new(access: &'a Access, reader: &Reader) -> TopicCheck<'a> {
+        TopicCheck { access, is_follower: reader.follower.is_some(), last: None }
+    }
+
+    /// An id without a name passes: nothing is found under it.
+    fn check(
+        &mut self,
+        image: &MetadataImage,
+        target: &RequestedPartition,
+    ) -> Result<(), ErrorCode> {
+        let topic = &target.key.topic;
+        match &self.last {
+            _ if self.is_follower || self.access.is_unlimited() => return Ok(()),
+            Some((last, allowed)) if last == topic => return *allowed,
+            _ => {}
+        }
+        let name = match topic {
+            TopicKey::Name(name) => Some(name),
+            TopicKey::Id(id) => image.topic_by_id(*id).map(|it| &it.name).or(target.name.as_ref()),
+        };
+        let allowed = name.map_or(Ok(()), |name| self.access.check_topic(Operation::Read, name));
+        self.last = Some((topic.clone(), allowed));
+        allowed
+    }
+}
+
+/// The live brokers in the rack of a consumer. None, if this one is there itself.
+fn brokers_in_rack(ctx: &RequestContext, rack: &str) -> Vec<NodeId> {
+    let image = ctx.broker.image();
+    let alive = ctx.alive_brokers(&image).map(|(broker, _)| broker);
+    let near = alive.filter(|it| !rack.is_empty() && it.rack.as_deref() == Some(rack));
+    let near: Vec<NodeId> = near.map(|broker| broker.id).collect();
+    if near.contains(&ctx.broker.node()) { Vec::new() } else { near }
+}
+
+/// The result of one partition.
+pub struct PartitionRead {
+    pub error: ErrorCode,
+    pub high_watermark: Offset,
+    pub epoch_start: Option<Offset>,
+    pub last_stable: Offset,
+    pub log_start: Offset,
+    /// The version of the partition when it was read.
+    version: u64,
+    pub diverging: Option<(LeaderEpoch, Offset)>,
+    /// The follower that the consumer should read instead.
+    pub preferred_replica: Option<NodeId>,
+    pub file: Option<DynFile>,
+    /// In place of a file: records from the object store.
+    pub downloaded: Option<Bytes>,
+    /// The records are on their way from there.
+    is_downloading: bool,
+    pub at: u64,
+    pub len: u32,
+    /// Bytes that the response could have if all other partitions were empty.
+    available: u32,
+    has_more: bool,
+    /// The reader has everything that it may read.
+    is_at_end: bool,
+    pub aborted: Option<Vec<AbortedTxn>>,
+    /// Whether the records count for the throttle of this leader.
+    pub is_throttled: bool,
+    /// The follower of a throttled partition is in sync.
+    pub is_in_sync: bool,
+    /// The follower has to wait for records that are there.
+    is_held_back: bool,
+}
+
+impl PartitionRead {
+    fn failed(error: ErrorCode) -> PartitionRead {
+        PartitionRead {
+            error,
+            high_watermark: UNKNOWN,
+            epoch_start: None,
+            last_stable: UNKNOWN,
+            log_start: UNKNOWN,
+            version: 0,
+            diverging: None,
+            preferred_replica: None,
+            file: None,
+            downloaded: None,
+            is_downloading: false,
+            at: 0,
+            len: 0,
+            available: 0,
+            has_more: false,
+            is_at_end: false,
+            aborted: None,
+            is_throttled: false,
+            is_in_sync: false,
+            is_held_back: false,
+        }
+    }
+
+    fn drop_records(&mut self) {
+        (self.file, self.len, self.available, self.has_more) = (None, 0, 0, false);
+        (self.aborted, self.downloaded) = (None, None);
+    }
+
+    fn has_redirect(&self) -> bool {
+        self.diverging.is_some() || self.preferred_replica.is_some()
+    }
+
+    fn outcome(&self) -> PartitionOutcome {
+        PartitionOutcome {
+            has_records: self.len > 0,
+            failed: self.error != ErrorCode::None,
+            has_redirect: self.has_redirect(),
+            high_watermark: self.high_watermark,
+            log_start: self.log_start,
+        }
+    }
+}
+
+/// The partitions of a fetch that are not idle, with their results.
+struct FetchRead<'a> {
+    tiering: &'a Arc<Tiering>,
+    limits: &'a FetchLimits,
+    partitions: Vec<ActivePartition>,
+    bytes: u64,
+    available: u64,
+    /// The partition whose first batch is complete, however large it is.
+    at_least_one: Option<usize>,
+    /// Respond without waiting for more bytes.
+    is_urgent: bool,
+}
+
+struct ActivePartition {
+    place: Place,
+    target: RequestedPartition,
+    /// `None` if there is only an error.
+    partition: Option<Arc<Partition>>,
+    served: PartitionRead,
+    watched: Option<Watched>,
+    /// Set if the partition changed while the fetch waited.
+    changed_at: Option<Instant>,
+}
+
+/// Returns the partitions of the response, in its order.
+pub async fn read_partitions(
+    ctx: &RequestContext,
+    session: &mut FetchSession,
+    limits: &FetchLimits,
+) -> Vec<(PartitionKey, PartitionRead)> {
+    let image = ctx.broker.image();
+    let mut topics = TopicCheck::new(&limits.access, &limits.reader);
+    let active = session.take_active(&limits.reader).into_iter().map(|place| {
+        let mut target = session.activate(place).expect("an active partition is in the session");
+        let found = match limits.reader.is_unauthorized {
+            true => Err(ErrorCode::TopicAuthorizationFailed),
+            false => topics.check(&image, &target).and_then(|()| find(ctx, &image, &mut target)),
+        };
+        let refused = found.as_ref().ok().and_then(|it| limits.acknowledge(it, &target).err());
+        let mut active = ActivePartition::new(place, target, refused.map_or(found, |it| Err(it.0)));
+        active.served.log_start = refused.map_or(UNKNOWN, |it| it.1);
+        active
+    });
+    let mut reading =
+        FetchRead::new(ctx.broker.tiering(), limits, active.collect(), session.partition_count());
+    drop(image);
+    WorkCount::FetchedPartitions.add(reading.partitions.len());
+    for index in 0..reading.partitions.len() {
+        reading.read(index).await;
+    }
+    let mut wait_max = limits.wait_max;
+    if reading.awaits_store() {
+        wait_max = wait_max.max(Duration::from_millis(
+            ctx.broker.settings().config.remote_fetch_max_wait_ms as u64,
+        ));
+    }
+    if !reading.can_respond() && !wait_max.is_zero() {
+        reading.wait(ctx, session, wait_max).await;
+        reading.authorize_again(ctx);
+    }
+    let follower = limits.reader.follower.map(|follower| follower.replica);
+    for ActivePartition { partition, target, served, .. } in &reading.partitions {
+        // A reader that does not get past an offset may have met a corrupt batch.
+        let is_unreadable = served.error == FetchError::Damaged.to_code();
+        if let Some(partition) = partition
+            && (is_unreadable || (follower.is_some() && served.len > 0))
+        {
+            let id = (partition.topic_id, partition.index);
+            ctx.broker.repair().on_read(id, follower, Offset(target.fetch_offset));
+        }
+    }
+    reading.partitions.sort_unstable_by_key(|active| active.place);
+    let answered = reading.partitions.into_iter().filter_map(|mut active| {
+        let is_news = !session.goes_on() || active.store(session, &limits.reader);
+        is_news.then_some((active.target.key, active.served))
+    });
+    answered.collect()
+}
+
+impl ActivePartition {
+    fn new(
+        place: Place,
+        target: RequestedPartition,
+        found: Result<Arc<Partition>, ErrorCode>,
+    ) -> ActivePartition {
+        let error = found.as_ref().err().copied().unwrap_or(ErrorCode::None);
+        // An empty list instead of null, as Kafka answers for unknown partitions.
+        let is_refused = error == ErrorCode::TopicAuthorizationFailed;
+        let aborted = (is_unknown(error) || is_refused).then(Vec::new);
+        let served = PartitionRead { aborted, ..PartitionRead::failed(error) };
+        let partition = found.ok();
+        ActivePartition { place, target, partition, served, watched: None, changed_at: None }
+    }
+
+    fn watch(&self, watch: &PartitionWatch) -> Option<Watched> {
+        Some(watch.add(self.place, self.partition.as_ref()?, self.served.version))
+    }
+
+    /// Whether the same request has no effect and the same result until the partition changes.
+    fn is_idle(&self, reader: &Reader) -> bool {
+        let Some(partition) = &self.partition else { return false };
+        let may_join =
+            |follower: FollowerId| partition.may_admit(follower.replica, reader.is_impaired);
+        self.served.is_at_end
+            && self.changed_at.is_none()
+            // A follower may become the better choice at any time.
+            && reader.nearer.is_empty()
+            // It is a fetch that lets a follower join the in-sync set.
+            && !reader.follower.is_some_and(may_join)
+    }
+
+    /// Returns whether the result is news for the client.
+    fn store(&mut self, session: &mut FetchSession, reader: &Reader) -> bool {
+        let watched = match self.is_idle(reader) {
+            true => self.watched.take().or_else(|| self.watch(&session.watch)),
+            false => None,
+        };
+        session.on_read((self.place, &self.target), &self.served.outcome(), watched)
+    }
+}
+
+fn is_unknown(error: ErrorCode) -> bool {
+    matches!(error, ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId)
+}
+
+impl<'a> FetchRead<'a> {
+    /// `requested` also counts the idle partitions.
+    fn new(
+        tiering: &'a Arc<Tiering>,
+        limits: &'a FetchLimits,
+        partitions: Vec<ActivePartition>,
+        requested: usize,
+    ) -> FetchRead<'a> {
+        let failed = partitions.iter().filter(|it| it.partition.is_none()).count();
+        let unknown = partitions.iter().filter(|it| is_unknown(it.served.error)).count();
+        let is_urgent = unknown == requested || failed > unknown;
+        FetchRead {
+            tiering,
+            limits,
+            partitions,
+            bytes: 0,
+            available: 0,
+            at_least_one: None,
+            is_urgent,
+        }
+    }
+
+    fn can_respond(&self) -> bool {
+        // `available` also counts bytes that do not fit any more: waiting would not make room for them.
+        self.is_urgent || (self.available >= self.limits.bytes_min && !self.awaits_store())
+    }
+
+    /// Even a fetch that does not wait for new records expects those that exist.
+    fn awaits_store(&self) -> bool {
+        self.bytes == 0 && self.partitions.iter().any(|it| it.served.is_downloading)
+    }
+
+    /// Reads the partitions that change, until there is enough or the time is over.
+    async fn wait(&mut self, ctx: &RequestContext, session: &mut FetchSession, wait_max: Duration) {
+        let clock = ctx.broker.env().clock();
+        let begun = clock.now();
+        let mut expiry = std::pin::pin!(expiry(ctx, self.limits, begun, wait_max));
+        let mut indexes = BTreeMap::new();
+        for (index, active) in self.partitions.iter_mut().enumerate() {
+            active.watched = active.watch(&session.watch);
+            indexes.insert(active.place, index);
+        }
+        while !self.can_respond() {
+            let changed = tokio::select! {
+                biased;
+                () = &mut expiry => {
+                    self.report_expired(begun, clock.now());
+                    break;
+                }
+                changed = poll_fn(|cx| session.watch.poll(cx)) => changed,
+            };
+            let now = clock.now();
+            for place in changed {
+                let Some(mut target) = session.activate(place) else { continue };
+                let index = *indexes.entry(place).or_insert_with(|| {
+                    let found = find(ctx, &ctx.broker.image(), &mut target);
+                    self.is_urgent |= found.is_err();
+                    self.partitions.push(ActivePartition::new(place, target, found));
+                    self.partitions.len() - 1
+                });
+                self.read(index).await;
+                let active = &mut self.partitions[index];
+                (active.watched, active.changed_at) = (active.watch(&session.watch), Some(now));
+            }
+        }
+        session.watch.stop_polling();
+    }
+
+    /// The ACLs may have changed while the fetch waited.
+    fn authorize_again(&mut self, ctx: &RequestContext) {
+        let (access, reader) = (ctx.access(ApiKey::Fetch), &self.limits.reader);
+        if access.key() == reader.access {
+            return;
+        }
+        let is_unauthorized =
+            reader.follower.is_some_and(|follower| !may_replicate(ctx, follower.replica, &access));
+        let (image, mut topics) = (ctx.broker.image(), TopicCheck::new(&access, reader));
+        for active in &mut self.partitions {
+            if is_unauthorized || topics.check(&image, &active.target).is_err() {
+                let refused = Err(ErrorCode::TopicAuthorizationFailed);
+                *active = ActivePartition::new(active.place, active.target.clone(), refused);
+            }
+        }
+    }
+
+    /// Reads one partition, or reads it again. It may use the bytes that the other partitions do not need.
+    async fn read(&mut self, index: usize) {
+        let ActivePartition { partition, target, served: before, .. } = &self.partitions[index];
+        let Some(partition) = partition else { return };
+        self.bytes -= u64::from(before.len);
+        self.available -= u64::from(before.available);
+        let mut params = self.limits.params(target, self.bytes);
+        // A partition that is read again keeps what it had.
+        params.at_least_one |= self.at_least_one == Some(index);
+        let mut served = loop {
+            match read(partition, target, &params).await {
+                Err(FetchError::Offloaded) => {}
+                Err(FetchError::Tiered(log)) => {
+                    break read_tiered(self.tiering, partition, &log, &params);
+                }
+                read => {
+                    break read.unwrap_or_else(|error| PartitionRead::failed(error.to_code()));
+                }
+            }
+        };
+        self.limits.redirect_or_hold_back(partition, target, &mut served);
+        if params.at_least_one && served.len > 0 {
+            self.at_least_one = Some(index);
+        }
+        // A follower whose high watermark is too low gets a response at once.
+        self.is_urgent |= !served.is_held_back && served.high_watermark.0 > target.high_watermark;
+        self.bytes += u64::from(served.len);
+        self.available += u64::from(served.available);
+        self.is_urgent |=
+            served.error != ErrorCode::None || served.has_redirect() || served.has_more;
+        self.partitions[index].served = served;
+    }
+
+    /// Reports a fetch whose wait time is over. The simulator checks that there was too little to respond.
+    fn report_expired(&self, begun: Instant, now: Instant) {
+        for ActivePartition { partition, target, served, changed_at, .. } in &self.partitions {
+            if let Some(partition) = partition
+                && !served.is_held_back
+            {
+                let requested =
+                    (Offset(target.fetch_offset), target.partition_bytes_max.max(0) as u32);
+                let (limit, bytes_min) = (served.high_watermark, self.limits.bytes_min);
+                let waited = now.since(changed_at.unwrap_or(begun));
+                partition.report_fetch_expired(requested, limit, bytes_min, waited);
+            }
+        }
+    }
+}
+
+/// Returns when a fetch has waited long enough.
+///
+/// A follower can add a partition only with its next request, and until then nothing is committed there. So
+/// when this broker begins to lead one, its followers wait only briefly, and then twice as long each time.
+async fn expiry(ctx: &RequestContext, limits: &FetchLimits, begun: Instant, wait_max: Duration) {
+    let clock = ctx.broker.env().clock();
+    if limits.reader.follower.is_none() {
+        return clock.sleep_until(begun.after(wait_max)).await;
+    }
+    let mut gained = ctx.broker.leadership_gained();
+    let since = gained.borrow().map_or(Duration::MAX, |at| begun.since(at));
+    let wait = wait_max.min(since.max(FOLLOWER_WAIT_MIN));
+    tokio::select! {
+        biased;
+        () = clock.sleep_until(begun.after(wait)) => {}
+        _ = gained.changed() => {}
+    }
+}
+
+async fn read(
+    partition: &Arc<Partition>,
+    target: &RequestedPartition,
+    requested: &FetchParams,
+) -> Result<PartitionRead, FetchError> {
+    let partition_bytes_max = target.partition_bytes_max.max(0) as u32;
+    let FoundRecords { log, slice } = partition.find_records(requested).await?;
+    let LogReadInfo {
+        high_watermark,
+        epoch_start,
+        last_stable_offset: last_stable,
+        log_start,
+        version,
+        diverging,
+        is_at_end,
+        ..
+    } = log;
+    partition.report_fetched(requested, high_watermark, &slice);
+    Ok(PartitionRead {
+        error: ErrorCode::None,
+        high_watermark,
+        epoch_start,
+        last_stable,
+        log_start,
+        version,
+        diverging: diverging.map(|end| (end.epoch, end.end)),
+        preferred_replica: None,
+        len: slice.len,
+        available: slice.available.min(partition_bytes_max).max(slice.len),
+        at: slice.at,
+        has_more: slice.has_more,
+        is_at_end,
+        file: slice.file,
+        downloaded: None,
+        is_downloading: false,
+        aborted: requested.read_committed.then_some(slice.aborted_txns),
+        is_throttled: false,
+        is_in_sync: false,
+        is_held_back: false,
+    })
+}
+
+fn read_tiered(
+    tiering: &Arc<Tiering>,
+    partition: &Arc<Partition>,
+    log: &TieredRead,
+    params: &FetchParams,
+) -> PartitionRead {
+    if params.from_follower {
+        return PartitionRead {
+            log_start: partition.log_start(),
+            ..PartitionRead::failed(ErrorCode::OffsetMovedToTieredStorage)
+        };
+    }
+    let (is_downloading, RemoteRecords { bytes, aborted }) =
+        match tiering.try_read(partition, log, params) {
+            Ok(records) => (records.is_none(), records.unwrap_or_default()),
+            Err(error) => return PartitionRead::failed(FetchError::from(error).to_code()),
+        };
+    let len = bytes.len() as u32;
+    PartitionRead {
+        high_watermark: log.high_watermark,
+        last_stable: log.last_stable_offset,
+        log_start: log.log_start.unwrap_or(UNKNOWN),
+        version: log.version,
+        downloaded: Some(bytes),
+        is_downloading,
+        len,
+        available: len,
+        has_more: len > 0,
+        aborted: params.read_committed.then_some(aborted),
+        ..PartitionRead::failed(ErrorCode::None)
+    }
+}
+
+/// Finds the requested partition. The session keeps the name of a topic that was found by id, so that a
+/// deleted topic gets another error than an id that never existed.
+fn find(
+    ctx: &RequestContext,
+    image: &MetadataImage,
+    target: &mut RequestedPartition,
+) -> Result<Arc<Partition>, ErrorCode> {
+    let topic: &Arc<Topic> = match &target.key.topic {
+        TopicKey::Name(name) => image.topic(name).ok_or(ErrorCode::UnknownTopicOrPartition)?,
+        TopicKey::Id(id) => match (image.topic_by_id(*id), &target.name) {
+            (Some(topic), _) => {
+                target.name.get_or_insert_with(|| topic.name.clone());
+                topic
+            }
+            (None, None) => return Err(ErrorCode::UnknownTopicId),
+            (None, Some(name)) if image.topic(name).is_some() => {
+                return Err(ErrorCode::InconsistentTopicId);
+            }
+            (None, Some(_)) => return Err(ErrorCode::UnknownTopicOrPartition),
+        },
+    };
+    ctx.partition(topic, target.key.partition)
+}

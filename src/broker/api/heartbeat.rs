@@ -1,0 +1,36 @@
+//! Heartbeat (key 12), versions 0 to 4: a member of a classic group shows that it is alive, and learns
+//! whether the group rebalances.
+//!
+//!    3  static members
+
+use crate::api::RequestContext;
+use crate::api::error::versions;
+use crate::coordinator::driver::CoordinatorError;
+use crate::metadata::authorizer::Access;
+use crate::protocol::api::ApiKey;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::heartbeat_request::HeartbeatRequest;
+use crate::protocol::messages::heartbeat_response::HeartbeatResponse;
+use crate::security::acl::Operation;
+
+pub async fn handle(
+    ctx: RequestContext,
+    request: HeartbeatRequest,
+    access: Access,
+) -> HeartbeatResponse {
+    if let Err(code) = access.check_group(Operation::Read, &request.group_id) {
+        return HeartbeatResponse { error_code: code.code(), ..HeartbeatResponse::default() };
+    }
+    let partition = ctx.broker.partition_of_group(&request.group_id);
+    let heartbeat =
+        ctx.broker.groups().notify(partition, |groups, ctx| groups.on_heartbeat(&request, ctx));
+    let error = match heartbeat {
+        _ if request.group_id.is_empty() => ErrorCode::InvalidGroupId,
+        Ok(known) => known.err().unwrap_or(ErrorCode::None),
+        // The member's session begins when the group is loaded.
+        Err(CoordinatorError::Loading) => ErrorCode::None,
+        Err(unavailable) => unavailable.to_code(),
+    };
+    let error = versions::for_version(ApiKey::Heartbeat, ctx.version, error);
+    HeartbeatResponse { error_code: error.code(), ..HeartbeatResponse::default() }
+}

@@ -1,0 +1,40 @@
+//! Serves the calls of `peers/peer_call`. They need ClusterAction.
+
+use bytes::Bytes;
+
+use crate::api::RequestContext;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::peers::peer_call::{PeerCall, PeerReply};
+use crate::protocol::api::ApiKey;
+use crate::protocol::error::ErrorCode;
+
+pub(super) async fn serve(ctx: &RequestContext, call: &[u8]) -> Result<Bytes, ErrorCode> {
+    ctx.check_whole(ApiKey::Envelope)?;
+    let reply = match postcard::from_bytes(call).map_err(|_| ErrorCode::InvalidRequest)? {
+        PeerCall::Producers(id, offset) => match ctx.broker.storage().partitions.get(id) {
+            Some(partition) => partition
+                .producers_at(offset)
+                .await
+                .map_or(PeerReply::Refused, PeerReply::Producers),
+            None => PeerReply::Refused,
+        },
+        PeerCall::Verify(id, offset) => match ctx.broker.repair().is_intact(id, offset).await {
+            true => PeerReply::Done,
+            false => PeerReply::Refused,
+        },
+        PeerCall::NextRecord(id, from) => match ctx.broker.storage().partitions.get(id) {
+            Some(partition) => {
+                partition.next_record(from).await.map_or(PeerReply::Refused, PeerReply::NextRecord)
+            }
+            None => PeerReply::Refused,
+        },
+        PeerCall::Beginnings(readers) => {
+            let now = ctx.broker.env().clock().now();
+            PeerReply::Beginnings(ctx.broker.beginnings().of(&readers, now))
+        }
+        PeerCall::Backup(call) => ctx.broker.backup().serve(call).await,
+        PeerCall::Schemas(call) => Box::pin(ctx.broker.schemas().serve_peer(call)).await,
+    };
+    Ok(postcard::to_extend(&reply, Vec::new()).expect("a vector takes all").into())
+}

@@ -1,0 +1,163 @@
+//! Checks produced records against the schemas that their topic demands.
+//!
+//! **Invariant.** Only what the registry has confirmed after the request arrived refuses a record for good.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::RequestContext;
+use crate::api::error::ProduceFailure;
+use crate::config::schemas::{NameStrategy, SchemaRules, ValidationMode};
+use crate::coordination::schemas::resolution::Freshness;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::partition::Partition;
+use crate::protocol::api::ApiKey;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::produce_response::BatchIndexAndErrorMessage;
+use crate::protocol::records::batch::Batch;
+use crate::protocol::wire::Text;
+use crate::schema::content::{Resolved, SchemaKey};
+use crate::schema::rest::Error;
+use crate::schema::validation::{self, Lookup, Report};
+use crate::security::acl::Operation;
+
+/// For all schemas of one batch. The later requests of its connection wait meanwhile.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+const SCHEMAS_PER_BATCH_MAX: usize = 1000;
+/// The client id of a broker begins so.
+const NODE_CLIENT_ID: &str = "node-";
+const TAKES_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
+
+type Known = BTreeMap<SchemaKey, Option<Arc<Resolved>>>;
+
+/// `None` if the batch needs no check. Dead letters come from brokers, and keep the bytes that they had.
+pub(super) fn rules_of(ctx: &RequestContext, partition: &Partition) -> Option<SchemaRules> {
+    let rules = ctx.broker.schemas().rules_of(partition.topic_id)?;
+    let is_broker = ctx.client_id.as_ref().is_some_and(|id| is_node_id(id))
+        && ctx.broker.image().topic_config(&partition.topic, TAKES_DEAD_LETTERS).is_some()
+        && ctx.access(ApiKey::Produce).allows_cluster(Operation::ClusterAction);
+    (!is_broker).then_some(rules)
+}
+
+fn is_node_id(client_id: &str) -> bool {
+    client_id.strip_prefix(NODE_CLIENT_ID).is_some_and(|id| id.parse::<i32>().is_ok())
+}
+
+/// Whether the batch is valid by what this node knows. It parses no schema and reads no payload.
+pub(super) fn passes_at_once(
+    ctx: &RequestContext,
+    topic: &str,
+    batch: &Batch,
+    rules: &SchemaRules,
+) -> bool {
+    let needs_names =
+        [rules.key, rules.value].iter().flatten().any(|strategy| *strategy != NameStrategy::Topic);
+    let mut lookup = |key| match ctx.broker.schemas().fresh(key) {
+        Some(schema) if !needs_names || schema.is_parsed() => Lookup::Found(schema),
+        _ => Lookup::Missing,
+    };
+    rules.mode == ValidationMode::Id
+        && validation::check(batch, topic, rules, &mut lookup).is_clean()
+}
+
+pub(super) async fn check(
+    ctx: &RequestContext,
+    partition: &Partition,
+    batch: &Batch,
+    rules: SchemaRules,
+) -> Result<(), ProduceFailure> {
+    // Its schema may have been deleted since it was stored.
+    if partition.has_batch(batch) {
+        return Ok(());
+    }
+
+    let mut checked = examine(ctx, &partition.topic, batch, rules, Freshness::Recent).await;
+    if checked.as_ref().is_ok_and(|report| report.violation_count > 0)
+        && rules.mode != ValidationMode::Report
+    {
+        checked = examine(ctx, &partition.topic, batch, rules, Freshness::Confirmed).await;
+    }
+    let count = checked.as_ref().map_or(0, |report| report.violation_count);
+    ctx.broker.schemas().meters.invalid_records.add(count);
+
+    match checked {
+        _ if rules.mode == ValidationMode::Report => Ok(()),
+        Ok(report) if count > 0 && !partition.has_batch(batch) => Err(refusal(report)),
+        Ok(_) => Ok(()),
+        // Every client retries after this code, and knows that nothing was stored.
+        Err(error) => Err(ProduceFailure {
+            message: Some(error.message.into()),
+            ..ErrorCode::NotEnoughReplicas.into()
+        }),
+    }
+}
+
+/// Walks the batch again until no schema is missing.
+async fn examine(
+    ctx: &RequestContext,
+    topic: &str,
+    batch: &Batch,
+    rules: SchemaRules,
+    freshness: Freshness,
+) -> Result<Report, Error> {
+    let clock = ctx.broker.env().clock();
+    let deadline = clock.now().after(WAIT_MAX);
+    let mut known = Known::new();
+    loop {
+        let mut report = walk(ctx, topic, batch, rules, (known.clone(), freshness)).await;
+        if report.missing.is_empty() || report.violation_count > 0 {
+            return Ok(report);
+        }
+        if known.len() >= SCHEMAS_PER_BATCH_MAX {
+            let why = format!("the batch names more than {SCHEMAS_PER_BATCH_MAX} schemas");
+            report.violations.push(validation::Violation { index: 0, why });
+            return Ok(Report { violation_count: 1, ..report });
+        }
+
+        for key in report.missing {
+            let schema =
+                ctx.broker.schemas().resolve(key, freshness, deadline.since(clock.now())).await?;
+            known.insert(key, schema);
+        }
+    }
+}
+
+async fn walk(
+    ctx: &RequestContext,
+    topic: &str,
+    batch: &Batch,
+    rules: SchemaRules,
+    (known, freshness): (Known, Freshness),
+) -> Report {
+    let broker = ctx.broker.clone();
+    let topic = topic.to_owned();
+    let batch = batch.clone();
+    let work = move || {
+        let mut lookup = |key| match known.get(&key) {
+            Some(schema) => schema.clone().map_or(Lookup::Absent, Lookup::Found),
+            None if freshness == Freshness::Confirmed => Lookup::Missing,
+            None => broker.schemas().fresh(key).map_or(Lookup::Missing, Lookup::Found),
+        };
+        validation::check(&batch, &topic, &rules, &mut lookup)
+    };
+    ctx.broker.request_turns(ctx.client.spender()).run(work).await
+}
+
+fn refusal(report: Report) -> ProduceFailure {
+    let first = report.violations.first().map_or("", |violation| &violation.why);
+    let message = format!(
+        "{} of the batch's records fail the validation of schemas; {first}",
+        report.violation_count
+    );
+    let records = report.violations.into_iter().map(|violation| BatchIndexAndErrorMessage {
+        batch_index: violation.index as i32,
+        batch_index_error_message: Some(Text::from(violation.why)),
+    });
+    ProduceFailure {
+        message: Some(message.into()),
+        records: records.collect(),
+        ..ErrorCode::InvalidRecord.into()
+    }
+}

@@ -1,0 +1,76 @@
+//! Serves the report of a broker's own trouble, which `admin/health` asks for as an option.
+
+use std::collections::BTreeMap;
+
+use crate::admin::health::stop::MIN_ISR;
+use crate::admin::health::trouble::{REPORT_KEY, Replication, Report};
+use crate::api::RequestContext;
+use crate::broker::trouble;
+use crate::metadata::authorizer::Access;
+use crate::protocol::messages::describe_configs_response::{
+    DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
+};
+use crate::protocol::wire::Text;
+use crate::security::acl::Operation;
+
+const HIDDEN: &str = "(hidden without DescribeConfigs on the cluster)";
+
+/// Needs Describe on the cluster, as the rest of a health check.
+pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfigsResponse {
+    let mut result = DescribeConfigsResult::default();
+    match access.check_cluster(Operation::Describe) {
+        Ok(()) => {
+            let mut report = trouble::report(&ctx.broker).await;
+            add_hidden(ctx, &access, &mut report);
+            if !access.allows_cluster(Operation::DescribeConfigs) {
+                hide_details(&mut report);
+            }
+
+            let text = serde_json::to_string(&report).expect("a report has text keys");
+            result.configs.push(DescribeConfigsResourceResult {
+                name: Text::from(REPORT_KEY),
+                value: Some(Text::from(text)),
+                ..DescribeConfigsResourceResult::default()
+            });
+        }
+        Err(code) => result.error_code = code.code(),
+    }
+    DescribeConfigsResponse { results: vec![result], ..DescribeConfigsResponse::default() }
+}
+
+/// So a user without a right to all topics can still be sure that this broker may stop.
+fn add_hidden(ctx: &RequestContext, access: &Access, report: &mut Report) {
+    let image = ctx.broker.image();
+    let settings = ctx.broker.settings();
+    let mut counts = BTreeMap::<Replication, usize>::new();
+
+    for topic in
+        image.topics.values().filter(|topic| !access.allows_topic(Operation::Describe, &topic.name))
+    {
+        report.hides_topics = true;
+        let own_min_isr =
+            image.topic_config(&topic.name, MIN_ISR).and_then(|value| value.trim().parse().ok());
+        let min_isr = own_min_isr.unwrap_or(settings.config.min_insync_replicas as usize);
+
+        for partition in
+            topic.partitions.values().filter(|partition| partition.isr.contains(&ctx.broker.node()))
+        {
+            let mut isr = Vec::from_iter(partition.isr.iter().map(|node| node.0));
+            isr.sort_unstable();
+            *counts
+                .entry(Replication { replicas: partition.replicas.len(), isr, min_isr })
+                .or_default() += 1;
+        }
+    }
+    report.hidden_partitions = Some(Vec::from_iter(counts));
+}
+
+/// They name URLs and listeners.
+fn hide_details(report: &mut Report) {
+    for trouble in &mut report.troubles {
+        trouble.detail = format!("{} {HIDDEN}", trouble.kind.name());
+    }
+    if !std::mem::take(&mut report.needed_stores).is_empty() {
+        report.needed_stores.insert(HIDDEN.to_owned());
+    }
+}

@@ -1,0 +1,32 @@
+//! Warns of options that are set and that this broker does not support: once for each option.
+
+use std::collections::BTreeSet;
+
+use ottla_base::warn;
+
+use crate::config::alter::ResourceType;
+use crate::metadata::delta::MetadataDelta;
+use crate::metadata::image::MetadataImage;
+
+#[derive(Default)]
+pub(super) struct UnsupportedConfigWarnings {
+    /// All unknown names count as one option, so that clients cannot make this set grow.
+    warned: BTreeSet<(ResourceType, &'static str)>,
+}
+
+impl UnsupportedConfigWarnings {
+    pub fn warn(&mut self, delta: &MetadataDelta, image: &MetadataImage) {
+        let mut set = BTreeSet::new();
+        for resource in &delta.configs_changed {
+            let Some(owner) = resource.owner() else { continue };
+            set.extend(image.config(resource).keys().map(|name| (owner, &**name)));
+        }
+        for (owner, name) in set {
+            let Some(why) = owner.unsupported_reason(name) else { continue };
+            let known = owner.option(name).map_or("", |option| option.name);
+            if self.warned.insert((owner, known)) {
+                warn!(option = name, why, "an option is set that has no effect here");
+            }
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Starts and stops the broker: directories, partitions, background tasks.
+//!
+//! A start opens all partitions of the metadata before it serves clients. A stop syncs all logs, then
+//! writes the checkpoints, and marks the directories as clean last.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use arc_swap::ArcSwap;
+use tokio::sync::Notify;
+
+use crate::broker::client_throttle::ClientThrottle;
+use crate::broker::config_warnings::UnsupportedConfigWarnings;
+use crate::broker::fetch_sessions::cache::FetchSessionCache;
+use crate::broker::reload::apply_broker_config;
+use crate::broker::telemetry::Telemetry;
+use crate::broker::tls::NodeTls;
+use crate::broker::unconfirmed_leaders::report_unconfirmed_leaders;
+use crate::broker::{Broker, registration};
+use crate::client::security::ClientSecurity;
+use crate::config::broker::BrokerConfig;
+use crate::config::layers::Layers;
+use crate::config::quota::ReplicationQuotas;
+use crate::config::settings::Settings;
+use crate::controller::handle::ControllerHandle;
+use crate::coordination::coordinators::Coordinators;
+use crate::directory::LogDirectory;
+use crate::directory::name::TopicPartition;
+use crate::directory::startup::{LocatedLogs, LogDirectories};
+use crate::env::clock::Clock;
+use crate::env::erased::{DynEnv, DynTask};
+use crate::env::nonblocking::NodeMutex;
+use crate::env::{Env, probe};
+use crate::metadata::delta::MetadataDelta;
+use crate::metadata::handle::{MetadataHandle, Publisher, Subscription};
+use crate::metadata::image::{ConfigResource, MetadataImage};
+use crate::peers::cluster::ClusterView;
+use crate::peers::meters::Meters;
+use crate::peers::on_demand::OnDemandTopics;
+use crate::queues::Queues;
+use crate::quorum::driver::Quorum;
+use crate::replication::corrupt_batches::CorruptBatches;
+use crate::replication::damaged_replicas::ReplicaRepair;
+use crate::replication::isr::IsrUpdates;
+use crate::replication::replica_fetchers::ReplicaFetchers;
+use crate::replication::scrubber;
+use crate::security::budget::{Budget, Threads};
+use crate::storage::maintenance::DISK_FULL_RETRY_INTERVAL;
+use crate::storage::throttle::ReplicationThrottle;
+use crate::storage::{Change, OnChange, Storage};
+use crate::tiers::backup::Backup;
+use crate::tiers::tiering::Tiering;
+use crate::types::retry_warning::RetryWarning;
+use crate::types::{BrokerEpoch, NodeId};
+
+/// The parts that a broker needs.
+pub struct BrokerDeps {
+    pub layers: Layers,
+    pub config: BrokerConfig,
+    pub metadata: MetadataHandle,
+    pub controller: ControllerHandle,
+    pub quorum: Quorum,
+    pub tls: Arc<NodeTls>,
+    /// How this node connects to other brokers.
+    pub peer_security: ClientSecurity,
+}
+
+/// The logs that the metadata assigns to `node`.
+pub fn assigned_logs(
+    image: &MetadataImage,
+    node: NodeId,
+) -> impl Iterator<Item = TopicPartition> + '_ {
+    image.topics.values().flat_map(move |topic| {
+        let mine = topic.partitions.iter().filter(move |(_, at)| at.replicas.contains(&node));
+        mine.map(move |(&index, _)| TopicPartition::new(&*topic.name, index))
+    })
+}
+
+impl Broker {
+    /// Creates a broker without partitions. It can send requests to the controller already.
+    pub fn new(env: &DynEnv, disks: &LogDirectories, parts: BrokerDeps) -> Arc<Broker> {
+        let BrokerDeps { layers, config, metadata, controller, quorum, tls, peer_security } = parts;
+        let peers = quorum.pool().clone().with_security(peer_security);
+        // Brokers are known from the metadata, so they are called only after the quorum has accepted this node.
+        peers.confirm_cluster();
+        let quotas = ReplicationQuotas::resolve(&layers).unwrap_or_default();
+        let client_throttle = Arc::new(ClientThrottle::new(&config));
+        let slots = config.max_incremental_fetch_session_cache_slots.max(0) as usize;
+        let cluster = Arc::new(ClusterView {
+            env: env.clone(),
+            node: NodeId(config.node_id),
+            epoch: AtomicI64::new(-1),
+            contacts: Default::default(),
+            record_threads: Budget::of_threads(env.cores()),
+            metadata,
+            controller,
+            quorum,
+            peers,
+            settings: Arc::new(ArcSwap::from_pointee(Settings { layers, config, quotas })),
+        });
+        Arc::new_cyclic(|broker: &Weak<Broker>| {
+            let on_change = Broker::storage_listener(broker.clone());
+            let (metadata, settings) = (cluster.metadata.clone(), cluster.settings.clone());
+            let storage = Storage::new(env, disks, metadata, settings, on_change);
+            let (corrupt_batches, meters): (Arc<CorruptBatches>, Arc<Meters>) = Default::default();
+            let fetchers = ReplicaFetchers::new(cluster.clone(), storage.clone(), meters.clone());
+            let on_demand = OnDemandTopics::new(cluster.clone());
+            let coordinators =
+                Coordinators::new(cluster.clone(), storage.clone(), on_demand.clone());
+            let tiering = Tiering::new(&cluster, &storage, disks.cluster_id(), &corrupt_batches);
+            Broker {
+                backup: Backup::new(&tiering),
+                queues: Queues::new(&cluster, &storage, &coordinators, &tiering),
+                tiering,
+                console: super::console::ConsoleState::new(&cluster.settings().config),
+                cluster_id: disks.cluster_id().to_owned(),
+                coordinators,
+                repair: Arc::new(ReplicaRepair {
+                    cluster: cluster.clone(),
+                    storage: storage.clone(),
+                    health_changed: Notify::new(),
+                    corrupt_batches,
+                }),
+                on_demand,
+                cluster,
+                storage,
+                fetchers,
+                tls,
+                threads: Threads::new(env.cores()),
+                leader_throttle: ReplicationThrottle::default(),
+                client_throttle,
+                telemetry: Telemetry::default(),
+                meters,
+                fetch_sessions: FetchSessionCache::new(slots),
+                beginnings: NodeMutex::default(),
+                recently_fenced: Mutex::default(),
+                open_connections: Default::default(),
+                leadership_gained: tokio::sync::watch::Sender::default(),
+                health_changed: Notify::new(),
+                wait_recorded: Notify::new(),
+                isolated_at: NodeMutex::default(),
+                wants_shut_down: AtomicBool::new(false),
+                needs_successors: AtomicBool::new(false),
+                replaced_at: tokio::sync::watch::Sender::default(),
+            }
+        })
+    }
+
+    /// Opens the partitions that the metadata names and publishes it; from then on both follow the
+    /// metadata log. `logs` were found on the disks.
+    pub fn start(
+        self: &Arc<Self>,
+        epoch: Option<BrokerEpoch>,
+        updates: Subscription,
+        publisher: Publisher,
+        logs: LocatedLogs,
+    ) {
+        let (broker, env) = (self, &self.cluster.env);
+        if let Some(epoch) = epoch {
+            self.cluster.epoch.store(epoch.0, Ordering::Relaxed);
+        }
+        let following = broker.clone().follow_metadata(updates, publisher, logs);
+        broker.track_task(env.spawn("follow-metadata", following));
+
+        broker.coordinators.start(super::group_jobs::run(broker.clone()));
+        let isr =
+            Arc::new(IsrUpdates { cluster: self.cluster.clone(), storage: self.storage.clone() });
+        broker.track_task(env.spawn("alter-partitions", isr.clone().alter_partitions()));
+        let checking = isr.clone().check_replicas_periodically();
+        broker.track_task(env.spawn("check-replicas", checking));
+        broker.track_task(
+            env.spawn("repair-batches", broker.repair.clone().repair_corrupt_batches()),
+        );
+        let reporting = report_unconfirmed_leaders(broker.clone());
+        broker.track_task(env.spawn("unconfirmed-leaders", reporting));
+
+        broker.storage.start_maintenance();
+        scrubber::start(&broker.repair);
+    }
+
+    /// To be called when the broker serves.
+    pub fn start_uploads(&self) {
+        self.tiering.start();
+        self.backup.start();
+        if self.settings().config.log_retention_time_paused {
+            ottla_base::warn!(
+                "retention by time is paused: unset log.retention.time.paused before the disks fill up"
+            );
+        }
+    }
+
+    async fn follow_metadata(
+        self: Arc<Self>,
+        mut updates: Subscription,
+        publisher: Publisher,
+        mut places: LocatedLogs,
+    ) {
+        let mut first = true;
+
+        let mut notices = UnsupportedConfigWarnings::default();
+        let clock = self.cluster.env.clock();
+        let (mut retry_at, mut warning) = (clock.now(), RetryWarning::default());
+        loop {
+            let retry = async {
+                self.storage.wait_for_retries().await;
+                clock.sleep_until(retry_at).await;
+            };
+            let next = tokio::select! {
+                biased;
+                // Images may follow each other faster than this.
+                () = retry => {
+                    let _locked = self.storage.lock_replicas().await;
+                    self.storage.update_outdated(&self.image()).await;
+                    self.repair.replace_damaged().await;
+                    self.storage.retry_deletions().await;
+                    self.storage.retry_opening().await;
+                    self.storage.warn_of_unopened(&mut warning);
+                    self.coordinators.follow_coordinators(&self.image());
+                    retry_at = clock.now().after(DISK_FULL_RETRY_INTERVAL);
+                    continue;
+                }
+                next = updates.next() => next,
+            };
+            let Some((delta, image)) = next else { return };
+            if registration::check_replaced(&self, &image) {
+                return;
+            }
+            let _locked = self.storage.lock_replicas().await;
+            let end = image.provenance.end;
+            // After a power loss, a log without records that it never synced is not damaged.
+            let kept = end.min(self.cluster.quorum.durable_end());
+            for directory in &self.storage.directories {
+                directory.record_metadata_offset(kept).await;
+            }
+            notices.warn(&delta, &image);
+            apply_broker_config(&self, &delta, &image);
+            self.storage.apply_metadata(&delta, &image, &mut places).await;
+            if delta.configs_changed.contains(&ConfigResource::broker(self.cluster.node)) {
+                self.tls.follow(&self.cluster.env, &self.settings().layers, &[]).await;
+            }
+            if std::mem::take(&mut first) {
+                self.storage.quarantine_stray_logs(std::mem::take(&mut places), &image).await;
+            }
+            self.storage.warn_of_unopened(&mut warning);
+            self.recently_fenced().on_image(&self.image(), &image, clock.now());
+            self.cluster.abort_calls_to_fenced(&image);
+            self.client_throttle.on_image(&image.quotas);
+            self.share_partitions().on_image(&image, self.cluster.node);
+            self.schemas().on_image(&delta, &image);
+            publisher.publish(image.clone());
+            self.storage.ended_epochs.forget_replaced(&image);
+            self.announce_leaders(&delta);
+            self.coordinators.forget_offsets(&delta);
+            self.meters.on_metadata(&delta, (self.cluster.node, self.cluster.quorum.is_leader()));
+            if !delta.topics_removed.is_empty() {
+                self.meters.forget_deleted(&image);
+            }
+            self.on_demand.warn_of_missing_copies(&image);
+            self.coordinators.follow_coordinators(&image);
+            self.cluster.env.probe(|| probe::Event::MetadataPublished { end });
+        }
+    }
+
+    fn announce_leaders(&self, delta: &MetadataDelta) {
+        if delta.begins_leader_epoch_of(self.node()) {
+            self.leadership_gained.send_replace(Some(self.env().clock().now()));
+        }
+
+        let mut changed = delta.partitions_changed.iter().map(|change| &change.new);
+        if changed.any(|partition| partition.leader == Some(self.node()) && partition.awaits_peer())
+        {
+            self.wait_recorded.notify_one();
+        }
+    }
+
+    fn storage_listener(broker: Weak<Broker>) -> OnChange {
+        Box::new(move |change| {
+            if let Some(broker) = broker.upgrade() {
+                broker.on_storage_change(change);
+            }
+        })
+    }
+
+    fn on_storage_change(&self, change: Change<'_>) {
+        match change {
+            Change::Role(partition) => self.fetchers.update_fetcher(partition),
+            Change::LogStart(partition) => self.fetchers.send_log_start_to_leader(partition),
+            Change::Moved(name) => self.coordinators.reload_coordinator(name),
+            Change::Health => {
+                self.health_changed.notify_one();
+                self.repair.health_changed.notify_one();
+            }
+            // With one broker and one disk, clients have nowhere else to go.
+            Change::Blocked if self.image().brokers.len() == 1 && self.directories().len() == 1 => {
+            }
+            Change::Blocked => self.open_connections.close_all(),
+            Change::Damaged => self.repair.corrupt_batches.directory_lost.notify_one(),
+            Change::Unreadable(id, offset) => self.repair.corrupt_batches.suspect(id, offset),
+        }
+    }
+
+    /// Keeps a task that must end with the broker.
+    pub fn track_task(&self, task: DynTask) {
+        self.storage.track_task(task);
+    }
+
+    /// Syncs all logs and marks the directories as clean. `unclosed` is the directory of a metadata log
+    /// that could not be closed, and is not marked. Clients must not be served any more.
+    pub async fn stop(&self, unclosed: Option<&Arc<LogDirectory>>) {
+        let durable = || {
+            let committed_end = self.quorum().status().borrow().committed_end;
+            let durable_end = self.quorum().durable_end();
+            // With an epoch whose registration is not durable, the next start would report a corrupt metadata log.
+            let epoch = Some(self.epoch()).filter(|epoch| epoch.0 < durable_end.0);
+            (committed_end.min(durable_end), epoch)
+        };
+        self.storage.stop(unclosed, durable).await;
+    }
+}

@@ -1,0 +1,117 @@
+//! Changes the options of a running broker: by the metadata, or by a new reading of its configuration and
+//! certificates.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ottla_base::{info, warn};
+
+use crate::broker::Broker;
+use crate::config::alter::ResourceType;
+use crate::config::broker::BrokerConfig;
+use crate::config::layers::Layers;
+use crate::config::quota::ReplicationQuotas;
+use crate::config::settings::Settings;
+use crate::metadata::delta::MetadataDelta;
+use crate::metadata::image::{ConfigResource, MetadataImage};
+use crate::storage::topic_configs::owned;
+use crate::types::cold::ColdCollect;
+
+/// The controller has its own copy of these, and the nodes must agree on them.
+const OF_CONTROLLER: [&str; 5] = [
+    "cordoned.log.dirs",
+    "default.replication.factor",
+    "min.insync.replicas",
+    "num.partitions",
+    "unclean.leader.election.enable",
+];
+
+/// Applies the options of `new` that can change, and logs each difference. Without `new` the options stay.
+/// `are_logins_current` is for the line that says whether all files have taken effect.
+pub async fn reload(broker: &Broker, new: Option<&Layers>, are_logins_current: bool) {
+    let _applying = broker.storage.lock_replicas().await;
+    let old = broker.settings();
+    let mut layers = old.layers.clone();
+    let changed = new.map_or(0, |new| take_changes(&mut layers, new));
+    if changed > 0 {
+        let (config, quotas) = (old.config.clone(), old.quotas.clone());
+        broker.cluster.settings.store(Arc::new(Settings {
+            layers: layers.clone(),
+            config,
+            quotas,
+        }));
+        apply_startup_config(broker, &broker.image()).await;
+    }
+    let is_complete =
+        broker.tls.reload(broker.env(), &layers).await && new.is_some() && are_logins_current;
+    info!(options = changed, complete = is_complete, "reloaded");
+}
+
+/// Applies the options of the start again, after some have changed.
+async fn apply_startup_config(broker: &Broker, image: &MetadataImage) {
+    let configs_changed = [ConfigResource::broker(broker.cluster.node)].into();
+    let delta = MetadataDelta { configs_changed, ..MetadataDelta::default() };
+    apply_broker_config(broker, &delta, image);
+    broker.storage.reconfigure(&delta, image).await;
+}
+
+pub(super) fn apply_broker_config(broker: &Broker, delta: &MetadataDelta, image: &MetadataImage) {
+    let ours = [ConfigResource::broker(broker.cluster.node), ConfigResource::all_brokers()];
+    if !ours.iter().any(|resource| delta.configs_changed.contains(resource)) {
+        return;
+    }
+    let layers = layers_at(broker, image);
+    let resolved = BrokerConfig::resolve(&layers)
+        .and_then(|config| Ok((config, ReplicationQuotas::resolve(&layers)?)));
+    match resolved {
+        Ok((config, quotas)) => {
+            let count = config.num_replica_fetchers;
+            let old = broker.cluster.settings.swap(Arc::new(Settings { layers, config, quotas }));
+            if old.config.num_replica_fetchers != count {
+                broker
+                    .storage
+                    .partitions
+                    .all()
+                    .iter()
+                    .for_each(|it| broker.fetchers.update_fetcher(&it.partition));
+            }
+        }
+        Err(error) => warn!(%error, "dynamic options ignored"),
+    }
+}
+
+/// The options of the start, and the dynamic ones of `image`.
+pub fn layers_at(broker: &Broker, image: &MetadataImage) -> Layers {
+    let mut layers = broker.settings().layers.clone();
+    layers
+        .set_cluster(image.config(&ConfigResource::all_brokers()).iter().map(owned).cold_collect());
+    layers.set_broker(
+        image.config(&ConfigResource::broker(broker.cluster.node)).iter().map(owned).cold_collect(),
+    );
+    layers
+}
+
+/// Returns how many options were changed.
+fn take_changes(layers: &mut Layers, new: &Layers) -> usize {
+    let names = layers.startup_settings().keys().chain(new.startup_settings().keys());
+    let mut changed = 0;
+    for name in names.cloned().cold_collect::<BTreeSet<String>>() {
+        let [from, to] = [&*layers, new].map(|it| it.startup(&name).map(|set| set.value.as_str()));
+        let Some(option) = ResourceType::Broker.option(&name).filter(|_| from != to) else {
+            continue;
+        };
+        let [from, to] = [from, to].map(|value| match value {
+            None => "(default)",
+            Some(_) if option.is_sensitive() => "(hidden)",
+            Some(value) => value,
+        });
+        if option.is_read_only() || OF_CONTROLLER.contains(&option.name) {
+            warn!(option = name, from, to, "this change of the configuration needs a restart");
+        } else if ResourceType::Broker.unsupported_reason(&name).is_none() {
+            info!(option = name, from, to, "option reloaded");
+            layers.set_startup(&name, new.startup(&name).cloned());
+            changed += 1;
+        }
+    }
+    changed
+}

@@ -1,0 +1,25 @@
+//! Runs long work for a peer within its share of the threads.
+
+use crate::env::Env;
+use crate::env::erased::DynEnv;
+use crate::security::budget::{Budget, Spender};
+
+/// The threads of one budget, as one peer may use them.
+pub struct Turns<'a> {
+    pub env: &'a DynEnv,
+    pub budget: &'a Budget,
+    pub spender: Spender,
+}
+
+impl Turns<'_> {
+    /// The turn lasts as long as the work, also if the peer leaves. A future that `poll_offloaded` runs must not call
+    /// this with the same budget: it would be given the turn that its next poll needs.
+    pub async fn run<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
+        let turn = self.budget.take(&self.spender).await;
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        self.env.offload_for_peer(work).await
+    }
+}

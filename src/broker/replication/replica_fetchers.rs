@@ -1,0 +1,555 @@
+//! Copies partitions from their leaders on other brokers: `num.replica.fetchers` tasks for each leader and log
+//! directory, so that no disk waits for another.
+//!
+//! Each round fetches all partitions of one task and appends their records, which share one flush. The next round
+//! acknowledges them when they are durable. After a large response one more round runs during that sync, and says
+//! what is not durable yet. Replicas that are far behind have a task of their own (`fetcher_id`).
+//!
+//! A partition that neither the request nor the response has named is idle. It stays in the fetch session,
+//! and costs nothing until it changes here or the leader has news of it.
+//!
+//! **Invariant.** The task never pauses for one partition. One that fails is left out of the next rounds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::time::Duration;
+
+use ottla_base::{debug, info, warn};
+use tokio::sync::Notify;
+
+use self::failures::FailedPartitions;
+use self::fetcher_id::{FetcherId, is_catching_up};
+use self::response::leader_offsets;
+use self::session::FollowerSession;
+use crate::client::CallError;
+use crate::client::pool::Peer;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::nonblocking::{NodeGuard, NodeMutex};
+use crate::partition::Partition;
+use crate::partition::follower::ReplicaFetch;
+use crate::partition::replication::ReplicaTruncation;
+use crate::peers::cluster::ClusterView;
+use crate::peers::meters::Meters;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::fetch_request::{
+    FetchPartition, FetchRequest, ReplicaState, Unsynced,
+};
+use crate::protocol::messages::fetch_response::FetchResponse;
+use crate::protocol::wire::{Records, Request};
+use crate::storage::Storage;
+use crate::storage::throttle::ReplicationThrottle;
+use crate::types::cold::ColdCollect;
+use crate::types::partition_map::PartitionMap;
+use crate::types::retry_warning::RetryWarning;
+use crate::types::{NodeId, Offset, TopicIdPartition};
+
+mod apply;
+mod failures;
+mod fetcher_id;
+mod response;
+mod session;
+
+const LOG_TARGET: &str = "ottla::broker::replica_fetchers";
+
+/// Of its connections.
+const PURPOSE: &str = "replica-fetch";
+
+/// The pause after an error that ends as soon as all brokers have the newest metadata.
+const METADATA_BACKOFF: Duration = Duration::from_millis(50);
+
+pub(crate) struct ReplicaFetchers {
+    cluster: Arc<ClusterView>,
+    storage: Arc<Storage>,
+    meters: Arc<Meters>,
+    /// What the replicas that are behind get from other brokers.
+    follower_throttle: ReplicationThrottle,
+    fetchers: NodeMutex<Fetchers>,
+}
+
+/// The partitions of one task. They follow the same leader.
+struct Followed {
+    id: FetcherId,
+    /// Set as soon as that task exists.
+    twin: OnceLock<Weak<Followed>>,
+    partitions: Mutex<FollowedPartitions>,
+    changed: Notify,
+    /// A truncation was added to `FollowedPartitions::postponed`.
+    truncation_postponed: Notify,
+}
+
+struct FollowedPartitions {
+    all: PartitionMap<TopicIdPartition, Arc<Partition>>,
+    /// The next round looks at these: they are not idle, or not followed any more.
+    active: BTreeSet<TopicIdPartition>,
+    failed: FailedPartitions,
+    /// Truncations that wait for disk space.
+    postponed: BTreeMap<TopicIdPartition, (Arc<Partition>, ReplicaFetch, ReplicaTruncation)>,
+}
+
+/// The active partitions of one round, with their fetch parameters.
+type Fetching = BTreeMap<TopicIdPartition, (Arc<Partition>, ReplicaFetch)>;
+
+struct Fetchers {
+    tasks: BTreeMap<FetcherId, Arc<Followed>>,
+    /// The one task that has the partition.
+    assigned: PartitionMap<TopicIdPartition, Arc<Followed>>,
+}
+
+/// The log ends after a round whose sync may still be running.
+type Syncing = Vec<(Arc<Partition>, Offset)>;
+
+impl Followed {
+    fn new(id: FetcherId) -> Followed {
+        let partitions = Mutex::new(FollowedPartitions {
+            all: PartitionMap::new(),
+            active: BTreeSet::new(),
+            failed: FailedPartitions::default(),
+            postponed: BTreeMap::new(),
+        });
+        Followed {
+            id,
+            twin: OnceLock::new(),
+            partitions,
+            changed: Notify::new(),
+            truncation_postponed: Notify::new(),
+        }
+    }
+
+    fn partitions(&self) -> MutexGuard<'_, FollowedPartitions> {
+        self.partitions.lock().expect("nothing panics while it holds the partitions")
+    }
+
+    fn get(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
+        self.partitions().all.get(&id).cloned()
+    }
+
+    fn take_active(&self, is_new_session: bool) -> BTreeSet<TopicIdPartition> {
+        let mut partitions = self.partitions();
+        let active = std::mem::take(&mut partitions.active);
+        if is_new_session { partitions.all.keys().cold_collect() } else { active }
+    }
+}
+
+impl ReplicaFetchers {
+    pub fn new(cluster: Arc<ClusterView>, storage: Arc<Storage>, meters: Arc<Meters>) -> Arc<Self> {
+        let fetchers = Fetchers { tasks: BTreeMap::new(), assigned: PartitionMap::new() };
+        Arc::new(ReplicaFetchers {
+            cluster,
+            storage,
+            meters,
+            follower_throttle: ReplicationThrottle::default(),
+            fetchers: NodeMutex::new(fetchers),
+        })
+    }
+
+    /// Assigns the partition to a task of its current leader. To be called when its leader or the number of
+    /// tasks changed, or when it was removed.
+    pub(crate) fn update_fetcher(self: &Arc<Self>, partition: &Arc<Partition>) {
+        let id = (partition.topic_id, partition.index);
+        let leader = partition.followed_leader();
+        let directory = self
+            .storage
+            .directories
+            .iter()
+            .position(|it| std::ptr::eq(it.condition(), partition.disk()));
+        let directory = directory.expect("the directory is one of the broker's");
+        let count = self.cluster.settings().config.num_replica_fetchers;
+        self.assign(
+            &mut self.fetchers(),
+            partition,
+            leader.map(|leader| FetcherId::of(leader, directory, id, count)),
+        );
+    }
+
+    fn fetchers(&self) -> NodeGuard<'_, Fetchers> {
+        self.fetchers.lock()
+    }
+
+    fn assign(
+        self: &Arc<Self>,
+        fetchers: &mut Fetchers,
+        partition: &Arc<Partition>,
+        fetcher: Option<FetcherId>,
+    ) {
+        let id = (partition.topic_id, partition.index);
+        let other = fetchers.assigned.get(&id).filter(|other| Some(other.id) != fetcher).cloned();
+        if let Some(other) = other {
+            let mut partitions = other.partitions();
+            // After a move the same replica has a new partition, which the old one must not take away.
+            let is_concerned = |known: &Arc<_>| fetcher.is_some() || Arc::ptr_eq(known, partition);
+            if partitions.all.get(&id).is_some_and(is_concerned) {
+                partitions.all.remove(&id);
+                partitions.failed.remove(id);
+                partitions.active.insert(id);
+                fetchers.assigned.remove(&id);
+                debug!(target: LOG_TARGET, %partition, leader = other.id.leader.0, "no longer fetched");
+            }
+        }
+        let Some(fetcher) = fetcher else { return };
+
+        let followed = self.task(fetchers, fetcher);
+        fetchers.assigned.insert(&id, followed.clone());
+        let mut partitions = followed.partitions();
+        partitions.all.insert(&id, partition.clone());
+        partitions.failed.remove(id);
+        partitions.active.insert(id);
+        followed.changed.notify_one();
+    }
+
+    /// Starts the task if it does not run yet.
+    fn task(self: &Arc<Self>, fetchers: &mut Fetchers, id: FetcherId) -> Arc<Followed> {
+        if let Some(followed) = fetchers.tasks.get(&id) {
+            return followed.clone();
+        }
+
+        let followed = Arc::new(Followed::new(id));
+        if let Some(twin) = fetchers.tasks.get(&id.twin()) {
+            twin.twin.get_or_init(|| Arc::downgrade(&followed));
+            followed.twin.get_or_init(|| Arc::downgrade(twin));
+        }
+        fetchers.tasks.insert(id, followed.clone());
+
+        let this = self.clone();
+        let shared = followed.clone();
+        let fetching = async move {
+            tokio::select! {
+                biased;
+                () = this.fetch_from(id.leader, &shared) => {}
+                () = this.retry_truncations(&shared) => {}
+            }
+        };
+        self.storage.track_task(self.cluster.env.spawn("replica-fetcher", fetching));
+        followed
+    }
+
+    /// Hands a partition to the twin of its task, unless it was assigned elsewhere meanwhile.
+    fn hand_to_twin(self: &Arc<Self>, followed: &Followed, partition: &Arc<Partition>) {
+        let mut fetchers = self.fetchers();
+        if followed
+            .get((partition.topic_id, partition.index))
+            .is_some_and(|it| Arc::ptr_eq(&it, partition))
+        {
+            self.assign(&mut fetchers, partition, Some(followed.id.twin()));
+        }
+    }
+
+    /// How long the leader may hold the next request.
+    fn wait_max_ms(&self, followed: &Followed, is_ahead: bool) -> i32 {
+        let configured = self.cluster.settings().config.replica_fetch_wait_max_ms;
+        let has_busy_twin = || {
+            let twin = followed.twin.get().and_then(Weak::upgrade);
+            twin.is_some_and(|twin| !twin.partitions().all.is_empty())
+        };
+        match is_ahead {
+            // The acknowledgement of the running sync needs the connection.
+            true => 0,
+            // A partition that comes from there can be added only by the next request.
+            false if has_busy_twin() => configured.min(METADATA_BACKOFF.as_millis() as i32),
+            false => configured,
+        }
+    }
+
+    /// To be called when retention has deleted records: the leader must not send consumers here for them.
+    pub(crate) fn send_log_start_to_leader(&self, partition: &Partition) {
+        let id = (partition.topic_id, partition.index);
+        if let Some(followed) = self.fetchers().assigned.get(&id) {
+            followed.partitions().active.insert(id);
+        }
+    }
+
+    async fn fetch_from(self: &Arc<Self>, leader: NodeId, followed: &Followed) {
+        let clock = self.cluster.env.clock().clone();
+        let (mut session, mut warning) = (FollowerSession::default(), RetryWarning::default());
+        let mut syncing = Syncing::new();
+        loop {
+            if followed.partitions().all.is_empty() {
+                syncing.clear();
+                session.reset();
+                warning.on_success();
+                self.cluster.peers.free_buffer(leader, PURPOSE, followed.id.connection());
+                followed.changed.notified().await;
+                continue;
+            }
+            let begun = clock.now();
+            // A round must not be cancelled: each partition that began a fetch needs its result.
+            let round = match self.cluster.address_of(leader) {
+                Some(address) => {
+                    let round = self
+                        .fetch_round((leader, &address), (&mut session, &mut syncing), followed)
+                        .await;
+                    round.map_err(|error| format!("{address}: {error}"))
+                }
+                None => {
+                    Err("it advertises no listener named inter.broker.listener.name".to_owned())
+                }
+            };
+            let pause = match round {
+                Ok(pause) => {
+                    if pause.is_none() && warning.on_success() {
+                        info!(
+                            target: LOG_TARGET,
+                            leader = leader.0,
+                            "fetching from the leader works again"
+                        );
+                    }
+                    pause
+                }
+                Err(error) => {
+                    match warning.on_failed_attempt(begun, clock.now()) {
+                        Some(time) => warn!(
+                            target: LOG_TARGET,
+                            leader = leader.0,
+                            %error,
+                            seconds = time.as_secs(),
+                            "cannot fetch from a leader: the replicas on this broker fall behind"
+                        ),
+                        None => debug!(
+                            target: LOG_TARGET,
+                            leader = leader.0,
+                            %error,
+                            "cannot fetch from a leader"
+                        ),
+                    }
+                    Some(METADATA_BACKOFF)
+                }
+            };
+            if let Some(pause) = pause {
+                tokio::select! {
+                    biased;
+                    () = followed.changed.notified() => {}
+                    () = clock.sleep(pause) => {}
+                }
+            }
+        }
+    }
+
+    fn begin_fetch(
+        &self,
+        partition: &Partition,
+        is_ahead: bool,
+    ) -> Option<(ReplicaFetch, FetchPartition)> {
+        let (fetch, high_watermark) = partition.begin_replica_fetch(is_ahead)?;
+        let params = FetchPartition {
+            partition: partition.index,
+            current_leader_epoch: fetch.leader_epoch.0,
+            fetch_offset: fetch.fetch_offset.0,
+            last_fetched_epoch: fetch.last_fetched_epoch.map_or(-1, |epoch| epoch.0),
+            log_start_offset: fetch.log_start.0,
+            partition_max_bytes: self.cluster.settings().config.replica_fetch_max_bytes,
+            high_watermark: high_watermark.0,
+            ..FetchPartition::default()
+        };
+        Some((fetch, params))
+    }
+
+    /// Builds the request for all partitions that can take records now.
+    fn begin_round(
+        &self,
+        leader: NodeId,
+        session: &mut FollowerSession,
+        followed: &Followed,
+        is_ahead: bool,
+    ) -> (FetchRequest, Fetching) {
+        let settings = self.cluster.settings();
+        let (config, (session_id, session_epoch)) = (&settings.config, session.next_request());
+        let mut request = FetchRequest {
+            replica_state: ReplicaState {
+                replica_id: self.cluster.node.0,
+                replica_epoch: self.cluster.epoch().0,
+            },
+            max_wait_ms: self.wait_max_ms(followed, is_ahead),
+            is_impaired: self.storage.is_impaired(&self.storage.directories[followed.id.directory]),
+            min_bytes: config.replica_fetch_min_bytes,
+            max_bytes: config.replica_fetch_response_max_bytes,
+            session_id,
+            session_epoch,
+            ..FetchRequest::default()
+        };
+        let rate = settings.quotas.follower_replication_throttled_rate;
+        let now = self.cluster.env.clock().now();
+        let must_wait = self.follower_throttle.is_exceeded(rate, now);
+        let (mut fetching, mut active) = (Fetching::new(), Vec::new());
+        for id in followed.take_active(session.is_empty()) {
+            let Some(partition) = followed.get(id) else {
+                session.forget(id, &mut request);
+                continue;
+            };
+            let is_deleting = partition.has_pending_log_start();
+            // A replica that is in sync must remain so.
+            let waits =
+                must_wait && partition.is_throttled_on(self.cluster.node) && partition.is_behind();
+            let waits = waits || followed.partitions().failed.is_delayed(id, now);
+            let begun = if waits { None } else { self.begin_fetch(&partition, is_ahead) };
+            let begun = begun.filter(|(fetch, _)| {
+                // The partition is about to move to another fetcher, which must not wait for the old leader.
+                let has_moved = fetch.leader != leader;
+                if has_moved {
+                    partition.on_replica_fetch_failed(fetch, Duration::ZERO);
+                }
+                !has_moved
+            });
+            let Some((fetch, params)) = begun else {
+                // It may be ready again long before the others have news.
+                request.max_wait_ms = request.max_wait_ms.min(METADATA_BACKOFF.as_millis() as i32);
+                session.forget(id, &mut request);
+                active.push(id);
+                continue;
+            };
+            let is_unsynced = is_ahead && fetch.durable_end < fetch.fetch_offset;
+            if is_unsynced {
+                request.unsynced.push(Unsynced {
+                    topic_id: id.0,
+                    partition: id.1,
+                    durable_offset: fetch.durable_end.0,
+                });
+            }
+            // The leader takes the acknowledgement only of a partition that is named.
+            let was_unsynced = session.set_unsynced(id, is_unsynced);
+            if is_deleting || is_unsynced || was_unsynced || !session.has(id, &params) {
+                session.set(partition.topic_id, params, &mut request);
+                active.push(id);
+            }
+            fetching.insert(id, (partition, fetch));
+        }
+        followed.partitions().active.extend(active);
+        (request, fetching)
+    }
+
+    /// Adds the idle partitions to the round that the response has news of.
+    fn activate_answered(
+        &self,
+        response: &FetchResponse,
+        session: &mut FollowerSession,
+        followed: &Followed,
+        fetching: &mut Fetching,
+    ) {
+        for topic in &response.responses {
+            for data in &topic.partitions {
+                let id = (topic.topic_id, data.partition_index);
+                followed.partitions().active.insert(id);
+                // The leader says this once, whether or not the replica can take it now.
+                session.on_answered(id, leader_offsets(data));
+                if !fetching.contains_key(&id)
+                    && let Some(partition) = followed.get(id)
+                    && let Some((fetch, params)) = self.begin_fetch(&partition, false)
+                {
+                    // A replica that has changed since would have asked something else.
+                    if session.has(id, &params) {
+                        fetching.insert(id, (partition, fetch));
+                    } else {
+                        partition.on_replica_fetch_failed(&fetch, Duration::ZERO);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Runs one round. Returns the pause before the next one, if there was nothing to fetch.
+    async fn fetch_round(
+        self: &Arc<Self>,
+        (leader_id, leader): (NodeId, &Peer),
+        (session, syncing): (&mut FollowerSession, &mut Syncing),
+        followed: &Followed,
+    ) -> Result<Option<Duration>, String> {
+        if self.cluster.settings().config.object_store_url.is_some() {
+            Box::pin(self.copy_producers(leader, followed))
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        // Only the process that has the session is known to read `unsynced`. Another one refuses the request.
+        let earlier = std::mem::take(syncing);
+        let is_ahead = !earlier.is_empty() && !session.is_empty();
+        let (request, mut fetching) = self.begin_round(leader_id, session, followed, is_ahead);
+        if session.is_empty() {
+            session.reset();
+            return Ok(Some(METADATA_BACKOFF));
+        }
+        let error = match self.call_leader(leader, followed, &request).await {
+            Ok(response) if response.error_code == 0 => {
+                self.cluster.on_heard(leader_id);
+                session.on_response(response.session_id);
+                let goes_ahead =
+                    response.session_id != 0 && self.is_worth_fetching_ahead(&response);
+                self.activate_answered(&response, session, followed, &mut fetching);
+                self.apply_response((leader, followed), session, response, &fetching).await;
+                *syncing = self.end_round(followed, &fetching, earlier, goes_ahead).await;
+                return Ok(None);
+            }
+            Ok(response) => {
+                let code = ErrorCode::from_code(response.error_code);
+                code.unwrap_or(ErrorCode::UnknownServerError).to_string()
+            }
+            Err(error) => error.to_string(),
+        };
+        session.reset();
+        for (partition, fetch) in fetching.values() {
+            partition.on_replica_fetch_failed(fetch, METADATA_BACKOFF);
+        }
+        Err(error)
+    }
+
+    /// A small response shows that the leader has little more. Another round would only add a sync.
+    fn is_worth_fetching_ahead(&self, response: &FetchResponse) -> bool {
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let bytes = partitions.filter(|it| it.accepts_unsynced).map(|it| match &it.records {
+            Some(Records::Bytes(bytes)) => bytes.len(),
+            _ => 0,
+        });
+        bytes.sum::<usize>() > self.cluster.settings().config.replica_fetch_max_bytes as usize / 2
+    }
+
+    /// Waits until the next round may begin: at most two are not durable. Returns what it begins ahead of.
+    async fn end_round(
+        self: &Arc<Self>,
+        followed: &Followed,
+        fetching: &Fetching,
+        earlier: Syncing,
+        goes_ahead: bool,
+    ) -> Syncing {
+        let mut syncing = Syncing::new();
+        for (partition, fetch) in fetching.values() {
+            let (end, lag) = partition.follower_progress();
+            let copied = end.0 - fetch.fetch_offset.0;
+            if copied > 0 {
+                syncing.push((partition.clone(), end));
+            }
+            if is_catching_up(followed.id.catches_up, copied, lag) != followed.id.catches_up {
+                self.hand_to_twin(followed, partition);
+            }
+        }
+        for (partition, end) in &earlier {
+            partition.wait_until_acked_to(*end).await;
+        }
+        if !goes_ahead {
+            syncing.clear();
+            for (partition, _) in fetching.values() {
+                partition.wait_until_acked().await;
+            }
+        }
+        let replicas = fetching.values().map(|(partition, _)| partition);
+        let deleted: Vec<_> = replicas.filter(|it| it.has_pending_log_start()).cloned().collect();
+        if !deleted.is_empty() {
+            self.storage.make_log_starts_durable(&deleted).await;
+        }
+        syncing
+    }
+
+    async fn call_leader<R: Request>(
+        &self,
+        leader: &Peer,
+        followed: &Followed,
+        request: &R,
+    ) -> Result<R::Response, CallError> {
+        let (pool, limit) = (&self.cluster.peers, self.fetch_limit());
+        Ok(pool.call_in_lane(leader, PURPOSE, followed.id.connection(), request, limit).await?.1)
+    }
+
+    fn fetch_limit(&self) -> Duration {
+        let settings = self.cluster.settings();
+        let config = &settings.config;
+        let wait =
+            config.replica_fetch_wait_max_ms.saturating_add(config.replica_socket_timeout_ms);
+        Duration::from_millis(wait.max(0) as u64)
+    }
+}

@@ -1,0 +1,264 @@
+//! Uploads records as segments: first their objects, then the manifest that names them.
+//!
+//! Compacted records never continue older segments, which may have the values of tombstones that are gone. Such a
+//! log is uploaded whole, and replaces them. So is one that compaction has halved.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use ottla_base::warn;
+
+use crate::env::clock::Clock;
+use crate::env::{Branches, Env};
+use crate::partition::fetch::FetchError;
+use crate::partition::upload::{LocalBatches, LocalLog};
+use crate::remote::block::{RemoteBlock, RemoteIndex, SegmentFooter};
+use crate::remote::bucket::split_damage;
+use crate::remote::format::{Stored, folder_of};
+use crate::remote::identity::IDENTITY_KEY;
+use crate::remote::manifest::{Manifest, RemoteSegment};
+use crate::remote::parallel::try_each;
+use crate::remote::writer::ObjectWriter;
+use crate::tiers::tiering::leader::{Claim, LedManifest};
+use crate::tiers::tiering::schedule::{closed_end, eager_bytes, rewrites_max, segment_bytes_max};
+use crate::tiers::tiering::{TierError, Tiering};
+use crate::types::Offset;
+use crate::types::bound::{Bound, Work};
+
+const LOG_TARGET: &str = "ottla::broker::tiering";
+
+/// What one segment is to have.
+pub(super) struct SegmentPlan {
+    pub offsets: Range<Offset>,
+    /// It ends earlier when it has so many bytes.
+    pub bytes_max: u64,
+    pub takes_compacted: bool,
+}
+
+impl Tiering {
+    /// Needs no store, so that the metric grows during an outage.
+    pub(super) async fn measure_lag(&self, led: &LedManifest) -> Result<(), TierError> {
+        let log = led.partition.local_log(led.epoch).await?;
+        let mut status = led.status();
+        let end = status.manifest.as_ref().map_or(log.start, |it| it.end);
+        let closed = log.segments.iter().rev().skip(1).take_while(|it| it.end > end);
+        status.lag = closed.fold((0, 0), |(bytes, count), it| (bytes + it.bytes, count + 1));
+        Ok(())
+    }
+
+    /// Returns whether something was due.
+    pub(super) async fn upload(
+        &self,
+        claim: &mut Claim<'_>,
+        log: &LocalLog,
+    ) -> Result<bool, TierError> {
+        let (partition, manifest) = (&claim.led.partition, claim.manifest.clone());
+        self.check_room()?;
+        let is_stopped = !self.backs_up(partition) && log.config.remote_log_copy_disable;
+        if is_stopped {
+            partition.release_cleaner();
+        } else if self.copy_throttle.is_exceeded(self.copy_rate(), self.now()) {
+            return Ok(true);
+        }
+        let may_replace = !manifest.is_tiered && log.has_gaps;
+        let is_halved = may_replace
+            && manifest.bytes() > 2 * partition.bytes_between(log, log.start..manifest.end).await?;
+        let uploaded = match self.due_end(claim, log).await? {
+            _ if is_stopped => return self.copy_restored(claim).await,
+            _ if is_halved => self.replace_all(claim, log).await,
+            None => return self.copy_restored(claim).await,
+            Some(end) => {
+                match self.append_segment(claim, manifest.next(), end, manifest.is_tiered).await {
+                    Err(TierError::Compacted) => self.replace_all(claim, log).await,
+                    next => next,
+                }
+            }
+        };
+        // The next claim makes the objects of a failed upload garbage.
+        let next = uploaded.inspect_err(|_| *claim.version = None)?;
+        claim.commit_replacement(next).await.map(|()| true)
+    }
+
+    async fn due_end(
+        &self,
+        claim: &Claim<'_>,
+        log: &LocalLog,
+    ) -> Result<Option<Offset>, TierError> {
+        let (manifest, wanted_end) = (&claim.manifest, claim.led.status().wanted_end);
+        let closed = closed_end(manifest, log, self.cluster.env.clock().wall_ms());
+        if closed.is_some()
+            || !self.backs_up(&claim.led.partition)
+            || manifest.end >= log.stable_end
+        {
+            return Ok(closed);
+        }
+        let bytes = claim.led.partition.bytes_between(log, manifest.end..log.stable_end).await?;
+        Ok((manifest.end < wanted_end || bytes >= eager_bytes(manifest)).then_some(log.stable_end))
+    }
+
+    pub(super) async fn replace_all(
+        &self,
+        claim: &Claim<'_>,
+        log: &LocalLog,
+    ) -> Result<Manifest, TierError> {
+        let mut next = claim.manifest.next();
+        next.restart_at(log.start);
+        claim.led.status().may_have_orphans = true;
+        while next.end < log.stable_end {
+            while self.copy_throttle.is_exceeded(self.copy_rate(), self.now()) {
+                self.cluster.env.clock().sleep(super::TICK_MIN).await;
+            }
+            next = self.append_segment(claim, next, log.stable_end, true).await?;
+        }
+        match claim.led.partition.local_log(claim.led.epoch).await?.replacements == log.replacements
+        {
+            true => Ok(next),
+            false => {
+                self.cluster.env.on_interrupted(Work::Upload);
+                Err(TierError::Compacted)
+            }
+        }
+    }
+
+    /// Stores the objects of one segment that ends at `limit`, or earlier if it is large.
+    async fn append_segment(
+        &self,
+        claim: &Claim<'_>,
+        mut next: Manifest,
+        limit: Offset,
+        takes_compacted: bool,
+    ) -> Result<Manifest, TierError> {
+        // A quota is kept between segments, so they are small under one.
+        let upload_bytes = self.cluster.env.bound(Bound::UploadBytes) as u64;
+        let bytes_max = segment_bytes_max(&next, upload_bytes)
+            .min(self.copy_rate().map_or(u64::MAX, |it| eager_bytes(&next).max(it as u64)));
+        let plan = SegmentPlan { offsets: next.end..limit, bytes_max, takes_compacted };
+        let segment = self.write_segment(claim, &mut next, plan).await?;
+        next.append(segment);
+        Ok(next)
+    }
+
+    /// Stores the objects of a segment that `next` may name.
+    pub(super) async fn write_segment(
+        &self,
+        claim: &Claim<'_>,
+        next: &mut Manifest,
+        plan: SegmentPlan,
+    ) -> Result<RemoteSegment, TierError> {
+        let led = claim.led;
+        let Range { start, end: limit } = plan.offsets;
+        let mut writer = ObjectWriter::new(
+            claim.bucket,
+            folder_of(led.id()),
+            next.revision,
+            self.uploads.clone(),
+        );
+        led.status().deletions.on_redundant(writer.upload());
+
+        let mut segment = RemoteSegment { start, end: start, ..RemoteSegment::default() };
+        let mut blocks = Vec::new();
+        let mut has_compacted = false;
+        while segment.end < limit && segment.bytes < plan.bytes_max {
+            let LocalBatches { bytes, headers, is_compacted } =
+                self.read_block(led, segment.end..limit).await?;
+            has_compacted |= is_compacted;
+            if is_compacted && !plan.takes_compacted {
+                return Err(TierError::Compacted);
+            }
+            if headers.is_empty() {
+                segment.end = limit;
+            } else {
+                segment.add_batches(&headers);
+                blocks.push(RemoteBlock::new(writer.add(bytes).await?, &headers));
+            }
+        }
+        self.cluster.env.note_amount(Bound::UploadBytes, segment.bytes as usize);
+        self.copy_throttle.record(segment.bytes, false, self.copy_rate(), self.now());
+
+        let aborted = led.partition.aborted_between(led.epoch, start..segment.end).await?;
+        let index = RemoteIndex { blocks, aborted };
+        segment.largest_timestamp_ms =
+            index.largest_timestamp_ms().unwrap_or_else(|| self.cluster.env.clock().wall_ms());
+        segment.index =
+            writer.add_to_last(SegmentFooter { index, offsets: start..segment.end }.to_object());
+        if has_compacted {
+            next.compacted_to = led.partition.local_log(led.epoch).await?.committed_end;
+        }
+        writer.finish().await?;
+        Ok(segment)
+    }
+
+    pub(in crate::tiers) async fn read_block(
+        &self,
+        led: &LedManifest,
+        offsets: Range<Offset>,
+    ) -> Result<LocalBatches, FetchError> {
+        let (from, read) =
+            (offsets.start, led.partition.read_block(led.epoch, offsets, &self.buffers).await);
+        if let Err(FetchError::Damaged) = read {
+            self.corrupt_batches.suspect(led.id(), from);
+        }
+        read
+    }
+
+    /// Copies segments from the store that this cluster was restored from. Returns whether there were some.
+    async fn copy_restored(&self, claim: &mut Claim<'_>) -> Result<bool, TierError> {
+        let Claim { led, bucket, .. } = *claim;
+        let mut due = Vec::new();
+        let mut bytes = 0;
+        for segment in claim.manifest.all_segments().filter(|segment| segment.source.is_some()) {
+            if due.len() < rewrites_max(&claim.manifest)
+                && bytes < eager_bytes(&claim.manifest)
+                && !led.status().damaged.contains_key(&segment.upload())
+            {
+                bytes += segment.bytes;
+                due.push(segment.clone());
+            }
+        }
+        if due.is_empty() {
+            return Ok(false);
+        }
+
+        let copies = try_each(&due, |segment| async move {
+            let _permit = self.uploads.acquire().await;
+            split_damage(bucket.read_segment(led.id(), segment, Some(bucket)).await)
+        });
+        let copies = copies.await?;
+        self.copy_throttle.record(bytes, false, self.copy_rate(), self.now());
+
+        let mut copied = BTreeSet::new();
+        for (segment, copy) in due.iter().zip(&copies) {
+            match copy {
+                Ok(()) => _ = copied.insert(segment.index),
+                Err(error) if is_given_up(claim, segment).await? => {
+                    warn!(target: LOG_TARGET, partition = %led.partition, %error,
+                        "deleted records cannot be copied, so the restore points that have them are damaged");
+                    copied.insert(segment.index);
+                }
+                Err(error) => led.on_unreadable(segment.upload(), error),
+            }
+        }
+        if copied.is_empty() {
+            copies[0].clone()?;
+        }
+
+        let mut next = claim.manifest.next();
+        next.on_copied(&copied);
+        claim.commit(next).await.map(|()| true)
+    }
+
+    pub(super) fn copy_rate(&self) -> Option<i64> {
+        Some(self.cluster.settings().config.remote_log_manager_copy_max_bytes_per_second)
+            .filter(|it| *it < i64::MAX)
+    }
+}
+
+/// For a segment that is damaged in the old store: its records are deleted, and that store is not just unmounted.
+async fn is_given_up(claim: &Claim<'_>, segment: &RemoteSegment) -> Result<bool, TierError> {
+    if segment.end > claim.manifest.start {
+        return Ok(false);
+    }
+
+    let source = claim.bucket.of_source(segment.source.as_deref())?;
+    Ok(source.exists(IDENTITY_KEY).await?)
+}

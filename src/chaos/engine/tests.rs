@@ -1,0 +1,283 @@
+//! Verdicts, ids, seeds and plans, on runs that are written down here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ottla_base::types::Instant;
+use ottla_protocol::records::record::Record;
+
+use super::baseline::{Baseline, find_ids};
+use super::hazards::{self, Hazard};
+use super::plan::{Comparison, Data, Disturbance, Input, Plan, Promise, Setup};
+use super::run::{Ending, Fed, Outcome, Output};
+use super::seeds::{Choices, Seeds};
+use super::shrink::{Part, candidates};
+use super::verdict::{self, Doubt, Kind};
+use crate::fault::Point;
+use crate::history::{
+    Call, Commit, DeliveredRecord, Delivery, Event, Place, Position, ProcessNumber, Produce, Reply,
+    Step,
+};
+
+fn setup(expect: Promise) -> Setup {
+    let input = |number: u32| Input {
+        topic: "in".to_owned(),
+        partition: 0,
+        key: Some(Data(format!("k{number}").into())),
+        value: Some(Data(format!(r#"{{"id":"o{number}","n":{number}}}"#).into())),
+        headers: vec![],
+        timestamp_ms: None,
+    };
+    Setup {
+        command: vec!["true".to_owned()],
+        instances: 1,
+        partitions: 1,
+        port: None,
+        options: vec![],
+        outputs: vec!["out".to_owned()],
+        dead_letters: Some("dead".to_owned()),
+        expect,
+        ordered: false,
+        compare: Comparison::Counts,
+        input_id: None,
+        output_id: None,
+        reset: None,
+        check: None,
+        patience_ms: 1000,
+        waves: (1..=4).map(|number| vec![input(number)]).collect(),
+    }
+}
+
+fn place(topic: &str) -> Place {
+    Place { topic: topic.to_owned(), partition: 0 }
+}
+
+/// Each word is `KEY=VALUE`, and a dead letter begins with `!`.
+fn outcome(words: &str) -> Outcome {
+    let output = |word: &str| {
+        let (key, value) = word.trim_start_matches('!').split_once('=').unwrap();
+        let bytes = |text: &str| Some(Bytes::from(text.to_owned()));
+        let record = Record { key: bytes(key), value: bytes(value), ..Record::default() };
+        Output {
+            topic: if word.starts_with('!') { "dead" } else { "out" }.to_owned(),
+            id: key.to_owned(),
+            record,
+        }
+    };
+    let fed = |offset| Fed {
+        id: format!("k{offset}"),
+        position: Position { place: place("in"), offset },
+        is_committed: true,
+    };
+
+    Outcome {
+        ending: Ending::Finished,
+        steps: vec![],
+        inputs: (1..=4).map(fed).collect(),
+        outputs: words.split_whitespace().map(output).collect(),
+        check_failure: None,
+        fired: BTreeSet::new(),
+        groups: BTreeMap::new(),
+        log: String::new(),
+        took: Duration::ZERO,
+    }
+}
+
+fn baseline(setup: &Setup, words: &str) -> Baseline {
+    Baseline::new(setup, &outcome(words).outputs, &outcome(words)).unwrap()
+}
+
+fn kind(setup: &Setup, expected: &str, run: &Outcome) -> Option<Kind> {
+    verdict::find(setup, &baseline(setup, expected), run).map(|violation| violation.kind)
+}
+
+#[test]
+fn each_promise_forbids_its_own_differences() {
+    let lost = Some(Kind::Lost);
+    let doubled = Some(Kind::Doubled);
+    for (actual, by_promise) in [
+        ("k1=a k2=b k2=c", [None, None, None]),
+        ("k1=other k2=c k2=b", [None, None, None]),
+        ("k2=b k2=c", [lost, lost, None]),
+        ("k1=a k1=a k2=b k2=c", [None, doubled, doubled]),
+        ("k1=a k2=b k2=b", [lost, lost, doubled]),
+        ("!k1=a k2=b k2=c", [None, None, None]),
+        ("!k1=a k1=a k2=b k2=c", [None, doubled, doubled]),
+        ("k1=a k2=b k2=c k3=d", [Some(Kind::Unexpected); 3]),
+    ] {
+        let promises = [Promise::AtLeastOnce, Promise::ExactlyOnce, Promise::AtMostOnce];
+        let found =
+            promises.map(|promise| kind(&setup(promise), "k1=a k2=b k2=c", &outcome(actual)));
+        assert_eq!(found, by_promise, "{actual}");
+    }
+}
+
+#[test]
+fn one_dead_letter_stands_for_all_outputs_of_its_input() {
+    let exact = setup(Promise::ExactlyOnce);
+    assert_eq!(kind(&exact, "k1=a k1=b k2=c", &outcome("!k1=a k2=c")), None);
+    assert_eq!(kind(&exact, "k1=a k1=b k2=c", &outcome("!k1=a")), Some(Kind::Lost));
+}
+
+#[test]
+fn a_dead_letter_may_be_a_copy_of_its_input() {
+    let by_field = Setup { input_id: Some("value.id".to_owned()), ..setup(Promise::AtLeastOnce) };
+    assert_eq!(kind(&by_field, "o1=a o2=b", &outcome(r#"!x={"id":"o1"} o2=b"#)), None);
+    assert_eq!(kind(&by_field, "o1=a o2=b", &outcome("!k1=failed o2=b")), None);
+    assert_eq!(kind(&by_field, "o1=a o2=b", &outcome("!k1=failed o1=a")), Some(Kind::Lost));
+}
+
+#[test]
+fn what_cannot_be_judged_is_a_doubt() {
+    let setup = setup(Promise::ExactlyOnce);
+    let doubts =
+        |words| verdict::doubts(&setup, &baseline(&setup, "k1=a"), &outcome(words).outputs);
+
+    assert_eq!(doubts("k1=a"), []);
+    assert_eq!(doubts("!other=a"), [Doubt::UnknownLetters]);
+    assert_eq!(
+        doubts("k1=ERROR"),
+        [Doubt::OtherValue { id: "k1".to_owned(), value: "'ERROR'".to_owned() }]
+    );
+}
+
+#[test]
+fn a_duplicate_hides_no_loss_behind_timestamps() {
+    let setup = setup(Promise::AtLeastOnce);
+    let run = |lines: [u8; 2], at: u8| {
+        outcome(&lines.map(|line| format!(r#"k1={{"line":{line},"at":{at}}}"#)).join(" "))
+    };
+    let baseline = Baseline::new(&setup, &run([0, 1], 1).outputs, &run([0, 1], 2)).unwrap();
+
+    assert_eq!(verdict::find(&setup, &baseline, &run([0, 1], 3)), None);
+    assert_eq!(verdict::find(&setup, &baseline, &run([1, 1], 3)).unwrap().kind, Kind::Lost);
+}
+
+#[test]
+fn input_is_not_aborted_where_ids_may_be_made_of_offsets() {
+    let setup = setup(Promise::AtLeastOnce);
+    let choices = Choices { outage: Duration::ZERO, duplicates_input: false };
+    let aborts = |words| {
+        let seeds = Seeds { setup: &setup, baseline: &baseline(&setup, words), choices: &choices };
+        (1..40)
+            .flat_map(|seed| seeds.draw(seed))
+            .any(|planned| planned.fault == Disturbance::AbortedInput)
+    };
+    assert!(aborts("k1=a") && !aborts("0-0=a"));
+}
+
+#[test]
+fn a_repetition_keeps_the_order_and_a_late_first_output_breaks_it() {
+    let ordered = Setup { ordered: true, ..setup(Promise::AtLeastOnce) };
+    assert_eq!(kind(&ordered, "k1=a k1=b k1=c", &outcome("k1=a k1=b k1=a k1=b k1=c")), None);
+    assert_eq!(kind(&ordered, "k1=a k1=b k1=c", &outcome("k1=a k1=c k1=b")), Some(Kind::Reordered));
+}
+
+#[test]
+fn an_aggregate_is_judged_by_its_last_value() {
+    let table = Setup { compare: Comparison::LastValue, ..setup(Promise::ExactlyOnce) };
+    assert_eq!(kind(&table, "k1=1 k1=2", &outcome("k1=2")), None);
+    assert_eq!(kind(&table, "k1=1 k1=2", &outcome("k1=2 k1=3")), Some(Kind::WrongValue));
+}
+
+#[test]
+fn a_stall_is_a_loss_only_where_the_input_is_committed() {
+    let mut stalled = Outcome { ending: Ending::Stalled(String::new()), ..outcome("k1=a") };
+    assert_eq!(kind(&setup(Promise::AtLeastOnce), "k1=a k2=b", &stalled), Some(Kind::Lost));
+
+    stalled.inputs[1].is_committed = false;
+    assert_eq!(kind(&setup(Promise::AtLeastOnce), "k1=a k2=b", &stalled), None);
+}
+
+fn steps(events: Vec<Event>) -> Vec<Step> {
+    let step = |event| Step { at: Instant(Duration::ZERO), process: Some(ProcessNumber(1)), event };
+    events.into_iter().map(step).collect()
+}
+
+fn write() -> Arc<Call> {
+    let ids = vec!["k1".to_owned()];
+    Arc::new(Call::Produce(Produce {
+        place: place("out"),
+        ids,
+        checksum: 0,
+        acks: -1,
+        is_idempotent: true,
+        transaction: None,
+    }))
+}
+
+fn commit(offset: i64) -> Arc<Call> {
+    Arc::new(Call::Commit(Commit {
+        group: "g".to_owned(),
+        place: place("in"),
+        offset,
+        transaction: None,
+        has_member: true,
+    }))
+}
+
+#[test]
+fn an_acknowledged_record_that_the_log_lacks_is_the_brokers_fault() {
+    let run = Outcome { steps: steps(vec![Event::Applied(write())]), ..outcome("") };
+    assert_eq!(kind(&setup(Promise::AtMostOnce), "k1=a", &run), Some(Kind::BrokerLoss));
+}
+
+#[test]
+fn commits_are_hazards_when_they_are_early_skip_or_go_back() {
+    let records = vec![DeliveredRecord { offset: 0, id: "k1".to_owned() }];
+    let fetch = Event::Delivered(Delivery { place: place("in"), records, offset_end: 2 });
+    let written = || Event::Replied(write(), Reply::Ok);
+    let found = |events: &[Event]| {
+        Vec::from_iter(
+            hazards::find(&steps([std::slice::from_ref(&fetch), events].concat())).into_keys(),
+        )
+    };
+
+    assert_eq!(found(&[written(), Event::Sent(commit(2))]), []);
+    assert_eq!(found(&[Event::Sent(commit(1))]), [], "a filtered record has no output");
+    assert_eq!(found(&[Event::Sent(commit(1)), written()]), [Hazard::EarlyCommit]);
+    assert_eq!(found(&[Event::Sent(commit(3))]), [Hazard::CommitSkips]);
+    assert_eq!(
+        found(&[Event::Applied(commit(2)), Event::Applied(commit(1))]),
+        [Hazard::CommitBackwards]
+    );
+}
+
+#[test]
+fn ids_are_found_in_keys_and_fields_but_not_in_counters() {
+    let found = |words: &str| {
+        let ids = find_ids(&setup(Promise::AtLeastOnce), &outcome(words).outputs);
+        [ids.input, ids.output].map(|expression| expression.unwrap_or("key".to_owned()))
+    };
+
+    assert_eq!(found(r#"k1={"id":"o1"} k2={"id":"o2"}"#), ["key", "key"]);
+    assert_eq!(found("o1=a o2=b"), ["value.id", "key"]);
+    assert_eq!(found(r#"c={"order":"o1"} c={"order":"o2"}"#), ["value.id", "value.order"]);
+    assert_eq!(found(r#"c={"count":1} c={"count":2}"#), ["key", "key"]);
+}
+
+#[test]
+fn each_seed_gives_one_legal_plan_that_is_read_back_and_shrinks() {
+    let setup = setup(Promise::ExactlyOnce);
+    let mut baseline = baseline(&setup, "k1=a k2=b k3=c k4=d");
+    baseline.habits.points =
+        [Point::Produce, Point::Fetch, Point::Commit, Point::EndTransaction, Point::Assignment]
+            .into();
+    let choices = Choices { outage: Duration::from_secs(1), duplicates_input: true };
+    let seeds = Seeds { setup: &setup, baseline: &baseline, choices: &choices };
+
+    for seed in 0..200 {
+        let plan = Plan::new(seed, setup.clone(), seeds.draw(seed));
+        assert!(!plan.faults.is_empty() && plan.faults == seeds.draw(seed), "{seed}");
+
+        for smaller in
+            [vec![plan.clone()], candidates(&plan, Part::Faults), candidates(&plan, Part::Input)]
+                .concat()
+        {
+            let read = Plan::parse(&serde_json::to_string(&smaller).unwrap()).unwrap();
+            assert_eq!(read.faults, smaller.faults);
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! A request of any API, and its response.
+//!
+//! Connections, pools and timeouts work on these, so their code exists once and not once for each API. The typed
+//! functions around them only convert.
+
+use std::any::Any;
+
+use bytes::Bytes;
+
+use crate::protocol::api::ApiKey;
+use crate::protocol::frame::{decode_response, encode_request};
+use crate::protocol::messages::response_header::ResponseHeader;
+use crate::protocol::wire::writer::Writer;
+use crate::protocol::wire::{DecodeError, EncodeError, Request, Text};
+
+#[doc(hidden)]
+pub trait AnyRequest: Sync {
+    fn api(&self) -> ApiKey;
+
+    fn name(&self) -> &'static str;
+
+    /// The whole frame, with its length.
+    fn to_frame(
+        &self,
+        version: i16,
+        correlation_id: i32,
+        client_id: Option<Text>,
+    ) -> Result<Bytes, EncodeError>;
+
+    /// `frame` is without its length.
+    fn decode_response(&self, frame: Bytes, version: i16) -> Result<AnyResponse, DecodeError>;
+}
+
+#[doc(hidden)]
+pub struct AnyResponse {
+    pub header: ResponseHeader,
+    body: Box<dyn Any + Send>,
+}
+
+impl<R: Request> AnyRequest for R {
+    fn api(&self) -> ApiKey {
+        R::API
+    }
+
+    fn name(&self) -> &'static str {
+        R::NAME
+    }
+
+    fn to_frame(
+        &self,
+        version: i16,
+        correlation_id: i32,
+        client_id: Option<Text>,
+    ) -> Result<Bytes, EncodeError> {
+        Ok(encode_request(&mut Writer::new(), version, correlation_id, client_id, self)?.to_bytes())
+    }
+
+    fn decode_response(&self, frame: Bytes, version: i16) -> Result<AnyResponse, DecodeError> {
+        let (header, body) = decode_response::<R>(frame, version)?;
+        Ok(AnyResponse { header, body: Box::new(body) })
+    }
+}
+
+impl AnyResponse {
+    /// `None` if it responds to another request.
+    pub fn body<R: Request>(&self) -> Option<&R::Response> {
+        self.body.downcast_ref()
+    }
+
+    pub fn into_body<R: Request>(self) -> R::Response {
+        *self.body.downcast().expect("a response has the type of its request")
+    }
+}

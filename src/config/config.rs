@@ -1,0 +1,59 @@
+//! The options. One table makes the parser, the typed structs, the response to DescribeConfigs, and the
+//! documentation. Pure, with its submodules.
+//!
+//! The keys are Kafka's. The input is text, the output typed values and errors: nothing here reads a file,
+//! the environment or a clock. A key without effect is rejected or causes a warning; it is never ignored
+//! silently.
+
+pub mod alter;
+pub mod authorizer;
+mod bitnami_users;
+pub mod broker;
+pub mod builder;
+pub mod client_metrics;
+#[doc(hidden)]
+pub mod cordon;
+pub mod describe;
+pub mod docs;
+mod doubt;
+pub mod encoding;
+pub mod environment;
+mod exposure;
+mod format;
+pub mod group;
+pub mod http;
+mod images;
+pub mod layers;
+pub mod listener;
+pub mod option;
+#[doc(hidden)]
+pub mod per_listener;
+pub mod properties;
+pub mod quorum;
+pub mod quota;
+mod redact;
+#[doc(hidden)]
+pub mod safeguards;
+#[doc(hidden)]
+pub mod sasl;
+#[doc(hidden)]
+pub mod schemas;
+mod security;
+pub mod settings;
+#[doc(hidden)]
+pub mod share;
+mod single_node;
+mod spelling;
+pub mod store;
+pub mod stored;
+pub mod suggest;
+#[cfg(test)]
+mod tests;
+#[doc(hidden)]
+pub mod tls;
+pub mod toml_text;
+pub mod topic;
+pub mod unit;
+pub mod unsupported;
+pub mod value;
+pub mod variable;

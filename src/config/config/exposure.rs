@@ -1,0 +1,147 @@
+//! Warnings about a configuration that protects less than it may seem to.
+
+use std::net::IpAddr;
+
+use super::builder::StartupConfig;
+use super::http::HttpListener;
+use super::listener::Endpoint;
+use super::per_listener::{self, is_same};
+use super::sasl::HTTP_CLIENT_LISTENER;
+use super::tls::is_tls_key;
+
+impl StartupConfig {
+    /// Lines for the log.
+    pub fn security_warnings(&self) -> Vec<String> {
+        let open = || self.listeners.clients.iter().chain(&self.listeners.controllers);
+        let exposed = open().filter(|at| !is_loopback(at) && !self.authenticates(&at.listener));
+        let mut lines = Vec::from_iter(exposed.map(|Endpoint { listener, port, .. }| {
+            format!(
+                "listener {listener} is open beyond this machine without authentication: anybody who \
+                 reaches port {port} is let in. `ottla security init` sets up TLS and logins"
+            )
+        }));
+        let mut names: Vec<String> = open().map(|at| at.listener.clone()).collect();
+        names.extend(self.outgoing_listeners().into_iter().flatten());
+        names.retain(|name| self.listeners.protocol(name).has_tls());
+        if self.has_https() {
+            names.push("http".to_owned());
+        }
+        for (key, setting) in self.layers.startup_settings() {
+            let is_used = match per_listener::split(key) {
+                Some((listener, _)) => names.iter().any(|name| is_same(name, listener)),
+                None => !names.is_empty(),
+            };
+            let protects = key.ends_with("keystore.location")
+                || key.ends_with("keystore.key")
+                || (key.ends_with("client.auth") && !setting.value.eq_ignore_ascii_case("none"));
+            if is_tls_key(key) && protects && !is_used && !setting.value.is_empty() {
+                let origin = &setting.origin;
+                lines.push(format!(
+                    "{key} (set by {origin}) has no effect: it applies to no listener with TLS"
+                ));
+            }
+        }
+        lines
+    }
+
+    /// Whether every peer of this listener must prove who it is.
+    #[doc(hidden)]
+    pub fn authenticates(&self, listener: &str) -> bool {
+        let protocol = self.listeners.protocol(listener);
+        let client_auth = self.layers.of_listener(listener, "ssl.client.auth");
+        protocol.has_sasl()
+            || (protocol.has_tls()
+                && client_auth.is_some_and(|it| it.eq_ignore_ascii_case("required")))
+    }
+
+    fn http_listeners(&self) -> impl Iterator<Item = HttpListener> {
+        self.config
+            .http_listener
+            .clone()
+            .into_iter()
+            .chain([self.layers.schema_registry_listener()])
+    }
+
+    /// The listeners of the console and of the schema registry have the same stores.
+    #[doc(hidden)]
+    pub fn has_https(&self) -> bool {
+        self.http_listeners()
+            .any(|listener| matches!(listener, HttpListener::On { is_tls: true, .. }))
+    }
+
+    /// The value of `http.client.listener`.
+    #[doc(hidden)]
+    pub fn named_for_http(&self) -> Option<&str> {
+        self.layers
+            .startup(HTTP_CLIENT_LISTENER)
+            .map(|set| set.value.trim())
+            .filter(|name| !name.is_empty())
+    }
+
+    /// The listener that the HTTP listener stands for. That of the controllers counts only if it is named.
+    #[doc(hidden)]
+    pub fn listener_behind_http(&self) -> Option<&str> {
+        let listeners = &self.listeners;
+        if let Some(named) = self.named_for_http() {
+            let all = listeners.clients.iter().chain(&listeners.controllers);
+            return all
+                .map(|at| at.listener.as_str())
+                .find(|name| name.eq_ignore_ascii_case(named));
+        }
+
+        let is_exposed = self
+            .http_listeners()
+            .any(|listener| matches!(listener, HttpListener::On { at, .. } if !is_loopback(&at)));
+        let rank = |at: &&Endpoint| {
+            let name = at.listener.as_str();
+            [
+                !self.authenticates(name),
+                is_exposed && is_loopback(at),
+                name == listeners.inter_broker(),
+                is_loopback(at),
+                !listeners.protocol(name).has_sasl(),
+            ]
+        };
+        listeners.clients.iter().min_by_key(rank).map(|at| at.listener.as_str())
+    }
+
+    /// The listeners by which this node connects to controllers and to brokers.
+    #[doc(hidden)]
+    pub fn outgoing_listeners(&self) -> [Option<String>; 2] {
+        let controllers = self.config.controller_listener_names.first();
+        let brokers = self.membership.is_broker.then(|| self.listeners.inter_broker().to_owned());
+        [controllers.map(|name| name.to_ascii_uppercase()), brokers]
+    }
+}
+
+fn is_loopback(at: &Endpoint) -> bool {
+    at.host.eq_ignore_ascii_case("localhost")
+        || at.host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::builder::ConfigBuilder;
+
+    fn warnings(settings: &str) -> String {
+        let mut builder = ConfigBuilder::default();
+        settings.split(' ').for_each(|text| builder.add_assignment(text).unwrap());
+        builder.build("here", true).unwrap().security_warnings().join("\n")
+    }
+
+    #[test]
+    fn only_a_listener_that_lets_strangers_in_is_reported() {
+        assert_eq!(warnings("listeners=PLAINTEXT://127.0.0.2:1"), "");
+        assert!(warnings("listeners=PLAINTEXT://:1").contains("PLAINTEXT is open beyond"));
+        assert!(warnings("listeners=SSL://a:1 ssl.client.auth=requested").contains("SSL is open"));
+        assert_eq!(warnings("listeners=SSL://a:1 ssl.client.auth=required"), "");
+    }
+
+    #[test]
+    fn protection_that_reaches_no_listener_is_reported() {
+        assert!(warnings("ssl.keystore.location=a").contains("has no effect"));
+        let typo = "listeners=SSL://localhost:1 listener.name.sls.ssl.client.auth=required";
+        assert!(warnings(typo).starts_with("listener.name.sls.ssl.client.auth"));
+        assert_eq!(warnings(&typo.replace("sls", "ssl")), "");
+    }
+}

@@ -1,0 +1,14 @@
+//! config.
+
+#![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
+#![cfg_attr(not(test), deny(clippy::unwrap_used))]
+
+use ottla_base::{env, types};
+use ottla_protocol as protocol;
+
+pub mod config;
+pub mod metadata;
+pub mod security;
+
+/// What the log targets of this crate begin with.
+const LOG_ROOT: &str = "ottla";

@@ -1,0 +1,340 @@
+//! Sends requests to the active controller, on this node or another one. That controller authorizes them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+
+use crate::client::CallError;
+use crate::client::any_request::{AnyRequest, AnyResponse};
+use crate::client::envelope::{self, Caller};
+use crate::client::pool::Peer;
+use crate::controller::heartbeat_connections::HeartbeatConnections;
+use crate::controller::mutation_quota::OverQuota;
+use crate::controller::request::ControllerError;
+use crate::controller::request::{
+    Committed, ControllerRequest, Operation, Requester, URGENT_ATTEMPT_MAX, operation,
+};
+use crate::env::clock::Clock;
+use crate::env::erased::DynEnv;
+use crate::env::{Env, probe};
+use crate::metadata::authorizer::Authorizer;
+use crate::metadata::credentials::Credentials;
+use crate::metadata::handle::MetadataHandle;
+use crate::protocol::error::ErrorCode;
+use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
+use crate::quorum::driver::Quorum;
+use crate::types::{Instant, Offset};
+
+/// The pause before the active controller is looked up again.
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
+
+/// For a heartbeat to a controller whose disk is blocked.
+const OWN_CONTROLLER_WAIT_MAX: Duration = Duration::from_millis(250);
+
+pub struct ControllerHandle {
+    env: DynEnv,
+    operations: mpsc::Sender<Box<dyn Operation>>,
+    metadata: MetadataHandle,
+    quorum: Quorum,
+    heartbeat_connections: HeartbeatConnections,
+    authorizer: Arc<Authorizer>,
+    credentials: watch::Receiver<Credentials>,
+}
+
+impl Clone for ControllerHandle {
+    fn clone(&self) -> ControllerHandle {
+        let ControllerHandle { env, operations, metadata, quorum, heartbeat_connections, .. } =
+            self;
+        let (env, operations) = (env.clone(), operations.clone());
+        ControllerHandle {
+            env,
+            operations,
+            metadata: metadata.clone(),
+            quorum: quorum.clone(),
+            heartbeat_connections: heartbeat_connections.clone(),
+            authorizer: self.authorizer.clone(),
+            credentials: self.credentials.clone(),
+        }
+    }
+}
+
+impl ControllerHandle {
+    pub fn new(
+        env: &DynEnv,
+        operations: mpsc::Sender<Box<dyn Operation>>,
+        metadata: MetadataHandle,
+        quorum: Quorum,
+        (authorizer, credentials): (Arc<Authorizer>, watch::Receiver<Credentials>),
+    ) -> ControllerHandle {
+        ControllerHandle {
+            env: env.clone(),
+            operations,
+            metadata,
+            quorum,
+            heartbeat_connections: HeartbeatConnections::default(),
+            authorizer,
+            credentials,
+        }
+    }
+
+    pub fn authorizer(&self) -> &Arc<Authorizer> {
+        &self.authorizer
+    }
+
+    /// The newest committed ones. Before a new quorum has committed any, those that this node was formatted with.
+    pub fn credentials(&self) -> &watch::Receiver<Credentials> {
+        &self.credentials
+    }
+
+    pub fn heartbeat_connections(&self) -> &HeartbeatConnections {
+        &self.heartbeat_connections
+    }
+
+    /// As `handle_for`, on this node's own behalf.
+    pub async fn handle<R: ControllerRequest>(&self, request: R) -> R::Response {
+        self.handle_for(None, request).await
+    }
+
+    /// Responds when the decision is committed and this node's broker has published it. So a client can
+    /// write to a new topic as soon as it has the response.
+    pub async fn handle_for<R: ControllerRequest>(
+        &self,
+        requester: Option<Requester>,
+        request: R,
+    ) -> R::Response {
+        let limit = request.timeout();
+        let request = Arc::new(request.upgraded());
+        let done = async {
+            let (response, end) = self.submit(request.clone(), requester).await?;
+            if !self.metadata.wait_until_published(end).await {
+                return Err(ControllerError::Stopped { why: "the broker stopped".into() });
+            }
+            Ok(response)
+        };
+        let done = self.env.clock().timeout(limit, done).await;
+        let done = done.unwrap_or(Err(ControllerError::TimedOut { api: R::API }));
+        let mut response = done.unwrap_or_else(|error| request.error_response(&error));
+        request.complete(&mut response);
+        response
+    }
+
+    /// Responds when the decision is committed, without waiting for this node's broker.
+    pub async fn commit<R: ControllerRequest>(&self, request: R) -> Committed<R> {
+        self.submit(Arc::new(request), None).await
+    }
+
+    /// As `commit`. While writes to the metadata log hang, this node cannot learn who leads, and must still be
+    /// able to say so. It then tries each voter.
+    pub async fn send_heartbeat(
+        &self,
+        request: BrokerHeartbeatRequest,
+    ) -> Committed<BrokerHeartbeatRequest> {
+        let committing = self.commit(request.clone());
+        if let Some(done) = self.quorum.disk().unless_blocked(committing).await {
+            return done;
+        }
+
+        for voter in self.quorum.other_voters() {
+            let call =
+                self.quorum.pool().call_node(&voter, request.name(), &request, URGENT_ATTEMPT_MAX);
+            if let Ok((header, response)) = call.await
+                && undecided(&request, &response, header.metadata_end).is_none()
+            {
+                return Ok((response, Offset(header.metadata_end.max(0))));
+            }
+        }
+
+        // The blocked log may be another one in the same directory, and this node the active controller.
+        let here = self.commit_here(Arc::new(request), None);
+        self.env
+            .clock()
+            .timeout(OWN_CONTROLLER_WAIT_MAX, here)
+            .await
+            .unwrap_or(Err(ControllerError::NotController))
+    }
+
+    /// Sends the request to the active controller, and retries until the time of the request is over.
+    async fn submit<R: ControllerRequest>(
+        &self,
+        request: Arc<R>,
+        requester: Option<Requester>,
+    ) -> Committed<R> {
+        let clock = self.env.clock();
+        let deadline = clock.now().after(request.timeout());
+        let mut attempt_max = R::FIRST_ATTEMPT_MAX;
+        loop {
+            let attempt = match self.quorum.is_leader() {
+                true => self.decide(request.clone(), requester.clone(), deadline).await,
+                false => {
+                    self.forward(&*request, requester.as_ref(), deadline, &mut attempt_max).await
+                }
+            };
+            match attempt {
+                Err(ControllerError::NotController) if clock.now() < deadline => {
+                    clock.sleep(RETRY_BACKOFF).await;
+                }
+                done => {
+                    if let Ok((_, end)) = &done {
+                        self.env.probe(|| probe::Event::DecisionAnswered { end: *end });
+                    }
+                    return done;
+                }
+            }
+        }
+    }
+
+    /// Has the controller of this node decide. The request is not forwarded, because its sender chose this
+    /// controller.
+    pub async fn commit_here<R: ControllerRequest>(
+        &self,
+        request: Arc<R>,
+        requester: Option<Requester>,
+    ) -> Committed<R> {
+        let deadline = self.env.clock().now().after(request.timeout());
+        self.decide(request, requester, deadline).await
+    }
+
+    async fn decide<R: ControllerRequest>(
+        &self,
+        request: Arc<R>,
+        requester: Option<Requester>,
+        deadline: Instant,
+    ) -> Committed<R> {
+        let stopped = || ControllerError::Stopped { why: "its task ended".into() };
+        let (operation, committed) = operation(request, requester, deadline);
+        self.operations.send(operation).await.map_err(|_| stopped())?;
+        committed.await.unwrap_or_else(|_| Err(stopped()))
+    }
+
+    /// Forwards the request to the controller on another node. If the connection breaks, the outcome is
+    /// unknown, and the request is sent again, as Kafka's brokers do.
+    async fn forward<R: ControllerRequest>(
+        &self,
+        request: &R,
+        requester: Option<&Requester>,
+        deadline: Instant,
+        attempt_max: &mut Duration,
+    ) -> Committed<R> {
+        // The controller judges a bare request by the principal of this node, which only it knows.
+        let is_bare =
+            R::ERROR_CODE.is_some() || (requester.is_none() && self.authorizer.is_enabled());
+        // Only by its version does the controller learn that a client knows no error for a quota.
+        let is_old =
+            !is_bare && requester.is_some_and(|client| client.over_quota == OverQuota::Pause);
+        let older = if is_old { request.downgraded() } else { None };
+        let version_max = match R::THROTTLED_SINCE {
+            Some(since) if is_old => since - 1,
+            _ => i16::MAX,
+        };
+        let forwarded = Forwarded {
+            request: older.as_ref().unwrap_or(request),
+            wrapping: if is_bare {
+                Wrapping::Bare
+            } else {
+                Wrapping::Envelope { requester, version_max }
+            },
+            is_refusal_final: R::ERROR_CODE.is_none(),
+        };
+
+        let response = self.send_to_leader(forwarded, deadline, attempt_max).await?;
+        let metadata_end = response.header.metadata_end;
+        let response = response.into_body::<R>();
+
+        match undecided(request, &response, metadata_end) {
+            Some(error) => Err(error),
+            None => Ok((response, Offset(metadata_end.max(0)))),
+        }
+    }
+
+    async fn send_to_leader(
+        &self,
+        forwarded: Forwarded<'_>,
+        deadline: Instant,
+        attempt_max: &mut Duration,
+    ) -> Result<AnyResponse, ControllerError> {
+        let Forwarded { request, wrapping, is_refusal_final } = forwarded;
+        let (leader, address) = self.quorum.other_leader().ok_or(ControllerError::NotController)?;
+        let peer = Peer { id: leader, address: address.ok_or(ControllerError::NotController)? };
+        let remaining = deadline.since(self.env.clock().now());
+        let limit = remaining.min(*attempt_max);
+
+        let pool = self.quorum.pool();
+        let call = async {
+            let Wrapping::Envelope { requester, version_max } = wrapping else {
+                return pool.call_any(&peer, request.name(), 0, request, limit).await;
+            };
+            let this_node = Caller::this_node();
+            let caller = requester.map_or(&this_node, |client| &client.caller);
+            envelope::forward((&self.env, pool), &peer, (caller, request, version_max), limit).await
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = call => answer,
+            () = self.quorum.wait_for_other_leader(leader) => {
+                return Err(ControllerError::NotController);
+            }
+        };
+
+        answer.map_err(|error| match error {
+            CallError::ErrorResponse { code } if is_refusal_final && is_refusal(code) => {
+                ControllerError::Refused { code }
+            }
+            CallError::Unsupported { .. } | CallError::Encode(_) if is_refusal_final => {
+                ControllerError::Refused { code: ErrorCode::UnsupportedVersion }
+            }
+            CallError::TimedOut { .. } if limit < remaining => {
+                *attempt_max *= 2;
+                ControllerError::NotController
+            }
+            CallError::TimedOut { api, .. } => ControllerError::TimedOut { api },
+            _ => ControllerError::NotController,
+        })
+    }
+}
+
+/// A request on its way to the controller of another node.
+struct Forwarded<'a> {
+    request: &'a dyn AnyRequest,
+    wrapping: Wrapping<'a>,
+    /// Otherwise the request is retried, as those between nodes are.
+    is_refusal_final: bool,
+}
+
+enum Wrapping<'a> {
+    Bare,
+    Envelope { requester: Option<&'a Requester>, version_max: i16 },
+}
+
+/// Whether a controller would answer the same to the envelope again.
+fn is_refusal(code: ErrorCode) -> bool {
+    use ErrorCode::{
+        ClusterAuthorizationFailed, InvalidRequest, PrincipalDeserializationFailure,
+        UnsupportedVersion,
+    };
+    matches!(
+        code,
+        ClusterAuthorizationFailed
+            | InvalidRequest
+            | PrincipalDeserializationFailure
+            | UnsupportedVersion
+    )
+}
+
+/// Why a controller that has responded has not decided.
+fn undecided<R: ControllerRequest>(
+    request: &R,
+    response: &R::Response,
+    metadata_end: i64,
+) -> Option<ControllerError> {
+    use ControllerError::{DiskFull, NotController, TimedOut};
+    let Some(error_code) = R::ERROR_CODE else {
+        // An earlier release that loses its leadership meanwhile says so inside of the envelope. Its decisions have
+        // an end. A request without items has no place for an error, and needs no decision.
+        let refusal = (metadata_end < 0).then(|| request.error_response(&NotController))?;
+        let is_refusal = *response == refusal && refusal != request.error_response(&DiskFull);
+        return is_refusal.then_some(NotController);
+    };
+    let errors = [NotController, DiskFull, TimedOut { api: R::API }];
+    errors.into_iter().find(|error| error.code().code() == error_code(response))
+}

@@ -1,0 +1,109 @@
+//! The runtime of a node that shares its process with another program.
+//!
+//! The binary relies on its process: the exit ends all threads, and a panic ends the process. This does both for
+//! one node, and leaves the limits of the process as they are.
+
+use std::io;
+
+use rustix::process::{Resource, getrlimit};
+use tokio::runtime::{Handle, Runtime};
+use tokio::sync::watch;
+
+use super::sys::NATIVE;
+use super::{Descriptors, TokioEnv, runtime_builder};
+
+/// A node keeps this fraction of the descriptors of the process for its files: other nodes need some, too.
+const FILES_SHARE: usize = 16;
+const FILES_MIN: usize = 24;
+
+/// Dropping it ends all tasks, and waits for all threads. That must not happen inside a runtime.
+#[doc(hidden)]
+pub struct EmbeddedRuntime {
+    runtime: Option<Runtime>,
+    env: TokioEnv,
+    /// The name of the first task that panicked.
+    panics: watch::Sender<Option<&'static str>>,
+}
+
+impl EmbeddedRuntime {
+    #[doc(hidden)]
+    pub fn new(worker_threads: usize) -> io::Result<EmbeddedRuntime> {
+        let runtime = runtime_builder().worker_threads(worker_threads).build()?;
+        let limit = getrlimit(Resource::Nofile).current.and_then(|it| usize::try_from(it).ok());
+        let limit = limit.unwrap_or(usize::MAX);
+        let mut descriptors = Descriptors::of(limit);
+        descriptors.files_max = descriptors.files_max.min((limit / FILES_SHARE).max(FILES_MIN));
+        let panics = watch::Sender::new(None);
+        let env = TokioEnv::build(
+            NATIVE,
+            runtime.handle().clone(),
+            descriptors,
+            Some(panics.clone()),
+            None,
+        );
+        Ok(EmbeddedRuntime { runtime: Some(runtime), env, panics })
+    }
+
+    #[doc(hidden)]
+    pub fn env(&self) -> TokioEnv {
+        self.env.clone()
+    }
+
+    #[doc(hidden)]
+    pub fn handle(&self) -> &Handle {
+        &self.env.0.runtime
+    }
+
+    /// Waits until a task panics, and returns its name.
+    #[doc(hidden)]
+    pub async fn panicked(&self) -> &'static str {
+        let mut panics = self.panics.subscribe();
+        let task = panics.wait_for(Option::is_some).await.expect("the sender is here");
+        task.expect("it was waited for")
+    }
+}
+
+impl Drop for EmbeddedRuntime {
+    fn drop(&mut self) {
+        // Long work may poll a timer, which panics once the runtime is gone.
+        self.env.0.peer_work.join();
+        self.env.0.work.join();
+        drop(self.runtime.take());
+        // The tasks that were just dropped have closed files there.
+        self.env.0.disk.join_threads();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::sync::Arc;
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::env::{Env, Task};
+
+    #[test]
+    fn a_task_that_panics_is_reported_and_one_that_is_aborted_is_not() {
+        let runtime = EmbeddedRuntime::new(1).unwrap();
+        runtime.env().spawn("aborted", pending()).abort();
+        runtime.env().spawn("broken", async { panic!("on purpose") });
+        assert_eq!(runtime.handle().block_on(runtime.panicked()), "broken");
+    }
+
+    #[test]
+    fn the_drop_waits_for_long_work() {
+        let runtime = EmbeddedRuntime::new(1).unwrap();
+        let (env, held) = (runtime.env(), Arc::new(()));
+        let ((begun, has_begun), holding) = (mpsc::channel(), held.clone());
+        drop(env.offload(move || {
+            begun.send(()).unwrap();
+            std::thread::sleep(Duration::from_millis(50));
+            drop(holding);
+        }));
+        has_begun.recv().unwrap();
+        drop(runtime);
+        assert_eq!(Arc::strong_count(&held), 1);
+    }
+}

@@ -1,0 +1,29 @@
+//! Reads what the process has used from the system and from the runtime.
+
+use std::time::Duration;
+
+use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
+use tokio::runtime::Handle;
+
+use super::spare_worker::SpareWorker;
+use super::sys::NATIVE;
+use crate::env::usage::Usage;
+
+pub(super) fn measure(runtime: &Handle, spare: Option<&SpareWorker>) -> Usage {
+    let (metrics, cpu) = (runtime.metrics(), clock_gettime(ClockId::ProcessCPUTime));
+    let workers = 0..metrics.num_workers();
+    let busy: Duration = workers.clone().map(|it| metrics.worker_total_busy_duration(it)).sum();
+    let busy = busy.saturating_sub(spare.map_or(Duration::ZERO, SpareWorker::ended_sleep));
+    let process = NATIVE.usage();
+
+    let mut usage = Usage::default();
+    usage.cpu = Duration::new(cpu.tv_sec as u64, cpu.tv_nsec as u32);
+    usage.busy = busy / (workers.len() - usize::from(spare.is_some())) as u32;
+    usage.resident_bytes = process.resident_bytes;
+    usage.open_descriptors = process.open_descriptors;
+    usage.descriptors_max = getrlimit(Resource::Nofile).current;
+    usage.disk_read_bytes = process.disk_read_bytes;
+    usage.disk_written_bytes = process.disk_written_bytes;
+    usage
+}

@@ -1,0 +1,157 @@
+//! Schemas in Avro, Protobuf and JSON Schema, and the records that name them. Pure, with its submodules.
+//!
+//! **Invariant.** Parsing, comparing and decoding end within the limits of `model`, whatever the input is, and reach
+//! neither a file nor the network.
+
+use serde::{Deserialize, Serialize};
+
+use self::avro::Avro;
+use self::json_schema::JsonSchema;
+use self::model::{
+    Dialect, Encoded, Finding, Form, Import, Invalid, Policy, Roles, Selection, Strictness,
+};
+use self::protobuf::Protobuf;
+
+mod avro;
+pub mod content;
+pub mod decoder;
+pub mod frame;
+mod internal;
+mod json;
+mod json_schema;
+pub mod model;
+mod protobuf;
+pub mod rest;
+pub mod validation;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum Format {
+    #[default]
+    Avro,
+    Protobuf,
+    Json,
+}
+
+#[derive(Debug)]
+pub struct Schema(Parsed);
+
+#[derive(Debug)]
+enum Parsed {
+    Avro(Box<Avro>),
+    Protobuf(Box<Protobuf>),
+    Json(Box<JsonSchema>),
+}
+
+/// Evaluates `$call` with the schema of any format.
+macro_rules! each_format {
+    ($schema:expr, $dialect:ident => $call:expr) => {
+        match &$schema.0 {
+            Parsed::Avro($dialect) => $call,
+            Parsed::Protobuf($dialect) => $call,
+            Parsed::Json($dialect) => $call,
+        }
+    };
+}
+
+impl Format {
+    /// As `schemaType` spells it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Format::Avro => "AVRO",
+            Format::Protobuf => "PROTOBUF",
+            Format::Json => "JSON",
+        }
+    }
+
+    pub fn find(name: &str) -> Option<Format> {
+        let all = [Format::Avro, Format::Protobuf, Format::Json];
+        all.into_iter().find(|format| format.name().eq_ignore_ascii_case(name))
+    }
+}
+
+/// `model::Dialect` describes the methods.
+impl Schema {
+    pub fn parse(
+        format: Format,
+        text: &str,
+        imports: &[Import],
+        strictness: Strictness,
+    ) -> Result<Schema, Invalid> {
+        Ok(Schema(match format {
+            Format::Avro => Parsed::Avro(Avro::parse(text, imports, strictness)?.into()),
+            Format::Protobuf => {
+                Parsed::Protobuf(Protobuf::parse(text, imports, strictness)?.into())
+            }
+            Format::Json => Parsed::Json(JsonSchema::parse(text, imports, strictness)?.into()),
+        }))
+    }
+
+    pub fn format(&self) -> Format {
+        match self.0 {
+            Parsed::Avro(_) => Format::Avro,
+            Parsed::Protobuf(_) => Format::Protobuf,
+            Parsed::Json(_) => Format::Json,
+        }
+    }
+
+    pub fn text(&self, form: Form) -> String {
+        each_format!(self, dialect => dialect.text(form))
+    }
+
+    pub fn record_name(&self, message: &[u32]) -> Option<String> {
+        each_format!(self, dialect => dialect.record_name(message))
+    }
+
+    pub fn cannot_read(&self, writer: &Schema, roles: Roles<'_>, policy: Policy) -> Vec<Finding> {
+        match (&self.0, &writer.0) {
+            (Parsed::Avro(own), Parsed::Avro(other)) => own.cannot_read(other, roles, policy),
+            (Parsed::Protobuf(own), Parsed::Protobuf(other)) => {
+                own.cannot_read(other, roles, policy)
+            }
+            (Parsed::Json(own), Parsed::Json(other)) => own.cannot_read(other, roles, policy),
+            _ => vec![Finding {
+                path: "schemaType".to_owned(),
+                problem: format!(
+                    "{} is {}, and {} is {}",
+                    roles.reader,
+                    self.format().name(),
+                    roles.writer,
+                    writer.format().name()
+                ),
+                remedy: "use another subject, or the level NONE".to_owned(),
+            }],
+        }
+    }
+
+    pub fn doubts(&self, writer: &Schema, roles: Roles<'_>) -> Vec<Finding> {
+        match (&self.0, &writer.0) {
+            (Parsed::Avro(own), Parsed::Avro(other)) => own.doubts(other, roles),
+            (Parsed::Protobuf(own), Parsed::Protobuf(other)) => own.doubts(other, roles),
+            (Parsed::Json(own), Parsed::Json(other)) => own.doubts(other, roles),
+            _ => Vec::new(),
+        }
+    }
+
+    pub fn decode(
+        &self,
+        payload: &[u8],
+        message: &[u32],
+        selection: &Selection,
+        json: &mut Vec<u8>,
+    ) -> Result<(), Invalid> {
+        each_format!(self, dialect => dialect.decode(payload, message, selection, json))
+    }
+
+    pub fn validate(&self, payload: &[u8], message: &[u32]) -> Result<(), Invalid> {
+        each_format!(self, dialect => dialect.validate(payload, message))
+    }
+
+    pub fn encode(&self, json: &str, message: Option<&str>) -> Result<Encoded, Invalid> {
+        each_format!(self, dialect => dialect.encode(json, message))
+    }
+
+    pub fn size_bytes(&self) -> usize {
+        each_format!(self, dialect => dialect.size_bytes())
+    }
+}

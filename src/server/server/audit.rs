@@ -1,0 +1,28 @@
+//! Writes the counts of repeated refusals to the audit log, also when no further refusal comes.
+
+use std::sync::Arc;
+
+use crate::broker::Broker;
+use crate::config::listener::{Listeners, SecurityProtocol};
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::security::audit::INTERVAL;
+
+/// A node that cannot refuse anybody gets no task.
+pub(super) fn count_repeats(broker: &Arc<Broker>, listeners: &Listeners) {
+    let mut all = listeners.clients.iter().chain(&listeners.controllers);
+    if !broker.authorizer().is_enabled()
+        && broker.tls().is_empty()
+        && all.all(|it| listeners.protocol(&it.listener) == SecurityProtocol::Plaintext)
+    {
+        return;
+    }
+    let (authorizer, clock) = (broker.authorizer().clone(), broker.env().clock().clone());
+    broker.track_task(broker.env().spawn("audit", async move {
+        loop {
+            authorizer.audit().wait_for_refusal().await;
+            clock.sleep(INTERVAL).await;
+            authorizer.audit().flush();
+        }
+    }));
+}

@@ -1,0 +1,155 @@
+//! Formats the log directories of a node before its first start, as `kafka-storage format` does.
+
+use std::path::{Path, PathBuf};
+
+use super::node::RunError;
+use super::security::SecurityError;
+use crate::config::builder::StartupConfig;
+use crate::config::quorum::{self, InitialController};
+use crate::controller::driver;
+use crate::directory::error::DirectoryError;
+use crate::directory::startup;
+use crate::env::Env;
+use crate::env::erased::{Boxed, DynEnv};
+use crate::metadata::image::Endpoint;
+use crate::protocol::messages::MetadataRecord;
+use crate::quorum::voters::{ReplicaKey, Voter, VoterEndpoint, VoterSet};
+use crate::security::sasl::scram_argument;
+use crate::types::{DirectoryId, NodeId};
+
+/// The first voters of the metadata quorum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FirstVoters {
+    /// Those of `controller.quorum.voters`, or this node if it is a cluster of its own.
+    Configured,
+    /// This node. It can add others later.
+    Standalone,
+    /// These controllers. Each of them is formatted with the same list.
+    Initial(Vec<InitialController>),
+    /// This node does not know them. It finds them by `controller.quorum.bootstrap.servers`.
+    Unknown,
+}
+
+impl FirstVoters {
+    /// The id that they give to the metadata directory of this node.
+    pub(super) fn directory_of(&self, node: NodeId) -> Option<DirectoryId> {
+        let FirstVoters::Initial(controllers) = self else { return None };
+        controllers.iter().find(|it| it.id == node.0).map(|it| it.directory)
+    }
+}
+
+/// Formats the directories that are new, and returns them. On a controller it also writes the bootstrap
+/// snapshot with the voters, if there is no metadata log yet.
+pub async fn format(
+    env: &DynEnv,
+    start: &StartupConfig,
+    first: &FirstVoters,
+) -> Result<Vec<PathBuf>, RunError> {
+    format_with(env, start, first, &[]).await
+}
+
+/// As `format`, with further records for a new cluster, such as its first users.
+pub async fn format_with(
+    env: &DynEnv,
+    start: &StartupConfig,
+    first: &FirstVoters,
+    records: &[MetadataRecord],
+) -> Result<Vec<PathBuf>, RunError> {
+    format_erased(&DynEnv::new(env.clone()), start, first, records).await
+}
+
+#[inline(never)]
+fn format_erased<'a>(
+    env: &'a DynEnv,
+    start: &'a StartupConfig,
+    first: &'a FirstVoters,
+    records: &'a [MetadataRecord],
+) -> Boxed<'a, Result<Vec<PathBuf>, RunError>> {
+    Box::pin(format_directories(env, start, first, records))
+}
+
+async fn format_directories(
+    env: &DynEnv,
+    start: &StartupConfig,
+    first: &FirstVoters,
+    records: &[MetadataRecord],
+) -> Result<Vec<PathBuf>, RunError> {
+    let StartupConfig { config, cluster, listeners, membership, .. } = start;
+    let node = NodeId(config.node_id);
+    let configured = scram_argument::first_users(&start.layers, || env.random_u64());
+    let records = &[&configured.map_err(SecurityError::from)?, records].concat();
+
+    let formatted = startup::format(env, config, cluster, first.directory_of(node)).await?;
+    let own_endpoints = listeners.advertised_controllers.iter().map(|at| VoterEndpoint {
+        name: at.listener.clone(),
+        host: at.host.clone(),
+        port: at.port,
+    });
+    // A node alone makes its snapshot at its first start, but the records must be in it.
+    let is_sole = membership.voters.is_empty() && membership.bootstrap_servers.is_empty();
+    let needs_snapshot = *first == FirstVoters::Configured && is_sole && !records.is_empty();
+    let voters: VoterSet = match if needs_snapshot { &FirstVoters::Standalone } else { first } {
+        FirstVoters::Configured => {
+            // The snapshot tells a new directory from one that has lost all but its meta.properties.
+            let metadata = Path::new(config.metadata_dir());
+            let is_new = formatted.new.iter().any(|path| path == metadata);
+            if is_new && membership.is_controller && !membership.voters.is_empty() {
+                driver::format_with(env, metadata, None, records).await?;
+            }
+            return Ok(formatted.new);
+        }
+        FirstVoters::Standalone => {
+            let key = ReplicaKey { id: node, directory: Some(formatted.metadata_id) };
+            let mut endpoints: Vec<VoterEndpoint> = own_endpoints.collect();
+            if endpoints.is_empty() && !records.is_empty() {
+                let Endpoint { name, host, port, .. } = super::node::unserved_controller();
+                endpoints.push(VoterEndpoint {
+                    name: name.to_string(),
+                    host: host.to_string(),
+                    port,
+                });
+            }
+            if endpoints.is_empty() {
+                // Without a listener for controllers, the first start makes the snapshot.
+                return Ok(formatted.new);
+            }
+            [Voter { key, endpoints, kraft_versions: 0..=1 }].into_iter().collect()
+        }
+        FirstVoters::Initial(controllers) => {
+            let name = config.controller_listener_names.first().cloned().unwrap_or_default();
+            controllers.iter().map(|controller| voter(controller, &name)).collect()
+        }
+        FirstVoters::Unknown => VoterSet::default(),
+    };
+    if membership.is_controller {
+        driver::format_with(env, Path::new(config.metadata_dir()), Some(&voters), records).await?;
+    }
+    Ok(formatted.new)
+}
+
+/// A node that names no other controller begins a cluster on an empty disk, without a format. That is refused if
+/// it expects other nodes: they may be running with this cluster id, and its disk was lost.
+pub(super) fn check_may_found(env: &DynEnv, start: &StartupConfig) -> Result<(), DirectoryError> {
+    let StartupConfig { config, layers, listeners, membership, .. } = start;
+    // Without a controller listener no node can have joined. A static sole voter has no peer with a vote.
+    let may_have_peers = membership.is_alone()
+        && !listeners.controllers.is_empty()
+        && config.controller_quorum_voters.is_empty();
+    match quorum::sign_of_other_nodes(config, layers).filter(|_| may_have_peers) {
+        Some(setting) if !startup::has_metadata_log(env, config)? => {
+            Err(DirectoryError::NotFounded { path: config.metadata_dir().into(), setting })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn voter(controller: &InitialController, listener: &str) -> Voter {
+    let &InitialController { id, ref host, port, directory } = controller;
+    let directory: Option<DirectoryId> = Some(directory);
+    let (name, host) = (listener.to_owned(), host.clone());
+    Voter {
+        key: ReplicaKey { id: NodeId(id), directory },
+        endpoints: vec![VoterEndpoint { name, host, port }],
+        kraft_versions: 0..=1,
+    }
+}

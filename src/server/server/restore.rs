@@ -1,0 +1,236 @@
+//! Makes one node of a new cluster from a restore point. Each node computes the same `layout` by itself. The store
+//! of the backup is only read.
+//!
+//! | Durable step | A start after it |
+//! |---|---|
+//! | 1. Each log directory gets the folder `restore.unfinished`, is formatted, and gets the file `restore.id` | is refused |
+//! | 2. The logs are written, the manifests in the new store, and the checkpoints | is refused |
+//! | 3. The metadata is written, as the bootstrap snapshot | is refused |
+//! | 4. The folders of step 1 are removed | serves |
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::format::{self, FirstVoters};
+use crate::broker::Broker;
+use crate::config::builder::{ExpectedCluster, StartupConfig};
+use crate::controller::driver;
+use crate::directory::error::{DirectoryError, UNFINISHED_RESTORE};
+use crate::directory::startup;
+use crate::env::Env;
+use crate::env::disk::Disk;
+use crate::env::erased::Boxed;
+use crate::log::atomic_write::{self, write_atomically};
+use crate::remote::bucket::{Bucket, RemoteError};
+use crate::remote::identity::{IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
+use crate::remote::parallel::try_at_once;
+use crate::remote::point_reader::{PointReader, StoredLog};
+use crate::security::sasl::scram_argument;
+use crate::server::node::RunError;
+use crate::server::restore::layout::{RestoreLayout, RestoreOptions};
+use crate::server::restore::logs::{LogWriter, write_offset_files};
+use crate::server::store::given_cluster_id;
+use crate::types::NodeId;
+
+pub mod layout;
+mod logs;
+
+/// Each holds about one object in memory.
+const LOGS_AT_ONCE: usize = 16;
+const ID_FILE: &str = "restore.id";
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("{} is not empty; restore into an empty directory. Nothing was changed", .0.display())]
+    NotEmpty(PathBuf),
+    #[error(
+        "{0} is the store of the backup; set object.store.url to a new prefix. Nothing was changed"
+    )]
+    SameStore(String),
+    #[error(
+        "{0} is in use; restore all nodes with the same --point and flags before one starts, or take a new prefix. Nothing was changed"
+    )]
+    StoreInUse(String),
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+    #[error("cannot write {}: {error}", path.display())]
+    Disk { path: PathBuf, error: io::Error },
+    #[error(transparent)]
+    Node(#[from] RunError),
+}
+
+#[derive(Debug)]
+pub struct Restored {
+    pub cluster_id: String,
+    /// The topics whose older records stay in the store.
+    pub tiered_topics: usize,
+    /// The logs of this node that have holes.
+    pub damaged: Vec<StoredLog>,
+}
+
+/// Gets the bytes that were just downloaded, and about how many there are in all.
+pub type OnProgress<'a> = &'a (dyn Fn(u64, u64) + Sync);
+
+#[inline(never)]
+pub fn restore<'a>(
+    reader: &'a PointReader,
+    node: (&'a StartupConfig, &'a FirstVoters),
+    options: &'a RestoreOptions,
+    on_progress: OnProgress<'a>,
+) -> Boxed<'a, Result<Restored, RestoreError>> {
+    Box::pin(write_directories(reader, node, options, on_progress))
+}
+
+async fn write_directories(
+    reader: &PointReader,
+    (start, voters): (&StartupConfig, &FirstVoters),
+    options: &RestoreOptions,
+    on_progress: OnProgress<'_>,
+) -> Result<Restored, RestoreError> {
+    let (env, config) = (&reader.bucket.env, &start.config);
+    let (disk, paths, node) = (env.disk(), startup::paths(config), NodeId(config.node_id));
+    paths.iter().try_for_each(|path| check_empty(disk, path))?;
+    let own = Bucket::of_node(env, config, &start.layers)?;
+    let sources: Vec<&str> =
+        reader.image.restore_source_urls().chain([reader.bucket.url()]).collect();
+    let layout = RestoreLayout::new(&reader.point, &reader.image, options, config)
+        .with_facts(config, &sources);
+    let cluster_id = given_cluster_id(start).unwrap_or(&layout.id).to_owned();
+    let mut logs = find_logs(reader, &layout, options, node).await?;
+    if let Some(own) = &own {
+        let store_id = layout.id.clone();
+        let identity = StoreIdentity { cluster_id: cluster_id.clone(), store_id, is_used: false };
+        take_store(own, &reader.bucket, identity).await?;
+    }
+    let start =
+        &StartupConfig { cluster: ExpectedCluster::Exactly(cluster_id.clone()), ..start.clone() };
+    // Formatted first, a directory would start as an empty cluster after a crash.
+    for path in &paths {
+        disk.create_dir_all(&path.join(UNFINISHED_RESTORE)).map_err(disk_error(path))?;
+        disk.sync_dir(path).await.map_err(disk_error(path))?;
+    }
+    startup::format(env, config, &start.cluster, voters.directory_of(node))
+        .await
+        .map_err(RunError::from)?;
+    for path in &paths {
+        let written = write_atomically(disk, &path.join(ID_FILE), layout.id.as_bytes()).await;
+        written.map_err(|error| disk_error(path)(error.into_io()))?;
+    }
+    let total = logs.iter().map(|it| it.bytes_from(layout.local_start(it))).sum();
+    let writer = LogWriter {
+        reader,
+        layout: &layout,
+        start,
+        own: own.as_ref(),
+        on_read: &|bytes| on_progress(bytes, total),
+    };
+    let directories = config.data_dirs();
+    for (at, directory) in directories.iter().enumerate() {
+        let (directory, logs) =
+            (Path::new(directory), Vec::from_iter(logs.iter().skip(at).step_by(directories.len())));
+        let offsets = try_at_once(LOGS_AT_ONCE, &logs, |log| writer.write(directory, log)).await?;
+        write_offset_files(disk, directory, &offsets).await.map_err(disk_error(directory))?;
+    }
+    let mut records = layout.records();
+    // The passwords in the new files win over the restored ones. The format reports a malformed list.
+    records.extend(
+        scram_argument::first_users(&start.layers, || env.random_u64()).unwrap_or_default(),
+    );
+    format::format_with(env, start, voters, &records).await?;
+    // For static voters, and for brokers: logs without any metadata would look like a damaged node.
+    let records = if start.membership.is_controller { &records[..] } else { &[] };
+    driver::format_with(env, Path::new(config.metadata_dir()), None, records)
+        .await
+        .map_err(RunError::from)?;
+    for path in &paths {
+        disk.sync_all(path)
+            .await
+            .and_then(|()| disk.remove_dir_all(&path.join(UNFINISHED_RESTORE)))
+            .map_err(disk_error(path))?;
+        disk.sync_dir(path).await.map_err(disk_error(path))?;
+    }
+    logs.retain(|log| !log.holes.is_empty());
+    Ok(Restored { cluster_id, tiered_topics: layout.tiered.len(), damaged: logs })
+}
+
+/// The logs of this node. A missing segment is noticed also if it would stay in the store.
+async fn find_logs(
+    reader: &PointReader,
+    layout: &RestoreLayout,
+    options: &RestoreOptions,
+    node: NodeId,
+) -> Result<Vec<StoredLog>, RemoteError> {
+    let is_here = |(topic, index)| {
+        layout
+            .image
+            .partition(topic, index)
+            .is_some_and(|partition| partition.replicas.contains(&node))
+    };
+    let logs = reader.logs_with_holes(&is_here).await?;
+    try_at_once(LOGS_AT_ONCE, &logs, |log| check_log(reader, layout, options, log)).await
+}
+
+async fn check_log(
+    reader: &PointReader,
+    layout: &RestoreLayout,
+    options: &RestoreOptions,
+    log: &StoredLog,
+) -> Result<StoredLog, RemoteError> {
+    let topic = reader.image.topic_by_id(log.id.0).expect("the layout has placed it");
+    if options.excluded.contains(&*topic.name) {
+        return Ok(StoredLog::empty(log.id, reader.point.partitions[&log.id].emptied().cut));
+    }
+    if options.skips_damaged {
+        return reader.salvage(log, layout.local_start(log)).await;
+    }
+
+    let missing = reader.bucket.missing_objects(log.id, &log.segments).await?;
+    let error = log.holes.first().map(|hole| &hole.error).or(missing.values().next());
+    error.map_or_else(|| Ok(log.clone()), |error| Err(error.clone()))
+}
+
+/// With `--cluster-id`, only this keeps the logs of one point from being served under the metadata of another.
+pub(super) async fn check_restore_id(broker: &Broker) -> Result<(), DirectoryError> {
+    let Some(expected) = broker.image().restore_id().map(str::to_owned) else { return Ok(()) };
+    for path in startup::paths(&broker.settings().config) {
+        // A directory that was added later has no such file, and one that cannot be read is offline.
+        let found = atomic_write::read(broker.env().disk(), &path.join(ID_FILE)).await;
+        if found.ok().flatten().is_some_and(|found| found != expected) {
+            return Err(DirectoryError::OtherRestore { path });
+        }
+    }
+    Ok(())
+}
+
+fn check_empty(disk: &impl Disk, path: &Path) -> Result<(), RestoreError> {
+    match disk.list(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(disk_error(path)(error)),
+        Ok(entries) if entries.iter().any(|it| it.name != "lost+found") => {
+            Err(RestoreError::NotEmpty(path.to_owned()))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn take_store(
+    own: &Bucket,
+    source: &Bucket,
+    identity: StoreIdentity,
+) -> Result<(), RestoreError> {
+    if own.url() == source.url() {
+        return Err(RestoreError::SameStore(own.url().to_owned()));
+    }
+    let (found, _) = match own.find(IDENTITY_KEY).await? {
+        Some(found) => found,
+        None => {
+            own.check_conditions().await?;
+            own.put_reserve(RESERVE_KEY).await?;
+            own.create_identity(&identity.cluster_id, identity.store_id.clone()).await?
+        }
+    };
+    if found == identity { Ok(()) } else { Err(RestoreError::StoreInUse(own.url().to_owned())) }
+}
+
+fn disk_error(path: &Path) -> impl Fn(io::Error) -> RestoreError {
+    move |error| RestoreError::Disk { path: path.to_owned(), error }
+}

@@ -1,0 +1,47 @@
+//! What an error of the disk means for its directory.
+//!
+//! | Error | Remedy |
+//! |---|---|
+//! | No space, for a write that may use the disk reserve | A part of the reserve is freed, and the write is retried |
+//! | No space, or no file descriptor | The write waits. A directory that stays full is impaired |
+//! | Any other failed write, and every failed sync | The directory goes offline: its state is unknown |
+
+use std::io;
+
+use crate::directory::flusher::Flusher;
+use crate::directory::reserve::ReserveUse;
+use crate::log::write_error::WriteError;
+
+/// What the caller of a failed write does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Remedy {
+    Retry,
+    Wait,
+    /// The directory is offline, and takes no more writes.
+    Offline,
+}
+
+impl Flusher {
+    /// Without `reserve_use` the remedy is never `Retry`.
+    pub(crate) fn on_error(&self, error: &WriteError, reserve_use: Option<ReserveUse>) -> Remedy {
+        match error {
+            WriteError::DiskFull(error) => {
+                if reserve_use.is_some_and(|it| self.reserve().release_if_full(error, it)) {
+                    return Remedy::Retry;
+                }
+                self.warn_disk_full(error);
+                Remedy::Wait
+            }
+            WriteError::Failed(error) => {
+                self.take_offline(io::Error::new(error.kind(), error.to_string()));
+                Remedy::Offline
+            }
+        }
+    }
+
+    /// Passes on the result of a sync. One that failed is never retried: it could succeed without the pages.
+    pub fn check_sync(&self, synced: io::Result<()>) -> io::Result<()> {
+        let synced = synced.map_err(WriteError::of_sync);
+        synced.inspect_err(|error| _ = self.on_error(error, None)).map_err(WriteError::into_io)
+    }
+}

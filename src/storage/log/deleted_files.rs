@@ -1,0 +1,120 @@
+//! Removes files that are not needed any more: segments that retention or compaction have renamed to `.deleted`,
+//! and old or incomplete snapshots of the metadata.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ottla_base::warn;
+
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::disk::Disk;
+use crate::log::partition_metadata::PARTITION_METADATA_FILE;
+use crate::log::segment::{FILE_KINDS, deleted_segment_path};
+use crate::log::write_error::WriteError;
+use crate::types::Offset;
+
+/// A file of this name marks a log that is deleted, although its directory is not renamed yet.
+pub const DELETED_LOG_FILE: &str = "log-deleted";
+
+/// The pause after a removal that failed.
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// After so many the pauses are so many times longer.
+pub const RETRIES_MAX: usize = 30;
+
+/// The pauses between the attempts of a removal. They never end: the files hold disk space.
+pub(crate) fn retry_pauses() -> impl Iterator<Item = Duration> {
+    std::iter::repeat_n(RETRY_INTERVAL, RETRIES_MAX)
+        .chain(std::iter::repeat(RETRY_INTERVAL * RETRIES_MAX as u32))
+}
+
+/// All files that the segments at `bases` may have had.
+pub fn paths(dir: &Path, bases: &[Offset]) -> Vec<PathBuf> {
+    let files = |&base: &Offset| FILE_KINDS.map(|kind| deleted_segment_path(dir, base, kind));
+    bases.iter().flat_map(files).collect()
+}
+
+/// Removes the files. Those that fail are tried again in the background, because they hold disk space.
+pub async fn remove<E: Env>(env: &E, paths: Vec<PathBuf>) {
+    let remaining = try_remove(env, paths).await;
+    if !remaining.is_empty() {
+        env.spawn("remove-segments", retry(env.clone(), remaining));
+    }
+}
+
+/// Frees the space of a deleted log that must keep its name for now. Its topic id stays.
+///
+/// The log is marked first. Otherwise, if the process ends and the partition comes back to this broker, the files
+/// that are left would pass for the whole log. A full disk has no room for a new file, so a small one is renamed.
+pub async fn empty_log<E: Env>(env: &E, dir: &Path) -> Result<(), WriteError> {
+    let disk = env.disk();
+    let entries = disk.list(dir).map_err(WriteError::of_write)?;
+    let mut names: Vec<&str> = entries.iter().map(|entry| &entry.name[..]).collect();
+    let is_marked = names.contains(&DELETED_LOG_FILE);
+    names.retain(|name| ![PARTITION_METADATA_FILE, DELETED_LOG_FILE].contains(name));
+    // A log without such a file has one segment, and never had a checkpoint.
+    if !is_marked && let Some(small) = names.iter().rposition(|name| !name.contains(".log")) {
+        let renamed = disk.rename(&dir.join(names.remove(small)), &dir.join(DELETED_LOG_FILE));
+        renamed.map_err(WriteError::of_write)?;
+    }
+    if !names.is_empty() {
+        disk.sync_dir(dir).await.map_err(WriteError::of_sync)?;
+    }
+    try_remove(env, names.iter().map(|name| dir.join(name)).collect()).await;
+    Ok(())
+}
+
+async fn retry<E: Env>(env: E, mut remaining: Vec<PathBuf>) {
+    for pause in retry_pauses() {
+        env.clock().sleep(pause).await;
+        remaining = try_remove(&env, remaining).await;
+        if remaining.is_empty() {
+            return;
+        }
+    }
+}
+
+/// Returns the files that remain.
+async fn try_remove<E: Env>(env: &E, paths: Vec<PathBuf>) -> Vec<PathBuf> {
+    let mut remaining = Vec::new();
+    for path in paths {
+        if let Err(error) = env.disk().remove_large(&path).await
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            if remaining.is_empty() {
+                warn!(path = %path.display(), %error, "cannot remove a file that is not needed");
+            }
+            remaining.push(path);
+        }
+    }
+    remaining
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_os::TokioEnv;
+    use ottla_testkit::memory::MemoryEnv;
+    use ottla_testkit::memory::settle;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_file_that_fails_holds_up_no_other_and_is_removed_later() {
+        let real = TokioEnv::new(tokio::runtime::Handle::current());
+        let (env, clock) = MemoryEnv::with_manual_clock(real);
+        let files = paths(Path::new("/t-0"), &[Offset(0), Offset(7)]);
+        files.iter().for_each(|path| env.disk().put(path, vec![1]));
+        let (stuck, mut failures) = (files[1].clone(), 0..2);
+        env.disk().set_fault(move |path| {
+            (path == stuck && failures.next().is_some()).then_some(io::ErrorKind::Other)
+        });
+        let remaining = || files.iter().filter(|path| env.disk().contents(path).is_some()).count();
+        remove(&env, files.clone()).await;
+        for expected in [1, 1, 0] {
+            settle().await;
+            assert_eq!(remaining(), expected);
+            clock.advance(RETRY_INTERVAL);
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! What a log does for an object store: it is read for uploads, gives up what is uploaded, and begins in the middle.
+
+use std::future::Future;
+use std::io;
+
+use super::producer_state::ProducerStates;
+use super::read::ReadError;
+use super::recovery::replay::{self, ReplayRange, RestoredProducers};
+use super::retention::SegmentSummary;
+use super::txn_index::AbortedTxn;
+use super::{Log, producer_snapshot};
+use crate::env::{Env, FileOf};
+use crate::types::Offset;
+
+impl<E: Env> Log<E> {
+    /// The active segment is the last. `None` if one was not measured yet.
+    pub(crate) fn summaries(&self) -> Option<Vec<SegmentSummary>> {
+        self.segments.summaries(self.end())
+    }
+
+    /// Those that overlap `from..to`. They are read outside the lock.
+    pub fn aborted_txns(
+        &self,
+        from: Offset,
+        to: Offset,
+    ) -> impl Future<Output = Result<Vec<AbortedTxn>, ReadError>> + use<E> {
+        let view = self.segments.view(self.end(), [from, to]);
+        async move { view.aborted_txns(from, to).await }
+    }
+
+    /// The producers as they were at `end`. They are computed outside the lock.
+    pub fn producers_at(
+        &self,
+        end: Offset,
+    ) -> impl Future<Output = Result<RestoredProducers, ReadError>> + use<E> {
+        let view = self.segments.view(self.end(), [self.start(), end]);
+        let snapshots: Vec<Offset> =
+            self.pending_checkpoint.snapshots().iter().copied().filter(|it| *it <= end).collect();
+        // With this time no producer expires.
+        let span = ReplayRange {
+            end,
+            rewrite_from: None,
+            is_synced: false,
+            now_ms: 0,
+            expiration_ms: i64::MAX,
+        };
+        async move { replay::restore_producers(&view, &snapshots, &span).await }
+    }
+
+    /// In place of the lost snapshot of the segment at `base`. It is not yet durable.
+    pub(crate) fn rewrite_snapshot(
+        &mut self,
+        base: Offset,
+        producers: &ProducerStates,
+    ) -> io::Result<()> {
+        self.segments.write_snapshot(base, &producer_snapshot::encode(producers))?;
+        self.pending_checkpoint.on_snapshot_rewritten(base);
+        Ok(())
+    }
+
+    /// Whether the log is empty, and knows nothing of the records before it.
+    pub fn lacks_producers(&self) -> bool {
+        let end = self.end();
+        end > Offset(0)
+            && self.first_base() == end
+            && self.pending_checkpoint.snapshots().last() != Some(&end)
+    }
+
+    /// The caller syncs the file and its name, and then calls `on_producers_written`.
+    pub(crate) fn write_producers(&self, snapshot: &[u8]) -> io::Result<FileOf<E>> {
+        assert!(self.lacks_producers(), "no records contradict them");
+        self.segments.write_snapshot(self.end(), snapshot)
+    }
+
+    pub(crate) fn on_producers_written(&mut self, producers: ProducerStates, file: FileOf<E>) {
+        assert!(self.lacks_producers(), "no records contradict them");
+        self.pending_checkpoint.on_snapshot(self.end(), file);
+        self.producers = producers;
+    }
+}

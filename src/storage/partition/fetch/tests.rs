@@ -1,0 +1,264 @@
+//! Reads that wait for the disk while retention or compaction changes their segments.
+
+use std::future::poll_fn;
+use std::path::Path;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use ottla_os::TokioEnv;
+use ottla_testkit::memory::MemoryEnv;
+
+use super::*;
+use crate::config::topic::TopicConfig;
+use crate::directory::flusher::Flusher;
+use crate::env::disk::Disk;
+use crate::log::Log;
+use crate::log::checkpoint::write_checkpoints;
+use crate::log::cleaner::CleanerOptions;
+use crate::metadata::topic::PartitionRegistration;
+use crate::partition::follower::ReplicaFetchResult;
+use crate::partition::list_offsets::ListOffsetsParams;
+use crate::protocol::records::batch::Batch;
+use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord, Producer};
+use crate::protocol::records::control::ControlType;
+use crate::types::{DirectoryId, ProducerId, TopicId};
+
+const DIRECTORY: &str = "/data";
+/// More than `segment.ms`.
+const SEGMENTS_APART_MS: i64 = 8 * 24 * 3600 * 1000;
+const SEARCHER: ListOffsetsParams = ListOffsetsParams {
+    current_epoch: LeaderEpoch(-1),
+    leader_only: false,
+    from_consumer: false,
+    read_committed: false,
+};
+
+struct Hosted(Arc<Partition>, MemoryEnv);
+
+impl Hosted {
+    async fn with_segments(count: i64) -> Hosted {
+        let env = MemoryEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
+        let directory = Path::new(DIRECTORY);
+        env.disk().put(&directory.join("meta.properties"), Vec::new());
+
+        let id = TopicId([1; 16]);
+        let path = directory.join("t-0");
+        let opened =
+            Log::open(env.erased(), &path, id, Arc::default(), Default::default(), 0).await;
+        let log = opened.unwrap().0;
+        let flusher = Flusher::start(&env.erased(), directory, DirectoryId([1; 16]));
+        let mut config = TopicConfig::default();
+        config.cleanup_policy.compact = true;
+
+        let name = ("t".into(), id, 0);
+        let hosted = Hosted(
+            Partition::new(&env.erased(), name, NodeId(1), log, Offset(0), config.into(), flusher),
+            env,
+        );
+        hosted.0.on_hosted(Arc::default(), Arc::default());
+        hosted.0.allow_gaps();
+        hosted.elect(NodeId(2), 0);
+        for number in 0..count {
+            hosted.replicate_segment(number).await;
+        }
+        hosted
+    }
+
+    fn elect(&self, leader: NodeId, epoch: i32) {
+        let registration = PartitionRegistration {
+            replicas: vec![NodeId(1), NodeId(2)],
+            isr: vec![leader],
+            leader: Some(leader),
+            leader_epoch: LeaderEpoch(epoch),
+            partition_epoch: epoch,
+            ..PartitionRegistration::default()
+        };
+        self.0.on_registration(&registration, |_| None);
+    }
+
+    async fn replicate_segment(&self, number: i64) {
+        let batches = segment(number);
+        let (fetch, _) = self.0.begin_replica_fetch(false).unwrap();
+        let result = ReplicaFetchResult::Records {
+            high_watermark: batches[2].next_offset(),
+            epoch_start: Offset(0),
+            log_start: Offset(0),
+            is_empty: false,
+        };
+        self.0.on_replica_fetched(&fetch, &result, &batches).unwrap();
+        self.0.wait_until_acked().await;
+
+        let mut begun = Vec::from_iter(self.0.begin_checkpoint().unwrap());
+        for done in write_checkpoints(&self.0.env, Path::new(DIRECTORY), &mut begun).await.unwrap()
+        {
+            self.0.on_checkpointed(done);
+        }
+    }
+
+    async fn compact(&self) {
+        let options = CleanerOptions {
+            dedupe_bytes: 1 << 16,
+            load_factor: 0.9,
+            io_bytes: 1 << 16,
+            delete_retention_ms: 0,
+            keeps_tombstones: false,
+        };
+        let dirty = self.0.find_dirty_log(true).await.unwrap().unwrap();
+
+        let mut cleaning = self.0.begin_cleaning(&dirty, options, f64::MAX).unwrap();
+        while let Some(segment) = cleaning.next_segment().await.unwrap() {
+            cleaning.replace(segment).await.unwrap();
+        }
+        cleaning.finish();
+    }
+
+    /// As when `file.delete.delay.ms` has passed.
+    fn remove_deleted_files(&self) {
+        let disk = self.1.disk();
+        for path in disk.paths() {
+            if path.extension().is_some_and(|ending| ending == "deleted") {
+                disk.remove(&path).unwrap();
+            }
+        }
+    }
+
+    /// Runs `read` until it waits for the disk for the first time.
+    fn begin<F: Future>(&self, read: F) -> Pin<Box<F>> {
+        let mut read = Box::pin(read);
+        self.1.disk().set_calls_waiting(true);
+        assert!(read.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        self.1.disk().set_calls_waiting(false);
+        read
+    }
+}
+
+fn time_of(segment: i64) -> i64 {
+    (1 + segment) * SEGMENTS_APART_MS
+}
+
+/// A plain record, a transactional one, and the marker that aborts it.
+fn segment(number: i64) -> [Batch; 3] {
+    [0, 1, 2].map(|index| {
+        let offset = 3 * number + index;
+        let is_marker = index == 2;
+        let base_sequence = if is_marker { -1 } else { number as i32 };
+        let producer = Producer { id: ProducerId(1), epoch: 0, base_sequence };
+        let mut batch = BatchBuilder::new(BatchOptions {
+            base_offset: Offset(offset),
+            leader_epoch: LeaderEpoch(0),
+            producer: (index > 0).then_some(producer),
+            transactional: index > 0,
+            control: is_marker,
+            ..BatchOptions::default()
+        });
+
+        let timestamp_ms = time_of(number);
+        if is_marker {
+            batch.push_control(ControlType::Abort, timestamp_ms, Bytes::from_static(&[0; 6]));
+        } else {
+            let key = Some(Bytes::from(offset.to_string()));
+            batch.push(NewRecord { timestamp_ms, value: key.clone(), key, headers: vec![] });
+        }
+        batch.build_batch()
+    })
+}
+
+#[tokio::test]
+async fn a_fetch_that_compaction_overtakes_shows_no_aborted_record_as_committed() {
+    let hosted = Hosted::with_segments(2).await;
+    let params = FetchParams {
+        fetch_offset: Offset(0),
+        bytes_max: u32::MAX,
+        at_least_one: true,
+        read_committed: true,
+        from_follower: false,
+        leader_only: false,
+        current_epoch: LeaderEpoch(-1),
+        last_fetched_epoch: None,
+    };
+    let fetch = hosted.begin(hosted.0.find_records(&params));
+
+    hosted.compact().await;
+    hosted.replicate_segment(2).await;
+    hosted.compact().await;
+
+    let slice = fetch.await.unwrap().slice;
+    let mut bytes = read_bytes(&slice).await.unwrap();
+    let mut visible = vec![];
+    while let Some(batch) = Batch::split(&mut bytes).unwrap() {
+        let is_aborted = slice.aborted_txns.iter().any(|txn| txn.first == batch.base_offset());
+        if !is_aborted && !batch.is_control() && batch.record_count() > 0 {
+            visible.push(batch.base_offset().0);
+        }
+    }
+    assert_eq!(visible, [0, 3]);
+}
+
+#[tokio::test]
+async fn a_search_by_time_that_compaction_overtakes_skips_no_segment() {
+    let hosted = Hosted::with_segments(3).await;
+    let search = hosted.begin(hosted.0.offset_for_timestamp(time_of(1), SEARCHER));
+
+    hosted.compact().await;
+    hosted.remove_deleted_files();
+
+    assert_eq!(search.await.unwrap().unwrap().offset, Offset(3));
+}
+
+#[tokio::test]
+async fn a_search_by_time_that_retention_overtakes_begins_again() {
+    let hosted = Hosted::with_segments(2).await;
+    hosted.elect(NodeId(1), 1);
+    let search = hosted.begin(hosted.0.offset_for_timestamp(time_of(0), SEARCHER));
+
+    assert_eq!(hosted.0.delete_old_segments().await.unwrap(), 2);
+    hosted.remove_deleted_files();
+
+    assert_eq!(search.await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_search_by_time_succeeds_at_each_step_of_a_compaction() {
+    let hosted = Hosted::with_segments(3).await;
+    let disk = hosted.1.disk();
+    let mut compaction = pin!(hosted.compact());
+    let mut results = vec![];
+    let mut waiting = vec![];
+
+    poll_fn(|cx| {
+        disk.set_calls_waiting(true);
+        let step = compaction.as_mut().poll(cx);
+        disk.set_calls_waiting(false);
+
+        let mut search = Box::pin(hosted.0.offset_for_timestamp(time_of(1), SEARCHER));
+        match search.as_mut().poll(cx) {
+            Poll::Ready(result) => results.push(result),
+            Poll::Pending => waiting.push(search),
+        }
+        step
+    })
+    .await;
+
+    for search in waiting {
+        results.push(search.await);
+    }
+    assert!(results.len() > 4, "a replacement alone has four syncs");
+    for result in results {
+        assert_eq!(result.unwrap().unwrap().offset, Offset(3));
+    }
+    assert!(hosted.0.lock().damage_reported.is_empty());
+}
+
+#[tokio::test]
+async fn an_upload_that_compaction_overtakes_reports_no_damage() {
+    let hosted = Hosted::with_segments(3).await;
+    hosted.elect(NodeId(1), 1);
+    let read = hosted.begin(hosted.0.aborted_between(LeaderEpoch(1), Offset(0)..Offset(6)));
+
+    hosted.compact().await;
+    hosted.remove_deleted_files();
+
+    assert_eq!(read.await.unwrap().len(), 2);
+    assert!(hosted.0.lock().damage_reported.is_empty());
+}

@@ -1,0 +1,117 @@
+//! A partition that this broker leads in one leader epoch, for coordinators. An append fails if the epoch
+//! is over, so all records were decided by the leader of this epoch.
+
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+
+use crate::log::producer_state::AppendOrigin;
+use crate::log::txn_marker::TxnMarker;
+use crate::partition::Partition;
+use crate::partition::fetch::{FetchParams, read_bytes};
+use crate::partition::produce::{Acks, AppendOutcome, AppendTerms, ProduceError};
+use crate::partition::waiters::WaiterId;
+use crate::types::{LeaderEpoch, Offset, VerificationGuard};
+
+pub struct LedPartition {
+    partition: Arc<Partition>,
+    epoch: LeaderEpoch,
+}
+
+impl LedPartition {
+    /// `None` if this node does not lead the partition.
+    pub fn new(partition: Arc<Partition>) -> Option<LedPartition> {
+        let (is_leader, epoch) = {
+            let state = partition.lock();
+            (state.replica.is_elected(), state.replica.leader_epoch())
+        };
+        is_leader.then_some(LedPartition { partition, epoch })
+    }
+
+    pub fn epoch(&self) -> LeaderEpoch {
+        self.epoch
+    }
+
+    pub fn leads_alone(&self) -> bool {
+        self.partition.lock().replica.leads_alone()
+    }
+
+    pub fn is_blocked(&self) -> bool {
+        self.partition.disk().is_blocked()
+    }
+
+    /// The start and the end of the log.
+    pub fn range(&self) -> (Offset, Offset) {
+        let state = self.partition.lock();
+        (state.log.start(), state.log.end())
+    }
+
+    /// `None` if the epoch is over.
+    pub fn high_watermark(&self) -> Option<Offset> {
+        let state = self.partition.lock();
+        (state.replica.leader_epoch() == self.epoch).then(|| state.replica.high_watermark())
+    }
+
+    /// Appends one batch, and returns the new end of the log. With a `guard` it may begin a transaction.
+    pub fn append(
+        &self,
+        batch: &Bytes,
+        guard: Option<VerificationGuard>,
+    ) -> Result<Offset, ProduceError> {
+        let (epoch, origin) = (self.epoch, AppendOrigin::Coordinator);
+        let terms = AppendTerms { epoch, acks: Acks::All, origin, guard };
+        let appended = match self.partition.append(batch, terms, true)? {
+            AppendOutcome::Appended(appended) => appended,
+            AppendOutcome::Deferred(validation) => {
+                let batch = validation.run()?;
+                self.partition.append_validated(&batch, &validation, terms)?
+            }
+        };
+        Ok(appended.end)
+    }
+
+    /// Ends a transaction, and returns the new end of the log.
+    pub fn append_marker(&self, marker: &TxnMarker) -> Result<Offset, ProduceError> {
+        self.partition.append_marker(marker, self.epoch)
+    }
+
+    /// Returns when this leader is confirmed and every in-sync replica has everything below `end`, or when the
+    /// epoch is over.
+    pub async fn committed(&self, end: Offset) -> Result<(), ProduceError> {
+        let mut waiter = WaiterId::default();
+        let poll = |cx: &mut Context<'_>| -> Poll<Result<(), ProduceError>> {
+            let mut state = self.partition.lock();
+            let is_current = state.replica.leader_epoch() == self.epoch;
+            let is_unconfirmed = !state.replica.awaited_peers().is_empty();
+            if is_current && !is_unconfirmed && state.replica.high_watermark() >= end {
+                return Poll::Ready(Ok(()));
+            }
+            state.check_available()?;
+            if !(is_current && is_unconfirmed) {
+                state.replica.check_leader(self.epoch)?;
+            }
+            state.waiters.register(&mut waiter, cx.waker());
+            Poll::Pending
+        };
+        poll_fn(poll).await
+    }
+
+    /// Reads batches, from the one that contains `from` on, also those that are not committed.
+    pub async fn read(&self, from: Offset, bytes_max: u32) -> io::Result<Bytes> {
+        let params = FetchParams {
+            fetch_offset: from,
+            bytes_max,
+            at_least_one: true,
+            read_committed: false,
+            from_follower: true,
+            leader_only: true,
+            current_epoch: self.epoch,
+            last_fetched_epoch: None,
+        };
+        let read = self.partition.read(&params).map_err(io::Error::other)?;
+        read_bytes(&read.plan.resolve().await.map_err(io::Error::other)?).await
+    }
+}

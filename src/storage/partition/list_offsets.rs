@@ -1,0 +1,184 @@
+//! Finds offsets by position or timestamp (ListOffsets).
+
+use crate::log::timestamp_lookup::OffsetAndTimestamp;
+use crate::partition::fetch::FetchError;
+use crate::partition::gauges::Gauges;
+use crate::partition::replica::LeadershipError;
+use crate::partition::{Partition, State};
+use crate::types::{LeaderEpoch, Offset};
+
+/// Who asks for an offset.
+#[derive(Clone, Copy, Debug)]
+pub struct ListOffsetsParams {
+    /// The leader epoch that the client knows; -1 if the client does not send it.
+    pub current_epoch: LeaderEpoch,
+    pub leader_only: bool,
+    /// Others see everything that was written.
+    pub from_consumer: bool,
+    pub read_committed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListedOffset {
+    pub offset: Offset,
+    /// The timestamp of the record; -1 if the offset was not found by timestamp.
+    pub timestamp_ms: i64,
+    pub leader_epoch: Option<LeaderEpoch>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ListOffsetsError {
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error("the end is unknown until the new leader's first records are committed")]
+    OffsetNotAvailable,
+}
+
+impl From<LeadershipError> for ListOffsetsError {
+    fn from(error: LeadershipError) -> ListOffsetsError {
+        ListOffsetsError::Fetch(error.into())
+    }
+}
+
+impl From<OffsetAndTimestamp> for ListedOffset {
+    fn from(found: OffsetAndTimestamp) -> ListedOffset {
+        ListedOffset {
+            offset: found.offset,
+            timestamp_ms: found.timestamp_ms,
+            leader_epoch: Some(found.leader_epoch),
+        }
+    }
+}
+
+impl Partition {
+    /// The end for this reader: the last stable offset, the high watermark, or the end of the log.
+    pub fn latest_offset(
+        &self,
+        params: ListOffsetsParams,
+    ) -> Result<ListedOffset, ListOffsetsError> {
+        if let Some(gauges) = self.listable_gauges(params) {
+            let offset =
+                if params.read_committed { gauges.last_stable } else { gauges.high_watermark };
+            return Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch: gauges.listed_in });
+        }
+
+        let state = self.lock();
+        let offset = state.last_fetchable_offset(params)?;
+        let leader_epoch = Some(state.replica.leader_epoch());
+        Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch })
+    }
+
+    pub fn earliest_offset(
+        &self,
+        params: ListOffsetsParams,
+    ) -> Result<ListedOffset, ListOffsetsError> {
+        if let Some(gauges) = self.listable_gauges(params).filter(|gauges| gauges.is_start_local) {
+            let leader_epoch = gauges.start_epoch;
+            return Ok(ListedOffset { offset: gauges.start, timestamp_ms: -1, leader_epoch });
+        }
+
+        let state = self.lock();
+        state.check_listable(params)?;
+        let offset = state.log.start();
+        let leader_epoch = state.log.epochs().epoch_for_offset(offset);
+        Ok(ListedOffset { offset, timestamp_ms: -1, leader_epoch })
+    }
+
+    /// Of a packed partition that may answer this reader. Monitors ask for every partition, which must not unpack
+    /// them all.
+    fn listable_gauges(&self, params: ListOffsetsParams) -> Option<Gauges> {
+        let gauges = self.gauges_if_packed()?;
+        let is_current = [LeaderEpoch(-1), gauges.listed_in?].contains(&params.current_epoch);
+        (params.from_consumer && is_current).then_some(gauges)
+    }
+
+    /// Always `None`.
+    #[deprecated(note = "a partition knows only its disk: send ListOffsets with the timestamp -5")]
+    pub fn latest_tiered_offset(
+        &self,
+        params: ListOffsetsParams,
+    ) -> Result<Option<ListedOffset>, ListOffsetsError> {
+        self.lock().check_listable(params)?;
+        Ok(None)
+    }
+
+    /// The first record with a timestamp of `timestamp_ms` or later.
+    pub async fn offset_for_timestamp(
+        &self,
+        timestamp_ms: i64,
+        params: ListOffsetsParams,
+    ) -> Result<Option<ListedOffset>, ListOffsetsError> {
+        self.search_by_time(Some(timestamp_ms), params).await
+    }
+
+    /// The first record with the largest timestamp.
+    pub async fn max_timestamp_offset(
+        &self,
+        params: ListOffsetsParams,
+    ) -> Result<Option<ListedOffset>, ListOffsetsError> {
+        self.search_by_time(None, params).await
+    }
+
+    /// Without a time: the first record with the largest one. It begins again if segments have left meanwhile.
+    pub async fn search_by_time(
+        &self,
+        timestamp_ms: Option<i64>,
+        params: ListOffsetsParams,
+    ) -> Result<Option<ListedOffset>, ListOffsetsError> {
+        loop {
+            let limit;
+            let replacements;
+            let lookup = {
+                let state = self.lock();
+                limit = state.last_fetchable_offset(params)?;
+                replacements = state.replacements;
+                state.log.timestamp_lookup()
+            };
+
+            let found = match timestamp_ms {
+                Some(timestamp_ms) => lookup.at_or_after(timestamp_ms, limit).await,
+                None => lookup.largest_timestamp(limit).await,
+            };
+            let lacks_largest = timestamp_ms.is_none() && matches!(found, Ok(None));
+            if found.is_err() || lacks_largest {
+                self.wait_for_replacement().await;
+            }
+            if self.is_lookup_outdated(replacements) {
+                continue;
+            }
+
+            match found.map_err(|error| self.on_read_error(lookup.start(), &error)) {
+                Err(FetchError::Offloaded | FetchError::OutOfRange(_)) => {}
+                found => return Ok(found?.map(ListedOffset::from)),
+            }
+        }
+    }
+}
+
+impl State {
+    fn check_listable(&self, params: ListOffsetsParams) -> Result<(), FetchError> {
+        self.check_readable_by(params.current_epoch, params.leader_only)
+    }
+
+    /// Not available while the high watermark is behind the start of the leader's epoch: the previous
+    /// leader may have answered a higher offset (KIP-207).
+    pub(super) fn last_fetchable_offset(
+        &self,
+        params: ListOffsetsParams,
+    ) -> Result<Offset, ListOffsetsError> {
+        self.check_listable(params)?;
+        self.check_store_end().map_err(FetchError::from)?;
+        if !params.from_consumer {
+            return Ok(self.log.end());
+        }
+        if self.replica.is_behind_epoch_start() {
+            return Err(ListOffsetsError::OffsetNotAvailable);
+        }
+        let high_watermark = self.replica.high_watermark();
+        Ok(if params.read_committed {
+            self.log.last_stable_offset(high_watermark)
+        } else {
+            high_watermark
+        })
+    }
+}

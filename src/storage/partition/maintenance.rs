@@ -1,0 +1,332 @@
+//! Maintains the log of a partition: checkpoints, retention, DeleteRecords, and closing.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard};
+
+use crate::config::topic::TopicConfig;
+use crate::directory::disk_errors::Remedy;
+use crate::directory::offset_checkpoint::CheckpointOffsets;
+use crate::directory::reserve::ReserveUse;
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::env::erased::DynEnv;
+use crate::env::probe::Cause;
+use crate::log::LogConfig;
+use crate::log::checkpoint::{CompletedCheckpoint, LogCheckpoint};
+use crate::log::deletion::{Measurements, SegmentDeletion};
+use crate::log::read::ReadError;
+use crate::partition::fetch::FetchError;
+use crate::partition::{Partition, Unavailable};
+use crate::types::{LeaderEpoch, Offset};
+
+/// In DeleteRecords this offset stands for the high watermark.
+pub const HIGH_WATERMARK: i64 = -1;
+
+impl Partition {
+    pub fn log_start(&self) -> Offset {
+        self.lock().log.start()
+    }
+
+    /// The checkpoint entries of this log. `None` if it was deleted.
+    pub fn offsets_to_checkpoint(&self) -> Option<CheckpointOffsets> {
+        let mut state = self.lock();
+        state.is_changed = false;
+        let mut recovery_point = state.log.recovery_point();
+        let mut log_start = state.log.start_to_checkpoint().max(state.replica.pending_log_start());
+        if let Some(truncation) = &state.truncation {
+            // If the sync of the new length fails, only a start that scans the segment sets that again.
+            recovery_point = recovery_point.min(Offset((truncation.end_min.0 - 1).max(0)));
+            log_start = truncation.log_start.or(log_start);
+        }
+        (!state.is_deleted()).then(|| CheckpointOffsets {
+            recovery_point,
+            log_start,
+            high_watermark: state.replica.high_watermark(),
+            cleaned_end: state.log.cleaned_end(),
+        })
+    }
+
+    pub fn has_pending_log_start(&self) -> bool {
+        self.lock_if_unpacked().is_some_and(|state| state.replica.pending_log_start().is_some())
+    }
+
+    /// Whether the pending start of the log is its end.
+    pub fn is_being_emptied(&self) -> bool {
+        let state = self.lock_if_unpacked();
+        state.is_some_and(|state| state.replica.pending_log_start() == Some(state.log.end()))
+    }
+
+    pub fn has_unwritten_indexes(&self) -> bool {
+        self.lock_if_unpacked().is_some_and(|state| state.log.has_unwritten_indexes())
+    }
+
+    pub fn bytes_since_checkpoint(&self) -> u64 {
+        self.lock_if_unpacked().map_or(0, |state| state.log.bytes_since_checkpoint())
+    }
+
+    /// How long deleted files remain for readers. On a full disk they are removed at once.
+    pub fn file_delete_delay(&self) -> Duration {
+        if !self.flusher.reserve().has_free_space() {
+            return Duration::ZERO;
+        }
+        Duration::from_millis(self.lock().config.file_delete_delay_ms.max(0) as u64)
+    }
+
+    pub fn expire_producers(&self) {
+        let now_ms = self.env.clock().wall_ms();
+        let mut state = self.lock();
+        state.log.expire_producers(now_ms);
+        self.report_producers(&state, Some(now_ms));
+    }
+
+    /// While this lock is held, the directory of the log is not renamed. A task holds it while it opens or
+    /// renames files there. `None` if the log is being deleted.
+    pub fn hold_directory(&self) -> Option<OwnedRwLockReadGuard<()>> {
+        self.lock().directory_in_use.clone().try_read_owned().ok()
+    }
+
+    /// Waits until no other task deletes, truncates or replaces segments.
+    pub(super) async fn hold_segments(&self) -> OwnedMutexGuard<()> {
+        let segment_changes = self.lock().segment_changes.clone();
+        segment_changes.lock_owned().await
+    }
+
+    /// After `on_deleted`: returns when no task uses the directory any more, so that it can be renamed.
+    pub async fn wait_until_unused(&self) {
+        drop(self.flusher.between_flushes().await);
+        let directory_in_use = self.lock().directory_in_use.clone();
+        drop(directory_in_use.write().await);
+    }
+
+    /// Begins a checkpoint, so that recovery starts at a later offset. `None` if nothing has changed since
+    /// the last one. Then the log is idle, and its files are closed.
+    pub fn begin_checkpoint(self: &Arc<Self>) -> io::Result<Option<LogCheckpoint<DynEnv>>> {
+        let mut state = self.lock();
+        if state.is_deleted() {
+            return Ok(None);
+        }
+        if state.log.durable_end() < state.log.end() {
+            // In relaxed topics nothing else requests this flush. The next checkpoint includes the records,
+            // and reports an error.
+            let _ = self.flusher.request_flush(self);
+        }
+        self.report_producers(&state, None);
+        let checkpoint = state.log.begin_checkpoint()?;
+        if checkpoint.is_none() {
+            state.log.release();
+            state.effects = Vec::new();
+        }
+        Ok(checkpoint)
+    }
+
+    pub fn on_checkpointed(self: &Arc<Self>, done: CompletedCheckpoint) {
+        let mut state = self.lock();
+        state.log.on_checkpointed(done);
+        self.mark_changed(&mut state);
+    }
+
+    /// To be called when a checkpoint has failed. The next one includes this log again.
+    pub fn on_checkpoint_failed(self: &Arc<Self>) {
+        self.mark_changed(&mut self.lock());
+    }
+
+    pub fn on_checkpoint_abandoned(&self, abandoned: LogCheckpoint<DynEnv>) {
+        self.lock().log.on_checkpoint_abandoned(abandoned);
+    }
+
+    /// Rejects further writes, and requests the last flush.
+    pub fn begin_stop(self: &Arc<Self>) {
+        let mut state = self.lock();
+        if state.unavailable.is_some() {
+            return;
+        }
+        state.unavailable = Some(Unavailable::Stopping);
+        if state.log.is_dirty() || state.log.durable_end() < state.log.end() {
+            // An error means that the directory is offline, which the close reports.
+            let _ = self.flusher.request_flush(self);
+        }
+    }
+
+    /// Completes the files of the log at a shutdown, after its last flush.
+    pub fn begin_close(&self) -> io::Result<Option<LogCheckpoint<DynEnv>>> {
+        let mut state = self.lock();
+        let stopping = matches!(state.unavailable, Some(Unavailable::Stopping));
+        if !stopping || state.log.durable_end() < state.log.end() {
+            return Err(io::Error::other("its last records are not durable"));
+        }
+        state.log.begin_close(!self.flusher.reserve().has_free_space())
+    }
+}
+
+impl Partition {
+    /// Bytes of records on the disk.
+    pub async fn size_bytes(&self) -> io::Result<u64> {
+        if let Some(bytes) = self.gauges_if_packed().and_then(|gauges| gauges.size_bytes) {
+            return Ok(bytes);
+        }
+
+        self.measure().await?;
+        Ok(self.lock().log.size_bytes())
+    }
+
+    pub(super) async fn measure(&self) -> io::Result<()> {
+        let measuring = self.lock().log.begin_measure();
+        if let Some(measuring) = measuring {
+            let measured = measuring.execute().await?;
+            self.on_measured(measured);
+        }
+        Ok(())
+    }
+
+    /// Deletes expired segments. Returns how many.
+    pub async fn delete_old_segments(self: &Arc<Self>) -> io::Result<usize> {
+        self.measure().await?;
+        let Some(_stays) = self.hold_directory() else { return Ok(0) };
+        let _alone = self.hold_segments().await;
+        let Some(removal) = self.begin_delete_old_segments()? else { return Ok(0) };
+        if self.config().is_tiered() {
+            Box::pin(self.keep_producers(removal.next())).await?;
+        }
+        if let Err(error) = removal.rename_files().await {
+            return match self.flusher.on_error(&error, None) {
+                Remedy::Offline => Err(error.into_io()),
+                Remedy::Retry | Remedy::Wait => Ok(0),
+            };
+        }
+        {
+            let mut state = self.lock();
+            state.log.on_segments_deleted(&removal);
+            self.mark_changed(&mut state);
+            self.report_log_start(state.log.start(), Cause::Retention);
+            state.waiters.wake_all();
+        }
+        let (segments, delay) = (removal.bases().len(), self.file_delete_delay());
+        let clock = self.env.clock().clone();
+        self.env.spawn("remove-segments", async move {
+            clock.sleep(delay).await;
+            removal.remove_files().await;
+        });
+        Ok(segments)
+    }
+
+    /// If the active segment has expired, too, a new one is begun, with the disk reserve if necessary.
+    fn begin_delete_old_segments(&self) -> io::Result<Option<SegmentDeletion<DynEnv>>> {
+        let now_ms = self.env.clock().wall_ms();
+        let mut state = self.lock();
+        let is_paused = self.is_retention_paused.load(Ordering::Relaxed);
+        if state.unavailable.is_some() || state.truncation.is_some() || is_paused {
+            return Ok(None);
+        }
+        let high_watermark = state.replica.high_watermark();
+        let removal = loop {
+            let begun = match state.config.is_tiered() {
+                true => state.begin_delete_tiered(now_ms),
+                false => state.log.begin_delete_old_segments(high_watermark, now_ms),
+            };
+            match begun {
+                // The reserve does not help a log with unwritten indexes: it cannot roll.
+                Err(error)
+                    if !state.log.has_unwritten_indexes()
+                        && !state.log.is_failed()
+                        && self
+                            .flusher
+                            .reserve()
+                            .release_if_full(&error, ReserveUse::Essential) => {}
+                removal => {
+                    break removal.inspect_err(|it| self.take_offline_if_failed(&state, it))?;
+                }
+            }
+        };
+        let first = removal.as_ref().map_or(state.log.first_base(), |removal| removal.next());
+        self.report_segments_expired(&state, first, now_ms);
+        Ok(removal)
+    }
+
+    /// Begins to delete the records below `to`; -1 stands for the high watermark. Returns the new start of
+    /// the log, which becomes valid when it is in a checkpoint (`on_log_start_checkpointed`).
+    pub fn delete_records(self: &Arc<Self>, to: i64) -> Result<Offset, DeleteRecordsError> {
+        let mut state = self.lock();
+        state.check_readable(LeaderEpoch(-1))?;
+        let policy = state.config.cleanup_policy;
+        if policy.compact && !policy.delete {
+            return Err(DeleteRecordsError::Compacted);
+        }
+        let high_watermark = state.replica.high_watermark();
+        let to = if to == HIGH_WATERMARK { high_watermark } else { Offset(to) };
+        if to < Offset(0) || to > high_watermark {
+            return Err(DeleteRecordsError::OutOfRange { to, high_watermark });
+        }
+        let log_start = state.log.start();
+        if to > log_start || state.config.is_tiered() {
+            self.report_delete_records(to);
+            self.mark_changed(&mut state);
+        }
+        if state.config.is_tiered() {
+            // The manifest comes first (`follow_manifest_start`). The next leader would take a gap after it for damage.
+            return Ok(to.max(log_start));
+        }
+        Ok(state.replica.on_delete_records(to, log_start))
+    }
+
+    /// To be called when a durable checkpoint has the new start of the log.
+    pub fn on_log_start_checkpointed(self: &Arc<Self>, start: Offset) {
+        self.apply(&mut self.lock(), |replica, effects| {
+            replica.on_log_start_checkpointed(start, effects);
+        });
+    }
+
+    /// Checks that the first segment is not missing.
+    pub(super) fn check_first_segment(&self) {
+        let mut state = self.lock();
+        let start = state.log.start();
+        if start < state.log.first_base() {
+            self.report_damage(&mut state, start, &ReadError::SegmentMissing);
+        }
+    }
+
+    fn on_measured(&self, measurements: Measurements) {
+        let mut state = self.lock();
+        for (base, error) in state.log.on_measured(measurements) {
+            self.report_damage(&mut state, base, &error);
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum DeleteRecordsError {
+    #[error(transparent)]
+    Fetch(#[from] FetchError),
+    #[error("cannot delete up to {to}, consumers may read up to {high_watermark}")]
+    OutOfRange { to: Offset, high_watermark: Offset },
+    #[error("the topic is compacted, and records are not deleted")]
+    Compacted,
+}
+
+/// Converts the topic's options for its log. `draw` is a random number that spreads the rolls of many logs
+/// over time.
+pub fn log_config(config: &TopicConfig, producer_id_expiration_ms: i64, draw: u64) -> LogConfig {
+    let jitter_ms = config.segment_jitter_ms.max(0) as u64;
+    let at_least_0 = |value: i64| u64::try_from(value).ok();
+    // Only closed segments are compacted.
+    let segment_ms = match config.cleanup_policy.compact {
+        true => config.segment_ms.min(config.max_compaction_lag_ms),
+        false => config.segment_ms,
+    };
+    LogConfig {
+        segment_bytes: config.segment_bytes.max(0) as u32,
+        segment_ms: segment_ms.max(0) as u64,
+        segment_jitter_ms: if jitter_ms == 0 { 0 } else { draw % jitter_ms },
+        segment_index_bytes: config.segment_index_bytes.max(0) as u32,
+        index_interval_bytes: config.index_interval_bytes.max(0) as u32,
+        retention_ms: at_least_0(config.retention_ms),
+        retention_bytes: at_least_0(config.retention_bytes),
+        cleanup_delete: config.cleanup_policy.delete,
+        cleanup_compact: config.cleanup_policy.compact,
+        file_delete_delay_ms: config.file_delete_delay_ms.max(0) as u64,
+        producer_id_expiration_ms,
+    }
+}

@@ -1,0 +1,345 @@
+//! Which restore points a store keeps. They are numbered in a row, so finding one needs no listing. Only where points
+//! are thinned out, lost or corrupt, a listing shows the next one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::bucket::{Bucket, RemoteError, split_damage};
+use super::format::{ObjectId, PACKS, POINTS, Stored, point_key};
+use super::identity::{IDENTITY_KEY, StoreIdentity};
+use super::parallel::try_each;
+use super::point::{PointId, RestorePoint};
+use crate::env::store::ObjectVersion;
+use crate::types::cold::{ColdCollect, ColdSort};
+
+pub const CATALOG_KEY: &str = "backup";
+/// After so many absent points in a row, a listing is cheaper than more tries.
+const MISSES_MAX: usize = 3;
+
+/// The points `first..end` can be restored, unless they are thinned out. Both numbers only rise. Point `end` may be stored, too, and no later one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalog {
+    pub first: u64,
+    pub end: u64,
+}
+
+impl Stored for Catalog {
+    const KIND: u8 = b'b';
+
+    fn is_valid(&self) -> bool {
+        self.first <= self.end
+    }
+}
+
+impl Catalog {
+    pub fn last(self) -> Option<u64> {
+        (self.first..self.end).next_back()
+    }
+}
+
+impl Bucket {
+    /// A lost catalog is rebuilt from the points. It has no version until the next point stores it.
+    pub async fn catalog(&self) -> Result<(Catalog, Option<ObjectVersion>), RemoteError> {
+        let mut found = self.find(CATALOG_KEY).await?;
+        let mut rebuilt = Catalog::default();
+        if found.is_none() {
+            rebuilt = self.rebuild_catalog().await?;
+        }
+        if rebuilt.last().is_some() {
+            // The backup may just have begun.
+            found = self.find(CATALOG_KEY).await?;
+        }
+        Ok(found.map_or((rebuilt, None), |(catalog, version)| (catalog, Some(version))))
+    }
+
+    /// For a broker. A store that was emptied or unmounted must not pass for one without points.
+    pub async fn own_catalog(&self) -> Result<(Catalog, Option<ObjectVersion>), RemoteError> {
+        let (catalog, version) = self.catalog().await?;
+        if version.is_none() {
+            self.load::<StoreIdentity>(IDENTITY_KEY).await?;
+        }
+        Ok((catalog, version))
+    }
+
+    /// For a command. It also has the points that a corrupt catalog lacks, or one that was put back.
+    pub async fn checked_catalog(&self) -> Result<Catalog, RemoteError> {
+        let Ok((stored, _)) = split_damage(self.catalog().await)? else {
+            return self.rebuild_catalog().await;
+        };
+        // In an old catalog the first point may have expired, and the last ones may be thinned out.
+        let mut has_ends = true;
+        for number in
+            (stored.first..stored.end).take(1).chain((stored.first..stored.end).rev().take(2))
+        {
+            has_ends &= self.exists(&point_key(number)).await?;
+        }
+        if has_ends && !self.exists(&point_key(stored.end + 1)).await? {
+            return Ok(stored);
+        }
+
+        let listed = self.rebuild_catalog().await?;
+        Ok(Catalog { first: stored.first.max(listed.first), end: stored.end.max(listed.end) })
+    }
+
+    /// All points that the store has, also before a gap.
+    async fn rebuild_catalog(&self) -> Result<Catalog, RemoteError> {
+        let listed: BTreeSet<u32> =
+            self.list_all(POINTS).await?.iter().filter_map(|name| name.parse().ok()).cold_collect();
+        // Point 0 is stored before the first catalog.
+        let Some(&last) = listed.last().filter(|it| **it > 0) else {
+            return Ok(Catalog::default());
+        };
+
+        // The listing may have deleted points, and lack others.
+        let mut first = last;
+        for &number in &listed {
+            if self.exists(&point_key(number.into())).await? {
+                first = number;
+                break;
+            }
+        }
+        while first > 0 && self.exists(&point_key(u64::from(first) - 1)).await? {
+            first -= 1;
+        }
+        Ok(Catalog { first: first.into(), end: u64::from(last) + 1 })
+    }
+
+    pub async fn swap_catalog(
+        &self,
+        catalog: Catalog,
+        old: Option<ObjectVersion>,
+    ) -> Result<(), RemoteError> {
+        self.swap(CATALOG_KEY, &Arc::new(catalog), old).await.map(drop)
+    }
+
+    /// Raises the numbers of the catalog to at least these.
+    pub async fn raise_catalog(&self, least: Catalog) -> Result<(), RemoteError> {
+        // New points and the expiry of old ones may meet.
+        let mut raised = Ok(());
+        for _ in 0..2 {
+            let (now, version) = self.own_catalog().await?;
+            let next = Catalog { first: now.first.max(least.first), end: now.end.max(least.end) };
+            if next == now && version.is_some() {
+                return Ok(());
+            }
+
+            raised = self.swap_catalog(next, version).await;
+            if raised.is_ok() {
+                break;
+            }
+        }
+        raised
+    }
+
+    pub async fn point(&self, number: u64) -> Result<RestorePoint, RemoteError> {
+        self.load(&point_key(number)).await
+    }
+
+    /// For one command or sweep: it lists the points at most once.
+    pub fn with_one_listing(&self) -> Bucket {
+        let mut bucket = self.clone();
+        bucket.listed_points.get_or_insert_default();
+        bucket
+    }
+
+    /// In order.
+    pub async fn list_points(&self) -> Result<Arc<[u64]>, RemoteError> {
+        let listed = self.listed_points.clone().unwrap_or_default();
+        let list = || async {
+            let names = self.list_all(POINTS).await?;
+            let mut numbers: Vec<u64> = names.iter().filter_map(|name| name.parse().ok()).collect();
+            numbers.cold_sort();
+            Ok::<Arc<[u64]>, RemoteError>(numbers.into())
+        };
+        listed.get_or_try_init(list).await.cloned()
+    }
+
+    /// The length of the one listing, or 0 if nothing has needed it.
+    pub fn listed_point_count(&self) -> usize {
+        self.listed_points.as_ref().and_then(|cell| cell.get()).map_or(0, |listed| listed.len())
+    }
+
+    /// How many points of the catalog are left. Thinning begins with the oldest, so those show whether it takes a listing.
+    pub async fn count_points(&self, catalog: Catalog) -> Result<usize, RemoteError> {
+        let numbers = catalog.first..catalog.end;
+        for number in numbers.clone().skip(1).take(MISSES_MAX) {
+            if !self.exists(&point_key(number)).await? {
+                let listed = self.list_points().await?;
+                return Ok(listed.iter().filter(|&number| numbers.contains(number)).count());
+            }
+        }
+        Ok((catalog.end - catalog.first) as usize)
+    }
+
+    /// The first of these points that can be read.
+    pub async fn readable_point(
+        &self,
+        numbers: &mut (dyn Iterator<Item = u64> + Send),
+    ) -> Result<Option<RestorePoint>, RemoteError> {
+        let mut listed = None;
+        for (misses, number) in numbers.enumerate() {
+            if misses == MISSES_MAX {
+                listed = Some(self.list_points().await?);
+            }
+            if listed.as_ref().is_some_and(|listed| listed.binary_search(&number).is_err()) {
+                continue;
+            }
+
+            if let Ok(point) = self.inspect(&point_key(number)).await?.value {
+                return Ok(Some(point));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The last point of the catalog below this number that can be read.
+    pub async fn point_before(
+        &self,
+        catalog: Catalog,
+        end: u64,
+    ) -> Result<Option<RestorePoint>, RemoteError> {
+        self.readable_point(&mut (catalog.first..end).rev()).await
+    }
+
+    /// The last point at or before this time.
+    pub async fn point_at(
+        &self,
+        catalog: Catalog,
+        time_ms: i64,
+    ) -> Result<Option<RestorePoint>, RemoteError> {
+        let mut later = match self.point_before(catalog, catalog.end).await? {
+            Some(newest) if newest.id.time_ms > time_ms => newest.id,
+            newest => return Ok(newest),
+        };
+
+        let bucket = self.with_one_listing();
+        let mut first = catalog.first;
+        let mut found = None;
+        while first < later.number {
+            let middle = first.midpoint(later.number);
+            match bucket.point_in_order(middle, later).await? {
+                Some(point) if point.id.time_ms <= time_ms => {
+                    first = point.id.number + 1;
+                    found = Some(point);
+                }
+                Some(point) => later = point.id,
+                None => later.number = middle,
+            }
+        }
+        Ok(found)
+    }
+
+    /// A point from `first` on that is before `later` by its number and its time. Growing steps pass over those that are
+    /// lost, or were made while a clock was ahead.
+    async fn point_in_order(
+        &self,
+        first: u64,
+        later: PointId,
+    ) -> Result<Option<RestorePoint>, RemoteError> {
+        let is_earlier = |point: &RestorePoint| point.id.time_ms <= later.time_ms;
+        if let Some(point) = self.readable_point(&mut (first..=first)).await?.filter(is_earlier) {
+            return Ok(Some(point));
+        }
+
+        let listed = self.list_points().await?;
+        let from = listed.partition_point(|number| *number <= first);
+        let between = &listed[from..listed.partition_point(|number| *number < later.number)];
+        let numbers: Vec<u64> = (0..u32::BITS)
+            .map_while(|power| between.get((1_usize << power) - 1))
+            .chain(between.last())
+            .copied()
+            .collect();
+
+        let mut numbers = numbers.into_iter();
+        while let Some(point) = self.readable_point(&mut numbers).await? {
+            if is_earlier(&point) {
+                return Ok(Some(point));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The last complete point up to this one that can be read.
+    pub async fn complete_point(
+        &self,
+        catalog: Catalog,
+        point: &RestorePoint,
+    ) -> Result<Option<RestorePoint>, RemoteError> {
+        let mut found = Some(point.clone());
+        while let Some(partial) = found.take_if(|point| !point.stale.is_empty()) {
+            let end = partial.last_complete.map_or(0, |complete| complete.number + 1);
+            found = self.point_before(catalog, end.min(partial.id.number)).await?;
+        }
+        Ok(found)
+    }
+
+    /// Deletes the points below this number, and their packs.
+    pub async fn delete_points_below(&self, end: u64) -> Result<(), RemoteError> {
+        for folder in [POINTS, PACKS] {
+            let mut keys = self.list_below(folder, end).await?;
+            keys.iter_mut().for_each(|name| *name = format!("{folder}/{name}"));
+            try_each(&keys, |key| self.delete(key)).await?;
+        }
+        Ok(())
+    }
+
+    /// The names of the points or packs below this number. A store that lists in order is not asked for the later ones.
+    pub(super) async fn list_below(
+        &self,
+        folder: &str,
+        end: u64,
+    ) -> Result<Vec<String>, RemoteError> {
+        let number =
+            |name: &String| ObjectId::parse(name).map(|pack| pack.serial).or(name.parse().ok());
+        let mut names = Vec::new();
+        let mut next = None;
+        loop {
+            let page = self.list(folder, next).await?;
+            let has_passed =
+                page.names.is_sorted() && page.names.last().and_then(number) >= Some(end);
+            names.extend(
+                page.names.into_iter().filter(|name| number(name).is_some_and(|own| own < end)),
+            );
+
+            next = page.next;
+            if has_passed || next.is_none() {
+                return Ok(names);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ottla_os::TokioEnv;
+
+    use super::*;
+    use crate::config::broker::BrokerConfig;
+    use crate::env::erased::DynEnv;
+
+    #[tokio::test]
+    async fn lost_points_and_a_clock_that_was_ahead_hide_no_other_point() {
+        let dir = tempfile::tempdir().unwrap();
+        let env = DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
+        let url = format!("file://{}", dir.path().display());
+        let bucket =
+            Bucket::open(&env, &url, &BrokerConfig::default(), &Default::default()).unwrap();
+        for (number, time_ms) in
+            [(0, 0), (1, 10), (3, 30), (4, 9000), (5, 9010), (6, 60), (8, 80), (9, 90)]
+        {
+            let point = RestorePoint { id: PointId { number, time_ms }, ..RestorePoint::default() };
+            bucket.swap(&point_key(number), &Arc::new(point), None).await.unwrap();
+        }
+
+        let catalog = bucket.checked_catalog().await.unwrap();
+        assert_eq!(catalog, Catalog { first: 0, end: 10 });
+        for (time_ms, expected) in
+            [(-1, None), (25, Some(1)), (55, Some(3)), (75, Some(6)), (85, Some(8))]
+        {
+            let found = bucket.point_at(catalog, time_ms).await.unwrap();
+            assert_eq!(found.map(|point| point.id.number), expected, "at {time_ms}");
+        }
+    }
+}

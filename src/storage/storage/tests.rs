@@ -1,0 +1,53 @@
+//! The storage alone, on a disk in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use ottla_testkit::memory::{Call, MemoryDisk, MemoryEnv};
+
+use self::node::{Node, run};
+use super::*;
+use crate::env::Env;
+use crate::env::clock::Clock;
+
+mod node;
+mod sweep;
+
+#[test]
+fn a_corrupt_segment_in_a_truncation_costs_the_replica_and_not_the_directory() {
+    run(&MemoryDisk::default(), 1, async |env| {
+        let mut node = Node::with_records(&env, &[]).await;
+        node.follow().await;
+        let first = Path::new("/a/t-0/00000000000000000000.log");
+        env.disk().put(first, vec![0xff; env.disk().contents(first).unwrap().len()]);
+        assert!(!node.truncate(1, 0).await);
+        assert!(node.storage.directories[0].flusher.offline().is_none());
+        let [damaged] = &node.storage.partitions.damaged()[..] else { panic!("it is damaged") };
+        node.storage.quarantine_damaged(damaged.clone()).await;
+        node.storage.retry_opening().await;
+        assert_eq!(node.read().await, BTreeMap::new());
+    });
+}
+
+#[test]
+fn a_deletion_is_completed_however_long_its_calls_fail() {
+    for failing in [Call::Write, Call::Remove] {
+        run(&MemoryDisk::default(), 1, async |env| {
+            let mut node = Node::start(&env, node::image(&[])).await.unwrap();
+            env.disk().set_hook(move |_, call| {
+                if call == failing { Err(io::Error::other("EIO")) } else { Ok(()) }
+            });
+            node.delete().await;
+            let has_files =
+                || env.disk().paths().iter().any(|path| path.to_str().unwrap().contains("t-0"));
+            env.clock().sleep(Duration::from_secs(400)).await;
+            assert!(has_files());
+            env.disk().set_hook(|_, _| Ok(()));
+            node.storage.retry_deletions().await;
+            env.clock().sleep(Duration::from_secs(400)).await;
+            assert!(!has_files(), "{failing:?}");
+        });
+    }
+}

@@ -1,0 +1,48 @@
+//! The options of topics, as the metadata and the broker give them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ottla_base::warn;
+
+use crate::config::settings::Settings;
+use crate::config::topic::TopicConfig;
+use crate::metadata::image::{ConfigResource, MetadataImage};
+use crate::types::cold::ColdCollect;
+
+/// The options of the topics of one image: looked up once for all partitions of a topic.
+pub(super) struct TopicConfigs<'a> {
+    settings: Arc<Settings>,
+    pub image: &'a MetadataImage,
+    resolved: BTreeMap<Arc<str>, Arc<TopicConfig>>,
+}
+
+impl TopicConfigs<'_> {
+    pub(super) fn new(settings: Arc<Settings>, image: &MetadataImage) -> TopicConfigs<'_> {
+        TopicConfigs { settings, image, resolved: BTreeMap::new() }
+    }
+
+    pub(super) fn get(&mut self, topic: &Arc<str>) -> Arc<TopicConfig> {
+        let look_up = || topic_config(&self.settings, self.image, topic);
+        self.resolved.entry(topic.clone()).or_insert_with(look_up).clone()
+    }
+}
+
+/// The options of a topic. If a data directory from elsewhere has invalid ones, this logs a warning and
+/// uses the broker's options.
+fn topic_config(settings: &Settings, image: &MetadataImage, topic: &str) -> Arc<TopicConfig> {
+    let overrides = image.config(&ConfigResource::topic(topic)).iter().map(owned).cold_collect();
+    let resolved = TopicConfig::resolve(&overrides, &settings.layers).or_else(|error| {
+        warn!(topic, %error, "topic options ignored");
+        TopicConfig::resolve(&BTreeMap::new(), &settings.layers)
+    });
+    let mut config = resolved.unwrap_or_default();
+    if settings.config.log_retention_time_paused {
+        config.retention_ms = -1;
+    }
+    Arc::new(config)
+}
+
+pub fn owned((name, value): (&Arc<str>, &Arc<str>)) -> (String, String) {
+    (name.to_string(), value.to_string())
+}

@@ -1,0 +1,188 @@
+//! Reads a profile, `--command-config` and `-X`: the properties of a client, as people have them for Java and librdkafka.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use ottla_config::config::properties::Property;
+use ottla_config::config::variable::VariableError;
+use ottla_config::config::{encoding, properties, variable};
+
+use super::failure::Failure;
+use super::session::{self, Flags};
+use super::{config_file, profile};
+
+pub const SERVERS: &str = "bootstrap.servers";
+const JAAS_FILE: &str = "java.security.auth.login.config";
+/// Keys that only one of the two kinds of files has begin so.
+const OF_LIBRDKAFKA: [&str; 8] = [
+    "metadata.broker.list",
+    "sasl.mechanisms",
+    "sasl.oauthbearer.client.secret",
+    "sasl.password",
+    "sasl.username",
+    "ssl.ca.location",
+    "ssl.certificate.location",
+    "ssl.key.location",
+];
+const OF_JAVA: [&str; 2] = ["sasl.jaas.config", "ssl.truststore."];
+
+/// Fills in what the properties say of the flags. A file may have any other keys of producers and consumers.
+pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
+    let mut found = BTreeMap::new();
+    let options = std::env::var("KAFKA_OPTS").unwrap_or_default();
+    let prefix = format!("-D{JAAS_FILE}=");
+    let jaas_file = options.split_whitespace().find_map(|word| word.strip_prefix(&prefix));
+    found.extend(jaas_file.map(|path| (JAAS_FILE.to_owned(), path.to_owned())));
+
+    let single = of_flags(&flags.command_property)?;
+    let names_cluster = flags.bootstrap_server.is_some()
+        || flags.command_config.is_some()
+        || servers(&single).is_some();
+    let profile = match &flags.profile {
+        None if !names_cluster => profile::current()?.inspect(|name| profile::announce(name)),
+        named => named.clone(),
+    };
+    match profile {
+        Some(name) => found.extend(profile::read(&name)?),
+        None => profile::warn_if_overridden(),
+    }
+
+    if let Some(path) = &flags.command_config {
+        found.extend(read_file("--command-config", path)?);
+    }
+    found.extend(single);
+
+    if let Some(servers) = servers(&found).filter(|_| flags.bootstrap_server.is_none()) {
+        let brokers = session::brokers(servers)
+            .map_err(|it| Failure::Config(vec![format!("bootstrap.servers: {it}")]));
+        flags.bootstrap_server = Some(brokers?);
+    }
+    if flags.bootstrap_server.is_none()
+        && let Some(name) = profile::current()?
+    {
+        let advice = format!("Add --profile {name}, or -b localhost");
+        return Err(Failure::Usage(format!(
+            "--command-config replaces the current profile, and names no brokers. {advice}"
+        )));
+    }
+    flags.client_id = found.get("client.id").map(|id| id.trim().to_owned());
+    Ok(found)
+}
+
+pub fn servers(properties: &BTreeMap<String, String>) -> Option<&String> {
+    properties.get(SERVERS).or_else(|| properties.get("metadata.broker.list"))
+}
+
+/// An error begins with `role`.
+pub fn read_file(role: &str, path: &Path) -> Result<BTreeMap<String, String>, Failure> {
+    let failed =
+        |problem: String| Failure::Config(vec![format!("{role} {}: {problem}", path.display())]);
+
+    let bytes =
+        config_file::read(path).map_err(|error| failed(format!("cannot read it: {error}")))?;
+    let text = encoding::decode(&bytes).map_err(|error| failed(error.to_string()))?;
+    parse(&text).map_err(failed)
+}
+
+/// The values of `-X`.
+pub fn of_flags(texts: &[String]) -> Result<BTreeMap<String, String>, Failure> {
+    let mut found = BTreeMap::new();
+    for text in texts {
+        // The text may be a password.
+        let (key, value) =
+            text.split_once('=').ok_or(Failure::Usage("-X takes KEY=VALUE".to_owned()))?;
+        found.insert(key.trim().to_owned(), value.to_owned());
+    }
+    Ok(found)
+}
+
+/// A file that reads as `wanted`. Its keys decide whether a backslash needs an escape.
+pub fn render(wanted: &BTreeMap<String, String>) -> Result<String, Failure> {
+    for backslash in [r"\\", r"\"] {
+        let mut text = String::new();
+        for (key, value) in wanted {
+            text += &format!("{key}={}\n", value.replace('\\', backslash).replace('\n', r"\n"));
+        }
+
+        let read =
+            of_librdkafka(&text).or_else(|| properties::parse(&text).ok()).unwrap_or_default();
+        if read.iter().map(|property| (&property.key, &property.value)).eq(wanted) {
+            return Ok(text);
+        }
+    }
+    Err(Failure::Usage(
+        "a property of -X has spaces or line breaks that a file would lose".to_owned(),
+    ))
+}
+
+fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
+    let literal = of_librdkafka(text);
+    let is_literal = literal.is_some();
+    let all =
+        literal.map_or_else(|| properties::parse(text), Ok).map_err(|error| error.to_string())?;
+
+    let mut found = BTreeMap::new();
+    for Property { key, value, line } in all {
+        let value = match variable::expand(&value, &mut config_file::lookup) {
+            Ok(expanded) => expanded,
+            Err(VariableError::Provider(_)) if is_literal => value,
+            // It may be a part of a password.
+            Err(VariableError::Provider(_)) => {
+                return Err(format!(
+                    "line {line}: {}",
+                    VariableError::Provider("[hidden]".to_owned())
+                ));
+            }
+            Err(error) => return Err(format!("line {line}: {error}")),
+        };
+        found.insert(key, value);
+    }
+    Ok(found)
+}
+
+/// Reads a file as kcat does: a backslash is a character like any other. `None` if it is a file for Java.
+fn of_librdkafka(text: &str) -> Option<Vec<Property>> {
+    let mut found = Vec::new();
+    for (line, text) in (1..).zip(text.lines().map(str::trim)) {
+        if text.is_empty() || text.starts_with('#') {
+            continue;
+        }
+        let (key, value) = text.split_once('=')?;
+        // PEM text fits on a line only with Java's escapes.
+        let value = if value.contains("-----BEGIN") {
+            value.replace("\\n", "\n")
+        } else {
+            value.trim().to_owned()
+        };
+        found.push(Property { key: key.trim().to_owned(), value, line });
+    }
+
+    let has = |starts: &[&str]| {
+        found.iter().any(|property| starts.iter().any(|start| property.key.starts_with(start)))
+    };
+    (has(&OF_LIBRDKAFKA) && !has(&OF_JAVA)).then_some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_written_file_keeps_backslashes_with_the_keys_of_either_client() {
+        for key in ["sasl.password", "ssl.key.password"] {
+            let wanted = of_flags(&[format!(r"{key}=a\n=b\")]).unwrap();
+            assert_eq!(parse(&render(&wanted).unwrap()), Ok(wanted));
+        }
+    }
+
+    #[test]
+    fn a_file_is_read_by_the_rules_of_the_client_whose_keys_it_has() {
+        for password in [r"back\slash", r"a\u", r"end\", "${a:b}", "a=b#c"] {
+            let found =
+                parse(&format!("# kcat\r\nsasl.password={password}\r\nclient.id=a\r\n")).unwrap();
+            assert_eq!(found["sasl.password"], password);
+        }
+        assert_eq!(parse(r"ssl.key.password=a\\b").unwrap()["ssl.key.password"], r"a\b");
+        assert!(!parse("ssl.key.password=${planted:b}").unwrap_err().contains("planted"));
+    }
+}

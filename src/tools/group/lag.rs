@@ -1,0 +1,117 @@
+//! `ottla group lag`: how far groups are behind the high watermarks, once or repeatedly.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use ottla_admin::Admin;
+use ottla_admin::groups::lag::{self, GroupLag};
+use serde::Serialize;
+
+use super::list_groups;
+use crate::escape::visible;
+use crate::failure::Failure;
+use crate::output;
+use crate::refusal::{OrFail, Tally};
+use crate::session::Session;
+use crate::table::Printer;
+
+/// When a refresh takes longer, the user is told that the table on the screen is old.
+const STALE_AFTER: Duration = Duration::from_secs(2);
+
+#[derive(Serialize)]
+struct Lag<'a> {
+    topic: &'a str,
+    partition: i32,
+    /// `None` if there is no committed offset.
+    committed: Option<i64>,
+    /// The high watermark. `None` if no leader gave it.
+    end: Option<i64>,
+    lag: Option<i64>,
+    member: Option<&'a str>,
+    group: &'a str,
+}
+
+pub async fn run(
+    mut session: Session,
+    names: &[String],
+    watch: Option<Duration>,
+) -> Result<(), Failure> {
+    loop {
+        let mut measuring = pin!(measure_all(&session.admin, names));
+        let (groups, tally) = tokio::select! {
+            biased;
+            measured = &mut measuring => measured?,
+            () = session.admin.sleep(STALE_AFTER), if watch.is_some() => {
+                output::warn("waiting for a broker: the last table is out of date");
+                measuring.await?
+            }
+        };
+        if watch.is_some() && (!groups.is_empty() || names.is_empty()) {
+            session.output.clear()?;
+        }
+        print(&mut session.output, &groups, watch.is_some())?;
+        tally.finish()?;
+        let Some(interval) = watch else { return Ok(()) };
+        session.admin.sleep(interval).await;
+    }
+}
+
+fn print(output: &mut Printer, groups: &[GroupLag], is_watched: bool) -> Result<(), Failure> {
+    for (at, group) in groups.iter().enumerate() {
+        output.text(&format!("{}{}", if at > 0 { "\n" } else { "" }, headline(group)))?;
+        let rows = rows_of(group);
+        output.rows(&["topic", "partition", "committed", "end", "lag", "member"], &rows)?;
+        if let Some(row) = rows.iter().find(|row| row.end.is_none()) {
+            let (topic, partition) = (&row.topic, row.partition);
+            output::warn(&format!("no leader gave the end offset of {topic}-{partition}"));
+        }
+    }
+    // The top of a long table scrolls off the screen.
+    if is_watched && output.is_screen() {
+        output.text("")?;
+        groups.iter().try_for_each(|group| output.text(&headline(group)))?;
+    }
+    Ok(())
+}
+
+fn rows_of(measured: &GroupLag) -> Vec<Lag<'_>> {
+    let rows = measured.partitions().map(|(topic, partition)| Lag {
+        topic,
+        partition: partition.index,
+        committed: partition.progress.offset,
+        end: partition.end,
+        lag: partition.lag,
+        member: measured.owner(partition).map(|member| member.id.as_str()),
+        group: &measured.group.name,
+    });
+    rows.collect()
+}
+
+fn headline(measured: &GroupLag) -> String {
+    let known: i64 = measured.partitions().filter_map(|(_, partition)| partition.lag).sum();
+    let bound = if measured.total().is_some() { "" } else { "unknown, at least " };
+    format!("group {}  {}  lag {bound}{known}", visible(&measured.group.name), measured.group.state)
+}
+
+/// Measures the groups in `names`, or all.
+pub async fn measure_all(
+    admin: &Admin,
+    names: &[String],
+) -> Result<(Vec<GroupLag>, Tally), Failure> {
+    let mut tally = Tally::default();
+    let mut results = Vec::new();
+    for name in names {
+        results.push((name.clone(), lag::of_group(admin, name).await));
+    }
+    if names.is_empty() {
+        let listed = list_groups(admin, &mut tally).await?;
+        results.extend(lag::of_groups(admin, &listed, None).await.or_fail("the lag is unknown")?);
+    }
+
+    let mut groups = Vec::new();
+    for (name, measured) in results {
+        let measured = measured.or_fail(&format!("lag of group '{name}' unknown"));
+        tally.add(measured.map(|group| groups.push(group)));
+    }
+    Ok((groups, tally))
+}

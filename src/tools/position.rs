@@ -1,0 +1,99 @@
+//! Places in a partition, as people name them: `start`, `end`, `42`, `-10`, `@2026-01-31T08:00`, `@-1h`.
+
+use std::ops::Range;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use ottla_base::types::Offset;
+use ottla_base::types::date::timestamp_ms;
+use ottla_client::client::offsets::Position;
+use ottla_config::config::unit::duration;
+
+use super::escape::quoted;
+
+pub const HELP: &str = "\
+Positions:
+  start, end                the first record, or after the last; also earliest, latest
+  42                        the offset 42
+  -10                       ten records before the end
+  @2026-01-31T08:00         the first record since then, in UTC unless it ends like +02:00
+  @-1h                      the first record of the last hour
+  @1769846400000            a time in milliseconds since 1970";
+
+/// Numbers of 8 to 10 digits, such as 20270101 or the output of `date +%s`. As milliseconds they are in 1970.
+const SECONDS_OR_DATES: Range<i64> = 10_000_000..10_000_000_000;
+
+pub fn position(text: &str) -> Result<Position, String> {
+    let wrong = || {
+        format!(
+            "{} is not a position: use start, end, 42, -10, @2026-01-31T08:00 or @-1h",
+            quoted(text)
+        )
+    };
+    if let Some(time) = text.strip_prefix('@') {
+        let timestamp_ms = match time.strip_prefix('-') {
+            Some(ago) => now_ms() - duration(ago)?.as_millis() as i64,
+            None => match time.parse::<i64>() {
+                Ok(number) if SECONDS_OR_DATES.contains(&number) => {
+                    return Err(not_milliseconds(text));
+                }
+                Ok(number) => number,
+                Err(_) => timestamp_ms(time).ok_or_else(wrong)?,
+            },
+        };
+        // Negative timestamps have special meanings in ListOffsets.
+        return Ok(Position::Time { timestamp_ms: timestamp_ms.max(0) });
+    }
+    match text {
+        "start" | "beginning" | "earliest" | "oldest" => Ok(Position::Start),
+        "end" | "latest" | "newest" => Ok(Position::End),
+        _ => match text.strip_prefix('-') {
+            Some(count) => count.parse().map(Position::BeforeEnd).map_err(|_| wrong()),
+            None => {
+                let offset = text.parse().ok().filter(|&offset: &i64| offset >= 0);
+                offset.map(|offset| Position::At(Offset(offset))).ok_or_else(wrong)
+            }
+        },
+    }
+}
+
+fn not_milliseconds(text: &str) -> String {
+    format!(
+        "{} is in 1970, because the unit is milliseconds: append 000 to seconds, or write a date as @2026-01-31T08:00",
+        quoted(text)
+    )
+}
+
+pub fn now_ms() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    since.as_millis() as i64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seconds_and_compact_dates_are_not_taken_for_milliseconds() {
+        for mistake in ["@1769846400", "@20270101"] {
+            assert!(position(mistake).unwrap_err().contains("1970"), "{mistake}");
+        }
+        for timestamp_ms in [0, 1_769_846_400_000] {
+            assert_eq!(position(&format!("@{timestamp_ms}")), Ok(Position::Time { timestamp_ms }));
+        }
+    }
+
+    #[test]
+    fn positions_are_read() {
+        assert_eq!(position("start"), Ok(Position::Start));
+        assert_eq!(position("earliest"), Ok(Position::Start));
+        assert_eq!(position("latest"), Ok(Position::End));
+        assert_eq!(position("42"), Ok(Position::At(Offset(42))));
+        assert_eq!(position("-10"), Ok(Position::BeforeEnd(10)));
+        assert_eq!(position("@5"), Ok(Position::Time { timestamp_ms: 5 }));
+        let Ok(Position::Time { timestamp_ms }) = position("@-1h") else { panic!("a time") };
+        assert!((now_ms() - timestamp_ms - 3_600_000).abs() < 60_000);
+        for wrong in ["", "now", "--1", "1.5", "@", "@then", "@-5"] {
+            assert!(position(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,472 @@
+//! `ottla produce`: writes lines, pieces between delimiters, whole files, or what `consume --json` printed.
+//!
+//! `input` reads and splits, `parse` makes records, `writer` sends them, and `report` says what became of
+//! each. What has been read is sent at once, so a typed line does not wait, and a file goes in large batches.
+
+use std::io::Read;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::{Args, ValueEnum};
+use ottla_admin::schemas::Encoder;
+use ottla_base::env::Env;
+use ottla_base::env::clock::Clock;
+use ottla_client::client::partitioner::partition_of;
+use ottla_client::client::producer::{Producer, ProducerOptions};
+use ottla_client::client::{CallError, Client, Topic};
+use ottla_os::TokioEnv;
+use ottla_protocol::error::ErrorCode;
+use ottla_protocol::records::compression::{Codec, Compression};
+use ottla_protocol::records::record::Header;
+use ottla_schema::schema::frame::Part;
+
+use self::input::{Framing, Input, Item, Source};
+use self::parse::{Parsed, Parser};
+use self::report::{Delivery, Names, Report};
+use self::writer::Writer;
+use super::escape::{quoted, unescape};
+use super::failure::Failure;
+use super::output;
+use super::refusal::{NOT_FOUND, PARTLY_DONE, failed, has_partitions};
+use super::registry::{RegistryFlags, refused};
+use super::session::{Flags, Session};
+use super::signals::StopSignals;
+use super::table::Printer;
+
+pub mod input;
+mod kcat;
+pub mod parse;
+mod report;
+pub mod text;
+mod writer;
+
+/// How long a topic that is created on demand may take.
+const CREATION_MS_MAX: u64 = 5000;
+/// How long the rest of a pipe is counted after a failure. A pipe may never end.
+const PIPE_COUNT_TIME_MAX: Duration = Duration::from_secs(2);
+/// Files with these endings usually have a record in each line.
+const LINE_FORMATS: [&str; 6] = ["csv", "jsonl", "log", "ndjson", "tsv", "txt"];
+
+const EXAMPLES: &str = r#"Examples:
+  echo hello | ottla produce greetings                  a record for each line
+  ottla produce orders -K '\t' < orders.tsv             key, tab and value in each line
+  ottla produce orders -k 4711 -z zstd order.json       the whole file as one record
+  ottla produce notes -D '\n\n' < notes.txt             a record for each paragraph
+  ottla produce orders --schema < orders.jsonl          each line of JSON as Avro or Protobuf
+  ottla consume orders -e --json | ottla produce copy --input json
+
+Input that is split is read as text: CRLF counts as LF, a byte order mark is removed, UTF-16 becomes UTF-8,
+and empty lines are skipped. --raw keeps every byte. Delimiters may contain \n \t \r \0 \\ and \x1f.
+
+Writing stops at the first record that fails. The error names the lines that were and were not written; the
+exit code is 7 if some were. A missing topic is created, unless auto.create.topics.enable is false."#;
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    #[command(flatten)]
+    pub flags: Flags,
+    #[command(flatten)]
+    registry: RegistryFlags,
+    /// The topic to write to
+    topic: String,
+    /// Send each file as one record, or split it with -l, -D or --input json [default: the lines of standard input]
+    #[arg(value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Send a record for each line of the files
+    #[arg(short, long, conflicts_with = "delimiter")]
+    lines: bool,
+    /// The text between two records [default: \n]
+    #[arg(short = 'D', long, value_name = "TEXT", allow_hyphen_values = true)]
+    delimiter: Option<String>,
+    /// Send all of standard input as one record, byte for byte
+    #[arg(long, conflicts_with_all = ["lines", "delimiter"])]
+    whole: bool,
+    /// Keep the exact bytes between delimiters: carriage returns, byte order marks, empty records
+    #[arg(long)]
+    raw: bool,
+    /// The format of each record in the input
+    #[arg(long, value_name = "FORMAT", default_value = "text", alias = "input-format")]
+    input: InputFormat,
+    /// The key of all records
+    #[arg(short, long, conflicts_with = "key_delimiter")]
+    key: Option<String>,
+    /// The text between the key and the value of each record
+    #[arg(short = 'K', long, value_name = "TEXT")]
+    key_delimiter: Option<String>,
+    /// Add a header to all records; may be repeated
+    #[arg(short = 'H', long, value_name = "NAME=VALUE")]
+    header: Vec<String>,
+    /// The partition of all records [default: by the hash of the key, as Java clients do; without a key, in turn]
+    #[arg(short, long, value_name = "N")]
+    partition: Option<u32>,
+    /// With --input json: write each record to the partition that it names
+    #[arg(long, conflicts_with = "partition")]
+    keep_partitions: bool,
+    /// The compression of batches
+    #[arg(short = 'z', long, value_name = "CODEC", default_value = "none")]
+    compression: CodecName,
+    /// Which acknowledgements to wait for: the ISR's (all, -1), the leader's (leader, 1), or none (none, 0)
+    #[arg(long, default_value = "all", allow_negative_numbers = true)]
+    acks: Acks,
+    /// Send empty values as null: tombstones, which delete their key from a compacted topic
+    #[arg(short = 'Z', long)]
+    null: bool,
+    /// Encode each value, which is JSON, by the latest schema of this subject, or by this id [default: TOPIC-value]
+    #[arg(long, value_name = "SUBJECT", num_args = 0..=1, alias = "value-schema")]
+    schema: Option<Option<String>>,
+    /// The same for keys [default: TOPIC-key]
+    #[arg(long, value_name = "SUBJECT", num_args = 0..=1)]
+    key_schema: Option<Option<String>>,
+    /// The Protobuf message of the values [default: the first of the schema]
+    #[arg(long, value_name = "NAME", requires = "schema")]
+    message: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum InputFormat {
+    /// The value, or with -K the key and the value
+    Text,
+    /// An object as `ottla consume --json` or `kcat -J` prints it
+    Json,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum CodecName {
+    None,
+    Gzip,
+    Snappy,
+    Lz4,
+    Zstd,
+}
+
+impl CodecName {
+    fn codec(self) -> Codec {
+        match self {
+            CodecName::None => Codec::None,
+            CodecName::Gzip => Codec::Gzip,
+            CodecName::Snappy => Codec::Snappy,
+            CodecName::Lz4 => Codec::Lz4,
+            CodecName::Zstd => Codec::Zstd,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Acks {
+    #[value(alias = "-1")]
+    All,
+    #[value(alias = "1")]
+    Leader,
+    #[value(alias = "0")]
+    None,
+}
+
+pub async fn run(session: Session, arguments: Arguments) -> Result<(), Failure> {
+    let mut framing = arguments.framing()?;
+    framing.parser.key_encoder = arguments.encoder(&session, Part::Key).await?;
+    framing.parser.value_encoder = arguments.encoder(&session, Part::Value).await?;
+    let Session { mut client, mut output, input, input_is_file, timeout, is_interactive, .. } =
+        session;
+    let names = arguments.names(&framing);
+    let (sources, is_finite) = arguments.sources(input, input_is_file)?;
+    arguments.warn_of_unsplit_lines(&framing);
+    let what = format!("nothing written to topic '{}'", arguments.topic);
+    let topic = find_topic(&mut client, &arguments.topic).await.map_err(failed(&what))?;
+    has_partitions(&what, &topic, arguments.partition.as_ref().map(std::slice::from_ref))?;
+    let clock = client.env().clock().clone();
+    let placement = Placement::new(&arguments, &topic, client.env().random_u64());
+    let producer = Producer::new(client, arguments.producer_options(timeout));
+    let writer = Writer::new(producer, topic, names.clone()).await;
+    let mut stop = StopSignals::listen()
+        .map_err(|error| Failure::Other(format!("signals cannot be caught: {error}")))?;
+    if is_interactive && arguments.files.is_empty() && framing.has_lines() {
+        output::print_line("Each line becomes a record. Ctrl-D ends the input.");
+    }
+    let mut pump =
+        Pump { input: Input::read(sources, framing), writer, placement, is_broken: false };
+    let (cause, signal_code) = tokio::select! {
+        biased;
+        (name, code) = stop.next_signal() => {
+            (Failure::Other(format!("interrupted by {name}")), Some(code as u8))
+        }
+        done = pump.run(&names, &mut output) => match done {
+            Ok(()) => return Ok(()),
+            Err(cause) => (cause, None),
+        },
+    };
+    let mut report = pump.writer.into_report();
+    let count_time = if is_finite { timeout } else { PIPE_COUNT_TIME_MAX };
+    let is_complete = !pump.is_broken
+        && signal_code.is_none()
+        && tokio::select! {
+            biased;
+            _ = stop.next_signal() => false,
+            () = clock.sleep(count_time) => false,
+            is_complete = count_rest(&mut pump.input, &mut report) => is_complete,
+        };
+    let code = if report.count(Delivery::Written) > 0 { PARTLY_DONE } else { cause.code() };
+    let lines = vec![cause.to_string(), report.summary(&names, is_complete)];
+    Err(Failure::Several { code: signal_code.unwrap_or(code), lines })
+}
+
+/// Moves records from the input to the writer.
+struct Pump {
+    input: Input,
+    writer: Writer,
+    placement: Placement,
+    /// Whether the input could not be read to its end.
+    is_broken: bool,
+}
+
+impl Pump {
+    async fn run(&mut self, names: &Names, output: &mut Printer) -> Result<(), Failure> {
+        while self.input.wait().await {
+            self.placement.turn += 1;
+            let queued = self.fill(names);
+            // The records before a bad one are written, too.
+            self.writer.flush(output).await?;
+            queued?;
+        }
+        Ok(())
+    }
+
+    /// Queues what has been read, up to the first bad record.
+    fn fill(&mut self, names: &Names) -> Result<(), Failure> {
+        while !self.writer.is_full()
+            && let Some(item) = self.input.try_next()
+        {
+            let (place, failure) = match item {
+                Item::Record(place, parsed) => {
+                    match parsed.and_then(|parsed| Ok((self.placement.of(&parsed)?, parsed))) {
+                        Ok((partition, parsed)) => {
+                            self.writer.push(place, partition, parsed.record);
+                            continue;
+                        }
+                        Err(failure) => {
+                            self.writer.skip(place);
+                            (place, failure)
+                        }
+                    }
+                }
+                Item::Unreadable(place, failure) => {
+                    self.is_broken = true;
+                    (place, failure)
+                }
+                Item::NotUtf8(place) => {
+                    let place = names.of(place);
+                    output::warn(&format!("{place} is not UTF-8; its bytes are sent unchanged"));
+                    continue;
+                }
+                Item::Warning(text) => {
+                    output::warn(&text);
+                    continue;
+                }
+            };
+            let line = format!("{}: {failure}", self.writer.stopped_at(place));
+            return Err(Failure::Request { code: failure.code(), line });
+        }
+        Ok(())
+    }
+}
+
+/// Adds the remaining records as not written. Returns whether the input could be read to its end.
+async fn count_rest(input: &mut Input, report: &mut Report) -> bool {
+    while input.wait().await {
+        match input.try_next() {
+            Some(Item::Record(place, _)) => report.add(place, Delivery::NotWritten),
+            Some(Item::Unreadable(..)) => return false,
+            Some(Item::NotUtf8(_) | Item::Warning(_)) | None => {}
+        }
+    }
+    true
+}
+
+/// Chooses the partition of each record.
+struct Placement {
+    fixed: Option<u32>,
+    keeps_partitions: bool,
+    count: u32,
+    /// The partitions for records without a key: those with a leader, if there are any.
+    available: Vec<u32>,
+    turn: usize,
+}
+
+impl Placement {
+    fn new(arguments: &Arguments, topic: &Topic, random: u64) -> Placement {
+        let count = topic.leaders.len().max(1) as u32;
+        let has_leader = |&index: &u32| matches!(topic.leaders.get(index as usize), Some(Some(_)));
+        let mut available: Vec<u32> = (0..count).filter(has_leader).collect();
+        if available.is_empty() {
+            available.extend(0..count);
+        }
+        let (fixed, keeps_partitions) = (arguments.partition, arguments.keep_partitions);
+        let turn = (random % u64::from(count)) as usize;
+        Placement { fixed, keeps_partitions, count, available, turn }
+    }
+
+    fn of(&self, Parsed { record, partition }: &Parsed) -> Result<u32, Failure> {
+        let count = self.count;
+        match (self.fixed, *partition, &record.key) {
+            (Some(fixed), ..) => Ok(fixed),
+            (_, None, _) if self.keeps_partitions => {
+                Err(Failure::Usage("--keep-partitions needs the field `partition`".to_owned()))
+            }
+            (_, Some(named), _) if self.keeps_partitions && named >= count => {
+                let line = format!("the topic has no partition {named}: its last is {}", count - 1);
+                Err(Failure::Request { code: NOT_FOUND, line })
+            }
+            (_, Some(named), _) if self.keeps_partitions => Ok(named),
+            (_, _, Some(key)) => Ok(partition_of(key, count)),
+            // The records of one partition stay together, and so keep their order.
+            (_, Some(named), None) => Ok(named % count),
+            (_, None, None) => Ok(self.available[self.turn % self.available.len()]),
+        }
+    }
+}
+
+impl Arguments {
+    fn framing(&self) -> Result<Framing, Failure> {
+        let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
+        let is_json = self.input == InputFormat::Json;
+        if is_json && (self.key.is_some() || self.key_delimiter.is_some() || self.null) {
+            return usage(
+                "-k, -K and -Z cannot be used with --input json, which has keys and nulls",
+            );
+        }
+        if self.keep_partitions && !is_json {
+            return usage("--keep-partitions needs --input json");
+        }
+        let is_split = !self.whole && (self.files.is_empty() || self.lines || is_json);
+        let delimiter = self.delimiter.as_deref().map(unescape);
+        let delimiter = delimiter.or_else(|| is_split.then(|| b"\n".to_vec()));
+        if delimiter.as_ref().is_some_and(Vec::is_empty) {
+            return usage("--delimiter is empty. --whole sends the input as one record");
+        }
+        let parser = Parser {
+            is_json,
+            key: self.key.clone().map(Bytes::from),
+            key_delimiter: self.key_delimiter.as_deref().map(unescape).filter(|it| !it.is_empty()),
+            headers: headers(&self.header)?,
+            empty_is_null: self.null,
+            ..Parser::default()
+        };
+        let is_text = !self.raw && (delimiter.is_some() || is_json);
+        Ok(Framing { delimiter, is_text, parser })
+    }
+
+    async fn encoder(
+        &self,
+        session: &Session,
+        part: Part,
+    ) -> Result<Option<Arc<Encoder>>, Failure> {
+        let (flag, message) = match part {
+            Part::Key => (&self.key_schema, None),
+            Part::Value => (&self.schema, self.message.as_deref()),
+        };
+        let Some(named) = flag else { return Ok(None) };
+        let schema = named.clone().unwrap_or_else(|| format!("{}-{}", self.topic, part.name()));
+
+        let registry = self.registry.open(session.client.env(), &session.admin).await?;
+        let encoder = Encoder::open(&*registry, part, &schema, message).await;
+        Ok(Some(Arc::new(encoder.map_err(refused("nothing written, because there is no schema"))?)))
+    }
+
+    fn warn_of_unsplit_lines(&self, framing: &Framing) {
+        let has_lines = |path: &&PathBuf| {
+            let ending = path.extension().unwrap_or_default();
+            LINE_FORMATS.iter().any(|format| ending.eq_ignore_ascii_case(format))
+        };
+
+        if framing.delimiter.is_none()
+            && !self.whole
+            && let Some(path) = self.files.iter().find(has_lines)
+        {
+            let name = path.display();
+            output::warn(&format!(
+                "{name} becomes one record. -l sends one for each line; --whole hides this warning"
+            ));
+        }
+    }
+
+    fn names(&self, framing: &Framing) -> Names {
+        let unit = if framing.has_lines() { "line" } else { "record" };
+        Names {
+            files: self.files.iter().map(|path| path.display().to_string()).collect(),
+            unit: framing.delimiter.is_some().then_some(unit),
+        }
+    }
+
+    /// The sources, and whether all are regular files. A mistyped name is found before anything is written.
+    fn sources(
+        &self,
+        input: Box<dyn Read + Send>,
+        input_is_file: bool,
+    ) -> Result<(Vec<Source>, bool), Failure> {
+        if self.files.is_empty() {
+            return Ok((vec![Source::Stream(input)], input_is_file));
+        }
+        let (mut input, mut sources, mut is_finite) = (Some(input), Vec::new(), true);
+        for path in &self.files {
+            let unusable = |why: &str| {
+                Failure::Usage(format!("nothing written: file {}: {why}", path.display()))
+            };
+            if path.as_os_str() == "-" {
+                sources.push(Source::Stream(input.take().ok_or_else(|| unusable("named twice"))?));
+                is_finite &= input_is_file;
+                continue;
+            }
+            let metadata = path.metadata().map_err(|error| unusable(&error.to_string()))?;
+            if metadata.is_dir() {
+                return Err(unusable("it is a directory"));
+            }
+            is_finite &= metadata.is_file();
+            sources.push(Source::File(path.clone()));
+        }
+        Ok((sources, is_finite))
+    }
+
+    fn producer_options(&self, timeout: Duration) -> ProducerOptions {
+        ProducerOptions {
+            acks: match self.acks {
+                Acks::All => -1,
+                Acks::Leader => 1,
+                Acks::None => 0,
+            },
+            idempotent: self.acks == Acks::All,
+            compression: Compression::from(self.compression.codec()),
+            delivery_timeout_ms: timeout.as_millis() as u64,
+            ..ProducerOptions::default()
+        }
+    }
+}
+
+/// A topic that the request creates exists a moment later.
+async fn find_topic(client: &mut Client<TokioEnv>, name: &str) -> Result<Topic, CallError> {
+    let clock = client.env().clock().clone();
+    let begun = clock.now();
+    loop {
+        let found = client.retry(async |client| client.topic_or_create(name).await).await;
+        let is_missing = matches!(
+            found,
+            Err(CallError::ErrorResponse { code: ErrorCode::UnknownTopicOrPartition })
+        );
+        if !is_missing || clock.now().since(begun).as_millis() as u64 > CREATION_MS_MAX {
+            return found;
+        }
+        clock.sleep(Duration::from_millis(20)).await;
+    }
+}
+
+fn headers(texts: &[String]) -> Result<Vec<Header>, Failure> {
+    let header = |text: &String| {
+        let (key, value) = text
+            .split_once('=')
+            .ok_or_else(|| Failure::Usage(format!("-H {} is not NAME=VALUE", quoted(text))))?;
+        let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
+        Ok(Header { key: bytes(key), value: Some(bytes(value)) })
+    };
+    texts.iter().map(header).collect()
+}

@@ -1,0 +1,223 @@
+//! `ottla queue redrive`: chooses dead letters, has them sent back, and counts the outcomes.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use ottla_admin::queues::{Queue, letters};
+use ottla_client::client::queue::letters::{DeadLetter, DeadLetters, Origin};
+use ottla_os::TokioEnv;
+use serde::Serialize;
+
+use crate::failure::Failure;
+use crate::filter::{self, Filter};
+use crate::output::warn;
+use crate::refusal::{CONFLICT, NOT_FOUND, OrFail, Tally, failed};
+use crate::session::Session;
+
+const EXAMPLES: &str = "\
+Examples:
+  ottla queue redrive workers --dry-run                 count the letters, and change nothing
+  ottla queue redrive workers
+  ottla queue redrive workers --where 'value.shop == 7'
+
+A letter becomes a new record in the partition that it came from, which all groups of the topic get. The topic
+DEAD-LETTER-TOPIC.redriven notes what was sent, so the command may be interrupted and repeated.";
+
+/// Chosen letters are sent when they have so many bytes. Restored records may be far larger than their page.
+const CHOSEN_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Args, Clone, Debug)]
+#[command(after_help = [EXAMPLES, filter::HELP].join("\n\n"))]
+pub struct Arguments {
+    /// The share group whose dead letters are sent back
+    group: String,
+    /// Only the letters for which this CEL expression is true; see below
+    #[arg(long = "where", value_name = "EXPRESSION", value_parser = filter::checked)]
+    filter: Option<String>,
+    /// Also send letters to a compacted topic, where they replace newer records with their keys
+    #[arg(long)]
+    overwrite: bool,
+    /// Show what would be sent, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// The letters of one partition.
+#[derive(Serialize)]
+struct Row {
+    topic: String,
+    partition: u32,
+    sent: u64,
+    failed: u64,
+}
+
+struct Redrive<'a> {
+    arguments: &'a Arguments,
+    /// Begins an error that ends the command.
+    what: String,
+    letters: DeadLetters<TokioEnv>,
+    filter: Option<Filter>,
+    /// Those of the group. Whoever may write a letter must not reach other topics by it.
+    topics: Vec<String>,
+    /// Those of them that need `--overwrite`.
+    protected: Vec<String>,
+    /// Letters that the filter has left out without seeing their records.
+    unseen: u64,
+    rows: BTreeMap<(String, u32), Row>,
+    tally: Tally,
+}
+
+pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure> {
+    let Session { mut client, admin, mut output, .. } = session;
+    let group = &arguments.group;
+    let what = format!("dead letters of '{group}' not sent back");
+    let missing = |why: &str| Failure::Request { code: NOT_FOUND, line: format!("{what}: {why}") };
+
+    let queue = Queue::find(&admin, group).await.or_fail(&what)?;
+    let topic = letters::topic_of(&admin, group).await.or_fail(&what)?;
+    let topic =
+        topic.ok_or_else(|| missing("the group has no errors.deadletterqueue.topic.name"))?;
+
+    let mut protected = Vec::new();
+    for name in queue.topics() {
+        if !arguments.overwrite && client.is_compacted(&name).await.map_err(failed(&what))? {
+            protected.push(name);
+        }
+    }
+
+    let stopped =
+        format!("the redrive from '{topic}', with its journal '{topic}.redriven', has stopped");
+    let letters = DeadLetters::open(client, group, &topic).await.map_err(failed(&stopped))?;
+    let mut redrive = Redrive {
+        arguments,
+        what: stopped,
+        letters: letters
+            .ok_or_else(|| missing(&format!("their topic '{topic}' does not exist")))?,
+        filter: arguments.filter.as_deref().map(Filter::new),
+        topics: queue.topics(),
+        protected,
+        unseen: 0,
+        rows: BTreeMap::new(),
+        tally: Tally::default(),
+    };
+
+    match redrive.send_all().await {
+        Err(failure) => redrive.tally.add(Err(failure)),
+        Ok(()) if redrive.rows.is_empty() => output.text("no dead letters to send back")?,
+        Ok(()) if arguments.dry_run => output.text("a dry run: nothing was changed")?,
+        Ok(()) => {}
+    }
+    output.rows(
+        &["topic", "partition", "sent", "failed"],
+        &Vec::from_iter(redrive.rows.into_values()),
+    )?;
+    if redrive.unseen > 0 {
+        warn(&format!(
+            "--where saw only the headers of {} letters: they have no copy, and their records were deleted",
+            redrive.unseen
+        ));
+    }
+    redrive.tally.finish()
+}
+
+impl Redrive<'_> {
+    async fn send_all(&mut self) -> Result<(), Failure> {
+        while let Some(page) = self.letters.next_page().await.map_err(failed(&self.what))? {
+            let mut chosen = Vec::new();
+            let mut bytes = 0;
+            for mut letter in page {
+                if self.choose(&mut letter).await? {
+                    bytes += letter.consumed.record.size_bytes();
+                    chosen.push(letter);
+                }
+                if bytes >= CHOSEN_BYTES_MAX {
+                    self.send(std::mem::take(&mut chosen)).await?;
+                    bytes = 0;
+                }
+            }
+            self.send(chosen).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the letter matches, and can be sent.
+    async fn choose(&mut self, letter: &mut DeadLetter) -> Result<bool, Failure> {
+        let is_of_group = self.topics.contains(&letter.origin.topic);
+        if is_of_group {
+            self.letters.restore(letter).await.map_err(failed(&self.what))?;
+        }
+
+        if let Some(filter) = &mut self.filter {
+            let mut matching = vec![letter.consumed.clone()];
+            filter
+                .apply(&mut matching, |record| std::borrow::Cow::Borrowed(record))
+                .map_err(|error| Failure::Other(format!("{}: {error}", self.what)))?;
+            if matching.is_empty() {
+                self.unseen += u64::from(!letter.has_copy);
+                return Ok(false);
+            }
+        }
+
+        if !is_of_group {
+            self.on_missing(letter, "the group has no offsets in that topic");
+        } else if !letter.has_copy {
+            self.count(letter);
+        } else if self.protected.contains(&letter.origin.topic) {
+            let why = "the topic is compacted, so it could replace a newer record. --overwrite allows that";
+            self.on_failed(std::slice::from_ref(letter), |what| Failure::Request {
+                code: CONFLICT,
+                line: format!("{what}: {why}"),
+            });
+        } else {
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    async fn send(&mut self, chosen: Vec<DeadLetter>) -> Result<(), Failure> {
+        if self.arguments.dry_run {
+            chosen.iter().for_each(|letter| self.count(letter));
+            return Ok(());
+        }
+
+        for batch in self.letters.send_back(chosen).await.map_err(failed(&self.what))? {
+            match batch.outcome {
+                Ok(()) => batch.letters.iter().for_each(|letter| self.count(letter)),
+                Err(error) => self.on_failed(&batch.letters, |what| failed(what)(error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, letter: &DeadLetter) {
+        if !letter.has_copy {
+            return self.on_missing(letter, "its letter has no copy, and the record was deleted");
+        }
+        self.row(&letter.origin).sent += 1;
+        self.tally.add(Ok(()));
+    }
+
+    fn on_missing(&mut self, letter: &DeadLetter, why: &str) {
+        self.on_failed(std::slice::from_ref(letter), |what| Failure::Request {
+            code: NOT_FOUND,
+            line: format!("{what}: {why}"),
+        });
+    }
+
+    /// Only the first failure in a partition gets a line.
+    fn on_failed(&mut self, letters: &[DeadLetter], explain: impl FnOnce(&str) -> Failure) {
+        let Some(DeadLetter { origin, .. }) = letters.first() else { return };
+        if self.row(origin).failed == 0 {
+            let Origin { topic, partition, offset, .. } = origin;
+            self.tally.add(Err(explain(&format!(
+                "offset {offset} of {topic}-{partition} not sent back"
+            ))));
+        }
+        self.row(origin).failed += letters.len() as u64;
+    }
+
+    fn row(&mut self, Origin { topic, partition, .. }: &Origin) -> &mut Row {
+        let new = || Row { topic: topic.clone(), partition: *partition, sent: 0, failed: 0 };
+        self.rows.entry((topic.clone(), *partition)).or_insert_with(new)
+    }
+}
