@@ -1,8 +1,24 @@
 //! Administration: what an operator asks of a cluster, and the rules behind the answers.
 //!
-//! The command line, the stand-ins for Kafka's tools and the console parse and print; each request and each rule
-//! stands here, once. The layer is not generic: it reaches the brokers and the clock through `Transport`.
-//! **Invariant.** What a broker did not answer is unknown in the result, and never empty or zero.
+//! The command line, the stand-ins for Kafka's tools and the console parse and print. The requests
+//! and the rules that they share stand here, once. The crate reaches the brokers and the clock
+//! through [`Transport`]: a Kafka client for the command line, and the node itself for the console.
+//!
+//! # Invariants
+//!
+//! - What a broker did not answer is unknown in the result, and never empty or zero.
+//! - A request is retried only if it is safe to repeat, and only within the [`Limits`].
+//! - Every request is sent in the name of one user, so the brokers apply that user's ACLs.
+//!
+//! # The way through the files
+//!
+//! 1. [`Admin`], in this file, sends requests: once, with retries, or to many brokers side by side.
+//! 2. `cluster`, `coordinators`, `offsets` and `disks` find the facts that most operations need.
+//! 3. Each kind of resource has a file: `topics`, `options`, `groups`, `queues`, `transactions`,
+//!    `acls`, `users`, `quotas` and `schemas`.
+//! 4. `reassignment` plans and carries out moves of replicas, and `voters` changes the quorum.
+//!    `survey` finds out which nodes are up.
+//! 5. `health` joins what the metadata shows with what each broker reports (`broker/trouble`).
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]

@@ -1,10 +1,31 @@
-//! A proxy between applications and brokers that does what Kafka may do, for `ottla chaos`.
+//! `ottla chaos`: runs a user's program under faults, and finds where it loses or doubles records.
 //!
-//! `fault` says what can be done, and when. `traffic` reads frames into the events of `history`, the pure `proxy`
-//! decides about each frame, and `relay` moves the frames over `Env`.
+//! A proxy between the program and the brokers does what Kafka may do. The engine around it starts
+//! processes and a cluster, and needs the feature `engine`. The simulator uses the proxy alone.
 //!
-//! **Invariant.** The proxy says nothing that Kafka could not: a refused request is not forwarded, no success is
-//! invented, and responses keep their order. No other layer names this one, so no option of a broker reaches it.
+//! # Invariants
+//!
+//! - The proxy says nothing that Kafka could not: a refused request is not forwarded, no success is
+//!   invented, and responses keep their order.
+//! - No crate of the broker depends on this one, so no option of a broker reaches it.
+//! - No process of the user's program outlives its owner (`engine/processes`).
+//!
+//! # The ways through the files
+//!
+//! ## A frame
+//!
+//! 1. `relay` moves the frames over `Env`, and `traffic` reads them into the events of `history`.
+//! 2. The pure `proxy` decides about each frame. `fault` says what can be done, and when.
+//! 3. `rewrite` makes the only frames that come from the proxy itself.
+//!
+//! ## A search
+//!
+//! 1. `engine/search` first runs the program without faults, which gives the `engine/baseline`.
+//! 2. `engine/seeds` chooses the faults of each seed, and `engine/run` carries that `engine/plan`
+//!    out on a fresh `engine/testbed`.
+//! 3. `engine/verdict` compares the outputs with the baseline.
+//! 4. After a violation `engine/shrink` proposes smaller plans, `engine/explanation` follows the
+//!    first wrong record, and `engine/report` prints the result.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]

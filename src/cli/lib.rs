@@ -1,7 +1,25 @@
-//! The command line: one subcommand a file. `ottla` alone is `ottla serve`.
+//! The command line: its parser, and the commands that start a node or work on its files.
 //!
-//! Data goes to standard output, messages to standard error. An error is one line that says what, where, why
-//! and what to do; the exit code says of which kind it was (`failure.rs`).
+//! Each subcommand has a file, and `ottla` alone is `ottla serve`. The commands that only ask
+//! brokers are in the crate `tools`, and `ottla chaos` is in the crate `chaos`.
+//!
+//! # Invariants
+//!
+//! - Data goes to standard output, and messages to standard error.
+//! - An error is one line that says what, where, why and what to do. The exit code says of which
+//!   kind it was (`tools/failure`).
+//! - What is global in a node's process is set up here and not in `server`: the log's subscriber
+//!   and the handlers of signals.
+//!
+//! # The way through the files
+//!
+//! 1. `kafka` looks whether the binary was called as one of Kafka's tools. If not, `habits`
+//!    rewrites familiar spellings, and this file parses the arguments.
+//! 2. For `serve`, `load` reads the configuration, `logging` sets the log up, and `banner` and
+//!    `ports` say where the node listens. `stop` and `supervision` handle signals and systemd.
+//! 3. `dev` runs a cluster of such processes.
+//! 4. `storage`, `log`, `security`, `backup` and `restore` work on directories and object stores.
+//! 5. `tests` runs the commands, also those of `tools`, against a node in the same process.
 
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -1,4 +1,5 @@
-//! A small Kafka client over `Env` and our own codec, for the command line and the simulator.
+//! A Kafka client over `Env` and our own codec. Nodes call each other with it, and the command
+//! line, the simulator and embedding programs call brokers.
 //!
 //! It finds the brokers by Metadata, uses the newest version that both sides support, and bounds the time
 //! of each call. After an error it closes the connection and returns the error, because only the caller

@@ -1,7 +1,41 @@
-//! The real world: the operating system, tokio's multi-threaded runtime, OS entropy.
+//! The real world: the operating system, tokio's multi-threaded runtime, and the object stores.
 //!
-//! This file and those under `env/tokio/` are the only ones in `src/` that touch sockets, files,
-//! threads and clocks.
+//! [`TokioEnv`] is the `Env` of production. The package `ottla` has this crate as
+//! `ottla::env::tokio`. The simulator replaces all of it, so only tests on a real system cover it.
+//!
+//! # Invariants
+//!
+//! - The layers of the broker touch sockets, files, threads and clocks only through this crate.
+//! - Syncs, long computations and the removal of files have threads of their own, so none of them
+//!   waits for another. Each log directory has its own share, so a disk that hangs stops no other.
+//! - Open files and connections each stay within their part of the process's descriptors.
+//!
+//! # The way through the files
+//!
+//! 1. This file builds the runtime, and the threads for long work.
+//! 2. `disk` reads and writes the page cache. `files` bounds the open files, and `permits` the
+//!    threads of one log directory. `blocking` and `spare_worker` keep a worker free while writes
+//!    block.
+//! 3. `net` opens sockets, with `resolver` for names. `halves` has the two directions of a
+//!    connection, `tls` encrypts them, and `send` passes a file to a socket without a copy.
+//! 4. `store` has the object stores of three clouds, and one in a directory.
+//! 5. `sys` has all of Linux's own calls, and a portable substitute for each.
+//!
+//! # Example
+//!
+//! ```
+//! # mod ottla { pub mod env { pub use {ottla_base::env::*, ottla_os as tokio}; } }
+//! use ottla::env::Env;
+//! use ottla::env::tokio::TokioEnv;
+//!
+//! let runtime = TokioEnv::runtime()?;
+//! let env = TokioEnv::new(runtime.handle().clone());
+//!
+//! // Long work leaves the threads that serve connections.
+//! let sum = runtime.block_on(env.offload(|| (1..=100).sum::<u32>()));
+//! assert_eq!(sum, 5050);
+//! # Ok::<(), std::io::Error>(())
+//! ```
 
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -1,4 +1,59 @@
-//! storage.
+//! The records of a node: logs in Kafka's format, the replicas around them, and the object store.
+//!
+//! The crate knows neither the network nor the controller. The crate `broker` brings it requests
+//! and metadata images, and passes on what it reports.
+//!
+//! # Invariants
+//!
+//! - A log knows nothing of its topic but the id in `partition.metadata`. Leader epochs never
+//!   decrease along it.
+//! - A full disk rejects appends and serves reads.
+//! - Damage below the recovery point is reported and never truncated, and no reader gets past it.
+//! - A crash at any point of a compaction leaves the old segments or the new one.
+//! - A failed sync is never repeated: the log directory is offline from then on.
+//! - A checkpoint never has an entry of a deleted log while another log of the same name exists.
+//! - Nothing is awaited under the lock of a partition. An idle partition has no task, no timer, no
+//!   buffer and no open file.
+//! - A replica belongs in at most one log directory, and each directory has its own tasks.
+//! - An object is stored before anything names it, and deleted only as the pure `remote/deletion`
+//!   decides.
+//!
+//! # The way through the files
+//!
+//! The modules stand here from the lowest to the highest.
+//!
+//! **`log`** is one log on disk: segments, indexes, producers and leader epochs. `log/append`
+//! writes, `log/read` finds records, `log/recovery` reads what a crash has left, and `log/cleaner`
+//! compacts.
+//!
+//! **`directory`** is a log directory from its lock to its clean shutdown: `meta.properties`, the
+//! checkpoints, the disk reserve, and finding, renaming and removing logs. `directory/flusher`
+//! syncs all logs together, in the way that `directory/sync_policy` chooses.
+//! `directory/disk_errors` decides what an error means, and `directory/health` when a disk is
+//! impaired.
+//!
+//! **`remote`** has the formats in the object store. `remote/manifest` lists the segments of a
+//! partition, and `remote/point` is a restore point. `remote/bucket` adds deadlines, retries and
+//! checks to `env/store`.
+//!
+//! **`partition`** is a short lock around a log and the pure `partition/replica`, which decides
+//! what follows from each event. `partition/leader` knows how far the followers are,
+//! `partition/isr` who is in sync, `partition/follower` what to fetch and where to truncate, and
+//! `partition/replica/confirmation` when a restarted replica may serve. A fetch or a search by time
+//! that a compaction overtakes is repeated. `partition/packed` serializes the state of an idle
+//! partition.
+//!
+//! **`storage`** is Kafka's LogManager. `storage/replicas` has one state for each replica, and the
+//! pure `storage/state` decides its transitions. Each operation has a file that is headed by its
+//! durable steps, and `storage/tests/sweep` fails each of its disk calls.
+//!
+//! ## An append
+//!
+//! 1. `partition/produce` validates the records (`partition/validation`), and takes the lock.
+//! 2. `log/append` checks the producer's sequence, and writes to the page cache.
+//! 3. `directory/flusher` syncs the logs that have new records, and tells each partition how far it
+//!    is durable.
+//! 4. `partition/replica` moves the high watermark, and `partition/waiters` wakes the request.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]

@@ -10,6 +10,7 @@ use zeroize::Zeroizing;
 /// duration how much of a guess was right. Its memory is overwritten when it is dropped.
 ///
 /// ```compile_fail,E0369
+/// # use ottla_config as ottla;
 /// use ottla::security::secret::Secret;
 /// let _ = Secret::new("a") == Secret::new("b");
 /// ```

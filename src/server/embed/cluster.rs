@@ -41,6 +41,7 @@ const OWN_OPTIONS: &[&str] = &[
 /// With three nodes or more, topics have three replicas and `min.insync.replicas=2` by default, so one node may fail.
 ///
 /// ```
+/// # use ottla_server as ottla;
 /// let cluster = ottla::Cluster::start(3)?;
 /// assert_eq!(cluster.bootstrap_servers().split(',').count(), 3);
 ///

@@ -21,6 +21,7 @@ const WAIT_SLICE: Duration = Duration::from_millis(10);
 /// done. They may be called from async code, because they do not need the caller's runtime.
 ///
 /// ```
+/// # use ottla_server as ottla;
 /// let node = ottla::Node::start()?;
 /// let address = node.bootstrap_servers();
 ///
