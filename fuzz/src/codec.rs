@@ -1,11 +1,11 @@
 //! Whatever the codec accepts, it writes, and reads the same again.
 
 use bytes::Bytes;
-use ottla::protocol::frame::RequestFrame;
-use ottla::protocol::messages::{decode_metadata_record, encode_metadata_record, visit_all};
-use ottla::protocol::wire::reader::Reader;
-use ottla::protocol::wire::writer::Writer;
-use ottla::protocol::wire::{Kind, Message, Visitor};
+use ottla_protocol::frame::RequestFrame;
+use ottla_protocol::messages::{decode_metadata_record, encode_metadata_record, visit_all};
+use ottla_protocol::wire::reader::Reader;
+use ottla_protocol::wire::writer::Writer;
+use ottla_protocol::wire::{Kind, Message, Visitor};
 
 /// A frame as a client sends it, without its length.
 pub fn request(data: &[u8]) {

@@ -1,11 +1,11 @@
 //! Whatever passes the checks of Produce is whole, readable and unchanged where it should be.
 
 use bytes::Bytes;
-use ottla::protocol::records::batch::{Batch, HEADER_BYTES, OVERHEAD_BYTES, TimestampType};
-use ottla::protocol::records::compression::Codec;
-use ottla::protocol::records::crc;
-use ottla::protocol::records::validate::{Rules, validate};
-use ottla::types::{LeaderEpoch, Offset};
+use ottla_base::types::{LeaderEpoch, Offset};
+use ottla_protocol::records::batch::{Batch, HEADER_BYTES, OVERHEAD_BYTES, TimestampType};
+use ottla_protocol::records::compression::Codec;
+use ottla_protocol::records::crc;
+use ottla_protocol::records::validate::{Rules, validate};
 
 const DECOMPRESSED_BYTES_MAX: usize = 1 << 20;
 /// The checksum stands before what it covers.

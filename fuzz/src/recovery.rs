@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{env, fs, process};
 
-use ottla::env::disk::File;
-use ottla::env::tokio::{Descriptors, TokioEnv};
-use ottla::log::read::ReadRequest;
-use ottla::log::recovery::{CheckpointState, OpenError};
-use ottla::log::{Log, LogConfig};
-use ottla::protocol::records::batch::Batch;
-use ottla::types::{Offset, TopicId};
+use ottla_base::env::disk::File;
+use ottla_base::types::{Offset, TopicId};
+use ottla_os::{Descriptors, TokioEnv};
+use ottla_protocol::records::batch::Batch;
+use ottla_storage::log::read::ReadRequest;
+use ottla_storage::log::recovery::{CheckpointState, OpenError};
+use ottla_storage::log::{Log, LogConfig};
 
 const HEAD_BYTES: usize = 12;
 const ID: TopicId = TopicId([7; 16]);

@@ -1,14 +1,14 @@
 //! The parsers, printers and codecs of schemas, and the requests and records of the registry.
 
-use ottla::coordinator::runtime::{Record as StoredRecord, StateMachine};
-use ottla::coordinator::schemas::Registry;
-use ottla::protocol::records::record::Record;
-use ottla::schema::decoder::Decoder;
-use ottla::schema::frame::{Frame, Part};
-use ottla::schema::model::{Form, Policy, Roles, Selection, Strictness};
-use ottla::schema::rest::{Call, Method};
-use ottla::schema::{Format, Schema};
-use ottla::types::Offset;
+use ottla_base::types::Offset;
+use ottla_coordinator::runtime::{Record as StoredRecord, StateMachine};
+use ottla_coordinator::schemas::Registry;
+use ottla_protocol::records::record::Record;
+use ottla_schema::schema::decoder::Decoder;
+use ottla_schema::schema::frame::{Frame, Part};
+use ottla_schema::schema::model::{Form, Policy, Roles, Selection, Strictness};
+use ottla_schema::schema::rest::{Call, Method};
+use ottla_schema::schema::{Format, Schema};
 
 const ROLES: Roles<'_> = Roles { reader: "one", writer: "the other" };
 const INTERNAL_TOPICS: [&str; 3] =
