@@ -12,9 +12,10 @@ from collections import Counter
 from pathlib import Path
 
 # What the simulator sees. The rest talks to a real terminal, disk or network.
-LAYERS = {
-    "api", "broker", "controller", "coordinator", "directory", "log", "metadata", "partition", "quorum", "server",
-}
+LAYERS = (
+    "broker/api", "broker/broker", "config/metadata", "controller/", "coordinator/", "server/server",
+    "storage/directory", "storage/log", "storage/partition",
+)
 # Their arguments are text for people, and are evaluated only when the log is on or an assertion fails.
 TEXT = re.compile(r"\b(trace|debug|info|warn|error|assert|assert_eq|assert_ne|unreachable|panic)!\(")
 FUNCTION = re.compile(r"\s*(?:pub(?:\(\w+\))? )?(?:async |const )?fn (\w+)")
@@ -52,7 +53,7 @@ def unreached(export, counts):
     functions = {}
     for file in json.loads(Path(export).read_text())["data"][0]["files"]:
         path = file["filename"].removeprefix(f"{Path.cwd()}/src/")
-        if path.split("/")[0].removesuffix(".rs") not in LAYERS or "test" in path:
+        if not path.startswith(LAYERS) or "test" in path:
             continue
         source = Path(file["filename"]).read_text()
         lines = source.splitlines()

@@ -740,7 +740,7 @@ fn exists_in_a_crate(name: &str) -> bool {
 }
 
 fn all_sources() -> impl Iterator<Item = Source> {
-    ["src", "sim", "tests", "examples", "fuzz", "ci"].into_iter().flat_map(sources)
+    ["src", "sim", "tests", "fuzz", "ci"].into_iter().flat_map(sources)
 }
 
 fn sources(root: &str) -> impl Iterator<Item = Source> {

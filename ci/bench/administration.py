@@ -107,7 +107,8 @@ def show(page: Page, url: str) -> None:
 
 def pages(node: brokers.Ottla) -> Iterator[Case]:
     """From the start of a load, with all its files, until all parts of the page are there."""
-    routes = set(re.findall(r'^  \["(\w+)", \w+\],$', (brokers.ROOT / "console/src/app.tsx").read_text(), re.MULTILINE))
+    app = (brokers.ROOT / "src/server/console/web/src/app.tsx").read_text()
+    routes = set(re.findall(r'^  \["(\w+)", \w+\],$', app, re.MULTILINE))
     assert routes == {view.partition("?")[0] for view in VIEWS}, "each page is timed"
 
     with sync_playwright() as driver:

@@ -35,7 +35,7 @@ def single(**settings: str) -> Iterator[Any]:
 
 
 def at_rest() -> Figures:
-    files = (brokers.ROOT / "src/console/assets").iterdir()
+    files = (brokers.ROOT / "src/server/console/assets").iterdir()
     yield "the files, compressed, KB", f"{sum(len(gzip.compress(it.read_bytes())) for it in files) / 1000:.0f}"
     seen: dict[str, list[float]] = {"true": [], "false": []}
     for is_enabled in [*seen] * 7:

@@ -34,7 +34,8 @@ from .conftest import (
     with_store,
 )
 
-AXE = brokers.ROOT / "console/node_modules/axe-core/axe.min.js"
+WEB = brokers.ROOT / "src/server/console/web"
+AXE = WEB / "node_modules/axe-core/axe.min.js"
 
 
 def visit(page, node, view):
@@ -56,7 +57,7 @@ def fill(page, **fields):
 def audit(page, name):
     """No violation in either theme, on a wide screen or a narrow one, and nothing sticks out."""
     if not AXE.exists():
-        subprocess.run(["npm", "ci", "--no-audit", "--no-fund"], cwd=brokers.ROOT / "console", check=True)
+        subprocess.run(["npm", "ci", "--no-audit", "--no-fund"], cwd=WEB, check=True)
     page.evaluate(AXE.read_text())
     for scheme, width in (("dark", 390), ("dark", 1280), ("light", 1280)):
         page.emulate_media(color_scheme=scheme)

@@ -49,7 +49,7 @@ mod topics;
 mod transactions;
 mod trim;
 
-/// Built from `console/` by `npm run build`.
+/// Built from `console/web` by `npm run build`.
 const FILES: [(&str, &str, &str); 4] = [
     ("/", "text/html; charset=utf-8", include_str!("console/assets/index.html")),
     ("/app.js", "text/javascript; charset=utf-8", include_str!("console/assets/app.js")),

@@ -7,6 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
+/// `git archive` replaces the placeholder in this file with the commit: see `.gitattributes`.
+const ARCHIVED_COMMIT: &str = "src/version/archived-commit";
+
 fn main() {
     watch("src/version/build.rs");
 
@@ -26,7 +29,7 @@ fn reflog_expression() -> String {
     }
     // A repository further up would be another project's.
     if !Path::new(".git").exists() {
-        return entry(None);
+        return entry(archived_commit().as_deref());
     }
     let head = git(&["rev-parse", "--verify", "HEAD"]);
     let reflog = git_path("logs/HEAD");
@@ -48,6 +51,14 @@ fn reflog_expression() -> String {
         watch(&git_path(name));
     }
     entry(head.as_deref())
+}
+
+/// The commit of a source archive. `None` if the source was copied in another way.
+fn archived_commit() -> Option<String> {
+    watch(ARCHIVED_COMMIT);
+
+    let commit = fs::read_to_string(ARCHIVED_COMMIT).ok()?.trim().to_owned();
+    commit.bytes().all(|digit| digit.is_ascii_hexdigit()).then_some(commit)
 }
 
 fn entry(commit: Option<&str>) -> String {

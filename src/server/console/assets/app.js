@@ -1,4 +1,4 @@
-/* Built from console/src by `npm run build`. It includes Preact:
+/* Built from console/web/src by `npm run build`. It includes Preact:
 The MIT License (MIT)
 
 Copyright (c) 2015-present Jason Miller
