@@ -3,6 +3,7 @@ from pathlib import Path
 
 import brokers
 import pytest
+from store.conftest import URL
 
 from . import builds
 
@@ -15,3 +16,8 @@ def released(tmp_path: Path) -> Iterator[brokers.Ottla]:
         yield broker.start()
     finally:
         broker.discard()
+
+
+@pytest.fixture
+def store(tmp_path):
+    return {URL: f"file://{tmp_path}/store"}

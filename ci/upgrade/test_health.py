@@ -1,4 +1,4 @@
-"""A node of the release cannot report its own trouble."""
+"""Today's health check understands what a node of the release reports of itself."""
 
 import json
 
@@ -7,10 +7,7 @@ import brokers
 from . import builds
 
 
-def test_a_node_without_a_report_is_no_trouble_and_is_named(released: brokers.Ottla) -> None:
-    command = ["cluster", "health", "-b", released.address]
-    report = json.loads(builds.output(builds.TODAY, *command, "--json"))
-    [warning] = report["warnings"]
+def test_a_node_of_the_release_is_healthy_without_a_warning(released: brokers.Ottla) -> None:
+    report = json.loads(builds.output(builds.TODAY, "cluster", "health", "-b", released.address, "--json"))
 
-    assert report["ok"] and "broker 1 gives no report" in warning
-    assert warning in builds.output(builds.TODAY, *command)
+    assert report["ok"] and not report.get("warnings"), report

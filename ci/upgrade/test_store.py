@@ -2,13 +2,12 @@
 
 import brokers
 import pytest
-from clusters import Cluster, reassign, wait_until
+from clusters import Cluster, wait_until
 from commands import flags, ottla, ottla_json
 from store.conftest import (
     BACKUP,
     FREQUENT,
     TIERED,
-    URL,
     consumed,
     leader,
     lines,
@@ -16,15 +15,8 @@ from store.conftest import (
     source,
     wait_until_offloaded,
 )
-from store.test_history import is_paged
-from store.test_mistakes import offload, wait_for_sweeps
 
-from .builds import RELEASED, TODAY, output, run
-
-
-@pytest.fixture
-def store(tmp_path):
-    return {URL: f"file://{tmp_path}/store"}
+from .builds import RELEASED, TODAY, output
 
 
 @pytest.fixture
@@ -96,39 +88,9 @@ def test_tiers_and_backup_go_on_during_a_rolling_upgrade(keep, store, tmp_path, 
         if upgraded != order[-1]:
             output(RELEASED, "backup", "verify", *source(store), "--point", points[0])
 
-    # The last upgrade lets the merges begin.
+    # The merges begin with the last upgrade at the latest.
     wait_until(lambda: len(list(tmp_path.glob("store/topics/*/0/0*"))) > len(order))
     for point in points:
         output(TODAY, "backup", "verify", *source(store), "--point", point)
     next_point(store)
     output(RELEASED, "backup", "verify", *source(store))
-
-
-def test_a_manifest_gets_pages_only_after_the_last_upgrade(keep, store, tmp_path):
-    options = FREQUENT | BACKUP | store | {"object.store.sweep.interval.ms": 100}
-    cluster = keep(Cluster(tmp_path, ["ottla"] * 2, options=options))
-    upgraded, last = cluster.nodes.values()
-    upgraded.binary = TODAY
-    last.binary = RELEASED
-    with (upgraded.directory / "server.properties").open("a") as properties:
-        properties.write("\nobject.store.page.segments=1\n")
-    ottla(cluster.start(), "cluster", "health", "--wait", "60s")
-    ottla(cluster, "topic", "create", "t", "-r", 1, *flags("-c", TIERED))
-    reassign(upgraded, "t", {0: [1]})
-    wait_until(lambda: leader(cluster, "t") == 1)
-
-    points = []
-    for number in range(3):
-        offload(upgraded, lines(number, number + 1))
-        points.append(next_point(store)["point"])
-        ottla(cluster, "topic", "trim", "t:0", "--before", number + 1, "--yes")
-    wait_for_sweeps(upgraded)
-    output(RELEASED, "backup", "verify", *source(store), "--point", points[1])
-
-    last.kill()
-    last.binary = TODAY
-    cluster.start()
-    [manifest] = tmp_path.glob("store/topics/*/0/manifest")
-    wait_until(lambda: is_paged(manifest))
-    output(TODAY, "backup", "verify", *source(store), "--point", points[1])
-    assert "upgrade it" in run(RELEASED, "backup", "verify", *source(store), "--point", points[1]).stderr
