@@ -1,4 +1,4 @@
-"""Lists the promises of a release that today's crate breaks.
+"""Lists the promises of a release that today's crates break, and the promises that they add.
 
 Signatures must be equal, so a looser bound or a renamed type parameter counts, too. rustdoc does not tell whether the
 future of an `async fn` is Send, so that is not compared.
@@ -27,6 +27,12 @@ def breaks(released: Crate, today: Crate) -> list[str]:
     return sorted(found)
 
 
+def additions(released: Crate, today: Crate) -> list[str]:
+    """The newly documented paths, without those inside a new module or type."""
+    added = (today.documented | today.documented_fields) - (released.documented | released.documented_fields)
+    return sorted(path for path in added if path.replace(".", "::").rpartition("::")[0] not in added)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("released", type=Path, help="rustdoc's JSON of the release")
@@ -37,7 +43,12 @@ def main() -> None:
     if unknown := HIDDEN_BUT_PROMISED - released.documented:
         raise SystemExit(f"HIDDEN_BUT_PROMISED names what the release lacks: {', '.join(sorted(unknown))}")
 
-    if found := breaks(released, Crate(arguments.today)):
+    today = Crate(arguments.today)
+    if added := additions(released, today):
+        print("The next release will promise these, too. Mark as #[doc(hidden)] what only our own crates need:")
+        print("\n".join(f"  {path}" for path in added))
+
+    if found := breaks(released, today):
         raise SystemExit("\n".join([*found, "Programs that use the last release may no longer compile."]))
     print(f"All {len(released.documented)} public paths of the release keep their promises.")
 

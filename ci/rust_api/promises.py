@@ -4,9 +4,9 @@ import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-Item = dict[str, Any]
+from workspace import Item, Workspace
 
 # What src/lib.rs promises of hidden modules. A type brings its fields, variants and traits, but no methods.
 HIDDEN_BUT_PROMISED = {
@@ -50,6 +50,14 @@ SIGNATURES = {
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 
 
+class Fields(NamedTuple):
+    """The public fields of a struct or a variant."""
+
+    shape: str
+    ids: list[str | None]
+    has_private: bool
+
+
 def kind_of(item: Item) -> str:
     return next(iter(item["inner"]))
 
@@ -62,7 +70,7 @@ def is_hidden(item: Item) -> bool:
     return {"other": "#[doc(hidden)]"} in item["attrs"]
 
 
-def mentioned_ids(value: Any) -> Iterator[int]:
+def mentioned_ids(value: Any) -> Iterator[str]:
     if isinstance(value, dict):
         if "id" in value:
             yield value["id"]
@@ -72,22 +80,38 @@ def mentioned_ids(value: Any) -> Iterator[int]:
             yield from mentioned_ids(element)
 
 
+def fields_of(item: Item) -> Fields:
+    match body_of(item)["kind"]:
+        case {"tuple": ids}:
+            return Fields("tuple", ids, has_private=None in ids)
+        case {"plain": named} | {"struct": named}:
+            return Fields("named", named["fields"], has_private=named["has_stripped_fields"])
+        case _:
+            return Fields("unit", [], has_private=False)
+
+
 class Crate:
-    """The public items by their paths."""
+    """The public items by their paths. The files beside its own describe the crates that it re-exports."""
 
     def __init__(self, file: Path) -> None:
-        document = json.loads(file.read_text())
-        self.index: dict[int, Item] = {item["id"]: item for item in document["index"].values()}
-        self.origins: dict[int, Item] = {int(key): origin for key, origin in document["paths"].items()}
+        self.workspace = Workspace(file.parent)
+        self.index = self.workspace.index
         # A module and a function may share a path, as may the methods of several impls.
         self.by_path: dict[str, list[Item]] = defaultdict(list)
-        self.impl_of: dict[int, Item] = {}
+        self.impl_of: dict[str, Item] = {}
         self.documented: set[str] = set()
+        self.documented_fields: set[str] = set()
 
-        root = self.index[document["root"]]
-        self.visit(root["name"], root, is_shown=True)
+        # rustdoc lists with a type or a trait only the impls of its own crate.
+        self.trait_impls: dict[str, list[Item]] = defaultdict(list)
+        for item in self.index.values():
+            if kind_of(item) == "impl" and (impl := body_of(item))["trait"]:
+                for key in set(mentioned_ids([impl["trait"], impl["for"]])):
+                    self.trait_impls[key].append(impl)
 
-    def items(self, ids: Iterable[int | None]) -> list[Item]:
+        self.visit(file.stem, self.workspace.root(file.stem), is_shown=True)
+
+    def items(self, ids: Iterable[str | None]) -> list[Item]:
         return [self.index[key] for key in ids if key is not None and key in self.index]
 
     def visit(self, path: str, item: Item, *, is_shown: bool) -> None:
@@ -95,6 +119,8 @@ class Crate:
         self.by_path[path].append(item)
         if is_shown or path in HIDDEN_BUT_PROMISED:
             self.documented.add(path)
+        if is_shown and kind_of(item) == "struct":
+            self.documented_fields.update(f"{path}.{field['name']}" for field in self.shown_fields(item))
 
         body = body_of(item)
         if kind_of(item) in ("module", "trait"):
@@ -112,9 +138,19 @@ class Crate:
             return
 
         export = body_of(member)
-        if export["is_glob"] or export["id"] not in self.index:
+        exported = self.index.get(export["id"])
+        if exported is None or (export["is_glob"] and kind_of(exported) != "module"):
             raise SystemExit(f"cannot follow the re-export of {export['source']} in {parent}")
-        self.visit(f"{parent}::{export['name']}", self.index[export["id"]], is_shown=is_shown and not is_hidden(member))
+
+        is_shown = is_shown and not is_hidden(member)
+        if export["is_glob"]:
+            for inner in self.items(body_of(exported)["items"]):
+                self.visit_member(parent, inner, is_shown=is_shown)
+        else:
+            self.visit(f"{parent}::{export['name']}", exported, is_shown=is_shown)
+
+    def shown_fields(self, item: Item) -> list[Item]:
+        return [field for field in self.items(fields_of(item).ids) if not is_hidden(field)]
 
     def required_members(self, path: str) -> set[str]:
         """What an implementation must define, if the path is that of a trait."""
@@ -152,32 +188,19 @@ class Promises:
             self.add_fields(path, item)
         if kind == "enum":
             self.add_variants(path, item)
-        if kind in ("struct", "enum"):
-            self.add_impls(path, body["impls"])
-        if kind == "trait":
-            self.add_impls(path, body["implementations"])
-            if body["is_dyn_compatible"]:
-                self.add(f"dyn {path}")
+        if kind in ("struct", "enum", "trait"):
+            self.add_impls(path, item)
+        if kind == "trait" and body["is_dyn_compatible"]:
+            self.add(f"dyn {path}")
 
     def add_fields(self, path: str, item: Item) -> None:
-        match body_of(item)["kind"]:
-            case {"tuple": ids}:
-                shape = "tuple"
-                has_private = None in ids
-            case {"plain": named} | {"struct": named}:
-                shape = "named"
-                ids = named["fields"]
-                has_private = named["has_stripped_fields"]
-            case _:
-                shape = "unit"
-                ids = []
-                has_private = False
-
-        fields = self.crate.items(ids)
-        for field in fields:
+        shown = self.crate.shown_fields(item)
+        for field in shown:
             self.add(f"field {path}.{field['name']}", body_of(field))
-        if not has_private and "non_exhaustive" not in item["attrs"]:
-            self.add(f"exhaustive fields of {path}", [shape, sorted(field["name"] for field in fields)])
+
+        fields = fields_of(item)
+        if not fields.has_private and len(shown) == len(fields.ids) and "non_exhaustive" not in item["attrs"]:
+            self.add(f"exhaustive fields of {path}", [fields.shape, sorted(field["name"] for field in shown)])
 
     def add_variants(self, path: str, item: Item) -> None:
         variants = self.crate.items(body_of(item)["variants"])
@@ -186,9 +209,9 @@ class Promises:
         if "non_exhaustive" not in item["attrs"]:
             self.add(f"exhaustive variants of {path}", sorted(variant["name"] for variant in variants))
 
-    def add_impls(self, path: str, ids: list[int]) -> None:
-        for impl in map(body_of, self.crate.items(ids)):
-            if not impl["trait"] or impl["blanket_impl"] or impl["is_negative"]:
+    def add_impls(self, path: str, item: Item) -> None:
+        for impl in self.crate.trait_impls[item["id"]]:
+            if impl["is_negative"]:
                 continue
 
             head = [impl["trait"], impl["for"]]
@@ -202,15 +225,14 @@ class Promises:
             types = {member["name"]: body_of(member) for member in members if kind_of(member) == "assoc_type"}
             self.add(f"impl {trait} of {path}", [head, bounds, types])
 
-    def is_internal(self, key: int) -> bool:
-        origin = self.crate.origins.get(key)
-        return key not in self.names and (origin is None or origin["crate_id"] == 0)
+    def is_internal(self, key: str) -> bool:
+        return key not in self.names and self.crate.workspace.defines(key)
 
     def name_of(self, reference: Item) -> str:
         key = reference["id"]
         if self.is_internal(key):
             return reference["path"].split("::")[-1]
-        return self.names.get(key) or "::".join(self.crate.origins[key]["path"])
+        return self.names.get(key) or "::".join(self.crate.workspace.origins[key])
 
     def comparable(self, value: Any) -> Any:
         """Leaves out what no caller depends on: ids, the spelling of paths, and the names of arguments."""

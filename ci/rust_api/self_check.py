@@ -1,10 +1,10 @@
-"""Shows on a small crate that each kind of break is found. A new format of rustdoc could otherwise hide them."""
+"""Shows on small crates that each kind of break is found. A new format of rustdoc could otherwise hide them."""
 
 import subprocess
 import tempfile
 from pathlib import Path
 
-from breaks import breaks
+from breaks import additions, breaks
 from promises import Crate
 
 RELEASED = """
@@ -16,15 +16,20 @@ pub enum Variants { Kept, Gone }
 pub trait Trait { fn loses_default(&self) {} }
 #[derive(Clone)] pub struct Impls(u8);
 impl Impls { pub fn method(&self) {} }
+impl Upper for Impls {}
 
 // The changes of these break nothing.
 #[doc(hidden)] pub mod hidden { pub fn gone() {} }
 #[non_exhaustive] pub enum Open { Kept }
 pub struct Moved;
 pub fn compatible(name: Moved) {}
+pub trait Upper {}
+impl Upper for Moved {}
+pub mod whole { pub struct Opened { shown: u8, hidden: u8 } }
 """
 
-TODAY = """
+# Today the items are in a lower crate, and the released crate re-exports them.
+LOWER = """
 pub fn signature(_: u16) {}
 pub fn constant() {}
 pub struct Fields { pub retyped: i8, pub added: u8 }
@@ -35,8 +40,20 @@ impl Impls { pub fn method(&mut self) {} }
 
 #[non_exhaustive] pub enum Open { Kept, Added }
 pub mod home { #[derive(Clone)] pub struct Moved; }
-pub use home::Moved;
+"""
+
+WHOLE = """
+pub struct Opened { pub shown: u8, #[doc(hidden)] pub hidden: u8 }
+#[doc(hidden)] pub fn for_another_crate() {}
+"""
+
+TODAY = """
+pub use lower::*;
+pub use lower::home::Moved;
+pub use whole;
 pub const fn compatible(renamed: home::Moved) {}
+pub trait Upper {}
+impl Upper for Moved {}
 """
 
 EXPECTED = {
@@ -45,6 +62,7 @@ EXPECTED = {
     "changed: field sample::Fields.retyped",
     "changed: function sample::Impls::method",
     "changed: function sample::signature",
+    "changed: impl Upper of sample::Upper",
     "newly required: sample::Trait::added",
     "newly required: sample::Trait::loses_default",
     "removed: dyn sample::Trait",
@@ -53,24 +71,44 @@ EXPECTED = {
     "removed: impl Clone of sample::Impls",
     "removed: impl Send of sample::Impls",
     "removed: impl Sync of sample::Impls",
+    "removed: impl Upper of sample::Impls",
     "removed: use of sample::constant in constants",
     "removed: variant sample::Variants::Gone",
 }
 
+EXPECTED_ADDITIONS = {
+    "sample::Fields.added",
+    "sample::Trait::added",
+    "sample::Trait::optional",
+    "sample::home",
+    "sample::whole::Opened.shown",
+}
 
-def describe(source: str) -> Crate:
-    rustdoc = Path(__file__).with_name("rustdoc")
-    flags = ["-Zunstable-options", "--output-format=json", "--document-hidden-items", "--crate-name=sample"]
+
+def describe(**sources: str) -> Crate:
+    """Describes the crate `sample`. Each crate may use those before it."""
+    rustdoc = str(Path(__file__).with_name("rustdoc"))
 
     with tempfile.TemporaryDirectory() as folder:
-        subprocess.run([rustdoc, "-", "--edition=2024", *flags, "-o", folder], input=source, text=True, check=True)
+        flags = ["-", "--edition=2024", "--crate-type=lib", "--out-dir", folder]
+        for name, source in sources.items():
+            for program in [rustdoc], ["rustc", "--emit=metadata", "--cap-lints=allow"]:
+                subprocess.run([*program, *flags, "--crate-name", name], input=source, text=True, check=True)
+            flags.append(f"--extern={name}={folder}/lib{name}.rmeta")
         return Crate(Path(folder, "sample.json"))
 
 
+def expect(found: set[str], expected: set[str]) -> None:
+    if found != expected:
+        raise SystemExit(f"the comparison misses {sorted(expected - found)}, and invents {sorted(found - expected)}")
+
+
 def main() -> None:
-    found = set(breaks(describe(RELEASED), describe(TODAY)))
-    if found != EXPECTED:
-        raise SystemExit(f"the comparison misses {sorted(EXPECTED - found)}, and invents {sorted(found - EXPECTED)}")
+    released = describe(sample=RELEASED)
+    today = describe(lower=LOWER, whole=WHOLE, sample=TODAY)
+
+    expect(set(breaks(released, today)), EXPECTED)
+    expect(set(additions(released, today)), EXPECTED_ADDITIONS)
 
 
 if __name__ == "__main__":
