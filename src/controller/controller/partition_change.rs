@@ -4,8 +4,9 @@
 //! ISR and these, then the record that says what changed.
 //!
 //! A broker deletes a replica that is removed here. Unlike Kafka's, our ISR keeps fenced brokers,
-//! whose disks may be gone, so a name in it does not prove that another copy exists. A replica that
-//! could be elected is therefore removed only while a live leader stays.
+//! whose disks may be gone, so a name in it does not prove that another copy exists. A replica is
+//! therefore removed only while a live leader stays. Even one that lags may have the last copy of
+//! the older records.
 
 use crate::metadata::apply::NO_LEADER_CHANGE;
 use crate::metadata::topic::{LeaderRecoveryState, PartitionRegistration};
@@ -54,7 +55,7 @@ pub struct Target {
     pub allows_loss: bool,
 }
 
-/// The change would remove a replica that could be elected, and no live leader would stay.
+/// The change would remove a replica, and no live leader would stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoLiveLeader;
 
@@ -160,12 +161,10 @@ impl PartitionChangeBuilder<'_> {
         Ok((record != unchanged).then_some(record))
     }
 
-    /// Whether `target` removes a replica that could be elected, without a live, complete leader.
+    /// Whether `target` removes a replica although no live, complete leader stays.
     fn risks_last_copy(&self, target: &Target, elected: &ElectionResult) -> bool {
         let was = self.partition;
-        let mut electable = was.complete_replicas().chain(was.last_known_elr.iter().copied());
-        let is_removed = |id| was.replicas.contains(&id) && !target.replicas.contains(&id);
-        if !electable.any(is_removed) {
+        if was.replicas.iter().all(|id| target.replicas.contains(id)) {
             return false;
         }
 

@@ -227,14 +227,12 @@ fn a_move_is_not_cancelled_while_a_restarted_leader_waits_for_the_new_replica() 
 }
 
 #[test]
-fn a_move_without_a_complete_new_replica_is_cancelled_without_a_leader() {
+fn a_new_replica_that_lags_is_not_removed_without_a_leader() {
     let mut controller = controller();
     move_to(&mut controller, 0, Some(&[3, 4]));
     keep_alive(&mut controller, &[3, 4]);
 
-    assert_eq!(move_to(&mut controller, 0, None).0, 0);
-    let partition = controller.partition("t", 0);
-    assert_eq!((partition.replicas, partition.leader), (nodes(&[1, 2]), None));
+    assert_cancellation_refused(&mut controller);
 }
 
 #[test]
