@@ -8,7 +8,7 @@ use crate::protocol::api::ApiKey;
 const HEAD: &str = "\
 # APIs
 
-Generated from `src/api/table.rs`; `OTTLA_WRITE_DOCS=1 cargo test docs` writes it.
+Generated from `src/broker/api/table.rs`; `OTTLA_WRITE_DOCS=1 cargo test docs` writes it.
 
 ApiVersions answers exactly these versions. The last column says which operations are checked on which
 types of resources if there is an authorizer; [ACLs](security.md#acls) says when.
