@@ -20,6 +20,7 @@ use ottla::protocol::wire::{Request, Text};
 use ottla::types::cold::ColdCollect;
 use ottla::types::{NodeId, TopicIdPartition};
 
+use super::group_member::GroupMember;
 use super::{RETRY, Workload};
 use crate::check::Invariant;
 use crate::check::Violation;
@@ -97,6 +98,70 @@ struct Member<'a, E: Env> {
     wrong_type_sightings: u32,
 }
 
+impl<E: Env> GroupMember for Member<'_, E> {
+    const GROUP: &'static str = GROUP;
+    const SESSION_MS: i32 = SESSION_MS as i32;
+
+    fn member_id(&mut self) -> &mut Text {
+        &mut self.id
+    }
+
+    fn processes(&mut self) -> &mut Instance {
+        &mut self.processes
+    }
+
+    fn instance(&self) -> Option<Text> {
+        self.plan.is_static.then(|| Text::new(self.name))
+    }
+
+    async fn call<R: Request>(&mut self, request: &R) -> Result<R::Response, CallError> {
+        let coordinator = match self.coordinator {
+            Some(known) => known,
+            None => self.client.coordinator(GROUP).await?,
+        };
+        self.coordinator = Some(coordinator);
+        let asked = self.workload.now();
+        let answered = self.client.call(Some(coordinator), request).await;
+        self.standing = self.workload.coordinator_standing(self.name, GROUP, asked);
+        match answered {
+            Ok(_) if self.standing == Standing::Unknown => {
+                self.workload.assignments().on_coordinator(coordinator.0);
+            }
+            Ok(_) => {}
+            Err(_) => self.coordinator = None,
+        }
+        answered
+    }
+
+    fn on_error(&mut self, api: ApiKey, code: i16) -> Result<(), CallError> {
+        let may_expire = self.workload.may_have_checked_expiry()
+            && !self.workload.consumer_group().has_offsets();
+        let instance = self.plan.is_static.then_some(&self.processes);
+        if !self.workload.has_cause(code, self.standing, instance, may_expire) {
+            self.check(fatal_errors::check(api, code, MemberKind { is_classic: self.is_classic }));
+        }
+        let answered = check_error_code(code);
+        if let Err(CallError::ErrorResponse { code }) = &answered {
+            match code {
+                ErrorCode::UnknownMemberId | ErrorCode::FencedInstanceId if self.is_classic => {
+                    self.forget();
+                }
+                ErrorCode::UnknownMemberId
+                | ErrorCode::FencedMemberEpoch
+                | ErrorCode::FencedInstanceId => self.lose_membership(),
+                // Where that is excused, it goes on as a new process would.
+                ErrorCode::GroupIdNotFound => self.lose_membership(),
+                ErrorCode::IllegalGeneration | ErrorCode::RebalanceInProgress => self.epoch = None,
+                ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable => {
+                    self.coordinator = None;
+                }
+                _ => {}
+            }
+        }
+        answered
+    }
+}
+
 impl<'a, E: Env> Member<'a, E> {
     fn new(
         env: &'a E,
@@ -160,10 +225,6 @@ impl<'a, E: Env> Member<'a, E> {
         }
     }
 
-    fn instance(&self) -> Option<Text> {
-        self.plan.is_static.then(|| Text::new(self.name))
-    }
-
     fn now(&self) -> Duration {
         Duration::from_nanos(self.workload.now())
     }
@@ -182,58 +243,10 @@ impl<'a, E: Env> Member<'a, E> {
         is_complete && (!needs_all || self.are_matching_topics_assigned().await.unwrap_or(false))
     }
 
-    async fn call<R: Request>(&mut self, request: &R) -> Result<R::Response, CallError> {
-        let coordinator = match self.coordinator {
-            Some(known) => known,
-            None => self.client.coordinator(GROUP).await?,
-        };
-        self.coordinator = Some(coordinator);
-        let asked = self.workload.now();
-        let answered = self.client.call(Some(coordinator), request).await;
-        self.standing = self.workload.coordinator_standing(self.name, GROUP, asked);
-        match answered {
-            Ok(_) if self.standing == Standing::Unknown => {
-                self.workload.assignments().on_coordinator(coordinator.0);
-            }
-            Ok(_) => {}
-            Err(_) => self.coordinator = None,
-        }
-        answered
-    }
-
-    /// What an error says of the membership.
-    fn on_error(&mut self, api: ApiKey, code: i16) -> Result<(), CallError> {
-        let may_expire = self.workload.may_have_checked_expiry()
-            && !self.workload.consumer_group().has_offsets();
-        let instance = self.plan.is_static.then_some(&self.processes);
-        if !self.workload.has_cause(code, self.standing, instance, may_expire) {
-            self.check(fatal_errors::check(api, code, MemberKind { is_classic: self.is_classic }));
-        }
-        let answered = check_error_code(code);
-        if let Err(CallError::ErrorResponse { code }) = &answered {
-            match code {
-                ErrorCode::UnknownMemberId | ErrorCode::FencedInstanceId if self.is_classic => {
-                    self.forget();
-                }
-                ErrorCode::UnknownMemberId
-                | ErrorCode::FencedMemberEpoch
-                | ErrorCode::FencedInstanceId => self.lose_membership(),
-                // Where that is excused, it goes on as a new process would.
-                ErrorCode::GroupIdNotFound => self.lose_membership(),
-                ErrorCode::IllegalGeneration | ErrorCode::RebalanceInProgress => self.epoch = None,
-                ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable => {
-                    self.coordinator = None;
-                }
-                _ => {}
-            }
-        }
-        answered
-    }
-
     async fn step(&mut self) -> Result<(), CallError> {
         match (self.is_classic, self.epoch) {
             (true, None) => self.join_classic().await?,
-            (true, Some(generation)) => self.beat_classic(generation).await?,
+            (true, Some(generation)) => self.classic_heartbeat(generation).await?,
             (false, _) => self.beat().await?,
         }
         let topic = self.topic().await?;
@@ -378,7 +391,7 @@ impl<'a, E: Env> Member<'a, E> {
         if self.epoch.is_some() {
             self.workload.assignments().on_gone(self.name);
             if self.is_classic {
-                let _ = self.leave_classic().await;
+                let _ = self.leave_group().await;
             } else if self
                 .call(&self.request(epoch, false))
                 .await

@@ -46,6 +46,7 @@ mod committer;
 mod consume;
 mod consumer_member;
 mod excuses;
+mod group_member;
 mod hostile;
 mod http;
 mod inspect;

@@ -11,19 +11,18 @@ use ottla::env::clock::Clock;
 use ottla::protocol::api::ApiKey;
 use ottla::protocol::error::ErrorCode;
 use ottla::protocol::messages::find_coordinator_request::FindCoordinatorRequest;
-use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
-use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
-use ottla::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
+use ottla::protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use ottla::protocol::messages::offset_commit_request::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use ottla::protocol::messages::offset_fetch_request::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
-use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
+use ottla::protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use ottla::protocol::wire::{Request, Text};
 use ottla::types::{NodeId, TopicId};
 
+use super::group_member::GroupMember;
 use super::{RETRY, Workload};
 use crate::check::Violation;
 use crate::check::causes::Standing;
@@ -31,8 +30,6 @@ use crate::check::fatal_errors::{self, Instance, MemberKind};
 use crate::plan::clients::{Interruption, MemberPlan};
 
 const GROUP: &str = "members";
-const SESSION_MS: i32 = 6000;
-const REBALANCE_MS: i32 = 3000;
 
 pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize) {
     workload.wait_for_topics(env).await;
@@ -69,7 +66,7 @@ pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str, index: usize)
                 }
                 Interruption::Leave => {
                     // If it is not heard, the session ends by itself.
-                    let _ = member.leave().await;
+                    let _ = member.leave_group().await;
                     member.forget();
                 }
             }
@@ -114,6 +111,55 @@ struct Member<'a, E: Env> {
     partitions: Vec<u32>,
 }
 
+impl<E: Env> GroupMember for Member<'_, E> {
+    const GROUP: &'static str = GROUP;
+    const SESSION_MS: i32 = 6000;
+
+    fn member_id(&mut self) -> &mut Text {
+        &mut self.id
+    }
+
+    fn processes(&mut self) -> &mut Instance {
+        &mut self.processes
+    }
+
+    fn instance(&self) -> Option<Text> {
+        self.plan.is_static.then(|| Text::new(self.name))
+    }
+
+    async fn call<R: Request>(&mut self, request: &R) -> Result<R::Response, CallError> {
+        let coordinator = match self.coordinator {
+            Some(known) => known,
+            None => self.find_coordinator().await?,
+        };
+        let asked = self.workload.now();
+        let answered = self.client.call(Some(coordinator), request).await;
+        self.standing = self.workload.coordinator_standing(self.name, GROUP, asked);
+        if answered.is_err() {
+            self.coordinator = None;
+        }
+        answered
+    }
+
+    fn on_error(&mut self, api: ApiKey, code: i16) -> Result<(), CallError> {
+        let instance = self.plan.is_static.then_some(&self.processes);
+        if !self.workload.has_cause(code, self.standing, instance, self.may_have_expired()) {
+            self.check(fatal_errors::check(api, code, MemberKind { is_classic: true }));
+        }
+        let code = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
+        match code {
+            ErrorCode::None => return Ok(()),
+            ErrorCode::UnknownMemberId | ErrorCode::FencedInstanceId => self.forget(),
+            ErrorCode::IllegalGeneration | ErrorCode::RebalanceInProgress => self.generation = None,
+            ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable => {
+                self.coordinator = None;
+            }
+            _ => {}
+        }
+        Err(CallError::ErrorResponse { code })
+    }
+}
+
 impl<E: Env> Member<'_, E> {
     fn forget(&mut self) {
         (self.id, self.generation) = (Text::default(), None);
@@ -137,47 +183,9 @@ impl<E: Env> Member<'_, E> {
         }
     }
 
-    fn instance(&self) -> Option<Text> {
-        self.plan.is_static.then(|| Text::new(self.name))
-    }
-
     /// Whether the group may have been deleted, and created again.
     fn may_have_expired(&self) -> bool {
         self.workload.may_have_checked_expiry() && !self.workload.group().has_offsets()
-    }
-
-    /// An error of the group: mostly it has to join again.
-    fn on_error(&mut self, api: ApiKey, code: i16) -> Result<(), CallError> {
-        let instance = self.plan.is_static.then_some(&self.processes);
-        if !self.workload.has_cause(code, self.standing, instance, self.may_have_expired()) {
-            self.check(fatal_errors::check(api, code, MemberKind { is_classic: true }));
-        }
-        let code = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError);
-        match code {
-            ErrorCode::None => return Ok(()),
-            ErrorCode::UnknownMemberId | ErrorCode::FencedInstanceId => self.forget(),
-            ErrorCode::IllegalGeneration | ErrorCode::RebalanceInProgress => self.generation = None,
-            ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable => {
-                self.coordinator = None;
-            }
-            _ => {}
-        }
-        Err(CallError::ErrorResponse { code })
-    }
-
-    /// Asks who keeps the group.
-    async fn call<R: Request>(&mut self, request: &R) -> Result<R::Response, CallError> {
-        let coordinator = match self.coordinator {
-            Some(known) => known,
-            None => self.find_coordinator().await?,
-        };
-        let asked = self.workload.now();
-        let answered = self.client.call(Some(coordinator), request).await;
-        self.standing = self.workload.coordinator_standing(self.name, GROUP, asked);
-        if answered.is_err() {
-            self.coordinator = None;
-        }
-        answered
     }
 
     /// The first one who asks makes the topic that keeps groups.
@@ -198,14 +206,7 @@ impl<E: Env> Member<'_, E> {
 
     async fn step(&mut self) -> Result<(), CallError> {
         let Some(generation) = self.generation else { return self.join().await };
-        let request = HeartbeatRequest {
-            group_id: Text::from(GROUP),
-            generation_id: generation,
-            member_id: self.id.clone(),
-            group_instance_id: self.instance(),
-        };
-        let response = self.call(&request).await?;
-        self.on_error(ApiKey::Heartbeat, response.error_code)?;
+        self.classic_heartbeat(generation).await?;
         for partition in self.partitions.clone() {
             self.commit(generation, partition).await?;
         }
@@ -220,27 +221,9 @@ impl<E: Env> Member<'_, E> {
         }
         let metadata = self.partitions.iter().map(|&partition| partition as u8).collect();
         let protocol = JoinGroupRequestProtocol { name: Text::from("share"), metadata };
-        let request = JoinGroupRequest {
-            group_id: Text::from(GROUP),
-            session_timeout_ms: SESSION_MS,
-            rebalance_timeout_ms: REBALANCE_MS,
-            member_id: self.id.clone(),
-            group_instance_id: self.instance(),
-            protocol_type: Text::from("simulation"),
-            protocols: vec![protocol],
-            ..JoinGroupRequest::default()
-        };
-        let joined = self.call(&request).await;
-        if request.member_id.is_empty() {
-            self.processes.on_join(&request.member_id, joined.as_ref().err());
-        }
-        let joined = joined?;
-        if joined.error_code == ErrorCode::MemberIdRequired.code() {
-            self.id = joined.member_id.detach();
+        let Some(joined) = self.join_group(Text::from("simulation"), protocol).await? else {
             return Ok(());
-        }
-        self.on_error(ApiKey::JoinGroup, joined.error_code)?;
-        self.id = joined.member_id.detach();
+        };
 
         let (members, partitions) = (joined.members.len() as u32, topic.leaders.len() as u32);
         let shares = joined.members.iter().zip(0..).map(|(member, at)| {
@@ -253,20 +236,12 @@ impl<E: Env> Member<'_, E> {
                 assignment: share.map(|partition| partition as u8).collect::<Bytes>(),
             }
         });
-        let request = SyncGroupRequest {
-            group_id: Text::from(GROUP),
-            generation_id: joined.generation_id,
-            member_id: self.id.clone(),
-            group_instance_id: self.instance(),
-            protocol_type: joined.protocol_type.clone(),
-            protocol_name: joined.protocol_name.clone(),
-            assignments: if joined.skip_assignment { vec![] } else { shares.collect() },
-        };
-        let synced = self.call(&request).await?;
-        self.on_error(ApiKey::SyncGroup, synced.error_code)?;
+        let assignments = if joined.skip_assignment { vec![] } else { shares.collect() };
+        let assignment = self.sync_group(&joined, assignments).await?;
+
         self.processes.on_assigned();
-        let keeps_all = self.partitions.iter().all(|&it| synced.assignment.contains(&(it as u8)));
-        self.partitions = synced.assignment.iter().map(|&partition| partition.into()).collect();
+        let keeps_all = self.partitions.iter().all(|&it| assignment.contains(&(it as u8)));
+        self.partitions = assignment.iter().map(|&partition| partition.into()).collect();
         self.generation = keeps_all.then_some(joined.generation_id);
         if self.may_have_expired() {
             // Its generations may have begun again.
@@ -361,19 +336,5 @@ impl<E: Env> Member<'_, E> {
             }
         }
         Ok(Ok(()))
-    }
-
-    async fn leave(&mut self) -> Result<(), CallError> {
-        let member = MemberIdentity {
-            member_id: self.id.clone(),
-            group_instance_id: self.instance(),
-            reason: None,
-        };
-        let request = LeaveGroupRequest {
-            group_id: Text::from(GROUP),
-            members: vec![member],
-            ..LeaveGroupRequest::default()
-        };
-        self.call(&request).await.map(drop)
     }
 }

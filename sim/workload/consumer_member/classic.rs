@@ -10,21 +10,14 @@ use ottla::client::group::assignor::{
     encode_subscription,
 };
 use ottla::env::Env;
-use ottla::protocol::api::ApiKey;
-use ottla::protocol::error::ErrorCode;
-use ottla::protocol::messages::heartbeat_request::HeartbeatRequest;
-use ottla::protocol::messages::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
+use ottla::protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use ottla::protocol::messages::join_group_response::{JoinGroupResponse, JoinGroupResponseMember};
-use ottla::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberIdentity};
-use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
+use ottla::protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use ottla::protocol::wire::Text;
 use ottla::types::cold::ColdCollect;
 
-use super::{GROUP, Member};
-use crate::plan::consumer_members::SESSION_MS;
-
-/// A response must come before its client gives up.
-const REBALANCE_MS: i32 = 3000;
+use super::Member;
+use crate::group_member::{CLASSIC_REBALANCE_MS, GroupMember};
 
 impl<E: Env> Member<'_, E> {
     pub(super) async fn join_classic(&mut self) -> Result<(), CallError> {
@@ -34,27 +27,10 @@ impl<E: Env> Member<'_, E> {
         self.workload.assignments().on_gone(self.name);
         let metadata = encode_subscription(std::slice::from_ref(&topic.name))?;
         let protocol = JoinGroupRequestProtocol { name: Text::from(RANGE), metadata };
-        let request = JoinGroupRequest {
-            group_id: Text::from(GROUP),
-            session_timeout_ms: SESSION_MS as i32,
-            rebalance_timeout_ms: REBALANCE_MS,
-            member_id: self.id.clone(),
-            group_instance_id: self.instance(),
-            protocol_type: Text::from("consumer"),
-            protocols: vec![protocol],
-            ..JoinGroupRequest::default()
-        };
-        let joined = self.call(&request).await;
-        if request.member_id.is_empty() {
-            self.processes.on_join(&request.member_id, joined.as_ref().err());
-        }
-        let joined = joined?;
-        if joined.error_code == ErrorCode::MemberIdRequired.code() {
-            self.id = joined.member_id.detach();
+        let Some(joined) = self.join_group(Text::from("consumer"), protocol).await? else {
             return Ok(());
-        }
-        self.on_error(ApiKey::JoinGroup, joined.error_code)?;
-        self.id = joined.member_id.detach();
+        };
+
         let leads = joined.leader == joined.member_id && !joined.skip_assignment;
         let partitions = BTreeMap::from([(topic.name.clone(), topic.leaders.len() as u32)]);
         self.shared_out = leads.then_some(topic.leaders.len());
@@ -63,50 +39,16 @@ impl<E: Env> Member<'_, E> {
             self.shared_out = Some(self.workload.plan.topics[0].partitions as usize);
         }
         let sent = self.now();
-        let request = SyncGroupRequest {
-            group_id: Text::from(GROUP),
-            generation_id: joined.generation_id,
-            member_id: self.id.clone(),
-            group_instance_id: self.instance(),
-            protocol_type: joined.protocol_type.clone(),
-            protocol_name: joined.protocol_name.clone(),
-            assignments: if leads { share_out(&joined, &partitions)? } else { vec![] },
-        };
-        let synced = self.call(&request).await?;
-        self.on_error(ApiKey::SyncGroup, synced.error_code)?;
-        let assigned: Assignment = decode_assignment(&synced.assignment)?;
+        let assignments = if leads { share_out(&joined, &partitions)? } else { vec![] };
+        let assignment = self.sync_group(&joined, assignments).await?;
+
+        let assigned: Assignment = decode_assignment(&assignment)?;
         let partitions = assigned.get(&topic.name).into_iter().flatten();
         let assigned = partitions.map(|&partition| (topic.id, partition as i32)).cold_collect();
         self.epoch = Some(joined.generation_id);
         self.workload.note(self.name, format!("has {assigned:?} in {}", joined.generation_id));
-        self.on_assigned(Some(assigned), sent, REBALANCE_MS as u64);
+        self.on_assigned(Some(assigned), sent, CLASSIC_REBALANCE_MS as u64);
         Ok(())
-    }
-
-    pub(super) async fn beat_classic(&mut self, generation: i32) -> Result<(), CallError> {
-        let request = HeartbeatRequest {
-            group_id: Text::from(GROUP),
-            generation_id: generation,
-            member_id: self.id.clone(),
-            group_instance_id: self.instance(),
-        };
-        let response = self.call(&request).await?;
-        // Success does not show that it is still a member: a coordinator that is loading says so to anybody.
-        self.on_error(ApiKey::Heartbeat, response.error_code)
-    }
-
-    pub(super) async fn leave_classic(&mut self) -> Result<(), CallError> {
-        let member = MemberIdentity {
-            member_id: self.id.clone(),
-            group_instance_id: self.instance(),
-            reason: None,
-        };
-        let request = LeaveGroupRequest {
-            group_id: Text::from(GROUP),
-            members: vec![member],
-            ..LeaveGroupRequest::default()
-        };
-        self.call(&request).await.map(drop)
     }
 }
 

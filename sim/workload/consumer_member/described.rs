@@ -12,6 +12,7 @@ use ottla::types::cold::ColdCollect;
 
 use super::{GROUP, Member, PREFIXES};
 use crate::check::Invariant;
+use crate::group_member::GroupMember;
 
 /// The type of a member in ConsumerGroupDescribe.
 const CLASSIC_MEMBER: i8 = 0;
