@@ -116,15 +116,22 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
         }
     };
     let mut planted = None;
+    let mut generated_passed = true;
     if arguments.generated.is_wanted() {
         match run_generated(arguments, &workshop, first_seed) {
-            Ok(built) => planted = Some(built),
-            // The verdict on planted bugs must not depend on which changes were drawn.
-            Err(error) => eprintln!("{error}"),
+            Ok(GeneratedRun { built, has_missed }) => {
+                planted = Some(built);
+                generated_passed = !has_missed;
+            }
+            // The planted bugs are tried all the same, in a build without these changes.
+            Err(error) => {
+                eprintln!("{error}");
+                generated_passed = false;
+            }
         }
     }
     if !arguments.wants_planted() {
-        return if planted.is_some() { 0 } else { Kind::Harness as i32 };
+        return if generated_passed { 0 } else { Kind::Harness as i32 };
     }
     if planted.is_none() && arguments.patch.is_none() {
         match Planted::current(&workshop) {
@@ -147,13 +154,22 @@ pub fn run(arguments: &Arguments, first_seed: u64) -> i32 {
     }
     match &summary.rows[..] {
         [only] if arguments.patch.is_some() && only.outcome == Outcome::Broken => MISUSED,
-        rows if rows.iter().all(|row| row.outcome.is_good()) => 0,
+        rows if generated_passed && rows.iter().all(|row| row.outcome.is_good()) => 0,
         _ => Kind::Harness as i32,
     }
 }
 
-/// A change that nobody noticed is no failure: somebody has to look at it first.
-fn run_generated(arguments: &Arguments, workshop: &Workshop, seed: u64) -> Result<Planted, String> {
+struct GeneratedRun {
+    /// The simulator with the generated changes. It has the planted bugs, too.
+    built: Planted,
+    has_missed: bool,
+}
+
+fn run_generated(
+    arguments: &Arguments,
+    workshop: &Workshop,
+    seed: u64,
+) -> Result<GeneratedRun, String> {
     let sample = Sample::draw(&arguments.generated, seed)?;
     // The ordinary tests are built from the copy later, so it must stay as it is until then.
     let _lock = workshop.lock()?;
@@ -163,7 +179,7 @@ fn run_generated(arguments: &Arguments, workshop: &Workshop, seed: u64) -> Resul
     if let Some(path) = &arguments.json {
         write(path, &summary).map_err(|error| format!("{}: {error}", path.display()))?;
     }
-    Ok(built)
+    Ok(GeneratedRun { built, has_missed: summary.has_missed() })
 }
 
 fn chosen(arguments: &Arguments) -> Result<Vec<Mutant>, String> {

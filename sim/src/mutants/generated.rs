@@ -8,7 +8,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -46,6 +46,10 @@ const LAYERS: [&str; 12] = [
     "api",
 ];
 
+/// The crates of `src/` that hold several layers. Each other crate is one layer.
+const LAYERED_CRATES: [&str; 8] =
+    ["base", "broker", "client", "config", "controller", "schema", "server", "storage"];
+
 #[derive(Args, Clone)]
 pub struct Generated {
     /// So many small changes by rule. Planted bugs run after them only if some are chosen
@@ -60,7 +64,7 @@ pub struct Generated {
     /// Files that changed since this commit come first
     #[arg(long, requires = "generated")]
     since: Option<String>,
-    /// Only in these folders and files below src/
+    /// Only in these folders and files below src/, with or without the crate: storage/log, or log
     #[arg(long, requires = "generated", value_delimiter = ',')]
     within: Vec<String>,
     /// Do not run the ordinary tests on what the simulator missed
@@ -93,6 +97,13 @@ impl Sample {
             None => BTreeSet::new(),
         };
         let candidates = candidates(&sources, &first, seed)?;
+        if candidates.is_empty() {
+            let within = arguments.within.join(",");
+            return Err(format!(
+                "--within {within} has no code to change: name a folder or a file below src/"
+            ));
+        }
+
         let (places, files) = (candidates.len(), sources.len());
         println!("{count} changes by rule, of {places} in {files} files, seed {seed}");
         Ok(Sample { changes: weave::choose(candidates.into_iter(), count), sources })
@@ -144,19 +155,32 @@ fn sources(within: &[String]) -> Result<BTreeMap<String, String>, String> {
     };
     let listed = git(&["ls-files", "src/*.rs"])?;
     let is_wanted = |path: &&str| {
-        let below = path.trim_start_matches("src/");
-        let has_tests = below.ends_with("tests.rs") || below.contains("tests/");
-        let is_in = |place: &String| {
-            let place = place.trim_start_matches("src/").trim_end_matches(".rs");
-            below.trim_end_matches(".rs") == place || below.starts_with(&format!("{place}/"))
-        };
-        !has_tests && !below.ends_with("testing.rs") && wanted.iter().any(is_in)
+        let has_tests = path.ends_with("tests.rs") || path.contains("tests/");
+        let is_product =
+            !has_tests && !path.ends_with("testing.rs") && !path.ends_with("/build.rs");
+        is_product && wanted.iter().any(|place| is_within(path, place))
     };
     let read = |path: &str| {
         let text = std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
         Ok((path.to_string(), text))
     };
     listed.lines().filter(is_wanted).map(read).collect()
+}
+
+/// The path of a file from its layer on: `log/read.rs` for `src/storage/log/read.rs`.
+fn path_from_layer(path: &str) -> &str {
+    let below_src = path.trim_start_matches("src/");
+    match below_src.split_once('/') {
+        Some((folder, rest)) if LAYERED_CRATES.contains(&folder) => rest,
+        _ => below_src,
+    }
+}
+
+/// Whether the file at `path` belongs to `place`, which is a value of `--within`.
+fn is_within(path: &str, place: &str) -> bool {
+    let place = place.trim_start_matches("src/").trim_end_matches(".rs");
+    let module = path.trim_start_matches("src/").trim_end_matches(".rs");
+    [module, path_from_layer(module)].iter().any(|name| Path::new(name).starts_with(place))
 }
 
 fn changed_since(revision: &str) -> Result<BTreeSet<String>, String> {
@@ -196,4 +220,22 @@ fn candidates(
     }
     all.sort_by_key(|(is_late, draw, ..)| (*is_late, *draw));
     Ok(all.into_iter().map(|(_, _, path, change)| (path, change)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_is_named_with_or_without_its_crate() {
+        let path = "src/storage/log/read.rs";
+        for place in ["log", "src/log.rs", "log/read.rs", "storage", "src/storage/log/", path] {
+            assert!(is_within(path, place), "{place}");
+        }
+        for place in ["lo", "read", "storage/storage", "log/read/more.rs"] {
+            assert!(!is_within(path, place), "{place}");
+        }
+
+        assert!(!is_within("src/protocol/api.rs", "api"));
+    }
 }

@@ -74,8 +74,13 @@ mod tests {
 
     #[test]
     #[allow(clippy::disallowed_methods)]
-    fn the_list_can_be_read() {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("mutants/equivalent.txt");
-        Equivalents::parse(&std::fs::read_to_string(path).unwrap()).unwrap();
+    fn the_list_names_only_files_that_exist() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let list = Equivalents::parse(&std::fs::read_to_string(root.join(FILE)).unwrap()).unwrap();
+
+        for key in list.0 {
+            let (path, _) = key.split_once(" | ").unwrap();
+            assert!(root.join(path).is_file(), "{FILE} names {path}, which is gone");
+        }
     }
 }

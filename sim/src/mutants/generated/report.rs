@@ -8,6 +8,7 @@ use ottla_weaver::weave::Numbered;
 use serde::{Deserialize, Serialize};
 
 use super::equivalent::{Equivalents, key};
+use super::path_from_layer;
 
 /// Who noticed a change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -73,7 +74,7 @@ impl Judged {
     }
 
     fn layer(&self) -> &str {
-        let below = self.path.trim_start_matches("src/");
+        let below = path_from_layer(&self.path);
         below.split(['/', '.']).next().unwrap_or(below)
     }
 }
@@ -94,6 +95,15 @@ impl Summary {
             judged.noticed.clone().filter(|by| matches!(by, Noticed::Simulator { .. }))
         });
         noticed.collect::<Option<Vec<_>>>()?.pop()
+    }
+
+    /// The changes that nothing has noticed, and that are not listed as equivalent.
+    fn missed(&self) -> impl Iterator<Item = &Judged> {
+        self.judged.iter().filter(|judged| judged.noticed.is_none() && !judged.is_listed)
+    }
+
+    pub fn has_missed(&self) -> bool {
+        self.missed().next().is_some()
     }
 
     pub fn text(&self) -> String {
@@ -124,7 +134,7 @@ impl Summary {
         }
         text += "\nNot noticed: each is equivalent (then it belongs into the list of those), or a \
                  check is missing\n";
-        for judged in self.judged.iter().filter(|it| it.noticed.is_none() && !it.is_listed) {
+        for judged in self.missed() {
             let Judged { number, line, runs, key, .. } = judged;
             text += &format!("  {number}: line {line}, {runs} runs: {key}\n");
         }
@@ -151,17 +161,32 @@ pub mod tests {
     }
 
     #[test]
+    fn a_change_is_missed_unless_it_is_noticed_or_listed() {
+        let has_missed =
+            |judged| Summary { first_seed: 1, seeds: 3, refused: 0, judged }.has_missed();
+        let unnoticed = judged("src/storage/log.rs", None);
+        let listed = Judged { is_listed: true, ..unnoticed.clone() };
+        let caught =
+            judged("src/storage/log.rs", Some(Noticed::Tests { first_failed: "t".into() }));
+
+        assert!(!has_missed(vec![caught.clone(), listed.clone()]));
+        assert!(has_missed(vec![caught, listed, unnoticed]));
+    }
+
+    #[test]
     fn counts_by_layer_and_names_the_survivors() {
         let caught = Noticed::Tests { first_failed: "t".to_string() };
         let judged = vec![
-            judged("src/log/append.rs", Some(caught)),
-            judged("src/log.rs", None),
-            Judged { is_listed: true, ..judged("src/log/append.rs", None) },
-            judged("src/api/fetch.rs", None),
+            judged("src/storage/log/append.rs", Some(caught)),
+            judged("src/storage/log.rs", None),
+            Judged { is_listed: true, ..judged("src/storage/log/append.rs", None) },
+            judged("src/broker/api/fetch.rs", None),
         ];
         let text = Summary { first_seed: 1, seeds: 3, refused: 0, judged }.text();
         assert!(text.contains("| log | 3 | 1 | 0 (0 %) | 1 (50 %) | 1 (50 %) |"), "{text}");
-        assert!(text.contains("| together | 4 |") && text.contains("src/log.rs | f | a => b"));
+        assert!(
+            text.contains("| together | 4 |") && text.contains("src/storage/log.rs | f | a => b")
+        );
         assert!(!text.contains("append.rs"));
     }
 }
