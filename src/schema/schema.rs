@@ -20,7 +20,7 @@ mod internal;
 mod json;
 mod json_schema;
 pub mod model;
-mod protobuf;
+pub mod protobuf;
 pub mod rest;
 pub mod validation;
 

@@ -21,7 +21,7 @@ mod source;
 mod tests;
 mod types;
 mod well_known;
-mod wire;
+pub mod wire;
 
 use super::json::{Comments, Json};
 use super::model::{

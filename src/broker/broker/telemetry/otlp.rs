@@ -4,6 +4,8 @@
 
 use std::borrow::Cow;
 
+use crate::schema::protobuf::wire::{Raw, Reader};
+
 /// More attributes of a resource or of a point are dropped.
 const ATTRIBUTES_MAX: usize = 16;
 const TEMPORALITY_DELTA: u64 = 1;
@@ -25,14 +27,6 @@ pub(crate) struct Point<'a> {
     pub is_monotonic: bool,
     /// The value is the change since the last push.
     pub is_delta: bool,
-}
-
-#[derive(Clone, Copy)]
-enum Field<'a> {
-    Varint(u64),
-    Fixed64(u64),
-    Bytes(&'a [u8]),
-    Fixed32,
 }
 
 /// Shows each point to `visit`. Returns the number of metrics of other types, such as histograms.
@@ -61,8 +55,8 @@ fn read_metric(
     let (mut is_delta, mut is_monotonic) = (false, false);
     each_field(metric, &mut |number, field| {
         match (number, field) {
-            (1, Field::Bytes(bytes)) => name = text(bytes)?,
-            (5 | 7, Field::Bytes(gauge_or_sum)) => data = Some(gauge_or_sum),
+            (1, Raw::Bytes(bytes)) => name = text(bytes)?,
+            (5 | 7, Raw::Bytes(gauge_or_sum)) => data = Some(gauge_or_sum),
             _ => {}
         }
         Ok(())
@@ -70,8 +64,8 @@ fn read_metric(
     let Some(data) = data else { return Ok(false) };
     each_field(data, &mut |number, field| {
         match (number, field) {
-            (2, Field::Varint(temporality)) => is_delta = temporality == TEMPORALITY_DELTA,
-            (3, Field::Varint(flag)) => is_monotonic = flag != 0,
+            (2, Raw::Varint(temporality)) => is_delta = temporality == TEMPORALITY_DELTA,
+            (3, Raw::Varint(flag)) => is_monotonic = flag != 0,
             _ => {}
         }
         Ok(())
@@ -81,8 +75,8 @@ fn read_metric(
         read_attributes(point, 7, &mut attributes)?;
         each_field(point, &mut |number, field| {
             match (number, field) {
-                (4, Field::Fixed64(bits)) => value = f64::from_bits(bits),
-                (6, Field::Fixed64(bits)) => value = bits as i64 as f64,
+                (4, Raw::Fixed64(bits)) => value = f64::from_bits(bits),
+                (6, Raw::Fixed64(bits)) => value = bits as i64 as f64,
                 _ => {}
             }
             Ok(())
@@ -96,7 +90,7 @@ fn read_metric(
 /// Reads the pairs in the fields of `message` that have this number. Lists and maps as values are dropped.
 fn read_attributes<'a>(
     message: &'a [u8],
-    number: u64,
+    number: u32,
     attributes: &mut Vec<Attribute<'a>>,
 ) -> Result<(), Malformed> {
     each_message(message, number, &mut |pair| {
@@ -105,10 +99,10 @@ fn read_attributes<'a>(
         each_message(pair, 2, &mut |any| {
             each_field(any, &mut |number, field| {
                 value = match (number, field) {
-                    (1, Field::Bytes(bytes)) => Some(text(bytes)?.into()),
-                    (2, Field::Varint(flag)) => Some((flag != 0).to_string().into()),
-                    (3, Field::Varint(bits)) => Some((bits as i64).to_string().into()),
-                    (4, Field::Fixed64(bits)) => Some(f64::from_bits(bits).to_string().into()),
+                    (1, Raw::Bytes(bytes)) => Some(text(bytes)?.into()),
+                    (2, Raw::Varint(flag)) => Some((flag != 0).to_string().into()),
+                    (3, Raw::Varint(bits)) => Some((bits as i64).to_string().into()),
+                    (4, Raw::Fixed64(bits)) => Some(f64::from_bits(bits).to_string().into()),
                     _ => None,
                 };
                 Ok(())
@@ -128,53 +122,24 @@ fn text(bytes: &[u8]) -> Result<&str, Malformed> {
 /// Visits the fields with this number, which have a length.
 fn each_message<'a>(
     message: &'a [u8],
-    wanted: u64,
+    wanted: u32,
     visit: &mut dyn FnMut(&'a [u8]) -> Result<(), Malformed>,
 ) -> Result<(), Malformed> {
     each_field(message, &mut |number, field| match field {
-        Field::Bytes(bytes) if number == wanted => visit(bytes),
+        Raw::Bytes(bytes) if number == wanted => visit(bytes),
         _ => Ok(()),
     })
 }
 
 fn each_field<'a>(
-    mut rest: &'a [u8],
-    visit: &mut dyn FnMut(u64, Field<'a>) -> Result<(), Malformed>,
+    message: &'a [u8],
+    visit: &mut dyn FnMut(u32, Raw<'a>) -> Result<(), Malformed>,
 ) -> Result<(), Malformed> {
-    while !rest.is_empty() {
-        let tag = varint(&mut rest)?;
-        let field = match tag & 7 {
-            0 => Field::Varint(varint(&mut rest)?),
-            1 => {
-                let bytes = take(&mut rest, 8)?.try_into().map_err(|_| Malformed)?;
-                Field::Fixed64(u64::from_le_bytes(bytes))
-            }
-            2 => {
-                let len = varint(&mut rest)?;
-                Field::Bytes(take(&mut rest, len)?)
-            }
-            5 => take(&mut rest, 4).map(|_| Field::Fixed32)?,
-            _ => return Err(Malformed),
-        };
-        visit(tag >> 3, field)?;
+    let mut reader = Reader::new(message);
+    while let Some(item) = reader.item().map_err(|_| Malformed)? {
+        visit(item.number, item.raw)?;
     }
     Ok(())
-}
-
-fn take<'a>(rest: &mut &'a [u8], len: u64) -> Result<&'a [u8], Malformed> {
-    usize::try_from(len).ok().and_then(|len| rest.split_off(..len)).ok_or(Malformed)
-}
-
-fn varint(rest: &mut &[u8]) -> Result<u64, Malformed> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *rest.split_off_first().ok_or(Malformed)?;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Ok(value);
-        }
-    }
-    Err(Malformed)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ const FIXED32: u64 = 5;
 
 /// A value as the wire has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Raw<'a> {
+pub enum Raw<'a> {
     Varint(u64),
     Fixed64(u64),
     Fixed32(u32),
@@ -23,12 +23,12 @@ pub(super) enum Raw<'a> {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Item<'a> {
+pub struct Item<'a> {
     pub number: u32,
     pub raw: Raw<'a>,
 }
 
-pub(super) struct Reader<'a> {
+pub struct Reader<'a> {
     rest: &'a [u8],
 }
 
@@ -39,7 +39,7 @@ struct Tag {
 
 impl<'a> Raw<'a> {
     /// The default of a type. It also stands for the type's wire type.
-    pub fn zero(kind: Type) -> Raw<'static> {
+    pub(super) fn zero(kind: Type) -> Raw<'static> {
         match kind {
             Type::Double | Type::Fixed64 | Type::Sfixed64 => Raw::Fixed64(0),
             Type::Float | Type::Fixed32 | Type::Sfixed32 => Raw::Fixed32(0),
@@ -50,7 +50,7 @@ impl<'a> Raw<'a> {
     }
 
     /// `None` if the type is no integer or enum, or cannot hold the value.
-    pub fn from_integer(kind: Type, value: i128) -> Option<Raw<'static>> {
+    pub(super) fn from_integer(kind: Type, value: i128) -> Option<Raw<'static>> {
         let zigzag = |signed: i64| Raw::Varint(((signed << 1) ^ (signed >> 63)) as u64);
         Some(match kind {
             Type::Int32 | Type::Enum => Raw::Varint(i64::from(i32::try_from(value).ok()?) as u64),
@@ -67,7 +67,7 @@ impl<'a> Raw<'a> {
         })
     }
 
-    pub fn from_float(kind: Type, value: f64) -> Raw<'static> {
+    pub(super) fn from_float(kind: Type, value: f64) -> Raw<'static> {
         match kind {
             Type::Float => Raw::Fixed32((value as f32).to_bits()),
             _ => Raw::Fixed64(value.to_bits()),
@@ -75,7 +75,7 @@ impl<'a> Raw<'a> {
     }
 
     /// A value that is too wide for the type is cut, as the encoding prescribes.
-    pub fn integer(self, kind: Type) -> i128 {
+    pub(super) fn integer(self, kind: Type) -> i128 {
         let bits = self.bits();
         let unzigzag = |coded: u64| i128::from((coded >> 1) as i64 ^ -((coded & 1) as i64));
         match kind {
@@ -88,7 +88,7 @@ impl<'a> Raw<'a> {
         }
     }
 
-    pub fn bits(self) -> u64 {
+    pub(super) fn bits(self) -> u64 {
         match self {
             Raw::Varint(bits) | Raw::Fixed64(bits) => bits,
             Raw::Fixed32(bits) => bits.into(),
@@ -96,18 +96,18 @@ impl<'a> Raw<'a> {
         }
     }
 
-    pub fn bytes(self) -> &'a [u8] {
+    pub(super) fn bytes(self) -> &'a [u8] {
         match self {
             Raw::Bytes(bytes) | Raw::Group(bytes) => bytes,
             _ => &[],
         }
     }
 
-    pub fn fits(self, kind: Type) -> bool {
+    pub(super) fn fits(self, kind: Type) -> bool {
         self.wire_type() == Raw::zero(kind).wire_type()
     }
 
-    pub fn write(self, number: u32, out: &mut Vec<u8>) {
+    pub(super) fn write(self, number: u32, out: &mut Vec<u8>) {
         let shifted = u64::from(number) << 3;
         encode_varint(shifted | self.wire_type(), out);
         self.write_bare(out);
@@ -117,7 +117,7 @@ impl<'a> Raw<'a> {
     }
 
     /// Without a tag, as in a packed field.
-    pub fn write_bare(self, out: &mut Vec<u8>) {
+    pub(super) fn write_bare(self, out: &mut Vec<u8>) {
         match self {
             Raw::Varint(bits) => encode_varint(bits, out),
             Raw::Fixed64(bits) => out.extend_from_slice(&bits.to_le_bytes()),
@@ -131,7 +131,7 @@ impl<'a> Raw<'a> {
     }
 
     /// The body of a message or of a group.
-    pub fn nested(kind: Type, body: &'a [u8]) -> Raw<'a> {
+    pub(super) fn nested(kind: Type, body: &'a [u8]) -> Raw<'a> {
         if kind == Type::Group { Raw::Group(body) } else { Raw::Bytes(body) }
     }
 
@@ -166,7 +166,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The next value of a packed field.
-    pub fn packed(&mut self, kind: Type) -> Result<Option<Raw<'a>>, Invalid> {
+    pub(super) fn packed(&mut self, kind: Type) -> Result<Option<Raw<'a>>, Invalid> {
         if self.rest.is_empty() {
             return Ok(None);
         }
