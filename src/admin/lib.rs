@@ -61,6 +61,7 @@ pub mod quotas;
 pub mod reassignment;
 pub mod schemas;
 pub mod survey;
+pub mod topics;
 pub mod transactions;
 pub mod users;
 pub mod voters;

@@ -8,13 +8,11 @@ use ottla_admin::cluster::{self, Partition};
 use ottla_admin::options::effect::TopicChange;
 use ottla_admin::options::{self, Resource, TopicOption};
 use ottla_admin::reassignment::throttle;
+use ottla_admin::topics::{Creation, NewTopic};
 use ottla_admin::words::plural;
 use ottla_base::types::cold::ColdCollect;
 use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
-};
-use ottla_protocol::messages::create_topics_request::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use ottla_protocol::wire::Text;
 use serde::Serialize;
@@ -23,7 +21,7 @@ use self::file::Wanted;
 use super::config::{self, Changes};
 use super::failure::Failure;
 use super::progress;
-use super::refusal::{CHECK_FAILED, CONFLICT, OrFail, Tally, check, error_of, failed, refused};
+use super::refusal::{CHECK_FAILED, CONFLICT, OrFail, Tally, check, failed};
 use super::session::{Caution, Flags, Session};
 
 mod file;
@@ -255,32 +253,21 @@ impl<'a> Step<'a> {
         validate_only: bool,
     ) -> Result<(), Failure> {
         let Wanted { partitions, replication_factor, options } = self.wanted;
-        let configs = options.0.iter().map(|(key, value)| CreatableTopicConfig {
-            name: Text::new(key),
-            value: value.as_deref().map(Text::new),
-        });
-        let topic = CreatableTopic {
-            name: Text::new(self.name),
-            num_partitions: partitions.unwrap_or(-1),
-            replication_factor: replication_factor.unwrap_or(-1),
-            configs: configs.collect(),
-            ..CreatableTopic::default()
+        let topic = NewTopic {
+            name: self.name.to_owned(),
+            partitions: *partitions,
+            replication_factor: *replication_factor,
+            options: options.0.clone(),
+            ..NewTopic::default()
         };
-        let request = CreateTopicsRequest {
-            topics: vec![topic],
-            timeout_ms: session.timeout_ms(),
-            validate_only,
-        };
-        let what = format!("topic '{}' not created", self.name);
-        for it in session.client.call(None, &request).await.map_err(failed(&what))?.topics {
-            if let Some(code) = error_of(it.error_code) {
-                return Err(refused(
-                    &(what + &options.hint(code)),
-                    code,
-                    it.error_message.as_ref(),
-                ));
-            }
+
+        let creation = Creation { timeout_ms: session.timeout_ms(), validate_only };
+        let created = creation.create(&session.admin, &topic).await;
+
+        let mut what = format!("topic '{}' not created", self.name);
+        if let Err(ottla_admin::Error::Refused { code, .. }) = &created {
+            what += &options.hint(*code);
         }
-        Ok(())
+        created.or_fail(&what)
     }
 }

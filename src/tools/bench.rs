@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{Args, value_parser};
 use indicatif::ProgressBar;
+use ottla_admin::topics::{Creation, NewTopic};
 use ottla_client::client::consumer::Consumer;
 use ottla_client::client::offsets::{PartitionOffsets, Position};
 use ottla_client::client::producer::batch::Outcome;
@@ -16,9 +17,7 @@ use ottla_client::client::producer::{Producer, ProducerOptions};
 use ottla_client::client::{CallError, Client, Topic};
 use ottla_os::TokioEnv;
 use ottla_protocol::error::ErrorCode;
-use ottla_protocol::messages::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 use ottla_protocol::records::build::NewRecord;
-use ottla_protocol::wire::Text;
 use serde::Serialize;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::Instant;
@@ -26,7 +25,7 @@ use tokio::time::Instant;
 use super::failure::Failure;
 use super::position::now_ms;
 use super::progress;
-use super::refusal::{check, failed};
+use super::refusal::{OrFail, failed};
 use super::session::{Flags, Session};
 
 const EXAMPLES: &str = "\
@@ -82,20 +81,17 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
 
     let name = format!("ottla-bench-{}", rand::random::<u32>());
     let what = format!("topic '{name}' not created");
-    let topic = CreatableTopic {
-        name: Text::new(&name),
-        num_partitions: arguments.partitions,
-        replication_factor: arguments.replication_factor.unwrap_or(-1),
-        ..CreatableTopic::default()
+    let topic = NewTopic {
+        name: name.clone(),
+        partitions: Some(arguments.partitions),
+        replication_factor: arguments.replication_factor,
+        ..NewTopic::default()
     };
-    let request = CreateTopicsRequest {
-        topics: vec![topic],
-        timeout_ms: session.timeout_ms(),
-        validate_only: false,
-    };
-    for it in session.client.call(None, &request).await.map_err(failed(&what))?.topics {
-        check(&what, it.error_code, it.error_message.as_ref())?;
-    }
+    Creation::within_ms(session.timeout_ms())
+        .create(&session.admin, &topic)
+        .await
+        .or_fail(&what)?;
+
     let tasks = LocalSet::new();
     let measured = tokio::select! {
         biased;

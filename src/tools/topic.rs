@@ -7,14 +7,12 @@ use ottla_admin::cluster::{self, Partition};
 use ottla_admin::health::Adding;
 use ottla_admin::options::Resource;
 use ottla_admin::options::effect::TopicChange;
+use ottla_admin::topics::{Creation, NewTopic};
 use ottla_base::types::cold::ColdSort;
 use ottla_client::client::offsets::LogRanges;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
-};
-use ottla_protocol::messages::create_topics_request::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
 use ottla_protocol::messages::metadata_response::MetadataResponseTopic;
@@ -223,27 +221,20 @@ struct CreatedTopic {
 impl Create {
     async fn run(self, mut session: Session) -> Result<(), Failure> {
         let changes = Changes::parse(&self.config, &[])?;
-        let configs = changes.0.iter().map(|(name, value)| CreatableTopicConfig {
-            name: Text::new(name),
-            value: value.as_deref().map(Text::new),
-        });
-        let configs: Vec<_> = configs.collect();
-        let topics = self.names.iter().map(|name| CreatableTopic {
-            name: Text::new(name),
-            num_partitions: self.partitions.unwrap_or(-1),
-            replication_factor: self.replication_factor.unwrap_or(-1),
-            configs: configs.clone(),
-            ..CreatableTopic::default()
-        });
-        let request = CreateTopicsRequest {
-            topics: topics.collect(),
-            timeout_ms: session.timeout_ms(),
-            validate_only: self.dry_run,
-        };
-        let response =
-            session.client.call(None, &request).await.map_err(failed("no topic created"))?;
+        let topics = Vec::from_iter(self.names.iter().map(|name| NewTopic {
+            name: name.clone(),
+            partitions: self.partitions,
+            replication_factor: self.replication_factor,
+            options: changes.0.clone(),
+            ..NewTopic::default()
+        }));
+
+        let creation = Creation { timeout_ms: session.timeout_ms(), validate_only: self.dry_run };
+        let results =
+            creation.create_all(&session.admin, &topics).await.or_fail("no topic created")?;
+
         let (mut created, mut tally) = (Vec::new(), Tally::default());
-        for topic in &response.topics {
+        for topic in &results {
             match error_of(topic.error_code) {
                 Some(ErrorCode::TopicAlreadyExists) if self.if_not_exists => tally.add(Ok(())),
                 Some(code) => {

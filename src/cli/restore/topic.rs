@@ -2,7 +2,9 @@
 //! order, times and headers. Their offsets begin at 0, without gaps.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
 
+use ottla_admin::topics::{Creation, NewTopic};
 use ottla_admin::words::plural;
 use ottla_base::types::cold::ColdCollect;
 use ottla_client::client::producer::batch::Outcome;
@@ -13,12 +15,8 @@ use ottla_config::config::store::TIERED;
 use ottla_config::metadata::image::ConfigResource;
 use ottla_os::TokioEnv;
 use ottla_protocol::error::ErrorCode;
-use ottla_protocol::messages::create_topics_request::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
 use ottla_protocol::records::batch::Batch;
 use ottla_protocol::records::build::NewRecord;
-use ottla_protocol::wire::Text;
 use ottla_storage::remote::point_reader::{PointReader, StoredLog};
 use serde_json::json;
 
@@ -151,40 +149,34 @@ async fn create(
     let replicas =
         stored.partition(0).map_or(1, |first| first.replicas.len() - first.removing_replicas.len())
             as i16;
-    let config = |(name, value): (&&str, &&str)| CreatableTopicConfig {
-        name: Text::new(name),
-        value: Some(Text::new(value)),
-    };
-    let mut topic = CreatableTopic {
-        name: Text::new(name),
-        num_partitions: stored.partition_count(),
-        replication_factor: replicas,
-        configs: options.iter().map(config).collect(),
-        ..CreatableTopic::default()
+    let options = options.iter().map(|(&key, &value)| (key.to_owned(), Some(value.to_owned())));
+    let mut topic = NewTopic {
+        name: name.to_owned(),
+        partitions: Some(stored.partition_count()),
+        options: options.cold_collect(),
+        ..NewTopic::default()
     };
 
+    let mut possible = replicas;
     loop {
-        let request = CreateTopicsRequest {
-            topics: vec![topic.clone()],
-            timeout_ms: session.timeout_ms(),
-            validate_only: false,
-        };
+        topic.replication_factor = Some(possible);
+        let request = Creation::within_ms(session.timeout_ms()).request(slice::from_ref(&topic));
+
+        // The client that will write asks, because only its broker is sure to know the topic then.
         let response = session.client.call(None, &request).await?;
         let code = response.topics.first().ok_or(CallError::IncompleteResponse)?.error_code;
-        let tiers = topic.configs.iter().position(|option| &*option.name == TIERED);
-        match (ErrorCode::from_code(code), tiers) {
-            (Some(ErrorCode::InvalidConfig), Some(at)) => _ = topic.configs.remove(at),
-            (Some(ErrorCode::InvalidReplicationFactor), _) if topic.replication_factor > 1 => {
-                topic.replication_factor -= 1
+        match ErrorCode::from_code(code) {
+            Some(ErrorCode::InvalidConfig) if topic.options.contains_key(TIERED) => {
+                topic.options.remove(TIERED);
             }
+            Some(ErrorCode::InvalidReplicationFactor) if possible > 1 => possible -= 1,
             _ => break check_error_code(code)?,
         }
     }
 
-    if topic.replication_factor < replicas {
+    if possible < replicas {
         output::warn(&format!(
-            "the topic had {replicas} replicas, and gets {}: there are too few brokers",
-            topic.replication_factor
+            "the topic had {replicas} replicas, and gets {possible}: there are too few brokers"
         ));
     }
     Ok(())

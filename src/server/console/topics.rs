@@ -13,14 +13,12 @@ use crate::admin::cluster::{Partition, of_topics};
 use crate::admin::health::Adding;
 use crate::admin::offsets;
 use crate::admin::options::Resource;
+use crate::admin::topics::{self, Creation};
 use crate::client::fetch::{EARLIEST, LATEST};
 use crate::client::offsets::Isolation;
 use crate::config::alter::ResourceType;
 use crate::protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
-};
-use crate::protocol::messages::create_topics_request::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use crate::protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
 use crate::protocol::messages::metadata_response::MetadataResponseTopic;
@@ -212,24 +210,15 @@ async fn logs_of(cluster: &Cluster, partitions: &[Partition]) -> Outcome<Vec<Log
 }
 
 pub(super) async fn create(cluster: &Cluster, new: NewTopic) -> Outcome<Done> {
-    let mut configs = Vec::new();
-    for (name, value) in &new.options {
-        configs.push(CreatableTopicConfig {
-            name: Text::new(name),
-            value: Some(without_unit(ResourceType::Topic, name, value)?.into()),
-        });
+    let NewTopic { name, partitions, replication_factor, options } = new;
+    let mut topic = topics::NewTopic { name, partitions, replication_factor, ..Default::default() };
+    for (key, value) in options {
+        let value = without_unit(ResourceType::Topic, &key, &value)?;
+        topic.options.insert(key, Some(value));
     }
-    let topic = CreatableTopic {
-        name: Text::new(&new.name),
-        num_partitions: new.partitions.unwrap_or(-1),
-        replication_factor: new.replication_factor.unwrap_or(-1),
-        assignments: vec![],
-        configs,
-    };
-    let request =
-        CreateTopicsRequest { topics: vec![topic], timeout_ms: CHANGE_MS, validate_only: false };
-    let result = only(cluster.change(None, &request).await?.topics)?;
-    check(result.error_code, result.error_message.as_ref()).map(|()| Done {})
+
+    Creation::within_ms(CHANGE_MS).create(&cluster.admin(), &topic).await?;
+    Ok(Done {})
 }
 
 pub(super) async fn alter(

@@ -1,16 +1,14 @@
 //! `kafka-topics`: creates, lists, describes, extends and deletes topics.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use clap::{ArgGroup, ArgMatches, Args};
+use ottla_admin::topics::{Creation, NewTopic};
 use ottla_base::types::TopicId;
 use ottla_base::types::cold::{ColdCollect, ColdSort};
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::messages::create_partitions_request::{
     CreatePartitionsAssignment, CreatePartitionsRequest, CreatePartitionsTopic,
-};
-use ottla_protocol::messages::create_topics_request::{
-    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
 };
 use ottla_protocol::messages::delete_topics_request::{DeleteTopicState, DeleteTopicsRequest};
 use ottla_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
@@ -182,28 +180,19 @@ impl Arguments {
         if name.contains(['.', '_']) {
             report(COLLISION_WARNING)?;
         }
+
         let assigned = self.replica_assignment.iter().flat_map(|assignment| &assignment.0);
-        let assignments = (0..).zip(assigned).map(|(partition_index, replicas)| {
-            CreatableReplicaAssignment { partition_index, broker_ids: replicas.clone() }
-        });
         // The last value of a key counts.
-        let configs: BTreeMap<String, String> = self.config.iter().cloned().cold_collect();
-        let configs = configs.into_iter().map(|(name, value)| CreatableTopicConfig {
-            name: name.into(),
-            value: Some(value.into()),
-        });
-        let topic = CreatableTopic {
-            name: Text::new(name),
-            num_partitions: self.partitions.unwrap_or(-1),
-            replication_factor: self.replication_factor.unwrap_or(-1),
-            assignments: assignments.collect(),
-            configs: configs.collect(),
+        let options = self.config.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
+        let topic = NewTopic {
+            name: name.to_owned(),
+            partitions: self.partitions,
+            replication_factor: self.replication_factor,
+            assignment: assigned.cloned().collect(),
+            options: options.cold_collect(),
         };
-        let request = CreateTopicsRequest {
-            topics: vec![topic],
-            timeout_ms: CHANGE_TIMEOUT_MS,
-            validate_only: false,
-        };
+
+        let request = Creation::within_ms(CHANGE_TIMEOUT_MS).request(&[topic]);
         let created = change(client, None, &request, |response| {
             response.topics.into_iter().map(|it| (it.error_code, it.error_message)).collect()
         });
