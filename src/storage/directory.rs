@@ -90,26 +90,33 @@ impl LogDirectory {
         self.flusher.condition()
     }
 
-    /// Reads the checkpoints. An invalid one is logged and ignored; recovery then reads more.
+    /// Reads the checkpoints. An invalid one is logged, and its copy or nothing is used instead.
     pub async fn open(
         env: &DynEnv,
         directory: DirectoryFiles,
     ) -> Result<LogDirectory, DirectoryError> {
         let mut offsets = BTreeMap::new();
+        let mut outdated = BTreeSet::new();
         for which in OffsetCheckpoint::ALL {
-            let read = match directory.read_offsets(which).await {
-                Err(error @ DirectoryError::Malformed { .. }) => {
-                    warn!(%error, "invalid checkpoint ignored: recovery takes longer");
-                    Offsets::new()
-                }
-                read => read?,
+            let stored = read_checkpoint(&directory, which.file_name()).await?;
+            let copy = match which.copy_name() {
+                Some(name) => read_checkpoint(&directory, name).await?,
+                None => None,
             };
-            offsets.insert(which, Arc::new(read));
+
+            if which.copy_name().is_some() && stored != copy {
+                outdated.insert(which);
+            }
+            offsets.insert(which, Arc::new(stored.or(copy).unwrap_or_default()));
         }
         let path = directory.path();
         let opened = MetadataOffsetFile::open(env, path).await;
-        let metadata_offset = opened.map_err(io_error("read the metadata offset in", path))?;
-        Ok(LogDirectory::new(env, directory, offsets, metadata_offset))
+        let metadata_offset =
+            opened.map_err(io_error("read", &path.join(metadata_offset::FILE_NAME)))?;
+
+        let opened = LogDirectory::new(env, directory, offsets, metadata_offset);
+        opened.written().unwritten = outdated;
+        Ok(opened)
     }
 
     /// A directory whose disk has failed before this start.
@@ -296,6 +303,19 @@ impl LogDirectory {
 
     fn written(&self) -> NodeGuard<'_, Written> {
         self.written.lock()
+    }
+}
+
+async fn read_checkpoint(
+    directory: &DirectoryFiles,
+    name: &str,
+) -> Result<Option<Offsets>, DirectoryError> {
+    match directory.read_offsets_in(name).await {
+        Err(error @ DirectoryError::Malformed { .. }) => {
+            warn!(%error, "invalid checkpoint ignored: recovery takes longer");
+            Ok(None)
+        }
+        read => read,
     }
 }
 

@@ -254,11 +254,18 @@ impl DirectoryFiles {
     /// Reads the entries of a checkpoint file; there are none if it is missing or empty. If it is
     /// malformed, a caller may continue without entries, and recovery takes longer.
     pub async fn read_offsets(&self, which: OffsetCheckpoint) -> Result<Offsets, DirectoryError> {
-        let path = self.path.join(which.file_name());
-        match read_text(self.env.disk(), &path).await? {
-            None => Ok(Offsets::new()),
-            Some(text) => offset_checkpoint::parse_offsets(&text).map_err(malformed(&path)),
-        }
+        Ok(self.read_offsets_in(which.file_name()).await?.unwrap_or_default())
+    }
+
+    /// `None` if the file is missing or empty.
+    pub(super) async fn read_offsets_in(
+        &self,
+        name: &str,
+    ) -> Result<Option<Offsets>, DirectoryError> {
+        let path = self.path.join(name);
+        let text = read_text(self.env.disk(), &path).await?.filter(|text| !text.is_empty());
+        text.map(|text| offset_checkpoint::parse_offsets(&text).map_err(malformed(&path)))
+            .transpose()
     }
 
     /// Returns when the new contents are durable.
@@ -267,7 +274,12 @@ impl DirectoryFiles {
         which: OffsetCheckpoint,
         offsets: &Offsets,
     ) -> Result<(), DirectoryError> {
-        self.replace(which.file_name(), &offset_checkpoint::render_offsets(offsets)).await
+        let text = offset_checkpoint::render_offsets(offsets);
+        self.replace(which.file_name(), &text).await?;
+        match which.copy_name() {
+            Some(copy) => self.replace(copy, &text).await,
+            None => Ok(()),
+        }
     }
 
     /// Two histories may use the same leader epochs, so replicas could not find out where they differ.

@@ -20,7 +20,7 @@ use crate::env::erased::disk::DynFile;
 use crate::protocol::records;
 use crate::types::Offset;
 
-const FILE_NAME: &str = "metadata-offset-checkpoint";
+pub(super) const FILE_NAME: &str = "metadata-offset-checkpoint";
 const SLOT_BYTES: u64 = 512;
 const SLOTS: u64 = 3;
 

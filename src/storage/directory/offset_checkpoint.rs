@@ -2,13 +2,19 @@
 //!
 //! An offset checkpoint is a line "0", the number of entries, then one line for each: topic,
 //! partition, offset. Kafka creates the files empty, so an empty one is valid and has no entries.
+//!
+//! The last entry is ours: `#crc32c 0 N` has the checksum of the lines before it. No topic can have
+//! that name, so Kafka and earlier releases ignore the entry, and drop it when they write the file.
 
 use std::fmt::Write as _;
 
 use super::name::TopicPartition;
 use crate::log::checkpoint_file::{self, FormatError, number};
+use crate::protocol::records;
 use crate::types::Offset;
 use crate::types::partition_map::PartitionMap;
+
+const CHECKSUM_TOPIC: &str = "#crc32c";
 
 pub type Offsets = PartitionMap<TopicPartition, Offset>;
 
@@ -44,6 +50,11 @@ impl OffsetCheckpoint {
         OffsetCheckpoint::Cleaner,
     ];
 
+    /// Deleted records would come back without the log starts, so those are stored twice.
+    pub fn copy_name(self) -> Option<&'static str> {
+        (self == OffsetCheckpoint::LogStart).then_some("log-start-offset-checkpoint.copy")
+    }
+
     pub fn file_name(self) -> &'static str {
         match self {
             OffsetCheckpoint::RecoveryPoint => "recovery-point-offset-checkpoint",
@@ -55,11 +66,20 @@ impl OffsetCheckpoint {
 }
 
 pub fn render_offsets(offsets: &Offsets) -> String {
-    let mut text = checkpoint_file::header(offsets.len());
+    if offsets.is_empty() {
+        return checkpoint_file::header(0);
+    }
+
+    let mut text = checkpoint_file::header(offsets.len() + 1);
     for (topic, partition, offset) in offsets.iter() {
         writeln!(text, "{topic} {partition} {offset}").expect("a string takes all");
     }
-    text
+    let checksum = checksum_entry(&text);
+    text + &checksum
+}
+
+fn checksum_entry(lines_before: &str) -> String {
+    format!("{CHECKSUM_TOPIC} 0 {}\n", records::crc(0, lines_before.as_bytes()))
 }
 
 pub fn parse_offsets(text: &str) -> Result<Offsets, FormatError> {
@@ -68,6 +88,18 @@ pub fn parse_offsets(text: &str) -> Result<Offsets, FormatError> {
         return Ok(offsets);
     }
     for (line, entry) in checkpoint_file::entries(text)? {
+        if entry.starts_with(CHECKSUM_TOPIC) {
+            let (before, rest) = text.split_at(text.find(entry).expect("it is a line of the text"));
+            // An earlier release that has not dropped the entry yet sorts it first.
+            if rest != checksum_entry(before) && !offsets.is_empty() {
+                return Err(FormatError::at(line, "the checksum does not match the entries"));
+            }
+            continue;
+        }
+        if entry.contains('\0') {
+            return Err(FormatError::at(line, "zeros instead of text"));
+        }
+
         let mut fields = entry.split_ascii_whitespace();
         let (Some(topic), Some(partition), Some(offset), None) =
             (fields.next(), fields.next(), fields.next(), fields.next())
@@ -106,7 +138,26 @@ mod tests {
             (TopicPartition::new("empty", 0), Offset(0)),
         ];
         assert_eq!(read, Offsets::from_iter(expected));
-        assert_eq!(render_offsets(&read), "0\n2\nempty 0 0\nplain 2 604\n");
+        assert!(render_offsets(&read).starts_with("0\n3\nempty 0 0\nplain 2 604\n#crc32c 0 "));
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_an_offset() {
+        let name = TopicPartition::new("trimmed", 0);
+        let text = render_offsets(&Offsets::from_iter([(name.clone(), Offset(1000))]));
+
+        for bit in 0..8 * text.len() {
+            let mut bytes = text.clone().into_bytes();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            if let Ok(read) = parse_offsets(&String::from_utf8_lossy(&bytes)) {
+                assert_eq!(read.get(&name), Some(&Offset(1000)), "bit {bit}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_checksum_that_an_earlier_release_has_kept_is_ignored() {
+        assert_eq!(parse_offsets("0\n2\n#crc32c 0 77\na 0 1\n"), parse_offsets("0\n1\na 0 1\n"));
     }
 
     #[test]

@@ -70,7 +70,7 @@ async fn a_compacted_topic_shrinks_to_the_last_value_of_each_key() {
     world.pass(30 * SECOND).await;
     assert!(log_bytes(&world) < before / 3, "{} of {before} bytes are left", log_bytes(&world));
     let checkpoint = disk.contents(Path::new("/disk/data/cleaner-offset-checkpoint")).unwrap();
-    assert!(String::from_utf8(checkpoint).unwrap().starts_with("0\n1\nt 0 "));
+    assert!(String::from_utf8(checkpoint).unwrap().starts_with("0\n2\nt 0 "));
 
     let mut latest = [0; KEYS as usize];
     let (mut next, end) = (0, 12 * i64::from(KEYS));
@@ -96,6 +96,32 @@ async fn a_closed_segment_is_compacted_without_waiting_for_the_periodic_checkpoi
     let world = world_with_dirty_log_and(&rare).await;
     world.pass(15 * SECOND).await;
     assert_eq!(cleaned_end(&world, "t"), 10 * i64::from(KEYS));
+}
+
+#[tokio::test]
+async fn old_values_leave_a_quiet_topic_after_the_longest_lag() {
+    for flush_messages in ["1", "1000000"] {
+        // The partition is packed after its checkpoint, and no dirty ratio asks for a cleaning.
+        let world = World::start(&[
+            ("log.cleanup.policy", "compact"),
+            ("log.cleaner.backoff.ms", "1000"),
+            ("log.cleaner.max.compaction.lag.ms", "130000"),
+            ("log.cleaner.min.cleanable.ratio", "1"),
+            ("log.flush.interval.messages", flush_messages),
+        ])
+        .await;
+        let mut peer = world.connect().await;
+        peer.create("t").await;
+        write_rounds(&mut peer, "t", 3).await;
+        let written = log_bytes(&world);
+
+        world.pass(125 * SECOND).await;
+        assert_eq!(log_bytes(&world), written);
+
+        world.pass(20 * SECOND).await;
+        assert_eq!(cleaned_end(&world, "t"), 3 * i64::from(KEYS));
+        assert!(log_bytes(&world) < written / 2);
+    }
 }
 
 #[tokio::test]
