@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::log::checkpoint_file::FormatError;
+use crate::protocol::records;
 use crate::types::cold::ColdCollect;
 use crate::types::{DirectoryId, NodeId};
 
@@ -18,6 +19,11 @@ pub struct MetaProperties {
     /// Unknown keys are kept.
     others: BTreeMap<String, String>,
 }
+
+/// Begins the first line, a comment with the checksum of the others.
+const CHECKSUM: &str = "#crc32c ";
+/// The files that get a checksum are much smaller.
+const CHECKED_BYTES_MAX: usize = 4096;
 
 const VERSION: &str = "version";
 const CLUSTER_ID: &str = "cluster.id";
@@ -60,6 +66,10 @@ impl MetaProperties {
             Some((line, text)) => Some(directory_id(line, &text)?),
         };
         let others = found.into_iter().map(|(key, (_, value))| (key, value)).cold_collect();
+        if is_corrupt(text) {
+            let problem = "the checksum does not match. Correct the file, and remove this line";
+            return Err(FormatError::at(1, problem));
+        }
         Ok(MetaProperties { cluster_id, node_id, directory_id, others })
     }
 
@@ -71,8 +81,27 @@ impl MetaProperties {
         if let Some(id) = self.directory_id {
             all.insert(DIRECTORY_ID.to_owned(), id.to_string());
         }
-        all.iter().map(|(key, value)| format!("{}={}\n", escape(key), escape(value))).collect()
+        let lines: String =
+            all.iter().map(|(key, value)| format!("{}={}\n", escape(key), escape(value))).collect();
+        format!("{CHECKSUM}{:08x}\n{lines}", records::crc(0, lines.as_bytes()))
     }
+}
+
+/// Operators and their scripts edit this file. So a wrong checksum counts only if zeros or one
+/// flipped bit explain it.
+fn is_corrupt(text: &str) -> bool {
+    let Some((stated, lines)) = text.strip_prefix(CHECKSUM).and_then(|rest| rest.split_once('\n'))
+    else {
+        return false;
+    };
+    let stated = u32::from_str_radix(stated, 16).ok();
+
+    let explains = |bit: usize| {
+        let mut bytes = lines.as_bytes().to_vec();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        Some(records::crc(0, &bytes)) == stated
+    };
+    lines.contains('\0') || (lines.len() <= CHECKED_BYTES_MAX && (0..8 * lines.len()).any(explains))
 }
 
 fn directory_id(line: usize, text: &str) -> Result<DirectoryId, FormatError> {
@@ -187,6 +216,26 @@ mod tests {
         let id = DirectoryId::parse("dNSyhqcwRnafEM9FIKcE8A").unwrap();
         assert_eq!(read, MetaProperties::new("6OXLvydkRc6lRYjZ6lskFQ", NodeId(1), id));
         assert_eq!(MetaProperties::parse(&read.render()), Ok(read));
+    }
+
+    #[test]
+    fn a_flipped_bit_is_refused_and_an_edit_is_not() {
+        let written = MetaProperties::parse(GOLDEN).unwrap();
+        let text = written.render();
+        for bit in 0..8 * text.len() {
+            let mut bytes = text.clone().into_bytes();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            if let Ok(Ok(read)) = str::from_utf8(&bytes).map(MetaProperties::parse) {
+                assert_eq!(
+                    MetaProperties { others: BTreeMap::new(), ..read },
+                    written,
+                    "bit {bit}"
+                );
+            }
+        }
+
+        let edited = MetaProperties::parse(&text.replace("node.id=1", "node.id=12")).unwrap();
+        assert_eq!(edited.node_id, NodeId(12));
     }
 
     #[test]

@@ -430,7 +430,8 @@ impl LogDirectories {
         let epochs =
             self.clean_shutdowns.iter().flatten().filter_map(|stopped| stopped.broker_epoch);
         let registered = epochs.map(|BrokerEpoch(at)| Offset(at + 1));
-        written.chain(registered).max().unwrap_or_default()
+        // No checksum covers an epoch, so it counts only in directories of Kafka, which lack the offset.
+        written.max().filter(|end| *end > Offset(0)).or(registered.max()).unwrap_or_default()
     }
 
     /// Checks a metadata log that was fetched again, before any log is opened by it.
