@@ -65,6 +65,7 @@ fn has_fields_of_its_version(quorum_state: &str) -> bool {
     let Ok(Value::Object(mut fields)) = serde_json::from_str(quorum_state) else { return false };
     // Ours. Kafka reads only the fields that it knows.
     fields.remove("catchingUp");
+    fields.remove("crc32c");
     let of_version: &[&str] = match fields.get("data_version").and_then(Value::as_i64) {
         Some(0) => &["appliedOffset", "clusterId", "currentVoters"],
         _ => &["votedDirectoryId"],

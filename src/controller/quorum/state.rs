@@ -4,10 +4,14 @@
 
 use serde_json::{Map, Value};
 
+use crate::protocol::records;
 use crate::quorum::voters::ReplicaKey;
 use crate::types::{DirectoryId, LeaderEpoch, NodeId};
 
 pub const FILE_NAME: &str = "quorum-state";
+
+/// A field of ours. Kafka and earlier releases ignore it, and drop it when they write the file.
+const CHECKSUM: &str = "crc32c";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuorumState {
@@ -26,6 +30,8 @@ pub enum StateError {
     Version(i64),
     #[error("{field} is missing or not what it should be")]
     Field { field: &'static str },
+    #[error("its checksum does not match")]
+    Checksum,
 }
 
 impl QuorumState {
@@ -52,6 +58,7 @@ impl QuorumState {
             fields.insert("catchingUp".into(), true.into());
         }
         fields.insert("data_version".into(), kraft_version.min(1).into());
+        fields.insert(CHECKSUM.into(), checksum(&fields));
         Value::Object(fields).to_string().into_bytes()
     }
 
@@ -62,6 +69,9 @@ impl QuorumState {
         let version = fields.get("data_version").and_then(Value::as_i64).unwrap_or(0);
         if !(0..=1).contains(&version) {
             return Err(StateError::Version(version));
+        }
+        if fields.get(CHECKSUM).is_some_and(|stated| *stated != checksum(&fields)) {
+            return Err(StateError::Checksum);
         }
         let number = |field: &'static str| {
             let value = fields.get(field).and_then(Value::as_i64);
@@ -84,6 +94,13 @@ impl QuorumState {
     }
 }
 
+/// Of all other fields, in any order.
+fn checksum(fields: &Map<String, Value>) -> Value {
+    let others = fields.iter().filter(|(name, _)| *name != CHECKSUM);
+    let each = others.map(|(name, value)| records::crc(0, format!("{name}={value}").as_bytes()));
+    each.fold(0, u32::wrapping_add).into()
+}
+
 fn voters(fields: &Map<String, Value>) -> Option<Vec<NodeId>> {
     let Some(voters) = fields.get("currentVoters").filter(|voters| !voters.is_null()) else {
         return Some(vec![]);
@@ -103,8 +120,23 @@ mod tests {
         let (state, _) = QuorumState::decode(KAFKA_WROTE.as_bytes()).unwrap();
         let leader = Some(NodeId(1));
         assert_eq!(state, QuorumState { epoch: LeaderEpoch(2), leader, ..QuorumState::default() });
-        let ours: Value = serde_json::from_slice(&state.encode(1, std::iter::empty())).unwrap();
+        let mut ours: Value = serde_json::from_slice(&state.encode(1, std::iter::empty())).unwrap();
+        ours.as_object_mut().unwrap().remove(CHECKSUM);
         assert_eq!(ours, serde_json::from_str::<Value>(KAFKA_WROTE).unwrap());
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_the_epoch_or_the_vote() {
+        let written = QuorumState::decode(KAFKA_WROTE.as_bytes()).unwrap();
+        let intact = written.0.encode(1, std::iter::empty());
+        for bit in 0..8 * intact.len() {
+            let mut bytes = intact.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            assert!(
+                QuorumState::decode(&bytes).ok().is_none_or(|read| read == written),
+                "bit {bit}"
+            );
+        }
     }
 
     #[test]
