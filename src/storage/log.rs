@@ -20,7 +20,8 @@ use crate::env::{Branches, Env, FileOf};
 use crate::log::checkpoint::{
     CompletedCheckpoint, LEADER_EPOCH_FILE, LogCheckpoint, PendingCheckpoint,
 };
-use crate::log::deletion::{Measurements, SegmentDeletion, SegmentMeasurement};
+use crate::log::checksums::SMALL_SEGMENT_BYTES_MAX;
+use crate::log::deletion::{Measurement, Measurements, SegmentDeletion, SegmentMeasurement};
 use crate::log::epochs::{EpochEndOffset, LeaderEpochs, StaleLeaderEpoch};
 use crate::log::flush_batch::FlushBatch;
 use crate::log::offsets::LogOffsets;
@@ -41,16 +42,21 @@ pub mod append;
 pub mod atomic_write;
 pub mod checkpoint;
 pub mod checkpoint_file;
+pub mod checksums;
 pub mod cleaner;
 pub mod deleted_files;
 pub mod deletion;
+pub mod derive;
 pub mod epochs;
 pub mod flush_batch;
 mod forgotten_producers;
 pub mod index;
+pub mod index_check;
+mod largest_timestamp;
 mod offsets;
 pub mod packed;
 pub mod partition_metadata;
+pub mod patch;
 mod pending_flush;
 pub mod probes;
 pub mod producer_snapshot;
@@ -467,7 +473,7 @@ impl<E: Env> Log<E> {
             let file = self.segments.write_snapshot(self.end(), &snapshot)?;
             self.pending_checkpoint.on_snapshot(self.end(), file);
         }
-        let changes = self.pending_checkpoint.begin();
+        let changes = self.pending_checkpoint.begin(|| self.segments.checksums(&self.epochs));
         Ok(LogCheckpoint::new(&self.segments, &self.offsets, changes, &self.epochs))
     }
 
@@ -500,10 +506,16 @@ impl<E: Env> Log<E> {
     /// Stores the measurements. Returns the damaged segments.
     pub fn on_measured(&mut self, measurements: Measurements) -> Vec<(Offset, ReadError)> {
         let mut damaged = Vec::new();
-        for (base, measured, damage) in measurements.0 {
+        for Measurement { base, measured, checked_timestamp_ms, damage } in measurements.0 {
             // Segments that were deleted meanwhile are ignored.
             if self.segments.set_measured(base, measured) {
                 damaged.extend(damage.map(|damage| (base, damage)));
+            }
+            if let Some(timestamp_ms) = checked_timestamp_ms
+                && self.segments.set_largest_timestamp(base, timestamp_ms)
+                && measured.bytes > SMALL_SEGMENT_BYTES_MAX
+            {
+                self.pending_checkpoint.on_checksums_changed();
             }
         }
         damaged
@@ -603,7 +615,7 @@ impl<E: Env> Log<E> {
         }
         let end = cut.end();
         // All files are open before the first change, so that a lack of file descriptors changes nothing.
-        let segment = self.segments.reopen(&cut.segment, cut.loaded, cut.txn_bytes, now_ms)?;
+        let segment = self.segments.reopen(&cut.segment, cut.loaded, cut.txn_index, now_ms)?;
         // If this fails half-way, the log must not be appended to any more.
         self.failed = true;
         self.offsets.truncate(end);
@@ -614,6 +626,9 @@ impl<E: Env> Log<E> {
         }
         for &offset in self.pending_checkpoint.snapshots().iter().filter(|at| **at > end) {
             self.segments.remove_snapshot(offset)?;
+        }
+        if self.segments.has_txn_index() {
+            self.pending_checkpoint.on_checksums_changed();
         }
         let files = self.segments.truncate(segment)?;
         let RestoredProducers { producers, snapshots, replayed_bytes, .. } = cut.restored;

@@ -31,6 +31,7 @@ use crate::log::flush_batch::FlushBatch;
 use crate::log::write_error::WriteError;
 use crate::metadata::topic::PartitionRegistration;
 use crate::partition::changes::ChangedPartitions;
+use crate::partition::corruption::ReportedSegments;
 use crate::partition::cut::CutGate;
 use crate::partition::eviction::Eviction;
 use crate::partition::isr_changes::IsrChanges;
@@ -46,12 +47,14 @@ use crate::types::{BrokerEpoch, NodeId, Offset, TopicId};
 mod blocked;
 pub mod changes;
 pub mod cleaning;
+pub mod corruption;
 pub(crate) mod cut;
 mod events;
 mod eviction;
 pub mod fetch;
 pub mod follower;
 pub mod gauges;
+pub mod indexes;
 mod isr;
 pub mod isr_changes;
 pub mod leader;
@@ -62,6 +65,7 @@ pub mod next_record;
 mod packed;
 pub mod produce;
 pub mod relocation;
+pub mod repair;
 pub mod replica;
 pub mod replication;
 mod store_end;
@@ -80,7 +84,7 @@ pub struct Partition {
     pub index: i32,
     flusher: Flusher,
     flush_flags: FlushFlags,
-    /// The log is being compacted, and retention must not delete its segments meanwhile.
+    /// The log is being compacted or repaired, and retention must not delete its segments meanwhile.
     is_retention_paused: AtomicBool,
     is_outdated: AtomicBool,
     /// Set on a broker with a backup.
@@ -113,12 +117,13 @@ struct State {
     unavailable: Option<Unavailable>,
     /// By the metadata, a replica is not in sync.
     is_under_replicated: bool,
-    /// How many cleaned segments have taken the place of old ones.
+    /// How many cleaned or repaired segments have taken the place of old ones.
     replacements: u64,
     /// The latest append time of records in this partition.
     last_append_time_ms: i64,
-    /// Segments whose damage was reported.
+    /// Segments whose damage was logged.
     damage_reported: BTreeSet<Offset>,
+    reported: ReportedSegments,
     remote: Option<Box<RemoteState>>,
     unstable: Option<gauges::Unstable>,
     eviction: Eviction,
@@ -173,6 +178,7 @@ impl Partition {
             replacements: 0,
             last_append_time_ms: 0,
             damage_reported: BTreeSet::new(),
+            reported: ReportedSegments::default(),
             remote: None,
             unstable: None,
             eviction: Eviction::default(),

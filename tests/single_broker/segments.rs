@@ -80,10 +80,6 @@ fn a_reader_is_never_led_past_records_that_are_missing() {
                     continue;
                 }
             }
-            if clean == Some(false) && base == 0 {
-                // The same is left of a retention that was cut short.
-                continue;
-            }
             harm(&segment(dir.path(), base));
             let node = Node::start(dir.path(), &OFTEN);
             expect_hole(&mut node.connect(), &written, &missing);
@@ -150,12 +146,16 @@ fn records_of_a_later_epoch_than_the_metadata_names_are_left_as_they_are() {
     let known = fs::read_to_string(&epochs).unwrap();
     // As a log is that lives on beside an older copy of the metadata.
     fs::write(&epochs, "0\n1\n70 0\n").unwrap();
+    let records = fs::read(segment(dir.path(), 0)).unwrap();
+    let later = [&records[..12], &70_i32.to_be_bytes(), &records[16..]].concat();
+    fs::write(segment(dir.path(), 0), later).unwrap();
     let node = Node::start(dir.path(), &[]);
     let mut wire = node.connect();
     assert_eq!(code(wire.produce("t", batch(&["c"])).error_code), ErrorCode::KafkaStorageError);
     assert_eq!(code(wire.fetch("t", 0).error_code), ErrorCode::KafkaStorageError);
     node.stop().unwrap();
     fs::write(&epochs, known).unwrap();
+    fs::write(segment(dir.path(), 0), records).unwrap();
     let node = Node::start(dir.path(), &[]);
     assert_eq!(node.connect().read_all("t"), ["a", "b"]);
 }

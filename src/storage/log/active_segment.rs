@@ -12,6 +12,7 @@ use crate::log::index::{OFFSET_ENTRY_BYTES, OffsetEntry, SegmentIndex, TIME_ENTR
 use crate::log::packed::no_files;
 use crate::log::recovery::load::LoadedSegment;
 use crate::log::segment::{ClosedSegment, FileKind, Measured, segment_path};
+use crate::log::txn_index::TxnChecksum;
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::Offset;
 
@@ -25,7 +26,7 @@ pub struct ActiveSegment<F> {
     first_timestamp_ms: Option<i64>,
     created_ms: i64,
     index: SegmentIndex,
-    has_txn_index: bool,
+    txn_index: Option<TxnChecksum>,
     /// A write has failed, so there may be bytes beyond `size`.
     has_partial_write: bool,
     /// The positions of the latest batches, the newest last. Reads near the end need no index file because
@@ -60,7 +61,7 @@ impl<F> ActiveSegment<F> {
             first_timestamp_ms: None,
             created_ms,
             index: SegmentIndex::default(),
-            has_txn_index: false,
+            txn_index: None,
             has_partial_write: false,
             recent: VecDeque::new(),
             flushes: [(base, 0); FLUSHES_REMEMBERED],
@@ -71,13 +72,17 @@ impl<F> ActiveSegment<F> {
     }
 
     /// Continues a segment that recovery has loaded.
-    pub fn reopened(loaded: LoadedSegment, has_txn_index: bool, now_ms: i64) -> ActiveSegment<F> {
+    pub fn reopened(
+        loaded: LoadedSegment,
+        txn_index: Option<TxnChecksum>,
+        now_ms: i64,
+    ) -> ActiveSegment<F> {
         let mut segment = ActiveSegment::new(loaded.base, now_ms);
         segment.size = u32::try_from(loaded.size).expect("segments stay below 2 GiB");
         segment.first_timestamp_ms = loaded.first_timestamp_ms.filter(|_| segment.size > 0);
         segment.index = loaded.index;
         segment.index.on_opened();
-        segment.has_txn_index = has_txn_index;
+        segment.txn_index = txn_index;
         segment.has_partial_write = loaded.file_bytes > loaded.size;
         segment
     }
@@ -100,13 +105,12 @@ impl<F> ActiveSegment<F> {
         &self.index
     }
 
-    pub fn has_txn_index(&self) -> bool {
-        self.has_txn_index
+    pub fn txn_index(&self) -> Option<TxnChecksum> {
+        self.txn_index
     }
 
-    /// Marks that the segment has a transaction index. Returns false if it had one already.
-    pub fn add_txn_index(&mut self) -> bool {
-        !std::mem::replace(&mut self.has_txn_index, true)
+    pub fn set_txn_index(&mut self, checksum: TxnChecksum) {
+        self.txn_index = Some(checksum);
     }
 
     /// Size and age of the segment. Without a record with a timestamp, its age counts from `created_ms`.
@@ -117,13 +121,25 @@ impl<F> ActiveSegment<F> {
     /// The closed segment. Without a record with a timestamp, its records count as new.
     pub fn closed(&self, now_ms: i64) -> ClosedSegment {
         let measured = Some(self.measured_or(now_ms));
-        ClosedSegment { base: self.base, has_txn_index: self.has_txn_index, measured }
+        ClosedSegment {
+            base: self.base,
+            txn_index: self.txn_index,
+            expected_timestamp_ms: Some(self.index.largest_timestamp_ms()),
+            measured,
+        }
     }
 
     fn measured_or(&self, timestamp_ms: i64) -> Measured {
         let largest_timestamp_ms =
             self.index.max_time().map_or(timestamp_ms, |max| max.timestamp_ms);
         Measured { bytes: u64::from(self.size), largest_timestamp_ms }
+    }
+
+    /// The time of the first batch, or of the segment's creation if that batch has none. `None` if
+    /// the segment is empty.
+    pub fn begun_ms(&self) -> Option<i64> {
+        let first_ms = self.first_timestamp_ms.filter(|timestamp_ms| *timestamp_ms >= 0);
+        (self.size > 0).then(|| first_ms.unwrap_or(self.created_ms))
     }
 
     /// Whether `batch` belongs to a new segment, by Kafka's rules in Kafka's order. `pending_bytes` will be

@@ -8,10 +8,11 @@ use std::io::{self, IoSlice};
 use crate::env::disk::File;
 use crate::env::{Env, FileOf};
 use crate::log::Log;
+use crate::log::checksums::SMALL_SEGMENT_BYTES_MAX;
 use crate::log::epochs::StaleLeaderEpoch;
 use crate::log::producer_snapshot;
 use crate::log::producer_state::{AppendOrigin, EndTxnMarker, ProducerCheck, ProducerError};
-use crate::log::txn_index::{self, AbortedTxn, ENTRY_BYTES};
+use crate::log::txn_index::{self, AbortedTxn};
 use crate::log::txn_marker::TxnMarker;
 use crate::log::write_error::is_out_of_resources;
 use crate::protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
@@ -215,25 +216,24 @@ impl<E: Env> Log<E> {
         marker: Option<EndTxnMarker>,
         parts: &[IoSlice<'_>],
     ) -> Result<(), AppendError> {
-        let ended = marker.and_then(|marker| self.producers.ended_by(first, marker));
-        let Some(aborted) = ended.filter(|ended| ended.aborted) else {
+        let entry = marker.and_then(|marker| AbortedTxn::of_marker(&self.producers, first, marker));
+        let Some(entry) = entry else {
             return Ok(self.write_records(parts)?);
         };
-        let entry = AbortedTxn {
-            producer: aborted.producer,
-            first: aborted.first,
-            last: aborted.last,
-            last_stable_offset: self.producers.last_stable_offset_after(&aborted),
-        };
         let txn_index = self.open_txn_index()?;
-        let at = txn_index.len()? / ENTRY_BYTES as u64 * ENTRY_BYTES as u64;
+        let before = self.segments.active().txn_index().expect("it was just opened");
+        let at = u64::from(before.bytes());
         let indexed = txn_index.write_at(at, &[IoSlice::new(&entry.encode())]);
         let written = indexed.and_then(|()| self.write_records(parts));
         // The transaction is still open. Even a write that has failed may have left the whole entry.
         if written.is_err() && txn_index.set_len(at).is_err() {
             self.failed = true;
         }
-        Ok(written?)
+        written?;
+
+        let base = self.segments.active().base();
+        self.segments.set_txn_index(base, before.extended(&entry.encode()));
+        Ok(())
     }
 
     fn write_records(&mut self, parts: &[IoSlice<'_>]) -> io::Result<()> {
@@ -298,6 +298,9 @@ impl<E: Env> Log<E> {
             self.pending_flush.on_directory_changed();
         });
         let closed = rolled?;
+        if u64::from(closed.size()) > SMALL_SEGMENT_BYTES_MAX {
+            self.pending_checkpoint.on_checksums_changed();
+        }
         if let Some(snapshot) = snapshot {
             self.pending_checkpoint.on_snapshot(base, snapshot);
         }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::env::disk::{Disk, File};
 use crate::env::{Env, FileOf};
 use crate::log::atomic_write::write_unsynced;
+use crate::log::checksums::{CHECKSUMS_FILE, LogChecksums};
 use crate::log::epochs::LeaderEpochs;
 use crate::log::offsets::LogOffsets;
 use crate::log::packed::no_files;
@@ -33,6 +34,8 @@ pub struct PendingCheckpoint<F> {
     /// The segment whose transaction index is among `files`.
     txn_index_of: Option<Offset>,
     epochs_changed: bool,
+    /// `partition.checksums` exists, and so must be kept up to date.
+    has_checksums: bool,
     /// The file ends with an epoch without records. That becomes wrong if older records are copied there.
     has_empty_epoch: bool,
     /// Producer snapshots on the disk, by their offsets; ascending.
@@ -60,6 +63,7 @@ impl<F: Clone> PendingCheckpoint<F> {
             files,
             txn_index_of: None,
             epochs_changed: false,
+            has_checksums: false,
             has_empty_epoch: false,
             snapshots,
             bytes_since_snapshot: replayed_bytes,
@@ -114,6 +118,20 @@ impl<F: Clone> PendingCheckpoint<F> {
         self.epochs_changed = true;
     }
 
+    /// The epochs are written, too: the checksums must describe their file.
+    pub(super) fn on_checksums_changed(&mut self) {
+        self.epochs_changed = true;
+    }
+
+    pub(super) fn on_checksums_found(&mut self) {
+        self.has_checksums = true;
+    }
+
+    pub(super) fn on_txn_index_rewritten(&mut self, file: F) {
+        self.files.push(file);
+        self.on_checksums_changed();
+    }
+
     pub fn on_empty_epoch_in_file(&mut self) {
         self.has_empty_epoch = true;
     }
@@ -143,6 +161,7 @@ impl<F: Clone> PendingCheckpoint<F> {
 
     /// An entry was added to the transaction index of the segment at `base`.
     pub fn on_aborted_txn(&mut self, base: Offset, file: F) {
+        self.on_checksums_changed();
         if self.txn_index_of != Some(base) {
             self.txn_index_of = Some(base);
             self.files.push(file);
@@ -183,11 +202,17 @@ impl<F: Clone> PendingCheckpoint<F> {
     }
 
     /// Moves the pending changes to a checkpoint.
-    pub fn begin(&mut self) -> Changes<F> {
+    pub(super) fn begin(&mut self, checksums: impl FnOnce() -> LogChecksums) -> Changes<F> {
         let others = std::mem::replace(&mut self.in_progress, true);
         assert!(!others, "one checkpoint at a time, so that it covers what came before");
         self.txn_index_of = None;
+
+        let is_needed =
+            |checksums: &LogChecksums| self.has_checksums || *checksums != LogChecksums::default();
+        let checksums = self.epochs_changed.then(checksums).filter(is_needed);
+        self.has_checksums |= checksums.is_some();
         Changes {
+            checksums,
             files: std::mem::take(&mut self.files),
             epochs_changed: std::mem::take(&mut self.epochs_changed),
             bytes: self.bytes_since_checkpoint,
@@ -225,6 +250,7 @@ impl<F: Clone> PendingCheckpoint<F> {
 
 /// The changes that a checkpoint has taken over from `PendingCheckpoint`.
 pub struct Changes<F> {
+    checksums: Option<LogChecksums>,
     files: Vec<F>,
     epochs_changed: bool,
     /// Bytes since the previous checkpoint.
@@ -290,6 +316,10 @@ impl<E: Env> LogCheckpoint<E> {
             let text = epochs.to_text();
             self.files.push(write_unsynced(disk, &self.temporary_epochs(), text.as_bytes())?);
         }
+        if let Some(checksums) = &self.changes.checksums {
+            let text = checksums.to_text();
+            self.files.push(write_unsynced(disk, &self.temporary_checksums(), text.as_bytes())?);
+        }
         self.files.extend(unwritten_indexes::write(disk, &self.dir, &self.indexes)?);
         Ok(())
     }
@@ -308,11 +338,18 @@ impl<E: Env> LogCheckpoint<E> {
         if self.epochs.is_some() {
             disk.rename(&self.temporary_epochs(), &self.dir.join(LEADER_EPOCH_FILE))?;
         }
+        if self.changes.checksums.is_some() {
+            disk.rename(&self.temporary_checksums(), &self.dir.join(CHECKSUMS_FILE))?;
+        }
         unwritten_indexes::publish(disk, &self.dir, &self.indexes)
     }
 
     fn temporary_epochs(&self) -> PathBuf {
         self.dir.join(format!("{LEADER_EPOCH_FILE}.tmp"))
+    }
+
+    fn temporary_checksums(&self) -> PathBuf {
+        self.dir.join(format!("{CHECKSUMS_FILE}.tmp"))
     }
 
     fn complete(self) -> CompletedCheckpoint {
@@ -399,7 +436,7 @@ mod tests {
     fn the_snapshot_of_a_roll_is_synced_by_the_next_checkpoint() {
         let mut pending = pending(&[]);
         pending.on_snapshot(Offset(5), "snapshot");
-        assert_eq!(pending.begin().files, ["snapshot"]);
+        assert_eq!(pending.begin(LogChecksums::default).files, ["snapshot"]);
     }
 
     #[test]

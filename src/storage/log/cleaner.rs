@@ -8,6 +8,8 @@
 //! Only segments below the recovery point are cleaned. So recovery never has to compute epochs or producers
 //! from incomplete records.
 
+use std::io;
+
 use self::cleanable::CleanableRange;
 use self::cleaning::LogCleaning;
 use self::filter::{LastOfProducer, UnreadableBatch};
@@ -28,6 +30,7 @@ mod filter;
 mod hashed_records;
 mod offset_map;
 pub mod replacement;
+pub(crate) mod rewrite;
 pub mod throttle;
 mod transactions;
 
@@ -86,6 +89,23 @@ impl<E: Env> Log<E> {
     fn first_dirty(&self) -> Offset {
         let cleaned = self.cleaned_end.filter(|end| *end <= self.end());
         cleaned.unwrap_or(self.start()).max(self.start())
+    }
+
+    /// Since when records wait in the active segment, which is never cleaned.
+    pub(crate) fn active_since_ms(&self) -> Option<i64> {
+        self.segments.active().begun_ms()
+    }
+
+    /// Closes the active segment, so that its records can be cleaned. Does nothing before its first
+    /// record is durable, or while the log takes no appends.
+    pub(crate) fn roll_for_cleaning(&mut self, now_ms: i64) -> io::Result<()> {
+        let takes_appends =
+            !self.is_failed() && !self.has_unwritten_indexes() && !self.is_truncation_pending();
+        if !takes_appends || self.wants_flush() {
+            return Ok(());
+        }
+
+        self.roll(self.end(), now_ms)
     }
 
     /// A quick check whether `cleanable` may find something.
@@ -148,6 +168,7 @@ impl<E: Env> Log<E> {
             truncations: self.offsets.truncations(),
             filter: None,
             next: 0,
+            reading: range.first_dirty,
         }
     }
 
@@ -173,7 +194,11 @@ impl<E: Env> Log<E> {
     /// The files of `replacement` are in place.
     pub fn on_replaced(&mut self, replacement: &SegmentReplacement<E>) {
         let merged = &replacement.old()[1..];
+        let checksums_before = self.segments.checksums(&self.epochs);
         self.segments.replace(replacement.old(), replacement.segment().clone());
+        if self.segments.checksums(&self.epochs) != checksums_before {
+            self.pending_checkpoint.on_checksums_changed();
+        }
         self.pending_checkpoint.on_snapshots_deleted(merged);
     }
 
@@ -186,13 +211,13 @@ impl<E: Env> Log<E> {
 }
 
 impl<E: Env> DirtySegments<E> {
-    /// Whether one of the segments begins with a batch older than `before_ms`.
+    /// Whether one of the segments begins with a batch older than `before_ms`, or of unknown age.
     pub async fn has_older(&self, before_ms: i64) -> Result<bool, ReadError> {
         let mut segment = self.view.segment_for(self.range.first_dirty);
         while segment.base < self.range.end {
             let (log, size) = self.view.open_log(&segment)?;
             if let Step::Batch(first) = BatchScanner::new(log, 0, size).header().await?
-                && (1..before_ms).contains(&first.max_timestamp_ms())
+                && first.max_timestamp_ms() < before_ms
             {
                 return Ok(true);
             }

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk::{Disk, File, Open};
+use crate::log::deleted_files;
 use crate::log::read::{LogView, ReadError};
 use crate::log::segment::{FILE_KINDS, FileKind, Measured, deleted_segment_path, segment_path};
 use crate::log::segments::Segments;
-use crate::log::write_error::WriteError;
-use crate::log::{deleted_files, timestamp_lookup};
+use crate::log::write_error::{WriteError, is_out_of_resources};
 use crate::types::Offset;
 
 /// Measures the size and age of closed segments that an earlier process wrote.
@@ -25,8 +25,17 @@ pub struct SegmentMeasurement<E: Env> {
     has_gaps: bool,
 }
 
-/// The size and age of segments. The error is set if records are missing before the next segment.
-pub struct Measurements(pub(super) Vec<(Offset, Measured, Option<ReadError>)>);
+/// The size and age of segments.
+pub struct Measurements(pub(super) Vec<Measurement>);
+
+pub(super) struct Measurement {
+    pub base: Offset,
+    pub measured: Measured,
+    /// The largest timestamp of the batches, if those are intact.
+    pub checked_timestamp_ms: Option<i64>,
+    /// Records are corrupt, or missing before the next segment.
+    pub damage: Option<ReadError>,
+}
 
 /// Segments that are to be deleted.
 #[must_use = "the files are to be renamed now, and removed later"]
@@ -68,24 +77,47 @@ impl<E: Env> SegmentMeasurement<E> {
     pub async fn execute(self) -> io::Result<Measurements> {
         let mut found = Vec::with_capacity(self.bases.len());
         for &base in &self.bases {
-            let (bytes, damage) = match self.view.open(base, FileKind::Log) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    (0, Some(ReadError::SegmentMissing))
-                }
-                file => {
-                    let file = file?;
-                    let checked = self.view.check_end(base, &file, self.has_gaps).await;
-                    (file.len()?, checked.err())
-                }
-            };
-            let largest_timestamp_ms =
-                match timestamp_lookup::largest_timestamp(&self.view, base).await? {
-                    Some(timestamp_ms) => timestamp_ms,
-                    None => self.written_ms(base)?,
-                };
-            found.push((base, Measured { bytes, largest_timestamp_ms }, damage));
+            let mut measurement = self.measure(base).await?;
+            if measurement.damage.is_some() {
+                // One bad read may not be the fault of the disk.
+                measurement = self.measure(base).await?;
+            }
+            found.push(measurement);
         }
         Ok(Measurements(found))
+    }
+
+    async fn measure(&self, base: Offset) -> io::Result<Measurement> {
+        let segment = self.view.segment_for(base);
+        let (bytes, whole) = match self.view.open_log(&segment) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                (0, Err(ReadError::SegmentMissing))
+            }
+            Err(error) => return Err(error),
+            Ok((file, bytes)) => (bytes, self.view.check_end(base, &file, self.has_gaps).await),
+        };
+        let largest = match whole {
+            Ok(()) => self.view.largest_timestamp(&segment, self.has_gaps).await,
+            Err(damage) => Err(damage),
+        };
+
+        let largest_timestamp_ms = match largest {
+            Ok(timestamp_ms @ 0..) => timestamp_ms,
+            Ok(_) => self.written_ms(base)?,
+            Err(ReadError::Io(error)) if is_out_of_resources(&error) => return Err(error),
+            // Followers delete what their leader does, so the unreadable records must not pass for
+            // older than they are. They were written before the next segment.
+            Err(_) => {
+                let indexed = self.view.last_time_entry(base).await.ok().flatten();
+                self.written_ms(segment.end)?.max(indexed.map_or(0, |entry| entry.timestamp_ms))
+            }
+        };
+        Ok(Measurement {
+            base,
+            measured: Measured { bytes, largest_timestamp_ms },
+            checked_timestamp_ms: largest.as_ref().ok().copied(),
+            damage: largest.err(),
+        })
     }
 
     /// When the file was last written. If it is missing, this returns the current time, so that retention
@@ -126,7 +158,8 @@ impl<E: Env> SegmentDeletion<E> {
             let mut others = FILE_KINDS.into_iter().filter(|kind| *kind != FileKind::Log);
             others.try_for_each(|kind| self.rename(base, kind))?;
         }
-        Ok(())
+        // Indexes that outlive the deleted records would pass for those of a lost segment.
+        disk.sync_dir(&self.dir).await.map_err(WriteError::of_sync)
     }
 
     fn rename(&self, base: Offset, kind: FileKind) -> Result<(), WriteError> {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::env::disk::File;
 use crate::log::LogConfig;
+use crate::log::largest_timestamp::NO_TIMESTAMP;
 
 pub const OFFSET_ENTRY_BYTES: u32 = 8;
 pub const TIME_ENTRY_BYTES: u32 = 12;
@@ -102,6 +103,10 @@ impl SegmentIndex {
 
     pub fn max_time(&self) -> Option<TimeEntry> {
         self.max_time
+    }
+
+    pub(super) fn largest_timestamp_ms(&self) -> i64 {
+        self.max_time.map_or(NO_TIMESTAMP, |max| max.timestamp_ms)
     }
 
     /// Whether the index files are full. Then the segment must roll.

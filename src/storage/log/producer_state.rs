@@ -309,6 +309,10 @@ impl ProducerState {
         self.current_txn_first_offset
     }
 
+    pub(super) fn is_transactional(&self) -> bool {
+        self.coordinator_epoch >= 0 || self.current_txn_first_offset.is_some()
+    }
+
     fn is_expired(&self, now_ms: i64, expiration_ms: i64) -> bool {
         let idle_ms = now_ms.saturating_sub(self.timestamp_ms);
         self.current_txn_first_offset.is_none() && idle_ms >= expiration_ms

@@ -17,8 +17,9 @@ use crate::log::segment::{
     ClosedSegment, FileKind, deleted_segment_path, segment_path, swap_segment_path,
 };
 use crate::log::segments::Segments;
-use crate::log::txn_index::{self, AbortedTxn};
+use crate::log::txn_index::{self, AbortedTxn, TxnChecksum};
 use crate::log::unwritten_indexes::UnwrittenIndexes;
+use crate::log::write_error::is_out_of_resources;
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::Offset;
 
@@ -62,8 +63,11 @@ pub enum ReadError {
     /// The segment was deleted meanwhile, or its file is missing.
     #[error("the segment was deleted")]
     SegmentMissing,
-    #[error("segment {} has no batch where one must be, at byte {at}", base.0)]
+    #[error("{:020}.log has no batch where one must be, at byte {at}", base.0)]
     Damaged { base: Offset, at: u64 },
+    /// The batches may be intact.
+    #[error("{:020}.txnindex is missing or corrupt", base.0)]
+    TxnIndex { base: Offset },
     #[error("cannot read: {0}")]
     Io(io::Error),
 }
@@ -108,7 +112,7 @@ pub(super) struct LogView<E: Env> {
 pub(super) struct ActiveSegmentView<F> {
     pub base: Offset,
     pub size: u32,
-    pub has_txn_index: bool,
+    pub txn_index: Option<TxnChecksum>,
     pub log: Option<F>,
     pub offsets_written: u32,
     pub times_written: u32,
@@ -124,7 +128,8 @@ pub(super) struct SegmentView {
     /// The next segment's base, or the log's end.
     pub end: Offset,
     pub is_active: bool,
-    pub has_txn_index: bool,
+    pub txn_index: Option<TxnChecksum>,
+    pub expected_timestamp_ms: Option<i64>,
 }
 
 impl<F: Clone> ActiveSegmentView<F> {
@@ -138,7 +143,7 @@ impl<F: Clone> ActiveSegmentView<F> {
         ActiveSegmentView {
             base: active.base(),
             size: active.size(),
-            has_txn_index: active.has_txn_index(),
+            txn_index: active.txn_index(),
             log: active.log_if_open().cloned(),
             offsets_written: index.offsets_written(),
             times_written: index.times_written(),
@@ -268,7 +273,9 @@ impl<E: Env> IndexLookup<E> {
                     return Err(ReadError::Damaged { base: part.base, at });
                 }
                 Some((at, batch)) => (at, Some(at + u64::from(batch.size_bytes()))),
-                None if self.has_gaps => return Ok(None),
+                None if self.has_gaps && !view.is_shortened(part, &log, size).await? => {
+                    return Ok(None);
+                }
                 None => return Err(ReadError::Damaged { base: part.base, at: size }),
             },
         };
@@ -324,8 +331,8 @@ impl<E: Env> LogView<E> {
     }
 
     pub fn active_segment(&self) -> SegmentView {
-        let ActiveSegmentView { base, has_txn_index, .. } = self.active;
-        SegmentView { base, end: self.end, is_active: true, has_txn_index }
+        let ActiveSegmentView { base, txn_index, .. } = self.active;
+        SegmentView { base, end: self.end, is_active: true, txn_index, expected_timestamp_ms: None }
     }
 
     /// The segment with this index. The active one comes after the closed ones.
@@ -336,7 +343,8 @@ impl<E: Env> LogView<E> {
             base: closed.base,
             end,
             is_active: false,
-            has_txn_index: closed.has_txn_index,
+            txn_index: closed.txn_index,
+            expected_timestamp_ms: closed.expected_timestamp_ms,
         }
     }
 
@@ -408,12 +416,40 @@ impl<E: Env> LogView<E> {
     ) -> Result<(), ReadError> {
         let (part, size) = (self.segment_for(base), file.len()?);
         match self.position(&part, file, size, Offset(part.end.0 - 1)).await? {
-            None if !has_gaps => Err(ReadError::Damaged { base, at: size }),
+            None if !has_gaps || self.is_shortened(&part, file, size).await? => {
+                Err(ReadError::Damaged { base, at: size })
+            }
             _ => Ok(()),
         }
     }
 
-    async fn floor(
+    /// Whether an index names a batch after the last one. Only that tells lost records from
+    /// compacted ones.
+    async fn is_shortened(
+        &self,
+        part: &SegmentView,
+        log: &FileOf<E>,
+        size: u64,
+    ) -> Result<bool, ReadError> {
+        if part.is_active {
+            return Ok(false);
+        }
+
+        let by_time = self.last_time_entry(part.base).await?.map(|entry| entry.last);
+        let by_offset = self.floor(part, u32::MAX).await?.map(|entry| entry.last);
+        let named = by_time.max(by_offset).map(|last| part.base.plus(last.into()));
+        match named.filter(|named| *named < part.end) {
+            Some(named) => Ok(self.position(part, log, size, named).await?.is_none()),
+            None => Ok(false),
+        }
+    }
+
+    /// `None` if the file is missing or unreadable.
+    pub(super) fn open_index(&self, base: Offset, kind: FileKind) -> io::Result<Option<FileOf<E>>> {
+        ignore_unreadable(self.open(base, kind).map(Some))
+    }
+
+    pub(super) async fn floor(
         &self,
         part: &SegmentView,
         relative: u32,
@@ -433,13 +469,9 @@ impl<E: Env> LogView<E> {
         if entries_max == 0 {
             return Ok(None);
         }
-        let file = match self.open(part.base, FileKind::Index) {
-            Ok(file) => file,
-            // Without an index the search begins at the first batch.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error.into()),
-        };
-        let found = index::floor_offset(&file, entries_max, relative).await?;
+        // Without an index the search begins at the first batch.
+        let Some(file) = self.open_index(part.base, FileKind::Index)? else { return Ok(None) };
+        let found = ignore_unreadable(index::floor_offset(&file, entries_max, relative).await)?;
         Ok(found.map(|(_, entry)| entry))
     }
 
@@ -465,12 +497,25 @@ impl<E: Env> LogView<E> {
         Ok(found)
     }
 
-    async fn aborted_in(&self, part: &SegmentView) -> Result<Vec<AbortedTxn>, ReadError> {
-        if !part.has_txn_index {
-            return Ok(Vec::new());
-        }
-        let file = self.open(part.base, FileKind::TxnIndex)?;
-        let len = u32::try_from(file.len()?).unwrap_or(u32::MAX);
-        Ok(txn_index::decode(&index::read(&file, 0, len).await?))
+    pub(super) async fn aborted_in(
+        &self,
+        part: &SegmentView,
+    ) -> Result<Vec<AbortedTxn>, ReadError> {
+        let Some(checksum) = part.txn_index else { return Ok(Vec::new()) };
+        let bytes = match self.open_index(part.base, FileKind::TxnIndex)? {
+            Some(file) => {
+                ignore_unreadable(index::read(&file, 0, checksum.bytes()).await.map(Some))?
+            }
+            None => None,
+        };
+
+        let entries = checksum.matching_part(bytes.as_deref().unwrap_or_default());
+        entries.map(txn_index::decode).ok_or(ReadError::TxnIndex { base: part.base })
     }
+}
+
+/// For the read of a file that the batches can replace. A lack of file descriptors stays an error,
+/// because it says nothing about the file.
+pub(super) fn ignore_unreadable<T>(read: io::Result<Option<T>>) -> io::Result<Option<T>> {
+    read.or_else(|error| if is_out_of_resources(&error) { Err(error) } else { Ok(None) })
 }

@@ -2,33 +2,39 @@
 //! crash it reads everything after the recovery point.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use self::listing::{LogFiles, SegmentFiles};
+use self::listing::LogFiles;
 use self::load::LoadedSegment;
-use self::replay::ReplayRange;
+use self::replay::{ReplayRange, RestoredProducers};
+use self::txn_indexes::TxnRecovery;
 use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
 use crate::log::active_segment::ActiveSegment;
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
 use crate::log::checkpoint::PendingCheckpoint;
+use crate::log::checksums::{CHECKSUMS_FILE, LogChecksums};
 use crate::log::epochs::{LeaderEpochs, StaleLeaderEpoch};
 use crate::log::offsets::LogOffsets;
 use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use crate::log::pending_flush::PendingFlush;
 use crate::log::producer_state::ProducerStates;
-use crate::log::read::ReadError;
+use crate::log::read::{ReadError, ignore_unreadable};
 use crate::log::segment::{ClosedSegment, FileKind, segment_path};
 use crate::log::segments::Segments;
 use crate::log::unwritten_indexes::UnwrittenIndexes;
+use crate::log::write_error::is_out_of_resources;
 use crate::log::{Log, LogConfig};
 use crate::types::{LeaderEpoch, Offset, TopicId};
 
+mod epoch_check;
 pub(super) mod listing;
 pub(super) mod load;
 pub(super) mod replay;
 mod segments;
+mod txn_indexes;
 
 /// The largest text file in the directory of a log.
 const TEXT_BYTES_MAX: u32 = 16 << 20;
@@ -84,7 +90,7 @@ pub enum OpenError {
     /// Synced records are missing or changed. Nothing was removed, and the replica must not be served.
     #[error(
         "{} is damaged: it should be whole up to offset {durable_end}, and is not at offset \
-         {at} (segment {}, byte {position}): {what}",
+         {at} (segment {:020}.log, byte {position}): {what}",
         dir.display(), segment.0
     )]
     Damaged {
@@ -149,7 +155,9 @@ impl<E: Env> Log<E> {
     ) -> Result<Log<E>, OpenError> {
         let known = CheckpointState { log_start: start, ..CheckpointState::default() };
         let opening = Opening { env, dir, topic_id, config, known, now_ms };
-        let listing = listing::list(&opening.env, dir).await.map_err(|error| opening.io(error))?;
+        let listing = listing::list(&opening.env, dir, start..start)
+            .await
+            .map_err(|error| opening.io(error))?;
         Ok(opening.start_anew(&listing, RecoveryReport::default())?.0)
     }
 }
@@ -168,7 +176,6 @@ struct LoadedSegments<F> {
     /// All segments but the last one.
     closed: Vec<ClosedSegment>,
     last: LoadedSegment,
-    last_files: SegmentFiles,
     epochs: LeaderEpochs,
     epochs_changed: bool,
     /// Set if everything after the recovery point was scanned: the index files that were written.
@@ -178,7 +185,7 @@ struct LoadedSegments<F> {
 impl<E: Env> Opening<'_, E> {
     async fn run(&self) -> Result<(Log<E>, RecoveryReport), OpenError> {
         let mut report = RecoveryReport::default();
-        let listing = match listing::list(&self.env, self.dir).await {
+        let listing = match listing::list(&self.env, self.dir, self.durable_offsets()).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             other => Some(other.map_err(|error| self.io(error))?),
         };
@@ -190,14 +197,40 @@ impl<E: Env> Opening<'_, E> {
         if listing.segments.is_empty() {
             return self.create(report);
         }
-        let loaded = self.load(&listing, &mut report).await?;
+        let recorded = self.read_checksums(&listing).await.map_err(|error| self.io(error))?;
+        let loaded = self.load(&listing, &recorded, &mut report).await?;
         let (start, end) = (self.known.log_start, loaded.last.end);
         if end < start || (end == start && self.known.is_start_uncommitted) {
             // All its records were deleted. They may have diverged, so their producers are forgotten, too.
             return self.start_anew(&listing, report);
         }
-        let log = self.assemble(loaded, listing, &mut report).await?;
+        let mut log = self.assemble(loaded, &listing, &recorded, &mut report).await?;
+        if listing.has_checksums {
+            log.pending_checkpoint.on_checksums_found();
+        }
+        if log.segments.checksums(&log.epochs) != recorded {
+            log.pending_checkpoint.on_checksums_changed();
+        }
         Ok((log, report))
+    }
+
+    /// The metadata log needs no records below its recovery point, which is its snapshot.
+    fn durable_offsets(&self) -> Range<Offset> {
+        let CheckpointState { log_start, recovery_point, .. } = self.known;
+        log_start..if self.topic_id == TopicId::METADATA { log_start } else { recovery_point }
+    }
+
+    fn has_gaps(&self) -> bool {
+        self.known.cleaned_end.is_some() || self.config.cleanup_compact
+    }
+
+    /// A corrupt file counts as none.
+    async fn read_checksums(&self, listing: &LogFiles) -> io::Result<LogChecksums> {
+        if !listing.has_checksums {
+            return Ok(LogChecksums::default());
+        }
+        let text = ignore_unreadable(read_text(&self.env, &self.dir.join(CHECKSUMS_FILE)).await)?;
+        Ok(text.as_deref().and_then(LogChecksums::parse).unwrap_or_default())
     }
 
     fn create(&self, mut report: RecoveryReport) -> Result<(Log<E>, RecoveryReport), OpenError> {
@@ -256,11 +289,11 @@ impl<E: Env> Opening<'_, E> {
     async fn assemble(
         &self,
         loaded: LoadedSegments<FileOf<E>>,
-        listing: LogFiles,
+        listing: &LogFiles,
+        recorded: &LogChecksums,
         report: &mut RecoveryReport,
     ) -> Result<Log<E>, OpenError> {
-        let LoadedSegments { closed, last, last_files, mut epochs, epochs_changed, index_files } =
-            loaded;
+        let LoadedSegments { closed, last, mut epochs, epochs_changed, index_files } = loaded;
         let has_empty_epoch = epochs.truncate_end(last.end);
         let scanned = index_files.is_some();
         let first_base = closed.first().map_or(last.base, |closed| closed.base);
@@ -269,10 +302,10 @@ impl<E: Env> Opening<'_, E> {
         let first_epoch = epochs.entries().first().filter(|_| self.known.clean_shutdown);
         let begins = first_epoch.map_or(first_base, |first| first.start.min(first_base));
         let (start, end) = (self.known.log_start.max(begins), last.end);
-        let active = ActiveSegment::reopened(last, last_files.txn_index, self.now_ms);
+        let active = ActiveSegment::reopened(last, None, self.now_ms);
         let unwritten_indexes = report.unwritten_indexes.clone();
         let mut segments = Segments::new(&self.env, self.dir, closed, active, unwritten_indexes);
-        let snapshots = self.usable_snapshots(&listing, first_base, end, scanned)?;
+        let snapshots = self.usable_snapshots(listing, first_base, end, scanned)?;
         let point = self.known.recovery_point;
         if !self.known.clean_shutdown && snapshots.contains(&point) {
             self.sync_snapshot(point).await.map_err(|error| self.io(error))?;
@@ -282,14 +315,12 @@ impl<E: Env> Opening<'_, E> {
             // An entry is written before its marker, so a crash may leave one although the log is whole.
             rewrite_from: (scanned || !self.known.clean_shutdown)
                 .then_some(self.known.recovery_point),
-            is_synced: self.known.clean_shutdown || self.known.synced_by_owner,
             now_ms: self.now_ms,
             expiration_ms: self.config.producer_id_expiration_ms,
         };
         let restored =
-            replay::restore_producers(&segments.view(end, [end; 2]), &snapshots, &span).await;
+            self.restore_transactions(&mut segments, listing, recorded, &snapshots, &span).await;
         let restored = restored.map_err(|error| self.unreadable(error))?;
-        restored.txn_indexes.iter().for_each(|base| segments.add_txn_index(*base));
         // After a scan the log needs a checkpoint before its recovery point may rise.
         let recovery_point =
             if scanned { self.known.recovery_point.clamp(start, end) } else { end };
@@ -321,10 +352,41 @@ impl<E: Env> Opening<'_, E> {
         })
     }
 
+    /// Restores the producers, and the transaction index of each segment.
+    async fn restore_transactions(
+        &self,
+        segments: &mut Segments<E>,
+        listing: &LogFiles,
+        recorded: &LogChecksums,
+        snapshots: &[Offset],
+        span: &ReplayRange,
+    ) -> Result<RestoredProducers, ReadError> {
+        let view = segments.view(span.end, [span.end; 2]);
+        let restored = replay::restore_producers(&view, snapshots, span).await?;
+
+        let mut recovery = TxnRecovery {
+            opening: self,
+            view: &view,
+            restored: &restored,
+            replayed_from: span.rewrite_from.unwrap_or(Offset(i64::MAX)),
+            carried: None,
+        };
+        for at in 0..=view.closed.len() {
+            let segment = view.segment(at);
+            let files = listing.segments[&segment.base];
+            let expected = recorded.txn_indexes.get(&segment.base.0).copied();
+            if let Some(checksum) = recovery.recover(&segment, files, expected).await? {
+                segments.set_txn_index(segment.base, checksum);
+            }
+        }
+        Ok(restored)
+    }
+
     fn unreadable(&self, error: ReadError) -> OpenError {
         match error {
             ReadError::Io(error) => self.io(error),
             ReadError::SegmentMissing => self.io(io::ErrorKind::NotFound.into()),
+            ReadError::TxnIndex { base } => self.damaged(base, base, 0, error.to_string()),
             ReadError::Damaged { base, at } => {
                 self.damaged(base, base, at, "no batch where one must be".to_owned())
             }
@@ -356,6 +418,10 @@ impl<E: Env> Opening<'_, E> {
 
     fn io(&self, error: io::Error) -> OpenError {
         OpenError::Io { dir: self.dir.to_owned(), error }
+    }
+
+    fn io_in_segment(&self, base: Offset, error: io::Error) -> OpenError {
+        self.io(in_file(&segment_path(self.dir, base, FileKind::Log))(error))
     }
 
     fn damaged(&self, at: Offset, segment: Offset, position: u64, what: String) -> OpenError {
@@ -399,10 +465,20 @@ fn write_identity<E: Env>(env: &E, dir: &Path, topic_id: TopicId) -> io::Result<
     Ok(file)
 }
 
+/// Adds the name of the file to an error of the disk.
+fn in_file(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| match path.file_name() {
+        Some(name) if !is_out_of_resources(&error) => {
+            io::Error::new(error.kind(), format!("{}: {error}", name.display()))
+        }
+        _ => error,
+    }
+}
+
 /// Reads a text file. `None` if it does not exist, or is not text.
 async fn read_text<E: Env>(env: &E, path: &Path) -> io::Result<Option<String>> {
     match env.disk().read(path, TEXT_BYTES_MAX).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => Ok(String::from_utf8(read?.into()).ok()),
+        read => Ok(String::from_utf8(read.map_err(in_file(path))?.into()).ok()),
     }
 }

@@ -9,8 +9,10 @@ use bytes::Bytes;
 
 use crate::env::disk::File;
 use crate::log::index;
+use crate::log::read::ReadError;
 use crate::protocol::records;
 use crate::protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES};
+use crate::types::Offset;
 
 /// The first size of a chunk when only headers are read. It grows if the batches are small.
 const CHUNK_BYTES_MIN: u32 = 4 << 10;
@@ -91,6 +93,22 @@ impl<F: File> BatchScanner<F> {
         Ok(Step::Batch(header))
     }
 
+    /// The header at the scanner's position in the segment at `base`, if its batch is intact. `None`
+    /// at the end.
+    pub async fn verified_header(
+        &mut self,
+        base: Offset,
+    ) -> Result<Option<BatchHeader>, ReadError> {
+        let damaged = ReadError::Damaged { base, at: self.at };
+        match self.header().await? {
+            Step::Batch(header) => {
+                self.verify(&header).await?.map(|()| Some(header)).or(Err(damaged))
+            }
+            Step::End => Ok(None),
+            Step::Invalid(_) => Err(damaged),
+        }
+    }
+
     /// Checks the checksum of the batch at the scanner's position.
     pub async fn verify(&mut self, header: &BatchHeader) -> io::Result<Result<(), BatchError>> {
         let start = self.at;
@@ -160,7 +178,11 @@ impl<F: File> BatchScanner<F> {
         self.chunk_bytes = grown.clamp(self.chunk_bytes_min, CHUNK_BYTES_MAX);
         let remaining = self.end.saturating_sub(self.at);
         let want = u64::from(len.max(self.chunk_bytes)).min(remaining) as u32;
-        self.chunk = index::read(&self.file, self.at, want).await?;
+        self.chunk = match index::read(&self.file, self.at, want).await {
+            // The bad sector may be among the bytes that were only read ahead.
+            Err(_) if len < want => index::read(&self.file, self.at, len).await?,
+            read => read?,
+        };
         self.chunk_at = self.at;
         Ok(())
     }

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::log::index::SegmentIndex;
+use crate::log::txn_index::{self, AbortedTxn, TxnChecksum};
 use crate::types::Offset;
 
 /// The types of files of a segment, which are the endings of their names.
@@ -78,9 +80,34 @@ pub fn parse_name(name: &str) -> Option<(Offset, FileKind)> {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClosedSegment {
     pub base: Offset,
-    pub has_txn_index: bool,
+    pub txn_index: Option<TxnChecksum>,
+    /// The largest timestamp that its batches are known to have had. A time index that ends with it
+    /// needs no other check.
+    pub expected_timestamp_ms: Option<i64>,
     /// `None` if an earlier process has closed the segment, and it was not measured yet.
     pub measured: Option<Measured>,
+}
+
+impl ClosedSegment {
+    /// A segment that was just written, with these indexes.
+    pub fn new(
+        base: Offset,
+        measured: Measured,
+        index: &SegmentIndex,
+        aborted: &[AbortedTxn],
+    ) -> ClosedSegment {
+        ClosedSegment {
+            base,
+            txn_index: (!aborted.is_empty()).then(|| TxnChecksum::of(&txn_index::encode(aborted))),
+            expected_timestamp_ms: Some(index.largest_timestamp_ms()),
+            measured: Some(measured),
+        }
+    }
+
+    /// A segment of which only the name is known yet.
+    pub(super) fn found(base: Offset) -> ClosedSegment {
+        ClosedSegment { base, txn_index: None, expected_timestamp_ms: None, measured: None }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,12 +11,15 @@ use crate::env::{Branches, Env, FileOf};
 use crate::log::LogConfig;
 use crate::log::active_segment::ActiveSegment;
 use crate::log::atomic_write::write_unsynced;
+use crate::log::checksums::{self, LogChecksums, SMALL_SEGMENT_BYTES_MAX};
+use crate::log::epochs::LeaderEpochs;
 use crate::log::packed::{Packer, Unpacker};
 use crate::log::read::{ActiveSegmentView, LogView, SegmentView};
 use crate::log::recovery::listing;
 use crate::log::recovery::load::{self, LoadedSegment};
 use crate::log::retention::SegmentSummary;
 use crate::log::segment::{ClosedSegment, FileKind, Measured, segment_path};
+use crate::log::txn_index::TxnChecksum;
 use crate::log::unwritten_indexes::UnwrittenIndexes;
 use crate::log::write_error::is_out_of_resources;
 use crate::protocol::records::batch::BatchHeader;
@@ -112,7 +115,23 @@ impl<E: Env> Segments<E> {
     }
 
     pub fn has_txn_index(&self) -> bool {
-        self.active.has_txn_index() || self.closed.iter().any(|closed| closed.has_txn_index)
+        self.active.txn_index().is_some()
+            || self.closed.iter().any(|closed| closed.txn_index.is_some())
+    }
+
+    pub(super) fn checksums(&self, epochs: &LeaderEpochs) -> LogChecksums {
+        let mut all = LogChecksums { epochs: checksums::of_epochs(epochs), ..Default::default() };
+        for closed in self.closed.iter() {
+            let Offset(base) = closed.base;
+            all.txn_indexes.extend(closed.txn_index.map(|checksum| (base, checksum)));
+            if closed.measured.is_none_or(|measured| measured.bytes > SMALL_SEGMENT_BYTES_MAX) {
+                all.largest_timestamps.extend(closed.expected_timestamp_ms.map(|ms| (base, ms)));
+            }
+        }
+
+        let Offset(base) = self.active.base();
+        all.txn_indexes.extend(self.active.txn_index().map(|checksum| (base, checksum)));
+        all
     }
 
     /// A view of the current segments, which can be read without the log. `requested` are the offsets that
@@ -141,6 +160,19 @@ impl<E: Env> Segments<E> {
             Arc::make_mut(&mut self.closed)[at].measured = Some(measured);
         }
         found.is_ok()
+    }
+
+    /// Stores what the batches of a closed segment have shown. Returns whether that is news.
+    pub(super) fn set_largest_timestamp(&mut self, base: Offset, timestamp_ms: i64) -> bool {
+        let Ok(at) = self.closed.binary_search_by_key(&base, |closed| closed.base) else {
+            return false;
+        };
+
+        let closed = &mut Arc::make_mut(&mut self.closed)[at];
+        if let Some(measured) = closed.measured.as_mut().filter(|_| timestamp_ms >= 0) {
+            measured.largest_timestamp_ms = timestamp_ms;
+        }
+        closed.expected_timestamp_ms.replace(timestamp_ms) != Some(timestamp_ms)
     }
 
     /// Bytes of records on the disk, without segments that were not measured yet.
@@ -200,15 +232,18 @@ impl<E: Env> Segments<E> {
     pub fn open_txn_index(&mut self) -> io::Result<(FileOf<E>, bool)> {
         let path = segment_path(&self.dir, self.active.base(), FileKind::TxnIndex);
         let file = self.env.disk().open(&path, Open::OrCreate)?;
-        Ok((file, self.active.add_txn_index()))
+        let before = self.active.txn_index();
+        self.active.set_txn_index(before.unwrap_or_default());
+        Ok((file, before.is_none()))
     }
 
-    /// Recovery made a transaction index for the segment at `base`.
-    pub fn add_txn_index(&mut self, base: Offset) {
+    /// To be called when the transaction index of the segment at `base` was written or checked.
+    pub fn set_txn_index(&mut self, base: Offset, checksum: TxnChecksum) {
         match self.closed.binary_search_by_key(&base, |closed| closed.base) {
-            Ok(at) => Arc::make_mut(&mut self.closed)[at].has_txn_index = true,
+            Ok(at) => Arc::make_mut(&mut self.closed)[at].txn_index = Some(checksum),
             Err(_) => {
-                self.active.add_txn_index();
+                assert_eq!(base, self.active.base(), "the segment exists");
+                self.active.set_txn_index(checksum);
             }
         }
     }
@@ -331,22 +366,22 @@ impl<E: Env> Segments<E> {
     }
 
     /// Opens the segment that `loaded` describes, to be the active one. Its transaction index keeps
-    /// `txn_index_bytes`.
+    /// the entries of `txn_index`.
     pub fn reopen(
         &self,
         segment: &SegmentView,
         loaded: LoadedSegment,
-        txn_index_bytes: Option<u64>,
+        txn_index: Option<TxnChecksum>,
         now_ms: i64,
     ) -> io::Result<ReopenedSegment<E>> {
         let disk = self.env.disk();
-        let mut active = ActiveSegment::reopened(loaded, segment.has_txn_index, now_ms);
+        let mut active = ActiveSegment::reopened(loaded, txn_index, now_ms);
         active.open(disk, &self.dir)?;
         let index = active.index();
         let mut longer = load::open_longer_indexes(&self.env, &self.dir, segment.base, index)?;
-        if let Some(bytes) = txn_index_bytes {
+        if let Some(kept) = txn_index {
             let path = segment_path(&self.dir, segment.base, FileKind::TxnIndex);
-            longer.push((disk.open(&path, Open::Existing)?, bytes));
+            longer.push((disk.open(&path, Open::OrCreate)?, kept.bytes().into()));
         }
         Ok(ReopenedSegment { active, longer_indexes: longer })
     }

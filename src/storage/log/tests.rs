@@ -24,9 +24,11 @@ use crate::types::{LeaderEpoch, Offset, ProducerId, TopicId};
 mod append;
 mod cleaner;
 mod crash;
+mod damage;
 mod files;
 mod full;
 mod model;
+mod repair;
 
 const DIR: &str = "/data/t-0";
 const ID: TopicId = TopicId([9; 16]);

@@ -3,13 +3,10 @@
 //! The time index gives a position before the record, the headers from there on give its batch, and the
 //! batch is decompressed. All of it happens outside the lock, on a view of the log.
 
-use std::io;
-
-use crate::env::Env;
-use crate::env::disk::File;
+use crate::env::{Env, FileOf};
 use crate::log::index;
-use crate::log::read::{LogView, ReadError, SegmentView};
-use crate::log::scan::{BatchScanner, Step};
+use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
+use crate::log::scan::BatchScanner;
 use crate::log::segment::FileKind;
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::iter::RecordTime;
@@ -110,7 +107,15 @@ impl<E: Env> TimestampLookup<E> {
         if part.is_active {
             return Ok(self.view.active.max_timestamp_ms);
         }
-        Ok(largest_timestamp(&self.view, part.base).await?)
+        let largest_ms = match self.view.largest_timestamp(part, self.has_gaps).await {
+            Ok(largest_ms) => largest_ms,
+            // The records are damaged, and not their index. Searches for other times go on.
+            Err(error @ (ReadError::Damaged { .. } | ReadError::SegmentMissing)) => {
+                self.view.last_time_entry(part.base).await?.ok_or(error)?.timestamp_ms
+            }
+            Err(error) => return Err(error),
+        };
+        Ok((largest_ms >= 0).then_some(largest_ms))
     }
 
     async fn find(
@@ -121,18 +126,22 @@ impl<E: Env> TimestampLookup<E> {
         let (log, size) = self.view.open_log(part)?;
         let from = self.earlier(part, timestamp_ms).await?.max(self.start);
         let Some((at, _)) = self.view.position(part, &log, size, from).await? else {
-            return Ok(None);
+            return self.check_whole(part, &log).await.map(|()| None);
         };
-        let mut scanner = BatchScanner::new(log, at, size);
+        let mut scanner = BatchScanner::new(log.clone(), at, size);
+        let mut next = None;
         loop {
-            let header = match scanner.header().await? {
-                // The checksum of a batch does not cover its offset.
-                Step::Batch(header) if part.is_active || header.last_offset() < part.end => header,
-                Step::End => return Ok(None),
-                Step::Batch(_) | Step::Invalid(_) => {
-                    return Err(ReadError::Damaged { base: part.base, at: scanner.at() });
-                }
+            let Some(header) = scanner.verified_header(part.base).await? else {
+                return self.check_whole(part, &log).await.map(|()| None);
             };
+            // The checksum of a batch does not cover its offset.
+            let is_early = header.base_offset() < next.unwrap_or(part.base);
+            let is_late = header.base_offset() > next.unwrap_or(from) && !self.has_gaps;
+            if is_early || is_late || header.next_offset() > part.end {
+                return Err(ReadError::Damaged { base: part.base, at: scanner.at() });
+            }
+            next = Some(header.next_offset());
+
             if header.max_timestamp_ms() >= timestamp_ms {
                 let batch = scanner.batch(&header, BATCH_BYTES_MAX).await?;
                 let found = batch.and_then(|batch| first_record(&batch, timestamp_ms, self.start));
@@ -141,6 +150,14 @@ impl<E: Env> TimestampLookup<E> {
                 }
             }
             scanner.skip(&header);
+        }
+    }
+
+    /// A search that found nothing must not go on behind lost records.
+    async fn check_whole(&self, part: &SegmentView, log: &FileOf<E>) -> Result<(), ReadError> {
+        match part.is_active {
+            true => Ok(()),
+            false => self.view.check_end(part.base, log, self.has_gaps).await,
         }
     }
 
@@ -154,13 +171,16 @@ impl<E: Env> TimestampLookup<E> {
         if entries_max == 0 {
             return Ok(part.base);
         }
-        let file = match self.view.open(part.base, FileKind::TimeIndex) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(part.base),
-            other => other?,
+        let Some(file) = self.view.open_index(part.base, FileKind::TimeIndex)? else {
+            return Ok(part.base);
         };
         let earlier = |entry: index::TimeEntry| entry.timestamp_ms < timestamp_ms;
-        let found = index::floor_time(&file, entries_max, earlier).await?;
-        Ok(found.map_or(part.base, |(_, entry)| after(entry)))
+        let found = index::floor_time(&file, entries_max, earlier).await;
+        let Some((_, entry)) = ignore_unreadable(found)? else { return Ok(part.base) };
+
+        let (log, size) = self.view.open_log(part)?;
+        let confirmed = self.view.confirm_time(part, &log, size, entry).await?;
+        Ok(if confirmed.is_some() { after(entry) } else { part.base })
     }
 }
 
@@ -177,24 +197,4 @@ pub fn first_record(batch: &Batch, timestamp_ms: i64, start: Offset) -> Option<O
         timestamp_ms: found.timestamp_ms,
         leader_epoch: batch.leader_epoch(),
     })
-}
-
-/// The largest timestamp of a closed segment, from the last entry of its time index. `None` if the index is
-/// empty.
-pub(super) async fn largest_timestamp<E: Env>(
-    view: &LogView<E>,
-    base: Offset,
-) -> io::Result<Option<i64>> {
-    if let Some(index) = view.unwritten.get(&base) {
-        return Ok(index.max_time().map(|max| max.timestamp_ms));
-    }
-    let file = match view.open(base, FileKind::TimeIndex) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        other => other?,
-    };
-    if file.is_empty()? {
-        return Ok(None);
-    }
-    let last = index::floor_time(&file, u32::MAX, |_| true).await?;
-    Ok(last.map(|(_, entry)| entry.timestamp_ms))
 }

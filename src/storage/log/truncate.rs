@@ -13,8 +13,9 @@ use crate::log::LogConfig;
 use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::recovery::listing::SegmentFiles;
 use crate::log::recovery::load::{self, LoadedSegment};
-use crate::log::recovery::replay::{self, ReplayRange, RestoredProducers};
+use crate::log::recovery::replay::{self, RestoredProducers};
 use crate::log::segment::{FileKind, segment_path};
+use crate::log::txn_index::{self, TxnChecksum};
 use crate::types::Offset;
 
 /// A truncation that is being prepared.
@@ -32,7 +33,7 @@ pub struct PreparedTruncation {
     pub(super) segment: SegmentView,
     pub(super) loaded: LoadedSegment,
     pub(super) restored: RestoredProducers,
-    pub(super) txn_bytes: Option<u64>,
+    pub(super) txn_index: Option<TxnChecksum>,
     pub(super) log_end: Offset,
     to: Offset,
     pub(super) truncations: u32,
@@ -91,28 +92,21 @@ impl<E: Env> Truncation<E> {
             return Err(ReadError::Damaged { base: segment.base, at: loaded.size }.into());
         }
         let end = loaded.end;
-        let span = ReplayRange {
-            end,
-            rewrite_from: None,
-            is_synced: false,
-            // With this time no producer expires.
-            now_ms: 0,
-            expiration_ms: self.config.producer_id_expiration_ms,
+        let restored = replay::producers_at(view, &self.snapshots, end).await?;
+        let txn_index = match view.aborted_in(&segment).await {
+            Ok(mut aborted) => {
+                aborted.retain(|txn| txn.last < end);
+                segment.txn_index.map(|_| TxnChecksum::of(&txn_index::encode(&aborted)))
+            }
+            Err(ReadError::TxnIndex { .. }) => Some(TxnChecksum::UNKNOWN),
+            Err(error) => return Err(error.into()),
         };
-        let snapshots: Vec<Offset> = self.snapshots.iter().copied().filter(|s| *s <= end).collect();
-        let restored = replay::restore_producers(view, &snapshots, &span).await?;
-        let mut txn_bytes = None;
-        if segment.has_txn_index {
-            let file = view.open(segment.base, FileKind::TxnIndex)?;
-            let kept = replay::entries_below(&file, end).await?;
-            txn_bytes = Some(kept * crate::log::txn_index::ENTRY_BYTES as u64);
-        }
         let (log_end, truncations) = (view.end, self.truncations);
         Ok(PreparedTruncation {
             segment,
             loaded,
             restored,
-            txn_bytes,
+            txn_index,
             log_end,
             to,
             truncations,
@@ -124,7 +118,7 @@ impl<E: Env> Truncation<E> {
         let disk = self.view.env.disk();
         let has = |kind| disk.exists(&segment_path(&self.view.dir, segment.base, kind));
         let (index, time_index) = (has(FileKind::Index)?, has(FileKind::TimeIndex)?);
-        Ok(SegmentFiles { log: true, index, time_index, txn_index: segment.has_txn_index })
+        Ok(SegmentFiles { log: true, index, time_index, txn_index: segment.txn_index.is_some() })
     }
 }
 

@@ -6,8 +6,9 @@
 
 use bytes::Buf;
 
-use crate::log::producer_state::EndTxnMarker;
-use crate::protocol::records::batch::Batch;
+use crate::log::producer_state::{EndTxnMarker, ProducerStates};
+use crate::protocol::records;
+use crate::protocol::records::batch::{Batch, BatchHeader};
 use crate::protocol::records::control::ControlType;
 use crate::types::{Offset, ProducerId};
 
@@ -26,7 +27,55 @@ pub struct AbortedTxn {
     pub last_stable_offset: Offset,
 }
 
+/// What a transaction index must contain. Kafka's format has no room for it, so it is kept in memory
+/// and in `partition.checksums`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct TxnChecksum {
+    bytes: u32,
+    crc: u32,
+}
+
+impl TxnChecksum {
+    /// No file matches it, also after more entries. The first reader has the index rebuilt.
+    pub(super) const UNKNOWN: TxnChecksum = TxnChecksum { bytes: 0, crc: 1 };
+
+    pub(super) fn of(entries: &[u8]) -> TxnChecksum {
+        TxnChecksum::default().extended(entries)
+    }
+
+    pub(super) fn extended(self, entries: &[u8]) -> TxnChecksum {
+        TxnChecksum {
+            bytes: self.bytes + entries.len() as u32,
+            crc: records::crc(self.crc, entries),
+        }
+    }
+
+    pub(super) fn bytes(self) -> u32 {
+        self.bytes
+    }
+
+    /// The beginning of a file, if it has this checksum. Entries may have been added since.
+    pub(super) fn matching_part(self, file: &[u8]) -> Option<&[u8]> {
+        file.get(..self.bytes as usize).filter(|part| TxnChecksum::of(part) == self)
+    }
+}
+
 impl AbortedTxn {
+    /// The entry for a marker that aborts a transaction. `producers` have not taken the marker yet.
+    pub(super) fn of_marker(
+        producers: &ProducerStates,
+        batch: &BatchHeader,
+        marker: EndTxnMarker,
+    ) -> Option<AbortedTxn> {
+        let aborted = producers.ended_by(batch, marker).filter(|ended| ended.aborted)?;
+        Some(AbortedTxn {
+            producer: aborted.producer,
+            first: aborted.first,
+            last: aborted.last,
+            last_stable_offset: producers.last_stable_offset_after(&aborted),
+        })
+    }
+
     pub fn encode(&self) -> [u8; ENTRY_BYTES] {
         let mut bytes = [0; ENTRY_BYTES];
         bytes[..2].copy_from_slice(&VERSION.to_be_bytes());
@@ -49,6 +98,10 @@ impl AbortedTxn {
         // A power loss may leave zeros. The marker comes after its records, so they are no entry.
         (version == VERSION && entry.first.0 >= 0 && entry.first < entry.last).then_some(entry)
     }
+}
+
+pub(super) fn encode(entries: &[AbortedTxn]) -> Vec<u8> {
+    entries.iter().flat_map(AbortedTxn::encode).collect()
 }
 
 /// The entries of a file, up to the first one that is not valid.

@@ -5,7 +5,7 @@ use std::io;
 
 use super::producer_state::ProducerStates;
 use super::read::ReadError;
-use super::recovery::replay::{self, ReplayRange, RestoredProducers};
+use super::recovery::replay::{self, RestoredProducers};
 use super::retention::SegmentSummary;
 use super::txn_index::AbortedTxn;
 use super::{Log, producer_snapshot};
@@ -34,17 +34,8 @@ impl<E: Env> Log<E> {
         end: Offset,
     ) -> impl Future<Output = Result<RestoredProducers, ReadError>> + use<E> {
         let view = self.segments.view(self.end(), [self.start(), end]);
-        let snapshots: Vec<Offset> =
-            self.pending_checkpoint.snapshots().iter().copied().filter(|it| *it <= end).collect();
-        // With this time no producer expires.
-        let span = ReplayRange {
-            end,
-            rewrite_from: None,
-            is_synced: false,
-            now_ms: 0,
-            expiration_ms: i64::MAX,
-        };
-        async move { replay::restore_producers(&view, &snapshots, &span).await }
+        let snapshots = self.pending_checkpoint.snapshots().to_vec();
+        async move { replay::producers_at(&view, &snapshots, end).await }
     }
 
     /// In place of the lost snapshot of the segment at `base`. It is not yet durable.

@@ -62,6 +62,16 @@ impl State {
         self.is_compacted() && self.log.has_dirty_segments()
     }
 
+    /// When the active segment exceeds `max.compaction.lag.ms`. `None` if it never does.
+    pub(super) fn roll_due_ms(&self) -> Option<i64> {
+        let lag_ms = self.config.max_compaction_lag_ms;
+        if !self.is_compacted() || lag_ms == i64::MAX {
+            return None;
+        }
+
+        self.log.active_since_ms()?.checked_add(lag_ms)
+    }
+
     fn is_compacted(&self) -> bool {
         self.config.cleanup_policy.compact && self.unavailable.is_none()
     }
@@ -69,12 +79,40 @@ impl State {
 
 impl Partition {
     /// Waits for a deletion that has begun. A later one would take the segments of a cleaning away, and a long
-    /// cleaning would never end.
-    pub(crate) async fn pause_retention(&self) -> RetentionPause<'_> {
+    /// cleaning would never end. `None` if a cleaning or a repair is under way, because both write the
+    /// same files.
+    pub(crate) async fn pause_retention(&self) -> Option<RetentionPause<'_>> {
         let _alone = self.hold_segments().await;
         let was_paused = self.is_retention_paused.swap(true, Ordering::Relaxed);
-        assert!(!was_paused, "a log has one cleaning at a time");
-        RetentionPause(&self.is_retention_paused)
+        (!was_paused).then(|| RetentionPause(&self.is_retention_paused))
+    }
+
+    /// Closes the active segment if it has exceeded `max.compaction.lag.ms`. An append does that
+    /// too, but a quiet topic may never get one. A partition stays packed until its time has come.
+    pub(crate) fn roll_if_compaction_due(self: &Arc<Self>) -> io::Result<()> {
+        let now_ms = self.env.clock().wall_ms();
+        let is_due = |due_ms: Option<i64>| due_ms.is_some_and(|due_ms| due_ms < now_ms);
+        let due_ms = match self.gauges_if_packed() {
+            Some(gauges) => gauges.roll_due_ms,
+            None => self.lock_if_unpacked().and_then(|state| state.roll_due_ms()),
+        };
+        if !is_due(due_ms) {
+            return Ok(());
+        }
+
+        let Some(_stays) = self.hold_directory() else { return Ok(()) };
+        let mut state = self.lock();
+        if !is_due(state.roll_due_ms()) || state.truncation.is_some() {
+            return Ok(());
+        }
+        let rolled = state.log.roll_for_cleaning(now_ms);
+        rolled.inspect_err(|error| self.take_offline_if_failed(&state, error))?;
+
+        // The segment is cleaned only after a flush and a checkpoint. If the flush is refused, the
+        // directory is offline, which it reports itself.
+        self.mark_changed(&mut state);
+        let _ = self.flusher.request_flush(self);
+        Ok(())
     }
 
     /// Whether a closed segment waits for a checkpoint before it can be cleaned.
@@ -139,6 +177,43 @@ impl Partition {
         }
     }
 
+    /// Swaps a complete segment in. The caller holds the segments.
+    pub(super) async fn replace_segments(
+        self: &Arc<Self>,
+        segment: &SegmentReplacement<DynEnv>,
+    ) -> Result<(), WriteError> {
+        self.swap(segment).await.inspect_err(|error| {
+            // The next start may complete it, so retention and truncation must leave the old segments alone.
+            if let WriteError::Failed(error) = error {
+                let failed = WriteError::Failed(io::Error::new(error.kind(), error.to_string()));
+                self.flusher.on_error(&failed, None);
+                self.flusher.offline().inspect(|offline| self.on_offline(offline));
+            }
+        })?;
+
+        let mut state = self.lock();
+        state.log.on_replaced(segment);
+        state.replacements += 1;
+        let (base, end) = state.log.segment_of(segment.segment().base);
+        state.reported.forget_holes(base..end);
+        self.mark_changed(&mut state);
+        Ok(())
+    }
+
+    async fn swap(&self, segment: &SegmentReplacement<DynEnv>) -> Result<(), WriteError> {
+        segment.prepare().await?;
+        let reserve = self.flusher.reserve();
+        loop {
+            match segment.publish().await {
+                Err(WriteError::DiskFull(error))
+                    if reserve.release_if_full(&error, ReserveUse::Essential) => {}
+                // The replacement is half done, and cannot be taken back.
+                Err(WriteError::DiskFull(error)) => return Err(WriteError::Failed(error)),
+                done => return done,
+            }
+        }
+    }
+
     /// Begins a cleaning. `None` if the log is being deleted, or was truncated since `find_dirty_log`.
     pub fn begin_cleaning(
         self: &Arc<Self>,
@@ -176,7 +251,17 @@ impl Partition {
 impl PartitionCleaning<'_> {
     /// Writes the next cleaned segment. `None` when all is done.
     pub async fn next_segment(&mut self) -> Result<Option<SegmentReplacement<DynEnv>>, CleanError> {
-        self.cleaning.next_segment().await
+        let next = self.cleaning.next_segment().await;
+        if let Err(CleanError::Read(error)) = &next
+            && self.partition.repair_index_after(error).await
+        {
+            return Err(CleanError::Interrupted);
+        }
+
+        if let Err(CleanError::Read(_) | CleanError::Unreadable(_)) = next {
+            self.partition.report_corruption(self.cleaning.reading);
+        }
+        next
     }
 
     /// Replaces old segments by a cleaned one. Readers of the old ones can continue.
@@ -188,21 +273,9 @@ impl PartitionCleaning<'_> {
             return Err(CleanError::Interrupted);
         }
         partition.report_cleaned(segment.old(), self.rules);
-        self.swap(&segment).await.inspect_err(|error| {
-            // The next start may complete it, so retention and truncation must leave the old segments alone.
-            if let WriteError::Failed(error) = error {
-                let failed = WriteError::Failed(io::Error::new(error.kind(), error.to_string()));
-                partition.flusher.on_error(&failed, None);
-                partition.flusher.offline().inspect(|offline| partition.on_offline(offline));
-            }
-        })?;
-        {
-            let mut state = partition.lock();
-            state.log.on_replaced(&segment);
-            state.replacements += 1;
-            partition.report_replaced(segment.segment().base);
-            partition.mark_changed(&mut state);
-        }
+        partition.replace_segments(&segment).await?;
+        partition.report_replaced(segment.segment().base);
+
         let delay = partition.file_delete_delay().max(OLD_FILES_DELAY_MIN);
         let clock = partition.env.clock().clone();
         partition.env.spawn("remove-segments", async move {
@@ -210,20 +283,6 @@ impl PartitionCleaning<'_> {
             segment.remove_old().await;
         });
         Ok(())
-    }
-
-    async fn swap(&self, segment: &SegmentReplacement<DynEnv>) -> Result<(), WriteError> {
-        segment.prepare().await?;
-        let reserve = self.partition.flusher.reserve();
-        loop {
-            match segment.publish().await {
-                Err(WriteError::DiskFull(error))
-                    if reserve.release_if_full(&error, ReserveUse::Essential) => {}
-                // The replacement is half done, and cannot be taken back.
-                Err(WriteError::DiskFull(error)) => return Err(WriteError::Failed(error)),
-                done => return done,
-            }
-        }
     }
 
     /// To be called when every segment is replaced. Returns whether tombstones or markers were kept beyond their

@@ -162,16 +162,25 @@ impl Partition {
         self.probe(|topic, partition| Event::LogDeleted { topic, partition });
     }
 
-    /// Logs damage, once for each segment.
+    /// Has the segment of a failed read repaired, and logs that once.
     pub(super) fn report_damage(&self, state: &mut State, from: Offset, error: &ReadError) {
         // Too many files are open, which is no damage.
         if matches!(error, ReadError::Io(error) if is_out_of_resources(error)) {
             return;
         }
+
+        // A search may fail in a later segment than it began in.
+        let from = match error {
+            ReadError::Damaged { base, .. } => from.max(*base),
+            _ => from,
+        };
+        self.queue_survey(state, from);
         let (segment, next) = state.log.segment_of(from);
         if state.damage_reported.insert(segment) {
-            error!(log = %self, %segment, %next, %error, "records are missing or damaged, and reads \
-                of them are refused: put the file back, or delete the records before the next one");
+            let file = format!("{:020}.log", segment.0);
+            error!(log = %self, %segment, %next, %file, %error, "records are missing or damaged, and reads \
+                of them are refused until they are repaired from another copy: without one, put the \
+                file back, or delete the records before the next one");
         }
     }
 }

@@ -15,8 +15,7 @@ use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env};
 use crate::log::epochs::EpochEndOffset;
 use crate::log::read::{FileSlice, OffsetOutOfRange, ReadError, ReadPlan, ReadRequest};
-use crate::log::verify::{Corruption, Verified};
-use crate::log::write_error::is_out_of_resources;
+use crate::partition::corruption::cut_before_hole;
 use crate::partition::replica::LeadershipError;
 use crate::partition::{Partition, State, Unavailable};
 use crate::types::bound::Work;
@@ -109,24 +108,34 @@ impl Partition {
     pub async fn find_records(&self, params: &FetchParams) -> Result<FoundRecords, FetchError> {
         loop {
             let replacements;
+            let readable_end;
             let mut log = {
                 let mut state = self.lock();
                 replacements = state.replacements;
-                self.plan_read(&mut state, params)?
+                let log = self.plan_read(&mut state, params)?;
+                let has_records = log.diverging.is_none() && !log.is_at_end;
+                readable_end =
+                    if has_records { state.readable_end(params.fetch_offset)? } else { None };
+                log
             };
             let lookup = match mem::replace(&mut log.plan, ReadPlan::Ready(FileSlice::empty())) {
-                ReadPlan::Ready(slice) => return Ok(FoundRecords { log, slice }),
+                ReadPlan::Ready(slice) => {
+                    return Ok(FoundRecords { log, slice: cut_before_hole(slice, readable_end) });
+                }
                 ReadPlan::Lookup(lookup) => lookup,
             };
 
             let found = lookup.resolve().await;
-            if found.is_err() {
+            if let Err(error) = &found {
                 self.wait_for_replacement().await;
+                if Box::pin(self.repair_index_after(error)).await {
+                    continue;
+                }
             }
             if !self.is_lookup_outdated(replacements) {
                 let slice =
                     found.map_err(|error| self.on_read_error(params.fetch_offset, &error))?;
-                return Ok(FoundRecords { log, slice });
+                return Ok(FoundRecords { log, slice: cut_before_hole(slice, readable_end) });
             }
         }
     }
@@ -175,53 +184,6 @@ impl Partition {
         let state = self.lock();
         state.check_readable(current)?;
         Ok(state.log.end_offset_for(requested))
-    }
-
-    /// Reads the batches at `from` to see whether they are corrupt. `None` also if this replica does not lead.
-    pub async fn find_corruption(&self, from: Offset) -> Option<Corruption> {
-        let _stays = self.hold_directory()?;
-        let _alone = self.hold_segments().await;
-        let verification = {
-            let state = self.lock();
-            state.check_readable(LeaderEpoch(-1)).ok()?;
-            state.log.begin_verification(from)?
-        };
-        match verification.run().await {
-            Err(Corruption::Read(ReadError::Io(error))) if is_out_of_resources(&error) => None,
-            verified => verified.err(),
-        }
-    }
-
-    /// Verifies about `bytes` of the closed segments, from `from` on. `None` after the last one.
-    pub async fn scrub(&self, from: Offset, bytes: u64) -> Option<Verified> {
-        if self.gauges_if_packed().is_some_and(|gauges| gauges.segments <= 1) {
-            return None;
-        }
-
-        let _stays = self.hold_directory()?;
-        let _alone = self.hold_segments().await;
-        let verification = {
-            let state = self.lock();
-            state.check_available().ok()?;
-            let from = from.max(state.log.start());
-            let (active_base, _) = state.log.segment_of(state.log.end());
-            if from >= active_base {
-                return None;
-            }
-            state.log.begin_verification(from)?
-        };
-
-        let verified = verification.run_for(bytes).await;
-        match &verified.corruption {
-            Some(Corruption::Read(ReadError::Io(error))) if is_out_of_resources(error) => None,
-            None if verified.bytes == 0 => None,
-            _ => Some(verified),
-        }
-    }
-
-    /// Where the segment with `offset` ends.
-    pub fn segment_end(&self, offset: Offset) -> Offset {
-        self.lock().log.segment_of(offset).1
     }
 
     /// Whether this replica leads, and is served.

@@ -109,7 +109,7 @@ impl Partition {
         error: ReadError,
     ) -> Result<(), FetchError> {
         self.wait_for_replacement().await;
-        if self.is_lookup_outdated(replacements_before) {
+        if self.is_lookup_outdated(replacements_before) || self.repair_index_after(&error).await {
             return Ok(());
         }
         Err(self.on_read_error(from, &error))

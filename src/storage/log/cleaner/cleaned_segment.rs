@@ -135,11 +135,8 @@ impl<E: Env> CleanedSegment<E> {
         }
         let largest_timestamp_ms =
             self.index.max_time().map_or(self.largest_timestamp_ms, |max| max.timestamp_ms);
-        let segment = ClosedSegment {
-            base: self.base(),
-            has_txn_index: !aborted.is_empty(),
-            measured: Some(Measured { bytes: self.size, largest_timestamp_ms }),
-        };
+        let measured = Measured { bytes: self.size, largest_timestamp_ms };
+        let segment = ClosedSegment::new(self.base(), measured, &self.index, &aborted);
         Ok(Some(SegmentReplacement::new(self.env, self.dir, self.bases, segment)))
     }
 

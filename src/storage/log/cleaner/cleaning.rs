@@ -38,6 +38,8 @@ pub struct LogCleaning<E: Env> {
     pub(super) filter: Option<Filter>,
     /// The number of the segment that is filtered next.
     pub(super) next: usize,
+    /// An offset of the segment that was read last.
+    pub(crate) reading: Offset,
 }
 
 impl<E: Env> LogCleaning<E> {
@@ -170,17 +172,21 @@ impl<E: Env> LogCleaning<E> {
 
     /// Reads a segment, beginning with the batch that contains `from` or the first one after it.
     async fn reader(
-        &self,
+        &mut self,
         segment: &SegmentView,
         from: Offset,
     ) -> Result<SegmentReader<FileOf<E>>, CleanError> {
+        self.reading = segment.base;
         let (log, size) = self.view.open_log(segment)?;
+        // The new segment would hide that records were lost.
+        self.view.check_end(segment.base, &log, true).await?;
         let at = match from > segment.base {
             true => self.view.position(segment, &log, size, from).await?.map_or(size, |(at, _)| at),
             false => 0,
         };
         let scanner = BatchScanner::thorough(log, at, size);
-        Ok(SegmentReader { scanner, base: segment.base, bytes: self.options.io_bytes })
+        let unread = segment.base..segment.end;
+        Ok(SegmentReader { scanner, base: segment.base, unread, bytes: self.options.io_bytes })
     }
 }
 
@@ -188,6 +194,8 @@ impl<E: Env> LogCleaning<E> {
 struct SegmentReader<F> {
     scanner: BatchScanner<F>,
     base: Offset,
+    /// The next batch lies within these offsets, which its checksum does not cover.
+    unread: std::ops::Range<Offset>,
     /// The bytes that are read at a time, at least.
     bytes: u32,
 }
@@ -206,6 +214,11 @@ impl<F: crate::env::disk::File> SegmentReader<F> {
                 Step::End => break,
                 Step::Invalid(_) => return Err(damaged.into()),
             };
+            if header.base_offset() < self.unread.start || header.next_offset() > self.unread.end {
+                return Err(damaged.into());
+            }
+            self.unread.start = header.next_offset();
+
             let batch = self.scanner.batch(&header, u32::MAX).await.map_err(ReadError::from)?;
             batches.push(batch.ok_or(damaged)?);
             self.scanner.skip(&header);

@@ -54,7 +54,7 @@ impl<E: Env> SegmentReplacement<E> {
     }
 
     fn kinds(&self) -> impl Iterator<Item = FileKind> {
-        let has_txn_index = self.segment.has_txn_index;
+        let has_txn_index = self.segment.txn_index.is_some();
         let is_there = move |kind: &FileKind| match kind {
             FileKind::Snapshot => false,
             FileKind::TxnIndex => has_txn_index,

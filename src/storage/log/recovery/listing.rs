@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
+
+use tracing::error;
 
 use crate::env::Env;
 use crate::env::disk::{Disk, File, Open};
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
+use crate::log::checksums::CHECKSUMS_FILE;
 use crate::log::deleted_files;
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, parse_name, segment_path, swap_segment_path};
@@ -20,6 +24,7 @@ pub struct LogFiles {
     /// Ascending.
     pub snapshots: Vec<Offset>,
     pub has_epochs: bool,
+    pub has_checksums: bool,
     /// Any of the files may be missing; see `deleted_files::empty_log`.
     pub is_deleted: bool,
     /// A file was removed or renamed, so the directory must be synced.
@@ -42,8 +47,8 @@ impl SegmentFiles {
 }
 
 /// Lists the files of a log. Removes files that do not belong to it any more, and completes an interrupted
-/// replacement of segments.
-pub async fn list<E: Env>(env: &E, dir: &Path) -> io::Result<LogFiles> {
+/// replacement of segments. The checkpoints say that the records at `durable` must exist.
+pub async fn list<E: Env>(env: &E, dir: &Path, durable: Range<Offset>) -> io::Result<LogFiles> {
     let names = names(env, dir)?;
     let mut listing = sort(&names);
     let is_replacing = |name: &String| name.ends_with(".swap") || name.ends_with(".cleaned");
@@ -52,7 +57,8 @@ pub async fn list<E: Env>(env: &E, dir: &Path) -> io::Result<LogFiles> {
         // and keep the removals that follow from them.
         env.disk().sync_dir(dir).await?;
     }
-    let mut changed = remove_leftovers(env, dir, &names).await?;
+    let mut changed = settle_orphans(env, dir, &listing, &names, durable).await?;
+    changed |= remove_leftovers(env, dir, &names).await?;
     let swapped = swapped(&names);
     if !swapped.is_empty() {
         swap_in(env, dir, &swapped, &names).await?;
@@ -69,6 +75,45 @@ pub async fn list<E: Env>(env: &E, dir: &Path) -> io::Result<LogFiles> {
         listing.changed = true;
     }
     Ok(listing)
+}
+
+/// Removes the indexes that a deletion has left without records. Returns whether there were any.
+///
+/// If no deletion explains them, the records were lost, and an empty file takes their place. Reads
+/// of it fail until it is repaired. Without it, the loss would pass for retention or compaction.
+async fn settle_orphans<E: Env>(
+    env: &E,
+    dir: &Path,
+    listing: &LogFiles,
+    names: &[String],
+    durable: Range<Offset>,
+) -> io::Result<bool> {
+    let mut has_orphans = false;
+    for (&base, files) in listing.segments.iter().filter(|(_, files)| !files.log) {
+        has_orphans = true;
+        let is_explained = listing.is_deleted
+            || names.iter().any(|name| {
+                name.ends_with(".swap")
+                    || with_ending(name, ".deleted").is_some_and(|(deleted, _)| deleted == base)
+            });
+        let next = listing.segments.range(base..).find(|(_, files)| files.log);
+        let was_durable =
+            next.is_some_and(|(next, _)| durable.start < *next && *next < durable.end);
+
+        if files.has_indexes() && was_durable && !is_explained {
+            let path = segment_path(dir, base, FileKind::Log);
+            error!(file = %path.display(), "a segment is missing, and reads of it are refused");
+            env.disk().open(&path, Open::OrCreate)?;
+        } else {
+            remove_segment(env, dir, base)?;
+        }
+    }
+
+    if has_orphans {
+        // The files that explain them are removed next.
+        env.disk().sync_dir(dir).await?;
+    }
+    Ok(has_orphans)
 }
 
 /// Removes the files of a segment. The records are removed last, because the other files are useless
@@ -104,6 +149,7 @@ fn sort(names: &[String]) -> LogFiles {
     let mut listing = LogFiles::default();
     for name in names {
         listing.has_epochs |= name == LEADER_EPOCH_FILE;
+        listing.has_checksums |= name == CHECKSUMS_FILE;
         listing.is_deleted |= name == deleted_files::DELETED_LOG_FILE;
         let Some((base, kind)) = parse_name(name) else { continue };
         if kind == FileKind::Snapshot {

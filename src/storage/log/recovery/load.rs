@@ -12,6 +12,7 @@ use crate::log::LogConfig;
 use crate::log::atomic_write::write_atomically;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::index::{self, OffsetEntry, SegmentIndex, TimeEntry};
+use crate::log::read::ignore_unreadable;
 use crate::log::recovery::listing::SegmentFiles;
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, segment_path};
@@ -59,6 +60,9 @@ struct Entry {
 
 /// Segments are much smaller, so later bytes are not part of one.
 const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
+
+/// How far a start looks for larger timestamps behind the last entry of a time index.
+const TIME_CHECK_BYTES_MAX: u64 = 1 << 20;
 
 /// Loads a segment after a clean shutdown: reads only its end, up to `limit`.
 pub async fn load_tail<E: Env>(
@@ -337,7 +341,8 @@ async fn entry<E: Env>(
     let relative = below.map_or(most, |below| (below.0 - base.0).min(most));
     let relative = u32::try_from(relative).expect("bounded");
     let offsets = env.disk().open(&segment_path(dir, base, FileKind::Index), Open::Existing)?;
-    let found = index::floor_offset(&offsets, u32::MAX, relative).await?;
+    let found = index::floor_offset(&offsets, u32::MAX, relative).await;
+    let Some(found) = ignore_unreadable(found.map(Some))? else { return Ok(Entry::start(base)) };
     let (mut position, mut start, mut last, mut offsets_written) = (0, base, None, 0);
     if let Some((at, entry)) = found {
         let mut scanner = BatchScanner::new(log.clone(), entry.position.into(), log.len()?);
@@ -354,11 +359,9 @@ async fn entry<E: Env>(
     // A checkpoint has synced the times up to that entry. A later one is from a roll or a stop: if its sync
     // failed, it can be read although it is not on the disk.
     let times_to = if below.is_some() { last } else { Some(relative) };
-    let time = index::floor_time(&times, u32::MAX, |time| Some(time.last) <= times_to).await?;
-    if let Some((_, time)) = time
-        && below.is_some()
-        && !confirms(log, base, &offsets, time).await?
-    {
+    let time = index::floor_time(&times, u32::MAX, |time| Some(time.last) <= times_to).await;
+    let Some(time) = ignore_unreadable(time.map(Some))? else { return Ok(Entry::start(base)) };
+    if contradicts(log, base, &offsets, time.map(|(_, time)| time), position).await? {
         return Ok(Entry::start(base));
     }
     if rebuild && time.is_none() {
@@ -370,28 +373,46 @@ async fn entry<E: Env>(
     Ok(Entry { position, start, last, index, rebuild })
 }
 
-/// Whether the batch of a time index entry has this timestamp. After a power loss the file may end with
-/// half an entry.
-async fn confirms<F: File>(
+/// Whether an intact batch shows that `time` is not the largest timestamp up to the batch at
+/// `position`. The file may be corrupt or shortened, or end with half an entry after a power loss.
+async fn contradicts<F: File>(
     log: &F,
     base: Offset,
     offsets: &F,
-    time: TimeEntry,
+    time: Option<TimeEntry>,
+    position: u64,
 ) -> io::Result<bool> {
-    let named = base.plus(time.last.into());
-    let floor = index::floor_offset(offsets, u32::MAX, time.last).await?;
-    let at = floor.map_or(0, |(_, entry)| entry.position.into());
-    let mut scanner = BatchScanner::new(log.clone(), at, log.len()?);
-    loop {
-        match scanner.header().await? {
-            Step::Batch(batch) if batch.last_offset() < named => scanner.skip(&batch),
-            Step::Batch(batch) => {
-                let has_it = batch.max_timestamp_ms() == time.timestamp_ms;
-                return Ok(batch.last_offset() == named && has_it);
-            }
-            _ => return Ok(false),
-        }
+    let mut at = 0;
+    if let Some(time) = time.filter(|_| position > 0) {
+        let floor = ignore_unreadable(index::floor_offset(offsets, u32::MAX, time.last).await)?;
+        at = floor.map_or(0, |(_, entry)| entry.position.into());
     }
+    // An index that has only timestamp 0 looks empty.
+    let largest_ms = time.map_or(0, |time| time.timestamp_ms);
+    let mut unconfirmed = time.map(|time| base.plus(time.last.into()));
+
+    let mut scanner = BatchScanner::new(log.clone(), at, log.len()?);
+    while unconfirmed.is_some() || (position > 0 && scanner.at() <= position) {
+        if unconfirmed.is_none() && scanner.at() > at + TIME_CHECK_BYTES_MAX {
+            scanner.seek(position);
+        }
+        let batch = match scanner.header().await? {
+            Step::Batch(batch) => batch,
+            // A corrupt batch before `position` is no reason to refuse the log, as a rebuild would.
+            Step::Invalid(_) if scanner.at() < position => return Ok(false),
+            Step::Invalid(_) | Step::End => return Ok(unconfirmed.is_some()),
+        };
+
+        let is_wrong = match unconfirmed.take_if(|named| *named <= batch.last_offset()) {
+            Some(named) => named != batch.last_offset() || batch.max_timestamp_ms() != largest_ms,
+            None => batch.max_timestamp_ms() > largest_ms,
+        };
+        if is_wrong && scanner.verify(&batch).await?.is_ok() {
+            return Ok(true);
+        }
+        scanner.skip(&batch);
+    }
+    Ok(false)
 }
 
 async fn first_timestamp<F: File>(log: &F, file_bytes: u64) -> io::Result<Option<i64>> {

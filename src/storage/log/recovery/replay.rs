@@ -2,7 +2,7 @@
 //! after it.
 
 use std::collections::BTreeSet;
-use std::io::{self, IoSlice};
+use std::io;
 
 use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
@@ -12,7 +12,7 @@ use crate::log::producer_state::ProducerStates;
 use crate::log::read::{LogView, ReadError, SegmentView};
 use crate::log::scan::{BatchScanner, Step};
 use crate::log::segment::{FileKind, segment_path};
-use crate::log::txn_index::{self, AbortedTxn, ENTRY_BYTES, MARKER_BYTES_MAX};
+use crate::log::txn_index::{self, AbortedTxn, MARKER_BYTES_MAX};
 use crate::protocol::records::batch::BatchHeader;
 use crate::types::{Offset, ProducerId};
 
@@ -24,8 +24,6 @@ pub struct ReplayRange {
     pub end: Offset,
     /// The transaction index is trusted only below this offset, and rebuilt after it.
     pub rewrite_from: Option<Offset>,
-    /// Whether all that the last process has written is durable by now.
-    pub is_synced: bool,
     pub now_ms: i64,
     pub expiration_ms: i64,
 }
@@ -34,10 +32,22 @@ pub struct RestoredProducers {
     pub producers: ProducerStates,
     /// The snapshots that remain: the newest valid one, and older ones.
     pub snapshots: Vec<Offset>,
-    /// Segments for which a transaction index was created.
-    pub txn_indexes: Vec<Offset>,
+    /// The transactions that were aborted from `rewrite_from` on.
+    pub aborted: Vec<AbortedTxn>,
     /// Bytes of batches after the snapshot.
     pub replayed_bytes: u64,
+}
+
+/// The producers as they were at `end`. `snapshots` are in ascending order.
+pub async fn producers_at<E: Env>(
+    view: &LogView<E>,
+    snapshots: &[Offset],
+    end: Offset,
+) -> Result<RestoredProducers, ReadError> {
+    let usable = &snapshots[..snapshots.partition_point(|offset| *offset <= end)];
+    // With this time no producer expires.
+    let span = ReplayRange { end, rewrite_from: None, now_ms: 0, expiration_ms: i64::MAX };
+    restore_producers(view, usable, &span).await
 }
 
 /// Restores the producers. `snapshots` are in ascending order, and not after the end of the range.
@@ -63,13 +73,10 @@ pub async fn restore_producers<E: Env>(
         restored: RestoredProducers {
             producers,
             snapshots,
-            txn_indexes: Vec::new(),
+            aborted: Vec::new(),
             replayed_bytes: 0,
         },
     };
-    if let Some(point) = span.rewrite_from {
-        cut_transaction_indexes(view, point, span.is_synced).await?;
-    }
     let mut from = from;
     while from < span.end {
         let part = view.segment_for(from);
@@ -103,7 +110,7 @@ async fn newest_snapshot<E: Env>(
         };
         let len = file.len()?;
         if len <= SNAPSHOT_BYTES_MAX {
-            let bytes = index::read(&file, 0, len as u32).await?;
+            let bytes = index::read(&file, 0, len as u32).await.map_err(super::in_file(&path))?;
             if let Ok(producers) = producer_snapshot::decode(&bytes) {
                 return Ok((producers, snapshots));
             }
@@ -139,9 +146,12 @@ impl<E: Env> Replay<'_, E> {
             };
             self.restored.replayed_bytes += u64::from(batch.size_bytes());
             if let Some(producer) = batch.producer_id() {
+                if self.may_begin_or_end_txn(producer, &batch) {
+                    scanner.verified_header(part.base).await?;
+                }
                 self.writers.insert(producer);
                 if batch.is_control() {
-                    self.marker(part, &mut scanner, &batch).await?;
+                    self.marker(&mut scanner, &batch).await?;
                 } else {
                     self.restored.producers.on_data_batch(&batch);
                 }
@@ -150,9 +160,21 @@ impl<E: Env> Replay<'_, E> {
         }
     }
 
+    /// Such a batch decides which records are visible. Any other only tells a sequence number, which
+    /// is no reason to refuse the whole log.
+    fn may_begin_or_end_txn(&self, producer: ProducerId, batch: &BatchHeader) -> bool {
+        let known = self.restored.producers.get(producer);
+        if known.is_some_and(|known| known.current_txn_first_offset().is_some()) {
+            // A marker has no sequence number.
+            return batch.is_control() || batch.base_sequence() < 0;
+        }
+        batch.is_transactional()
+            || batch.is_control()
+            || known.is_some_and(|known| known.is_transactional())
+    }
+
     async fn marker(
         &mut self,
-        part: &SegmentView,
         scanner: &mut BatchScanner<FileOf<E>>,
         header: &BatchHeader,
     ) -> io::Result<()> {
@@ -160,53 +182,10 @@ impl<E: Env> Replay<'_, E> {
         let Some(batch) = scanner.batch(header, bytes_max).await? else { return Ok(()) };
         let Some(marker) = txn_index::marker(&batch) else { return Ok(()) };
         let producers = &mut self.restored.producers;
-        let Some(ended) = producers.on_marker(header, marker) else { return Ok(()) };
-        let rewritten = self.span.rewrite_from.is_some_and(|point| ended.last >= point);
-        if !ended.aborted || !rewritten {
-            return Ok(());
+        if self.span.rewrite_from.is_some_and(|point| header.last_offset() >= point) {
+            self.restored.aborted.extend(AbortedTxn::of_marker(producers, header, marker));
         }
-        let last_stable = producers.last_stable_offset_after(&ended);
-        let (producer, first, last) = (ended.producer, ended.first, ended.last);
-        let entry = AbortedTxn { producer, first, last, last_stable_offset: last_stable };
-        let path = segment_path(&self.view.dir, part.base, FileKind::TxnIndex);
-        let file = self.view.env.disk().open(&path, Open::OrCreate)?;
-        file.write_at(file.len()?, &[IoSlice::new(&entry.encode())])?;
-        file.sync().await?;
-        self.view.env.disk().sync_dir(&self.view.dir).await?;
-        self.restored.txn_indexes.push(part.base);
+        producers.on_marker(header, marker);
         Ok(())
     }
-}
-
-/// Removes the entries of markers from `point` on.
-async fn cut_transaction_indexes<E: Env>(
-    view: &LogView<E>,
-    point: Offset,
-    is_synced: bool,
-) -> io::Result<()> {
-    for at in 0..=view.closed.len() {
-        let part = view.segment(at);
-        // A segment's index holds the markers in it. The last one may have lost a marker at its very end.
-        if !part.has_txn_index || (part.end <= point && !part.is_active) {
-            continue;
-        }
-        let file = view.open(part.base, FileKind::TxnIndex)?;
-        let len = file.len()?;
-        let kept = entries_below(&file, point).await? * ENTRY_BYTES as u64;
-        if kept < len {
-            file.set_len(kept)?;
-        }
-        // The last process may have cut it, and ended before that was durable.
-        if kept < len || !is_synced {
-            file.sync().await?;
-        }
-    }
-    Ok(())
-}
-
-/// How many entries name markers below `point`.
-pub async fn entries_below<F: File>(file: &F, point: Offset) -> io::Result<u64> {
-    let len = u32::try_from(file.len()?).unwrap_or(u32::MAX);
-    let entries = txn_index::decode(&index::read(file, 0, len).await?);
-    Ok(entries.iter().take_while(|entry| entry.last < point).count() as u64)
 }

@@ -12,8 +12,12 @@ use super::{
 use crate::env::disk::{Disk, File, Open};
 use crate::env::{Env, FileOf};
 use crate::log::checkpoint::LEADER_EPOCH_FILE;
+use crate::log::checksums::LogChecksums;
+use crate::log::derive::SegmentDeriver;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::index::SegmentIndex;
+use crate::log::producer_state::ProducerStates;
+use crate::log::read::{ReadError, ignore_unreadable};
 use crate::log::segment::{ClosedSegment, FileKind, segment_path};
 use crate::log::write_error::is_disk_full;
 use crate::types::{LeaderEpoch, Offset, TopicId};
@@ -29,6 +33,7 @@ impl<E: Env> Opening<'_, E> {
     pub(super) async fn load(
         &self,
         listing: &LogFiles,
+        recorded: &LogChecksums,
         report: &mut RecoveryReport,
     ) -> Result<LoadedSegments<FileOf<E>>, OpenError> {
         let all: Vec<(Offset, SegmentFiles)> =
@@ -38,8 +43,10 @@ impl<E: Env> Opening<'_, E> {
         let newest = segment_path(self.dir, newest.0, FileKind::Log);
         let is_newest_empty = self.env.disk().len(&newest).map_err(|error| self.io(error))? == 0;
         let with_records = if is_newest_empty { closed } else { &all[..] };
-        let (mut epochs, mut epochs_changed) =
-            self.epochs(listing, &all, with_records).await.map_err(|error| self.io(error))?;
+        let (mut epochs, mut epochs_changed) = self
+            .epochs(listing, recorded, &all, with_records)
+            .await
+            .map_err(|error| self.io(error))?;
         let unscanned = self.load_without_scan(&all, is_newest_empty, report).await?;
         let (count, last, index_files) = match unscanned {
             Some(last) => (all.len(), last, None),
@@ -61,14 +68,12 @@ impl<E: Env> Opening<'_, E> {
             }
         };
         // An epoch without records is forgotten, as in Kafka. The file need not be written for that.
-        let closed = all[..count - 1].iter().map(|(base, files)| ClosedSegment {
-            base: *base,
-            has_txn_index: files.txn_index,
-            measured: None,
+        let closed = all[..count - 1].iter().map(|(base, _)| ClosedSegment {
+            expected_timestamp_ms: recorded.largest_timestamps.get(&base.0).copied(),
+            ..ClosedSegment::found(*base)
         });
         let closed = closed.collect();
-        let last_files = all[count - 1].1;
-        Ok(LoadedSegments { closed, last, last_files, epochs, epochs_changed, index_files })
+        Ok(LoadedSegments { closed, last, epochs, epochs_changed, index_files })
     }
 
     /// Reads the epochs from the file, and those that it does not have from the batches in `with_records`.
@@ -76,14 +81,18 @@ impl<E: Env> Opening<'_, E> {
     async fn epochs(
         &self,
         listing: &LogFiles,
+        recorded: &LogChecksums,
         all: &[(Offset, SegmentFiles)],
         with_records: &[(Offset, SegmentFiles)],
     ) -> io::Result<(LeaderEpochs, bool)> {
         let text = match listing.has_epochs {
-            true => super::read_text(&self.env, &self.dir.join(LEADER_EPOCH_FILE)).await?,
+            true => ignore_unreadable(
+                super::read_text(&self.env, &self.dir.join(LEADER_EPOCH_FILE)).await,
+            )?,
             false => None,
         };
         let in_file = text.as_deref().and_then(LeaderEpochs::parse).unwrap_or_default();
+        let in_file = self.checked_epochs(in_file, recorded, all).await?;
         let Some(first) = in_file.entries().first() else {
             let epochs = self.epochs_of_batches(with_records, Offset(i64::MAX)).await?;
             let is_news = !epochs.entries().is_empty();
@@ -104,7 +113,7 @@ impl<E: Env> Opening<'_, E> {
         Ok((epochs, true))
     }
 
-    fn epoch_max(&self) -> LeaderEpoch {
+    pub(super) fn epoch_max(&self) -> LeaderEpoch {
         self.known.epoch_max.unwrap_or(LeaderEpoch(i32::MAX))
     }
 
@@ -147,9 +156,14 @@ impl<E: Env> Opening<'_, E> {
             true => Ok(LoadedSegment::empty(base)),
             false => load::load_tail(&self.env, self.dir, base, files, &self.config, limit).await,
         };
-        let mut loaded = loaded.map_err(|error| self.io(error))?;
+        let mut loaded = loaded.map_err(|error| self.io_in_segment(base, error))?;
         let whole = loaded.invalid.is_none() && loaded.size == loaded.file_bytes;
-        let at_point = loaded.end == recovery_point || (clean && loaded.end > recovery_point);
+        // A clean stop puts the recovery point of a partition at its end. Unless that entry is lost,
+        // a later end may come from a corrupt header.
+        let may_end_later =
+            clean && (self.topic_id == TopicId::METADATA || recovery_point == Offset(0));
+        let at_point =
+            loaded.end == recovery_point || (may_end_later && loaded.end > recovery_point);
         if !whole || !at_point || loaded.end < durable_end {
             return Ok(None);
         }
@@ -159,7 +173,7 @@ impl<E: Env> Opening<'_, E> {
         for (n, (base, files)) in closed.iter().enumerate() {
             let closed_late = !clean && n + 1 == closed.len() && loaded.base == recovery_point;
             if closed_late || !files.has_indexes() {
-                self.rebuild_index(*base, all[n + 1].0, report).await?;
+                self.rebuild_index(*base, *files, all[n + 1].0, report).await?;
             }
         }
         if loaded.index.has_pending() {
@@ -207,10 +221,16 @@ impl<E: Env> Opening<'_, E> {
     async fn rebuild_index(
         &self,
         base: Offset,
+        files: SegmentFiles,
         next: Offset,
         report: &mut RecoveryReport,
     ) -> Result<(), OpenError> {
-        let mut loaded = self.scan_whole(base).await.map_err(|error| self.io(error))?;
+        let mut loaded =
+            self.scan_whole(base).await.map_err(|error| self.io_in_segment(base, error))?;
+        if loaded.end != next && files.has_indexes() {
+            // The segment may be damaged. Its indexes still lead to the intact batches.
+            return Ok(());
+        }
         if let Some(what) = loaded.invalid.take()
             && loaded.end != next
         {
@@ -224,13 +244,28 @@ impl<E: Env> Opening<'_, E> {
         Ok(())
     }
 
-    /// Scans a segment from its first batch on, and ignores its indexes.
+    /// Derives the offset index and the time index of a closed segment. `txn_indexes` derives the
+    /// third one when the producers are known.
     async fn scan_whole(&self, base: Offset) -> io::Result<LoadedSegment> {
-        let (files, config) = (SegmentFiles::default(), &self.config);
-        let (recovery_point, epoch_max) = (Offset(0), self.epoch_max());
-        let trust = ScanPolicy { recovery_point, gaps: true, epoch_max };
-        let mut epochs = LeaderEpochs::default();
-        load::scan_segment(&self.env, self.dir, base, files, config, trust, &mut epochs).await
+        let log =
+            self.env.disk().open(&segment_path(self.dir, base, FileKind::Log), Open::Existing)?;
+        let file_bytes = log.len()?;
+        let interval_bytes = self.config.index_interval_bytes;
+        let mut deriver = SegmentDeriver::new(base, ProducerStates::default(), interval_bytes);
+
+        let unbounded = Offset(i64::MAX);
+        let invalid = match deriver.read(&log, file_bytes, unbounded, unbounded).await {
+            Err(ReadError::Io(error)) => return Err(error),
+            read => read.err().map(|error| error.to_string()),
+        };
+        Ok(LoadedSegment {
+            size: deriver.size(),
+            file_bytes,
+            end: deriver.end(),
+            invalid,
+            index: deriver.finish().index,
+            ..LoadedSegment::empty(base)
+        })
     }
 
     /// Makes the indexes of a segment durable, or keeps them in memory when the disk is full.
@@ -271,7 +306,7 @@ impl<E: Env> Opening<'_, E> {
         let point = self.known.recovery_point;
         let trust = ScanPolicy {
             recovery_point: point,
-            gaps: self.known.cleaned_end.is_some() || self.config.cleanup_compact,
+            gaps: self.has_gaps(),
             epoch_max: self.epoch_max(),
         };
         let first = all.partition_point(|(base, _)| *base <= point).saturating_sub(1);
@@ -280,7 +315,7 @@ impl<E: Env> Opening<'_, E> {
             // entry of its time index was not synced then.
             let closed_late = n + 1 == first && all[first].0 == point;
             if closed_late || !files.has_indexes() {
-                self.rebuild_index(*base, all[n + 1].0, report).await?;
+                self.rebuild_index(*base, *files, all[n + 1].0, report).await?;
             }
         }
         let unmasked = self.unmask(&all[first..]).await;
@@ -302,7 +337,7 @@ impl<E: Env> Opening<'_, E> {
             let config = &self.config;
             let loaded =
                 load::scan_segment(&self.env, self.dir, *base, *files, config, trust, epochs).await;
-            scanned.push(loaded.map_err(|error| self.io(error))?);
+            scanned.push(loaded.map_err(|error| self.io_in_segment(*base, error))?);
         }
         let count = first + scanned.len();
         let last = scanned.last().expect("the segment of the recovery point was scanned");

@@ -166,7 +166,7 @@ fn closed_segments_that_do_not_reach_the_next_are_told() {
             let measured = log.begin_measure().unwrap().execute().await.unwrap();
             let damaged: Vec<Offset> =
                 log.on_measured(measured).into_iter().map(|(base, _)| base).collect();
-            assert_eq!(damaged, bases[..if compacted { 0 } else { 2 }]);
+            assert_eq!(damaged, [bases[0], bases[2]]);
             assert!(log.begin_measure().is_none(), "it is looked at once");
         }
     });

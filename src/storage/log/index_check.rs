@@ -1,0 +1,223 @@
+//! Compares the indexes of a segment in use with those that its batches give, and replaces them.
+//!
+//! All of it runs while no segment is deleted, truncated or replaced.
+
+use std::io::{self, IoSlice};
+use std::path::Path;
+
+use bytes::{Buf, Bytes};
+use tracing::warn;
+
+use crate::env::Env;
+use crate::env::disk::{Disk, File, Open};
+use crate::log::Log;
+use crate::log::atomic_write::{self, write_atomically};
+use crate::log::derive::SegmentDeriver;
+use crate::log::index::{OFFSET_ENTRY_BYTES, OffsetEntry, TIME_ENTRY_BYTES};
+use crate::log::largest_timestamp::NO_TIMESTAMP;
+use crate::log::read::{LogView, ReadError, SegmentView, ignore_unreadable};
+use crate::log::recovery::replay;
+use crate::log::segment::{FileKind, segment_path};
+use crate::log::txn_index::{self, AbortedTxn, TxnChecksum};
+use crate::log::write_error::WriteError;
+use crate::types::Offset;
+
+/// A segment at one moment, to be read outside the lock.
+pub struct SegmentToCheck<E: Env> {
+    view: LogView<E>,
+    segment: SegmentView,
+    snapshots: Vec<Offset>,
+    index_interval_bytes: u32,
+    has_gaps: bool,
+}
+
+/// The state after some of the batches.
+pub struct IndexCheck {
+    deriver: SegmentDeriver,
+    offsets: StoredIndex,
+    times: StoredIndex,
+    largest_timestamp_ms: i64,
+}
+
+/// Which batches have an entry depends on restarts and on earlier options. So a file may differ
+/// from the derived one, as long as each of its entries is right.
+struct StoredIndex {
+    /// `None` if the file is missing or unreadable.
+    bytes: Option<Bytes>,
+    /// From the first entry on that no batch has confirmed.
+    unconfirmed: Bytes,
+}
+
+impl<E: Env> Log<E> {
+    /// `None` if no segment begins at `base`.
+    pub fn segment_to_check(&self, base: Offset) -> Option<SegmentToCheck<E>> {
+        let view = self.segments.view(self.end(), [base; 2]);
+        self.segments.is_base(base).then(|| SegmentToCheck {
+            segment: view.segment_for(base),
+            view,
+            snapshots: self.pending_checkpoint.snapshots().to_vec(),
+            index_interval_bytes: self.config.index_interval_bytes,
+            has_gaps: self.has_gaps(),
+        })
+    }
+
+    /// Whether a transaction was aborted in the segment since `segment_to_check`.
+    pub fn has_aborted_since(&self, checked: &SegmentToCheck<E>) -> bool {
+        let SegmentView { base, txn_index, .. } = checked.segment;
+        self.segments.view(self.end(), [base; 2]).segment_for(base).txn_index != txn_index
+    }
+
+    /// The next checkpoint syncs the file. If a crash comes first, its checksum is still wrong.
+    pub fn rewrite_txn_index(&mut self, check: &IndexCheck, base: Offset) -> io::Result<()> {
+        let bytes = txn_index::encode(check.deriver.aborted());
+        let path = segment_path(self.dir(), base, FileKind::TxnIndex);
+        let file = self.env().disk().open(&path, Open::OrCreate)?;
+        file.write_at(0, &[IoSlice::new(&bytes)])?;
+        file.set_len(bytes.len() as u64)?;
+
+        self.segments.set_txn_index(base, TxnChecksum::of(&bytes));
+        self.pending_checkpoint.on_txn_index_rewritten(file);
+        warn_rebuilt(&path);
+        Ok(())
+    }
+
+    /// The age of the segment may have come from its former time index.
+    pub fn on_sparse_indexes_replaced(&mut self, base: Offset, largest_timestamp_ms: i64) {
+        self.segments.set_largest_timestamp(base, largest_timestamp_ms);
+        self.pending_checkpoint.on_checksums_changed();
+    }
+}
+
+impl<E: Env> SegmentToCheck<E> {
+    pub fn base(&self) -> Offset {
+        self.segment.base
+    }
+
+    pub fn end(&self) -> Offset {
+        self.segment.end
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.segment.is_active
+    }
+
+    pub async fn begin(&self) -> Result<IndexCheck, ReadError> {
+        let producers = replay::producers_at(&self.view, &self.snapshots, self.base()).await?;
+        Ok(IndexCheck {
+            deriver: SegmentDeriver::new(
+                self.base(),
+                producers.producers,
+                self.index_interval_bytes,
+            ),
+            offsets: self.stored(FileKind::Index).await?,
+            times: self.stored(FileKind::TimeIndex).await?,
+            largest_timestamp_ms: NO_TIMESTAMP,
+        })
+    }
+
+    /// Reads on to the offset `until`.
+    pub async fn read(&self, check: &mut IndexCheck, until: Offset) -> Result<(), ReadError> {
+        let IndexCheck { deriver, offsets, times, largest_timestamp_ms } = check;
+        let mut confirm = |place: OffsetEntry, timestamp_ms: i64| {
+            let last = place.last.to_be_bytes();
+            offsets.confirm(&last, &place.position.to_be_bytes());
+            if timestamp_ms > *largest_timestamp_ms {
+                *largest_timestamp_ms = timestamp_ms;
+                times.confirm(&timestamp_ms.to_be_bytes(), &last);
+            }
+        };
+        deriver.read_segment(&self.view, &self.segment, until, self.has_gaps, &mut confirm).await
+    }
+
+    pub async fn txn_index_matches_checksum(&self) -> bool {
+        self.view.aborted_in(&self.segment).await.is_ok()
+    }
+
+    /// To be called after the last batch.
+    pub async fn txn_index_matches(&self, check: &IndexCheck) -> Result<bool, ReadError> {
+        match self.view.aborted_in(&self.segment).await {
+            Ok(stored) => {
+                Ok(hides_the_same(&stored, check.deriver.aborted(), self.base(), self.has_gaps))
+            }
+            Err(ReadError::TxnIndex { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Replaces the offset index and the time index of a closed segment, where they are wrong.
+    /// Returns the largest timestamp if one was.
+    pub async fn replace_sparse_indexes(
+        &self,
+        check: IndexCheck,
+    ) -> Result<Option<i64>, WriteError> {
+        if self.is_active() || self.view.unwritten.contains_key(&self.base()) {
+            return Ok(None);
+        }
+
+        let derived = check.deriver.finish().index.pending();
+        let last_time = derived.times.rchunks(TIME_ENTRY_BYTES as usize).next().unwrap_or_default();
+        let has_last_time = check.times.bytes.as_ref().is_some_and(|all| all.ends_with(last_time));
+        let mut wrong = Vec::new();
+        if !check.offsets.is_right(&derived.offsets) {
+            wrong.push((FileKind::Index, &derived.offsets));
+        }
+        if !check.times.is_right(&derived.times) || !has_last_time {
+            wrong.push((FileKind::TimeIndex, &derived.times));
+        }
+
+        for &(kind, bytes) in &wrong {
+            let path = segment_path(&self.view.dir, self.base(), kind);
+            write_atomically(self.view.env.disk(), &path, bytes).await?;
+            warn_rebuilt(&path);
+        }
+        Ok((!wrong.is_empty()).then_some(check.largest_timestamp_ms))
+    }
+
+    async fn stored(&self, kind: FileKind) -> io::Result<StoredIndex> {
+        let path = segment_path(&self.view.dir, self.base(), kind);
+        let bytes = ignore_unreadable(atomic_write::read(self.view.env.disk(), &path).await)?;
+        Ok(StoredIndex { unconfirmed: bytes.clone().unwrap_or_default(), bytes })
+    }
+}
+
+impl StoredIndex {
+    /// An entry with these two fields would be right.
+    fn confirm(&mut self, first: &[u8], second: &[u8]) {
+        if self.unconfirmed.strip_prefix(first).is_some_and(|rest| rest.starts_with(second)) {
+            self.unconfirmed.advance(first.len() + second.len());
+        }
+    }
+
+    fn is_right(&self, derived: &[u8]) -> bool {
+        let Some(bytes) = &self.bytes else { return false };
+        // A restart near the end of the segment may cost the offset index its last entry.
+        let is_shortened =
+            derived.starts_with(bytes) && derived.len() - bytes.len() > OFFSET_ENTRY_BYTES as usize;
+        self.unconfirmed.is_empty() && !is_shortened
+    }
+}
+
+/// Whether a transaction index hides the records that the derived one does. After compaction it
+/// may name first offsets that are gone, and lack transactions whose records are.
+pub(super) fn hides_the_same(
+    stored: &[AbortedTxn],
+    derived: &[AbortedTxn],
+    base: Offset,
+    has_gaps: bool,
+) -> bool {
+    if !has_gaps {
+        return stored == derived;
+    }
+
+    derived.iter().all(|wanted| {
+        let Ok(at) = stored.binary_search_by_key(&wanted.last, |entry| entry.last) else {
+            return wanted.first < base;
+        };
+        stored[at].producer == wanted.producer
+            && (stored[at].first <= wanted.first || wanted.first < base)
+    })
+}
+
+pub(super) fn warn_rebuilt(path: &Path) {
+    warn!(file = %path.display(), "a file did not match the records, and was rebuilt from them");
+}

@@ -1,0 +1,94 @@
+//! Checks `leader-epoch-checkpoint`. One wrong digit in it would make followers truncate their logs.
+//!
+//! A file with its recorded checksum is right. Any other may have been written by Kafka, or just
+//! before a crash. So it is compared with the batches on both sides of each entry.
+
+use std::io;
+use std::sync::Arc;
+
+use super::Opening;
+use super::listing::SegmentFiles;
+use crate::env::Env;
+use crate::log::active_segment::ActiveSegment;
+use crate::log::checkpoint::LEADER_EPOCH_FILE;
+use crate::log::checksums::{self, LogChecksums};
+use crate::log::epochs::LeaderEpochs;
+use crate::log::index_check::warn_rebuilt;
+use crate::log::read::ReadError;
+use crate::log::segment::ClosedSegment;
+use crate::log::segments::Segments;
+use crate::types::Offset;
+
+/// So many of the newest entries are compared if a log has never had a checksum. That is true of all
+/// logs after an upgrade, and followers truncate by the newest entries.
+const UNRECORDED_ENTRIES_COMPARED: usize = 4;
+
+impl<E: Env> Opening<'_, E> {
+    /// The entries of the file. There are none if the batches contradict them.
+    pub(super) async fn checked_epochs(
+        &self,
+        mut in_file: LeaderEpochs,
+        recorded: &LogChecksums,
+        segments: &[(Offset, SegmentFiles)],
+    ) -> io::Result<LeaderEpochs> {
+        if checksums::of_epochs(&in_file) == recorded.epochs {
+            return Ok(in_file);
+        }
+
+        let mut compared = UNRECORDED_ENTRIES_COMPARED;
+        if recorded.epochs.is_some() {
+            compared = usize::MAX;
+            // An earlier start would pass for lost segments.
+            in_file.truncate_start(segments[0].0);
+        }
+        if self.is_contradicted(&in_file, compared, segments).await? {
+            warn_rebuilt(&self.dir.join(LEADER_EPOCH_FILE));
+            in_file.clear();
+        }
+        Ok(in_file)
+    }
+
+    async fn is_contradicted(
+        &self,
+        epochs: &LeaderEpochs,
+        entries_max: usize,
+        segments: &[(Offset, SegmentFiles)],
+    ) -> io::Result<bool> {
+        // After a crash the file is only valid below the recovery point.
+        let end = match self.known.clean_shutdown {
+            true => self.known.recovery_point.max(self.known.durable_end),
+            false => self.known.recovery_point,
+        };
+        let valid = self.known.log_start.max(segments[0].0)..end;
+        let mut offsets = vec![Offset(end.0 - 1)];
+        for entry in epochs.entries().iter().rev().take(entries_max) {
+            offsets.extend([entry.start, Offset(entry.start.0 - 1)]);
+        }
+        offsets.retain(|offset| valid.contains(offset));
+
+        // The end of the log is not known yet, so all segments are read as closed ones.
+        let beyond = Offset(i64::MAX);
+        let closed = segments.iter().map(|(base, _)| ClosedSegment::found(*base)).collect();
+        let active = ActiveSegment::new(beyond, self.now_ms);
+        let view = Segments::new(&self.env, self.dir, closed, active, Arc::default())
+            .view(beyond, [beyond; 2]);
+
+        for offset in offsets {
+            let segment = view.segment_for(offset);
+            let (log, size) = view.open_log(&segment)?;
+            let batch = match view.position(&segment, &log, size, offset).await {
+                Ok(Some((_, batch))) if batch.last_offset() < end => batch,
+                Err(ReadError::Io(error)) => return Err(error),
+                Ok(_) | Err(_) => continue,
+            };
+
+            let found = batch.leader_epoch();
+            let is_possible = (0..=self.epoch_max().0).contains(&found.0);
+            let stated = epochs.epoch_for_offset(offset.max(batch.base_offset()));
+            if is_possible && stated.is_some_and(|stated| stated != found) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

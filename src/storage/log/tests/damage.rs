@@ -1,0 +1,212 @@
+//! Damage to each byte of each file beside the records changes no answer of the log.
+
+use std::path::PathBuf;
+
+use super::*;
+use crate::log::checksums::CHECKSUMS_FILE;
+use crate::log::epochs::LeaderEpochs;
+use crate::log::read::ReadError;
+use crate::log::retention::SegmentSummary;
+use crate::log::segment::{FileKind, segment_path};
+use crate::log::txn_index::AbortedTxn;
+use crate::log::txn_marker::TxnMarker;
+use crate::types::ProducerIdAndEpoch;
+
+const TRANSACTIONS: i64 = 11;
+
+#[derive(Debug, PartialEq)]
+struct Answers {
+    start: Offset,
+    aborted: Vec<AbortedTxn>,
+    by_time: Vec<Option<Offset>>,
+    epochs: LeaderEpochs,
+    /// Retention decides by these.
+    segments: Vec<SegmentSummary>,
+}
+
+/// The files of a log that was closed.
+#[derive(Clone)]
+struct Stored {
+    files: Vec<(PathBuf, Vec<u8>)>,
+    known: CheckpointState,
+}
+
+fn timestamp_ms(transaction: i64) -> i64 {
+    1000 + 10 * transaction - 25 * (transaction % 3)
+}
+
+impl Stored {
+    /// Transactions overlap each other and the ends of segments. Timestamps go back and forth.
+    async fn new() -> Stored {
+        let env = memory();
+        let (mut log, _) = open(&env, &small(), unclean(Offset(0))).await.unwrap();
+        for nth in 0..TRANSACTIONS {
+            let epoch = nth as i32 / 3 * 2;
+            let timestamp_ms = timestamp_ms(nth);
+            let producer =
+                Some(build::Producer { id: ProducerId(nth + 1), epoch: 0, base_sequence: 0 });
+            let mut data = BatchBuilder::new(BatchOptions {
+                producer,
+                transactional: true,
+                ..BatchOptions::default()
+            });
+            data.push(NewRecord {
+                timestamp_ms,
+                value: Some(vec![7; 330].into()),
+                ..NewRecord::default()
+            });
+            append_at(&mut log, &data.build_batch(), epoch);
+
+            let producer = ProducerIdAndEpoch { id: ProducerId(nth), epoch: 0 };
+            let marker = TxnMarker {
+                producer,
+                aborts: nth % 2 == 0,
+                coordinator_epoch: 0,
+                raises_epoch: false,
+            };
+            log.append_marker(&marker, LeaderEpoch(epoch), timestamp_ms).unwrap();
+            sync(&mut log).await;
+        }
+        assert_eq!(log.segment_count(), 3);
+
+        let known = close(log).await;
+        let paths = env.disk().paths().into_iter().filter(|path| path.starts_with(DIR));
+        let files = paths.filter_map(|path| env.disk().contents(&path).map(|bytes| (path, bytes)));
+        Stored { files: files.collect(), known }
+    }
+
+    fn without(&self, ending: &str) -> Stored {
+        let mut rest = self.clone();
+        rest.files.retain(|(path, _)| !path.to_str().unwrap().ends_with(ending));
+        assert!(rest.files.len() < self.files.len(), "no file ends with {ending}");
+        rest
+    }
+
+    async fn open(&self, clean_shutdown: bool) -> Log<MemoryEnv> {
+        let env = memory();
+        self.files.iter().for_each(|(path, bytes)| env.disk().put(path, bytes.clone()));
+        open(&env, &small(), CheckpointState { clean_shutdown, ..self.known }).await.unwrap().0
+    }
+}
+
+async fn answers(mut log: Log<MemoryEnv>) -> Answers {
+    let mut by_time = Vec::new();
+    for nth in 0..TRANSACTIONS {
+        let found = log.timestamp_lookup().at_or_after(timestamp_ms(nth), log.end()).await;
+        by_time.push(found.unwrap().map(|found| found.offset));
+    }
+
+    let measured = log.begin_measure().unwrap().execute().await.unwrap();
+    assert!(log.on_measured(measured).is_empty());
+    Answers {
+        start: log.start(),
+        aborted: log.aborted_txns(log.start(), log.end()).await.unwrap(),
+        by_time,
+        epochs: log.epochs().clone(),
+        segments: log.summaries().unwrap(),
+    }
+}
+
+/// A flipped bit, zeros, and the end of the file at one position.
+fn damages_at(intact: &[u8], at: usize) -> [Vec<u8>; 3] {
+    let mut flipped = intact.to_vec();
+    flipped[at] ^= 1 << (at % 3);
+    let mut zeroed = intact.to_vec();
+    zeroed[at..intact.len().min(at + 12)].fill(0);
+    [flipped, zeroed, intact[..at].to_vec()]
+}
+
+#[test]
+fn no_damage_beside_the_records_changes_an_answer() {
+    run(async {
+        let stored = Stored::new().await;
+        let right = answers(stored.open(true).await).await;
+        assert_eq!(right.aborted.len(), 5);
+
+        for (nth, (path, intact)) in stored.files.iter().enumerate() {
+            let step = match path.extension().and_then(|ending| ending.to_str()) {
+                Some("log") => continue,
+                // One checksum covers all their bytes.
+                Some("snapshot" | "checksums" | "metadata") => 37,
+                _ => 1,
+            };
+            for is_clean in [true, false] {
+                let log = stored.without(path.to_str().unwrap()).open(is_clean).await;
+                assert_eq!(answers(log).await, right, "without {path:?}");
+
+                for bytes in (0..intact.len()).step_by(step).flat_map(|at| damages_at(intact, at)) {
+                    let mut damaged = stored.clone();
+                    damaged.files[nth].1.clone_from(&bytes);
+                    let log = damaged.open(is_clean).await;
+                    assert_eq!(answers(log).await, right, "{path:?}, {is_clean}: {bytes:?}");
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn the_records_alone_give_the_aborted_transactions() {
+    run(async {
+        let mut stored = Stored::new().await;
+        let right = answers(stored.open(true).await).await;
+
+        for ending in [CHECKSUMS_FILE, "index", "snapshot"] {
+            stored = stored.without(ending);
+            assert_eq!(answers(stored.open(true).await).await, right, "without {ending}");
+        }
+    });
+}
+
+#[test]
+fn a_check_restores_the_indexes_of_a_log_in_use() {
+    run(async {
+        let mut log = Stored::new().await.open(true).await;
+        let disk = log.env().disk().clone();
+        let base = log.segment_of(Offset(0)).1;
+
+        for kind in [FileKind::Index, FileKind::TimeIndex, FileKind::TxnIndex] {
+            let path = segment_path(Path::new(DIR), base, kind);
+            let intact = disk.contents(&path).unwrap();
+            for bytes in damages_at(&intact, 7) {
+                disk.put(&path, bytes);
+                let read = log.aborted_txns(base, log.end()).await;
+                assert_eq!(read.is_err(), kind == FileKind::TxnIndex);
+
+                let segment = log.segment_to_check(base).unwrap();
+                let mut check = segment.begin().await.unwrap();
+                for until in [base.plus(3), segment.end()] {
+                    segment.read(&mut check, until).await.unwrap();
+                }
+                if !segment.txn_index_matches(&check).await.unwrap() {
+                    log.rewrite_txn_index(&check, base).unwrap();
+                }
+                let replaced = segment.replace_sparse_indexes(check).await.unwrap();
+
+                assert_eq!(replaced.is_some(), kind != FileKind::TxnIndex);
+                assert_eq!(disk.contents(&path).unwrap(), intact, "{kind:?}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_missing_segment_passes_neither_for_retention_nor_for_compaction() {
+    run(async {
+        let mut stored = Stored::new().await.without("00000.log");
+        for cleaned_end in [None, Some(stored.known.recovery_point)] {
+            stored.known.cleaned_end = cleaned_end;
+            let log = stored.open(false).await;
+
+            let request = ReadRequest {
+                from: Offset(0),
+                limit: log.end(),
+                bytes_max: 1,
+                at_least_one: true,
+                include_aborted_txns: false,
+            };
+            let read = log.read(&request).unwrap().resolve().await;
+            assert!(matches!(read, Err(ReadError::Damaged { base: Offset(0), .. })));
+        }
+    });
+}
