@@ -3,17 +3,21 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
+use crate::env::Env;
 use crate::log::producer_state::AppendOrigin;
+use crate::log::read::ReadError;
 use crate::log::txn_marker::TxnMarker;
 use crate::partition::Partition;
 use crate::partition::fetch::{FetchParams, read_bytes};
 use crate::partition::produce::{Acks, AppendOutcome, AppendTerms, ProduceError};
 use crate::partition::waiters::WaiterId;
+use crate::protocol::records::batch::{Batch, BatchHeader};
 use crate::types::{LeaderEpoch, Offset, VerificationGuard};
 
 pub struct LedPartition {
@@ -111,7 +115,42 @@ impl LedPartition {
             current_epoch: self.epoch,
             last_fetched_epoch: None,
         };
-        let read = self.partition.read(&params).map_err(io::Error::other)?;
-        read_bytes(&read.plan.resolve().await.map_err(io::Error::other)?).await
+        let slice = self.partition.find_records(&params).await.map_err(io::Error::other)?.slice;
+        let failed = |error| io::Error::other(self.partition.on_read_error(from, &error));
+        let bytes = read_bytes(&slice).await.map_err(|error| failed(error.into()))?;
+
+        // After compaction the slice may be of a later segment than `from`.
+        let first = BatchHeader::parse(&bytes).map_or(from, |batch| batch.base_offset().max(from));
+        let (base, end) = self.partition.lock().log.segment_of(first);
+        let batches = bytes.clone();
+        let is_cut = slice.len < slice.available;
+        let checking = self.partition.env.offload(move || intact_bytes(batches, from..end, is_cut));
+        match checking.await {
+            Some(len) => Ok(bytes.slice(..len)),
+            None => Err(failed(ReadError::Damaged { base, at: slice.at })),
+        }
     }
+}
+
+/// The length of the batches that a coordinator may replay. `None` if one is corrupt, or is not in
+/// order within `unread`. With `is_cut`, the bytes end before their segment does.
+fn intact_bytes(mut batches: Bytes, mut unread: Range<Offset>, is_cut: bool) -> Option<usize> {
+    let mut len = 0;
+    let mut last_at = 0;
+    while let Some(batch) = Batch::split_complete(&mut batches).ok()? {
+        // The first batch may begin before the offset that was asked for.
+        let first = if len == 0 { batch.last_offset() } else { batch.base_offset() };
+        if batch.verify_crc().is_err() || first < unread.start || batch.next_offset() > unread.end {
+            return None;
+        }
+        unread.start = batch.next_offset();
+        last_at = len;
+        len += batch.size_bytes() as usize;
+    }
+
+    if !batches.is_empty() && (!is_cut || len == 0) {
+        return None;
+    }
+    // Only the next batch shows that an offset is too high, so the last one is read again with it.
+    Some(if is_cut && last_at > 0 { last_at } else { len })
 }

@@ -140,9 +140,15 @@ impl SharePartition {
         }
         let (source, bytes) =
             (slice.file.map(BatchSource::File), slice.at..slice.at + u64::from(slice.len));
-        let scanned = scan(source.as_ref(), bytes, &slice.aborted_txns, (wanted, limit))
-            .await
-            .map_err(unreadable)?;
+        let scanned = scan(
+            source.as_ref(),
+            bytes,
+            &slice.aborted_txns,
+            (wanted, limit),
+            partition.may_have_gaps(),
+        )
+        .await
+        .map_err(unreadable)?;
         // A former leader may have truncated the file meanwhile.
         partition
             .end_offset_for(self.latest_epoch(), self.epoch)
@@ -173,7 +179,7 @@ impl SharePartition {
             return Ok(Some(Found::TooLittle { bytes: 0, version: log.version }));
         };
         let (all, source) = (0..bytes.len() as u64, BatchSource::Memory(bytes));
-        let scanned = scan(Some(&source), all, &aborted, (wanted, log.high_watermark)).await;
+        let scanned = scan(Some(&source), all, &aborted, (wanted, log.high_watermark), true).await;
         self.acquire(
             read,
             from,
@@ -220,6 +226,7 @@ async fn scan(
     Range { start: mut at, end }: Range<u64>,
     aborted: &[AbortedTxn],
     (mut wanted, limit): (Range<i64>, Offset),
+    has_gaps: bool,
 ) -> Result<(Vec<LogBatch>, Vec<u64>), ReadError> {
     let (mut batches, mut positions) = (Vec::<LogBatch>::new(), vec![at]);
     let Some(source) = source else { return Ok((batches, positions)) };
@@ -243,7 +250,11 @@ async fn scan(
         let offsets = batch.base_offset().0..batch.next_offset().0;
         // No checksum covers the offsets of a batch, and wrong ones would make the window skip records.
         let overlaps = !batches.is_empty() && offsets.start < next;
-        if overlaps || offsets.end <= next || offsets.end > limit.0 {
+        if overlaps
+            || (offsets.start > next && !has_gaps)
+            || offsets.end <= next
+            || offsets.end > limit.0
+        {
             break;
         }
         let producer = batch.producer_id().filter(|_| batch.is_transactional());
@@ -252,6 +263,12 @@ async fn scan(
             ending.is_some_and(|((it, _), first)| *it == producer && first.0 <= offsets.start)
         });
         let is_skipped = is_aborted || batch.is_control() || batch.record_count() == 0;
+        // The consumer verifies the batches that it gets, but nobody gets this one.
+        if let Some(scanner) = scanner.as_mut().filter(|_| is_skipped)
+            && scanner.verify(&batch).await?.is_err()
+        {
+            break;
+        }
         let skipped = if is_skipped { offsets.end } else { offsets.start } - next;
         (next, wanted.end) = (offsets.end, wanted.end.saturating_add(skipped.max(0)));
         at += u64::from(batch.size_bytes());

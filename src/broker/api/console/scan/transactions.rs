@@ -38,6 +38,10 @@ pub(super) fn settle(records: &mut Uncommitted, data: &PartitionData) {
     let mut aborted = AbortedTransactions::new(data.aborted_transactions.as_deref().unwrap_or(&[]));
 
     for batch in Batch::split_all(records_of(data)).unwrap_or_default() {
+        if batch.verify_crc().is_err() {
+            break;
+        }
+
         let header = batch.header();
         let is_committed = aborted.is_committed(header);
         let within = (partition, header.base_offset().0)..(partition, header.next_offset().0);
