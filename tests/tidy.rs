@@ -50,7 +50,7 @@ const LAYERS: &[(&str, Layers)] = &[
             &["operator", "traffic"],
             &["broker", "harness", "nemesis", "proxy"],
             &["idle", "lasting", "restore"],
-            &["drills"],
+            &["drills", "file_sweep"],
             &["run"],
         ],
     ),

@@ -9,7 +9,8 @@
 //! Start at `scenario` in `run`, which has the phases in their order. `broker` boots a node, and
 //! `operator` restarts it. `nemesis`, `lasting` and `proxy` bring the faults. `harness` and
 //! `traffic` connect clients and connections to the checkers. `idle`, `drills` and `restore` are
-//! the last phases, in a cluster that has healed.
+//! the last phases, in a cluster that has healed. `file_sweep` needs no plan: it damages each kind
+//! of file in a fixed cluster.
 
 #![cfg(madsim)]
 
@@ -23,6 +24,7 @@ mod broker;
 mod coverage;
 mod deadline;
 pub mod drills;
+pub mod file_sweep;
 mod harness;
 mod idle;
 mod lasting;

@@ -6,7 +6,8 @@ use clap::{Parser, Subcommand};
 
 use crate::check::Invariant;
 use crate::commands::{
-    batch, canary, corpus, determinism, drill, fields, judge, process, replay, run, shrink, stories,
+    batch, canary, corpus, determinism, drill, fields, files, judge, process, replay, run, shrink,
+    stories,
 };
 use crate::plan::fault::Class;
 use crate::{explore, mutants};
@@ -34,6 +35,8 @@ enum Verb {
     Stories(stories::Arguments),
     /// Run one drill, or list all of them
     Drill(drill::Arguments),
+    /// Damage each kind of file in each way: the answers must stay right
+    Files(files::Arguments),
     /// Run each seed in two processes and compare everything that happened
     Determinism(batch::Arguments),
     /// Run seeds whose disk lies: each must fail, or the alarm is broken
@@ -64,6 +67,7 @@ pub fn main() -> i32 {
         Verb::Corpus(arguments) => corpus::replay(&arguments),
         Verb::Stories(arguments) => stories::run(&arguments),
         Verb::Drill(arguments) => drill::run(&arguments),
+        Verb::Files(arguments) => files::run(&arguments),
         Verb::Determinism(arguments) => determinism::compare(&arguments),
         Verb::Canary(arguments) => canary::run(&arguments),
         Verb::Mutants(arguments) => mutants::command::run(&arguments, batch::draw_seed()),

@@ -17,6 +17,7 @@ pub mod corpus;
 pub mod determinism;
 pub mod drill;
 pub mod fields;
+pub mod files;
 pub mod judge;
 pub mod process;
 pub mod record;
