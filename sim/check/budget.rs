@@ -7,6 +7,8 @@
 //! beyond the budget.
 //!
 //! A copy that was destroyed counts as gone for the rest of the run.
+//!
+//! A plan without a budget gets every permit, and its whole cluster counts as damaged from the start.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -54,7 +56,10 @@ impl Budget {
         let may_exceed = plan.may_destroy_last_copy();
         let controllers = plan.nodes.iter().filter(|n| n.roles.contains(&NodeRole::Controller));
         let spare_controllers = controllers.count().saturating_sub(1) / 2;
-        Budget { may_exceed, spare_controllers, state: Arc::default() }
+
+        let mut state = State::default();
+        state.damaged.extend(plan.has_no_budget.then_some(Damaged::Cluster));
+        Budget { may_exceed, spare_controllers, state: Arc::new(Mutex::new(state)) }
     }
 
     /// May a node lose its copy of a partition? A yes is written down.
@@ -119,6 +124,11 @@ impl Budget {
             Damaged::Cluster => true,
             Damaged::Metadata(_) => false,
         })
+    }
+
+    /// Whether a fault has hit this node's copy of a partition.
+    pub fn is_copy_damaged(&self, node: usize, topic: &str, index: u32) -> bool {
+        self.state.lock().unwrap().partitions.contains(&((topic.to_owned(), index), node))
     }
 
     /// Was nothing of it destroyed but whole segments, or their ends?

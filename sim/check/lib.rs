@@ -7,8 +7,8 @@
 //!
 //! Start at `state`, which watches from inside and compares every probe with the disk. `history`
 //! judges from outside, by what clients were told, so it can judge any broker. `objects` reads the
-//! store without the broker's code, and `damage` has what must hold after a loss. Each of the other
-//! files checks one rule.
+//! store without the broker's code, and `damage` has what must hold after a loss. `last_copy` watches
+//! each removal of records, under any faults. Each of the other files checks one rule.
 
 #![cfg(madsim)]
 
@@ -26,6 +26,7 @@ pub mod damage;
 pub mod error_codes;
 pub mod failed_syncs;
 pub mod history;
+pub mod last_copy;
 pub mod latency;
 pub mod objects;
 pub mod small_files;

@@ -136,9 +136,8 @@ struct LogState {
 
 impl StateChecker {
     pub fn of(plan: &Plan) -> StateChecker {
-        let isr_min = plan.options.get("min.insync.replicas").and_then(|it| it.parse().ok());
         let state = State {
-            metadata: Metadata::with_isr_min(isr_min),
+            metadata: Metadata::of(plan),
             relaxed_node: plan.relaxed_node(),
             voters: plan.controllers().cold_collect(),
             nodes: plan.nodes.len(),

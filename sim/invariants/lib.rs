@@ -78,6 +78,8 @@ invariants! {
         "what is acknowledged is on the disk at that moment",
     AcknowledgedNeverLost "I10"
         "what was acknowledged is never lost",
+    LastCopyKept "I140"
+        "under any faults, no broker destroys the last intact copy of a committed record unless that was requested",
     OnlySentIsRead "I11"
         "nothing is read that was not sent, or was refused",
     NoDuplicates "I17"
@@ -156,7 +158,7 @@ invariants! {
     ProgressDuringFault "I54"
         "while one node of three stays full, dead or cut off, the others change metadata and take records",
     DeposedLeaderStops "I130"
-        "seconds after it was replaced, a leader neither acknowledges nor names itself",
+        "seconds after it was replaced, a leader acknowledges nothing, and names itself only if it is cut off",
     NothingLeaked "I53"
         "a broker keeps nothing of clients that are gone",
     NoErrorsWithoutFaults "I55"

@@ -24,6 +24,7 @@ mod clients;
 mod faults;
 pub mod interruptions;
 mod lasting;
+mod no_budget;
 mod overtaken_reads;
 mod partitions;
 mod script;
@@ -127,6 +128,10 @@ impl Plan {
         let is_short = lasts_ms <= SHORT_RUN_MS_MAX;
         if seed.is_multiple_of(DRILLS_ALONE_EVERY) && is_short && with.is_empty() {
             return Plan::draw_drills_alone(seed, nodes.unwrap_or(size), &mut stream(44));
+        }
+
+        if with.is_empty() && Plan::is_without_budget(seed, lasts_ms, nodes) {
+            return Plan::draw_without_budget(seed, lasts_ms);
         }
 
         if with.is_empty() && Plan::is_interrupted(seed, lasts_ms, nodes) {
@@ -237,16 +242,25 @@ impl Plan {
     }
 
     fn draw_base(seed: u64, lasts_ms: u64, nodes: usize, wanted: BTreeSet<Feature>) -> Plan {
-        assert!(nodes > 0, "somebody must serve");
         let stream = |node, number| Prng::stream(seed, Subsystem::Plan, node, number);
         let configuration = &mut stream(0, 0);
+        let mut plan = Plan { wanted, ..Plan::draw_nodes(seed, lasts_ms, nodes, configuration) };
+        plan.draw_workload(configuration, &stream);
+        plan.draw_around_faults(&stream);
+        plan
+    }
+
+    /// Without topics, clients and faults.
+    fn draw_nodes(seed: u64, lasts_ms: u64, nodes: usize, configuration: &mut Prng) -> Plan {
+        assert!(nodes > 0, "somebody must serve");
+        let stream = |node, number| Prng::stream(seed, Subsystem::Plan, node, number);
         let (first, options) = node(configuration);
         let others = (1..nodes as u64).map(|number| node(&mut stream(7, number)).0);
-        let mut plan = Plan {
+        Plan {
             format: FORMAT,
             seed,
             lasts_ms,
-            wanted,
+            wanted: BTreeSet::new(),
             nodes: [first].into_iter().chain(others).collect(),
             options,
             has_default_safeguards: false,
@@ -277,6 +291,7 @@ impl Plan {
             schemas: None,
             audits: 0,
             has_proxy: false,
+            has_no_budget: false,
             faults: vec![],
             core: vec![],
             last_stop: configuration.happens(STOPS_AT_END),
@@ -286,10 +301,7 @@ impl Plan {
             drills: vec![],
             canary: false,
             watch: None,
-        };
-        plan.draw_workload(configuration, &stream);
-        plan.draw_around_faults(&stream);
-        plan
+        }
     }
 
     /// Topics, their clients, and the random faults.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::disk::damage::{FileDamage, FileKind};
 use crate::disk::device::StalledCalls;
 use crate::disk::faults::Fault as DiskFault;
 use crate::disk::power_loss::SurvivingWrites;
@@ -143,6 +144,17 @@ pub enum Fault {
         after_ms: u64,
         down_ms: u64,
     },
+    /// A drawn file of this kind is damaged, whether or not its broker runs. Only without a budget.
+    DamageFile {
+        node: usize,
+        kind: FileKind,
+        damage: FileDamage,
+    },
+    /// The broker dies, and returns with an empty disk. Only without a budget.
+    LoseDisk {
+        node: usize,
+        down_ms: u64,
+    },
     /// A broker that is down gets an empty disk, if no partition needs it.
     ReplaceDisk {
         node: usize,
@@ -240,8 +252,8 @@ pub enum Lasting {
     CutOff,
     /// From the listeners of controllers, so it cannot follow the metadata. Brokers and clients still reach it.
     WithoutMetadata,
-    /// A bit flips in an old batch of two partitions that it leads, and both get a new replica. Only one of them
-    /// has another copy.
+    /// Bits flip in old batches of two partitions that it leads, and both get a new replica. Only one
+    /// has another copy, whose other batches are corrupt if the scrubber runs.
     CorruptBatches,
     /// Each sync of one log directory takes two seconds.
     SlowDisk,
@@ -322,7 +334,9 @@ impl Fault {
             Fault::Damage { .. } | Fault::DamageReplica { .. } | Fault::ReplaceDisk { .. } => {
                 Class::Damage
             }
-            Fault::RollBack { .. } => Class::Damage,
+            Fault::RollBack { .. } | Fault::DamageFile { .. } | Fault::LoseDisk { .. } => {
+                Class::Damage
+            }
             Fault::Reset { .. }
             | Fault::Hold { .. }
             | Fault::Sever { .. }
@@ -346,6 +360,7 @@ impl Fault {
             | Fault::Stop { down_ms: ms, .. }
             | Fault::DamageReplica { down_ms: ms, .. }
             | Fault::RollBack { down_ms: ms, .. }
+            | Fault::LoseDisk { down_ms: ms, .. }
             | Fault::Pause { ms, .. }
             | Fault::DiskStall { ms, .. }
             | Fault::SegmentsStall { ms, .. }
@@ -397,6 +412,8 @@ impl Fault {
             | Fault::Damage { node, .. }
             | Fault::DamageReplica { node, .. }
             | Fault::RollBack { node, .. }
+            | Fault::DamageFile { node, .. }
+            | Fault::LoseDisk { node, .. }
             | Fault::ReplaceDisk { node }
             | Fault::Refuse { node, .. }
             | Fault::Twin { node, .. }
@@ -473,7 +490,9 @@ impl Class {
             Class::SlowLinks => "a link has seconds of latency and a trickle of bandwidth",
             Class::Addresses => "an address refuses or leads to another node; a broker has a twin",
             Class::Clock => "the wall clock jumps up to a day, both clocks drift up to 5 %",
-            Class::Damage => "rot, lost writes, old and empty disks; on one node, of the only copy",
+            Class::Damage => {
+                "rot, bad sectors, lost writes, old and empty disks, also of last copies"
+            }
         }
     }
 }

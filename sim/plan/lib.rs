@@ -134,6 +134,9 @@ pub struct Plan {
     /// The applications reach the brokers through the proxy of `ottla chaos`, which adds its own faults.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_proxy: bool,
+    /// Faults may destroy every copy of a record, so the run is checked for safety alone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_no_budget: bool,
     /// In the order of `at_ms`.
     pub faults: Vec<PlannedFault>,
     /// Controllers lose their votes. If there are any, the voters are in the metadata log, and a controller
@@ -232,6 +235,8 @@ pub struct PlannedMove {
 pub enum Move {
     /// To as many of these brokers as there are replicas.
     To { brokers: Vec<usize> },
+    /// To all of these brokers, which may change the replication factor.
+    ToExactly { brokers: Vec<usize> },
     /// What is under way is taken back.
     Cancel,
     /// The preferred replica of each partition is to lead it.
@@ -278,7 +283,27 @@ impl Plan {
                 topic.name
             ));
         }
+        plan.check_budget()?;
         Ok(plan)
+    }
+
+    fn check_budget(&self) -> Result<(), String> {
+        if self.has_no_budget && self.nodes.iter().any(|node| node.roles.len() > 1) {
+            return Err("with `has_no_budget`, give each of the `nodes` one role".to_owned());
+        }
+
+        let may_lose_data =
+            |node| self.has_no_budget && self.brokers().any(|broker| broker == node);
+        for PlannedFault { id, fault, .. } in &self.faults {
+            if let Fault::DamageFile { node, .. } | Fault::LoseDisk { node, .. } = *fault
+                && !may_lose_data(node)
+            {
+                return Err(format!(
+                    "fault {id} needs `has_no_budget`, and a broker as its `node`"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// All that a node is told.
@@ -348,7 +373,8 @@ impl Plan {
 
     /// Whether a fault may destroy something that no other node has.
     pub fn may_destroy_last_copy(&self) -> bool {
-        self.faults.iter().any(|planned| matches!(planned.fault, Fault::Damage { .. }))
+        self.has_no_budget
+            || self.faults.iter().any(|planned| matches!(planned.fault, Fault::Damage { .. }))
     }
 
     /// One of committed records and one of all, where there are transactions.

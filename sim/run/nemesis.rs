@@ -30,6 +30,7 @@ use crate::triggers::Window;
 use crate::world::{Kill, World};
 
 mod addresses;
+mod files;
 mod rollback;
 
 const METADATA_LOG: &str = "__cluster_metadata-0";
@@ -218,6 +219,10 @@ impl Nemesis {
             Fault::RollBack { node, how, after_ms, down_ms } => {
                 self.roll_back(planned, (node, how), (after_ms, down_ms));
             }
+            Fault::DamageFile { node, kind, damage } => {
+                self.damage_file(planned, node, kind, damage)
+            }
+            Fault::LoseDisk { node, down_ms } => self.lose_disk(planned, node, down_ms),
             Fault::ReplaceDisk { node } => replace_unneeded_disk(world, &self.checker, node),
             Fault::Damage { node, damage, repair } => {
                 self.operator.on_fault(node, repair, planned);

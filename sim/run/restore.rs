@@ -73,11 +73,7 @@ pub fn watch_store(world: &World, plan: &Arc<Plan>, checker: &Arc<StateChecker>)
         });
     }
 
-    let (seen, checker) = (world.clone(), checker.clone());
     world.store.set_faults(planned.faults.clone());
-    world.store.set_observer(Some(Arc::new(move |url, old, objects| {
-        checker.observe_store(&seen, url, old, objects)
-    })));
     if let Some(restore) = &planned.restore {
         let (later, remains) = (world.clone(), remains.clone());
         world

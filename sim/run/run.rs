@@ -11,20 +11,17 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use madsim::runtime::Runtime;
-use ottla::env::probe::Event;
 use ottla::types::TopicId;
 use ottla::types::cold::ColdCollect;
 use serde::{Deserialize, Serialize};
 
+use self::hooks::Observers;
 use crate::broker;
 use crate::budget::Budget;
 pub use crate::check::Kind;
-use crate::check::addresses::AddressChecker;
-use crate::check::damage::{self, DamageChecker};
-use crate::check::failed_syncs::FailedSyncChecker;
+use crate::check::damage;
 use crate::check::history::{self, Conditions, Summary};
-use crate::check::latency::LatencyChecker;
-use crate::check::small_files;
+use crate::check::last_copy::LastCopyChecker;
 use crate::check::state::StateChecker;
 use crate::check::{Invariant, Violation};
 use crate::coverage;
@@ -34,7 +31,6 @@ use crate::drills;
 use crate::drills::tally::Tally;
 
 use crate::fields::{Fields, Seen};
-use crate::harness::{CauseRecorder, SimHarness};
 use crate::history::{Entry, HistoryEvent};
 use crate::idle;
 use crate::lasting::{self, Scene};
@@ -50,6 +46,9 @@ use crate::traffic::Traffic;
 use crate::workload::transact::copies;
 use crate::workload::{self, Role, Workload};
 use crate::world::{ClientPanic, Hardware, Kill, Running, World, client_program};
+
+mod hooks;
+mod no_budget;
 
 /// Once healed, everything that was begun must end within this.
 const SETTLE_MAX: Duration = Duration::from_secs(90);
@@ -130,6 +129,7 @@ struct RunState {
     workload: Arc<Mutex<Option<Arc<Workload>>>>,
     nemesis: Arc<Mutex<Option<Nemesis>>>,
     checker: Arc<Mutex<Option<Arc<StateChecker>>>>,
+    last_copy: Arc<OnceLock<Arc<LastCopyChecker>>>,
     drills: Arc<Mutex<Tally>>,
     panic: Arc<Mutex<String>>,
 }
@@ -190,6 +190,7 @@ fn run_on_this_thread(plan: Plan, kept_max: usize) -> RunOutcome {
     let checker = remains.checker.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let mut coverage = coverage::count(&history);
     coverage.extend(checker.iter().flat_map(|checker| checker.reached()));
+    coverage.extend(remains.last_copy.get().into_iter().flat_map(|checker| checker.coverage()));
     if !plan.faults.is_empty() {
         coverage.extend(bounds::coverage(&world.branches()));
     }
@@ -230,17 +231,14 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     if let Some(watch) = &plan.watch {
         world.network.watch_fields(Fields::new(watch));
     }
-    let checker = Arc::new(StateChecker::of(&plan));
-    *remains.checker.lock().unwrap() = Some(checker.clone());
-    let (budget, operator) = (Budget::of(&plan), Arc::new(Operator::default()));
 
-    let harness =
-        SimHarness { world: world.clone(), budget: budget.clone(), checker: checker.clone() };
-    let workload = Workload::new(plan.clone(), broker::addresses(&plan), Box::new(harness));
+    let observers = Observers::install(&world, &plan);
+    let Observers { workload, budget, checker, last_copy, operator } = observers.clone();
+    *remains.checker.lock().unwrap() = Some(checker.clone());
     *remains.workload.lock().unwrap() = Some(workload.clone());
-    install_hooks(&world, &workload, &budget, &checker, &operator);
+    remains.last_copy.get_or_init(|| last_copy.clone());
     let backup = restore::watch_store(&world, &plan, &checker);
-    start_nodes(&world, &plan, &operator, &workload);
+    start_nodes(&world, &plan, &observers);
 
     let nemesis = Nemesis::new(
         world.clone(),
@@ -251,10 +249,15 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
     );
     *remains.nemesis.lock().unwrap() = Some(nemesis.clone());
     nemesis.run().await;
+    if plan.has_no_budget {
+        return no_budget::finish(&world, &nemesis, &observers).await;
+    }
+
+    let check_last_copies = || last_copy.verdict().map_err(violation_failure);
     run_lasting_fault(&world, &plan, &checker, &nemesis, &operator).await?;
     let nodes: BTreeSet<usize> = (0..plan.nodes.len()).cold_collect();
     if !recover(&world, &nodes, &nemesis, &operator, &budget, &checker, &workload).await? {
-        return Ok(Summary::default());
+        return check_last_copies().map(|()| Summary::default());
     }
     if budget.is_intact() {
         wait_until_replicated(&world, &checker).await?;
@@ -278,21 +281,33 @@ async fn scenario(plan: Arc<Plan>, remains: RunState, kept_max: usize) -> Result
         damage::without_damaged(&budget, workload.history.entries()).map_err(violation_failure)?;
     if !workload.running().is_empty() {
         // A client still waits for destroyed records, so the history is not complete.
-        return Ok(Summary::default());
+        return check_last_copies().map(|()| Summary::default());
     }
     let summary = history::check(&entries, &conditions(&plan)).map_err(violation_failure)?;
-    if budget.is_intact() {
-        wait_for_votes(&world, &checker, &plan).await?;
-        start_client(&world, &workload, Role::Inspector);
-        wait_for_clients(&world, &operator, &budget, &workload, || true).await?;
-        if !plan.ends_early {
-            check_at_rest(&world, &checker, &plan).await.map_err(violation_failure)?;
-        }
-        check_not_vacuous(&plan, &checker, &summary, &nemesis)?;
-        let cluster = drills::Cluster { world, plan, checker, operator, tally: remains.drills };
-        run_last_steps(cluster, &backup, &workload).await?;
+    if !budget.is_intact() {
+        return check_last_copies().map(|()| summary);
     }
+
+    inspect(&world, &plan, &observers).await?;
+    // The drills come later: they act on disks and objects as an operator does, without requests.
+    check_last_copies()?;
+    check_not_vacuous(&plan, &checker, &summary, &nemesis)?;
+    let cluster = drills::Cluster { world, plan, checker, operator, tally: remains.drills };
+    run_last_steps(cluster, &backup, &workload).await?;
     Ok(summary)
+}
+
+/// Has the healed cluster describe itself, and come to rest.
+async fn inspect(world: &World, plan: &Plan, observers: &Observers) -> Result<(), Failure> {
+    let Observers { workload, budget, checker, operator, .. } = observers;
+    wait_for_votes(world, checker, plan).await?;
+    start_client(world, workload, Role::Inspector);
+    wait_for_clients(world, operator, budget, workload, || true).await?;
+
+    if !plan.ends_early {
+        check_at_rest(world, checker, plan).await.map_err(violation_failure)?;
+    }
+    Ok(())
 }
 
 /// Without clients the background work must end. Then all files are compared once more.
@@ -434,50 +449,6 @@ async fn recover(
     Ok(true)
 }
 
-/// Who sees the probes, and who starts a broker that stopped.
-fn install_hooks(
-    world: &World,
-    workload: &Arc<Workload>,
-    budget: &Budget,
-    checker: &Arc<StateChecker>,
-    operator: &Arc<Operator>,
-) {
-    let (plan, workload) = (&workload.plan, workload.clone());
-    let (checker, watch) = (checker.clone(), DamageChecker::new(budget.clone()));
-    let (observing, seed, syncs) = (operator.clone(), plan.seed, FailedSyncChecker::default());
-    let latency = LatencyChecker::of(plan);
-    let addresses = AddressChecker::of(plan);
-    let causes = (plan.nodes.len() > 1).then(CauseRecorder::default);
-    world.set_observer(Arc::new(move |world, node, event| {
-        workload.observe_queue(event);
-        syncs.observe(world, node, event);
-        small_files::observe(world, node, event);
-        latency.observe(world.now(), event).unwrap_or_else(|violation| violation.raise());
-        if let Event::LogNotOpened { .. } = event {
-            observing.on_log_refused(world, node);
-            if checker.is_given_up(node, event) {
-                return;
-            }
-        }
-        if watch.observe(world, node, event) {
-            checker.forget(node, event);
-        } else {
-            observing.on_probe(world, seed, node, event);
-            checker.observe(world, node, event);
-            addresses.observe(world, &checker, event);
-        }
-        if let Some(causes) = &causes {
-            causes.observe(world, &checker, &workload, node, event);
-        }
-    }));
-    let (operator_hook, brokers) = (operator.clone(), plan.nodes.len());
-    world.set_exit_hook(Arc::new(move |world, node, exit| {
-        if node < brokers {
-            operator_hook.on_exit(world, seed, node, exit);
-        }
-    }));
-}
-
 /// What the plan allows that the history does not tell.
 fn conditions(plan: &Plan) -> Conditions {
     let faults = || plan.faults.iter().map(|planned| &planned.fault);
@@ -532,13 +503,9 @@ fn lose_synced_records(world: &World, node: usize, topic: &str) {
 }
 
 /// Brokers, producers, reader, in the order of their host numbers.
-fn start_nodes(
-    world: &World,
-    plan: &Arc<Plan>,
-    operator: &Arc<Operator>,
-    workload: &Arc<Workload>,
-) {
-    let traffic = Traffic::default();
+fn start_nodes(world: &World, plan: &Arc<Plan>, observers: &Observers) {
+    let Observers { workload, last_copy, operator, .. } = observers;
+    let traffic = Traffic::reporting_to(last_copy.clone());
     for (index, planned) in plan.nodes.iter().enumerate() {
         let (given, disk) = (plan.clone(), Arc::new(OnceLock::<NodeDisk>::new()));
         let (own_disk, operator) = (disk.clone(), operator.clone());
@@ -550,6 +517,7 @@ fn start_nodes(
         let node = world.add_node(&format!("broker-{index}"), &planned.hardware, Arc::new(running));
         world.disk(node).set_latency(planned.latency.clone());
         let _ = disk.set(world.disk(node));
+        last_copy.watch_disk(node);
         world.watch_connections(node, traffic.watchers(world.disk(node).triggers().clone()));
         world.start(node);
     }

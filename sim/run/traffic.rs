@@ -8,6 +8,7 @@ use ottla::api::table::Api;
 use ottla::protocol::api::ApiKey;
 use ottla::protocol::records::crc;
 
+use crate::check::last_copy::LastCopyChecker;
 use crate::check::{Invariant, Violation, error_codes};
 use crate::fields::tap::next_frame;
 use crate::net::{SharedWatcher, Watcher, Watchers};
@@ -46,7 +47,10 @@ const CLIENT_ID_AT: usize = 12;
 
 /// Of all nodes, because a retry may go to another one.
 #[derive(Clone, Default)]
-pub struct Traffic(Arc<Mutex<Changes>>);
+pub struct Traffic {
+    changes: Arc<Mutex<Changes>>,
+    last_copy: Option<Arc<LastCopyChecker>>,
+}
 
 #[derive(Default)]
 struct Changes {
@@ -78,6 +82,11 @@ struct Request {
 }
 
 impl Traffic {
+    /// The checker learns from the requests which records the clients have given up.
+    pub fn reporting_to(last_copy: Arc<LastCopyChecker>) -> Traffic {
+        Traffic { last_copy: Some(last_copy), ..Traffic::default() }
+    }
+
     /// For the node that has these triggers.
     pub fn watchers(&self, triggers: Triggers) -> Watchers {
         let traffic = self.clone();
@@ -93,7 +102,7 @@ impl Traffic {
     }
 
     fn changes(&self) -> MutexGuard<'_, Changes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -102,6 +111,9 @@ impl Watcher for WatchedConnection {
         self.read.extend_from_slice(data);
         while let Some(frame) = next_frame(&mut self.read) {
             let Some(request) = parse(&frame) else { continue };
+            if let Some(last_copy) = &self.traffic.last_copy {
+                last_copy.on_request(&frame[4..]);
+            }
             if let Some(change) = request.change {
                 self.on_change(change);
             }

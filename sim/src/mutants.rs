@@ -11,6 +11,7 @@
 //!     Seeds max: 1000                so many may pass unharmed before it counts as missed
 //!     Seconds: 60                    of faults in each
 //!     Nodes: 3                       only clusters of this size
+//!     No budget: yes                 only the plans of `run --no-budget`
 //!     Explore: --groups classic=2    instead of `Catches`: the search of this scope must find a violation
 //!     Harmless: yes                  instead of `Catches`: all seeds must stay green
 //!
@@ -44,6 +45,7 @@ pub struct Mutant {
     pub seeds_max: u64,
     pub seconds: u64,
     pub nodes: Option<usize>,
+    pub has_no_budget: bool,
     /// Arguments of `cargo sim explore`.
     pub explore: Option<String>,
     pub harmless: bool,
@@ -123,6 +125,7 @@ impl Mutant {
                 "Seeds max" => mutant.seeds_max = number(key, value)?,
                 "Seconds" => mutant.seconds = number(key, value)?,
                 "Nodes" => mutant.nodes = Some(number(key, value)?.max(1) as usize),
+                "No budget" => mutant.has_no_budget = value == "yes",
                 "Explore" => mutant.explore = Some(value.to_string()),
                 "Harmless" => mutant.harmless = value == "yes",
                 _ => return Err(format!("`{key}` means nothing here")),
@@ -147,6 +150,9 @@ impl Mutant {
     }
 
     pub fn plan(&self, seed: u64, seconds: u64) -> Plan {
+        if self.has_no_budget {
+            return Plan::draw_without_budget(seed, seconds * 1000);
+        }
         Plan::draw_with(seed, seconds * 1000, self.nodes, &[])
     }
 

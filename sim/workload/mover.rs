@@ -72,6 +72,15 @@ impl<E: Env> Mover<'_, E> {
                     self.check_listed(&topic, planned.partition, &target).await?;
                 }
             }
+            Move::ToExactly { brokers } => {
+                let target: Vec<i32> = brokers.iter().map(|node| *node as i32 + 1).collect();
+                self.moved
+                    .entry((topic.clone(), planned.partition))
+                    .or_default()
+                    .push(target.clone());
+                let result = self.reassign(&topic, planned.partition, Some(&target)).await;
+                self.workload.note(self.name, format!("{topic} to {target:?}: {result:?}"));
+            }
             Move::Cancel => {
                 let result = self.reassign(&topic, planned.partition, None).await;
                 self.workload.note(self.name, format!("{topic} stays: {result:?}"));

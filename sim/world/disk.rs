@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use self::device::StalledCalls;
 use self::faults::{FailureReason, Fault, Faults, eio};
 use self::power_loss::SurvivingWrites;
+use self::removals::{Call, RemovalObserver};
 use self::tree::InodeId;
 use self::volume::Volume;
 use crate::clock::NodeClock;
@@ -28,10 +29,12 @@ use crate::trace::{Trace, TraceEvent};
 use crate::triggers::Triggers;
 use crate::triggers::Window;
 
+pub mod damage;
 pub mod device;
 pub mod faults;
 pub mod image;
 pub mod power_loss;
+pub mod removals;
 mod steps;
 pub mod tree;
 pub mod volume;
@@ -100,6 +103,7 @@ struct State {
     failed_syncs: u64,
     /// The first file that was renamed with unsynced writes, or written in place although it must be replaced.
     unsafe_replacement: Option<PathBuf>,
+    removal_observer: Option<RemovalObserver>,
 }
 
 /// How fast the disk answers.
@@ -147,6 +151,7 @@ impl NodeDisk {
             steps: Default::default(),
             failed_syncs: 0,
             unsafe_replacement: None,
+            removal_observer: None,
         };
         let state = Arc::new(Mutex::new(state));
         let triggers = Triggers::default();
@@ -466,6 +471,8 @@ impl Disk for SimDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.node.record(["rename ", text(from), " to ", text(to)].concat());
         self.state_if_alive()?.faults.fail_if_armed(Fault::FailRename, from)?;
+        let mut removals = self.node.before_removal(&Call::Rename { to: to.to_owned() }, from);
+        removals.extend(self.node.before_removal(&Call::Overwrite, to));
         let mut state = self.state_if_alive()?;
         state.volume.rename(from, to)?;
         let is_temporary =
@@ -474,6 +481,7 @@ impl Disk for SimDisk {
             state.unsafe_replacement.get_or_insert_with(|| from.to_owned());
         }
         drop(state);
+        self.node.after_removal(&removals);
         self.add_to_step("rename to", to);
         self.names_changed(from);
         if to.extension().is_some_and(|kind| kind == "swap") {
@@ -485,7 +493,9 @@ impl Disk for SimDisk {
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.node.record(["remove ", text(path)].concat());
         self.state_if_alive()?.faults.fail_if_armed(Fault::FailRemove, path)?;
+        let removals = self.node.before_removal(&Call::Remove, path);
         self.state_if_alive()?.volume.remove(path)?;
+        self.node.after_removal(&removals);
         self.add_to_step("remove", path);
         self.names_changed(path);
         Ok(())
@@ -494,7 +504,10 @@ impl Disk for SimDisk {
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         self.node.record(format!("remove all {}", path.display()));
         self.state_if_alive()?.faults.fail_if_armed(Fault::FailRemove, path)?;
-        self.state_if_alive()?.volume.remove_dir_all(path)
+        let removals = self.node.before_removal(&Call::Remove, path);
+        self.state_if_alive()?.volume.remove_dir_all(path)?;
+        self.node.after_removal(&removals);
+        Ok(())
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>> {
@@ -606,6 +619,7 @@ impl SimFile {
     fn write(&self, at: u64, data: Bytes) -> io::Result<()> {
         let (len, wall_ms) = (data.len(), self.disk().node.clock.wall_ms());
         let (ino, path) = (self.handle.ino, &self.handle.path);
+        let removals = self.before_change(&Call::Overwrite, at);
         let mut state = self.disk().state_if_alive()?;
         let State { volume, faults, .. } = &mut *state;
         let struck = faults.take(Fault::FailWrite, path);
@@ -618,6 +632,7 @@ impl SimFile {
             volume.lose_last_write(ino);
         }
         drop(state);
+        self.disk().node.after_removal(&removals);
         if path.extension().is_some_and(|kind| kind == "log") {
             self.disk().node.triggers.fire(Window::Unsynced);
         }
@@ -635,11 +650,13 @@ impl File for SimFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        let removals = self.before_change(&Call::Truncate, len);
         let wall_ms = self.disk().node.clock.wall_ms();
         let mut state = self.disk().state_if_alive()?;
         state.faults.fail_if_armed(Fault::FailWrite, &self.handle.path)?;
         state.volume.set_len(self.handle.ino, len, wall_ms);
         drop(state);
+        self.disk().node.after_removal(&removals);
         self.disk().add_to_step("truncate", &self.handle.path);
         self.record(TraceEvent::SetLen { ino: self.ino(), len });
         Ok(())
@@ -667,6 +684,9 @@ impl File for SimFile {
         {
             return Ok(None);
         }
+        if state.volume.has_bad_sector(self.handle.ino, at..at + u64::from(len_max)) {
+            return Ok(None);
+        }
         let mut len = len_max as usize;
         if len > 1 && state.prng.happens(SHORT_READ) {
             len = state.prng.between(1..len as u64) as usize;
@@ -680,6 +700,10 @@ impl File for SimFile {
         let mut state = self.disk().state_if_alive()?;
         let State { volume, faults, .. } = &mut *state;
         faults.fail_if_armed(Fault::FailRead, &self.handle.path)?;
+        if volume.has_bad_sector(self.handle.ino, at..at + u64::from(len_max)) {
+            faults.record_reason(FailureReason::Error);
+            return Err(eio());
+        }
         let mut read = BytesMut::new();
         volume.read(self.handle.ino, at, len_max as usize, &mut read);
         if !read.is_empty()

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use madsim::runtime::{Handle, NodeHandle};
+use madsim::runtime::{Handle, NodeHandle, Runtime};
 use ottla::env::erased::DynEnv;
 use ottla::env::probe::Event;
 use ottla::types::NodeId;
@@ -129,6 +129,12 @@ impl World {
     pub fn new(seed: u64) -> World {
         let host = Handle::current().create_node().name("fabric").build();
         World::within(Scheduler::start(&host), Arc::default(), seed)
+    }
+
+    /// Runs a test in a new world.
+    pub fn run<F: Future>(seed: u64, test: impl FnOnce(World) -> F) -> F::Output {
+        let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
+        runtime.block_on(async { test(World::new(seed)).await })
     }
 
     /// For a second cluster: it has a network and a store of its own, and shares the time and the trace.
@@ -443,7 +449,6 @@ impl World {
 mod tests {
     use std::path::Path;
 
-    use madsim::runtime::Runtime;
     use ottla::env::Env;
     use ottla::env::clock::Clock;
     use ottla::env::disk::{Disk, File, Open};
@@ -452,11 +457,6 @@ mod tests {
     use super::*;
 
     const HARDWARE: Hardware = Hardware { drift_ppm: 0, wall_offset_ms: 0, disk_bytes: 64 << 20 };
-
-    fn run<F: Future>(seed: u64, test: impl FnOnce(World) -> F) -> F::Output {
-        let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
-        runtime.block_on(async { test(World::new(seed)).await })
-    }
 
     /// Counts its starts in a file, then probes once a millisecond.
     fn counting() -> Program {
@@ -483,7 +483,7 @@ mod tests {
 
     #[test]
     fn a_node_starts_again_after_each_end_and_its_disk_remembers() {
-        run(1, |world| async move {
+        World::run(1, |world| async move {
             let node = world.add_node("node-0", &HARDWARE, counting());
             let seen = Arc::new(Mutex::new(vec![]));
             let probes = seen.clone();
@@ -513,7 +513,7 @@ mod tests {
 
     #[test]
     fn a_paused_process_waits_and_goes_on() {
-        run(1, |world| async move {
+        World::run(1, |world| async move {
             let node = world.add_node("node-0", &HARDWARE, counting());
             world.start(node);
             world.sleep(Duration::from_millis(100)).await;
@@ -531,7 +531,7 @@ mod tests {
     #[test]
     fn a_seed_decides_the_trace() {
         let hash = |seed| {
-            run(seed, |world| async move {
+            World::run(seed, |world| async move {
                 let hardware = Hardware { drift_ppm: 100, ..HARDWARE };
                 let node = world.add_node("node-0", &hardware, counting());
                 for _ in 0..5 {

@@ -29,6 +29,7 @@ use crate::check::Invariant::{
 };
 use crate::check::partition_changes::broken_rule;
 use crate::disk::volume::Volume;
+use crate::plan::Plan;
 
 /// What it was, if it was there, and what it is.
 pub type ChangedPartition =
@@ -37,6 +38,8 @@ pub type ChangedPartition =
 #[derive(Default)]
 pub struct Metadata {
     default_isr_min: Option<usize>,
+    /// The rules for the changes of a partition assume that a complete replica exists.
+    may_lose_all_replicas: bool,
     replay: Replay,
     image: Arc<MetadataImage>,
     /// Where a snapshot may stand. None is dropped, because a disk may go back to any of them.
@@ -137,9 +140,13 @@ impl Metadata {
         value.or(self.default_isr_min).unwrap_or(1)
     }
 
-    /// With the `min.insync.replicas` of all brokers.
-    pub fn with_isr_min(default_isr_min: Option<usize>) -> Metadata {
-        Metadata { default_isr_min, ..Metadata::default() }
+    pub fn of(plan: &Plan) -> Metadata {
+        let isr_min = plan.options.get("min.insync.replicas");
+        Metadata {
+            default_isr_min: isr_min.and_then(|value| value.parse().ok()),
+            may_lose_all_replicas: plan.has_no_budget,
+            ..Metadata::default()
+        }
     }
 
     /// The partitions that changed since the last call.
@@ -209,6 +216,7 @@ impl Metadata {
             let is_unclean =
                 image.topic_config(&topic.name, "unclean.leader.election.enable") == Some("true");
             if !is_unclean
+                && !self.may_lose_all_replicas
                 && let Some(rule) = old.as_ref().and_then(|old| broken_rule(&image, old, new))
             {
                 let evidence = format!("{rule}: {}-{index} was {old:?}, is {new:?}", topic.name);

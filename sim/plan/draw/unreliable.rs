@@ -88,7 +88,7 @@ impl Plan {
         self.nodes.iter().position(|node| node.options.contains_key(FLUSH_MESSAGES))
     }
 
-    fn add_fault(&mut self, at_ms: u64, fault: Fault) {
+    pub(super) fn add_fault(&mut self, at_ms: u64, fault: Fault) {
         let id = self.faults.iter().map(|planned| planned.id + 1).max().unwrap_or(1);
         self.faults.push(PlannedFault { id, at_ms, trigger: None, roles: None, fault });
     }

@@ -67,6 +67,12 @@ pub fn dir_of(plan: &Plan) -> PathBuf {
 /// The arguments that draw this plan, if it was drawn.
 fn drawn_by(plan: &Plan) -> Option<String> {
     let Plan { seed, lasts_ms, canary, .. } = *plan;
+    if plan.has_no_budget {
+        let is_drawn =
+            lasts_ms.is_multiple_of(1000) && Plan::draw_without_budget(seed, lasts_ms) == *plan;
+        return is_drawn.then(|| format!("{seed} --time {} --no-budget", lasts_ms / 1000));
+    }
+
     let wanted: Vec<Feature> = plan.wanted.iter().copied().collect();
     let sizes = [None, Some(plan.nodes.len())];
     let mut choices =

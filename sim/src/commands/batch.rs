@@ -34,6 +34,9 @@ pub struct Arguments {
     /// Features that every plan must have
     #[arg(long, value_delimiter = ',')]
     pub with: Vec<Feature>,
+    /// Only plans whose faults may destroy every copy; they are checked for safety alone
+    #[arg(long, conflicts_with_all = ["nodes", "with"])]
+    pub no_budget: bool,
     /// Processes at once
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     pub jobs: u64,
@@ -51,14 +54,22 @@ pub enum Mix {
     Whole,
     /// Its flags rule out some of the plans that aim at the branches of long work.
     Narrowed,
+    /// Its plans have few kinds of clients and faults.
+    WithoutBudget,
 }
 
 impl Arguments {
     pub fn plan(&self, seed: u64) -> Plan {
+        if self.no_budget {
+            return Plan::draw_without_budget(seed, self.time * 1000);
+        }
         Plan::draw_with(seed, self.time * 1000, self.nodes.map(usize::from), &self.with)
     }
 
     pub fn mix(&self) -> Mix {
+        if self.no_budget {
+            return Mix::WithoutBudget;
+        }
         let is_whole = self.nodes.is_none() && self.with.is_empty() && self.time * 1000 >= STORY_MS;
         if is_whole { Mix::Whole } else { Mix::Narrowed }
     }

@@ -9,6 +9,9 @@ pub fn run(arguments: &Arguments) -> i32 {
     if !arguments.with.is_empty() {
         return super::complain("a canary has no features: leave out --with");
     }
+    if arguments.no_budget {
+        return super::complain("a canary must not lose records: leave out --no-budget");
+    }
     let arguments = Arguments { keep_going: true, ..arguments.clone() };
     // Several nodes have copies, and make good what one disk loses.
     let lying = |seed| Plan { canary: true, ..Plan::draw(seed, arguments.time * 1000) };

@@ -46,6 +46,9 @@ pub struct PlanSource {
     /// Let the disk lose what was synced
     #[arg(long)]
     canary: bool,
+    /// The plan that `run --no-budget` draws
+    #[arg(long, conflicts_with_all = ["nodes", "with", "canary", "plan"])]
+    no_budget: bool,
     /// This plan instead of a seed's own
     #[arg(long, conflicts_with_all = ["seed", "time", "nodes", "with", "canary"])]
     plan: Option<PathBuf>,
@@ -55,6 +58,9 @@ impl PlanSource {
     pub fn plan(&self) -> Result<Plan, String> {
         match (&self.plan, self.seed) {
             (Some(path), _) => process::read(path),
+            (None, Some(seed)) if self.no_budget => {
+                Ok(Plan::draw_without_budget(seed, self.time * 1000))
+            }
             (None, Some(seed)) => {
                 let nodes = self.nodes.map(usize::from);
                 let plan = Plan::draw_with(seed, self.time * 1000, nodes, &self.with);

@@ -114,7 +114,7 @@ fn run<'a>(report: &'a Report, arguments: &Arguments) -> Run<'a> {
 /// seems. A run that failed came to nothing more, so that a batch is judged when all are sound.
 pub fn never_reached(reports: &[Report], mix: Mix) -> Vec<String> {
     let is_sound = reports.iter().all(|report| !report.is_bad());
-    if reports.len() < SEEDS_THAT_REACH_ALL || !is_sound {
+    if reports.len() < SEEDS_THAT_REACH_ALL || !is_sound || mix == Mix::WithoutBudget {
         return vec![];
     }
     // A batch of single nodes has no faults of addresses.

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
@@ -52,6 +53,8 @@ struct FileData {
     evicted: bool,
     /// Pages were lost to a failed sync, and the next sync of this file must report it.
     corrupted: bool,
+    /// The bytes that the device cannot read.
+    bad_sectors: Vec<Range<u64>>,
 }
 
 #[derive(Clone, Debug)]
@@ -287,6 +290,7 @@ impl Volume {
         self.with_usage(ino, |file| {
             file.modified_ms = wall_ms;
             file.cache.set_len(len);
+            file.clear_bad_sectors(len..u64::MAX);
             file.pending.push_back((seq, Change::SetLen(len)));
         });
     }
@@ -305,6 +309,7 @@ impl Volume {
             let data = data.slice(..fitting);
             file.modified_ms = wall_ms;
             file.cache.write(at, &data);
+            file.clear_bad_sectors(at..at + data.len() as u64);
             file.pending_bytes += data.len();
             file.pending.push_back((seq, Change::Write { at, data }));
             while file.pending_bytes > DIRTY_BYTES_MAX {
@@ -493,11 +498,47 @@ impl Volume {
 
     /// Forgets the second half of a file that was synced.
     pub fn lose_second_half(&mut self, ino: InodeId) {
+        self.shorten(ino, self.len(ino) / 2);
+    }
+
+    /// Forgets the bytes from `len` on, although they were synced.
+    pub fn shorten(&mut self, ino: InodeId, len: u64) {
         self.with_usage(ino, |file| {
-            let half = file.cache.len() / 2;
-            file.cache.set_len(half);
-            file.durable.set_len(half);
+            file.cache.set_len(len);
+            file.durable.set_len(len);
+            file.clear_bad_sectors(len..u64::MAX);
         });
+    }
+
+    /// These bytes become zeros, on the disk and in memory.
+    pub fn zero(&mut self, ino: InodeId, bytes: Range<u64>) {
+        let zeros = vec![0; (bytes.end - bytes.start) as usize];
+        self.with_usage(ino, |file| {
+            file.cache.write(bytes.start, &zeros);
+            file.durable.write(bytes.start, &zeros);
+        });
+    }
+
+    pub fn add_bad_sector(&mut self, ino: InodeId, bytes: Range<u64>) {
+        // `readable` must invert each byte only once.
+        self.file(ino).clear_bad_sectors(bytes.clone());
+        self.file(ino).bad_sectors.push(bytes);
+    }
+
+    pub fn has_bad_sector(&self, ino: InodeId, bytes: Range<u64>) -> bool {
+        let overlaps = |bad: &Range<u64>| bad.start.max(bytes.start) < bad.end.min(bytes.end);
+        self.files[&ino].bad_sectors.iter().any(overlaps)
+    }
+
+    /// The content of a file. The bytes of bad sectors are inverted, so that they fit no checksum.
+    pub fn readable(&self, ino: InodeId) -> Bytes {
+        let file = &self.files[&ino];
+        let mut content = file.cache.to_vec();
+        for bad in &file.bad_sectors {
+            let bytes = content.iter_mut().take(bad.end as usize).skip(bad.start as usize);
+            bytes.for_each(|byte| *byte = !*byte);
+        }
+        content.into()
     }
 
     pub fn find(&self, path: &Path) -> Option<InodeId> {
@@ -568,6 +609,14 @@ impl Volume {
 }
 
 impl FileData {
+    /// A device replaces the bad sectors that are written to.
+    fn clear_bad_sectors(&mut self, bytes: Range<u64>) {
+        for bad in std::mem::take(&mut self.bad_sectors) {
+            let around = [bad.start..bad.end.min(bytes.start), bad.start.max(bytes.end)..bad.end];
+            self.bad_sectors.extend(around.into_iter().filter(|part| !part.is_empty()));
+        }
+    }
+
     /// Clean pages are read from the disk again; the length is kept in memory.
     fn read_back(&mut self) {
         let len = self.cache.len();

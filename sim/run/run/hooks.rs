@@ -1,0 +1,134 @@
+//! Connects the checkers and the operator with what happens in a run: probes, changes of the store,
+//! and the ends of processes.
+
+use std::sync::Arc;
+
+use ottla::env::probe::Event;
+
+use crate::budget::Budget;
+use crate::check::addresses::AddressChecker;
+use crate::check::damage::DamageChecker;
+use crate::check::failed_syncs::FailedSyncChecker;
+use crate::check::last_copy::LastCopyChecker;
+use crate::check::latency::LatencyChecker;
+use crate::check::small_files;
+use crate::check::state::StateChecker;
+use crate::harness::{CauseRecorder, SimHarness};
+use crate::operator::Operator;
+use crate::plan::Plan;
+use crate::workload::Workload;
+use crate::world::{Observer, World};
+
+#[derive(Clone)]
+pub(super) struct Observers {
+    pub workload: Arc<Workload>,
+    pub budget: Budget,
+    pub checker: Arc<StateChecker>,
+    pub last_copy: Arc<LastCopyChecker>,
+    pub operator: Arc<Operator>,
+}
+
+impl Observers {
+    pub fn install(world: &World, plan: &Arc<Plan>) -> Observers {
+        let budget = Budget::of(plan);
+        let checker = Arc::new(StateChecker::of(plan));
+        let harness =
+            SimHarness { world: world.clone(), budget: budget.clone(), checker: checker.clone() };
+        let observers = Observers {
+            workload: Workload::new(
+                plan.clone(),
+                crate::broker::addresses(plan),
+                Box::new(harness),
+            ),
+            last_copy: LastCopyChecker::new(world, plan, &budget),
+            operator: Arc::default(),
+            budget,
+            checker,
+        };
+
+        if plan.has_no_budget {
+            // A broker may refuse to start from a damaged file.
+            plan.brokers().for_each(|node| observers.operator.on_data_lost(node));
+            world.set_observer(observers.clone().without_budget());
+        } else {
+            world.set_observer(observers.clone().with_budget());
+        }
+        if plan.store.is_some() {
+            observers.clone().watch_store(world);
+        }
+
+        let operator = observers.operator.clone();
+        let plan = plan.clone();
+        world.set_exit_hook(Arc::new(move |world, node, exit| {
+            if node < plan.nodes.len() {
+                operator.on_exit(world, plan.seed, node, exit);
+            }
+        }));
+        observers
+    }
+
+    fn with_budget(self) -> Observer {
+        let Observers { workload, budget, checker, last_copy, operator } = self;
+        let damage = DamageChecker::new(budget);
+        let syncs = FailedSyncChecker::default();
+        let latency = LatencyChecker::of(&workload.plan);
+        let addresses = AddressChecker::of(&workload.plan);
+        let causes = (workload.plan.nodes.len() > 1).then(CauseRecorder::default);
+
+        Arc::new(move |world, node, event| {
+            workload.observe_queue(event);
+            last_copy.observe(node, event);
+            syncs.observe(world, node, event);
+            small_files::observe(world, node, event);
+            latency.observe(world.now(), event).unwrap_or_else(|violation| violation.raise());
+            if let Event::LogNotOpened { .. } = event {
+                operator.on_log_refused(world, node);
+                if checker.is_given_up(node, event) {
+                    return;
+                }
+            }
+
+            let is_damaged = damage.observe(world, node, event);
+            if is_damaged {
+                checker.forget(node, event);
+            } else {
+                operator.on_probe(world, workload.plan.seed, node, event);
+                checker.observe(world, node, event);
+                addresses.observe(world, &checker, event);
+            }
+
+            if let Event::MetadataCommitted { .. } = event {
+                // The state checker does not follow a metadata log that was damaged.
+                last_copy.on_image(if is_damaged { Arc::default() } else { checker.image() });
+            }
+            if let Some(causes) = &causes {
+                causes.observe(world, &checker, &workload, node, event);
+            }
+        })
+    }
+
+    /// The state checker counts on sound disks, so it sees only the controller.
+    fn without_budget(self) -> Observer {
+        let Observers { workload, checker, last_copy, .. } = self;
+        Arc::new(move |world, node, event| {
+            if workload.plan.brokers().any(|broker| broker == node) {
+                return last_copy.observe(node, event);
+            }
+
+            checker.observe(world, node, event);
+            if let Event::MetadataCommitted { .. } = event {
+                last_copy.on_image(checker.image());
+            }
+        })
+    }
+
+    fn watch_store(self, world: &World) {
+        let watched = world.clone();
+        world.store.set_observer(Some(Arc::new(move |url, old, objects| {
+            self.last_copy.observe_store(url, objects);
+            if !self.workload.plan.has_no_budget {
+                self.checker.observe_store(&watched, url, old, objects);
+            }
+        })));
+    }
+}
