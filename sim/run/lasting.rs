@@ -25,12 +25,10 @@ use ottla::protocol::messages::produce_request::{
 };
 use ottla::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
 use ottla::protocol::wire::{Records, Text};
-use ottla::types::Offset;
 use ottla::types::cold::{ColdCollect, ColdSort};
 
-use crate::check::state::image::segment_path;
+use crate::check::state::StateChecker;
 use crate::check::state::replication::{id_of, node_of};
-use crate::check::state::{StateChecker, log_dir};
 use crate::check::{Invariant, Violation};
 use crate::nemesis::Nemesis;
 use crate::net::address_of;
@@ -40,6 +38,7 @@ use crate::plan::{CONTROLLER_PORT, Plan};
 use crate::workload::BROKER_PORT;
 use crate::world::{Kill, World};
 
+mod corruption;
 mod deposed;
 mod health;
 
@@ -65,7 +64,6 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(3);
 /// Has three replicas. Partition `n` is led by node `n` at first.
 const WRITTEN: &str = "lasting";
 const ONLY_COPY: &str = "lasting-only-copy";
-const OLD_BATCHES: u64 = 8;
 
 #[derive(Clone)]
 pub struct Scene {
@@ -142,8 +140,8 @@ pub async fn run(env: DynEnv, scene: Scene) {
         () = prober.run_rounds() => {}
         () = keep_full, if kind == Lasting::KeptFull => {}
     }
-    if !matches!(kind, Lasting::Frozen | Lasting::Dead) && is_on(&plan, SILENCE) {
-        prober.expect_no_former_leader(node).await;
+    if !matches!(kind, Lasting::Frozen | Lasting::Dead) {
+        prober.expect_no_former_leader(node, kind).await;
     }
     if kind == Lasting::CorruptBatches {
         prober.delete(ONLY_COPY).await;
@@ -202,25 +200,6 @@ impl Prober {
             }
             world.sleep(if round < QUICK_ROUNDS { RETRY } else { ROUND_INTERVAL }).await;
         }
-    }
-
-    /// A partition that cannot be copied delays no write to another one.
-    async fn corrupt_batches(&self, node: usize, planned: &PlannedFault) {
-        let Scene { world, plan, .. } = &self.scene;
-        let prng = &mut planned.prng(plan.seed);
-        self.create(ONLY_COPY, &[vec![node]]).await;
-        for _ in 0..OLD_BATCHES {
-            self.write(ONLY_COPY, 0).await;
-        }
-
-        let dir = world.disk(node).with_volume(|volume| log_dir(volume, &format!("{ONLY_COPY}-0")));
-        // Not the last batch: only the next one shows that its offset is wrong.
-        let at = prng.between(0..(OLD_BATCHES - 1) * self.batch().len() as u64);
-        world.disk(node).flip_bit(&segment_path(&dir, Offset(0)), at, prng.index(8) as u8);
-        world.record("nemesis", format!("a bit flips in byte {at} of {}", dir.display()));
-
-        self.reassign(ONLY_COPY, &[node, self.nodes[0], self.nodes[1]]).await;
-        self.expect_quick_writes(node as i32, "a corrupt batch").await;
     }
 
     async fn expect_quick_writes(&self, index: i32, beside: &str) {

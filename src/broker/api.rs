@@ -1,7 +1,7 @@
 //! Serves Kafka requests: decodes each one, and turns it into calls on the broker.
 //!
 //! Each API has a file with its name in the protocol. Requests that the controller decides have their files
-//! in `controller`. `table` lists all APIs with their versions.
+//! in `controller`. `table` lists all APIs with their versions, and `private_table` Ottla's own.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -33,6 +33,7 @@ use crate::security::budget::Spender;
 use crate::security::principal::Principal;
 use crate::to_code::ToCode;
 use crate::types::NodeId;
+use crate::types::{Offset, TopicIdPartition};
 
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
@@ -88,6 +89,7 @@ mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 mod peer_call;
+pub mod private_table;
 mod produce;
 mod push_telemetry;
 mod refusals;
@@ -181,11 +183,30 @@ pub struct FileSlice {
     pub file: DynFile,
     pub at: u64,
     pub len: u64,
+    /// The partition and the offset that were read. `None` for the metadata log.
+    pub origin: Option<(TopicIdPartition, Offset)>,
+}
+
+impl FileSlice {
+    /// One call reads and sends, so any error that is not the socket's may be a bad sector.
+    pub fn on_send_failed(&self, broker: &Broker, error: &std::io::Error) {
+        use std::io::ErrorKind::{
+            BrokenPipe, ConnectionAborted, ConnectionReset, NotConnected, TimedOut,
+        };
+        if !matches!(
+            error.kind(),
+            BrokenPipe | ConnectionAborted | ConnectionReset | NotConnected | TimedOut
+        ) && let Some((id, offset)) = self.origin
+            && let Some(partition) = broker.storage().partitions.get(id)
+        {
+            partition.report_corruption(offset);
+        }
+    }
 }
 
 impl From<ResponseSlice> for FileSlice {
     fn from(slice: ResponseSlice) -> FileSlice {
-        FileSlice { file: slice.file, at: slice.at, len: slice.len }
+        FileSlice { file: slice.file, at: slice.at, len: slice.len, origin: None }
     }
 }
 
@@ -459,9 +480,7 @@ impl RequestContext {
         partition: &PartitionRegistration,
     ) -> Result<NodeId, ErrorCode> {
         let leader = partition.serving_leader().and_then(|leader| image.broker(leader));
-        match leader
-            .filter(|leader| !leader.fenced && !self.broker.storage().is_in_doubt(partition))
-        {
+        match leader.filter(|leader| !leader.fenced) {
             None => Err(ErrorCode::LeaderNotAvailable),
             Some(leader) if leader.endpoint(&self.client.listener.name).is_none() => {
                 Err(ErrorCode::ListenerNotFound)

@@ -38,6 +38,7 @@ use crate::peers::turns::Turns;
 use crate::queues::Queues;
 use crate::queues::share_partitions::SharePartitions;
 use crate::quorum::driver::Quorum;
+use crate::replication::corrupt_batches::BatchRepair;
 use crate::replication::damaged_replicas::ReplicaRepair;
 use crate::replication::replica_fetchers::ReplicaFetchers;
 use crate::security::audit::Audit;
@@ -97,6 +98,7 @@ pub struct Broker {
     /// The tasks that copy partitions from leaders on other brokers.
     fetchers: Arc<ReplicaFetchers>,
     repair: Arc<ReplicaRepair>,
+    batch_repair: Arc<BatchRepair>,
     on_demand: Arc<OnDemandTopics>,
     tiering: Arc<Tiering>,
     backup: Arc<Backup>,

@@ -6,9 +6,9 @@
 //! - `peers` has what all parts share: the view of the cluster (`peers/cluster`), the calls to
 //!   other brokers, the counters of traffic (`peers/meters`), and the creation of topics on first
 //!   use (`peers/on_demand`).
-//! - `replication` copies from leaders. `replication/scrubber` and `replication/corrupt_batches`
-//!   find damaged replicas, and `replication/damaged_replicas` copies a partition again if another
-//!   broker has all of it.
+//! - `replication` copies from leaders. `replication/scrubber` looks for corrupt batches, and
+//!   `replication/corrupt_batches` replaces them by intact copies. `replication/damaged_replicas`
+//!   copies a log again that cannot be opened, if another broker has all of it.
 //! - `coordination` runs the coordinators on the partitions that this broker leads.
 //! - `tiers` moves records to the object store and back, for tiered topics and backups.
 //! - `queues` serves share groups.

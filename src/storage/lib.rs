@@ -9,7 +9,8 @@
 //!   decrease along it.
 //! - A full disk rejects appends and serves reads.
 //! - Damage below the recovery point is reported and never truncated, and no reader gets past it.
-//! - A crash at any point of a compaction leaves the old segments or the new one.
+//! - An open replica is never given up for damage, and a repair keeps every intact batch.
+//! - A crash at any point of a compaction or a repair leaves the old segments or the new one.
 //! - A failed sync is never repeated: the log directory is offline from then on.
 //! - A checkpoint never has an entry of a deleted log while another log of the same name exists.
 //! - Nothing is awaited under the lock of a partition. An idle partition has no task, no timer, no
@@ -54,6 +55,13 @@
 //! 3. `directory/flusher` syncs the logs that have new records, and tells each partition how far it
 //!    is durable.
 //! 4. `partition/replica` moves the high watermark, and `partition/waiters` wakes the request.
+//!
+//! ## A corrupt batch
+//!
+//! 1. Whoever notices it reports its segment to `partition/corruption`.
+//! 2. `log/verify` finds all holes of that segment. The crate `broker` fetches their batches, and
+//!    the pure `log/patch` checks them.
+//! 3. `log/cleaner/rewrite` copies the segment, and `storage/repair` swaps the copy in.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]

@@ -18,7 +18,7 @@ use crate::directory::startup::LogDirectories;
 use crate::env::erased::{DynEnv, DynTask};
 use crate::metadata::handle::MetadataHandle;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::{PartitionRegistration, Topic};
+use crate::metadata::topic::Topic;
 use crate::partition::Partition;
 use crate::partition::cut::CutGate;
 use crate::partition::isr_changes::IsrChanges;
@@ -27,7 +27,7 @@ use crate::storage::delete::Deletions;
 use crate::storage::ended_epochs::EndedEpochs;
 use crate::storage::replicas::Replicas;
 use crate::storage::throttle::ReplicationThrottle;
-use crate::types::{NodeId, Offset, TopicIdPartition};
+use crate::types::NodeId;
 
 mod apply;
 mod checkpoint;
@@ -39,6 +39,7 @@ pub mod maintenance;
 pub mod open;
 mod quarantine;
 pub mod relocate;
+mod repair;
 pub mod replicas;
 mod shutdown;
 mod state;
@@ -71,14 +72,10 @@ pub enum Change<'a> {
     LogStart(&'a Partition),
     /// A move has ended, and the replica was not served for a moment. It may be another `Partition` now.
     Moved(&'a TopicPartition),
-    /// The batch at this offset could not be read.
-    Unreadable(TopicIdPartition, Offset),
     /// A directory has become suspect, impaired, healthy or offline.
     Health,
     /// Writes to an impaired directory hang, and with them the threads of some requests.
     Blocked,
-    /// A replica that was open is damaged, and closed.
-    Damaged,
 }
 
 pub type OnChange = Box<dyn Fn(Change<'_>) + Send + Sync>;
@@ -151,15 +148,16 @@ impl Storage {
     }
 
     /// Whether another replica may lead by now, and this broker cannot find out.
-    pub fn is_in_doubt(&self, partition: &PartitionRegistration) -> bool {
-        self.is_isolated.load(Ordering::Relaxed) && partition.has_successor()
+    pub fn is_in_doubt(&self, topic: &Topic, index: i32) -> bool {
+        self.is_isolated.load(Ordering::Relaxed)
+            && topic.partition(index).is_some_and(|partition| partition.has_successor())
     }
 
     /// Finds the partition, if this broker serves it. `topic` is of the published image.
     pub fn partition(&self, topic: &Topic, index: i32) -> Result<Arc<Partition>, NotHosted> {
         let registered = topic.partition(index).ok_or(NotHosted::UnknownPartition)?;
         let id = (topic.id, index);
-        if self.is_in_doubt(registered) || self.ended_epochs.contains(id, registered.leader_epoch) {
+        if self.ended_epochs.contains(id, registered.leader_epoch) {
             return Err(NotHosted::Elsewhere);
         }
         match self.partitions.get(id) {

@@ -120,6 +120,8 @@ struct Contents {
     durable: Vec<u8>,
     /// Later syncs succeed without writing, until the length is changed (fsyncgate).
     has_failed_sync: bool,
+    /// Reads that touch these bytes fail.
+    bad_sector: std::ops::Range<u64>,
 }
 
 #[derive(Clone)]
@@ -298,7 +300,7 @@ impl MemoryDisk {
                     Node::File(Arc::new(Mutex::new(Contents {
                         visible,
                         durable,
-                        has_failed_sync: false,
+                        ..Contents::default()
                     })))
                 }
             };
@@ -326,7 +328,7 @@ impl MemoryDisk {
                     Node::File(Arc::new(Mutex::new(Contents {
                         visible,
                         durable,
-                        has_failed_sync: false,
+                        ..Contents::default()
                     })))
                 }
             };
@@ -364,6 +366,23 @@ impl MemoryDisk {
         }
     }
 
+    /// Reads of these bytes fail until the file is replaced.
+    pub fn add_bad_sector(&self, path: &Path, bytes: std::ops::Range<u64>) {
+        self.damage(path, |contents| contents.bad_sector = bytes);
+    }
+
+    /// Flips the lowest bit of a byte. This is no call, so a hook may do it.
+    pub fn flip_bit(&self, path: &Path, at: usize) {
+        self.damage(path, |contents| contents.visible[at] ^= 1);
+    }
+
+    fn damage(&self, path: &Path, change: impl FnOnce(&mut Contents)) {
+        let Node::File(contents) = self.tree().entries[path].clone() else {
+            panic!("{} is a directory", path.display())
+        };
+        change(&mut contents.lock().unwrap());
+    }
+
     /// Puts a file there, synced.
     pub fn put(&self, path: &Path, bytes: Vec<u8>) {
         let mut tree = self.tree();
@@ -371,7 +390,7 @@ impl MemoryDisk {
             tree.entries.insert(dir.to_owned(), Node::Directory);
             tree.durable.insert(dir.to_owned(), Node::Directory);
         }
-        let contents = Contents { durable: bytes.clone(), visible: bytes, has_failed_sync: false };
+        let contents = Contents { durable: bytes.clone(), visible: bytes, ..Contents::default() };
         let node = Node::File(Arc::new(Mutex::new(contents)));
         tree.entries.insert(path.to_owned(), node.clone());
         tree.durable.insert(path.to_owned(), node);
@@ -457,6 +476,15 @@ impl Node {
 }
 
 impl Contents {
+    fn read(&self, at: u64, len_max: u32) -> io::Result<&[u8]> {
+        if at < self.bad_sector.end && self.bad_sector.start < at + u64::from(len_max) {
+            return Err(io::Error::other("bad sector"));
+        }
+
+        let start = (at as usize).min(self.visible.len());
+        Ok(&self.visible[start..self.visible.len().min(start + len_max as usize)])
+    }
+
     fn sync(&mut self) {
         if !self.has_failed_sync {
             self.durable = self.visible.clone();
@@ -700,9 +728,8 @@ impl File for MemoryFile {
         if is_cold || self.disk.0.are_calls_waiting.load(Ordering::Relaxed) {
             return Ok(None);
         }
-        let visible = &self.contents.lock().unwrap().visible;
-        let start = (at as usize).min(visible.len());
-        let found = &visible[start..visible.len().min(start + len_max as usize)];
+        let contents = self.contents.lock().unwrap();
+        let found = contents.read(at, len_max)?;
         into.extend_from_slice(found);
         Ok(Some(found.len() as u32))
     }
@@ -710,10 +737,7 @@ impl File for MemoryFile {
     async fn read_at(&self, at: u64, len_max: u32) -> io::Result<Bytes> {
         self.disk.yield_if_waiting().await;
         self.disk.on_call(Call::Read)?;
-        let visible = &self.contents.lock().unwrap().visible;
-        let start = (at as usize).min(visible.len());
-        let end = visible.len().min(start + len_max as usize);
-        Ok(Bytes::copy_from_slice(&visible[start..end]))
+        self.contents.lock().unwrap().read(at, len_max).map(Bytes::copy_from_slice)
     }
 
     async fn sync(&self) -> io::Result<()> {

@@ -52,13 +52,21 @@ impl Plan {
             self.options.insert(name.into(), "2000".into());
         }
         self.options.insert("controller.quorum.restart.wait.ms".into(), "3000".into());
-        // Without damage the scrubber must find nothing, whatever is truncated or compacted beside it.
-        if !self
-            .faults
+        // The scrubber must find only the corrupt batches of the lasting fault, whatever is truncated or
+        // compacted beside it.
+        let is_lasting = |planned: &&PlannedFault| {
+            matches!(planned.fault, Fault::Lasting { kind: Lasting::CorruptBatches, .. })
+        };
+        let (lasting, others): (Vec<_>, Vec<_>) = self.faults.iter().partition(is_lasting);
+        if !others
             .iter()
             .any(|planned| matches!(planned.fault.class(), Class::Damage | Class::DiskErrors))
         {
             self.options.insert("log.scrub.interval.ms".into(), "5000".into());
+            if !lasting.is_empty() {
+                self.options
+                    .insert("log.scrub.io.max.bytes.per.second".into(), "1000000000".into());
+            }
         }
         if self.nodes.len() > 1 && prng.happens(0.5) {
             // Followers fetch ahead of their syncs only after a full response.

@@ -19,7 +19,6 @@ use crate::broker::fetch_sessions::{PartitionKey, SessionError, TopicKey};
 use crate::config::listener::ListenerRole;
 use crate::env::Env;
 use crate::env::clock::Clock;
-use crate::env::erased::disk::DynFile;
 use crate::metadata::image::MetadataImage;
 use crate::peers::meters::Traffic;
 use crate::protocol::api::ApiKey;
@@ -137,21 +136,19 @@ struct ResponseBuilder<'a> {
 impl ResponseBuilder<'_> {
     fn partition(&mut self, key: &PartitionKey, served: PartitionRead) -> PartitionData {
         let code = error::versions::for_version(ApiKey::Fetch, self.ctx.version, served.error);
-        let mut data =
-            PartitionData {
-                partition_index: key.partition,
-                error_code: code.code(),
-                high_watermark: served.high_watermark.0,
-                epoch_start_offset: served.epoch_start.map_or(-1, |start| start.0),
-                accepts_unsynced: self.is_follower && served.len > 0,
-                last_stable_offset: served.last_stable.0,
-                log_start_offset: served.log_start.0,
-                records: Some(served.downloaded.map_or_else(
-                    || self.records(served.file, served.at, served.len),
-                    Records::Bytes,
-                )),
-                ..PartitionData::default()
-            };
+        let PartitionRead { at, origin, .. } = served;
+        let slice = served.file.map(|file| FileSlice { file, at, len: served.len.into(), origin });
+        let mut data = PartitionData {
+            partition_index: key.partition,
+            error_code: code.code(),
+            high_watermark: served.high_watermark.0,
+            epoch_start_offset: served.epoch_start.map_or(-1, |start| start.0),
+            accepts_unsynced: self.is_follower && served.len > 0,
+            last_stable_offset: served.last_stable.0,
+            log_start_offset: served.log_start.0,
+            records: Some(served.downloaded.map_or_else(|| self.records(slice), Records::Bytes)),
+            ..PartitionData::default()
+        };
         data.aborted_transactions = served.aborted.map(|aborted| {
             let aborted = aborted.iter().map(|aborted| fetch_response::AbortedTransaction {
                 producer_id: aborted.producer.0,
@@ -193,10 +190,11 @@ impl ResponseBuilder<'_> {
         });
     }
 
-    fn records(&mut self, file: Option<DynFile>, at: u64, len: u32) -> Records {
-        let Some(file) = file.filter(|_| len > 0) else { return Records::default() };
-        self.file_slices.push(FileSlice { file, at, len: u64::from(len) });
-        Records::Placeholder(u64::from(len))
+    fn records(&mut self, slice: Option<FileSlice>) -> Records {
+        let Some(slice) = slice.filter(|slice| slice.len > 0) else { return Records::default() };
+        let placeholder = Records::Placeholder(slice.len);
+        self.file_slices.push(slice);
+        placeholder
     }
 
     fn endpoints(&self) -> Vec<NodeEndpoint> {

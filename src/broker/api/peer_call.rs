@@ -1,16 +1,19 @@
-//! Serves the calls of `peers/peer_call`. They need ClusterAction.
+//! Serves the calls of `peers/peer_call`.
 
 use bytes::Bytes;
 
-use crate::api::RequestContext;
+use crate::api::private_table::PrivateCall;
+use crate::api::{RequestContext, Stage};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::peers::peer_call::{PeerCall, PeerReply};
-use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 
-pub(super) async fn serve(ctx: &RequestContext, call: &[u8]) -> Result<Bytes, ErrorCode> {
-    ctx.check_whole(ApiKey::Envelope)?;
+pub(super) fn handle(call: PrivateCall) -> Stage {
+    Stage::Submitted(Box::pin(async move { call.respond(serve(&call.ctx, &call.body).await) }))
+}
+
+async fn serve(ctx: &RequestContext, call: &[u8]) -> Result<Bytes, ErrorCode> {
     let reply = match postcard::from_bytes(call).map_err(|_| ErrorCode::InvalidRequest)? {
         PeerCall::Producers(id, offset) => match ctx.broker.storage().partitions.get(id) {
             Some(partition) => partition
@@ -19,9 +22,17 @@ pub(super) async fn serve(ctx: &RequestContext, call: &[u8]) -> Result<Bytes, Er
                 .map_or(PeerReply::Refused, PeerReply::Producers),
             None => PeerReply::Refused,
         },
-        PeerCall::Verify(id, offset) => match ctx.broker.repair().is_intact(id, offset).await {
-            true => PeerReply::Done,
-            false => PeerReply::Refused,
+        PeerCall::Verify(id, offset) => match ctx.broker.storage().partitions.get(id) {
+            Some(partition) if Box::pin(partition.verify_for_follower(offset)).await => {
+                PeerReply::Done
+            }
+            _ => PeerReply::Refused,
+        },
+        PeerCall::Batches(id, offsets) => match ctx.broker.storage().partitions.get(id) {
+            Some(partition) => Box::pin(partition.read_intact(offsets))
+                .await
+                .map_or(PeerReply::Refused, PeerReply::Batches),
+            None => PeerReply::Refused,
         },
         PeerCall::NextRecord(id, from) => match ctx.broker.storage().partitions.get(id) {
             Some(partition) => {

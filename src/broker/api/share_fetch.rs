@@ -26,7 +26,7 @@ use crate::queues::share_partitions::EndedBy;
 use crate::queues::share_partitions::read::{BatchSource, Delivered};
 use crate::queues::share_sessions::{CLOSE, OPEN, SessionFetch, ShareSessionError};
 use crate::to_code::ToCode;
-use crate::types::TopicIdPartition;
+use crate::types::{Offset, TopicIdPartition};
 
 mod quota;
 mod wait;
@@ -168,7 +168,8 @@ fn respond(
                         Records::Bytes(all.slice(bytes.start as usize..bytes.end as usize))
                     }
                     BatchSource::File(file) => {
-                        slices.push(FileSlice { file, at: bytes.start, len });
+                        let origin = ranges.first().map(|first| (id, Offset(first.offsets.start)));
+                        slices.push(FileSlice { file, at: bytes.start, len, origin });
                         Records::Placeholder(len)
                     }
                 };

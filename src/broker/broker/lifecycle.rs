@@ -39,7 +39,7 @@ use crate::peers::meters::Meters;
 use crate::peers::on_demand::OnDemandTopics;
 use crate::queues::Queues;
 use crate::quorum::driver::Quorum;
-use crate::replication::corrupt_batches::CorruptBatches;
+use crate::replication::corrupt_batches::BatchRepair;
 use crate::replication::damaged_replicas::ReplicaRepair;
 use crate::replication::isr::IsrUpdates;
 use crate::replication::replica_fetchers::ReplicaFetchers;
@@ -102,13 +102,18 @@ impl Broker {
             let on_change = Broker::storage_listener(broker.clone());
             let (metadata, settings) = (cluster.metadata.clone(), cluster.settings.clone());
             let storage = Storage::new(env, disks, metadata, settings, on_change);
-            let (corrupt_batches, meters): (Arc<CorruptBatches>, Arc<Meters>) = Default::default();
+            let meters = Arc::<Meters>::default();
             let fetchers = ReplicaFetchers::new(cluster.clone(), storage.clone(), meters.clone());
             let on_demand = OnDemandTopics::new(cluster.clone());
             let coordinators =
                 Coordinators::new(cluster.clone(), storage.clone(), on_demand.clone());
-            let tiering = Tiering::new(&cluster, &storage, disks.cluster_id(), &corrupt_batches);
+            let tiering = Tiering::new(&cluster, &storage, disks.cluster_id());
             Broker {
+                batch_repair: BatchRepair::new(
+                    cluster.clone(),
+                    storage.clone(),
+                    tiering.store_reader(),
+                ),
                 backup: Backup::new(&tiering),
                 queues: Queues::new(&cluster, &storage, &coordinators, &tiering),
                 tiering,
@@ -119,7 +124,6 @@ impl Broker {
                     cluster: cluster.clone(),
                     storage: storage.clone(),
                     health_changed: Notify::new(),
-                    corrupt_batches,
                 }),
                 on_demand,
                 cluster,
@@ -168,14 +172,12 @@ impl Broker {
         broker.track_task(env.spawn("alter-partitions", isr.clone().alter_partitions()));
         let checking = isr.clone().check_replicas_periodically();
         broker.track_task(env.spawn("check-replicas", checking));
-        broker.track_task(
-            env.spawn("repair-batches", broker.repair.clone().repair_corrupt_batches()),
-        );
+        broker.batch_repair.start();
         let reporting = report_unconfirmed_leaders(broker.clone());
         broker.track_task(env.spawn("unconfirmed-leaders", reporting));
 
         broker.storage.start_maintenance();
-        scrubber::start(&broker.repair);
+        scrubber::start(&broker.cluster, &broker.storage);
     }
 
     /// To be called when the broker serves.
@@ -294,8 +296,6 @@ impl Broker {
             Change::Blocked if self.image().brokers.len() == 1 && self.directories().len() == 1 => {
             }
             Change::Blocked => self.open_connections.close_all(),
-            Change::Damaged => self.repair.corrupt_batches.directory_lost.notify_one(),
-            Change::Unreadable(id, offset) => self.repair.corrupt_batches.suspect(id, offset),
         }
     }
 

@@ -41,7 +41,8 @@ fn examine(broker: &Broker) -> Report {
     let storage = &broker.storage;
     let mut report = of_disks(storage);
 
-    let damaged = Vec::from_iter(
+    let mut damaged = Vec::from_iter(broker.batch_repair.unrepaired());
+    damaged.extend(
         storage.partitions.damaged().iter().map(|log| format!("{}-{}", log.topic.name, log.index)),
     );
     for (kind, what, names) in [
@@ -74,7 +75,10 @@ fn of_disks(storage: &Storage) -> Report {
                 .troubles
                 .push(Trouble::new(Kind::DiskFull, format!("log directory {path} is full")));
             report.full_directories.insert(path.to_string());
-        } else if directory.condition().health() == Health::Impaired {
+        } else if directory.condition().health() == Health::Impaired
+            || directory.condition().is_stalled()
+        {
+            // With `log.dir.impaired.ms=0`, a disk that hangs is never impaired.
             report.troubles.push(Trouble::new(
                 Kind::DiskSlow,
                 format!("log directory {path} is slow, or hangs"),

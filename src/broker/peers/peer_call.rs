@@ -1,6 +1,7 @@
 //! The calls between brokers for which Kafka has no request. Each is an Envelope that begins with `PEER_MARK`.
 
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use crate::client::{CallError, check_error_code};
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::image::MetadataImage;
+use crate::partition::corruption::ReplicaExcerpt;
 use crate::partition::next_record::NextRecord;
 use crate::peers::cluster::ClusterView;
 use crate::protocol::messages::allocate_producer_ids_request::AllocateProducerIdsRequest;
@@ -31,7 +33,8 @@ pub(crate) enum PeerCall {
     /// For a follower that begins in the middle of a tiered log.
     Producers(TopicIdPartition, Offset),
     Backup(BackupCall),
-    /// For a follower that got a gap at this offset. `Refused` if the batch there is corrupt.
+    /// For a follower that got a gap or a bad batch from this offset on. The leader repairs what it
+    /// finds. `Refused` if the batch there is corrupt.
     Verify(TopicIdPartition, Offset),
     /// For the lag of a group that stands at this offset.
     NextRecord(TopicIdPartition, Offset),
@@ -39,6 +42,8 @@ pub(crate) enum PeerCall {
     Beginnings(Vec<Reader>),
     /// To the leader of `_schemas`.
     Schemas(SchemaCall),
+    /// For a replica whose own batches at these offsets are corrupt.
+    Batches(TopicIdPartition, Range<Offset>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -102,6 +107,7 @@ pub enum PeerReply {
     Beginnings(Vec<Option<i64>>),
     Rest(rest::Reply),
     Schema(Resolution),
+    Batches(ReplicaExcerpt),
 }
 
 impl ClusterView {

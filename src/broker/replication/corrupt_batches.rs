@@ -1,115 +1,231 @@
-//! Reports corrupt batches. The `scrubber` finds some, and reads find others.
+//! Repairs the segments that partitions report, one at a time in each directory (decision 0044).
 //!
-//! A follower refuses a corrupt batch and fetches it again, so the leader verifies what is fetched
-//! repeatedly. The replica stays as it is, because it may have the last intact copy of other batches.
+//! An attempt surveys the segment, fetches the batches of its holes from `sources`, and has a copy
+//! swapped in. What is left is logged and retried, and a leader tries a `hand_over`.
+//!
+//! **Invariant.** The replica stays in the ISR, and keeps every intact batch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use ottla_base::error;
-use tokio::sync::Notify;
+use ottla_base::{error, warn};
 
-use self::repeated_reads::RepeatedReads;
+use self::schedule::{Schedule, SegmentId};
+use self::sources::{Sources, StoreReader};
+use crate::directory::LogDirectory;
 use crate::env::Env;
 use crate::env::clock::Clock;
-use crate::env::nonblocking::{NodeGuard, NodeMutex};
-use crate::env::shards::Shards;
-use crate::log::verify::Corruption;
-use crate::partition::Partition;
-use crate::replication::damaged_replicas::ReplicaRepair;
-use crate::types::{Instant, NodeId, Offset, TopicIdPartition};
+use crate::env::nonblocking::NodeMutex;
+use crate::log::cleaner::CleanError;
+use crate::log::patch::{Fit, Patch};
+use crate::log::segment::{FileKind, segment_path};
+use crate::partition::corruption::Survey;
+use crate::partition::repair::{RepairError, SegmentRepair};
+use crate::peers::cluster::ClusterView;
+use crate::storage::Storage;
+use crate::storage::replicas::HostedPartition;
+use crate::types::Instant;
 
-mod repeated_reads;
+mod hand_over;
+mod schedule;
+pub(crate) mod sources;
 
 const LOG_TARGET: &str = "ottla::broker::corrupt_batches";
 
-/// For each partition, while its corrupt batch cannot be repaired.
-const ERROR_INTERVAL: Duration = Duration::from_secs(60);
+/// So much is fetched before a segment is copied, which is in vain if nobody has the batches.
+const PREFETCHED_BYTES_MAX: u64 = 16 << 20;
 
-#[derive(Default)]
-pub(crate) struct CorruptBatches {
-    reads: Shards<RepeatedReads>,
-    state: NodeMutex<State>,
-    suspected: Notify,
-    /// The controller may not know the directory of a replica any more.
-    pub directory_lost: Notify,
+pub(crate) struct BatchRepair {
+    cluster: Arc<ClusterView>,
+    storage: Arc<Storage>,
+    store: StoreReader,
+    /// The segments whose repair keeps failing, with the names of their partitions.
+    unrepaired: NodeMutex<BTreeMap<SegmentId, String>>,
 }
 
-#[derive(Default)]
-struct State {
-    /// Offsets to verify.
-    suspects: BTreeMap<TopicIdPartition, Offset>,
-}
-
-impl CorruptBatches {
-    /// Has the batch at `offset` verified.
-    pub fn suspect(&self, id: TopicIdPartition, offset: Offset) {
-        self.lock().suspects.insert(id, offset);
-        self.suspected.notify_one();
+impl BatchRepair {
+    pub fn new(cluster: Arc<ClusterView>, storage: Arc<Storage>, store: StoreReader) -> Arc<Self> {
+        Arc::new(BatchRepair { cluster, storage, store, unrepaired: NodeMutex::default() })
     }
 
-    fn lock(&self) -> NodeGuard<'_, State> {
-        self.state.lock()
-    }
-}
-
-impl ReplicaRepair {
-    /// To be called when a follower got records from `offset` on, or when any read there has failed.
-    pub(crate) fn on_read(&self, id: TopicIdPartition, follower: Option<NodeId>, offset: Offset) {
-        let now = self.cluster.env.clock().now();
-        let (topic, index) = id;
-        let shard = u32::from(topic.0[0]).wrapping_add_signed(index);
-        let is_repeated = self.corrupt_batches.reads.lock(shard).on_read(id, follower, offset, now);
-        if is_repeated {
-            self.corrupt_batches.suspect(id, offset);
+    pub fn start(self: &Arc<Self>) {
+        for directory in &self.storage.directories {
+            let repairing = self.clone().run(directory.clone());
+            self.storage.track_task(self.cluster.env.spawn("repair-batches", repairing));
         }
     }
 
-    /// Whether this broker leads the partition, and its batch at `offset` is what was written.
-    pub(crate) async fn is_intact(&self, id: TopicIdPartition, offset: Offset) -> bool {
-        let Some(partition) = self.storage.partitions.get(id) else { return false };
-        if partition.find_corruption(offset).await.is_some() {
-            self.corrupt_batches.suspect(id, offset);
-            return false;
-        }
-        partition.is_serving_leader()
+    /// The names of the partitions with damage that cannot be repaired now.
+    pub fn unrepaired(&self) -> BTreeSet<String> {
+        self.unrepaired.lock().values().cloned().collect()
     }
 
-    pub(crate) async fn repair_corrupt_batches(self: Arc<Self>) {
-        let shared = &self.corrupt_batches;
-        let mut logged_at = BTreeMap::new();
+    async fn run(self: Arc<Self>, directory: Arc<LogDirectory>) {
+        let clock = self.cluster.env.clock();
+        let changes = self.storage.partitions.changes_in(&directory);
+        let mut schedule = Schedule::default();
         loop {
-            let suspects = std::mem::take(&mut shared.lock().suspects);
-            for (id, offset) in suspects {
-                self.verify_suspect(id, offset, &mut logged_at).await;
+            for segment in changes.take_reported() {
+                schedule.on_reported(segment, self.now());
             }
-            shared.suspected.notified().await;
+
+            let Some((due, segment)) = schedule.next_attempt() else {
+                changes.wait_for_report().await;
+                continue;
+            };
+            tokio::select! {
+                biased;
+                () = changes.wait_for_report() => continue,
+                () = clock.sleep_until(due) => {}
+            }
+
+            let hosted = self.storage.partitions.hosted(segment.0);
+            match hosted.filter(|hosted| Arc::ptr_eq(&hosted.directory, &directory)) {
+                Some(hosted) => Box::pin(self.attempt(&hosted, segment, &mut schedule)).await,
+                None => self.on_settled(segment, 0, &mut schedule),
+            }
         }
     }
 
-    async fn verify_suspect(
-        &self,
-        id: TopicIdPartition,
-        offset: Offset,
-        logged_at: &mut BTreeMap<TopicIdPartition, Instant>,
-    ) {
-        let Some(partition) = self.storage.partitions.get(id) else { return };
-        // One bad read may not be the fault of the disk.
-        if partition.find_corruption(offset).await.is_none() {
-            return;
+    async fn attempt(&self, hosted: &HostedPartition, segment: SegmentId, schedule: &mut Schedule) {
+        let HostedPartition { partition, directory } = hosted;
+        let (id, base) = segment;
+        let file =
+            segment_path(&directory.files.path().join(partition.to_string()), base, FileKind::Log);
+        let file = file.display();
+
+        let survey = match partition.survey(base).await {
+            Ok(Some(survey)) => survey,
+            Ok(None) => return self.on_settled(segment, 0, schedule),
+            Err(error) => {
+                if schedule.on_failed(segment, 0, self.now()).is_log_due {
+                    error!(target: LOG_TARGET, %partition, %file, %error, "cannot verify a segment");
+                }
+                return;
+            }
+        };
+        let Some(hole) = survey.holes.first() else {
+            // A read may have failed because of an index.
+            partition.rebuild_indexes(base).await;
+            return self.on_settled(segment, survey.size_bytes, schedule);
+        };
+
+        let mut sources = Sources::new(&self.cluster, &self.store, id);
+        let error = match self.repair(hosted, &survey, &mut sources).await {
+            Ok(fetched_bytes) => {
+                warn!(target: LOG_TARGET, %partition, %file, offset = %hole.offsets.start,
+                    cause = %hole.cause, places = survey.holes.len(), fetched_bytes,
+                    "corrupt batches replaced by intact copies: check the disk");
+                return schedule.on_repaired(segment, self.now());
+            }
+            Err(error) => error,
+        };
+
+        if let RepairError::Rewrite(CleanError::Write(error)) = &error {
+            directory.flusher.on_error(error, None);
         }
-        let Some(error) = partition.find_corruption(offset).await else { return };
-        let now = self.cluster.env.clock().now();
-        logged_at.retain(|_, at| now.since(*at) < ERROR_INTERVAL);
-        logged_at.entry(id).or_insert_with(|| {
-            log_unrepaired(&partition, offset, &error);
-            now
-        });
+        let failure = schedule.on_failed(segment, survey.size_bytes, self.now());
+        if failure.is_log_due {
+            error!(target: LOG_TARGET, %partition, %file, offset = %hole.offsets.start,
+                next_intact = %hole.offsets.end, cause = %hole.cause, %error,
+                "corrupt batch cannot be repaired yet, and readers of this replica stop there: \
+                start the other replicas, free disk space, or restore the file");
+        }
+        if failure.is_lasting {
+            self.unrepaired.lock().insert(segment, partition.to_string());
+            hand_over::try_hand_over(&self.cluster, partition, hole, &mut sources).await;
+        }
+    }
+
+    /// Fills at least one hole. Returns the bytes that it has fetched.
+    async fn repair(
+        &self,
+        hosted: &HostedPartition,
+        survey: &Survey,
+        sources: &mut Sources<'_>,
+    ) -> Result<u64, RepairError> {
+        let patches = prefetch(survey, sources).await?;
+        let mut repair = hosted.partition.begin_repair(survey).await?;
+        let swapped = self.copy_and_swap(hosted, survey, &mut repair, patches, sources).await;
+        let ended = repair.end();
+        swapped.and_then(|fetched_bytes| ended.map(|()| fetched_bytes))
+    }
+
+    async fn copy_and_swap(
+        &self,
+        hosted: &HostedPartition,
+        survey: &Survey,
+        repair: &mut SegmentRepair<'_>,
+        patches: Vec<Patch>,
+        sources: &mut Sources<'_>,
+    ) -> Result<u64, RepairError> {
+        let mut patches = patches.into_iter().peekable();
+        let mut fit = Fit::Exact;
+        let mut fetched_bytes = 0;
+
+        while let Some(hole) = repair.next_hole().await? {
+            if survey.rules.is_harmless(&hole) {
+                continue;
+            }
+
+            let prefetched = patches.next_if(|patch| patch.hole.offsets == hole.offsets);
+            let Some(mut patch) = prefetched else {
+                repair.keep().await?;
+                continue;
+            };
+
+            repair.fill(&patch.take_batches()).await?;
+            while patch.missing().is_some() {
+                sources.extend(&mut patch, &survey.rules).await?;
+                repair.fill(&patch.take_batches()).await?;
+            }
+            fit = fit.max(patch.fit(&survey.rules)?);
+            fetched_bytes += patch.size_bytes();
+        }
+
+        self.storage.swap_repaired(hosted, repair, fit).await?;
+        Ok(fetched_bytes)
+    }
+
+    /// The segment is intact, or gone.
+    fn on_settled(&self, segment: SegmentId, size_bytes: u64, schedule: &mut Schedule) {
+        self.unrepaired.lock().remove(&segment);
+        schedule.on_settled(segment, size_bytes, self.now());
+    }
+
+    fn now(&self) -> Instant {
+        self.cluster.env.clock().now()
     }
 }
 
-pub(super) fn log_unrepaired(partition: &Partition, offset: Offset, error: &Corruption) {
-    error!(target: LOG_TARGET, %partition, %offset, %error,
-        "corrupt batch: readers of this replica stop there; restore the segment from another replica");
+/// Begins the patches of the holes that somebody can fill. Fails if a copy of the segment is useless.
+async fn prefetch(survey: &Survey, sources: &mut Sources<'_>) -> Result<Vec<Patch>, RepairError> {
+    let mut patches = Vec::new();
+    let mut bytes = 0;
+    let mut first_error = None;
+
+    for hole in &survey.holes {
+        let mut patch = Patch::new(hole.clone(), &survey.rules);
+        let mut fetched = Ok(());
+        while fetched.is_ok()
+            && patch.missing().is_some()
+            && bytes + patch.size_bytes() < PREFETCHED_BYTES_MAX
+        {
+            fetched = sources.extend(&mut patch, &survey.rules).await;
+        }
+
+        match fetched {
+            Ok(()) => {
+                bytes += patch.size_bytes();
+                patches.push(patch);
+            }
+            Err(error) if hole.has_valid_headers => first_error = first_error.or(Some(error)),
+            Err(error) => return Err(error.into()),
+        }
+    }
+
+    match first_error {
+        Some(error) if patches.is_empty() => Err(error.into()),
+        _ => Ok(patches),
+    }
 }

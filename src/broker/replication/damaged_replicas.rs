@@ -17,7 +17,6 @@ use crate::protocol::messages::list_offsets_request::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 use crate::protocol::wire::Text;
-use crate::replication::corrupt_batches::CorruptBatches;
 use crate::storage::Storage;
 use crate::storage::open::LogToOpen;
 use crate::types::{NodeId, TopicId};
@@ -48,7 +47,6 @@ fn must_report(
 pub struct ReplicaRepair {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) storage: Arc<Storage>,
-    pub(crate) corrupt_batches: Arc<CorruptBatches>,
     /// The controller must know soon which replicas are in an unhealthy directory.
     pub(crate) health_changed: Notify,
 }

@@ -52,14 +52,13 @@ impl ReplicaRepair {
     /// whether a lost replica left the ISR.
     pub async fn assign_directories(self: Arc<Self>, had_elr: bool) {
         if self.storage.directories.len() > 1 || self.cluster.image().brokers.len() > 1 {
-            self.report_directories(had_elr, false).await;
+            self.report_directories(had_elr).await;
         }
-        self.corrupt_batches.directory_lost.notified().await;
-        self.report_directories(had_elr, true).await;
     }
 
     /// Ends when all is said: with one directory there is nothing to choose.
-    async fn report_directories(&self, had_elr: bool, mut has_reported_loss: bool) {
+    async fn report_directories(&self, had_elr: bool) {
+        let mut has_reported_loss = false;
         let mut warning = RetryWarning::default();
         loop {
             while !MetadataVersion::of(&self.cluster.image()).has_directories() {
@@ -89,7 +88,6 @@ impl ReplicaRepair {
                 biased;
                 () = self.cluster.env.clock().sleep(if is_calm { INTERVAL } else { RETRY_INTERVAL }) => {}
                 () = self.health_changed.notified() => {}
-                () = self.corrupt_batches.directory_lost.notified() => has_reported_loss = true,
             }
         }
     }
@@ -116,7 +114,7 @@ impl ReplicaRepair {
         (assignments, is_waiting)
     }
 
-    pub(super) async fn assign(&self, assignments: Assignments, warning: &mut RetryWarning) {
+    async fn assign(&self, assignments: Assignments, warning: &mut RetryWarning) {
         let topic = |(topic_id, partitions): (TopicId, Vec<i32>)| TopicData {
             topic_id,
             partitions: partitions

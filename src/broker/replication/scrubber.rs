@@ -1,19 +1,18 @@
-//! Reads the closed segments of all replicas slowly, so that a corrupt batch is found while another replica
-//! still has it intact.
+//! Reads the segments of all replicas slowly, so that a corrupt batch is found while another replica
+//! still has it intact. It only reports: `corrupt_batches` repairs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::config::safeguards::Safeguards;
 use crate::directory::LogDirectory;
+use crate::env::Env;
 use crate::env::clock::Clock;
-use crate::env::{Branches, Env};
-use crate::log::verify::Verified;
 use crate::partition::Partition;
-use crate::replication::corrupt_batches::log_unrepaired;
-use crate::replication::damaged_replicas::ReplicaRepair;
-use crate::types::Offset;
-use crate::types::bound::Bound;
+use crate::partition::corruption::ScrubCursor;
+use crate::partition::indexes::IndexScrub;
+use crate::peers::cluster::ClusterView;
+use crate::storage::Storage;
 
 /// A small segment costs a seek all the same.
 const STEP_COST_MIN: u64 = 64 << 10;
@@ -22,37 +21,39 @@ const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
 const UNHEALTHY_PAUSE: Duration = Duration::from_secs(10);
 
 struct Scrubber {
-    repair: Arc<ReplicaRepair>,
+    cluster: Arc<ClusterView>,
+    storage: Arc<Storage>,
     directory: Arc<LogDirectory>,
     interval: Duration,
     bytes_per_second: f64,
 }
 
 /// Starts a task for each directory.
-pub(crate) fn start(repair: &Arc<ReplicaRepair>) {
-    let options = Safeguards::of(&repair.cluster.settings().layers);
+pub(crate) fn start(cluster: &Arc<ClusterView>, storage: &Arc<Storage>) {
+    let options = Safeguards::of(&cluster.settings().layers);
     if options.log_scrub_interval_ms == 0 {
         return;
     }
 
-    for directory in &repair.storage.directories {
+    for directory in &storage.directories {
         let scrubber = Scrubber {
-            repair: repair.clone(),
+            cluster: cluster.clone(),
+            storage: storage.clone(),
             directory: directory.clone(),
             interval: Duration::from_millis(options.log_scrub_interval_ms as u64),
             bytes_per_second: options.log_scrub_io_max_bytes_per_second as f64,
         };
-        repair.storage.track_task(repair.cluster.env.spawn("scrub", scrubber.run()));
+        storage.track_task(cluster.env.spawn("scrub", scrubber.run()));
     }
 }
 
 impl Scrubber {
     async fn run(self) {
-        let env = &self.repair.cluster.env;
+        let env = &self.cluster.env;
         env.clock().sleep(FIRST_PASS_AFTER.min(self.interval)).await;
         loop {
             // A pass may take days, and must not keep deleted partitions meanwhile.
-            let partitions = self.repair.storage.partitions.in_directory(&self.directory);
+            let partitions = self.storage.partitions.in_directory(&self.directory);
             let mut pass: Vec<_> =
                 partitions.into_iter().map(|partition| Arc::downgrade(&partition)).collect();
             // A node that restarts often would otherwise never reach the last ones.
@@ -69,38 +70,27 @@ impl Scrubber {
         }
     }
 
-    /// Returns `None` if it has stopped before the end of the log.
-    async fn scrub(&self, partition: &Partition) -> Option<()> {
-        let mut from = Offset(0);
-        // The log may grow faster than it is read.
-        let end = partition.gauges(true)?.end;
+    async fn scrub(&self, partition: &Partition) {
+        let clock = self.cluster.env.clock();
+        // The log may grow faster than it is read, so the pass ends at its present end.
+        let Some(log) = partition.gauges(true) else { return };
+        let mut cursor = ScrubCursor::at(log.start);
+        let mut indexes = IndexScrub::default();
 
-        while from < end {
-            let mut verified = self.step(partition, from).await?;
-            if verified.corruption.is_some() {
-                // One bad read may not be the fault of the disk.
-                verified = self.step(partition, from).await?;
+        while cursor.offset < log.end {
+            while !self.directory.is_healthy() {
+                clock.sleep(UNHEALTHY_PAUSE).await;
             }
 
-            from = verified.end;
-            let Some(error) = verified.corruption else { continue };
-            log_unrepaired(partition, from, &error);
-            from = partition.segment_end(from);
-        }
-        Some(())
-    }
+            let from = cursor.offset;
+            let Some(step) = partition.scrub(&mut cursor).await else { return };
+            // Only closed segments have complete indexes, and an idle log without any stays packed.
+            if step.is_intact && log.segments > 1 {
+                partition.scrub_indexes(&mut indexes, from..cursor.offset).await;
+            }
 
-    async fn step(&self, partition: &Partition, from: Offset) -> Option<Verified> {
-        let clock = self.repair.cluster.env.clock();
-        while !self.directory.is_healthy() {
-            clock.sleep(UNHEALTHY_PAUSE).await;
+            let cost = step.bytes.max(STEP_COST_MIN) as f64;
+            clock.sleep(Duration::from_secs_f64(cost / self.bytes_per_second)).await;
         }
-
-        let env = &self.repair.cluster.env;
-        let verified = partition.scrub(from, env.bound(Bound::ScrubStepBytes) as u64).await?;
-        env.note_amount(Bound::ScrubStepBytes, verified.bytes as usize);
-        let cost = verified.bytes.max(STEP_COST_MIN) as f64;
-        clock.sleep(Duration::from_secs_f64(cost / self.bytes_per_second)).await;
-        Some(verified)
     }
 }

@@ -26,7 +26,6 @@ use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::buffers::BlockBuffers;
 use crate::remote::deletion::Quarantine;
 use crate::remote::listing::ListingDebt;
-use crate::replication::corrupt_batches::CorruptBatches;
 use crate::storage::Storage;
 use crate::storage::throttle::ReplicationThrottle;
 use crate::tiers::tiering::cache::DownloadCache;
@@ -41,6 +40,7 @@ mod audit;
 mod cache;
 mod claim;
 mod divergence;
+mod excerpt;
 mod garbage;
 pub(super) mod leader;
 mod lookup;
@@ -70,7 +70,6 @@ pub(crate) struct Tiering {
     pub(super) cluster: Arc<ClusterView>,
     pub(super) storage: Arc<Storage>,
     cluster_id: String,
-    corrupt_batches: Arc<CorruptBatches>,
     bucket: Option<Bucket>,
     state: Mutex<TieringState>,
     cache: Mutex<DownloadCache>,
@@ -176,7 +175,6 @@ impl Tiering {
         cluster: &Arc<ClusterView>,
         storage: &Arc<Storage>,
         cluster_id: &str,
-        corrupt_batches: &Arc<CorruptBatches>,
     ) -> Arc<Tiering> {
         let config = &cluster.settings().config;
         let (led, sweep, confirmed_at, warned_at) = Default::default();
@@ -184,7 +182,6 @@ impl Tiering {
             cluster: cluster.clone(),
             storage: storage.clone(),
             cluster_id: cluster_id.to_owned(),
-            corrupt_batches: corrupt_batches.clone(),
             // An error has stopped the start already.
             bucket: Bucket::of_node(&cluster.env, config, &cluster.settings().layers)
                 .ok()

@@ -9,11 +9,10 @@ options! {
     pub struct Safeguards in SAFEGUARDS;
 
     /// How long a majority of controllers that have all just restarted waits for the absent ones before it elects a
-    /// leader. One of them may have an old copy of its disk. With 0 a controller trusts its disk: it neither waits,
-    /// nor checks at its start that no other process has its id.
+    /// leader. One of them may have an old copy of its disk. 0 turns this off.
     controller_quorum_restart_wait_ms: i64 = "45000" in at_least(0),
         "controller.quorum.restart.wait.ms", ReadOnly;
-    /// The pause between two checks of all closed segments for corrupt batches. The first begins at most ten minutes
+    /// The pause between two checks of all segments for corrupt batches. The first begins at most ten minutes
     /// after the start. 0 turns them off.
     log_scrub_interval_ms: i64 = "604800000" in at_least(0), "log.scrub.interval.ms", ReadOnly;
     /// The most bytes in a second that these checks read in each log directory.

@@ -538,6 +538,9 @@ impl Connection {
             self.share_thread().await;
             let env = &self.shared.env;
             let sending = env.send_file(&mut self.wire.writer, &slice.file, at, end - at);
+            let broker = &self.shared.broker;
+            let sending =
+                async { sending.await.inspect_err(|error| slice.on_send_failed(broker, error)) };
             at += until_stalled(env, &self.memory, held, sending).await?;
         }
         Ok(())

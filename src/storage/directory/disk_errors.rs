@@ -14,7 +14,7 @@ use crate::log::write_error::WriteError;
 
 /// What the caller of a failed write does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Remedy {
+pub enum Remedy {
     Retry,
     Wait,
     /// The directory is offline, and takes no more writes.
@@ -23,7 +23,7 @@ pub(crate) enum Remedy {
 
 impl Flusher {
     /// Without `reserve_use` the remedy is never `Retry`.
-    pub(crate) fn on_error(&self, error: &WriteError, reserve_use: Option<ReserveUse>) -> Remedy {
+    pub fn on_error(&self, error: &WriteError, reserve_use: Option<ReserveUse>) -> Remedy {
         match error {
             WriteError::DiskFull(error) => {
                 if reserve_use.is_some_and(|it| self.reserve().release_if_full(error, it)) {

@@ -1,117 +1,332 @@
-//! Verifies the batches at an offset. Fetches send files unread, so only their readers see a corrupt batch.
+//! Divides a segment into intact batches and the holes between them.
+//!
+//! A checksum covers neither the offset, the length nor the leader epoch of a batch, so these are
+//! compared with the neighbours and with the epochs of the log. After a hole the verifier finds the
+//! next intact batch, because this replica may have the last copy of it.
 
-use crate::env::Env;
+use std::io;
+use std::ops::Range;
+
+use self::damaged_file::DamagedFile;
+use crate::env::{Env, FileOf};
 use crate::log::Log;
 use crate::log::epochs::LeaderEpochs;
-use crate::log::read::{ReadError, ReadPlan, ReadRequest};
-use crate::log::scan::{BatchScanner, Step};
-use crate::protocol::records::batch::{BatchError, BatchHeader};
+use crate::log::read::{LogView, ReadError, SegmentView};
+use crate::log::write_error::is_out_of_resources;
+use crate::protocol::records::batch::{Batch, BatchError, BatchHeader};
 use crate::types::{LeaderEpoch, Offset};
 
-/// A reader stops just before a corrupt batch. A wrong offset may show only in the batch after it.
-const BATCHES_VERIFIED: usize = 2;
+mod damaged_file;
+
+/// So many index entries are tried before a verifier begins at the start of the segment.
+const INDEX_ENTRIES_TRIED: usize = 8;
+/// Reads from the page cache never wait, so the verifier yields after this many bytes.
+const BYTES_PER_YIELD: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Corruption {
-    #[error(transparent)]
-    Read(#[from] ReadError),
+    #[error("cannot read: {0}")]
+    Read(#[from] io::Error),
     #[error(transparent)]
     Batch(#[from] BatchError),
     #[error("a batch has the offset {0}")]
     Offset(Offset),
     #[error("a batch has the leader epoch {}, {} expected", found.0, expected.0)]
     Epoch { found: LeaderEpoch, expected: LeaderEpoch },
+    #[error("the file is missing, or ends too early")]
+    Missing,
 }
 
-/// To be run outside the lock, while no segment is deleted, truncated or replaced.
-pub struct BatchVerification<E: Env> {
-    plan: ReadPlan<E>,
-    expected: Expected,
+/// A part of a segment without an intact batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hole {
+    pub bytes: Range<u64>,
+    /// From the end of the intact batch before it to the start of the one after it.
+    pub offsets: Range<Offset>,
+    /// It reaches the end of the file, which may have been longer.
+    pub is_last: bool,
+    /// Only checksums are wrong in it. Lookups get past it, and readers notice it themselves.
+    pub has_valid_headers: bool,
+    /// The largest timestamp of the records just before it. `None` at the start of the log.
+    pub previous_timestamp_ms: Option<i64>,
+    pub cause: String,
 }
 
-#[derive(Default)]
-pub struct Verified {
-    /// Where the intact batches end.
-    pub end: Offset,
-    pub bytes: u64,
-    /// What is wrong at `end`.
-    pub corruption: Option<Corruption>,
+pub(crate) enum Piece {
+    Batch(Batch),
+    Hole(Hole),
 }
 
 /// What the log knows of the fields that no checksum covers.
-struct Expected {
+#[derive(Clone, Debug)]
+pub(crate) struct Expected {
+    pub log_start: Offset,
+    pub segment: Range<Offset>,
+    pub has_gaps: bool,
+    pub epochs: LeaderEpochs,
+}
+
+/// Reads one segment, outside the lock. Its errors are a lack of resources, and never damage.
+pub(crate) struct SegmentVerifier<E: Env> {
+    pub(super) view: LogView<E>,
+    pub(super) segment: SegmentView,
+    pub expected: Expected,
+    file: DamagedFile<FileOf<E>>,
+    /// The size that the segment has had, as far as this process knows.
+    known_bytes: u64,
+    at: u64,
+    /// The offset after the last piece.
     next: Offset,
-    log_end: Offset,
-    has_gaps: bool,
-    epochs: LeaderEpochs,
+    previous_timestamp_ms: Option<i64>,
 }
 
 impl<E: Env> Log<E> {
-    /// `None` if the offset is outside of the log.
-    pub fn begin_verification(&self, from: Offset) -> Option<BatchVerification<E>> {
-        let (limit, bytes_max) = (self.end(), u32::MAX);
-        let request =
-            ReadRequest { from, limit, bytes_max, at_least_one: true, include_aborted_txns: false };
-        let (has_gaps, epochs) = (self.has_gaps(), self.epochs.clone());
-        let expected = Expected { next: from, log_end: limit, has_gaps, epochs };
-        Some(BatchVerification { plan: self.read(&request).ok()?, expected })
-    }
-}
+    /// A verifier at the start of the segment with `offset`. No replacement may be under way.
+    pub(crate) fn verifier(&self, offset: Offset) -> io::Result<SegmentVerifier<E>> {
+        let view = self.segments.view(self.end(), [offset; 2]);
+        let segment = view.segment_for(offset);
+        let file = match view.open_log(&segment) {
+            Ok((file, size)) => DamagedFile::new(Some(file), size),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => DamagedFile::new(None, 0),
+            Err(error) => return Err(error),
+        };
 
-impl<E: Env> BatchVerification<E> {
-    pub(crate) async fn run(self) -> Result<(), Corruption> {
-        self.scan(|batches, _| batches < BATCHES_VERIFIED, &mut Verified::default()).await
-    }
+        let (earlier, rest) =
+            view.closed.split_at(view.closed.partition_point(|closed| closed.base < segment.base));
+        let measured = rest.first().and_then(|closed| closed.measured);
+        let previous_timestamp_ms = earlier.last().map(|closed| {
+            closed.measured.map_or(i64::MIN, |measured| measured.largest_timestamp_ms)
+        });
 
-    /// Verifies about `bytes`, within one segment.
-    pub(crate) async fn run_for(self, bytes: u64) -> Verified {
-        let mut verified = Verified { end: self.expected.next, ..Verified::default() };
-        verified.corruption = self.scan(|_, read| read < bytes, &mut verified).await.err();
-        verified
-    }
-
-    /// `goes_on` gets the number of batches and of bytes so far.
-    async fn scan(
-        self,
-        goes_on: impl Fn(usize, u64) -> bool,
-        verified: &mut Verified,
-    ) -> Result<(), Corruption> {
-        let BatchVerification { plan, mut expected } = self;
-        let slice = plan.resolve().await?;
-        let Some(file) = slice.file else { return Ok(()) };
-        let mut scanner = BatchScanner::new(file, slice.at, slice.at + u64::from(slice.len));
-        for nth in 0.. {
-            if !goes_on(nth, verified.bytes) {
-                break;
-            }
-            let header = match scanner.header().await.map_err(ReadError::from)? {
-                Step::Batch(header) => header,
-                Step::End => break,
-                Step::Invalid(error) => return Err(error.into()),
-            };
-            scanner.verify(&header).await.map_err(ReadError::from)??;
-            expected.on_batch(&header, nth == 0)?;
-            scanner.skip(&header);
-            verified.end = expected.next;
-            verified.bytes += u64::from(header.size_bytes());
-        }
-        Ok(())
+        Ok(SegmentVerifier {
+            expected: Expected {
+                log_start: self.start(),
+                segment: segment.base..segment.end,
+                has_gaps: self.has_gaps(),
+                epochs: self.epochs.clone(),
+            },
+            known_bytes: measured.map_or(0, |measured| measured.bytes),
+            at: 0,
+            next: segment.base,
+            previous_timestamp_ms,
+            view,
+            segment,
+            file,
+        })
     }
 }
 
 impl Expected {
-    /// The first batch may begin before the offset that was read.
-    fn on_batch(&mut self, batch: &BatchHeader, is_first: bool) -> Result<(), Corruption> {
-        let (base, found) = (batch.base_offset(), batch.leader_epoch());
-        let is_early = self.next > if is_first { batch.last_offset() } else { base };
-        let is_late = (base > self.next && !self.has_gaps) || batch.next_offset() > self.log_end;
-        if is_early || is_late {
+    /// Checks a batch whose predecessor ends at `next`.
+    pub fn check(&self, batch: &BatchHeader, next: Offset) -> Result<(), Corruption> {
+        let base = batch.base_offset();
+        if !self.may_follow(base, next) || batch.next_offset() > self.segment.end {
             return Err(Corruption::Offset(base));
         }
-        self.next = batch.next_offset();
+
+        let found = batch.leader_epoch();
         match self.epochs.epoch_for_offset(batch.last_offset()) {
             Some(expected) if expected != found => Err(Corruption::Epoch { found, expected }),
             _ => Ok(()),
+        }
+    }
+
+    /// A repair leaves out deleted records, so any log may have gaps before its start.
+    pub fn may_follow(&self, base: Offset, next: Offset) -> bool {
+        base == next || (base > next && (self.has_gaps || base <= self.log_start))
+    }
+}
+
+impl<E: Env> SegmentVerifier<E> {
+    pub fn size_bytes(&self) -> u64 {
+        self.file.size()
+    }
+
+    /// The byte after the last piece.
+    pub fn position(&self) -> u64 {
+        self.at
+    }
+
+    /// Moves to a batch at or before `offset` on whose offset the index and the header agree.
+    pub async fn seek(&mut self, offset: Offset) {
+        let base = self.segment.base;
+        let mut relative = u32::try_from(offset.0 - base.0).unwrap_or(0);
+        for _ in 0..INDEX_ENTRIES_TRIED {
+            let Ok(Some(entry)) = self.view.floor(&self.segment, relative).await else { return };
+            if let Ok(batch) = self.file.batch(entry.position.into()).await
+                && batch.last_offset() == base.plus(entry.last.into())
+            {
+                self.resume(entry.position.into(), batch.base_offset());
+                return;
+            }
+            relative = entry.last.saturating_sub(1);
+        }
+    }
+
+    /// Goes on where an earlier verifier of the same file has stopped.
+    pub fn resume(&mut self, position: u64, next: Offset) {
+        self.at = position;
+        self.next = next;
+    }
+
+    /// `None` at the end of the segment.
+    pub async fn next_piece(&mut self) -> io::Result<Option<Piece>> {
+        if self.at >= self.file.size() {
+            return Ok(self.missing_end().await.map(Piece::Hole));
+        }
+
+        match self.intact_batch().await {
+            Ok(batch) => {
+                let end = self.at + u64::from(batch.size_bytes());
+                self.yield_between(self.at, end).await;
+                self.resume(end, batch.next_offset());
+                self.previous_timestamp_ms = Some(batch.max_timestamp_ms());
+                Ok(Some(Piece::Batch(batch)))
+            }
+            Err(Corruption::Read(error)) if is_out_of_resources(&error) => Err(error),
+            Err(cause) => Ok(Some(Piece::Hole(self.skip_hole(&cause).await))),
+        }
+    }
+
+    /// The corrupt batch at `position` of a hole with valid headers.
+    pub(super) async fn unverified_batch(&mut self, position: u64) -> Result<Batch, Corruption> {
+        let header = self.file.header(position).await?;
+        Ok(Batch::parse(&self.file.read(position, header.size_bytes()).await?)?)
+    }
+
+    async fn intact_batch(&mut self) -> Result<Batch, Corruption> {
+        let batch = self.file.batch(self.at).await?;
+        self.expected.check(&batch, self.next)?;
+
+        // Only the next batch shows that a gap is a corrupt offset.
+        if batch.base_offset() > self.next
+            && let Ok(following) = self.file.header(self.at + u64::from(batch.size_bytes())).await
+            && following.base_offset() < batch.next_offset()
+        {
+            return Err(Corruption::Offset(batch.base_offset()));
+        }
+        Ok(batch)
+    }
+
+    async fn missing_end(&mut self) -> Option<Hole> {
+        if self.next.max(self.expected.log_start) >= self.segment.end {
+            return None;
+        }
+
+        let size = self.file.size();
+        if self.expected.has_gaps
+            && size >= self.known_bytes
+            && let Some(file) = self.file.handle()
+        {
+            let checked = self.view.check_end(self.segment.base, file, true).await;
+            if !matches!(checked, Err(ReadError::Damaged { .. })) {
+                return None;
+            }
+        }
+        Some(self.hole_until(size, self.segment.end, &Corruption::Missing))
+    }
+
+    async fn skip_hole(&mut self, cause: &Corruption) -> Hole {
+        let found = self.find_intact_batch().await;
+        let (position, offset) = found.unwrap_or((self.file.size(), self.segment.end));
+        let hole = self.hole_until(position, offset, cause);
+        Hole { has_valid_headers: self.has_valid_headers(&hole).await, ..hole }
+    }
+
+    fn hole_until(&mut self, position: u64, offset: Offset, cause: &Corruption) -> Hole {
+        let hole = Hole {
+            bytes: self.at..position,
+            offsets: self.next..offset,
+            is_last: position == self.file.size(),
+            has_valid_headers: false,
+            previous_timestamp_ms: self.previous_timestamp_ms,
+            cause: cause.to_string(),
+        };
+        self.resume(position, offset);
+        hole
+    }
+
+    /// The position and the offset of the first intact batch after the damage.
+    async fn find_intact_batch(&mut self) -> Option<(u64, Offset)> {
+        // Most damage spares the header, which then says where and with which offset to go on.
+        let header = self.file.header(self.at).await.ok();
+        let offset_count = self.file.offset_count(self.at).await;
+        let predicted = offset_count.map(|count| self.next.plus(count.into()));
+        let mut overlapping = None;
+        if let Some(header) = header {
+            let position = self.at + u64::from(header.size_bytes());
+            match self.credible_offset(position, predicted).await {
+                Some(offset) if Some(offset) == predicted => return Some((position, offset)),
+                // Where gaps are normal, either of two overlapping batches may have the wrong offset.
+                Some(offset) if self.expected.has_gaps && offset < header.next_offset() => {
+                    overlapping = self.file.batch(self.at).await.is_ok().then_some(position);
+                }
+                _ => {}
+            }
+        }
+
+        // If whole batches are missing, the hole has no bytes, and the batch here is intact.
+        let mut from = self.at;
+        while from < self.file.size() {
+            let (candidates, end) = self.file.possible_headers(from).await;
+            for position in candidates {
+                let predicted = predicted.filter(|_| position > self.at);
+                if Some(position) != overlapping
+                    && let Some(offset) = self.credible_offset(position, predicted).await
+                {
+                    return Some((position, offset));
+                }
+            }
+            self.yield_between(from, end).await;
+            from = end;
+        }
+        None
+    }
+
+    /// The offset of the batch at `position`, if that is intact and a neighbour confirms the offset.
+    async fn credible_offset(
+        &mut self,
+        position: u64,
+        predicted: Option<Offset>,
+    ) -> Option<Offset> {
+        let header = self.file.header(position).await.ok()?;
+        let base = header.base_offset();
+        if base <= self.next || self.expected.check(&header, base).is_err() {
+            return None;
+        }
+
+        self.file.batch(position).await.ok()?;
+        if Some(base) == predicted {
+            return Some(base);
+        }
+
+        let end = position + u64::from(header.size_bytes());
+        let following = match end == self.file.size() {
+            true => self.segment.end,
+            false => self.file.header(end).await.ok()?.base_offset(),
+        };
+        self.expected.may_follow(following, header.next_offset()).then_some(base)
+    }
+
+    async fn has_valid_headers(&mut self, hole: &Hole) -> bool {
+        let mut position = hole.bytes.start;
+        let mut next = hole.offsets.start;
+        while position < hole.bytes.end {
+            let Ok(header) = self.file.header(position).await else { return false };
+            let read = self.file.batch(position).await;
+            let has_wrong_crc = matches!(read, Err(Corruption::Batch(BatchError::Crc { .. })));
+            if !has_wrong_crc || self.expected.check(&header, next).is_err() {
+                return false;
+            }
+            position += u64::from(header.size_bytes());
+            next = header.next_offset();
+        }
+        position == hole.bytes.end && self.expected.may_follow(hole.offsets.end, next)
+    }
+
+    async fn yield_between(&self, from: u64, to: u64) {
+        if from / BYTES_PER_YIELD != to / BYTES_PER_YIELD {
+            self.view.env.yield_now().await;
         }
     }
 }

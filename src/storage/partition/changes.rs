@@ -1,13 +1,21 @@
 //! The changed partitions of a log directory, so that periodic tasks need not check all of them.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
+use tokio::sync::Notify;
+
 use crate::partition::Partition;
-use crate::types::TopicIdPartition;
 use crate::types::partition_map::PartitionMap;
+use crate::types::{Offset, TopicIdPartition};
 
-pub struct ChangedPartitions(Mutex<Lists>);
+#[derive(Default)]
+pub struct ChangedPartitions {
+    lists: Mutex<Lists>,
+    has_report: Notify,
+}
 
+#[derive(Default)]
 struct Lists {
     /// Partitions that changed since their offsets were last collected for the checkpoint files.
     offsets: Vec<Weak<Partition>>,
@@ -15,13 +23,8 @@ struct Lists {
     logs: PartitionMap<TopicIdPartition, Weak<Partition>>,
     /// Partitions that were used lately, and will be packed when they are not any more.
     used: PartitionMap<TopicIdPartition, ()>,
-}
-
-impl Default for ChangedPartitions {
-    fn default() -> ChangedPartitions {
-        let (logs, used) = Default::default();
-        ChangedPartitions(Mutex::new(Lists { offsets: Vec::new(), logs, used }))
-    }
+    /// The bases of segments that may have corrupt batches.
+    reported: BTreeSet<(TopicIdPartition, Offset)>,
 }
 
 impl ChangedPartitions {
@@ -61,7 +64,21 @@ impl ChangedPartitions {
         std::mem::take(&mut self.lock().used)
     }
 
+    pub(super) fn add_reported(&self, id: TopicIdPartition, base: Offset) {
+        self.lock().reported.insert((id, base));
+        self.has_report.notify_one();
+    }
+
+    /// Returns the segments that were reported as corrupt. Each comes again only after a survey has found it intact.
+    pub fn take_reported(&self) -> BTreeSet<(TopicIdPartition, Offset)> {
+        std::mem::take(&mut self.lock().reported)
+    }
+
+    pub async fn wait_for_report(&self) {
+        self.has_report.notified().await;
+    }
+
     fn lock(&self) -> MutexGuard<'_, Lists> {
-        self.0.lock().expect("nobody panics while holding the lists")
+        self.lists.lock().expect("nobody panics while holding the lists")
     }
 }

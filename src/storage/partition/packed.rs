@@ -168,6 +168,7 @@ impl Partition {
             replacements,
             last_append_time_ms,
             damage_reported,
+            reported,
             remote,
             eviction,
             // The gauges have it.
@@ -179,7 +180,7 @@ impl Partition {
         // A task that holds one of these locks, or waits for it, has a clone.
         let is_held =
             Arc::strong_count(directory_in_use) > 1 || Arc::strong_count(segment_changes) > 1;
-        if has_periodic_work || is_held {
+        if has_periodic_work || is_held || !reported.is_empty() {
             return None;
         }
         let mut buffer = [0; PACKED_BYTES_MAX];
@@ -220,6 +221,7 @@ impl Partition {
             changes: Some(packed.changes.clone()),
             isr_changes: Some(packed.isr_changes.clone()),
             effects: Vec::new(),
+            reported: Default::default(),
             directory_in_use: Arc::default(),
             segment_changes: Arc::default(),
             truncation: None,

@@ -341,12 +341,6 @@ impl Partition {
         self.lock().log.is_failed()
     }
 
-    /// Whether the truncation that followed from `fetch` is still needed.
-    pub(crate) fn is_truncating(&self, fetch: &ReplicaFetch) -> bool {
-        let state = self.lock();
-        state.unavailable.is_none() && state.replica.is_truncating(fetch)
-    }
-
     /// Truncates the log. Returns when this is durable. Does nothing if there is another leader since
     /// `fetch`.
     pub async fn truncate(
@@ -459,6 +453,7 @@ impl Partition {
     pub(super) fn on_truncated(self: &Arc<Self>, state: &mut State) {
         let (start, end) = (state.log.start(), state.log.end());
         self.report_truncated((start, end));
+        state.reported.forget_holes(end..Offset(i64::MAX));
         self.apply(state, |replica, effects| replica.on_truncated(start, end, effects));
         if let Err(offline) = self.flusher.request_flush(self) {
             state.set_offline(offline);

@@ -30,9 +30,9 @@ use crate::log::read::ReadError;
 use crate::log::write_error::{WriteError, is_out_of_resources};
 use crate::partition::Partition;
 use crate::partition::cleaning::DirtyLog;
+use crate::storage::Storage;
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::replicas::HostedPartition;
-use crate::storage::{Change, Storage};
 use crate::types::bound::Work;
 use crate::types::cold::ColdSort;
 use crate::types::retry_warning::RetryWarning;
@@ -175,6 +175,16 @@ impl Storage {
         failing.iter().map(|partition| partition.to_string()).collect()
     }
 
+    /// To be called after a repair, which may have removed the cause of the failures.
+    pub(super) fn resume_cleaning(&self, partition: &Arc<Partition>) {
+        for history in self.cleanings().iter() {
+            let last = history.get(partition);
+            let retry_at = Instant::default();
+            history
+                .set(partition, LastCleanings { failures: 0, retry_at, is_failing: false, ..last });
+        }
+    }
+
     fn cleanings(&self) -> MutexGuard<'_, Vec<Arc<History>>> {
         self.cleanings.lock().expect("nothing panics while it holds the histories")
     }
@@ -227,10 +237,17 @@ impl Storage {
         {
             return None;
         }
+
+        // The closed segments can be cleaned even if this fails.
+        let rolled = partition.roll_if_compaction_due().map_err(CleanError::from);
+        if let Err(error) = &rolled {
+            self.on_cleaning_failed(partition, error, Duration::ZERO, history);
+        }
+
         let is_forced = last.has_kept_expired && self.absent_replicas(id).is_empty();
         match partition.find_dirty_log(is_forced).await {
             // Retention or a truncation has removed what could not be cleaned.
-            Ok(None) if last.is_failing => {
+            Ok(None) if last.is_failing && rolled.is_ok() => {
                 history.set(partition, LastCleanings { is_failing: false, ..last });
                 None
             }
@@ -245,7 +262,7 @@ impl Storage {
     /// Returns whether the log was cleaned.
     async fn clean_log(&self, hosted: &HostedPartition, history: &History, workers: usize) -> bool {
         let HostedPartition { partition, directory } = hosted;
-        let _paused = partition.pause_retention().await;
+        let Some(_paused) = partition.pause_retention().await else { return false };
         // The round may have begun long ago.
         let Some(dirty) = self.find_dirty_log(hosted, history).await else { return false };
         let begun = self.env.clock().now();
@@ -275,12 +292,6 @@ impl Storage {
             error => {
                 error!(%partition, %error, "compaction failed; partition marked uncleanable");
                 pause = Duration::MAX;
-                if let CleanError::Unreadable(batch) = error {
-                    self.report(Change::Unreadable(
-                        (partition.topic_id, partition.index),
-                        batch.at,
-                    ));
-                }
             }
         }
         self.on_cleaning_failed(partition, &error, pause, history);

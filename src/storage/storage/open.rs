@@ -56,18 +56,6 @@ pub struct LogToOpen {
 }
 
 impl LogToOpen {
-    /// A log that was open, and must be replaced.
-    pub fn damaged(
-        topic: Arc<Topic>,
-        index: i32,
-        directory: Arc<LogDirectory>,
-        config: Arc<TopicConfig>,
-    ) -> LogToOpen {
-        let located = LocatedLog { directory, clean_shutdown: false, found: true };
-        let last_stop = Some(LastStop::Crash);
-        LogToOpen { topic, index, located, config, last_stop, last_error: None }
-    }
-
     pub fn id(&self) -> TopicIdPartition {
         (self.topic.id, self.index)
     }

@@ -17,13 +17,10 @@ use crate::env::disk::Disk;
 use crate::env::{Env, probe};
 use crate::log::recovery::OpenError;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::topic::Topic;
-use crate::partition::Unavailable;
+use crate::storage::Storage;
 use crate::storage::checkpoint::CheckpointOutcome;
 use crate::storage::open::LogToOpen;
-use crate::storage::replicas::HostedPartition;
 use crate::storage::state::ReplicaEvent;
-use crate::storage::{Change, Storage};
 use crate::types::cold::ColdCollect;
 
 impl Storage {
@@ -85,20 +82,6 @@ impl Storage {
             let Some(topic) = image.topic(&name.topic) else { continue };
             self.on_undeleted(directory, topic.id, (*name).clone(), LogState::Stray);
         }
-    }
-
-    /// Closes a replica that has a corrupt batch. The caller holds `lock_replicas`.
-    pub async fn close_damaged(&self, topic: &Arc<Topic>, index: i32) {
-        let id = (topic.id, index);
-        let Some(HostedPartition { partition, directory }) = self.partitions.hosted(id) else {
-            return;
-        };
-        let log = LogToOpen::damaged(topic.clone(), index, directory.clone(), partition.config());
-        self.partitions.apply(&directory, id, ReplicaEvent::DamageFound(Box::new(log)));
-        partition.on_deleted(Unavailable::MovedAway);
-        self.report(Change::Role(&partition));
-        partition.wait_until_unused().await;
-        self.report(Change::Damaged);
     }
 
     /// Sets a damaged log aside, so that an empty one can be opened. Another broker must have all of its

@@ -59,7 +59,7 @@ impl<P, L, M> ReplicaState<P, L, M> {
             (_, On::Postponed(log)) if may_open => Waiting(log),
             (_, On::OpenFailed) if may_open => Failed,
             (_, On::DamageFound(log)) if may_open => Damaged(log),
-            (Some(Open(_) | Moving(..) | Damaged(_)), On::DamageFound(log)) => Damaged(log),
+            (Some(Damaged(_)), On::DamageFound(log)) => Damaged(log),
             (Some(Damaged(_)), On::Quarantined(log)) => Waiting(log),
             (Some(Open(partition) | Moving(partition, _)), On::MoveBegun(to)) => {
                 Moving(partition, to)
@@ -119,9 +119,10 @@ mod tests {
 
     #[test]
     fn files_that_are_in_use_damaged_or_being_deleted_are_not_opened() {
-        for before in [MoveBegun(()), DamageFound(()), Removed] {
+        for before in [MoveBegun(()), Removed] {
             assert!(std::panic::catch_unwind(|| after(&[Opened(1), before, Opened(2)])).is_err());
         }
+        assert!(std::panic::catch_unwind(|| after(&[DamageFound(()), Opened(2)])).is_err());
         assert_eq!(
             after(&[DamageFound(()), Quarantined(()), Opened(2)]),
             Some(ReplicaState::Open(2))

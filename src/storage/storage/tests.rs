@@ -11,23 +11,30 @@ use self::node::{Node, run};
 use super::*;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::protocol::records::batch::Batch;
+use crate::types::Offset;
 
 mod node;
 mod sweep;
 
 #[test]
-fn a_corrupt_segment_in_a_truncation_costs_the_replica_and_not_the_directory() {
+fn a_truncation_that_meets_a_corrupt_segment_waits_for_its_repair() {
     run(&MemoryDisk::default(), 1, async |env| {
         let mut node = Node::with_records(&env, &[]).await;
         node.follow().await;
         let first = Path::new("/a/t-0/00000000000000000000.log");
-        env.disk().put(first, vec![0xff; env.disk().contents(first).unwrap().len()]);
+        let intact = env.disk().contents(first).unwrap();
+        env.disk().put(first, vec![0xff; intact.len()]);
+
         assert!(!node.truncate(1, 0).await);
         assert!(node.storage.directories[0].flusher.offline().is_none());
-        let [damaged] = &node.storage.partitions.damaged()[..] else { panic!("it is damaged") };
-        node.storage.quarantine_damaged(damaged.clone()).await;
-        node.storage.retry_opening().await;
-        assert_eq!(node.read().await, BTreeMap::new());
+        let partition = node.hosted().expect("the replica stays open").partition;
+        assert!(partition.is_truncation_blocked());
+
+        // The divergent records of the segment need no copy.
+        node.repair(0, &Batch::split_all(intact.into()).unwrap()[..1]).await.unwrap();
+        assert_eq!(partition.survey(Offset(0)).await.unwrap().unwrap().holes, []);
+        assert!(!partition.is_truncation_blocked());
     });
 }
 

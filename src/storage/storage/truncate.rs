@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ottla_base::{error, info, warn};
+use ottla_base::{info, warn};
 
 use crate::directory::disk_errors::Remedy;
 use crate::env::Env;
@@ -57,7 +57,7 @@ impl Storage {
     }
 
     /// Removes records that the leader does not have. First the checkpoints are prepared for a crash meanwhile.
-    /// Returns the truncation if it has to wait for disk space.
+    /// Returns the truncation if it has to wait for disk space, or for a repair.
     pub async fn truncate_replica(
         &self,
         partition: &Arc<Partition>,
@@ -65,6 +65,10 @@ impl Storage {
         mut truncation: ReplicaTruncation,
     ) -> Option<ReplicaTruncation> {
         let directory = self.partitions.directory_of((partition.topic_id, partition.index))?;
+        if partition.is_truncation_blocked() {
+            return Some(truncation);
+        }
+
         loop {
             let working = directory.work.read().await;
             partition.begin_truncation(fetch, truncation);
@@ -83,10 +87,9 @@ impl Storage {
                     Err(TruncateError::Read(
                         error @ (ReadError::Damaged { .. } | ReadError::SegmentMissing),
                     )) => {
-                        error!(%partition, %error, "corrupt segment: the replica is copied again from its leader");
-                        drop(working);
-                        self.give_up(partition, fetch).await;
-                        return None;
+                        warn!(%partition, %error, "corrupt segment: the truncation of a replica waits for its repair");
+                        partition.on_truncation_blocked(fetch, truncation, &error);
+                        return Some(truncation);
                     }
                     Err(error) => {
                         let error = match partition.is_log_failed() {
@@ -105,17 +108,6 @@ impl Storage {
             }
             drop(working);
             self.env.clock().sleep(RETRY_BACKOFF).await;
-        }
-    }
-
-    /// Closes a follower that cannot be truncated. It acknowledges nothing before its truncation, so its leader
-    /// does not add it to the ISR meanwhile.
-    async fn give_up(&self, partition: &Arc<Partition>, fetch: &ReplicaFetch) {
-        let _locked = self.lock_replicas().await;
-        if partition.is_truncating(fetch)
-            && let Some(topic) = self.image().topic_by_id(partition.topic_id)
-        {
-            self.close_damaged(topic, partition.index).await;
         }
     }
 }

@@ -240,6 +240,8 @@ pub struct PartitionRead {
     /// The follower that the consumer should read instead.
     pub preferred_replica: Option<NodeId>,
     pub file: Option<DynFile>,
+    /// The partition and the offset of the records in the file.
+    pub origin: Option<(TopicIdPartition, Offset)>,
     /// In place of a file: records from the object store.
     pub downloaded: Option<Bytes>,
     /// The records are on their way from there.
@@ -272,6 +274,7 @@ impl PartitionRead {
             diverging: None,
             preferred_replica: None,
             file: None,
+            origin: None,
             downloaded: None,
             is_downloading: false,
             at: 0,
@@ -365,17 +368,6 @@ pub async fn read_partitions(
     if !reading.can_respond() && !wait_max.is_zero() {
         reading.wait(ctx, session, wait_max).await;
         reading.authorize_again(ctx);
-    }
-    let follower = limits.reader.follower.map(|follower| follower.replica);
-    for ActivePartition { partition, target, served, .. } in &reading.partitions {
-        // A reader that does not get past an offset may have met a corrupt batch.
-        let is_unreadable = served.error == FetchError::Damaged.to_code();
-        if let Some(partition) = partition
-            && (is_unreadable || (follower.is_some() && served.len > 0))
-        {
-            let id = (partition.topic_id, partition.index);
-            ctx.broker.repair().on_read(id, follower, Offset(target.fetch_offset));
-        }
     }
     reading.partitions.sort_unstable_by_key(|active| active.place);
     let answered = reading.partitions.into_iter().filter_map(|mut active| {
@@ -617,6 +609,7 @@ async fn read(
         has_more: slice.has_more,
         is_at_end,
         file: slice.file,
+        origin: Some(((partition.topic_id, partition.index), requested.fetch_offset)),
         downloaded: None,
         is_downloading: false,
         aborted: requested.read_committed.then_some(slice.aborted_txns),

@@ -15,7 +15,6 @@ use crate::delivery::window::acquire::Demand;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::metadata::authorizer::Access;
-use crate::partition::fetch::FetchError;
 use crate::partition::watch::{PartitionWatch, Watched};
 use crate::protocol::api::ApiKey;
 use crate::protocol::messages::share_fetch_request::ShareFetchRequest;
@@ -197,12 +196,7 @@ impl<'a> Fetch<'a> {
                 target.share = None;
                 waker.wake();
             }
-            Err(error) => {
-                if let ShareReadError::Log(offset, FetchError::Damaged) = error {
-                    broker.repair().on_read(target.id, None, offset);
-                }
-                return Err(Failure::explained(error));
-            }
+            Err(error) => return Err(Failure::explained(error)),
         }
         Ok(None)
     }

@@ -189,6 +189,17 @@ impl ReplicaFetchers {
         }
     }
 
+    /// A leader sends its files unread, so it learns of a corrupt batch from the follower.
+    fn report_refusal(&self, id: TopicIdPartition, fetch: &ReplicaFetch) {
+        let Some(leader) = self.cluster.address_of(fetch.leader) else { return };
+        let cluster = self.cluster.clone();
+        let call = PeerCall::Verify(id, fetch.fetch_offset);
+        self.cluster.env.spawn("report-refusal", async move {
+            // The next refusal repeats a call that is lost.
+            _ = cluster.call_peer(&leader, "verify", call, VERIFICATION_WAIT_MAX).await;
+        });
+    }
+
     /// Only the leader can tell a gap that compaction has left from a flipped bit in the offset of a batch.
     async fn check_first_gap(
         &self,
@@ -274,6 +285,10 @@ impl ReplicaFetchers {
         let (id, backoff) = ((partition.topic_id, partition.index), self.fetch_backoff());
         let (leader, offset) = (fetch.leader.0, fetch.fetch_offset);
         debug!(target: LOG_TARGET, %partition, leader, %offset, %error, "cannot copy a partition");
+        if error.is_corruption() {
+            self.report_refusal(id, fetch);
+        }
+
         let mut partitions = followed.partitions();
         if partitions.all.get(&id).is_some()
             && let Some(time) = partitions.failed.on_failure(

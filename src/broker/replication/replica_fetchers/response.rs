@@ -27,6 +27,19 @@ pub(super) enum PartitionError {
 }
 
 impl PartitionError {
+    /// Whether the leader has sent a batch that it cannot have written.
+    pub(super) fn is_corruption(&self) -> bool {
+        use AppendError::{OutOfOrder, StaleEpoch, UnknownEpoch};
+        match self {
+            PartitionError::Leader(_) => false,
+            PartitionError::Corrupt(_) | PartitionError::Offset(_) => true,
+            PartitionError::Append(error) => matches!(
+                error,
+                AppendError::Batch(_) | OutOfOrder { .. } | StaleEpoch(_) | UnknownEpoch { .. }
+            ),
+        }
+    }
+
     /// `configured` is `replica.fetch.backoff.ms`.
     pub(super) fn backoff(&self, configured: Duration) -> Duration {
         match self {

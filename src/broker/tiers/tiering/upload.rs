@@ -193,12 +193,7 @@ impl Tiering {
         led: &LedManifest,
         offsets: Range<Offset>,
     ) -> Result<LocalBatches, FetchError> {
-        let (from, read) =
-            (offsets.start, led.partition.read_block(led.epoch, offsets, &self.buffers).await);
-        if let Err(FetchError::Damaged) = read {
-            self.corrupt_batches.suspect(led.id(), from);
-        }
-        read
+        led.partition.read_block(led.epoch, offsets, &self.buffers).await
     }
 
     /// Copies segments from the store that this cluster was restored from. Returns whether there were some.

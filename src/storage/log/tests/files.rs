@@ -484,33 +484,6 @@ fn a_log_that_was_partly_emptied_is_not_opened() {
 }
 
 #[test]
-fn a_verification_finds_any_flipped_byte_of_a_batch_and_nothing_else() {
-    run(async {
-        let env = memory();
-        let (mut log, _) = open(&env, &LogConfig::default(), unclean(Offset(0))).await.unwrap();
-        let each = batch(2, 10, 5);
-        for epoch in [1, 1, 3] {
-            append_at(&mut log, &each, epoch);
-        }
-        let verify = async |from| log.begin_verification(Offset(from)).unwrap().run().await;
-        for from in 0..=6 {
-            verify(from).await.unwrap();
-        }
-        let (segment, size) = (path(0, FileKind::Log), each.size_bytes() as usize);
-        let intact = env.disk().contents(&segment).unwrap();
-        let file = env.disk().open(&segment, crate::env::disk::Open::Existing).unwrap();
-        let write = |at: usize, byte: u8| {
-            crate::env::disk::File::write_at(&file, at as u64, &[std::io::IoSlice::new(&[byte])])
-        };
-        for (at, &byte) in intact.iter().enumerate().skip(size).take(size) {
-            write(at, byte ^ 2).unwrap();
-            assert!(verify(2).await.is_err(), "byte {}", at - size);
-            write(at, byte).unwrap();
-        }
-    });
-}
-
-#[test]
 fn checkpoints_write_a_large_producer_snapshot_only_after_many_more_bytes_of_records() {
     run(async {
         let env = memory();

@@ -10,12 +10,15 @@ use crate::config::builder::ExpectedCluster;
 use crate::config::layers::{Layers, Origin, Setting};
 use crate::config::quota::ReplicationQuotas;
 use crate::directory::startup::LocatedLogs;
+use crate::log::cleaner::CleanError;
 use crate::log::epochs::EpochEndOffset;
+use crate::log::patch::Fit;
 use crate::metadata::delta::MetadataDelta;
 use crate::metadata::handle::{Publisher, metadata_channel};
 use crate::metadata::image::ConfigResource;
 use crate::partition::follower::ReplicaFetchResult;
 use crate::partition::produce::{Acks, AppendOutcome, AppendTerms};
+use crate::partition::repair::RepairError;
 use crate::partition::waiters::WaiterId;
 use crate::protocol::messages::MetadataRecord;
 use crate::protocol::messages::config_record::ConfigRecord;
@@ -260,6 +263,28 @@ impl Node {
         self.apply().await;
     }
 
+    /// Rewrites the segment at `base`, with `copies` in place of its hole if it has one.
+    pub async fn repair(&self, base: i64, copies: &[Batch]) -> Result<(), RepairError> {
+        let hosted = self.hosted().unwrap();
+        let survey = hosted.partition.survey(Offset(base)).await?.ok_or(RepairError::Busy)?;
+        let mut repair = hosted.partition.begin_repair(&survey).await?;
+
+        let swapped = async {
+            while repair.next_hole().await?.is_some() {
+                match copies {
+                    [] => repair.keep().await?,
+                    copies => repair.fill(copies).await?,
+                }
+            }
+            self.storage.swap_repaired(&hosted, &mut repair, Fit::Exact).await
+        };
+        let ended = swapped.await.and(repair.end());
+        if let Err(RepairError::Rewrite(CleanError::Write(error))) = &ended {
+            hosted.directory.flusher.on_error(error, None);
+        }
+        ended
+    }
+
     /// The leader's log begins at `leader_start`, and differs from `to` on. Returns whether this one fetches again.
     pub async fn truncate(&mut self, to: i64, leader_start: i64) -> bool {
         self.promises.release(if leader_start >= to { 0 } else { to }..i64::MAX);
@@ -273,7 +298,7 @@ impl Node {
                 return true;
             }
             let mut pending = partition.on_replica_fetched(&fetch, &diverging, &[]).unwrap();
-            while let Some(truncation) = pending {
+            while let Some(truncation) = pending.filter(|_| !partition.is_truncation_blocked()) {
                 pending = self.storage.truncate_replica(&partition, &fetch, truncation).await;
             }
         }

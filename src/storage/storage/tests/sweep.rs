@@ -188,6 +188,15 @@ fn truncate_fully() {
 }
 
 #[test]
+fn repair() {
+    sweep(&[], async |node| {
+        // A repair that fails is retried later, and must only leave the log as it was.
+        _ = node.repair(0, &[]).await;
+        node.write(1).await;
+    });
+}
+
+#[test]
 fn delete_records() {
     sweep(&[], async |node| {
         let hosted = node.hosted().unwrap();

@@ -1,88 +1,210 @@
-//! Tests of a cluster in which a batch on the leader is corrupt.
+//! Tests of clusters whose segments have corrupt batches and bad sectors.
+
+use ottla_testkit::memory::Call;
 
 use super::*;
-use crate::env::disk::{Disk, File, Open};
 use crate::protocol::records::batch::Batch;
 
 const OLD: &str = "/disk/data/old-0/00000000000000000000.log";
 
-impl Cluster {
-    fn segment(&self, id: usize) -> Vec<u8> {
-        let disk = &self.nodes[id - 1].as_ref().expect("it runs").disk;
-        disk.contents(Path::new(OLD)).unwrap_or_default()
+/// Positions in a batch.
+const OFFSET: usize = 7;
+const LENGTH: usize = 11;
+const EPOCH: usize = 14;
+const MAGIC: usize = 16;
+const RECORDS: usize = 70;
+
+const SCRUBBED: (&str, &str) = ("log.scrub.interval.ms", "500");
+const PATIENT_LEADER: (&str, &str) = ("replica.lag.time.max.ms", "3600000");
+
+/// A cluster with the topic `old`, which has ten batches.
+struct Written {
+    cluster: Cluster,
+    old: Topic,
+    writer: Appender,
+    intact: Vec<u8>,
+}
+
+impl Written {
+    async fn on(replicas: &[i32], options: &[(&'static str, &'static str)]) -> Written {
+        let cluster = Cluster::start_with(options.to_vec()).await;
+        let old = cluster.create_on("old", replicas).await;
+        let mut writer = Appender::new(&cluster).await;
+        writer.write(&old, 10).await;
+
+        let mut written = Written { cluster, old, writer, intact: Vec::new() };
+        written.intact = written.segment(1);
+        written
     }
 
-    /// Flips the lowest bit of a byte of the fifth batch. Returns the position of the batch.
-    fn corrupt(&self, id: usize, byte: usize) -> usize {
-        let segment = self.segment(id);
-        let batches = Batch::split_all(Bytes::from(segment.clone())).unwrap();
-        let at: usize = batches[..4].iter().map(|batch| batch.size_bytes() as usize).sum();
-        let disk = &self.nodes[id - 1].as_ref().expect("it runs").disk;
-        let file = disk.open(Path::new(OLD), Open::Existing).unwrap();
-        let flipped = [segment[at + byte] ^ 1];
-        file.write_at((at + byte) as u64, &[std::io::IoSlice::new(&flipped)]).unwrap();
-        at
+    fn disk(&self, id: usize) -> &MemoryDisk {
+        &self.cluster.nodes[id - 1].as_ref().expect("it runs").disk
+    }
+
+    fn segment(&self, id: usize) -> Vec<u8> {
+        self.disk(id).contents(Path::new(OLD)).unwrap_or_default()
+    }
+
+    fn position(&self, batch: usize) -> usize {
+        let batches = Batch::split_all(Bytes::from(self.intact.clone())).unwrap();
+        batches[..batch].iter().map(|batch| batch.size_bytes() as usize).sum()
+    }
+
+    /// Flips the lowest bit of a byte.
+    fn corrupt(&self, id: usize, batch: usize, byte: usize) {
+        self.disk(id).flip_bit(Path::new(OLD), self.position(batch) + byte);
+    }
+
+    /// All three replicas become intact and in sync, and no log was quarantined for that.
+    async fn expect_whole(&mut self) {
+        let is_whole = |id| self.segment(id).starts_with(&self.intact);
+        wait_until("all replicas are intact", || (1..=3).all(is_whole)).await;
+        self.cluster.wait_for_isr(&self.old, 3).await;
+
+        self.writer.write(&self.old, 2).await;
+        let written = &self.writer.written;
+        assert_eq!(self.cluster.read(&self.old, written.len()).await, *written);
+        for path in (1..=3).flat_map(|id| self.disk(id).paths()) {
+            assert!(!path.to_string_lossy().contains("-stray"), "{}", path.display());
+        }
+    }
+
+    async fn wait_for_hand_over(&self) {
+        let handed_over = async {
+            while self.cluster.leader(&self.old).await == 1 {
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(PATIENCE, handed_over).await.expect("another replica leads");
     }
 }
 
 #[test]
 fn a_partition_that_cannot_be_copied_delays_no_other() {
     run(async {
-        let options =
-            vec![("replica.fetch.backoff.ms", "3600000"), ("replica.lag.time.max.ms", "3600000")];
-        let cluster = Cluster::start_with(options).await;
-        let old = cluster.create_on("old", &[1]).await;
-        let other = cluster.create_on("other", &[1, 3]).await;
-        let mut writer = Appender::new(&cluster).await;
-        writer.write(&old, 10).await;
-        let corrupt_at = cluster.corrupt(1, 70);
-        cluster.begin_move(&old, &[1, 3]).await;
-        wait_until("the batches before it are copied", || cluster.segment(3).len() == corrupt_at)
-            .await;
-        writer.write(&other, 10).await;
-        assert_eq!(cluster.segment(3).len(), corrupt_at);
+        let options = [("replica.fetch.backoff.ms", "3600000"), PATIENT_LEADER];
+        let mut test = Written::on(&[1], &options).await;
+        let other = test.cluster.create_on("other", &[1, 3]).await;
+
+        test.corrupt(1, 4, RECORDS);
+        test.cluster.begin_move(&test.old, &[1, 3]).await;
+
+        wait_until("four batches are copied", || test.segment(3).len() == test.position(4)).await;
+        test.writer.write(&other, 10).await;
+        assert_eq!(test.segment(3).len(), test.position(4));
     });
 }
 
-/// The first segment of the topic is closed, and has more than five batches.
-async fn scrubbed_topic(replicas: &[i32]) -> (Cluster, Topic) {
-    let options = vec![
-        ("log.scrub.interval.ms", "500"),
-        ("log.index.size.max.bytes", "64"),
-        ("log.index.interval.bytes", "1"),
-    ];
-    let cluster = Cluster::start_with(options).await;
-    let old = cluster.create_on("old", replicas).await;
-    Appender::new(&cluster).await.write(&old, 20).await;
-    (cluster, old)
+#[test]
+fn a_bad_sector_in_the_only_copy_stops_only_its_partition() {
+    run(async {
+        let mut test = Written::on(&[1], &[PATIENT_LEADER]).await;
+        let other = test.cluster.create_on("other", &[1, 3]).await;
+
+        let bad = test.position(6) as u64;
+        test.disk(1).add_bad_sector(Path::new(OLD), bad..bad + 9);
+        test.cluster.begin_move(&test.old, &[1, 3]).await;
+
+        wait_until("six batches are copied", || test.segment(3).len() == test.position(6)).await;
+        test.writer.write(&other, 10).await;
+        assert_eq!(test.segment(1), test.intact);
+    });
 }
 
 #[test]
-fn the_scrubber_keeps_replicas_of_which_none_is_intact() {
+fn a_consumer_that_meets_a_bad_sector_has_it_repaired() {
     run(async {
-        let (cluster, old) = scrubbed_topic(&[1, 2, 3]).await;
-        for id in 1..=3 {
-            cluster.corrupt(id, 70);
+        let mut test = Written::on(&[1, 2, 3], &[]).await;
+        test.disk(1).add_bad_sector(Path::new(OLD), 512..600);
+        timeout(PATIENCE, test.expect_whole()).await.expect("all records are served");
+    });
+}
+
+#[test]
+fn a_batch_that_a_follower_refuses_is_repaired_from_another() {
+    run(async {
+        let in_one_response = [OFFSET, LENGTH, EPOCH, MAGIC, RECORDS].map(|byte| (byte, "100000"));
+        for (byte, fetch_bytes) in in_one_response.into_iter().chain([(OFFSET, "1")]) {
+            let mut test = Written::on(&[1, 2], &[("replica.fetch.max.bytes", fetch_bytes)]).await;
+
+            test.corrupt(1, 4, byte);
+            test.cluster.begin_move(&test.old, &[1, 2, 3]).await;
+
+            test.expect_whole().await;
+            assert_eq!(test.cluster.leader(&test.old).await, 1);
         }
-        let corrupt = cluster.segment(1);
-
-        sleep(Duration::from_secs(5)).await;
-
-        assert!((1..=3).all(|id| cluster.segment(id) == corrupt));
-        cluster.wait_for_isr(&old, 3).await;
     });
 }
 
 #[test]
-fn a_replica_with_a_corrupt_batch_keeps_its_log_and_stays_in_the_isr() {
+fn all_replicas_become_whole_if_each_batch_is_intact_on_one() {
     run(async {
-        let (cluster, old) = scrubbed_topic(&[1, 2, 3]).await;
-        cluster.corrupt(2, 70);
-        let corrupt = cluster.segment(2);
+        let mut test = Written::on(&[1, 2, 3], &[SCRUBBED]).await;
+        for (batch, byte) in
+            [OFFSET, LENGTH, EPOCH, MAGIC, RECORDS].repeat(2).into_iter().enumerate()
+        {
+            test.corrupt(1 + batch % 3, batch, byte);
+            test.corrupt(1 + (batch + 1) % 3, batch, RECORDS);
+        }
+        test.expect_whole().await;
+    });
+}
 
-        sleep(Duration::from_secs(5)).await;
+#[test]
+fn a_batch_without_a_copy_stays_until_one_returns_and_the_others_are_repaired() {
+    run(async {
+        let mut test = Written::on(&[1, 2, 3], &[SCRUBBED]).await;
+        let disk = test.cluster.stop(3).await;
+        test.corrupt(1, 4, RECORDS);
+        test.corrupt(2, 4, RECORDS);
+        let with_one_hole = test.segment(2);
+        test.corrupt(2, 7, MAGIC);
 
-        assert_eq!(cluster.segment(2), corrupt);
-        cluster.wait_for_isr(&old, 3).await;
+        wait_until("the other hole is filled", || test.segment(2) == with_one_hole).await;
+        test.writer.write(&test.old, 2).await;
+
+        test.cluster.start_node(3, disk);
+        test.expect_whole().await;
+    });
+}
+
+#[test]
+fn a_leader_without_room_for_a_segment_hands_over_and_repairs_it_later() {
+    run(async {
+        let mut test = Written::on(&[1, 2, 3], &[SCRUBBED]).await;
+        test.disk(1).set_fault(|path| {
+            (path.extension()? == "cleaned").then_some(std::io::ErrorKind::StorageFull)
+        });
+        test.corrupt(1, 4, RECORDS);
+
+        test.wait_for_hand_over().await;
+        assert_eq!(test.cluster.read(&test.old, 10).await, test.writer.written);
+        assert_ne!(test.segment(1), test.intact);
+
+        test.disk(1).set_fault(|_| None);
+        test.expect_whole().await;
+    });
+}
+
+#[test]
+fn a_leader_whose_uncommitted_batch_is_corrupt_hands_over_and_truncates_it() {
+    run(async {
+        let mut test = Written::on(&[1, 2, 3], &[PATIENT_LEADER]).await;
+
+        // The batch goes bad before the first read after its append.
+        let end = test.intact.len();
+        let mut is_done = false;
+        test.disk(1).set_hook(move |disk, call| {
+            let has_batch = || disk.contents(Path::new(OLD)).unwrap().len() > end;
+            if call == Call::Read && !is_done && has_batch() {
+                disk.flip_bit(Path::new(OLD), end + MAGIC);
+                is_done = true;
+            }
+            Ok(())
+        });
+        test.writer.write(&test.old, 1).await;
+
+        test.wait_for_hand_over().await;
+        test.expect_whole().await;
     });
 }

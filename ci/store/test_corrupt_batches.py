@@ -1,0 +1,86 @@
+"""Bits flip in the segments of running nodes, which repair them from each other or from the store."""
+
+import itertools
+
+from clusters import ask, wait_for_each, wait_until
+from commands import ottla
+from confluent_kafka import Producer
+from corrupt_segments import FIELDS, fetched_bytes, stored_batches
+
+from .conftest import BACKUP, consumed, create, lines
+
+SCRUBBED = {"log.scrub.interval.ms": 300}
+
+
+def log_bytes(node):
+    [directory] = ask(node, "DescribeLogDirs", 2, {"topics": [{"topic": "t", "partitions": [0]}]})["results"]
+    return directory["topics"][0]["partitions"][0]["partition_size"]
+
+
+def test_three_corrupt_replicas_become_whole_and_hide_aborted_records(new):
+    cluster = new(SCRUBBED, nodes=3).start()
+    create(cluster, "t", {"min.insync.replicas": 3}, "-r", 3)
+    producer = Producer({"bootstrap.servers": cluster.address, "transactional.id": "writer"})
+    producer.init_transactions(60)
+    for number in range(4):
+        producer.begin_transaction()
+        producer.produce("t", str(number))
+        assert producer.flush(60) == 0
+        producer.abort_transaction(60) if number % 2 else producer.commit_transaction(60)
+    wait_until(lambda: all(len(stored_batches(node, "t-0")) == 8 for node in cluster.nodes.values()))
+
+    # Each batch and each marker stays intact on one replica.
+    logs = [stored_batches(node, "t-0") for node in cluster.nodes.values()]
+    corrupt = [batch for replica, log in enumerate(logs) for number, batch in enumerate(log) if number % 3 != replica]
+    for batch, field in zip(corrupt, itertools.cycle(FIELDS)):
+        batch.corrupt(field)
+    wait_for_each(corrupt, lambda batch: batch.is_intact(), 60)
+
+    ottla(cluster, "produce", "t", stdin="4\n")
+    assert ottla(cluster, "consume", "t", "-e").stdout == "0\n2\n4\n"
+    assert not list(cluster.directory.rglob("*-stray"))
+
+
+def test_the_only_replica_is_repaired_from_its_backup(new, folder, tmp_path):
+    node = new(folder | BACKUP | SCRUBBED | {"backup.retention.ms": 2000}).start()
+    ottla(node, "produce", "t", stdin=lines(0, 100))
+    wait_until(lambda: list(tmp_path.glob("store/topics/*/0/0*")))
+
+    batch = stored_batches(node, "t-0")[0]
+    batch.corrupt(FIELDS[-1])
+    wait_until(lambda: fetched_bytes(node) == len(batch.content))
+
+    node.kill()
+    assert consumed(node.start(), "t") == lines(0, 100)
+
+
+def test_a_batch_without_a_copy_is_reported_until_its_records_are_deleted(new):
+    node = new(SCRUBBED | {"log.flush.offset.checkpoint.interval.ms": 200}).start()
+    for value in ("lost", "kept"):
+        ottla(node, "produce", "t", stdin=value)
+
+    batch = stored_batches(node, "t-0")[0]
+    batch.corrupt(FIELDS[-1])
+    wait_until(lambda: "damaged replica" in ottla(node, "cluster", "health", code=None).stdout)
+    wait_until(lambda: f"file={batch.segment}" in node.log.read_text())
+    ottla(node, "produce", "t", stdin="new")
+
+    ottla(node, "topic", "trim", "t", "--before", 1, "--yes")
+    wait_until(lambda: "damaged replica" not in ottla(node, "cluster", "health", code=None).stdout)
+    node.kill()
+    assert consumed(node.start(), "t") == "kept\nnew\n"
+
+
+def test_the_cleaner_has_a_batch_repaired_and_goes_on(new):
+    cluster = new({"log.scrub.interval.ms": 0, "log.cleaner.backoff.ms": 100}, nodes=3).start()
+    create(cluster, "t", {"segment.bytes": "1MiB", "min.insync.replicas": 3}, "-r", 3)
+    for letter in "abcdef":
+        ottla(cluster, "produce", "t", "-k", "key", stdin=letter * 400_000)
+
+    node = cluster.nodes[2]
+    stored_batches(node, "t-0")[1].corrupt(FIELDS[-1])
+    ottla(cluster, "config", "set", "--topic", "t", "cleanup.policy=compact", "--yes")
+
+    wait_until(lambda: "corrupt batches replaced" in node.log.read_text())
+    wait_until(lambda: log_bytes(node) < 4 * 400_000)
+    assert consumed(cluster, "t").endswith("f\n")

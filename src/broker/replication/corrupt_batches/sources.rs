@@ -1,0 +1,90 @@
+//! Fetches intact batches for a repair: from the other replicas, and then from the object store.
+//!
+//! A Fetch cannot do that. Followers serve it only to consumers, who need ACLs on the topic, and it
+//! fails behind a corrupt header. Kafka and earlier releases refuse the call, and are no source.
+
+use std::ops::Range;
+use std::pin::Pin;
+use std::time::Duration;
+
+use crate::env::Env;
+use crate::env::clock::Clock;
+use crate::log::patch::{Excerpt, Patch, PatchError, PatchRules};
+use crate::partition::corruption::ReplicaExcerpt;
+use crate::peers::cluster::ClusterView;
+use crate::peers::peer_call::{PeerCall, PeerReply};
+use crate::types::{NodeId, Offset, TopicIdPartition};
+
+const PEER_WAIT_MAX: Duration = Duration::from_secs(5);
+const STORE_WAIT_MAX: Duration = Duration::from_secs(15);
+
+/// Reads the first batches of some offsets from the object store, which belongs to a higher layer.
+pub(crate) type StoreReader =
+    Box<dyn Fn(TopicIdPartition, Range<Offset>) -> StoreRead + Send + Sync>;
+type StoreRead = Pin<Box<dyn Future<Output = Option<Excerpt>> + Send>>;
+
+/// The sources for one attempt. One that does not answer is not asked again.
+pub(super) struct Sources<'a> {
+    cluster: &'a ClusterView,
+    id: TopicIdPartition,
+    peers: Vec<NodeId>,
+    store: Option<&'a StoreReader>,
+}
+
+impl<'a> Sources<'a> {
+    pub fn new(cluster: &'a ClusterView, store: &'a StoreReader, id: TopicIdPartition) -> Self {
+        let image = cluster.image();
+        let registration = image.partition(id.0, id.1);
+        let mut peers = registration.map(|known| known.replicas.clone()).unwrap_or_default();
+        peers.retain(|peer| *peer != cluster.node && image.active_epoch(*peer).is_some());
+        Sources { cluster, id, peers, store: Some(store) }
+    }
+
+    /// Adds the next batches to `patch`, from the first source whose copy it accepts.
+    pub async fn extend(
+        &mut self,
+        patch: &mut Patch,
+        rules: &PatchRules,
+    ) -> Result<(), PatchError> {
+        let missing = patch.missing().expect("a complete patch is not extended");
+        let mut refusal = PatchError::NoCopy(missing.start);
+
+        for peer in self.peers.clone().into_iter().map(Some).chain([None]) {
+            let excerpt = match peer {
+                Some(peer) => self.ask_peer(peer, missing.clone()).await.map(|reply| reply.excerpt),
+                None => self.ask_store(missing.clone()).await,
+            };
+            match excerpt.map(|excerpt| patch.add(excerpt, rules)) {
+                Some(Ok(())) => return Ok(()),
+                None | Some(Err(PatchError::NoCopy(_))) => {}
+                Some(Err(error)) => refusal = error,
+            }
+        }
+        Err(refusal)
+    }
+
+    pub async fn ask_peer(
+        &mut self,
+        peer: NodeId,
+        offsets: Range<Offset>,
+    ) -> Option<ReplicaExcerpt> {
+        let address = self.cluster.address_of(peer).filter(|_| self.peers.contains(&peer))?;
+        let call = PeerCall::Batches(self.id, offsets);
+        match self.cluster.call_peer(&address, "corrupt-batches", call, PEER_WAIT_MAX).await {
+            Ok(PeerReply::Batches(reply)) => Some(reply),
+            Ok(_) => None,
+            Err(_) => {
+                self.peers.retain(|other| *other != peer);
+                None
+            }
+        }
+    }
+
+    async fn ask_store(&mut self, offsets: Range<Offset>) -> Option<Excerpt> {
+        let store = self.store.take()?;
+        let reading = store(self.id, offsets);
+        let excerpt = self.cluster.env.clock().timeout(STORE_WAIT_MAX, reading).await.ok()?;
+        self.store = Some(store);
+        excerpt
+    }
+}

@@ -1,0 +1,116 @@
+//! Tests of which copies may fill a hole. The hole has had the offsets 4 to 6.
+
+use super::*;
+use crate::log::epochs::LeaderEpochs;
+use crate::protocol::records::build::{BatchBuilder, BatchOptions, NewRecord};
+
+const EPOCH: LeaderEpoch = LeaderEpoch(3);
+const WRITTEN_MS: i64 = 1000;
+
+fn excerpt(offsets: &[i64], end: i64) -> Excerpt {
+    let batches = offsets.iter().flat_map(|offset| {
+        let base_offset = Offset(*offset);
+        let options = BatchOptions { base_offset, leader_epoch: EPOCH, ..Default::default() };
+        let mut batch = BatchBuilder::new(options);
+        batch.push(NewRecord { timestamp_ms: WRITTEN_MS, ..NewRecord::default() });
+        batch.build()
+    });
+    Excerpt { batches: batches.collect(), end: Offset(end), ..Excerpt::default() }
+}
+
+fn rules() -> PatchRules {
+    let mut epochs = LeaderEpochs::default();
+    epochs.assign(EPOCH, Offset(0));
+    let segment = Offset(0)..Offset(10);
+    PatchRules {
+        expected: Expected { log_start: Offset(0), segment, has_gaps: false, epochs },
+        needed_end: Offset(10),
+        cleaned_end: Offset(0),
+        unexpired_since_ms: 0,
+        has_transactions: false,
+    }
+}
+
+fn patch(damaged_batches: u64, rules: &PatchRules) -> Patch {
+    let hole = Hole {
+        bytes: 0..damaged_batches * excerpt(&[0], 1).batches.len() as u64,
+        offsets: Offset(4)..Offset(7),
+        is_last: false,
+        has_valid_headers: false,
+        previous_timestamp_ms: Some(WRITTEN_MS),
+        cause: String::new(),
+    };
+    Patch::new(hole, rules)
+}
+
+#[test]
+fn a_hole_is_filled_from_several_sources_and_wrong_copies_change_nothing() {
+    let rules = rules();
+    let mut patch = patch(3, &rules);
+    patch.add(excerpt(&[4], 5), &rules).unwrap();
+
+    let right = excerpt(&[5, 6], 7);
+    let mut wrong = vec![
+        excerpt(&[], 5),
+        excerpt(&[], 7),
+        excerpt(&[6], 7),
+        excerpt(&[4, 5, 6], 7),
+        excerpt(&[5, 6, 7], 8),
+        Excerpt { last_epoch: Some(LeaderEpoch(2)), ..right.clone() },
+    ];
+    for byte in 0..right.batches.len() {
+        let mut flipped = right.clone();
+        flipped.batches[byte] ^= 1;
+        wrong.push(flipped);
+    }
+    for excerpt in wrong {
+        assert!(patch.add(excerpt.clone(), &rules).is_err(), "{excerpt:?}");
+    }
+
+    patch.add(right, &rules).unwrap();
+    assert_eq!(patch.fit(&rules).unwrap(), Fit::Exact);
+    assert_eq!(patch.take_batches().len(), 3);
+}
+
+#[test]
+fn without_compaction_a_copy_has_the_size_of_its_hole() {
+    let added = patch(4, &rules()).add(excerpt(&[4, 5, 6], 7), &rules());
+    assert!(matches!(added, Err(PatchError::Size { .. })), "{added:?}");
+}
+
+#[test]
+fn deleted_and_divergent_records_need_no_copy() {
+    let mut rules = PatchRules { needed_end: Offset(6), ..rules() };
+    rules.expected.log_start = Offset(5);
+    let mut patch = patch(3, &rules);
+    assert_eq!(patch.missing(), Some(Offset(5)..Offset(6)));
+
+    patch.add(excerpt(&[5], 6), &rules).unwrap();
+    assert_eq!(patch.fit(&rules).unwrap(), Fit::Sparser);
+}
+
+#[test]
+fn a_copy_that_is_compacted_differently_brings_no_deleted_record_back() {
+    let mut recent = rules();
+    recent.expected.has_gaps = true;
+    let old = PatchRules { unexpired_since_ms: WRITTEN_MS, ..recent.clone() };
+    let transactional = |rules: &PatchRules| PatchRules { has_transactions: true, ..rules.clone() };
+    let fit = |rules: &PatchRules, own_cleaned_end, source_cleaned_end, offsets: &[i64]| {
+        let rules = PatchRules { cleaned_end: Offset(own_cleaned_end), ..rules.clone() };
+        let mut patch = patch(2, &rules);
+        let excerpt = Excerpt { cleaned_end: Offset(source_cleaned_end), ..excerpt(offsets, 7) };
+        patch.add(excerpt, &rules).and_then(|()| patch.fit(&rules)).ok()
+    };
+
+    assert_eq!(fit(&old, 10, 20, &[4, 6]), Some(Fit::Exact));
+
+    assert_eq!(fit(&recent, 0, 20, &[6]), Some(Fit::Sparser));
+    assert_eq!(fit(&old, 10, 20, &[]), Some(Fit::Sparser));
+    assert_eq!(fit(&old, 0, 20, &[6]), None, "a tombstone may have expired there");
+    assert_eq!(fit(&transactional(&old), 10, 20, &[6]), None, "a marker may have expired there");
+    assert_eq!(fit(&recent, 0, 0, &[6]), None, "no compaction explains the gap");
+
+    assert_eq!(fit(&recent, 10, 0, &[4, 5, 6]), Some(Fit::Denser));
+    assert_eq!(fit(&old, 10, 0, &[4, 5, 6]), None, "a tombstone may have expired here");
+    assert_eq!(fit(&transactional(&recent), 10, 0, &[4, 5, 6]), None, "it may be aborted");
+}

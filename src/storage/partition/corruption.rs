@@ -1,0 +1,340 @@
+//! Notices and locates corrupt batches, and reads intact ones for other replicas.
+//!
+//! Each way of noticing ends in `report_corruption`. A report is only a suspicion: `survey` reads
+//! the whole segment, and `partition/repair` fills the holes that it finds.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::env::clock::Clock;
+use crate::env::erased::DynEnv;
+use crate::env::{Branches, Env};
+use crate::log::patch::{Excerpt, PatchRules};
+use crate::log::read::{FileSlice, ReadError};
+use crate::log::verify::{Hole, Piece, SegmentVerifier};
+use crate::partition::fetch::FetchError;
+use crate::partition::follower::ReplicaFetch;
+use crate::partition::replication::ReplicaTruncation;
+use crate::partition::{Partition, State};
+use crate::types::Offset;
+use crate::types::bound::Bound;
+
+/// Of one survey. Later holes wait for the next one.
+const HOLES_MAX: usize = 10_000;
+
+/// The segments of a replica that were reported, and not found intact since.
+#[derive(Default)]
+pub(super) struct ReportedSegments {
+    /// By the base of their segment: the holes whose bytes are not sent. A read error would close
+    /// the connection for all its partitions, and no reader would notice a wrong offset.
+    withheld: BTreeMap<Offset, Vec<Hole>>,
+    blocked_truncation: Option<Box<BlockedTruncation>>,
+}
+
+/// A truncation that has to read a damaged segment.
+struct BlockedTruncation {
+    fetch: ReplicaFetch,
+    to: Offset,
+    segment: Offset,
+}
+
+/// Positions in the files of a log are valid while this stays the same.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LayoutVersion {
+    truncations: u32,
+    replacements: u64,
+}
+
+/// The damage of one segment.
+pub struct Survey {
+    pub base: Offset,
+    pub size_bytes: u64,
+    pub holes: Vec<Hole>,
+    pub rules: PatchRules,
+    pub(super) version: LayoutVersion,
+}
+
+/// The answer to another replica that asks for batches.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ReplicaExcerpt {
+    pub excerpt: Excerpt,
+    pub log_end: Offset,
+    /// The replica knows of no damage of its own.
+    pub is_whole: bool,
+}
+
+/// How far the scrubber has read a log.
+pub struct ScrubCursor {
+    pub offset: Offset,
+    /// Of `offset` in its segment.
+    position: u64,
+    version: LayoutVersion,
+}
+
+pub struct ScrubStep {
+    pub bytes: u64,
+    pub is_intact: bool,
+}
+
+impl ScrubCursor {
+    pub fn at(offset: Offset) -> ScrubCursor {
+        ScrubCursor { offset, position: 0, version: LayoutVersion::default() }
+    }
+}
+
+impl ReportedSegments {
+    pub fn is_empty(&self) -> bool {
+        self.withheld.is_empty()
+    }
+
+    /// To be called when the files with these offsets were truncated or replaced.
+    pub fn forget_holes(&mut self, offsets: Range<Offset>) {
+        for holes in self.withheld.values_mut() {
+            holes.retain(|hole| !offsets.contains(&hole.offsets.start));
+        }
+    }
+}
+
+impl State {
+    pub(super) fn layout_version(&self) -> LayoutVersion {
+        LayoutVersion { truncations: self.log.truncations(), replacements: self.replacements }
+    }
+
+    /// The position at which a read from `from` must end. Fails if it would begin in a hole.
+    pub(super) fn readable_end(&self, from: Offset) -> Result<Option<u64>, FetchError> {
+        if self.reported.is_empty() {
+            return Ok(None);
+        }
+
+        let holes = self.reported.withheld.get(&self.log.segment_of(from).0);
+        match holes.into_iter().flatten().find(|hole| hole.offsets.end > from) {
+            Some(hole) if hole.offsets.start <= from => Err(FetchError::Damaged),
+            next => Ok(next.map(|hole| hole.bytes.start)),
+        }
+    }
+
+    /// Where the log is truncated as soon as it is repaired.
+    pub(super) fn blocked_truncation(&self) -> Option<Offset> {
+        let blocked = self.reported.blocked_truncation.as_ref()?;
+        let is_blocked = self.replica.is_truncating(&blocked.fetch)
+            && self.reported.withheld.contains_key(&blocked.segment);
+        is_blocked.then_some(blocked.to)
+    }
+}
+
+/// Applies the result of `readable_end`.
+pub(super) fn cut_before_hole(mut slice: FileSlice<DynEnv>, end: Option<u64>) -> FileSlice<DynEnv> {
+    if let Some(len) = end.and_then(|end| u32::try_from(end.checked_sub(slice.at)?).ok()) {
+        slice.len = slice.len.min(len);
+    }
+    slice
+}
+
+impl Partition {
+    /// Has the segment with `offset` verified, and repaired if it is damaged.
+    pub fn report_corruption(&self, offset: Offset) {
+        self.queue_survey(&mut self.lock(), offset);
+    }
+
+    pub(super) fn queue_survey(&self, state: &mut State, offset: Offset) {
+        let (base, _) = state.log.segment_of(offset);
+        if let Some(changes) = &state.changes
+            && let Entry::Vacant(entry) = state.reported.withheld.entry(base)
+        {
+            entry.insert(Vec::new());
+            changes.add_reported((self.topic_id, self.index), base);
+        }
+    }
+
+    /// To be called when a truncation cannot read the batches that it keeps.
+    pub(crate) fn on_truncation_blocked(
+        &self,
+        fetch: &ReplicaFetch,
+        truncation: ReplicaTruncation,
+        error: &ReadError,
+    ) {
+        let (to, last_read) = match truncation {
+            ReplicaTruncation::To(to) => (to, Offset(to.0 - 1)),
+            ReplicaTruncation::FullyAndStartAt(start) => (Offset(0), start),
+        };
+        let damaged = if let ReadError::Damaged { base, .. } = error { *base } else { last_read };
+
+        let mut state = self.lock();
+        let (segment, _) = state.log.segment_of(damaged);
+        let blocked = BlockedTruncation { fetch: *fetch, to, segment };
+        state.reported.blocked_truncation = Some(Box::new(blocked));
+        self.queue_survey(&mut state, damaged);
+    }
+
+    pub(crate) fn is_truncation_blocked(&self) -> bool {
+        let state = self.lock();
+        state.unavailable.is_none() && state.blocked_truncation().is_some()
+    }
+
+    /// Reads the segment at `base`. Its report ends if it has no holes, or if it is gone (`None`).
+    pub async fn survey(&self, base: Offset) -> io::Result<Option<Survey>> {
+        loop {
+            let opened = self.open_verifier(base).await?;
+            let Some((mut verifier, version)) =
+                opened.filter(|(verifier, _)| verifier.expected.segment.start == base)
+            else {
+                self.lock().reported.withheld.remove(&base);
+                return Ok(None);
+            };
+
+            let mut holes = Vec::new();
+            let mut has_transactions = false;
+            while holes.len() < HOLES_MAX {
+                match verifier.next_piece().await? {
+                    Some(Piece::Batch(batch)) => has_transactions |= batch.is_transactional(),
+                    Some(Piece::Hole(hole)) => holes.push(hole),
+                    None => break,
+                }
+            }
+
+            let mut state = self.lock();
+            if state.layout_version() != version || state.log.first_base() > base {
+                continue;
+            }
+
+            let size_bytes = verifier.size_bytes();
+            let now_ms = self.env.clock().wall_ms();
+            let rules = PatchRules {
+                expected: verifier.expected,
+                needed_end: state.blocked_truncation().unwrap_or(state.log.end()),
+                cleaned_end: state.log.cleaned_end().unwrap_or_default(),
+                unexpired_since_ms: now_ms.saturating_sub(state.config.delete_retention_ms),
+                has_transactions,
+            };
+            holes.retain(|hole| !rules.is_harmless(hole));
+
+            let withheld = holes.iter().filter(|hole| !hole.has_valid_headers).cloned();
+            match holes.is_empty() {
+                true => state.reported.withheld.remove(&base),
+                false => state.reported.withheld.insert(base, withheld.collect()),
+            };
+            return Ok(Some(Survey { base, size_bytes, holes, rules, version }));
+        }
+    }
+
+    /// The first intact batches of `offsets`, whether they are committed or not. They end at a hole,
+    /// which is reported. `None` if the replica cannot be read now.
+    pub async fn read_intact(&self, offsets: Range<Offset>) -> Option<ReplicaExcerpt> {
+        let (mut verifier, version) = self.open_verifier(offsets.start).await.ok()??;
+        let is_in_log = verifier.expected.segment.contains(&offsets.start)
+            && verifier.expected.log_start <= offsets.start;
+
+        let mut excerpt = Excerpt::default();
+        if is_in_log {
+            excerpt = self.read_excerpt(&mut verifier, offsets).await.ok()?;
+        }
+
+        let state = self.lock();
+        excerpt.last_epoch = state.log.epochs().epoch_for_offset(Offset(excerpt.end.0 - 1));
+        excerpt.cleaned_end = state.log.cleaned_end().unwrap_or_default();
+        (state.layout_version() == version).then(|| ReplicaExcerpt {
+            excerpt,
+            log_end: state.log.end(),
+            is_whole: state.reported.is_empty(),
+        })
+    }
+
+    async fn read_excerpt(
+        &self,
+        verifier: &mut SegmentVerifier<DynEnv>,
+        offsets: Range<Offset>,
+    ) -> io::Result<Excerpt> {
+        let limit = offsets.end.min(verifier.expected.segment.end);
+        let mut excerpt = Excerpt { end: offsets.start, ..Excerpt::default() };
+
+        verifier.seek(offsets.start).await;
+        while excerpt.end < limit && !self.env.reaches(Bound::CopyStepBytes, excerpt.batches.len())
+        {
+            match verifier.next_piece().await? {
+                Some(Piece::Batch(batch)) if batch.next_offset() <= offsets.start => {}
+                Some(Piece::Batch(batch)) if batch.base_offset() < limit => {
+                    excerpt.batches.extend_from_slice(&batch.to_bytes());
+                    excerpt.end = batch.next_offset();
+                }
+                Some(Piece::Batch(_)) | None => excerpt.end = limit,
+                Some(Piece::Hole(hole)) => {
+                    self.report_corruption(offsets.start);
+                    if hole.offsets.end > offsets.start {
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(excerpt)
+    }
+
+    /// Whether this replica leads, and its batch at `offset` is intact. A follower may have refused
+    /// a later batch of the same response, so the next ones are verified, too.
+    pub async fn verify_for_follower(&self, offset: Offset) -> bool {
+        let read = self.read_intact(offset..Offset(i64::MAX)).await;
+        read.is_some_and(|read| read.excerpt.end > offset) && self.is_serving_leader()
+    }
+
+    /// Verifies the next batches, and reports a hole. `None` if the replica cannot be read now.
+    pub async fn scrub(&self, cursor: &mut ScrubCursor) -> Option<ScrubStep> {
+        let was_packed = self.gauges_if_packed().is_some();
+        let (mut verifier, version) = self.open_verifier(cursor.offset).await.ok()??;
+        if was_packed {
+            self.pack();
+        }
+
+        let segment = verifier.expected.segment.clone();
+        if cursor.offset >= segment.end {
+            return None;
+        } else if cursor.offset > segment.start && cursor.position > 0 && cursor.version == version
+        {
+            verifier.resume(cursor.position, cursor.offset);
+        } else {
+            verifier.seek(cursor.offset).await;
+        }
+
+        let mut step = ScrubStep { bytes: 0, is_intact: true };
+        loop {
+            match verifier.next_piece().await.ok()? {
+                Some(Piece::Batch(batch)) if batch.next_offset() <= cursor.offset => {}
+                Some(Piece::Batch(batch)) => {
+                    step.bytes += u64::from(batch.size_bytes());
+                    if self.env.reaches(Bound::ScrubStepBytes, step.bytes as usize) {
+                        let position = verifier.position();
+                        *cursor = ScrubCursor { offset: batch.next_offset(), position, version };
+                        return Some(step);
+                    }
+                }
+                Some(Piece::Hole(_)) => {
+                    self.report_corruption(segment.start);
+                    step.is_intact = false;
+                    break;
+                }
+                None => break,
+            }
+        }
+
+        *cursor = ScrubCursor { offset: segment.end, position: 0, version };
+        Some(step)
+    }
+
+    /// `None` if the partition is not served. The verifier holds no lock, so what it finds counts only
+    /// if the layout is the same afterwards.
+    async fn open_verifier(
+        &self,
+        offset: Offset,
+    ) -> io::Result<Option<(SegmentVerifier<DynEnv>, LayoutVersion)>> {
+        let Some(_stays) = self.hold_directory() else { return Ok(None) };
+        let _alone = self.hold_segments().await;
+
+        let state = self.lock();
+        if state.unavailable.is_some() || state.log.is_failed() {
+            return Ok(None);
+        }
+        Ok(Some((state.log.verifier(offset)?, state.layout_version())))
+    }
+}

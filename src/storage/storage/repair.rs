@@ -1,0 +1,43 @@
+//! Swaps a repaired segment in, with the steps of a compaction.
+//!
+//! | Durable step | A start after it finds |
+//! |---|---|
+//! | 1. If the copy is compacted differently, the checkpoints say so | the damaged segment |
+//! | 2. The new segment is written as `.cleaned` | the damaged segment, and removes the new one |
+//! | 3. It is renamed to `.swap` | the new segment, and completes the swap |
+//! | 4. The old segment loses its name, and the new one takes it | the new segment |
+
+use crate::log::patch::Fit;
+use crate::partition::repair::{RepairError, SegmentRepair};
+use crate::storage::Storage;
+use crate::storage::checkpoint::CheckpointOutcome;
+use crate::storage::replicas::HostedPartition;
+
+impl Storage {
+    /// `fit` is the worst among the patches of the segment.
+    pub async fn swap_repaired(
+        &self,
+        hosted: &HostedPartition,
+        repair: &mut SegmentRepair<'_>,
+        fit: Fit,
+    ) -> Result<(), RepairError> {
+        let HostedPartition { partition, directory } = hosted;
+        // A stop may hold this lock, and wait for a deletion that waits for the repair.
+        let working = directory.work.try_read().map_err(|_| RepairError::Busy)?;
+
+        repair.prepare_checkpoints(fit)?;
+        if fit > Fit::Exact
+            && self.write_recovery_checkpoints(directory, &[]).await != CheckpointOutcome::Written
+        {
+            return Err(RepairError::Busy);
+        }
+
+        let replaced = repair.swap().await?;
+        drop(working);
+
+        // Readers find the new files under the old names, and the next repair may need the room.
+        replaced.remove_old().await;
+        self.resume_cleaning(partition);
+        Ok(())
+    }
+}
