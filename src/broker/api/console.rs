@@ -1,7 +1,7 @@
 //! Serves the calls of a console, in the name of its user.
 //!
 //! A console calls its own node directly. For another broker it puts the call into an Envelope that begins with
-//! `MARK`, and sends that to a listener of that broker, where no other Envelope is served.
+//! `MARK`, and sends that to a listener of that broker (`api/private_table`).
 //! **Invariant.** A call is judged and charged as its user. Only a peer with ClusterAction may name a user.
 
 use std::collections::BTreeMap;
@@ -14,14 +14,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use self::scan::decoding::Decodings;
 use self::scan::{Depth, Details, ScanRequest, Scanned};
 use super::offloaded::poll_offloaded;
-use super::{
-    ClientInfo, EncodedResponse, ListenerInfo, ReceivedRequest, RequestError, Response, Stage,
-    meter,
-};
+use super::private_table::{self, PrivateCall};
+use super::{ClientInfo, EncodedResponse, ListenerInfo, Response, Stage, meter};
 use crate::broker::Broker;
 use crate::broker::console::Sample;
 use crate::client::envelope::{Caller, LENGTH_BYTES};
-use crate::client::store::BACKUP_NOW;
 use crate::config::listener::ListenerRole;
 use crate::coordination::schemas::User;
 use crate::env::Env;
@@ -30,14 +27,11 @@ use crate::env::disk::File;
 use crate::env::erased::DynEnv;
 use crate::metadata::authorizer::Access;
 use crate::partition::next_record::NextRecord;
-use crate::peers::peer_call::PEER_MARK;
 use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::frame::RequestFrame;
-use crate::protocol::messages::envelope_request::EnvelopeRequest;
-use crate::protocol::messages::envelope_response::EnvelopeResponse;
 use crate::protocol::wire::writer::Chunk;
-use crate::schema::rest::{self, SCHEMAS_MARK};
+use crate::schema::rest;
 use crate::security::acl::Operation;
 use crate::security::budget::Spender;
 use crate::tiers::tiering::usage::{BackupStatus, Usage};
@@ -48,7 +42,7 @@ pub mod scan;
 
 pub const CLIENT_ID: &str = "ottla-console";
 /// No request of Kafka begins so. The digit is the version of `Call` and `Reply`.
-const MARK: &[u8] = b"\xff\xffconsole1";
+pub(super) const MARK: &[u8] = b"\xff\xffconsole1";
 
 /// The core is offered to others after each read.
 const READ_BYTES_MAX: u64 = 128 << 10;
@@ -204,10 +198,8 @@ pub async fn serve(broker: &Arc<Broker>, caller: &Caller, call: Call) -> Result<
     Ok(Reply { pause_ms: 0, answer })
 }
 
-/// Of the Envelopes only that for the records in flight, which names no other principal.
 fn is_allowed(frame: &RequestFrame) -> bool {
-    APIS.contains(&frame.api)
-        || (frame.api == ApiKey::Envelope && super::share_in_flight::group_of(frame).is_some())
+    APIS.contains(&frame.api) || private_table::is_for_console_users(frame)
 }
 
 fn tiers(broker: &Broker, access: &Access) -> Result<BTreeMap<String, Usage>, ErrorCode> {
@@ -280,64 +272,31 @@ async fn time_at(broker: &Broker, (topic, index): (&str, i32), from: Offset) -> 
     }
 }
 
-/// An Envelope on a listener that is not the controller's. The sender's `inter.broker.listener.name` may differ from ours.
-pub(super) fn relay(request: ReceivedRequest) -> Stage {
-    let (api, version) = (request.frame.api, request.frame.version);
-    let is_of_brokers = request.ctx.client.listener.role != ListenerRole::Controller;
-    let decoded = (is_of_brokers && version == 0).then(|| request.decode::<EnvelopeRequest>());
-    let decoded = decoded.and_then(Result::ok).filter(|it| {
-        [MARK, PEER_MARK, BACKUP_NOW, SCHEMAS_MARK]
-            .iter()
-            .any(|mark| it.1.request_data.starts_with(mark))
-    });
-    let Some((ctx, envelope, encoder)) = decoded else {
-        return Stage::Answered(Response::Close(RequestError::UnsupportedVersion { api, version }));
+/// Serves the console of another broker, on the user's share of the console's threads.
+pub(super) fn handle(call: PrivateCall) -> Stage {
+    let caller = match Caller::of_envelope(&call.envelope, Some(CLIENT_ID.into())) {
+        Ok(caller) => caller,
+        Err(code) => return Stage::Answered(call.respond(Err(code))),
     };
-    if envelope.request_data.starts_with(BACKUP_NOW) {
-        return Stage::Submitted(Box::pin(async move {
-            encoder.encode(&super::object_store::backup_now(&ctx).await, Vec::new())
-        }));
-    }
-    if envelope.request_data.starts_with(SCHEMAS_MARK) {
-        return Stage::Submitting(Box::pin(async move {
-            let call = &envelope.request_data[SCHEMAS_MARK.len()..];
-            Stage::Answered(encoder.encode(&super::schemas::serve(&ctx, call).await, Vec::new()))
-        }));
-    }
-    if envelope.request_data.starts_with(PEER_MARK) {
-        return Stage::Submitted(Box::pin(async move {
-            let served =
-                super::peer_call::serve(&ctx, &envelope.request_data[PEER_MARK.len()..]).await;
-            let error_code = served.as_ref().err().map_or(0, |code| code.code());
-            encoder.encode(&EnvelopeResponse { response_data: served.ok(), error_code }, Vec::new())
-        }));
-    }
-    let caller = ctx
-        .check_whole(ApiKey::Envelope)
-        .and_then(|()| Caller::of_envelope(&envelope, Some(CLIENT_ID.into())));
-    let spender = caller.as_ref().map_or_else(
-        |_| ctx.client.spender(),
-        |caller| Spender::of(&caller.principal(), caller.address),
-    );
-    let broker = ctx.broker.clone();
+    let spender = Spender::of(&caller.principal(), caller.address);
+    let broker = call.ctx.broker.clone();
+
     let serving = Box::pin(async move {
-        let served = async {
-            let caller = caller?;
-            let call = postcard::from_bytes(&envelope.request_data[MARK.len()..]);
-            serve(&ctx.broker, &caller, call.map_err(|_| ErrorCode::InvalidRequest)?).await
-        };
-        let response = match served.await {
-            Ok(reply) => {
-                let bytes = postcard::to_extend(&reply, Vec::new()).expect("a vector takes all");
-                EnvelopeResponse { response_data: Some(bytes.into()), error_code: 0 }
-            }
-            Err(code) => EnvelopeResponse { response_data: None, error_code: code.code() },
-        };
-        encoder.encode(&response, Vec::new())
+        call.respond(serve_encoded(&call.ctx.broker, &caller, &call.body).await)
     });
     Stage::Submitted(Box::pin(async move {
         poll_offloaded(broker.env(), || broker.console().threads.take(&spender), serving).await
     }))
+}
+
+async fn serve_encoded(
+    broker: &Arc<Broker>,
+    caller: &Caller,
+    call: &[u8],
+) -> Result<Bytes, ErrorCode> {
+    let call = postcard::from_bytes(call).map_err(|_| ErrorCode::InvalidRequest)?;
+    let reply = serve(broker, caller, call).await?;
+    Ok(postcard::to_extend(&reply, Vec::new()).expect("a vector takes all").into())
 }
 
 #[cfg(test)]

@@ -145,10 +145,7 @@ macro_rules! apis {
                         apis!(@$kind $rule request $handle)
                     }
                 )*
-                ApiKey::Envelope => match super::share_in_flight::group_of(&request.frame) {
-                    Some(group) => super::share_in_flight::handle(request, group),
-                    None => super::console::relay(request),
-                },
+                ApiKey::Envelope => super::private_table::dispatch(request),
                 _ => {
                     let error = RequestError::UnsupportedVersion { api, version };
                     Stage::Answered(Response::Close(error))
