@@ -233,7 +233,7 @@ options! {
     /// The largest segment of a log, in bytes.
     log_segment_bytes: i32 = "1073741824" in at_least(1 << 20),
         "log.segment.bytes", ClusterWide;
-    /// After this time a new segment begins, even if the old one is not full.
+    /// After this time the next record begins a new segment, even if the old one is not full.
     log_roll_ms: Option<i64> = "null" in at_least(1), "log.roll.ms", ClusterWide;
     /// log.roll.ms in hours, when that is not set.
     log_roll_hours: i32 = "168" in at_least(1), "log.roll.hours", ReadOnly;
@@ -276,9 +276,11 @@ options! {
     log_cleaner_io_max_bytes_per_second: f64 = "1.7976931348623157E308" in any(),
         "log.cleaner.io.max.bytes.per.second", ClusterWide;
     /// How long a tombstone is kept in a compacted topic, so that slow consumers can see it.
+    /// The next compaction after that removes it, and only new records cause one.
     log_cleaner_delete_retention_ms: i64 = "86400000" in at_least(0),
         "log.cleaner.delete.retention.ms", ClusterWide;
-    /// The longest time until a record is compacted.
+    /// The longest time until a record is compacted, also if no more are written. The cleaner may
+    /// take twice log.cleaner.backoff.ms to begin.
     log_cleaner_max_compaction_lag_ms: i64 = "9223372036854775807" in at_least(1),
         "log.cleaner.max.compaction.lag.ms", ClusterWide;
     /// A log is compacted when more than this part of it is new since the last compaction.

@@ -31,6 +31,7 @@ options! {
     compression_zstd_level: i32 = "3" in between(-131_072, 22),
         "compression.zstd.level" from "compression.zstd.level", Topic;
     /// How long a tombstone is kept in a compacted topic, so that slow consumers can see it.
+    /// The next compaction after that removes it, and only new records cause one.
     delete_retention_ms: i64 = "86400000" in at_least(0),
         "delete.retention.ms" from "log.cleaner.delete.retention.ms", Topic;
     /// Whether share groups may write their dead letters to this topic.
@@ -53,7 +54,8 @@ options! {
     /// Bytes between two entries of an index.
     index_interval_bytes: i32 = "4096" in at_least(0),
         "index.interval.bytes" from "log.index.interval.bytes", Topic;
-    /// The longest time until a record is compacted.
+    /// The longest time until a record is compacted, also if no more are written. The cleaner may
+    /// take twice log.cleaner.backoff.ms to begin.
     max_compaction_lag_ms: i64 = "9223372036854775807" in at_least(1),
         "max.compaction.lag.ms" from "log.cleaner.max.compaction.lag.ms", Topic;
     /// The largest record of a compressed batch, in bytes.
@@ -119,7 +121,7 @@ options! {
     /// A random time up to this is subtracted from segment.ms, so that logs do not roll at the same time.
     segment_jitter_ms: i64 = "0" in at_least(0),
         "segment.jitter.ms" from "log.roll.jitter.ms", Topic;
-    /// After this time a new segment begins, even if the old one is not full.
+    /// After this time the next record begins a new segment, even if the old one is not full.
     segment_ms: i64 = "604800000" in at_least(1), "segment.ms" from "log.roll.ms", Topic;
     /// Whether a replica outside the ISR may become the leader when no other one can. Acknowledged
     /// records are lost then.

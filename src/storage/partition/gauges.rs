@@ -26,6 +26,8 @@ pub struct Gauges {
     pub(super) is_start_local: bool,
     /// That of the local start.
     pub(super) start_epoch: Option<LeaderEpoch>,
+    /// When the active segment must be closed for `max.compaction.lag.ms`.
+    pub(super) roll_due_ms: Option<i64>,
 }
 
 /// A transaction holds the last stable offset below the high watermark.
@@ -61,6 +63,7 @@ impl State {
         Gauges {
             unstable: unstable.map(|known| Unstable { from, ..known }),
             last_stable: from,
+            roll_due_ms: self.roll_due_ms(),
             is_start_local: self.known_start() == Some(self.log.start()),
             start_epoch: self.log.epochs().epoch_for_offset(self.log.start()),
             start: self.known_start().unwrap_or(self.log.start()),
