@@ -46,18 +46,13 @@ impl EpochCheck {
     }
 
     /// Runs `work`. From `due` on, the peers are asked meanwhile.
-    pub async fn during<T>(
-        self: &Arc<Self>,
-        due: Option<Instant>,
-        work: impl Future<Output = T>,
-    ) -> T {
+    pub async fn during<T>(self: &Arc<Self>, mut due: Instant, work: impl Future<Output = T>) -> T {
         let clock = self.broker.env().clock();
-        if due.is_none_or(|due| clock.now() < due) {
+        if clock.now() < due {
             self.isolation.on_contact();
             self.start_verification();
         }
 
-        let Some(mut due) = due else { return work.await };
         let mut work = std::pin::pin!(work);
         loop {
             if clock.now() >= due {

@@ -23,7 +23,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::erased::DynEnv;
 use crate::metadata::image::{Endpoint, MetadataImage};
-use crate::peers::contacts::silence_timeout;
+use crate::peers::contacts::{epoch_check_timeout, silence_timeout};
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use crate::protocol::messages::broker_registration_request::{self, BrokerRegistrationRequest};
@@ -277,11 +277,7 @@ pub async fn send_heartbeats(
     let mut awaited = (Offset(0), sent_at);
     let epoch_check = EpochCheck::new(broker.clone());
     loop {
-        let silence = silence_timeout(&broker.settings().config);
-        let interval = match !silence.is_zero() && broker.image().brokers.len() > 1 {
-            true => interval.min(silence / HEARTBEATS_PER_SILENCE),
-            false => interval,
-        };
+        let interval = current_heartbeat_interval(&broker, interval);
         tokio::select! {
             biased;
             () = broker.env().clock().sleep_until(sent_at.after(interval)) => {}
@@ -293,8 +289,11 @@ pub async fn send_heartbeats(
         let is_behind = broker.metadata_end() < awaited.0;
         broker.storage.on_metadata_lag(is_behind && sent_at.since(awaited.1) >= METADATA_LAG_MAX);
         // The controller replaces no broker sooner, unless that has reported its disk.
-        let patience = if broker.quorum().disk().is_blocked() { Duration::ZERO } else { silence };
-        let check_at = (!silence.is_zero()).then(|| awaited.1.after(patience));
+        let patience = match broker.quorum().disk().is_blocked() {
+            true => Duration::ZERO,
+            false => epoch_check_timeout(&broker.settings().config).max(2 * interval),
+        };
+        let check_at = awaited.1.after(patience);
         let answer = epoch_check
             .during(check_at, broker.controller().send_heartbeat(heartbeat(&broker)))
             .await;
@@ -321,6 +320,19 @@ pub async fn send_heartbeats(
                 }
             }
         }
+    }
+}
+
+/// Heartbeats are more frequent while this broker can be replaced before its session ends.
+fn current_heartbeat_interval(broker: &Broker, configured: Duration) -> Duration {
+    let config = &broker.settings().config;
+    let is_impaired =
+        || broker.directories().iter().any(|directory| broker.storage.is_impaired(directory));
+    let can_be_replaced = !silence_timeout(config).is_zero() || is_impaired();
+
+    match can_be_replaced && broker.image().brokers.len() > 1 {
+        true => configured.min(epoch_check_timeout(config) / HEARTBEATS_PER_SILENCE),
+        false => configured,
     }
 }
 

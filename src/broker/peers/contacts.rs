@@ -26,6 +26,11 @@ impl Contacts {
 
     /// The ids of the brokers that were heard within `timeout`, and of those that were not.
     pub fn heard_and_silent(&mut self, timeout: Duration, now: Instant) -> (Vec<i32>, Vec<i32>) {
+        // Without a timeout nothing is reported, but `has_heard_any` still needs the contacts.
+        if timeout.is_zero() {
+            return (Vec::new(), Vec::new());
+        }
+
         self.0.retain(|_, at| now.since(*at) < REMEMBERED_TIMEOUTS * timeout);
         self.0.keys().map(|id| id.0).partition(|id| now.since(self.0[&NodeId(*id)]) < timeout)
     }
@@ -33,8 +38,22 @@ impl Contacts {
 
 /// Zero if only the session counts. Who has set a longer session expects longer pauses.
 pub(crate) fn silence_timeout(config: &BrokerConfig) -> Duration {
-    let default = (i64::from(config.broker_session_timeout_ms) * 2 / 9).max(SILENCE_TIMEOUT_MS_MIN);
-    Duration::from_millis(
-        config.broker_silence_timeout_ms.unwrap_or(default).min(i32::MAX.into()) as u64
-    )
+    let ms = config.broker_silence_timeout_ms.unwrap_or(default_silence_timeout_ms(config));
+    Duration::from_millis(ms.min(i32::MAX.into()) as u64)
+}
+
+/// How long a broker goes without news of the metadata before it checks that it still leads.
+///
+/// `broker.silence.timeout.ms` can only shorten this. A leader is also replaced when its session
+/// ends or its disk is impaired, and acknowledges records in vain until it finds that out.
+pub(crate) fn epoch_check_timeout(config: &BrokerConfig) -> Duration {
+    let default = Duration::from_millis(default_silence_timeout_ms(config) as u64);
+    match silence_timeout(config) {
+        Duration::ZERO => default,
+        silence => silence.min(default),
+    }
+}
+
+fn default_silence_timeout_ms(config: &BrokerConfig) -> i64 {
+    (i64::from(config.broker_session_timeout_ms) * 2 / 9).max(SILENCE_TIMEOUT_MS_MIN)
 }
