@@ -10,11 +10,12 @@ use ottla::protocol::wire::{Records, Text};
 use super::{Prober, WRITTEN};
 use crate::check::state::replication::id_of;
 use crate::check::{Invariant, Violation};
+use crate::plan::fault::Lasting;
 
 const NOTICED_WITHIN: Duration = Duration::from_secs(5);
 
 impl Prober {
-    pub(super) async fn expect_no_former_leader(&self, node: usize) {
+    pub(super) async fn expect_no_former_leader(&self, node: usize, kind: Lasting) {
         let before = [0, 1, 2].map(|index| self.partition(WRITTEN, index));
         self.scene.world.sleep(NOTICED_WITHIN).await;
 
@@ -27,7 +28,9 @@ impl Prober {
 
             let other_leads = before.leader.is_some_and(|leader| leader != id_of(node))
                 && self.partition(WRITTEN, index).leader_epoch == before.leader_epoch;
-            if other_leads && (names_itself || acknowledges) {
+            // A node that reaches no other cannot tell whether it is the last one, and serves reads.
+            let misleads = names_itself && kind != Lasting::CutOff;
+            if other_leads && (misleads || acknowledges) {
                 let evidence = format!(
                     "for {NOTICED_WITHIN:?} {WRITTEN}-{index} is {before:?}; node {node} names itself: \
                      {names_itself}, and acknowledges: {acknowledges}"

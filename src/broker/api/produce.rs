@@ -324,6 +324,9 @@ impl Submission<'_> {
             return Err(ProduceFailure { message, ..ErrorCode::InvalidTopicException.into() });
         }
         let partition = ctx.partition(topic, index)?;
+        if ctx.broker.storage().is_in_doubt(topic, index) {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
         let acks = self.acks.ok_or(ErrorCode::InvalidRequiredAcks)?;
         let records = match records {
             Some(Records::Bytes(bytes)) => bytes,

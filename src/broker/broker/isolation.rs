@@ -1,7 +1,9 @@
 //! A broker that reaches no other node cannot learn that it was deposed, while clients may still reach it.
 //!
-//! So it gives up the partitions that another replica could lead, until it has contact again. A peer that accepts
-//! or refuses a connection is a contact: the network works, and `epoch_check` finds out the rest.
+//! So it refuses records for the partitions that another replica could lead, until it has contact
+//! again: with `acks=1` they would be lost, and with `acks=all` they could not be committed. It
+//! still serves reads, since it may be the last node alive. A peer that accepts or refuses a
+//! connection is a contact: the network works, and `epoch_check` finds out the rest.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use crate::client::pool::Peer;
 use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::net::Net;
-use crate::peers::contacts::silence_timeout;
+use crate::peers::contacts::epoch_check_timeout;
 
 const PROBED_BROKERS_MAX: usize = 32;
 /// For so long it serves no Metadata, so that clients turn to other brokers. Those that stay have found none.
@@ -66,8 +68,8 @@ impl IsolationCheck {
     fn on_isolated(&self) {
         if !self.broker.storage.is_isolated.swap(true, Ordering::Relaxed) {
             warn!(
-                "this broker reaches no other node, and stops serving the partitions that others \
-                may lead now: check its network"
+                "this broker reaches no other node, and refuses records for the partitions that \
+                others may lead now: check its network"
             );
             *self.broker.isolated_at.lock() = self.broker.env().clock().now();
             self.broker.open_connections.close_all();
@@ -75,7 +77,7 @@ impl IsolationCheck {
     }
 
     fn patience(&self) -> Duration {
-        silence_timeout(&self.broker.settings().config) / 2
+        epoch_check_timeout(&self.broker.settings().config) / 2
     }
 
     fn hears_peer(&self) -> bool {
