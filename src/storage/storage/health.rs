@@ -95,9 +95,7 @@ impl Storage {
             condition.set_full((is_full || condition.is_full()) && health != Health::Healthy);
             let is_stalled = is_full || waiting >= HANGING || condition.is_stalled();
             condition.set_stalled(is_stalled && health != Health::Healthy);
-            let is_slow = !limit.is_zero()
-                && health != Health::Healthy
-                && (waiting >= SLOW || condition.is_slow());
+            let is_slow = health != Health::Healthy && (waiting >= SLOW || condition.is_slow());
             condition.set((health, is_slow), is_slow && delays.blocking >= SLOW);
 
             // Once for each impairment: a disk that stalls again and again must not keep all clients reconnecting.
