@@ -118,10 +118,8 @@ impl Drills {
         let twin = self.world.add_node("twin-voter", hardware, self.world.program(voters[1]));
         self.world.set_watched(twin, false);
 
-        self.operator.set_options(&[("controller.quorum.restart.wait.ms", "45000")]);
         self.world.start(twin);
         within!(self, PATIENCE_MS, !self.world.is_running(twin));
-        self.operator.set_options(&[]);
         let line = self.world.exits(twin).pop().and_then(Result::err).unwrap_or_default();
         expect(&format!("the reason in `{line}`"), line.contains("another running process"), true)?;
 

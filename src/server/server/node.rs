@@ -384,7 +384,7 @@ async fn start_on(
     check_may_join(&quorum, &disks, id).await?;
     server.accept(early)?;
     audit::count_repeats(&broker, &listeners);
-    let caught_up = unless_twin_leads(&quorum, id, catch_up(env, &mut controller, &quorum)).await?;
+    let caught_up = catch_up(env, &mut controller, &quorum).await;
     let image = restore_on_failure(&disks, caught_up).await?;
     quorum.pool().confirm_cluster();
     env.spawn("controller", controller.run());
@@ -504,19 +504,6 @@ async fn check_may_join(
     }
 
     if quorum.has_twin_at_address().await { Err(RegisterError::IdInUse(id).into()) } else { Ok(()) }
-}
-
-/// A node whose id the leader of the quorum has would wait for ever.
-async fn unless_twin_leads<T>(
-    quorum: &Quorum,
-    id: NodeId,
-    waiting: impl Future<Output = T>,
-) -> Result<T, RegisterError> {
-    tokio::select! {
-        biased;
-        done = waiting => Ok(done),
-        () = quorum.wait_for_leading_twin() => Err(RegisterError::IdInUse(id)),
-    }
 }
 
 /// Waits for the committed metadata, and says now and then what it waits for.

@@ -59,7 +59,8 @@ fn a_twin_of_the_active_controller_ends_and_says_why() {
             cluster.client().call(None, &DescribeQuorumRequest { topics }).await.unwrap();
         let id = described.topics[0].partitions[0].leader_id as usize;
         let listeners = "PLAINTEXT://127.0.0.1:9099,CONTROLLER://127.0.0.1:9199";
-        cluster.options = vec![("listeners", listeners)];
+        cluster.options =
+            vec![("listeners", listeners), ("controller.quorum.restart.wait.ms", "0")];
         let env = cluster.env.with_disk(empty_disk());
         let twin =
             node::run(env, cluster.config(id), |_| panic!("it serves"), std::future::pending());
