@@ -45,6 +45,10 @@ def test_every_command_keeps_its_flags() -> None:
         assert before - flags(TODAY, path) == set(), path
 
 
+# Only the cluster may set these options. The release refuses them in a file, too.
+CLUSTER_FACTS = {"object.store.compare.records", "restore.producer.id.min"}
+
+
 def options(broker: brokers.Ottla, resource_type: int, name: str) -> dict[str, dict[str, Any]]:
     resource = {"resource_type": resource_type, "resource_name": name, "configuration_keys": None}
     [result] = clusters.ask(broker, "DescribeConfigs", 4, {"resources": [resource]})["results"]
@@ -75,8 +79,9 @@ def test_options_and_api_versions_stay(released: brokers.Ottla) -> None:
             assert old["read_only"] or not now[name]["read_only"], f"{name} is no longer dynamic"
     released.stop()
 
+    values = {name: option["value"] for name, option in before[0].items() if option["value"] is not None}
     file = released.directory / "all.properties"
-    file.write_text("".join(f"{name}={it['value']}\n" for name, it in before[0].items() if it["value"] is not None))
+    file.write_text("".join(f"{name}={value}\n" for name, value in values.items() if name not in CLUSTER_FACTS))
     released.launcher = ("env", f"OTTLA_CONFIG={file}", "OTTLA_STRICT_CONFIG=true")
     released.start().stop()
 
