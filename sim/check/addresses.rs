@@ -14,9 +14,8 @@ use ottla::types::cold::ColdCollect;
 use super::Invariant::HealthyBrokerKept;
 use super::Violation;
 use super::state::StateChecker;
-use super::state::replication::{id_of, node_of};
 use crate::plan::Plan;
-use crate::world::World;
+use crate::world::{World, id_of, node_of};
 
 pub struct AddressChecker {
     applies_until: Duration,

@@ -12,9 +12,7 @@
 
 #![cfg(madsim)]
 
-pub use ottla_sim_invariants::{
-    Invariant, Kind, Violation, cases, causes, coordinators, partition_changes, queues,
-};
+use ottla_sim_invariants::{Invariant, Violation, cases, causes, coordinators, partition_changes};
 use ottla_sim_plan as plan;
 use ottla_sim_world::{disk, fields, store, trace, triggers, world};
 

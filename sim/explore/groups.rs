@@ -38,7 +38,7 @@ use ottla::types::{NodeId, TopicId, Uuid};
 
 use super::coordinator::Coordinator;
 use super::search::{Fingerprint, World};
-use crate::check::Invariant::{
+use crate::invariants::Invariant::{
     CommittedOffsetKept, CoordinatorMatchesLog, GroupTypeFollowsMembers, ServesOnceHealed,
     SingleOwner,
 };

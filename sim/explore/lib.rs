@@ -13,7 +13,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use ottla_sim_invariants as check;
+use ottla_sim_invariants as invariants;
 
 use self::elections::Elections;
 use self::groups::Group;
@@ -24,7 +24,7 @@ use self::search::{Limits, Outcome, World, search};
 use self::store::TieredLog;
 use self::transactions::Cluster;
 use crate as explore;
-use crate::check::Kind;
+use crate::invariants::Kind;
 
 /// Sets of brokers are the bits of a byte. Few searches with larger numbers would end anyway.
 const SCOPE_NUMBER_MAX: u8 = 7;

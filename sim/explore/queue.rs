@@ -24,8 +24,8 @@ use ottla::queues::share_partitions::probes;
 use ottla::types::{Instant, Offset, TopicId};
 
 use super::search::{Fingerprint, World, add_faults_left};
-use crate::check::Violation;
-use crate::check::queues::QueueModel;
+use crate::invariants::Violation;
+use crate::invariants::queues::QueueModel;
 
 scope! {
     pub struct Scope {

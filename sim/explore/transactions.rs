@@ -27,7 +27,7 @@ use ottla::types::{LeaderEpoch, ProducerId, ProducerIdAndEpoch, VerificationGuar
 
 use super::coordinator::Coordinator;
 use super::search::{Fingerprint, World};
-use crate::check::Invariant::{
+use crate::invariants::Invariant::{
     self, EndDecidesOwnTransaction, NoDuplicates, TransactionsAtomic, TransactionsEnd,
 };
 

@@ -31,9 +31,8 @@ use ottla::types::TopicId;
 use self::refusals::Target;
 use self::tally::Tally;
 use crate::check::state::StateChecker;
-use crate::check::state::replication::{id_of, node_of};
-use crate::check::{Invariant, Violation};
 use crate::disk::DiskLatency;
+use crate::invariants::{Invariant, Violation};
 use crate::net::address_of;
 use crate::net::link::{Link, LinkFault};
 use crate::operator::{Operator, Restart};
@@ -43,7 +42,7 @@ use crate::plan::drills::table::drill_table;
 use crate::plan::fault::ReplicatedLog;
 use crate::prng::{Prng, Subsystem};
 use crate::workload::BROKER_PORT;
-use crate::world::World;
+use crate::world::{World, id_of, node_of};
 
 /// Waits until the condition holds, and returns an error if that takes longer than so many milliseconds.
 macro_rules! within {

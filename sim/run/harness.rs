@@ -12,17 +12,16 @@ use ottla::metadata::image::MetadataImage;
 use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
 
 use crate::budget::Budget;
-use crate::check::Violation;
-use crate::check::coordinators::ReplicaLog;
 use crate::check::state::image::{View, segment_path, segments};
-use crate::check::state::replication::{id_of, node_of};
 use crate::check::state::{StateChecker, log_dir};
 use crate::disk::files_below;
 use crate::disk::image::Image;
 use crate::history::{HistoryEvent, incarnation};
+use crate::invariants::Violation;
+use crate::invariants::coordinators::ReplicaLog;
 use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::workload::{Harness, Workload};
-use crate::world::World;
+use crate::world::{World, id_of, node_of};
 
 pub struct SimHarness {
     pub world: World,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::broker;
 use crate::check::state::StateChecker;
-use crate::check::{Invariant, Violation};
 use crate::deadline::Deadline;
+use crate::invariants::{Invariant, Violation};
 use crate::nemesis::replace_unneeded_disk;
 use crate::plan::Plan;
 use crate::plan::fault::Fault;

@@ -28,15 +28,14 @@ use ottla::protocol::wire::{Records, Text};
 use ottla::types::cold::{ColdCollect, ColdSort};
 
 use crate::check::state::StateChecker;
-use crate::check::state::replication::{id_of, node_of};
-use crate::check::{Invariant, Violation};
+use crate::invariants::{Invariant, Violation};
 use crate::nemesis::Nemesis;
 use crate::net::address_of;
 use crate::net::link::LinkFault;
 use crate::plan::fault::{Fault, Lasting, PlannedFault};
 use crate::plan::{CONTROLLER_PORT, Plan};
 use crate::workload::BROKER_PORT;
-use crate::world::{Kill, World};
+use crate::world::{Kill, World, id_of, node_of};
 
 mod corruption;
 mod deposed;

@@ -15,10 +15,10 @@ use std::time::Duration;
 use ottla::directory::reserve::FILE_PREFIX;
 use ottla::env::probe::Event;
 
-use crate::check::{Invariant, Violation};
 use crate::disk::faults::FailureReason;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::disk::volume::Volume;
+use crate::invariants::{Invariant, Violation};
 use crate::plan::Plan;
 use crate::plan::fault::{PlannedFault, Repair};
 use crate::plan::{DATA_DIR, SECOND_DIR};

@@ -15,7 +15,6 @@ use ottla::env::clock::Clock;
 use ottla::env::erased::DynEnv;
 use ottla::env::net::Net;
 
-use crate::check::state::replication::id_of;
 use crate::history::HistoryEvent;
 use crate::net::address_of;
 use crate::net::network::{Detour, FIRST_PROXY_PORT};
@@ -23,7 +22,7 @@ use crate::plan::{BROKER_PORT, Plan};
 use crate::prng::{Prng, Subsystem};
 use crate::traffic::Traffic;
 use crate::workload::{self, Role, Workload};
-use crate::world::{Hardware, World, client_program};
+use crate::world::{Hardware, World, client_program, id_of};
 
 const NAME: &str = "proxy";
 const ARMED_MAX: usize = 6;

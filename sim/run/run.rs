@@ -18,17 +18,16 @@ use serde::{Deserialize, Serialize};
 use self::hooks::Observers;
 use crate::broker;
 use crate::budget::Budget;
-pub use crate::check::Kind;
 use crate::check::damage;
 use crate::check::history::{self, Conditions, Summary};
 use crate::check::last_copy::LastCopyChecker;
 use crate::check::state::StateChecker;
-use crate::check::{Invariant, Violation};
 use crate::coverage;
 use crate::deadline::Deadline;
 use crate::disk::{NodeDisk, files_below};
 use crate::drills;
 use crate::drills::tally::Tally;
+use crate::invariants::{Invariant, Kind, Violation};
 
 use crate::fields::{Fields, Seen};
 use crate::history::{Entry, HistoryEvent};

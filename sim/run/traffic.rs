@@ -8,9 +8,10 @@ use ottla::api::table::Api;
 use ottla::protocol::api::ApiKey;
 use ottla::protocol::records::crc;
 
+use crate::check::error_codes;
 use crate::check::last_copy::LastCopyChecker;
-use crate::check::{Invariant, Violation, error_codes};
 use crate::fields::tap::next_frame;
+use crate::invariants::{Invariant, Violation};
 use crate::net::{SharedWatcher, Watcher, Watchers};
 use crate::triggers::{Triggers, Window};
 

@@ -4,11 +4,11 @@
 
 use clap::{Parser, Subcommand};
 
-use crate::check::Invariant;
 use crate::commands::{
     batch, canary, corpus, determinism, drill, fields, files, judge, process, replay, run, shrink,
     stories,
 };
+use crate::invariants::Invariant;
 use crate::plan::fault::Class;
 use crate::{explore, mutants};
 

@@ -1,7 +1,7 @@
 //! What the command line can do.
 //!
 //! These files stand in the real world, around the simulated one. A failure's kind is the exit code
-//! (`run::Kind`), of a batch the gravest; 2 says that the command line makes no sense.
+//! (`Kind`), of a batch the gravest; 2 says that the command line makes no sense.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -20,9 +20,9 @@
 use ottla_weaver::patch::header;
 use serde::Serialize;
 
-use crate::check::Invariant;
+use crate::invariants::{Invariant, Kind};
 use crate::plan::Plan;
-use crate::run::{Failure, Kind};
+use crate::run::Failure;
 
 pub mod command;
 mod generated;

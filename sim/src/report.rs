@@ -10,11 +10,12 @@ use serde::Serialize;
 use self::names::TopicNames;
 use crate::drills::tally::Tally;
 use crate::history;
+use crate::invariants::Kind;
 use crate::plan::Plan;
 use crate::plan::clients::TopicPlan;
 use crate::plan::fault::Class;
 use crate::plan::store::StorePlan;
-use crate::run::{Kind, Report};
+use crate::run::Report;
 use crate::{trace, workload};
 use ottla::types::cold::ColdCollect;
 
@@ -308,7 +309,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::check::Invariant;
+    use crate::invariants::Invariant;
     use crate::run::{Failure, RunOutcome};
     use crate::trace::{Trace, TraceEvent};
 

@@ -32,9 +32,9 @@ use ottla::types::cold::ColdCollect;
 use ottla::types::{NodeId, Offset, TopicIdPartition};
 
 use super::Workload;
-use crate::check::Violation;
-use crate::check::cases::Rule;
-use crate::check::coordinators::{CommittedOffsets, ReplicaLog, compare};
+use crate::invariants::Violation;
+use crate::invariants::cases::Rule;
+use crate::invariants::coordinators::{CommittedOffsets, ReplicaLog, compare};
 use crate::prng::{Prng, Subsystem};
 
 pub async fn run<E: Env>(env: &E, workload: &Workload, name: &str) {

@@ -21,9 +21,9 @@ use ottla::types::Offset;
 
 use self::transaction::Transaction;
 use super::{RETRY, Workload};
-use crate::check::causes::Standing;
-use crate::check::{Invariant, Violation};
 use crate::history::HistoryEvent;
+use crate::invariants::causes::Standing;
+use crate::invariants::{Invariant, Violation};
 use crate::plan::clients::{CommitterAction, CommitterStep};
 
 mod transaction;

@@ -24,8 +24,8 @@ use ottla::types::{NodeId, Offset, TopicId};
 use super::model::is_calm;
 use super::record::{RecordHashes, hash_records};
 use super::{SeenTopics, Workload, topic_label};
-use crate::check::{Invariant, fetch_sessions};
 use crate::history::HistoryEvent;
+use crate::invariants::{Invariant, fetch_sessions};
 use crate::plan::clients::{ConsumerPlan, Seek};
 
 /// Between looks at the topics: they may grow, or be others.

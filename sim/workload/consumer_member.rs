@@ -22,12 +22,11 @@ use ottla::types::{NodeId, TopicIdPartition};
 
 use super::group_member::GroupMember;
 use super::{RETRY, Workload};
-use crate::check::Invariant;
-use crate::check::Violation;
-use crate::check::cases::Rule;
-use crate::check::causes::Standing;
-use crate::check::fatal_errors::{self, Instance, MemberKind};
 use crate::history::HistoryEvent;
+use crate::invariants::cases::Rule;
+use crate::invariants::causes::Standing;
+use crate::invariants::fatal_errors::{self, Instance, MemberKind};
+use crate::invariants::{Invariant, Violation};
 use crate::plan::consumer_members::{ConsumerMemberPlan, ConsumerMemberTurn, SESSION_MS};
 
 mod classic;

@@ -8,11 +8,11 @@ use ottla::protocol::error::ErrorCode;
 use ottla::types::NodeId;
 
 use super::Workload;
-use crate::check::Violation;
-use crate::check::cases::{Cases, Rule};
-use crate::check::causes::{Causes, LogName, Standing};
-use crate::check::fatal_errors::Instance;
 use crate::history::{Entry, HistoryEvent};
+use crate::invariants::Violation;
+use crate::invariants::cases::{Cases, Rule};
+use crate::invariants::causes::{Causes, LogName, Standing};
+use crate::invariants::fatal_errors::Instance;
 
 #[derive(Default)]
 pub struct Excuses {

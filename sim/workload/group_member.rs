@@ -12,7 +12,7 @@ use ottla::protocol::messages::leave_group_request::{LeaveGroupRequest, MemberId
 use ottla::protocol::messages::sync_group_request::{SyncGroupRequest, SyncGroupRequestAssignment};
 use ottla::protocol::wire::{Request, Text};
 
-use crate::check::fatal_errors::Instance;
+use crate::invariants::fatal_errors::Instance;
 
 /// The response to a JoinGroup must come before its client gives up.
 pub const CLASSIC_REBALANCE_MS: i32 = 3000;

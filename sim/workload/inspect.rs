@@ -32,7 +32,7 @@ use ottla::types::cold::ColdCollect;
 use ottla::types::{DirectoryId, NodeId, TopicId};
 
 use super::{BROKER_PORT, Workload};
-use crate::check::Invariant::DescriptionsMatchCluster;
+use crate::invariants::Invariant::DescriptionsMatchCluster;
 use crate::net::address_of;
 use crate::plan::{CONTROLLER_PORT, DATA_DIR, SECOND_DIR};
 use crate::plan::{library, queue};

@@ -24,18 +24,18 @@ use ottla::env::clock::Clock;
 use ottla::env::erased::DynEnv;
 use ottla::metadata::image::MetadataImage;
 use ottla::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition};
-use ottla_sim_invariants as check;
+use ottla_sim_invariants as invariants;
 use ottla_sim_plan as plan;
 use ottla_sim_world::{history, net, prng, world};
 
 use self::transact::read::Visibility;
 use crate as workload;
-use crate::check::assignments::AssignmentChecker;
-use crate::check::coordinators::ReplicaLog;
-use crate::check::fetch_sessions::LogStarts;
-use crate::check::groups::GroupChecker;
-use crate::check::{Invariant, Violation};
 use crate::history::{Entry, History, HistoryEvent, incarnation};
+use crate::invariants::assignments::AssignmentChecker;
+use crate::invariants::coordinators::ReplicaLog;
+use crate::invariants::fetch_sessions::LogStarts;
+use crate::invariants::groups::GroupChecker;
+use crate::invariants::{Invariant, Violation};
 use crate::plan::Plan;
 use crate::plan::tenants::LOGIN_PORT;
 

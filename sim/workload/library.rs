@@ -17,8 +17,8 @@ use ottla::types::cold::ColdCollect;
 
 use super::queue::requests::Group;
 use super::{RETRY, Workload};
-use crate::check::Invariant::{HealthyWorkDone, LibraryReadsAll, RedrivenOnce};
 use crate::history::HistoryEvent;
+use crate::invariants::Invariant::{HealthyWorkDone, LibraryReadsAll, RedrivenOnce};
 use crate::plan::library::{LibraryPlan, PARTITIONS, ReaderKind, SHARE_GROUPS, TOPIC};
 
 mod operator;

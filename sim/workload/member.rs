@@ -24,9 +24,9 @@ use ottla::types::{NodeId, TopicId};
 
 use super::group_member::GroupMember;
 use super::{RETRY, Workload};
-use crate::check::Violation;
-use crate::check::causes::Standing;
-use crate::check::fatal_errors::{self, Instance, MemberKind};
+use crate::invariants::Violation;
+use crate::invariants::causes::Standing;
+use crate::invariants::fatal_errors::{self, Instance, MemberKind};
 use crate::plan::clients::{Interruption, MemberPlan};
 
 const GROUP: &str = "members";

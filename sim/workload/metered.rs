@@ -16,10 +16,10 @@ use ottla::protocol::wire::Records;
 
 use super::tenant::produce_request;
 use super::{CALL_MS_MAX, RETRY, Workload};
-use crate::check::cases::Rule;
-use crate::check::quotas::{Charge, Ledger, Mute};
-use crate::check::{Invariant, Violation};
 use crate::history::HistoryEvent;
+use crate::invariants::cases::Rule;
+use crate::invariants::quotas::{Charge, Ledger, Mute};
+use crate::invariants::{Invariant, Violation};
 use crate::plan::logins::MeteredRequest;
 use crate::plan::tenants::GUARDED_TOPIC;
 use crate::world::node_of;

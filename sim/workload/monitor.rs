@@ -22,8 +22,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{BROKER_PORT, RETRY, Workload, http, topic_label};
-use crate::check::Invariant;
-use crate::check::cases::Rule;
+use crate::invariants::Invariant;
+use crate::invariants::cases::Rule;
 use crate::net::address_of;
 use crate::prng::{Prng, Subsystem};
 use crate::world::id_of;

@@ -23,7 +23,7 @@ use ottla::types::cold::ColdCollect;
 
 use super::transact::{copies, originals};
 use super::{Role, Workload};
-use crate::check::Invariant::DescriptionsMatchCluster;
+use crate::invariants::Invariant::DescriptionsMatchCluster;
 use crate::plan::{DATA_DIR, Move, PlannedMove, SECOND_DIR};
 
 const TIMEOUT_MS: i32 = 5000;

@@ -15,8 +15,8 @@ use ottla::types::{ProducerId, TopicId};
 
 use super::record::{RecordWriter, hash_new_record};
 use super::{RETRY, SeenTopics, Workload, topic_label};
-use crate::check::Invariant;
 use crate::history::{HistoryEvent, Sequence};
+use crate::invariants::Invariant;
 use crate::plan::clients::{Burst, ProducerPlan};
 
 /// Once healed, a batch must find its fate within this.

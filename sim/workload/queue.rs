@@ -18,9 +18,9 @@ use ottla::types::{Offset, TopicIdPartition};
 use self::requests::Group;
 use self::writer::Writer;
 use super::{RETRY, Workload};
-use crate::check::queues::QueueModel;
-use crate::check::{Invariant, Violation};
 use crate::history::HistoryEvent;
+use crate::invariants::queues::QueueModel;
+use crate::invariants::{Invariant, Violation};
 use crate::plan::library::SHARE_GROUPS;
 use crate::plan::queue::{
     BACKOFF_MS_MAX, GROUP, LETTERS_TOPIC, LOCK_MS, QueuePlan, QueueStep, TOPIC,

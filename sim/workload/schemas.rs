@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use super::http::{self, Unanswered};
 use super::{RETRY, Workload};
-use crate::check::Invariant;
-use crate::check::cases::Rule;
-use crate::check::subjects::{self, CALLS_MAX, Call, Level, Outcome, Request, Shape};
 use crate::history::{Entry, HistoryEvent};
+use crate::invariants::Invariant;
+use crate::invariants::cases::Rule;
+use crate::invariants::subjects::{self, CALLS_MAX, Call, Level, Outcome, Request, Shape};
 use crate::plan::schemas::REGISTRY_PORT;
 use crate::prng::{Prng, Subsystem};
 

@@ -10,8 +10,8 @@ use ottla::protocol::messages::streams_group_heartbeat_response::EndpointToParti
 
 use self::model::Model;
 use super::Workload;
-use crate::check::Violation;
-use crate::check::streams::StreamsChecker;
+use crate::invariants::Violation;
+use crate::invariants::streams::StreamsChecker;
 
 mod member;
 mod model;

@@ -16,11 +16,11 @@ use ottla::protocol::records::record::{Header, Record};
 use ottla::types::Offset;
 
 use super::{RETRY, Workload, topic_label};
-use crate::check::Violation;
-use crate::check::cases::Rule;
-use crate::check::causes::Standing;
-use crate::check::tables::{TableChecker, TableReading, WriteOutcome};
 use crate::history::HistoryEvent;
+use crate::invariants::Violation;
+use crate::invariants::cases::Rule;
+use crate::invariants::causes::Standing;
+use crate::invariants::tables::{TableChecker, TableReading, WriteOutcome};
 use crate::plan::fault::Fault;
 use crate::plan::tables::{TableAction, TablePlan};
 

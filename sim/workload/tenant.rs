@@ -22,9 +22,9 @@ use ottla::security::acl::Operation;
 use ottla::types::{LeaderEpoch, Offset};
 
 use super::{CALL_MS_MAX, RETRY, Workload};
-use crate::check::Violation;
-use crate::check::access::Candidates;
 use crate::history::HistoryEvent;
+use crate::invariants::Violation;
+use crate::invariants::access::Candidates;
 use crate::net::address_of;
 use crate::plan::tenants::{
     GUARDED_TOPIC, LOGIN_PORT, TenantRequest, TenantStep, password_text, user_name,

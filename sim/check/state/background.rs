@@ -16,12 +16,11 @@ use ottla::types::{DirectoryId, Offset, TopicId};
 
 use super::image::{self, View};
 use super::replica::Replica;
-use super::replication::{id_of, node_of};
 use super::{Log, LogState, State, StateChecker};
 use crate::disk::files_below;
 use crate::disk::volume::Volume;
 use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::world::World;
+use crate::world::{World, id_of, node_of};
 
 /// The endings of files that are on their way in or out.
 const TRANSIENT: [&str; 5] = [".deleted", ".cleaned", ".swap", ".part", "index.tmp"];

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use ottla::env::probe::Event;
 use ottla::types::Offset;
 
-use super::replication::id_of;
 use super::{Log, State, StateChecker, Verdict, broken};
 use crate::check::Invariant::DamageReported;
 use crate::triggers::Milestone;
+use crate::world::id_of;
 
 impl StateChecker {
     /// Allows that partition 0 of `topic` loses the record before `end` on `node`. Returns its directory, or

@@ -21,7 +21,6 @@ use ottla::types::{
 };
 
 use super::image::View;
-use super::replication::id_of;
 use super::{Log, Verdict, broken};
 use crate::check::Invariant::{
     AnsweredDecisionKept, CommittedMetadataKept, MetadataChangesValid, ProducerIdsUnique,
@@ -30,6 +29,7 @@ use crate::check::Invariant::{
 use crate::check::partition_changes::broken_rule;
 use crate::disk::volume::Volume;
 use crate::plan::Plan;
+use crate::world::id_of;
 
 /// What it was, if it was there, and what it is.
 pub type ChangedPartition =

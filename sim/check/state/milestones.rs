@@ -5,10 +5,10 @@ use ottla::metadata::topic::PartitionRegistration;
 use ottla::types::{Offset, TopicId};
 
 use super::image::View;
-use super::replication::id_of;
 use super::{Log, State};
 use crate::disk::NodeDisk;
 use crate::triggers::Milestone;
+use crate::world::id_of;
 
 /// How a metadata record begins: the version of the frame, and its type.
 const CONFIG: [u8; 2] = [1, 4];

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use ottla::types::cold::ColdCollect;
 use ottla::types::{Offset, TopicId};
 
-use super::replication::id_of;
 use super::{Log, LogState, State, StateChecker, Verdict, broken};
 use crate::check::Invariant::AcknowledgedNeverLost;
+use crate::world::id_of;
 
 /// What the checkers knew of the logs of one node at some moment.
 pub struct NodeLogs(BTreeMap<Log, LogState>);

@@ -27,10 +27,9 @@ use crate::check::Invariant::{
 use crate::check::Violation;
 use crate::check::objects::format::{Catalog, Manifest, ObjectName, Page, Point};
 use crate::check::objects::{Description, Key, StoreReader};
-use crate::check::state::replication::id_of;
 use crate::disk::NodeDisk;
 use crate::store::Objects;
-use crate::world::World;
+use crate::world::{World, id_of};
 
 mod broker_reader;
 mod gaps;

@@ -16,9 +16,9 @@ use ottla::protocol::messages::broker_heartbeat_request::BrokerHeartbeatRequest;
 use ottla::types::{BrokerEpoch, LeaderEpoch, NodeId};
 
 use super::messages::{Alter, Metadata};
-use crate::check::partition_changes::broken_rule;
 use crate::explore::search::Fingerprint;
 use crate::explore::steps::Identity;
+use crate::invariants::partition_changes::broken_rule;
 
 const TOPIC: &str = "t";
 

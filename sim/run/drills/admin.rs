@@ -43,7 +43,7 @@ use ottla::types::TopicId;
 use super::options::{DELETE, SET};
 use super::refusals::{Case, Target, errors};
 use super::{Drills, Outcome, expect};
-use crate::check::state::replication::id_of;
+use crate::world::id_of;
 
 const STRANGER: i32 = 99;
 

@@ -43,10 +43,10 @@ use ottla::types::{DirectoryId, Uuid};
 use super::refusals::{Case, Target};
 use super::{Drills, Outcome, PATIENCE_MS, expect, expect_code, text};
 use crate::broker::CLUSTER_ID;
-use crate::check::state::replication::id_of;
 use crate::net::address_of;
 use crate::plan::CONTROLLER_PORT;
 use crate::workload::voters;
+use crate::world::id_of;
 
 const STRANGER: i32 = 99;
 const CONTROLLER_ENDPOINTS: i8 = 2;

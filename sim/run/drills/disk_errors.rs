@@ -19,14 +19,13 @@ use super::{
     expect, text,
 };
 use crate::check::state::image::{View, segment_path};
-use crate::check::state::replication::id_of;
 use crate::disk::faults::Fault;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::disk::volume::Volume;
 use crate::net::link::LinkFault;
 use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::workload::BROKER_PORT;
-use crate::world::Kill;
+use crate::world::{Kill, id_of};
 
 const RECORDS: i64 = 8;
 /// Up to so many calls succeed before the one that fails.

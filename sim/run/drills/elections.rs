@@ -16,12 +16,11 @@ use super::options::{SAFE_DOWNGRADE, UPGRADE};
 use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, expect_code, text};
 use crate::broker::CLUSTER_ID;
-use crate::check::state::replication::id_of;
 use crate::net::link::LinkFault;
 use crate::plan::DATA_DIR;
 use crate::plan::fault::ReplicatedLog;
 use crate::workload::voters;
-use crate::world::Kill;
+use crate::world::{Kill, id_of};
 
 /// Two rounds of an election: the votes of the first one may be split.
 const ELECTION_MS: u64 = 5000;
@@ -63,10 +62,23 @@ impl Drills {
         };
         // The broker in the process of the former leader takes its requests to the new one.
         let retried = async {
-            match self.plan.brokers().any(|broker| broker == voters[0]) {
-                true => self.expect_ok(Target::broker(voters[0]), &request).await.map(drop),
-                false => Ok(()),
+            if self.plan.brokers().all(|broker| broker != voters[0]) {
+                return Ok(());
             }
+            let create = async || {
+                let response = self.call(voters[0], &request).await;
+                response.map(|response| response.topics[0].error_code)
+            };
+
+            // It closes its connections once if it finds that it reaches no other node.
+            let code = match create().await {
+                Ok(code) => code,
+                Err(_) => match create().await? {
+                    code if code == ErrorCode::TopicAlreadyExists.code() => return Ok(()),
+                    code => code,
+                },
+            };
+            expect_code("CreateTopics at the former leader", code, ErrorCode::None)
         };
         tokio::try_join!(biased; failover, retried).map(drop)
     }

@@ -18,11 +18,10 @@ use super::{
     Drills, MOVE_REPORTED_MS, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text,
 };
 use crate::check::state::log_dir;
-use crate::check::state::replication::id_of;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::disk::volume::Volume;
 use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::world::Kill;
+use crate::world::{Kill, id_of};
 
 /// The controller looks every five minutes for leaders that are missing or not the preferred ones.
 const PERIODIC_ELECTION_MS: u64 = 360_000;

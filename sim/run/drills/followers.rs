@@ -5,10 +5,9 @@ use std::time::Duration;
 use ottla::protocol::messages::produce_request::{PartitionProduceData, ProduceRequest};
 
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch};
-use crate::check::state::replication::id_of;
 use crate::net::link::LinkFault;
 use crate::workload::BROKER_PORT;
-use crate::world::Kill;
+use crate::world::{Kill, id_of};
 
 /// One batch fills the response for its partition.
 const SMALL_FETCHES: [(&str, &str); 2] =

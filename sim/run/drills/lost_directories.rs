@@ -10,13 +10,12 @@ use super::{
 };
 use crate::check::state::image::segment_path;
 use crate::check::state::log_dir;
-use crate::check::state::replication::id_of;
 use crate::disk::faults::Fault;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::disk::volume::Volume;
 use crate::nemesis::replace_unneeded_disk;
 use crate::plan::{DATA_DIR, SECOND_DIR};
-use crate::world::Kill;
+use crate::world::{Kill, id_of};
 
 impl Drills {
     /// A log disappears before the controller has heard that it moved. It does not begin empty in its old place.

@@ -11,7 +11,7 @@ use ottla::protocol::wire::Text;
 
 use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, expect, expect_code};
-use crate::check::state::replication::id_of;
+use crate::world::id_of;
 
 pub const SET: i8 = 0;
 pub const DELETE: i8 = 1;

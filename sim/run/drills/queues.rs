@@ -14,7 +14,7 @@ use ottla::types::TopicId;
 
 use super::groups::SMALL_OFFSETS_TOPIC;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, expect, expect_code, text};
-use crate::check::queues::{ACCEPT, RELEASE};
+use crate::invariants::queues::{ACCEPT, RELEASE};
 use crate::workload::queue::requests::Group;
 use crate::world::Kill;
 

@@ -20,9 +20,8 @@ use ottla::types::cold::ColdCollect;
 
 use super::{Boxed, Drills, Outcome, PATIENCE_MS, batch, expect, expect_code, text};
 use crate::check::state::log_dir;
-use crate::check::state::replication::{id_of, node_of};
 use crate::plan::SECOND_DIR;
-use crate::world::Kill;
+use crate::world::{Kill, id_of, node_of};
 
 const PARTITIONS: i32 = 6;
 const REPLICATION_FACTOR: usize = 2;

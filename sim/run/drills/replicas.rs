@@ -19,10 +19,9 @@ use super::options::{DELETE, SET};
 use super::{
     Drills, Outcome, PATIENCE_MS, PROMPT_MS, SMALL_SEGMENTS, batch, expect, expect_code, text,
 };
-use crate::check::state::replication::{id_of, node_of};
 use crate::net::link::LinkFault;
 use crate::workload::BROKER_PORT;
-use crate::world::Kill;
+use crate::world::{Kill, id_of, node_of};
 
 /// Less than `replica.fetch.wait.max.ms`.
 const COMMIT_MS: u64 = 400;

@@ -27,11 +27,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::refusals::Target;
 use super::{Drills, Outcome, PATIENCE_MS, PROMPT_MS, batch, expect, expect_code, text};
-use crate::check::state::replication::node_of;
 use crate::net::address_of;
 use crate::net::link::LinkFault;
 use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::workload::BROKER_PORT;
+use crate::world::node_of;
 
 /// Where the version is in the frame of a request.
 const VERSION_BYTES: std::ops::Range<usize> = 6..8;

@@ -22,11 +22,10 @@ use super::batch;
 use super::expect;
 use super::text;
 use crate::broker::source;
-use crate::check::state::replication::id_of;
 use crate::net::link::LinkFault;
 use crate::plan::store::{QUARANTINE, STORE_URL};
 use crate::store::{Objects, StoreFault, StoreFaultKind};
-use crate::world::Kill;
+use crate::world::{Kill, id_of};
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 

@@ -9,9 +9,9 @@ use ottla::types::Offset;
 use super::{ONLY_COPY, Prober, is_on};
 use crate::check::state::image::segment_path;
 use crate::check::state::log_dir;
-use crate::check::state::replication::id_of;
 use crate::plan::fault::PlannedFault;
 use crate::prng::Prng;
+use crate::world::id_of;
 
 const REPAIRED: &str = "lasting-repaired";
 const OLD_BATCHES: u64 = 8;

@@ -8,9 +8,9 @@ use ottla::protocol::messages::produce_request::{
 use ottla::protocol::wire::{Records, Text};
 
 use super::{Prober, WRITTEN};
-use crate::check::state::replication::id_of;
-use crate::check::{Invariant, Violation};
+use crate::invariants::{Invariant, Violation};
 use crate::plan::fault::Lasting;
+use crate::world::id_of;
 
 const NOTICED_WITHIN: Duration = Duration::from_secs(5);
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 use ottla::metadata::record::MetadataVersion;
 
 use super::{Prober, QUICK_ROUNDS, RETRY, SLOW_SYNC, Scene, WRITTEN};
-use crate::check::Violation;
 use crate::check::state::log_dir;
-use crate::check::state::replication::id_of;
 use crate::disk::device::Sickness;
+use crate::invariants::Violation;
 use crate::plan::fault::{PlannedFault, ReplicatedLog};
 use crate::plan::{DATA_DIR, SECOND_DIR};
+use crate::world::id_of;
 
 /// From the beginning of the fault. The simulated network and disks are slower than real ones.
 const REPLACED_WITHIN: Duration = Duration::from_secs(6);

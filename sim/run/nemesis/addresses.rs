@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use super::Nemesis;
-use crate::check::state::replication::id_of;
-use crate::check::{Invariant, Violation};
+use crate::invariants::{Invariant, Violation};
 use crate::net::link::LinkFault;
 use crate::plan::NodeRole;
 use crate::plan::fault::{Fault, PlannedFault};
-use crate::world::{Kill, World};
+use crate::world::{Kill, World, id_of};
 
 /// A twin waits for a minute, from the first refusal on.
 const TWIN_LIFE_MAX: Duration = Duration::from_secs(90);

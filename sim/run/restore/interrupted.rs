@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::{SecondCluster, inconsistent, wait_until};
 use crate::broker;
-use crate::check::Violation;
 use crate::disk::files_below;
 use crate::disk::power_loss::SurvivingWrites;
 use crate::disk::volume::Volume;
 use crate::env::SimEnv;
+use crate::invariants::Violation;
 use crate::plan::{DATA_DIR, SECOND_DIR};
 use crate::world::{Kill, Running};
 

@@ -18,13 +18,12 @@ use self::snapshot::Snapshot;
 use crate::check::objects::format::Mark;
 use crate::check::objects::{Key, StoreReader};
 use crate::check::state::StateChecker;
-use crate::check::state::replication::id_of;
 use crate::check::stored_records::StoredRecords;
-use crate::check::{Invariant, Violation};
+use crate::invariants::{Invariant, Violation};
 use crate::plan::Plan;
 use crate::plan::store::{Mistake, OldDisksPlan, STORE_URL};
 use crate::store::{StoreFault, StoreFaultKind};
-use crate::world::World;
+use crate::world::{World, id_of};
 
 mod cluster;
 mod operator;

@@ -163,8 +163,9 @@ pub fn failure_text(report: &Report, command: &str, dir: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::Invariant;
-    use crate::run::{Failure, Kind};
+    use crate::invariants::Invariant;
+    use crate::invariants::Kind;
+    use crate::run::Failure;
 
     const FILE: &str = "target/x/plan.json";
 

@@ -2,8 +2,9 @@
 
 use super::batch::{Arguments, Batch};
 use super::{artifacts, process};
+use crate::invariants::Kind;
 use crate::plan::Plan;
-use crate::run::{Kind, Report};
+use crate::run::Report;
 
 pub fn run(arguments: &Arguments) -> i32 {
     if !arguments.with.is_empty() {

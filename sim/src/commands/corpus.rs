@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{artifacts, in_parallel, process, run};
-use crate::check::Invariant;
+use crate::invariants::{Invariant, Kind};
 use crate::plan::Plan;
-use crate::run::{Kind, Report};
+use crate::run::Report;
 use ottla::types::cold::ColdSort;
 
 #[derive(Args)]

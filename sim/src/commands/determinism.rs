@@ -2,7 +2,8 @@
 
 use super::batch::{Arguments, Batch};
 use super::{artifacts, process, run};
-use crate::run::{Failure, Kind, Report};
+use crate::invariants::Kind;
+use crate::run::{Failure, Report};
 
 pub fn compare(arguments: &Arguments) -> i32 {
     let batch = Batch::over(arguments, |seed| {

@@ -13,8 +13,9 @@ use ottla::types::cold::ColdCollect;
 use self::table::{Reasons, Said, markdown, measured, rows};
 use crate::commands::{in_parallel, process};
 use crate::fields::{Seen, Tables, Watch};
+use crate::invariants::Kind;
 use crate::plan::Plan;
-use crate::run::{Kind, Report};
+use crate::run::Report;
 
 mod table;
 

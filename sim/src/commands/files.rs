@@ -1,5 +1,6 @@
 //! `cargo sim files`: damages each kind of file in each way, on a single node and in a cluster.
 
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use tracing_subscriber::filter::LevelFilter;
@@ -7,7 +8,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::disk::damage::FileKind;
 use crate::file_sweep::{self, BrokerLog, Tally};
-use crate::run::Kind;
+use crate::invariants::Kind;
 
 /// The futures of an unoptimized broker are large.
 const STACK_BYTES: usize = 64 << 20;
@@ -34,37 +35,68 @@ fn parse_kind(name: &str) -> Result<FileKind, String> {
 
 pub fn run(arguments: &Arguments) -> i32 {
     let kinds = if arguments.kinds.is_empty() { FileKind::ALL } else { &arguments.kinds };
-    let is_wanted =
-        |nodes: &usize| arguments.nodes.as_ref().is_none_or(|only| *only == nodes.to_string());
+    let sizes = arguments.nodes.as_deref().map_or(vec!["1", "3"], |nodes| vec![nodes]);
+    let sweeps: Vec<(FileKind, &str)> =
+        sizes.iter().flat_map(|nodes| kinds.iter().map(|kind| (*kind, *nodes))).collect();
+
+    // A run can only be repeated if it is the first in its process.
+    let has_passed = match sweeps[..] {
+        [(kind, nodes)] => run_here(arguments, kind, nodes),
+        _ => {
+            let jobs = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+            let results = super::in_parallel(jobs, &sweeps, |&(kind, nodes)| {
+                run_in_process(arguments, kind, nodes)
+            });
+            let passed = results.iter().filter(|has_passed| **has_passed).count();
+            println!("sweeps: {passed} passed, {} failed", sweeps.len() - passed);
+            passed == sweeps.len()
+        }
+    };
+    if has_passed { 0 } else { Kind::Safety as i32 }
+}
+
+fn name_of(kind: FileKind) -> String {
+    serde_json::json!(kind).as_str().expect("a kind has no fields").to_string()
+}
+
+fn run_in_process(arguments: &Arguments, kind: FileKind, nodes: &str) -> bool {
+    let status = std::env::current_exe().and_then(|program| {
+        Command::new(program)
+            .args([
+                "files",
+                &name_of(kind),
+                "--nodes",
+                nodes,
+                "--seed",
+                &arguments.seed.to_string(),
+            ])
+            .args(arguments.log.then_some("--log"))
+            .stdin(Stdio::null())
+            .status()
+    });
+    status
+        .inspect_err(|error| eprintln!("cannot start a sweep: {error}"))
+        .is_ok_and(|status| status.success())
+}
+
+fn run_here(arguments: &Arguments, kind: FileKind, nodes: &str) -> bool {
     let seed = arguments.seed;
+    let nodes = nodes.parse().expect("the command line allows only numbers");
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+    let running = thread.spawn(move || sweep(seed, nodes, kind));
+    let ended = running.expect("the system has a thread left").join();
+    let Tally { right, refused, failed } =
+        ended.unwrap_or_else(|_| Tally::of_failure("a panic".to_string()));
 
-    let mut cases = 0;
-    let mut failures = 0;
-    for nodes in [1, 3].into_iter().filter(is_wanted) {
-        for &kind in kinds {
-            let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
-            let running = thread.spawn(move || sweep(seed, nodes, kind));
-            let ended = running.expect("the system has a thread left").join();
-            let Tally { right, refused, failed } =
-                ended.unwrap_or_else(|_| Tally::of_failure("a panic".to_string()));
-
-            let name = serde_json::json!(kind);
-            println!(
-                "{name} --nodes {nodes} --seed {seed}: {right} right, {refused} refused by name"
-            );
-            for failure in &failed {
-                println!("  FAILED {}", failure.evidence);
-                if arguments.log {
-                    println!("{}", failure.log);
-                }
-            }
-            cases += right + refused + failed.len();
-            failures += failed.len();
+    let command = format!("files {} --nodes {nodes} --seed {seed}", name_of(kind));
+    println!("{command}: {right} right, {refused} refused by name");
+    for failure in &failed {
+        println!("{command}: FAILED {}", failure.evidence);
+        if arguments.log {
+            println!("{}", failure.log);
         }
     }
-
-    println!("files: {} passed, {failures} failed", cases - failures);
-    if failures == 0 { 0 } else { Kind::Safety as i32 }
+    failed.is_empty()
 }
 
 fn sweep(seed: u64, nodes: usize, kind: FileKind) -> Tally {

@@ -6,10 +6,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::check::Violation;
 use crate::check::history::{self as checkers, Conditions, Excuse};
 use crate::history;
-use crate::run::Kind;
+use crate::invariants::{Kind, Violation};
 use ottla::types::cold::ColdCollect;
 
 #[derive(Args, Clone)]

@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::artifacts;
+use crate::invariants::Kind;
 use crate::plan::Plan;
 use crate::report::explanation::{complete, explain};
-use crate::run::{self, Failure, Kind, Report, RunOutcome};
+use crate::run::{self, Failure, Report, RunOutcome};
 use crate::trace;
 
 /// Between two looks at the CPU time of a run.

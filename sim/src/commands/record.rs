@@ -17,11 +17,10 @@ use ottla::env::clock::Clock;
 use ottla::env::erased::DynEnv;
 use ottla::env::tokio::TokioEnv;
 
-use crate::check::Violation;
 use crate::commands::judge;
 use crate::history;
+use crate::invariants::{Kind, Violation};
 use crate::plan::Plan;
-use crate::run::Kind;
 use crate::workload::{self, Harness, Role, Workload};
 
 /// What was begun must end within this once nothing is broken any more.

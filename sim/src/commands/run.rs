@@ -3,8 +3,8 @@
 use super::batch::{self, Batch};
 use super::summary::{self, Summary};
 use super::{artifacts, process};
-use crate::check::cases;
-use crate::run::{Kind, Report};
+use crate::invariants::{Kind, cases};
+use crate::run::Report;
 
 pub type Arguments = batch::Arguments;
 

@@ -183,8 +183,8 @@ fn write(file: &Path, plan: &Value) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::Invariant;
-    use crate::run::Kind;
+    use crate::invariants::Invariant;
+    use crate::invariants::Kind;
 
     fn signature(kind: Kind, invariant: Option<Invariant>, evidence: &str) -> String {
         signature_of(&Failure { kind, invariant, evidence: evidence.to_string(), events: vec![] })

@@ -8,13 +8,13 @@ use serde::Serialize;
 
 use super::artifacts::{self, BuildInfo};
 use super::batch::{Arguments, Batch, Mix};
-use crate::check::Invariant;
 use crate::drills::tally::Tally;
+use crate::invariants::{Invariant, Kind};
 use crate::plan::bounds;
 use crate::plan::draw::interruptions::INTERRUPTED_EVERY;
 use crate::plan::fault::Class;
 use crate::plan::features::Feature;
-use crate::run::{Kind, Report};
+use crate::run::Report;
 use crate::triggers::Milestone;
 use ottla::types::cold::ColdCollect;
 

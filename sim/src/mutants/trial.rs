@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use super::{Mutant, Verdict};
 use crate::commands::process::{self, Program};
+use crate::invariants::Kind;
 use crate::plan::Plan;
-use crate::run::Kind;
 
 /// How long and how hard to try.
 #[derive(Clone, Copy)]

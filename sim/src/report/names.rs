@@ -85,7 +85,7 @@ mod tests {
     use ottla::types::NodeId;
 
     use super::*;
-    use crate::check::state::replication::id_of;
+    use ottla_sim_world::world::id_of;
 
     #[test]
     fn a_node_is_named_as_in_the_plan() {

@@ -11,8 +11,8 @@ use ottla::types::TopicIdPartition;
 use ottla::types::cold::ColdCollect;
 
 use super::{GROUP, Member, PREFIXES};
-use crate::check::Invariant;
 use crate::group_member::GroupMember;
+use crate::invariants::Invariant;
 
 /// The type of a member in ConsumerGroupDescribe.
 const CLASSIC_MEMBER: i8 = 0;

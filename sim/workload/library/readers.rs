@@ -15,7 +15,7 @@ use ottla::types::Offset;
 use ottla::types::cold::ColdCollect;
 
 use super::{Application, MEMBER, NAME};
-use crate::check::Invariant::{HealthyWorkDone, LibraryReadsAll};
+use crate::invariants::Invariant::{HealthyWorkDone, LibraryReadsAll};
 use crate::plan::library::{PARTITIONS, ReaderKind, ReaderPlan, SHARE_GROUPS, TOPIC};
 
 const WAIT: Duration = Duration::from_secs(1);

@@ -20,8 +20,10 @@ use ottla::types::{Instant, NodeId};
 
 use super::requests::Group;
 use super::{DECOMPRESSED_BYTES_MAX, check_codes};
-use crate::check::Invariant::{AcknowledgementsAtomic, MembersSurvive, OnlyReadableIsAcquired};
-use crate::check::queues::{ACCEPT, GAP, RENEW};
+use crate::invariants::Invariant::{
+    AcknowledgementsAtomic, MembersSurvive, OnlyReadableIsAcquired,
+};
+use crate::invariants::queues::{ACCEPT, GAP, RENEW};
 use crate::plan::queue::{GROUP, HEARTBEAT_MS, Oddity, PlannedPoll, QueuePlan, TOPIC, WorkerPlan};
 use crate::workload::{RETRY, Workload};
 

@@ -14,8 +14,8 @@ use ottla::types::Offset;
 use serde_json::Value;
 
 use super::Actor;
-use crate::check::Invariant;
-use crate::check::cases::Rule;
+use crate::invariants::Invariant;
+use crate::invariants::cases::Rule;
 
 const ALL_VERSIONS: &str = "/schemas?deleted=true";
 const EAGER_COMPACTION: [(&str, &str); 2] =

@@ -7,9 +7,9 @@ use ottla::env::Env;
 use ottla::protocol::error::ErrorCode;
 
 use super::{Actor, Registration};
-use crate::check::Invariant;
-use crate::check::cases::Rule;
-use crate::check::subjects::{Request, Shape};
+use crate::invariants::Invariant;
+use crate::invariants::cases::Rule;
+use crate::invariants::subjects::{Request, Shape};
 use crate::workload::CALL_MS_MAX;
 use crate::workload::tenant::produce_request;
 

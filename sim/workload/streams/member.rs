@@ -24,11 +24,11 @@ use ottla::protocol::wire::{Request, Text};
 use ottla::types::NodeId;
 
 use super::model::{Model, copartition_group};
-use crate::check::Invariant;
-use crate::check::cases::Rule;
-use crate::check::causes::Standing;
-use crate::check::fatal_errors::Instance;
-use crate::check::streams::Exchange;
+use crate::invariants::Invariant;
+use crate::invariants::cases::Rule;
+use crate::invariants::causes::Standing;
+use crate::invariants::fatal_errors::Instance;
+use crate::invariants::streams::Exchange;
 use crate::plan::streams::{HEARTBEAT_MS, StreamsMemberPlan, StreamsTurn};
 use crate::workload::Workload;
 

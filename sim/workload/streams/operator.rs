@@ -18,9 +18,9 @@ use ottla::protocol::messages::streams_group_heartbeat_response::{
 
 use super::model::Model;
 use super::replay;
-use crate::check::Invariant;
-use crate::check::streams::check_description;
 use crate::history::HistoryEvent;
+use crate::invariants::Invariant;
+use crate::invariants::streams::check_description;
 use crate::plan::streams::StreamsPlan;
 use crate::workload::Workload;
 use crate::workload::inspect::NOT_ASKED;

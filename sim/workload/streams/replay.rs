@@ -13,7 +13,7 @@ use ottla::protocol::messages::streams_group_describe_response::{DescribedGroup,
 use ottla::types::Offset;
 use ottla::types::cold::ColdCollect;
 
-use crate::check::Invariant;
+use crate::invariants::Invariant;
 use crate::workload::Workload;
 
 const FETCH: FetchOptions = FetchOptions { wait_ms_max: 0, bytes_min: 1, bytes_max: 64 << 10 };

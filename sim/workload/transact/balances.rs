@@ -15,7 +15,7 @@ use ottla::protocol::records::record::Header;
 use ottla::types::Offset;
 
 use super::of_run;
-use crate::check::Invariant;
+use crate::invariants::Invariant;
 use crate::plan::Plan;
 use crate::plan::clients::BalanceUpdate;
 use crate::workload::Workload;

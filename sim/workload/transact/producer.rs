@@ -36,8 +36,8 @@ use ottla::types::{LeaderEpoch, NodeId, ProducerId};
 use super::super::{RETRY, Workload};
 use super::fatal::{self, Circumstances};
 use super::transactional_id;
-use crate::check::Invariant;
 use crate::history::HistoryEvent;
+use crate::invariants::Invariant;
 use crate::plan::clients::TransactorPlan;
 
 /// Since this transaction version brokers add partitions to transactions, and each transaction has an

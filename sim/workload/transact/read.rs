@@ -18,8 +18,8 @@ use ottla::types::cold::ColdCollect;
 use super::balances::BalanceReader;
 use super::producer::TransactionalProducer;
 use super::{PARTITIONS, copies, copy, group, originals};
-use crate::check::Invariant;
 use crate::history::HistoryEvent;
+use crate::invariants::Invariant;
 use crate::workload::{RETRY, Workload};
 
 /// No client waits: the readers ask one partition after the other.

@@ -22,6 +22,7 @@ pub struct Image {
 }
 
 impl Image {
+    #[allow(clippy::len_without_is_empty)]
     pub fn len(&self) -> u64 {
         self.len
     }

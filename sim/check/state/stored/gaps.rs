@@ -7,8 +7,7 @@ use ottla::types::{Offset, TopicIdPartition};
 use super::config_of;
 use crate::check::objects::Key;
 use crate::check::state::StateChecker;
-use crate::check::state::replication::id_of;
-use crate::world::World;
+use crate::world::{World, id_of};
 
 struct Gap {
     id: TopicIdPartition,

@@ -10,8 +10,7 @@ use super::config_of;
 use crate::check::objects::Key;
 use crate::check::objects::format::{ObjectName, Segment};
 use crate::check::state::StateChecker;
-use crate::check::state::replication::id_of;
-use crate::world::World;
+use crate::world::{World, id_of};
 
 impl StateChecker {
     /// Something that is still to be uploaded or deleted. A backup needs a complete point after `since`.
