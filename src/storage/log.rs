@@ -40,6 +40,7 @@ use crate::types::{LeaderEpoch, Offset};
 mod active_segment;
 pub mod append;
 pub mod atomic_write;
+mod boxed;
 pub mod checkpoint;
 pub mod checkpoint_file;
 pub mod checksums;

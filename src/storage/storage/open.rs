@@ -351,7 +351,7 @@ impl Storage {
         let mut retried = false;
         let (log, recovered, now_ms) = loop {
             let (env, now_ms) = (self.env.clone(), self.env.clock().wall_ms());
-            match Log::open(env, &path, topic.id, config.clone(), known, now_ms).await {
+            match Log::open_boxed(env, &path, topic.id, config.clone(), known, now_ms).await {
                 Err(why @ (OpenError::TopicIdMismatch { .. } | OpenError::Deleted { .. }))
                     if !retried =>
                 {

@@ -209,8 +209,14 @@ impl Storage {
         let config = log_config(&partition.config(), expiration_ms, self.env.random_u64());
         let known = CheckpointState { log_start, ..CheckpointState::default() };
         let now_ms = self.env.clock().wall_ms();
-        let opened =
-            Log::open(self.env.clone(), &path, partition.topic_id, config.into(), known, now_ms);
+        let opened = Log::open_boxed(
+            self.env.clone(),
+            &path,
+            partition.topic_id,
+            config.into(),
+            known,
+            now_ms,
+        );
         // On a full disk the directory may be there without its files.
         let remove = |_: &OpenError| to.files.remove_log_later(path.clone(), Duration::ZERO);
         let (mut log, _) = opened.await.inspect_err(remove)?;

@@ -68,7 +68,7 @@ impl LogWriter<'_> {
         let log_start = next.as_ref().map_or(stored.cut.end, |it| it[0].base_offset().min(start));
         let known = CheckpointState { log_start, ..CheckpointState::default() };
         let (mut log, _) =
-            Log::open(env.clone(), &path, topic.id, config.clone().into(), known, now_ms)
+            Log::open_boxed(env.clone(), &path, topic.id, config.clone().into(), known, now_ms)
                 .await
                 .map_err(|it| failed(&it))?;
         while let Some(some) = next {

@@ -1,0 +1,42 @@
+//! The broker's ways to open a log.
+//!
+//! An `async` function is generated again wherever it is awaited, and recovery is the largest one.
+//! Behind these boxes the replicas, the quorum and the restore share one copy of it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::recovery::{CheckpointState, OpenError, RecoveryReport};
+use super::{Log, LogConfig};
+use crate::env::erased::{Boxed, DynEnv};
+use crate::types::{Offset, TopicId};
+
+impl Log<DynEnv> {
+    /// As [`Log::open`].
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn open_boxed(
+        env: DynEnv,
+        dir: &Path,
+        topic_id: TopicId,
+        config: Arc<LogConfig>,
+        known: CheckpointState,
+        now_ms: i64,
+    ) -> Boxed<'_, Result<(Log<DynEnv>, RecoveryReport), OpenError>> {
+        Box::pin(Log::open(env, dir, topic_id, config, known, now_ms))
+    }
+
+    /// As [`Log::create_anew`].
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn create_boxed(
+        env: DynEnv,
+        dir: &Path,
+        topic_id: TopicId,
+        config: Arc<LogConfig>,
+        start: Offset,
+        now_ms: i64,
+    ) -> Boxed<'_, Result<Log<DynEnv>, OpenError>> {
+        Box::pin(Log::create_anew(env, dir, topic_id, config, start, now_ms))
+    }
+}
