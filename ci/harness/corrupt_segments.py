@@ -9,7 +9,7 @@ import brokers
 
 # Positions in a batch: its offset, length, leader epoch, magic byte and records.
 FIELDS = (7, 10, 14, 16, 64)
-REPAIRED = re.compile(r"corrupt batches replaced.*fetched_bytes=(\d+)")
+REPAIRED = re.compile(r"corrupt batches replaced.*fetched_bytes\W+(\d+)")
 
 
 @dataclass(frozen=True)

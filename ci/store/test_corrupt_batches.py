@@ -62,7 +62,7 @@ def test_a_batch_without_a_copy_is_reported_until_its_records_are_deleted(new):
     batch = stored_batches(node, "t-0")[0]
     batch.corrupt(FIELDS[-1])
     wait_until(lambda: "damaged replica" in ottla(node, "cluster", "health", code=None).stdout)
-    wait_until(lambda: f"file={batch.segment}" in node.log.read_text())
+    wait_until(lambda: str(batch.segment) in node.log.read_text())
     ottla(node, "produce", "t", stdin="new")
 
     ottla(node, "topic", "trim", "t", "--before", 1, "--yes")
@@ -71,16 +71,19 @@ def test_a_batch_without_a_copy_is_reported_until_its_records_are_deleted(new):
     assert consumed(node.start(), "t") == "kept\nnew\n"
 
 
-def test_the_cleaner_has_a_batch_repaired_and_goes_on(new):
+def test_the_cleaner_has_a_batch_repaired_from_peers_that_have_compacted_it(new):
     cluster = new({"log.scrub.interval.ms": 0, "log.cleaner.backoff.ms": 100}, nodes=3).start()
     create(cluster, "t", {"segment.bytes": "1MiB", "min.insync.replicas": 3}, "-r", 3)
     for letter in "abcdef":
         ottla(cluster, "produce", "t", "-k", "key", stdin=letter * 400_000)
 
     node = cluster.nodes[2]
+    node.stop()
     stored_batches(node, "t-0")[1].corrupt(FIELDS[-1])
-    ottla(cluster, "config", "set", "--topic", "t", "cleanup.policy=compact", "--yes")
+    ottla(cluster.nodes[1], "config", "set", "--topic", "t", "cleanup.policy=compact", "--yes")
+    wait_until(lambda: all(log_bytes(cluster.nodes[peer]) < 4 * 400_000 for peer in (1, 3)))
 
+    node.start()
     wait_until(lambda: "corrupt batches replaced" in node.log.read_text())
     wait_until(lambda: log_bytes(node) < 4 * 400_000)
     assert consumed(cluster, "t").endswith("f\n")

@@ -20,6 +20,8 @@ mod damaged_file;
 
 /// So many index entries are tried before a verifier begins at the start of the segment.
 const INDEX_ENTRIES_TRIED: usize = 8;
+/// Through so many damaged batches in a row, their headers are followed.
+const DAMAGED_HEADERS_FOLLOWED: usize = 16;
 /// Reads from the page cache never wait, so the verifier yields after this many bytes.
 const BYTES_PER_YIELD: u64 = 1 << 20;
 
@@ -248,22 +250,14 @@ impl<E: Env> SegmentVerifier<E> {
 
     /// The position and the offset of the first intact batch after the damage.
     async fn find_intact_batch(&mut self) -> Option<(u64, Offset)> {
-        // Most damage spares the header, which then says where and with which offset to go on.
-        let header = self.file.header(self.at).await.ok();
-        let offset_count = self.file.offset_count(self.at).await;
-        let predicted = offset_count.map(|count| self.next.plus(count.into()));
-        let mut overlapping = None;
-        if let Some(header) = header {
-            let position = self.at + u64::from(header.size_bytes());
-            match self.credible_offset(position, predicted).await {
-                Some(offset) if Some(offset) == predicted => return Some((position, offset)),
-                // Where gaps are normal, either of two overlapping batches may have the wrong offset.
-                Some(offset) if self.expected.has_gaps && offset < header.next_offset() => {
-                    overlapping = self.file.batch(self.at).await.is_ok().then_some(position);
-                }
-                _ => {}
-            }
+        if let Some(found) = self.follow_damaged_headers().await {
+            return Some(found);
         }
+
+        // The length may be what is wrong.
+        let claim = self.file.claim(self.at).await;
+        let predicted = claim.map(|claim| self.next.plus(claim.offset_count.into()));
+        let overlapping = self.overlapping_batch().await;
 
         // If whole batches are missing, the hole has no bytes, and the batch here is intact.
         let mut from = self.at;
@@ -281,6 +275,29 @@ impl<E: Env> SegmentVerifier<E> {
             from = end;
         }
         None
+    }
+
+    /// Most damage spares the lengths and counts, which then say where and with which offset to go on.
+    async fn follow_damaged_headers(&mut self) -> Option<(u64, Offset)> {
+        let mut position = self.at;
+        let mut predicted = self.next;
+        for _ in 0..DAMAGED_HEADERS_FOLLOWED {
+            let claim = self.file.claim(position).await?;
+            position += claim.size_bytes;
+            predicted = predicted.plus(claim.offset_count.into());
+            if self.credible_offset(position, Some(predicted)).await == Some(predicted) {
+                return Some((position, predicted));
+            }
+        }
+        None
+    }
+
+    /// The position of the next batch, if it overlaps the one here. Where gaps are normal, either of
+    /// them may have the wrong offset.
+    async fn overlapping_batch(&mut self) -> Option<u64> {
+        let batch = self.file.batch(self.at).await.ok().filter(|_| self.expected.has_gaps)?;
+        let position = self.at + u64::from(batch.size_bytes());
+        (self.file.claim(position).await?.base < batch.next_offset()).then_some(position)
     }
 
     /// The offset of the batch at `position`, if that is intact and a neighbour confirms the offset.
@@ -303,9 +320,10 @@ impl<E: Env> SegmentVerifier<E> {
         let end = position + u64::from(header.size_bytes());
         let following = match end == self.file.size() {
             true => self.segment.end,
-            false => self.file.header(end).await.ok()?.base_offset(),
+            false => self.file.claim(end).await?.base,
         };
-        self.expected.may_follow(following, header.next_offset()).then_some(base)
+        let is_in_segment = following <= self.segment.end;
+        (is_in_segment && self.expected.may_follow(following, header.next_offset())).then_some(base)
     }
 
     async fn has_valid_headers(&mut self, hole: &Hole) -> bool {

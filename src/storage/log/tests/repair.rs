@@ -89,16 +89,20 @@ fn any_flipped_bit_costs_only_its_own_batch() {
 }
 
 #[test]
-fn an_intact_batch_between_two_corrupt_headers_is_found() {
+fn an_intact_batch_between_corrupt_headers_is_found() {
+    let [offset, length, epoch, magic, records] = [7, 10, 14, 16, 70];
     run(async {
-        let env = memory();
-        let (log, batches) = written(&env, &small()).await;
-        let size = u64::from(batches[0].size_bytes());
+        for bytes in [[length, epoch, magic], [magic, records, offset], [offset, length, length]] {
+            let env = memory();
+            let (log, batches) = written(&env, &small()).await;
+            let size = u64::from(batches[0].size_bytes());
 
-        flip(&env, size + 10, 0);
-        flip(&env, 3 * size + 16, 0);
+            for (number, byte) in [1, 2, 4].into_iter().zip(bytes) {
+                flip(&env, number * size + byte, 0);
+            }
 
-        assert_eq!(holes(&log, &batches).await, [(2, 4), (6, 8)]);
+            assert_eq!(holes(&log, &batches).await, [(2, 6), (8, 10)], "{bytes:?}");
+        }
     });
 }
 

@@ -2,13 +2,16 @@
 
 use std::io;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use crate::env::disk::File;
 use crate::log::index;
 use crate::log::scan::BatchScanner;
 use crate::log::verify::Corruption;
-use crate::protocol::records::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES, MAGIC};
+use crate::protocol::records::batch::{
+    Batch, BatchError, BatchHeader, HEADER_BYTES, MAGIC, OVERHEAD_BYTES,
+};
+use crate::types::Offset;
 
 const CHUNK_BYTES: u32 = 1 << 20;
 /// The smallest unit in which a disk fails.
@@ -16,7 +19,15 @@ const SECTOR_BYTES: u64 = 512;
 
 /// Positions in the header of a batch.
 const MAGIC_AT: u64 = 16;
-const LAST_OFFSET_DELTA_AT: u64 = 23;
+const LAST_OFFSET_DELTA_AT: usize = 23;
+
+/// What a header says of its place, also if its other fields are invalid. Any of it may be wrong.
+#[derive(Clone, Copy)]
+pub(super) struct Claim {
+    pub base: Offset,
+    pub size_bytes: u64,
+    pub offset_count: u32,
+}
 
 pub(super) struct DamagedFile<F> {
     /// `None` if it is missing.
@@ -66,10 +77,14 @@ impl<F: File> DamagedFile<F> {
         Ok(batch)
     }
 
-    /// How many offsets the header at `position` claims, also if its other fields are invalid.
-    pub async fn offset_count(&mut self, position: u64) -> Option<u32> {
-        let field = self.read(position + LAST_OFFSET_DELTA_AT, 4).await.ok()?;
-        u32::from_be_bytes(*field.first_chunk()?).checked_add(1)
+    pub async fn claim(&mut self, position: u64) -> Option<Claim> {
+        let mut header = self.read(position, HEADER_BYTES as u32).await.ok()?;
+        let last_offset_delta = header.get(LAST_OFFSET_DELTA_AT..)?.try_get_u32().ok()?;
+        Some(Claim {
+            base: Offset(header.get_i64()),
+            size_bytes: u64::from(header.get_u32()) + OVERHEAD_BYTES as u64,
+            offset_count: last_offset_delta.saturating_add(1),
+        })
     }
 
     /// Searches one sector for the magic byte. Returns the positions from `from` on at which a batch
