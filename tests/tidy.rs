@@ -65,11 +65,16 @@ const BROKER_PARTS: &[&str] = &[
     "src/broker/queues",
 ];
 
-/// In a lower crate, and yet none of its business.
-const STRANGERS: &[(&str, &str, &str)] = &[
-    ("log", "metadata", "a log knows nothing of its topic"),
-    ("quorum", "metadata", "the quorum does not know what a record means"),
-    ("controller", "partition", "the controller speaks in metadata records alone"),
+/// A folder, the modules of lower crates that are none of its business, and why.
+const STRANGERS: &[(&str, &[&str], &str)] = &[
+    ("src/storage/log", &["metadata"], "a log knows nothing of its topic"),
+    ("src/controller/quorum", &["metadata"], "the quorum does not know what a record means"),
+    (
+        "src/controller",
+        &["partition", "storage"],
+        "the controller speaks in metadata records alone",
+    ),
+    ("src/coordinator", &["storage"], "the broker hands a coordinator its partitions"),
 ];
 
 /// Given the same events, a pure file does the same thing, for ever. Its header says so in a sentence that begins
@@ -83,6 +88,8 @@ const BANNED_IN_PURE: &[(&str, &str)] = &[
     ("async", "an event that comes in, an effect that goes out"),
     ("await", "an event that comes in, an effect that goes out"),
     ("crate::env", "`now` and chance as arguments"),
+    ("ottla_base::env", "`now` and chance as arguments"),
+    ("ottla_os", "`now` and chance as arguments"),
     ("HashMap", "BTreeMap: its order is the same everywhere"),
     ("HashSet", "BTreeSet: its order is the same everywhere"),
     ("Mutex", "an owner, who calls"),
@@ -182,7 +189,11 @@ const BANNED_IN_RUNS: &[(&str, &str)] = &[
 /// These stand around the runs, in the real world.
 const AROUND_RUNS: &[&str] = &[
     "sim/explore",
-    "sim/src",
+    "sim/src/cli.rs",
+    "sim/src/commands",
+    "sim/src/fields",
+    "sim/src/main.rs",
+    "sim/src/mutants",
     // It gives the run its thread.
     "sim/run/run.rs",
 ];
@@ -230,14 +241,17 @@ fn imports_point_downward() {
                     "{}: `{module}` may not import `{target}`, which stands beside or above it",
                     source.name()
                 );
-                for (from, to, why) in STRANGERS {
-                    assert!(
-                        (module.as_str(), target.as_str()) != (*from, *to),
-                        "{}: {why}",
-                        source.name()
-                    );
-                }
             }
+        }
+    }
+}
+
+#[test]
+fn no_layer_imports_what_is_none_of_its_business() {
+    for (folder, modules, why) in STRANGERS {
+        for source in sources("src").filter(|source| source.name().starts_with(folder)) {
+            let imports_one = source.imports().iter().any(|name| modules.contains(&name.as_str()));
+            assert!(!imports_one, "{}: {why}", source.name());
         }
     }
 }
@@ -669,9 +683,13 @@ impl Source {
         })
     }
 
-    /// The top modules that `crate::` is followed by.
+    /// The top modules that follow `crate::`, or the name of a crate that has several.
     fn imports(&self) -> Vec<String> {
         let code: String = self.code().map(|line| line + "\n").collect();
+        let code = LAYERS.iter().fold(code, |code, (folder, _)| {
+            code.replace(&format!("{}::", folder.replace("src/", "ottla_")), "crate::")
+        });
+
         let mut found = Vec::new();
         for rest in code.split("crate::").skip(1) {
             let group = rest.strip_prefix('{').and_then(|rest| rest.split_once("};"));
