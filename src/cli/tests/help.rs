@@ -56,7 +56,8 @@ fn every_command_has_examples_that_parse() {
 
 #[test]
 fn the_manual_names_every_command_and_exit_code() {
-    let manual = std::fs::read_to_string("../../docs/cli.md").unwrap();
+    let manual =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/cli.md")).unwrap();
     for (path, command) in all_commands() {
         assert!(command.has_subcommands() || manual.contains(&format!("`{path}")), "{path}");
     }
