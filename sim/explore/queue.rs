@@ -1,7 +1,7 @@
 //! One share partition: its window on a leader and on that leader's successor, its coordinator, and two members.
 //!
 //! A deposed leader goes on until a write of it is refused. A write reaches the coordinator in one event, and its
-//! response comes in another, or never. `check/queues` judges each event. In each state the log of the coordinator
+//! response comes in another, or never. `invariants/queues` judges each event. In each state the log of the coordinator
 //! must give its state again, and the latest leader must be able to deliver all that remains.
 
 use std::collections::BTreeSet;

@@ -29,7 +29,7 @@ pub struct SimHarness {
     pub checker: Arc<StateChecker>,
 }
 
-/// Writes into the history what befalls the nodes of a cluster. Only that excuses their responses (`check/causes`).
+/// Writes into the history what befalls the nodes of a cluster. Only that excuses their responses (`invariants/causes`).
 #[derive(Default)]
 pub struct CauseRecorder {
     /// The history has the changes up to this one.

@@ -1,5 +1,5 @@
 //! A client that writes and reads the guarded topic as fast as its quota lets it, and ignores the pauses that it is
-//! given. `check/quotas.rs` judges each response. In between it asks for what no ACL allows it.
+//! given. `invariants/quotas.rs` judges each response. In between it asks for what no ACL allows it.
 
 use std::time::Duration;
 

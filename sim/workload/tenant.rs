@@ -1,5 +1,5 @@
 //! A client that logs in by SCRAM and uses the guarded topic, at any broker, while its password, ACLs and quotas
-//! change. `check/access.rs` judges each login and each response.
+//! change. `invariants/access.rs` judges each login and each response.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -3,12 +3,31 @@
 //! The crate knows neither the network nor the controller. The crate `broker` brings it requests
 //! and metadata images, and passes on what it reports.
 //!
+//! A program may open the log of a stopped node. `tests/compat/log.rs` also reads its records.
+//!
+//! ```
+//! use std::path::Path;
+//!
+//! use ottla_base::env::Env;
+//! use ottla_base::types::{Offset, TopicId};
+//! use ottla_storage::log::Log;
+//! use ottla_storage::log::recovery::{CheckpointState, OpenError};
+//!
+//! async fn end_of(env: impl Env, dir: &Path, topic: TopicId) -> Result<Offset, OpenError> {
+//!     let known = CheckpointState::default();
+//!     let (log, _report) = Log::open(env, dir, topic, Default::default(), known, 0).await?;
+//!     Ok(log.end())
+//! }
+//! ```
+//!
 //! # Invariants
 //!
 //! - A log knows nothing of its topic but the id in `partition.metadata`. Leader epochs never
 //!   decrease along it.
 //! - A full disk rejects appends and serves reads.
 //! - Damage below the recovery point is reported and never truncated, and no reader gets past it.
+//! - No index or checkpoint decides unchecked what is deleted or visible (`log/checksums`), and
+//!   `log/derive` makes all indexes of a segment from its batches.
 //! - An open replica is never given up for damage, and a repair keeps every intact batch.
 //! - A crash at any point of a compaction or a repair leaves the old segments or the new one.
 //! - A failed sync is never repeated: the log directory is offline from then on.

@@ -1,4 +1,4 @@
-//! Runs a test under `env/memory/scheduler`, and gives it the clock of that run.
+//! Runs a test under `testkit/memory/scheduler`, and gives it the clock of that run.
 
 use std::cell::RefCell;
 use std::pin::pin;
