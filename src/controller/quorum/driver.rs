@@ -374,17 +374,22 @@ impl Quorum {
         while at < limit {
             let slice = plan(at)?.resolve().await?;
             let Some(file) = slice.file else { break };
-            let failed = |error| QuorumError::Read(ReadError::Io(error));
+            let (segment, _) = self.shared.replica().log.segment_of(at);
+            let failed = |error: std::io::Error| {
+                let named =
+                    std::io::Error::new(error.kind(), format!("{:020}.log: {error}", segment.0));
+                QuorumError::Read(ReadError::Io(named))
+            };
             let bytes = read_fully(&file, slice.at, slice.len).await.map_err(failed)?;
             let before = at;
-            let damaged = |error| QuorumError::Batch { at: before, error };
+            let damaged = |error| QuorumError::Batch { at: before, segment, error };
             for batch in Batch::split_all(bytes).map_err(damaged)? {
-                batch.verify_crc().map_err(|error| QuorumError::Batch { at, error })?;
+                batch.verify_crc().map_err(|error| QuorumError::Batch { at, segment, error })?;
                 let found = batch.base_offset();
                 // The checksum does not cover offsets, so they are checked here.
                 let follows = if batches.is_empty() { found <= at } else { found == at };
                 if !follows || batch.next_offset() <= at {
-                    return Err(QuorumError::Gap { at, found });
+                    return Err(QuorumError::Gap { at, segment, found });
                 }
                 at = batch.next_offset();
                 batches.push(batch);

@@ -33,12 +33,12 @@ pub enum QuorumError {
     Snapshot(#[from] SnapshotError),
     #[error("the metadata log at offset {at}: {error}")]
     Control { at: Offset, error: ControlError },
-    #[error("the metadata log at offset {at}: {error}")]
-    Batch { at: Offset, error: BatchError },
-    #[error("the metadata log at offset {at}: a batch from offset {found}")]
-    Gap { at: Offset, found: Offset },
-    #[error("the metadata log at offset {at}: epoch {} is not what leader-epoch-checkpoint says", found.0)]
-    Epoch { at: Offset, found: LeaderEpoch },
+    #[error("the metadata log at offset {at}: {error}, in {:020}.log", segment.0)]
+    Batch { at: Offset, segment: Offset, error: BatchError },
+    #[error("the metadata log at offset {at}: a batch from offset {found}, in {:020}.log", segment.0)]
+    Gap { at: Offset, segment: Offset, found: Offset },
+    #[error("the metadata log at offset {at}: epoch {} is not what leader-epoch-checkpoint says, in {:020}.log", found.0, segment.0)]
+    Epoch { at: Offset, segment: Offset, found: LeaderEpoch },
     #[error("the metadata log was committed up to offset {committed}, and ends before {snapshot}")]
     Diverged { snapshot: SnapshotId, committed: Offset },
     #[error("reading the metadata log: {0}")]

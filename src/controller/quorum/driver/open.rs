@@ -128,7 +128,8 @@ impl Quorum {
             let replica = &mut *self.shared.replica();
             // The checksum does not cover the epoch, so it is checked here.
             if replica.log.epochs().epoch_for_offset(at) != Some(found) {
-                return Err(QuorumError::Epoch { at, found });
+                let (segment, _) = replica.log.segment_of(at);
+                return Err(QuorumError::Epoch { at, segment, found });
             }
             replica.bytes_since_snapshot += u64::from(batch.size_bytes());
             if batch.is_control() {
@@ -292,7 +293,7 @@ impl OpeningLog<'_> {
             ..CheckpointState::default()
         };
         let (config, id) = (Arc::new(options.log.clone()), TopicId::METADATA);
-        let (log, report) = Log::open(env.clone(), dir, id, config, known, now_ms).await?;
+        let (log, report) = Log::open_boxed(env.clone(), dir, id, config, known, now_ms).await?;
         probes::opened(&log, dir, now_ms);
         if log.start() > snapshot.end {
             return Err(QuorumError::NoSnapshot { start: log.start() });
@@ -315,7 +316,7 @@ impl OpeningLog<'_> {
         let &OpeningLog { env, dir, options, now_ms, .. } = self;
         let failed = |error| io_error("restart", dir)(error);
         let (config, id) = (Arc::new(options.log.clone()), TopicId::METADATA);
-        let mut log = Log::create_anew(env.clone(), dir, id, config, snapshot.end, now_ms).await?;
+        let mut log = Log::create_boxed(env.clone(), dir, id, config, snapshot.end, now_ms).await?;
         // This must be durable before anything is appended. The log has no flusher yet.
         log.flush().await.map_err(failed)?;
         probes::truncated(&log);
