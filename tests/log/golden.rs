@@ -227,10 +227,12 @@ async fn a_cleanly_stopped_directory_is_opened_without_rewriting_anything() {
         let before = files(&path);
         let (mut log, report) = golden.open(&name).await;
         assert_eq!((report.scanned_bytes, report.truncated_bytes), (0, 0), "{name}");
-        assert!(log.begin_checkpoint().unwrap().is_none(), "{name} has nothing to write");
         log.release();
-        drop(log);
         assert!(before == files(&path), "{name} was rewritten");
+
+        let needs_checksums = before.keys().any(|file| file.ends_with(".txnindex"))
+            || log.epochs().entries().iter().any(|entry| entry.epoch.0 > 0 || entry.start.0 > 0);
+        assert_eq!(log.begin_checkpoint().unwrap().is_some(), needs_checksums, "{name}");
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ottla::env::tokio::TokioEnv;
+use ottla::log::checksums::CHECKSUMS_FILE;
 use ottla::log::flush_batch::FlushBatch;
 use ottla::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use ottla::log::recovery::CheckpointState;
@@ -32,6 +33,8 @@ const PARTITIONS: [(&str, u32, u64); 9] = [
 /// Kafka writes the producers in any order, and only the last entry of each.
 fn comparable(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut files = files(dir);
+    // Kafka has no such file, and ignores ours.
+    files.remove(CHECKSUMS_FILE);
     for (name, bytes) in &mut files {
         if name.ends_with(".snapshot") {
             let last: BTreeMap<_, _> = bytes[10..].chunks(46).map(|it| (&it[..8], it)).collect();

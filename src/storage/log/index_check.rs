@@ -6,7 +6,7 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use tracing::warn;
+use ottla_base::warn;
 
 use crate::env::Env;
 use crate::env::disk::{Disk, File, Open};

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use tracing::error;
+use ottla_base::error;
 
 use crate::env::Env;
 use crate::env::disk::{Disk, File, Open};
@@ -98,7 +98,7 @@ async fn settle_orphans<E: Env>(
             });
         let next = listing.segments.range(base..).find(|(_, files)| files.log);
         let was_durable =
-            next.is_some_and(|(next, _)| durable.start < *next && *next < durable.end);
+            next.is_some_and(|(next, _)| base.max(durable.start) < durable.end.min(*next));
 
         if files.has_indexes() && was_durable && !is_explained {
             let path = segment_path(dir, base, FileKind::Log);

@@ -401,7 +401,9 @@ impl<E: Env> Opening<'_, E> {
         if last.end >= needed || needed <= self.known.log_start {
             return Ok(());
         }
-        let what = last.invalid.clone().unwrap_or_else(|| "the records end here".to_owned());
+        let what = last.invalid.clone().unwrap_or_else(|| {
+            format!("the records end here, and no {:020}.log continues them", last.end.0)
+        });
         Err(self.damaged(last.end, last.base, last.size, what))
     }
 
