@@ -136,7 +136,8 @@ impl Clients {
     pub async fn write(&mut self, round: i64) -> Outcome {
         for nth in round * RECORDS..(round + 1) * RECORDS {
             patiently!(self, self.produce(TRIMMED, nth, None));
-            patiently!(self, self.produce(COMPACTED, nth * 2 / 3, None));
+            // Only the first keys repeat: replicas differ in how far they have compacted.
+            patiently!(self, self.produce(COMPACTED, nth.max(2), None));
 
             let (coordinator, producer) = patiently!(self, self.begin_transaction());
             patiently!(self, self.produce(TRANSACTIONS, nth, Some(producer)));

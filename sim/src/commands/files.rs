@@ -24,6 +24,9 @@ pub struct Arguments {
     /// Only the single node, or only the cluster
     #[arg(long, value_parser = ["1", "3"])]
     nodes: Option<String>,
+    /// Sweeps at once
+    #[arg(long, default_value_t = 2)]
+    jobs: u64,
     /// Print the warnings and errors of the nodes for each case that fails
     #[arg(long)]
     log: bool,
@@ -43,8 +46,7 @@ pub fn run(arguments: &Arguments) -> i32 {
     let has_passed = match sweeps[..] {
         [(kind, nodes)] => run_here(arguments, kind, nodes),
         _ => {
-            let jobs = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-            let results = super::in_parallel(jobs, &sweeps, |&(kind, nodes)| {
+            let results = super::in_parallel(arguments.jobs, &sweeps, |&(kind, nodes)| {
                 run_in_process(arguments, kind, nodes)
             });
             let passed = results.iter().filter(|has_passed| **has_passed).count();
