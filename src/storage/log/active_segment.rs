@@ -80,6 +80,9 @@ impl<F> ActiveSegment<F> {
         let mut segment = ActiveSegment::new(loaded.base, now_ms);
         segment.size = u32::try_from(loaded.size).expect("segments stay below 2 GiB");
         segment.first_timestamp_ms = loaded.first_timestamp_ms.filter(|_| segment.size > 0);
+        if let Some(first_ms @ 0..) = segment.first_timestamp_ms {
+            segment.created_ms = first_ms.min(now_ms);
+        }
         segment.index = loaded.index;
         segment.index.on_opened();
         segment.txn_index = txn_index;
@@ -135,11 +138,10 @@ impl<F> ActiveSegment<F> {
         Measured { bytes: u64::from(self.size), largest_timestamp_ms }
     }
 
-    /// The time of the first batch, or of the segment's creation if that batch has none. `None` if
-    /// the segment is empty.
+    /// No record of the segment has arrived before this time. `None` if it is empty. Timestamps
+    /// count only after a restart, because producers may set them far in the past or the future.
     pub fn begun_ms(&self) -> Option<i64> {
-        let first_ms = self.first_timestamp_ms.filter(|timestamp_ms| *timestamp_ms >= 0);
-        (self.size > 0).then(|| first_ms.unwrap_or(self.created_ms))
+        (self.size > 0).then_some(self.created_ms)
     }
 
     /// Whether `batch` belongs to a new segment, by Kafka's rules in Kafka's order. `pending_bytes` will be

@@ -211,13 +211,14 @@ impl<E: Env> Log<E> {
 }
 
 impl<E: Env> DirtySegments<E> {
-    /// Whether one of the segments begins with a batch older than `before_ms`, or of unknown age.
-    pub async fn has_older(&self, before_ms: i64) -> Result<bool, ReadError> {
+    /// Whether one of the segments begins with a batch older than `before_ms`. A batch without a
+    /// timestamp, or with one after `now_ms`, may have any age.
+    pub async fn has_older(&self, before_ms: i64, now_ms: i64) -> Result<bool, ReadError> {
         let mut segment = self.view.segment_for(self.range.first_dirty);
         while segment.base < self.range.end {
             let (log, size) = self.view.open_log(&segment)?;
             if let Step::Batch(first) = BatchScanner::new(log, 0, size).header().await?
-                && first.max_timestamp_ms() < before_ms
+                && !(before_ms..=now_ms).contains(&first.max_timestamp_ms())
             {
                 return Ok(true);
             }

@@ -148,7 +148,7 @@ impl Partition {
         let max_lag_ms = config.max_compaction_lag_ms;
         let is_wanted = is_forced
             || dirty_ratio > config.min_cleanable_dirty_ratio
-            || max_lag_ms < i64::MAX && segments.has_older(before(max_lag_ms)).await?;
+            || max_lag_ms < i64::MAX && segments.has_older(before(max_lag_ms), now_ms).await?;
         let (found_ms, min_compaction_lag_ms) = (now_ms, config.min_compaction_lag_ms);
         Ok(is_wanted.then_some(DirtyLog {
             range,

@@ -7,10 +7,14 @@ const KEYS: u8 = 100;
 
 /// Each key with a value of its own.
 fn produce_all_keys(topic: &str, round: u8) -> ProduceRequest {
+    produce_all_keys_at(topic, round, -1)
+}
+
+fn produce_all_keys_at(topic: &str, round: u8, timestamp_ms: i64) -> ProduceRequest {
     let mut batch = BatchBuilder::new(BatchOptions::default());
     for key in 0..KEYS {
         let (key, value) = (Some(vec![key].into()), Some(vec![round; 4000].into()));
-        batch.push(NewRecord { timestamp_ms: -1, key, value, headers: vec![] });
+        batch.push(NewRecord { timestamp_ms, key, value, headers: vec![] });
     }
     let mut request = produce(1, -1);
     request.topic_data[0].name = Text::new(topic);
@@ -100,7 +104,8 @@ async fn a_closed_segment_is_compacted_without_waiting_for_the_periodic_checkpoi
 
 #[tokio::test]
 async fn old_values_leave_a_quiet_topic_after_the_longest_lag() {
-    for flush_messages in ["1", "1000000"] {
+    // The timestamps are missing, far in the past, or far in the future.
+    for (flush_messages, timestamp_ms) in [("1000000", -1), ("1", 1), ("1", i64::MAX / 2)] {
         // The partition is packed after its checkpoint, and no dirty ratio asks for a cleaning.
         let world = World::start(&[
             ("log.cleanup.policy", "compact"),
@@ -108,11 +113,14 @@ async fn old_values_leave_a_quiet_topic_after_the_longest_lag() {
             ("log.cleaner.max.compaction.lag.ms", "130000"),
             ("log.cleaner.min.cleanable.ratio", "1"),
             ("log.flush.interval.messages", flush_messages),
+            ("log.message.timestamp.after.max.ms", "9223372036854775807"),
         ])
         .await;
         let mut peer = world.connect().await;
         peer.create("t").await;
-        write_rounds(&mut peer, "t", 3).await;
+        for round in 0..3 {
+            peer.call(&produce_all_keys_at("t", round, timestamp_ms), PRODUCE).await;
+        }
         let written = log_bytes(&world);
 
         world.pass(125 * SECOND).await;
