@@ -18,7 +18,7 @@ use ottla::types::{LeaderEpoch, Offset};
 
 use super::compaction::Compaction;
 use super::places;
-use crate::check::state::image::{View, segment_of, segment_path};
+use crate::check::state::image::{View, segment_of, segment_path, segments};
 use crate::disk::volume::Volume;
 use crate::world::World;
 use crate::world::node_of;
@@ -68,6 +68,10 @@ pub struct Replica {
     disk_replacements: u64,
     /// It came back shorter on the same disk, and has not caught up since.
     has_lost_end: bool,
+    /// Its broker has removed the segments below, or never had them.
+    removed_end: Offset,
+    /// It came back without its segments below, and took their end for its start.
+    pub vanished_end: Offset,
     /// It was taken off the partition while a live replica that stayed had the records below.
     pub handed_over_end: Offset,
 }
@@ -116,7 +120,11 @@ impl Ledger {
             Event::Replicated { base, end, epoch, .. } => {
                 replica.on_written(BatchId { base, epoch }, end, self.committed_end);
             }
-            Event::Truncated { start, end, .. } => replica.on_cut(&(start..end)),
+            Event::Truncated { start, end, .. } => {
+                replica.removed_end = start;
+                replica.on_cut(&(start..end));
+            }
+            Event::SegmentsExpired { first, .. } => replica.removed_end = first,
             Event::LogDeleted { .. } => replica.on_cut(&(Offset(0)..Offset(0))),
             Event::HighWatermark { offset, .. } => self.on_high_watermark(node, offset),
             _ => {}
@@ -139,6 +147,12 @@ impl Ledger {
         let is_same_disk = replica.disk_replacements == disk.replacements();
         let is_shorter = offsets.end < replica.end;
         replica.has_lost_end = is_same_disk && (is_shorter || replica.has_lost_end);
+
+        let first = disk.with_volume(|volume| segments(volume, dir).first().copied());
+        let had_earlier = replica.removed_end < offsets.start && offsets.start <= replica.end;
+        if had_earlier && first == Some(offsets.start) {
+            replica.vanished_end = offsets.start;
+        }
 
         replica.dir = dir.to_owned();
         replica.opened_by = world.incarnation(node);

@@ -1,11 +1,16 @@
 //! The cases in which Ottla cannot know that it holds the last copy. `docs/durability.md` has a row
 //! for each, and a run counts how often it has met them.
 
+use ottla::directory::name::TopicPartition;
+use ottla::directory::offset_checkpoint::{OffsetCheckpoint, parse_offsets};
+use ottla::types::Offset;
+
 use super::Source;
 use super::ledger::{Ledger, RecordId, Records};
 use crate::budget::Budget;
-use crate::check::damage::recovery_point;
+use crate::check::state::log_dir;
 use crate::disk::removals::Call;
+use crate::disk::volume::Volume;
 use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,6 +21,8 @@ pub enum Limit {
     UnopenedLog,
     /// A leader has lost the end of its log without a trace, and its followers truncate to it.
     ShortLeader,
+    /// A first segment has vanished without a trace, which looks like the work of retention.
+    VanishedStart,
 }
 
 impl Limit {
@@ -35,19 +42,24 @@ impl Limit {
             return Some(Limit::ShortLeader);
         }
 
-        let Source::Disk { node, removal } = source else { return None };
         let name = &ledger.name;
+        let is_damaged = |node| budget.is_copy_damaged(node, &name.topic, name.partition as u32);
+        let damaged = ledger.replicas.iter().filter(|(node, _)| is_damaged(**node));
+        if Some(lost.last()?.offset) < damaged.map(|(_, replica)| replica.vanished_end).max() {
+            return Some(Limit::VanishedStart);
+        }
+
+        let Source::Disk { node, removal } = source else { return None };
         let is_open = ledger.replicas.get(&node)?.opened_by == world.incarnation(node);
-        if is_open || !budget.is_copy_damaged(node, &name.topic, name.partition as u32) {
+        if is_open || !is_damaged(node) {
             return None;
         }
 
         if let Call::Rename { to } = &removal.call {
             return to.to_str()?.ends_with("-stray").then_some(Limit::UnopenedLog);
         }
-        let disk = world.disk(node);
-        let point = disk.with_volume(|volume| recovery_point(volume, &name.topic, name.partition));
-        (lost.first()?.offset >= point).then_some(Limit::TornEnd)
+        let point = world.disk(node).with_volume(|volume| recovery_point(volume, name));
+        (lost.first()?.offset >= point.unwrap_or_default()).then_some(Limit::TornEnd)
     }
 
     pub fn name(self) -> &'static str {
@@ -55,6 +67,15 @@ impl Limit {
             Limit::TornEnd => "last copies lost behind a torn end",
             Limit::UnopenedLog => "last copies quarantined with an unopened log",
             Limit::ShortLeader => "last copies lost to a short leader",
+            Limit::VanishedStart => "last copies lost to a vanished first segment",
         }
     }
+}
+
+/// `None` if the checkpoint is missing or damaged. Then a start cannot know what was synced.
+fn recovery_point(volume: &Volume, name: &TopicPartition) -> Option<Offset> {
+    let dir = log_dir(volume, &name.to_string());
+    let file = volume.find(&dir.with_file_name(OffsetCheckpoint::RecoveryPoint.file_name()))?;
+    let offsets = parse_offsets(str::from_utf8(&volume.readable(file)).ok()?).ok()?;
+    offsets.get(name).copied()
 }

@@ -1,6 +1,7 @@
 //! Histories that must fail and pass. The tests act as two brokers, on the simulated disks.
 
 use std::io::IoSlice;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -98,19 +99,19 @@ impl Bench {
             bench.checker.watch_disk(node);
             bench.disks.push(bench.world.disk(node).boot(1));
             bench.disks[node].create_dir_all(Path::new(DIR)).unwrap();
-            bench.open(node, 0);
+            bench.open(node, 0..0);
         }
         bench.assign(0, &[1, 2], &[]);
         bench
     }
 
-    fn open(&self, node: usize, end: i64) {
+    fn open(&self, node: usize, offsets: Range<i64>) {
         let opened = Event::LogOpened {
             topic: TOPIC,
             partition: 0,
             dir: DIR.into(),
-            start: Offset(0),
-            end: Offset(end),
+            start: Offset(offsets.start),
+            end: Offset(offsets.end),
             epochs: vec![],
             producers: Default::default(),
         };
@@ -360,7 +361,7 @@ fn an_empty_leader_may_cost_records_only_if_unclean_elections_are_allowed() {
         passes(|bench| {
             bench.request_option("unclean.leader.election.enable", value);
             bench.lose_disk(1);
-            bench.open(1, 0);
+            bench.open(1, 0..0);
             bench.assign(1, &[2, 1], &[]);
             bench.truncate(0, 0);
         })
@@ -404,6 +405,7 @@ fn recovery_may_cut_at_damage_only_after_the_recovery_point() {
         })
     };
     assert!(with_checkpoint("0\n1\norders 0 1\n"));
+    assert!(with_checkpoint("0\n5\norders 0 3\n"), "the checkpoint is damaged, too");
     assert!(!with_checkpoint("0\n1\norders 0 3\n"));
 }
 
@@ -428,11 +430,26 @@ fn a_follower_may_truncate_to_a_short_replica_only_if_that_leads() {
     let with_replicas = |replicas: &[i32]| {
         passes(|bench| {
             bench.world.disk(1).lose_second_half(&segment());
-            bench.open(1, 1);
+            bench.open(1, 0..1);
             bench.assign(1, replicas, &[]);
             bench.truncate(0, 1);
         })
     };
     assert!(with_replicas(&[2, 1]));
     assert!(!with_replicas(&[1, 2]));
+}
+
+#[test]
+fn a_follower_may_adopt_a_later_start_only_if_the_segment_before_it_has_vanished() {
+    let after = |fault: fn(&Bench)| {
+        passes(|bench| {
+            bench.world.disk(1).put_empty_file(&Path::new(DIR).join("00000000000000000003.log"));
+            bench.corrupt(1, 0);
+            fault(bench);
+            bench.open(1, 3..3);
+            bench.disks[0].remove(&segment()).unwrap();
+        })
+    };
+    assert!(after(|bench| bench.world.disk(1).remove_file(&segment())));
+    assert!(!after(|_| {}));
 }
