@@ -20,6 +20,7 @@ use crate::plan::fault::{Class, Fault};
 use crate::plan::store::{STORE_URL, StorePlan};
 use crate::plan::{Move, NodeRole, Plan, PlannedMove};
 use crate::prng::{Prng, Subsystem};
+use crate::world::Kill;
 
 /// One in so many seeds has such a plan.
 const NO_BUDGET_EVERY: u64 = 16;
@@ -137,7 +138,7 @@ impl Plan {
         let trim = |partition| {
             let act =
                 AdminAction::DeleteRecords { partition, percent: prng.between(30..80) as u32 };
-            AdminStep { after_ms: prng.between(1000..2000), topic: 0, act }
+            AdminStep { after_ms: prng.between(1500..2500), topic: 0, act }
         };
         self.admins.push(AdminPlan { steps: (0..PARTITIONS).map(trim).collect() });
 
@@ -160,17 +161,21 @@ impl Plan {
 
     /// Most files are read only at a start, so they are damaged while their broker is down.
     fn draw_damaged_restarts(&mut self, prng: &mut Prng) {
-        for at_ms in self.times(1500..5000, prng) {
+        // Few places in a file matter, so one damage is repeated at each restart.
+        let kind = *prng.pick(&DECISIVE_FILES);
+        let any = *prng.pick(&FileDamage::ALL);
+        let damage = if prng.happens(0.6) { FileDamage::FlippedBit } else { any };
+
+        for at_ms in self.times(1500..4000, prng) {
             let node = broker(prng);
             let stop = Fault::Stop { node, patience_ms: 500, down_ms: 700, power: None };
             let fault = if prng.happens(0.5) { stop } else { crash(node, 700, prng) };
             self.add_fault(at_ms, fault);
 
-            for _ in 0..prng.between(1..3) {
-                let kinds = if prng.happens(0.7) { &DECISIVE_FILES } else { FileKind::ALL };
-                let kind = *prng.pick(kinds);
-                let any = *prng.pick(&FileDamage::ALL);
-                let damage = if prng.happens(0.5) { FileDamage::FlippedBit } else { any };
+            self.add_fault(at_ms + 600, Fault::DamageFile { node, kind, damage });
+            if prng.happens(0.4) {
+                let kind = *prng.pick(FileKind::ALL);
+                let damage = *prng.pick(&FileDamage::ALL);
                 self.add_fault(at_ms + 600, Fault::DamageFile { node, kind, damage });
             }
 
@@ -181,21 +186,37 @@ impl Plan {
     }
 
     /// Moves are started, replaced and cancelled while brokers are down and disks are lost.
+    ///
+    /// A move of so few records ends at once unless a broker is down. So outages come in pairs, and
+    /// the partitions are moved before, between and after the two.
     fn draw_risky_moves(&mut self, prng: &mut Prng) {
-        for at_ms in self.times(2000..7000, prng) {
-            let node = broker(prng);
-            let down_ms = prng.between(1000..15_000);
-            let lost_disk = Fault::LoseDisk { node, down_ms };
-            let fault = if prng.happens(0.5) { lost_disk } else { crash(node, down_ms, prng) };
-            self.add_fault(at_ms, fault);
-        }
+        for first_ms in self.times(7000..10_000, prng) {
+            let second_ms = first_ms + prng.between(1000..3000);
+            let nodes = some_brokers(2, prng);
+            let outages = [(first_ms, nodes[0], 0.2), (second_ms, nodes[1], 0.8)];
+            for (at_ms, node, loses_disk) in outages {
+                let down_ms = prng.between(2000..8000);
+                let lost_disk = Fault::LoseDisk { node, down_ms };
+                let crash = Fault::Kill { node, how: Kill::Process, down_ms };
+                self.add_fault(at_ms, if prng.happens(loses_disk) { lost_disk } else { crash });
+            }
 
+            self.move_all(first_ms - 2000..first_ms - 1000, &[1, 1, 2], prng);
+            self.move_all(first_ms..first_ms + 500, &[2, 3, 3], prng);
+            self.move_all(second_ms..second_ms + 3000, &[0, 0, 0, 1, 2], prng);
+        }
+    }
+
+    /// Moves each partition to one of these numbers of replicas. 0 cancels its move.
+    fn move_all(&mut self, within_ms: Range<u64>, replica_counts: &[usize], prng: &mut Prng) {
         for topic in 0..self.topics.len() {
             for partition in 0..PARTITIONS as i32 {
-                for at_ms in self.times(500..5000, prng) {
-                    let what = if prng.happens(0.4) { Move::Cancel } else { reassignment(prng) };
-                    self.moves.push(PlannedMove { at_ms: at_ms - CALM_MS, topic, partition, what });
-                }
+                let what = match *prng.pick(replica_counts) {
+                    0 => Move::Cancel,
+                    count => Move::ToExactly { brokers: some_brokers(count, prng) },
+                };
+                let at_ms = prng.between(within_ms.clone());
+                self.moves.push(PlannedMove { at_ms, topic, partition, what });
             }
         }
     }
@@ -230,17 +251,15 @@ fn crash(node: usize, down_ms: u64, prng: &mut Prng) -> Fault {
     Fault::Kill { node, how: faults::kill(prng, class), down_ms }
 }
 
-fn reassignment(prng: &mut Prng) -> Move {
-    let mut brokers: Vec<usize> = BROKERS.collect();
-    brokers.rotate_left(prng.index(BROKERS.len()));
-    brokers.truncate(1 + prng.index(BROKERS.len()));
-    Move::ToExactly { brokers }
+fn some_brokers(count: usize, prng: &mut Prng) -> Vec<usize> {
+    let mut others: Vec<usize> = BROKERS.collect();
+    (0..count).map(|_| others.remove(prng.index(others.len()))).collect()
 }
 
 fn producer(topic: usize, lasts_ms: u64, prng: &mut Prng) -> ProducerPlan {
     let burst = Burst {
         after_ms: BURST_EVERY_MS,
-        batches: vec![prng.between(1..8) as u32; PARTITIONS as usize],
+        batches: vec![prng.between(4..10) as u32; PARTITIONS as usize],
         value_bytes: 20,
         resend: 0,
         renew: false,
@@ -297,7 +316,7 @@ mod tests {
 
     #[test]
     fn such_faults_are_refused_in_a_plan_with_a_budget() {
-        let plan = Plan::draw_without_budget(1, 60_000);
+        let plan = Plan::draw_without_budget(1, 600_000);
         let parsed = |plan: &Plan| Plan::parse(&serde_json::to_string(plan).unwrap());
 
         assert!(parsed(&plan).unwrap() == plan);

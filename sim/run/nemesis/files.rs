@@ -7,7 +7,6 @@ use ottla::directory::name::TopicPartition;
 use super::Nemesis;
 use crate::disk::damage::{FileDamage, FileKind};
 use crate::disk::files_below;
-use crate::disk::power_loss::SurvivingWrites;
 use crate::plan::fault::PlannedFault;
 use crate::world::Kill;
 
@@ -42,7 +41,7 @@ impl Nemesis {
 
     pub(super) fn lose_disk(&self, planned: &PlannedFault, node: usize, down_ms: u64) {
         let prng = planned.prng(self.plan.seed);
-        self.world.kill_with(node, Kill::Power(SurvivingWrites::Nothing), planned.id, prng);
+        self.world.kill_with(node, Kill::Process, planned.id, prng);
         self.world.disk(node).wipe();
         self.run_after(down_ms, move |world| world.start(node));
     }

@@ -164,8 +164,16 @@ fn draw_digit(content: &[u8], prng: &mut Prng) -> Option<u64> {
         return None;
     }
 
-    let digits: Vec<usize> =
-        (0..content.len()).filter(|at| content[*at].is_ascii_digit()).collect();
+    let is_digit = |at: &usize| content[*at].is_ascii_digit();
+    let ends_line =
+        |at: &usize| content[*at..].iter().find(|byte| !byte.is_ascii_digit()) == Some(&b'\n');
+    let is_leading = |at: &usize| *at > 0 && content[at - 1] == b' ' && ends_line(at);
+
+    // An entry ends with its offset, whose leading digit changes it most.
+    let mut digits: Vec<usize> = (0..content.len()).filter(is_digit).collect();
+    if digits.iter().any(is_leading) && prng.happens(CHANGES_NUMBER) {
+        digits.retain(is_leading);
+    }
     (!digits.is_empty()).then(|| *prng.pick(&digits) as u64)
 }
 
