@@ -1,6 +1,7 @@
 """Bits flip in the segments of running nodes, which repair them from each other or from the store."""
 
 import itertools
+import json
 
 from clusters import ask, wait_for_each, wait_until
 from commands import ottla
@@ -87,3 +88,24 @@ def test_the_cleaner_has_a_batch_repaired_from_peers_that_have_compacted_it(new)
     wait_until(lambda: "corrupt batches replaced" in node.log.read_text())
     wait_until(lambda: log_bytes(node) < 4 * 400_000)
     assert consumed(cluster, "t").endswith("f\n")
+
+
+def test_a_commit_without_a_copy_is_cut_out_as_the_manual_says(new):
+    node = new(SCRUBBED | {"offsets.topic.num.partitions": 1}).start()
+    ottla(node, "produce", "t", stdin="a\n")
+    for group in ("lost", "kept"):
+        ottla(node, "consume", "t", "-g", group, "--from-beginning", "-e")
+
+    batch = stored_batches(node, "__consumer_offsets-0")[1]
+    batch.corrupt(FIELDS[-1])
+    wait_until(lambda: "cannot be repaired" in node.log.read_text())
+    node.stop()
+
+    hole = next(json.loads(line) for line in node.log.read_text().splitlines() if "cannot be repaired" in line)
+    content = batch.segment.read_bytes()
+    batch.segment.write_bytes(content[: hole["position"]] + content[hole["position_end"] :])
+    for ending in (".index", ".timeindex"):
+        batch.segment.with_suffix(ending).unlink()
+
+    ottla(node.start(), "produce", "t", stdin="b\n")
+    assert ottla(node, "consume", "t", "-g", "kept", "--from-beginning", "-e").stdout == "b\n"

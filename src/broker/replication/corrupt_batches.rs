@@ -127,8 +127,9 @@ impl BatchRepair {
         let failure = schedule.on_failed(segment, survey.size_bytes, self.now());
         if failure.is_log_due {
             error!(target: LOG_TARGET, %partition, %file, offset = %hole.offsets.start,
-                next_intact = %hole.offsets.end, cause = %hole.cause, %error,
-                "corrupt batch cannot be repaired yet, and readers of this replica stop there: \
+                next_intact = %hole.offsets.end, position = hole.bytes.start,
+                position_end = hole.bytes.end, cause = %hole.cause, %error,
+                "corrupt batch cannot be repaired yet, and readers of this replica may stop there: \
                 start the other replicas, free disk space, or restore the file");
         }
         if failure.is_lasting {

@@ -49,6 +49,8 @@ pub struct Hole {
     pub is_last: bool,
     /// Only checksums are wrong in it. Lookups get past it, and readers notice it themselves.
     pub has_valid_headers: bool,
+    /// Its bytes can be read, and have the right offsets, so they mislead no consumer.
+    pub may_be_sent: bool,
     /// The largest timestamp of the records just before it. `None` at the start of the log.
     pub previous_timestamp_ms: Option<i64>,
     pub cause: String,
@@ -57,6 +59,13 @@ pub struct Hole {
 pub(crate) enum Piece {
     Batch(Batch),
     Hole(Hole),
+}
+
+/// What is wrong with batches that are all in their places.
+enum Flaw {
+    Checksum,
+    /// Checksums may be wrong, too.
+    Epoch,
 }
 
 /// What the log knows of the fields that no checksum covers.
@@ -232,7 +241,11 @@ impl<E: Env> SegmentVerifier<E> {
         let found = self.find_intact_batch().await;
         let (position, offset) = found.unwrap_or((self.file.size(), self.segment.end));
         let hole = self.hole_until(position, offset, cause);
-        Hole { has_valid_headers: self.has_valid_headers(&hole).await, ..hole }
+        match self.inspect(&hole).await {
+            Some(Flaw::Checksum) => Hole { has_valid_headers: true, may_be_sent: true, ..hole },
+            Some(Flaw::Epoch) => Hole { may_be_sent: true, ..hole },
+            None => hole,
+        }
     }
 
     fn hole_until(&mut self, position: u64, offset: Offset, cause: &Corruption) -> Hole {
@@ -241,6 +254,7 @@ impl<E: Env> SegmentVerifier<E> {
             offsets: self.next..offset,
             is_last: position == self.file.size(),
             has_valid_headers: false,
+            may_be_sent: false,
             previous_timestamp_ms: self.previous_timestamp_ms,
             cause: cause.to_string(),
         };
@@ -326,20 +340,29 @@ impl<E: Env> SegmentVerifier<E> {
         (is_in_segment && self.expected.may_follow(following, header.next_offset())).then_some(base)
     }
 
-    async fn has_valid_headers(&mut self, hole: &Hole) -> bool {
+    /// `None` unless the hole consists of readable batches with the right lengths and offsets.
+    async fn inspect(&mut self, hole: &Hole) -> Option<Flaw> {
         let mut position = hole.bytes.start;
         let mut next = hole.offsets.start;
+        let mut flaw = Flaw::Checksum;
         while position < hole.bytes.end {
-            let Ok(header) = self.file.header(position).await else { return false };
-            let read = self.file.batch(position).await;
-            let has_wrong_crc = matches!(read, Err(Corruption::Batch(BatchError::Crc { .. })));
-            if !has_wrong_crc || self.expected.check(&header, next).is_err() {
-                return false;
+            let header = self.file.header(position).await.ok()?;
+            let has_wrong_crc = match self.file.batch(position).await {
+                Ok(_) => false,
+                Err(Corruption::Batch(BatchError::Crc { .. })) => true,
+                Err(_) => return None,
+            };
+            match self.expected.check(&header, next) {
+                Ok(()) if has_wrong_crc => {}
+                Err(Corruption::Epoch { .. }) => flaw = Flaw::Epoch,
+                _ => return None,
             }
+
             position += u64::from(header.size_bytes());
             next = header.next_offset();
         }
-        position == hole.bytes.end && self.expected.may_follow(hole.offsets.end, next)
+        (position == hole.bytes.end && self.expected.may_follow(hole.offsets.end, next))
+            .then_some(flaw)
     }
 
     async fn yield_between(&self, from: u64, to: u64) {

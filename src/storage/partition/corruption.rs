@@ -212,7 +212,7 @@ impl Partition {
             };
             holes.retain(|hole| !rules.is_harmless(hole));
 
-            let withheld = holes.iter().filter(|hole| !hole.has_valid_headers).cloned();
+            let withheld = holes.iter().filter(|hole| !hole.may_be_sent).cloned();
             match holes.is_empty() {
                 true => state.reported.withheld.remove(&base),
                 false => state.reported.withheld.insert(base, withheld.collect()),

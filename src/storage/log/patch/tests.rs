@@ -37,6 +37,7 @@ fn patch(damaged_batches: u64, rules: &PatchRules) -> Patch {
         offsets: Offset(4)..Offset(7),
         is_last: false,
         has_valid_headers: false,
+        may_be_sent: false,
         previous_timestamp_ms: Some(WRITTEN_MS),
         cause: String::new(),
     };

@@ -112,6 +112,18 @@ fn a_bad_sector_in_the_only_copy_stops_only_its_partition() {
 }
 
 #[test]
+fn a_wrong_leader_epoch_in_the_only_copy_hides_no_record() {
+    run(async {
+        let test = Written::on(&[1], &[SCRUBBED]).await;
+        test.corrupt(1, 4, EPOCH);
+        sleep(Duration::from_secs(3)).await;
+
+        let read = timeout(PATIENCE, test.cluster.read(&test.old, 10)).await;
+        assert_eq!(read.expect("all records are served"), test.writer.written);
+    });
+}
+
+#[test]
 fn a_consumer_that_meets_a_bad_sector_has_it_repaired() {
     run(async {
         let mut test = Written::on(&[1, 2, 3], &[]).await;
