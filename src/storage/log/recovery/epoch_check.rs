@@ -1,8 +1,10 @@
 //! Checks `leader-epoch-checkpoint`. One wrong digit in it would make followers truncate their logs.
 //!
 //! A file with its recorded checksum is right. Any other may have been written by Kafka, or just
-//! before a crash. So it is compared with the batches on both sides of each entry.
+//! before a crash. So it is compared with the batches on both sides of each entry. No checksum covers
+//! the epoch of a batch either, so one batch alone never overrules a file without a checksum.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -19,10 +21,6 @@ use crate::log::segment::ClosedSegment;
 use crate::log::segments::Segments;
 use crate::types::Offset;
 
-/// So many of the newest entries are compared if a log has never had a checksum. That is true of all
-/// logs after an upgrade, and followers truncate by the newest entries.
-const UNRECORDED_ENTRIES_COMPARED: usize = 4;
-
 impl<E: Env> Opening<'_, E> {
     /// The entries of the file. There are none if the batches contradict them.
     pub(super) async fn checked_epochs(
@@ -35,25 +33,28 @@ impl<E: Env> Opening<'_, E> {
             return Ok(in_file);
         }
 
-        let mut compared = UNRECORDED_ENTRIES_COMPARED;
-        if recorded.epochs.is_some() {
-            compared = usize::MAX;
+        let is_wrong = if recorded.epochs.is_some() {
             // An earlier start would pass for lost segments.
             in_file.truncate_start(segments[0].0);
-        }
-        if self.is_contradicted(&in_file, compared, segments).await? {
+            self.contradicting_batches(&in_file, segments).await? > 0
+        } else {
+            // More entries are those of Kafka or an earlier release. A single one may be what damage has
+            // made of the first entry, which needs no checksum.
+            in_file.entries().len() == 1
+                && self.contradicting_batches(&in_file, segments).await? > 1
+        };
+        if is_wrong {
             warn_rebuilt(&self.dir.join(LEADER_EPOCH_FILE));
             in_file.clear();
         }
         Ok(in_file)
     }
 
-    async fn is_contradicted(
+    async fn contradicting_batches(
         &self,
         epochs: &LeaderEpochs,
-        entries_max: usize,
         segments: &[(Offset, SegmentFiles)],
-    ) -> io::Result<bool> {
+    ) -> io::Result<usize> {
         // After a crash the file is only valid below the recovery point.
         let end = match self.known.clean_shutdown {
             true => self.known.recovery_point.max(self.known.durable_end),
@@ -61,7 +62,7 @@ impl<E: Env> Opening<'_, E> {
         };
         let valid = self.known.log_start.max(segments[0].0)..end;
         let mut offsets = vec![Offset(end.0 - 1)];
-        for entry in epochs.entries().iter().rev().take(entries_max) {
+        for entry in epochs.entries() {
             offsets.extend([entry.start, Offset(entry.start.0 - 1)]);
         }
         offsets.retain(|offset| valid.contains(offset));
@@ -73,6 +74,7 @@ impl<E: Env> Opening<'_, E> {
         let view = Segments::new(&self.env, self.dir, closed, active, Arc::default())
             .view(beyond, [beyond; 2]);
 
+        let mut contradicting = BTreeSet::new();
         for offset in offsets {
             let segment = view.segment_for(offset);
             let (log, size) = view.open_log(&segment)?;
@@ -86,9 +88,9 @@ impl<E: Env> Opening<'_, E> {
             let is_possible = (0..=self.epoch_max().0).contains(&found.0);
             let stated = epochs.epoch_for_offset(offset.max(batch.base_offset()));
             if is_possible && stated.is_some_and(|stated| stated != found) {
-                return Ok(true);
+                contradicting.insert(batch.base_offset());
             }
         }
-        Ok(false)
+        Ok(contradicting.len())
     }
 }
