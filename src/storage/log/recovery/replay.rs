@@ -146,7 +146,9 @@ impl<E: Env> Replay<'_, E> {
             };
             self.restored.replayed_bytes += u64::from(batch.size_bytes());
             if let Some(producer) = batch.producer_id() {
-                if self.may_begin_or_end_txn(producer, &batch) {
+                // One bit turns an abort into a commit. In a batch of data it is nearly always in the
+                // records, and the log must open for that to be repaired.
+                if batch.is_control() {
                     scanner.verified_header(part.base).await?;
                 }
                 self.writers.insert(producer);
@@ -158,19 +160,6 @@ impl<E: Env> Replay<'_, E> {
             }
             scanner.skip(&batch);
         }
-    }
-
-    /// Such a batch decides which records are visible. Any other only tells a sequence number, which
-    /// is no reason to refuse the whole log.
-    fn may_begin_or_end_txn(&self, producer: ProducerId, batch: &BatchHeader) -> bool {
-        let known = self.restored.producers.get(producer);
-        if known.is_some_and(|known| known.current_txn_first_offset().is_some()) {
-            // A marker has no sequence number.
-            return batch.is_control() || batch.base_sequence() < 0;
-        }
-        batch.is_transactional()
-            || batch.is_control()
-            || known.is_some_and(|known| known.is_transactional())
     }
 
     async fn marker(

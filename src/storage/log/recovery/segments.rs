@@ -227,14 +227,9 @@ impl<E: Env> Opening<'_, E> {
     ) -> Result<(), OpenError> {
         let mut loaded =
             self.scan_whole(base).await.map_err(|error| self.io_in_segment(base, error))?;
-        if loaded.end != next && files.has_indexes() {
-            // The segment may be damaged. Its indexes still lead to the intact batches.
+        if loaded.end != next && (files.has_indexes() || loaded.invalid.is_some()) {
+            // The segment may be damaged. Reads find its intact batches, and a repair the others.
             return Ok(());
-        }
-        if let Some(what) = loaded.invalid.take()
-            && loaded.end != next
-        {
-            return Err(self.damaged(loaded.end, base, loaded.size, what));
         }
         let cut = self.cut(&mut loaded).await.map_err(|error| self.io(error))?;
         report.truncated_bytes += cut;

@@ -82,6 +82,12 @@ impl Stored {
         rest
     }
 
+    fn flip_in_first_batch(&mut self, at: usize) {
+        let first = segment_path(Path::new(DIR), Offset(0), FileKind::Log);
+        let (_, bytes) = self.files.iter_mut().find(|(path, _)| *path == first).unwrap();
+        bytes[at] ^= 1;
+    }
+
     async fn open(&self, clean_shutdown: bool) -> Log<MemoryEnv> {
         let env = memory();
         self.files.iter().for_each(|(path, bytes)| env.disk().put(path, bytes.clone()));
@@ -154,6 +160,29 @@ fn the_records_alone_give_the_aborted_transactions() {
         for ending in [CHECKSUMS_FILE, "index", "snapshot"] {
             stored = stored.without(ending);
             assert_eq!(answers(stored.open(true).await).await, right, "without {ending}");
+        }
+    });
+}
+
+#[test]
+fn the_epoch_of_one_batch_does_not_overrule_a_file_without_a_checksum() {
+    run(async {
+        let mut stored = Stored::new().await.without(CHECKSUMS_FILE);
+        let right = stored.open(true).await.epochs().clone();
+
+        stored.flip_in_first_batch(15);
+        assert_eq!(stored.open(true).await.epochs(), &right);
+    });
+}
+
+#[test]
+fn a_corrupt_record_does_not_keep_a_log_without_derived_files_from_opening() {
+    run(async {
+        let mut stored = Stored::new().await;
+        stored.flip_in_first_batch(200);
+
+        for ending in ["index", "snapshot"] {
+            assert_eq!(stored.without(ending).open(false).await.end(), stored.known.durable_end);
         }
     });
 }
