@@ -6,7 +6,7 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use ottla_base::warn;
+use ottla_base::{error, warn};
 
 use crate::env::Env;
 use crate::env::disk::{Disk, File, Open};
@@ -151,6 +151,14 @@ impl<E: Env> SegmentToCheck<E> {
         check: IndexCheck,
     ) -> Result<Option<i64>, WriteError> {
         if self.is_active() || self.view.unwritten.contains_key(&self.base()) {
+            return Ok(None);
+        }
+
+        // In a compacted log a corrupt base offset may fall into a gap. Only the indexes tell then.
+        let named = check.offsets.unconfirmed.get(..4).filter(|last| **last != [0; 4]);
+        if self.has_gaps && named.is_some() && named == check.times.unconfirmed.get(8..12) {
+            let path = segment_path(&self.view.dir, self.base(), FileKind::Log);
+            error!(file = %path.display(), "both indexes contradict a batch: compare its offset with another replica");
             return Ok(None);
         }
 
