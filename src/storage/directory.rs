@@ -98,7 +98,7 @@ impl LogDirectory {
         let mut offsets = BTreeMap::new();
         let mut outdated = BTreeSet::new();
         for which in OffsetCheckpoint::ALL {
-            let stored = read_checkpoint(&directory, which.file_name()).await?;
+            let mut stored = read_checkpoint(&directory, which.file_name()).await?;
             let copy = match which.copy_name() {
                 Some(name) => read_checkpoint(&directory, name).await?,
                 None => None,
@@ -106,8 +106,15 @@ impl LogDirectory {
 
             if which.copy_name().is_some() && stored != copy {
                 outdated.insert(which);
+                if directory.may_have_stale_copies().await? {
+                    outdated.insert(OffsetCheckpoint::RecoveryPoint);
+                } else if stored.is_none() {
+                    let path = directory.path().join(which.file_name());
+                    warn!(file = %path.display(), "a checkpoint is missing or invalid, and its copy is used");
+                    stored = copy;
+                }
             }
-            offsets.insert(which, Arc::new(stored.or(copy).unwrap_or_default()));
+            offsets.insert(which, Arc::new(stored.unwrap_or_default()));
         }
         let path = directory.path();
         let opened = MetadataOffsetFile::open(env, path).await;

@@ -47,7 +47,7 @@ file_kinds! {
     LogChecksums "partition.checksums",
     RecoveryPoints "recovery-point-offset-checkpoint",
     LogStarts "log-start-offset-checkpoint",
-    LogStartsCopy "log-start-offset-checkpoint.copy",
+    CheckpointCopy "*-offset-checkpoint.copy",
     HighWatermarks "replication-offset-checkpoint",
     CleanerOffsets "cleaner-offset-checkpoint",
     MetadataOffset "metadata-offset-checkpoint",

@@ -257,6 +257,14 @@ impl DirectoryFiles {
         Ok(self.read_offsets_in(which.file_name()).await?.unwrap_or_default())
     }
 
+    /// Kafka and earlier releases leave the copies of checkpoints as they were.
+    pub(super) async fn may_have_stale_copies(&self) -> Result<bool, DirectoryError> {
+        let path = self.path.join(OffsetCheckpoint::RecoveryPoint.file_name());
+        let read = atomic_write::read(self.env.disk(), &path).await;
+        let contents = read.map_err(io_error("read", &path))?.unwrap_or_default();
+        Ok(offset_checkpoint::lacks_checksum(&String::from_utf8_lossy(&contents)))
+    }
+
     /// `None` if the file is missing or empty.
     pub(super) async fn read_offsets_in(
         &self,

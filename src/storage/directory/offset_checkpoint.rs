@@ -50,9 +50,14 @@ impl OffsetCheckpoint {
         OffsetCheckpoint::Cleaner,
     ];
 
-    /// Deleted records would come back without the log starts, so those are stored twice.
+    /// Two files are stored twice. Without them deleted records would come back, and the gaps of an
+    /// earlier compaction would pass for damage.
     pub fn copy_name(self) -> Option<&'static str> {
-        (self == OffsetCheckpoint::LogStart).then_some("log-start-offset-checkpoint.copy")
+        match self {
+            OffsetCheckpoint::LogStart => Some("log-start-offset-checkpoint.copy"),
+            OffsetCheckpoint::Cleaner => Some("cleaner-offset-checkpoint.copy"),
+            OffsetCheckpoint::RecoveryPoint | OffsetCheckpoint::Replication => None,
+        }
     }
 
     pub fn file_name(self) -> &'static str {
@@ -76,6 +81,11 @@ pub fn render_offsets(offsets: &Offsets) -> String {
     }
     let checksum = checksum_entry(&text);
     text + &checksum
+}
+
+/// Whether Kafka or an earlier release has written these entries.
+pub(super) fn lacks_checksum(text: &str) -> bool {
+    !text.contains(CHECKSUM_TOPIC) && parse_offsets(text).is_ok_and(|offsets| !offsets.is_empty())
 }
 
 fn checksum_entry(lines_before: &str) -> String {
