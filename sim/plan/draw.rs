@@ -130,10 +130,6 @@ impl Plan {
             return Plan::draw_drills_alone(seed, nodes.unwrap_or(size), &mut stream(44));
         }
 
-        if with.is_empty() && Plan::is_without_budget(seed, lasts_ms, nodes) {
-            return Plan::draw_without_budget(seed, lasts_ms);
-        }
-
         if with.is_empty() && Plan::is_interrupted(seed, lasts_ms, nodes) {
             return Plan::draw_interrupted(seed, lasts_ms, &stream);
         }
@@ -141,6 +137,10 @@ impl Plan {
         let with = if stream(46).happens(WITH_EVERYTHING) { Feature::all() } else { with };
         if with.is_empty() && Plan::has_overtaken_reads(seed, lasts_ms, nodes.unwrap_or(size)) {
             return Plan::draw_overtaken_reads(seed, lasts_ms, stream(214));
+        }
+
+        if with.is_empty() && nodes.is_none() && Plan::is_without_budget(seed, lasts_ms, size) {
+            return Plan::draw_without_budget(seed, lasts_ms);
         }
 
         let wanted: BTreeSet<Feature> = with.iter().copied().cold_collect();

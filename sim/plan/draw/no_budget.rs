@@ -22,8 +22,8 @@ use crate::plan::{Move, NodeRole, Plan, PlannedMove};
 use crate::prng::{Prng, Subsystem};
 use crate::world::Kill;
 
-/// One in so many seeds has such a plan.
-const NO_BUDGET_EVERY: u64 = 16;
+/// One in so many seeds of a single node has such a plan instead. The features need the clusters.
+const NO_BUDGET_EVERY: u64 = 8;
 
 /// Node 0 is the only controller. It keeps its disk, because the checkers read the metadata there.
 const BROKERS: Range<usize> = 1..4;
@@ -71,8 +71,8 @@ const DECISIVE_FILES: [FileKind; 6] = [
 ];
 
 impl Plan {
-    pub(super) fn is_without_budget(seed: u64, lasts_ms: u64, nodes: Option<usize>) -> bool {
-        seed % NO_BUDGET_EVERY == NO_BUDGET_EVERY / 2 && lasts_ms > 2 * CALM_MS && nodes.is_none()
+    pub(super) fn is_without_budget(seed: u64, lasts_ms: u64, nodes: usize) -> bool {
+        seed % NO_BUDGET_EVERY == NO_BUDGET_EVERY / 2 && lasts_ms > 2 * CALM_MS && nodes == 1
     }
 
     pub fn draw_without_budget(seed: u64, lasts_ms: u64) -> Plan {
