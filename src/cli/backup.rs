@@ -225,14 +225,8 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
     if let Some(reader) = &reader {
         logs = reader.logs_with_holes(&|_| true).await.map_err(store_failure)?;
         bar.set_length(logs.iter().map(|log| log.bytes_from(log.cut.start)).sum());
-        problems.extend(
-            reader
-                .verify(&logs, &|bytes| bar.inc(bytes))
-                .await
-                .map_err(store_failure)?
-                .iter()
-                .map(ToString::to_string),
-        );
+        let damage = reader.verify(&logs, &|bytes| bar.inc(bytes)).await.map_err(store_failure)?;
+        problems.extend(damage.iter().map(ToString::to_string));
         let topics = plural(reader.image.topics.len(), "topic");
         let name = name_of(reader.point.id);
         verified.push(format!("{name} is intact: {topics}, {}", size(bar.position())));
@@ -242,21 +236,17 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
     let mut needed: BTreeSet<_> =
         segments.flat_map(|segment| &segment.source).cloned().cold_collect();
     if source.takes_newest() {
-        let tiers = points
-            .bucket
-            .verify_tiers(&logs, &|bytes| bar.inc(bytes))
-            .await
-            .map_err(store_failure)?;
+        let tiers = points.bucket.verify_tiers(&logs, &|bytes| bar.inc(bytes)).await;
+        let tiers = tiers.map_err(store_failure)?;
         problems.extend(tiers.damage.iter().map(ToString::to_string));
         let identity = split_damage(points.bucket.find::<StoreIdentity>(IDENTITY_KEY).await)
             .map_err(store_failure)?;
         problems.extend(identity.err().map(|error| error.to_string()));
         needed.extend(tiers.sources);
-        verified.extend(
-            (tiers.partitions > 0).then(|| {
-                format!("the tiers are intact: {}", plural(tiers.partitions, "partition"))
-            }),
-        );
+        if tiers.partitions > 0 {
+            let partitions = plural(tiers.partitions, "partition");
+            verified.push(format!("the tiers are intact: {partitions}"));
+        }
     }
     let bytes = bar.position();
     drop(bar);

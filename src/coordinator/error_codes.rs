@@ -7,7 +7,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::wire::Text;
 
 impl CoordinatorError {
-    pub fn to_code(&self) -> ErrorCode {
+    pub fn to_code(self) -> ErrorCode {
         match self {
             CoordinatorError::NotCoordinator => ErrorCode::NotCoordinator,
             CoordinatorError::Loading => ErrorCode::CoordinatorLoadInProgress,

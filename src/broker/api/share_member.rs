@@ -52,10 +52,7 @@ pub struct ConnectionSessions(Mutex<Option<(ConnectionId, OnClose)>>);
 type OnClose = Box<dyn FnOnce(EndedBy) + Send>;
 
 impl Failure {
-    pub fn explained<X: fmt::Display>(error: X) -> Failure
-    where
-        X: ToCode,
-    {
+    pub fn explained(error: impl fmt::Display + ToCode) -> Failure {
         Failure { code: error.to_code(), message: Some(error.to_string().into()) }
     }
 }

@@ -196,7 +196,7 @@ impl Source {
         let earlier = points.last_without_stale(&reader.point, &is_wanted).await?;
         let earlier = earlier.ok_or_else(|| not_found(advice.clone()))?;
         output::warn(&advice);
-        Ok(PointReader::open(&points.bucket, earlier).await.map_err(store_failure)?)
+        PointReader::open(&points.bucket, earlier).await.map_err(store_failure)
     }
 }
 
@@ -255,7 +255,7 @@ impl Points {
                 return Ok(Some(point));
             }
         }
-        Ok(self.bucket.complete_point(self.catalog, partial).await.map_err(store_failure)?)
+        self.bucket.complete_point(self.catalog, partial).await.map_err(store_failure)
     }
 
     /// Points share their metadata until it changes, so this reads few of them.
