@@ -4,6 +4,7 @@
 //! wrong length in a header costs no memory.
 
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -127,6 +128,31 @@ impl<F: File> BatchScanner<F> {
         self.at = start;
         let (stored, computed) = (header.crc(), crc);
         Ok(if stored == computed { Ok(()) } else { Err(BatchError::Crc { stored, computed }) })
+    }
+
+    /// Whether the checksum of the batch at the scanner's position is wrong because of one flipped
+    /// bit in its attributes or its producer id. Those fields assign a batch to a transaction.
+    pub(super) async fn has_flipped_txn_field(&mut self, header: &BatchHeader) -> io::Result<bool> {
+        const ATTRIBUTES: Range<usize> = 21..23;
+        const PRODUCER_ID: Range<usize> = 43..51;
+
+        if self.verify(header).await?.is_ok() {
+            return Ok(false);
+        }
+
+        for byte in ATTRIBUTES.chain(PRODUCER_ID) {
+            for bit in 0..u8::BITS {
+                let mut corrected = header.encode();
+                corrected[byte] ^= 1 << bit;
+
+                if let Ok(corrected) = BatchHeader::parse(&corrected)
+                    && self.verify(&corrected).await?.is_ok()
+                {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Reads the whole batch at the scanner's position, of at most `bytes_max` bytes.

@@ -150,6 +150,10 @@ impl<E: Env> Replay<'_, E> {
                 // records, and the log must open for that to be repaired.
                 if batch.is_control() {
                     scanner.verified_header(part.base).await?;
+                } else if self.may_begin_or_end_txn(producer, &batch)
+                    && scanner.has_flipped_txn_field(&batch).await?
+                {
+                    return Err(ReadError::Damaged { base: part.base, at: scanner.at() });
                 }
                 self.writers.insert(producer);
                 if batch.is_control() {
@@ -160,6 +164,18 @@ impl<E: Env> Replay<'_, E> {
             }
             scanner.skip(&batch);
         }
+    }
+
+    /// Whether a batch that looks like data may decide which records are visible. Any other only
+    /// tells a sequence number.
+    fn may_begin_or_end_txn(&self, producer: ProducerId, batch: &BatchHeader) -> bool {
+        let known = self.restored.producers.get(producer);
+        if known.is_some_and(|known| known.current_txn_first_offset().is_some()) {
+            // A marker has no sequence number.
+            return batch.base_sequence() < 0;
+        }
+
+        batch.is_transactional() || known.is_none_or(|known| known.is_transactional())
     }
 
     async fn marker(

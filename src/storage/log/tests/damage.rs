@@ -188,6 +188,25 @@ fn a_corrupt_record_does_not_keep_a_log_without_derived_files_from_opening() {
 }
 
 #[test]
+fn a_replay_refuses_a_flipped_transactional_bit_or_producer_id() {
+    run(async {
+        let stored = Stored::new().await.without("snapshot");
+        let first = segment_path(Path::new(DIR), Offset(0), FileKind::Log);
+
+        for (at, mask) in [(22, 0x10), (50, 0x40)] {
+            let env = memory();
+            stored.files.iter().for_each(|(path, bytes)| env.disk().put(path, bytes.clone()));
+            let mut bytes = env.disk().contents(&first).unwrap();
+            bytes[at] ^= mask;
+            env.disk().put(&first, bytes);
+
+            let crashed = CheckpointState { clean_shutdown: false, ..stored.known };
+            assert!(open(&env, &small(), crashed).await.is_err(), "byte {at}");
+        }
+    });
+}
+
+#[test]
 fn a_check_restores_the_indexes_of_a_log_in_use() {
     run(async {
         let mut log = Stored::new().await.open(true).await;
