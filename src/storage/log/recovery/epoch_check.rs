@@ -4,7 +4,7 @@
 //! before a crash. So it is compared with the batches on both sides of each entry. No checksum covers
 //! the epoch of a batch either, so one batch alone never overrules a file without a checksum.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -21,6 +21,10 @@ use crate::log::segment::ClosedSegment;
 use crate::log::segments::Segments;
 use crate::types::Offset;
 
+/// So many of the newest entries are compared if a log has never had a checksum. That is true of
+/// all logs after an upgrade, and followers truncate by the newest entries.
+const UNRECORDED_ENTRIES_COMPARED: usize = 4;
+
 impl<E: Env> Opening<'_, E> {
     /// The entries of the file. There are none if the batches contradict them.
     pub(super) async fn checked_epochs(
@@ -36,12 +40,9 @@ impl<E: Env> Opening<'_, E> {
         let is_wrong = if recorded.epochs.is_some() {
             // An earlier start would pass for lost segments.
             in_file.truncate_start(segments[0].0);
-            self.contradicting_batches(&in_file, segments).await? > 0
+            self.contradicting_batches(&in_file, usize::MAX, segments).await? > 0
         } else {
-            // More entries are those of Kafka or an earlier release. A single one may be what damage has
-            // made of the first entry, which needs no checksum.
-            in_file.entries().len() == 1
-                && self.contradicting_batches(&in_file, segments).await? > 1
+            self.contradicting_batches(&in_file, UNRECORDED_ENTRIES_COMPARED, segments).await? > 1
         };
         if is_wrong {
             warn_rebuilt(&self.dir.join(LEADER_EPOCH_FILE));
@@ -53,6 +54,7 @@ impl<E: Env> Opening<'_, E> {
     async fn contradicting_batches(
         &self,
         epochs: &LeaderEpochs,
+        entries_max: usize,
         segments: &[(Offset, SegmentFiles)],
     ) -> io::Result<usize> {
         // After a crash the file is only valid below the recovery point.
@@ -61,8 +63,8 @@ impl<E: Env> Opening<'_, E> {
             false => self.known.recovery_point,
         };
         let valid = self.known.log_start.max(segments[0].0)..end;
-        let mut offsets = vec![Offset(end.0 - 1)];
-        for entry in epochs.entries() {
+        let mut offsets = VecDeque::from([Offset(end.0 - 1)]);
+        for entry in epochs.entries().iter().rev().take(entries_max) {
             offsets.extend([entry.start, Offset(entry.start.0 - 1)]);
         }
         offsets.retain(|offset| valid.contains(offset));
@@ -75,7 +77,7 @@ impl<E: Env> Opening<'_, E> {
             .view(beyond, [beyond; 2]);
 
         let mut contradicting = BTreeSet::new();
-        for offset in offsets {
+        while let Some(offset) = offsets.pop_front() {
             let segment = view.segment_for(offset);
             let (log, size) = view.open_log(&segment)?;
             let batch = match view.position(&segment, &log, size, offset).await {
@@ -88,6 +90,11 @@ impl<E: Env> Opening<'_, E> {
             let is_possible = (0..=self.epoch_max().0).contains(&found.0);
             let stated = epochs.epoch_for_offset(offset.max(batch.base_offset()));
             if is_possible && stated.is_some_and(|stated| stated != found) {
+                // A wrong entry also contradicts a neighbour of the batch, and a wrong batch does not.
+                if contradicting.is_empty() {
+                    let neighbours = [Offset(batch.base_offset().0 - 1), batch.next_offset()];
+                    offsets.extend(neighbours.into_iter().filter(|offset| valid.contains(offset)));
+                }
                 contradicting.insert(batch.base_offset());
             }
         }

@@ -207,6 +207,26 @@ fn a_replay_refuses_a_flipped_transactional_bit_or_producer_id() {
 }
 
 #[test]
+fn two_batches_overrule_a_file_of_epochs_without_a_checksum() {
+    run(async {
+        let intact = Stored::new().await.without(CHECKSUMS_FILE);
+        let right = intact.open(true).await.epochs().clone();
+
+        for wrong in ["4 10\n", "4 16\n"] {
+            let mut stored = intact.clone();
+            let file =
+                stored.files.iter_mut().find(|(path, _)| path.ends_with("leader-epoch-checkpoint"));
+            let (_, bytes) = file.unwrap();
+            let text = String::from_utf8(bytes.clone()).unwrap();
+            assert!(text.contains("4 12\n"), "{text}");
+            *bytes = text.replace("4 12\n", wrong).into();
+
+            assert_eq!(stored.open(true).await.epochs(), &right);
+        }
+    });
+}
+
+#[test]
 fn a_check_restores_the_indexes_of_a_log_in_use() {
     run(async {
         let mut log = Stored::new().await.open(true).await;
