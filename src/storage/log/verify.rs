@@ -244,8 +244,28 @@ impl<E: Env> SegmentVerifier<E> {
         match self.inspect(&hole).await {
             Some(Flaw::Checksum) => Hole { has_valid_headers: true, may_be_sent: true, ..hole },
             Some(Flaw::Epoch) => Hole { may_be_sent: true, ..hole },
-            None => hole,
+            None => Hole { may_be_sent: self.has_only_gaps(&hole).await, ..hole },
         }
+    }
+
+    /// Whether all batches in the hole are intact and in order. A flipped offset overlaps another
+    /// batch, so such gaps are those of a compaction whose checkpoint was lost.
+    async fn has_only_gaps(&mut self, hole: &Hole) -> bool {
+        let mut position = hole.bytes.start;
+        let mut next = hole.offsets.start;
+
+        while position < hole.bytes.end {
+            let Ok(batch) = self.file.batch(position).await else { return false };
+            if batch.base_offset() < next {
+                return false;
+            }
+
+            let end = position + u64::from(batch.size_bytes());
+            self.yield_between(position, end).await;
+            position = end;
+            next = batch.next_offset();
+        }
+        next <= hole.offsets.end
     }
 
     fn hole_until(&mut self, position: u64, offset: Offset, cause: &Corruption) -> Hole {
