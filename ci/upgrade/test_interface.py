@@ -141,6 +141,8 @@ def test_json_keeps_its_fields(released: brokers.Ottla) -> None:
     builds.output(RELEASED, "consume", "t", "-g", "idle", "-c", 1, *at)
     builds.output(RELEASED, "consume", "t", "-g", "live", "-e", *at)
     before = printed(released)
+    # Only an unoptimized binary has this warning, and CI builds the release without optimization.
+    before["ready"][0].pop("build", None)
     released.stop()
     released.binary = TODAY
     after = printed(released.start())
