@@ -225,8 +225,10 @@ def test_a_long_partition_is_not_listed_for_each_segment_that_expires(counted):
 def test_a_long_history_of_points_is_not_listed_in_each_sweep(counted):
     node, server, calls = counted
     node.settings |= THIN
-    add_names(server, [f"p/points/{10**11 + number}" for number in range(5000)])
     node.start()
+    # A node without a catalog would first try to read each of these names.
+    wait_until(lambda: "p/backup" in server.blobs)
+    add_names(server, [f"p/points/{10**11 + number}" for number in range(5000)])
     wait_until(lambda: f"p/points/{20:012}" in server.blobs)
 
     seen = during_sweeps(calls, 20)
