@@ -199,6 +199,15 @@ impl LastCopyChecker {
                 disk.with_volume(|volume| places::on_disk(volume, &ledger.name, &offsets))
             });
         }
+        if let Source::Disk { node, removal: Removal { call: Call::Rename { to }, .. } } = source
+            && ledger.is_unopened(&self.world, node)
+            && self.budget.is_copy_damaged(node, &ledger.name.topic, id.1 as u32)
+        {
+            let disk = self.world.disk(node);
+            ledger.subtract_copies(&mut lost, |offsets| {
+                disk.with_volume(|volume| places::in_stray(volume, to, id.0, &offsets))
+            });
+        }
         if lost.is_empty() {
             return;
         }

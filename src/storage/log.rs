@@ -72,6 +72,7 @@ pub mod timestamp_lookup;
 pub mod truncate;
 pub mod txn_index;
 pub mod txn_marker;
+pub(crate) mod unopened;
 pub mod unwritten_indexes;
 mod upload;
 pub mod verify;

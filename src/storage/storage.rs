@@ -35,6 +35,7 @@ mod clean;
 mod delete;
 mod ended_epochs;
 mod health;
+mod intact_copies;
 pub mod maintenance;
 pub mod open;
 mod quarantine;

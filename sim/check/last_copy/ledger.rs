@@ -216,6 +216,11 @@ impl Ledger {
         }
     }
 
+    /// Whether an earlier process of the node had the log open, and the present one has not.
+    pub fn is_unopened(&self, world: &World, node: usize) -> bool {
+        self.replicas.get(&node).is_some_and(|replica| replica.opened_by != world.incarnation(node))
+    }
+
     pub fn committed_records(&self) -> u64 {
         self.committed.iter().map(|id| u64::from(self.written[id].record_count())).sum()
     }

@@ -17,8 +17,6 @@ use crate::world::World;
 pub enum Limit {
     /// Damage after the recovery point looks like a write that a power loss has torn.
     TornEnd,
-    /// A log that cannot be opened cannot be compared with its peers. Its files are kept.
-    UnopenedLog,
     /// A leader has lost the end of its log without a trace, and its followers truncate to it.
     ShortLeader,
     /// A first segment has vanished without a trace, which looks like the work of retention.
@@ -50,14 +48,11 @@ impl Limit {
         }
 
         let Source::Disk { node, removal } = source else { return None };
-        let is_open = ledger.replicas.get(&node)?.opened_by == world.incarnation(node);
-        if is_open || !is_damaged(node) {
+        let is_recovery = ledger.is_unopened(world, node) && is_damaged(node);
+        if !is_recovery || matches!(removal.call, Call::Rename { .. }) {
             return None;
         }
 
-        if let Call::Rename { to } = &removal.call {
-            return to.to_str()?.ends_with("-stray").then_some(Limit::UnopenedLog);
-        }
         let point = world.disk(node).with_volume(|volume| recovery_point(volume, name));
         (lost.first()?.offset >= point.unwrap_or_default()).then_some(Limit::TornEnd)
     }
@@ -65,7 +60,6 @@ impl Limit {
     pub fn name(self) -> &'static str {
         match self {
             Limit::TornEnd => "last copies lost behind a torn end",
-            Limit::UnopenedLog => "last copies quarantined with an unopened log",
             Limit::ShortLeader => "last copies lost to a short leader",
             Limit::VanishedStart => "last copies lost to a vanished first segment",
         }

@@ -1,14 +1,18 @@
 //! The places that Ottla reads records from: the segments in a directory that has the name of its
-//! partition, and the live segments of a manifest. No `-stray`, `-delete` or `.deleted` is one.
+//! partition, and the live segments of a manifest. No `-delete` or `.deleted` is one.
+//!
+//! Only repairs read a `-stray` directory, and no client does. So it counts as a place only for a
+//! damaged log that was not open, and whose records no client could read before either.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use ottla::directory::name::TopicPartition;
+use ottla::directory::name::{LogState, TopicPartition};
+use ottla::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use ottla::protocol::records::batch::{Batch, HEADER_BYTES};
-use ottla::types::{Offset, TopicIdPartition};
+use ottla::types::{Offset, TopicId, TopicIdPartition};
 
 use crate::check::objects::format::{ObjectName, Page, Segment};
 use crate::check::objects::{Key, StoreReader};
@@ -41,6 +45,24 @@ pub fn intact_batches(mut content: Bytes) -> Vec<Batch> {
 pub fn on_disk(volume: &Volume, name: &TopicPartition, offsets: &Range<Offset>) -> Vec<Batch> {
     let dirs = [DATA_DIR, SECOND_DIR].map(|root| Path::new(root).join(name.to_string()));
     dirs.iter().flat_map(|dir| in_dir(volume, dir, offsets)).collect()
+}
+
+/// The same for a stray log. A repair finds it by its name, and by the id of its topic.
+pub fn in_stray(
+    volume: &Volume,
+    dir: &Path,
+    topic: TopicId,
+    offsets: &Range<Offset>,
+) -> Vec<Batch> {
+    let name =
+        dir.file_name().and_then(|name| TopicPartition::parse_directory_name(name.to_str()?));
+    let identity = volume.find(&dir.join(PARTITION_METADATA_FILE)).map(|ino| volume.readable(ino));
+    let owner = identity.and_then(|text| partition_metadata::parse(str::from_utf8(&text).ok()?));
+
+    match name {
+        Some((_, LogState::Stray)) if owner == Some(topic) => in_dir(volume, dir, offsets),
+        _ => vec![],
+    }
 }
 
 /// The same for one directory.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ottla::env::disk::{Disk, File, Open};
 use ottla::env::probe::Event;
+use ottla::log::partition_metadata::{self, PARTITION_METADATA_FILE};
 use ottla::metadata::replay::Replay;
 use ottla::protocol::frame::encode_request;
 use ottla::protocol::messages::MetadataRecord;
@@ -31,7 +32,6 @@ use ottla::protocol::wire::{Request, Text};
 use ottla::types::{LeaderEpoch, Offset, TopicId};
 
 use super::LastCopyChecker;
-use super::limits::Limit;
 use crate::budget::Budget;
 use crate::check::objects::Key;
 use crate::check::objects::tests::{self as objects, ID, TestStore};
@@ -220,10 +220,6 @@ impl Bench {
             disk.rename(&swap, &segment()).unwrap();
         }
     }
-
-    fn has_met(&self, limit: Limit) -> bool {
-        self.checker.coverage().contains_key(limit.name())
-    }
 }
 
 #[test]
@@ -410,19 +406,26 @@ fn recovery_may_cut_at_damage_only_after_the_recovery_point() {
 }
 
 #[test]
-fn an_unopened_log_may_be_quarantined_only_if_it_is_damaged() {
-    assert!(passes(|bench| {
-        bench.lose_disk(1);
-        bench.corrupt(0, 1);
-        bench.restart(0);
-        bench.quarantine(0);
-        assert!(bench.has_met(Limit::UnopenedLog));
-    }));
-    assert!(!passes(|bench| {
-        bench.lose_disk(1);
-        bench.restart(0);
-        bench.quarantine(0);
-    }));
+fn the_last_copy_may_be_quarantined_only_if_it_cannot_be_opened_and_a_repair_finds_it() {
+    let after = |steps: &[fn(&Bench)]| {
+        passes(|bench| {
+            bench.lose_disk(1);
+            steps.iter().for_each(|step| step(bench));
+            bench.quarantine(0);
+        })
+    };
+    let corrupt: fn(&Bench) = |bench| bench.corrupt(0, 1);
+    let restart: fn(&Bench) = |bench| bench.restart(0);
+    let name_topic: fn(&Bench) = |bench| {
+        let text = partition_metadata::render(TOPIC);
+        let file = bench.disks[0].open(&Path::new(DIR).join(PARTITION_METADATA_FILE), Open::New);
+        file.unwrap().write_at(0, &[IoSlice::new(text.as_bytes())]).unwrap();
+    };
+
+    assert!(after(&[corrupt, restart, name_topic]));
+    assert!(!after(&[restart, name_topic]));
+    assert!(!after(&[corrupt, name_topic]));
+    assert!(!after(&[corrupt, restart]));
 }
 
 #[test]

@@ -28,12 +28,9 @@ async fn serve(ctx: &RequestContext, call: &[u8]) -> Result<Bytes, ErrorCode> {
             }
             _ => PeerReply::Refused,
         },
-        PeerCall::Batches(id, offsets) => match ctx.broker.storage().partitions.get(id) {
-            Some(partition) => Box::pin(partition.read_intact(offsets))
-                .await
-                .map_or(PeerReply::Refused, PeerReply::Batches),
-            None => PeerReply::Refused,
-        },
+        PeerCall::Batches(id, offsets) => Box::pin(ctx.broker.storage().read_intact(id, offsets))
+            .await
+            .map_or(PeerReply::Refused, PeerReply::Batches),
         PeerCall::NextRecord(id, from) => match ctx.broker.storage().partitions.get(id) {
             Some(partition) => {
                 partition.next_record(from).await.map_or(PeerReply::Refused, PeerReply::NextRecord)

@@ -370,7 +370,7 @@ fn parse_clean_shutdown(contents: &[u8]) -> Option<CleanShutdown> {
     (found.version == 0).then_some(CleanShutdown { broker_epoch })
 }
 
-pub(super) async fn read_text<D: Disk>(
+pub(crate) async fn read_text<D: Disk>(
     disk: &D,
     path: &Path,
 ) -> Result<Option<String>, DirectoryError> {

@@ -17,6 +17,10 @@ use crate::protocol::records::batch::{Batch, BatchError, BatchHeader};
 use crate::types::{LeaderEpoch, Offset};
 
 mod damaged_file;
+mod excerpt;
+
+/// Stands for the end of a log that is not open, which no file records.
+pub(super) const UNKNOWN_END: Offset = Offset(i64::MAX);
 
 /// So many index entries are tried before a verifier begins at the start of the segment.
 const INDEX_ENTRIES_TRIED: usize = 8;
@@ -96,34 +100,13 @@ impl<E: Env> Log<E> {
     pub(crate) fn verifier(&self, offset: Offset) -> io::Result<SegmentVerifier<E>> {
         let view = self.segments.view(self.end(), [offset; 2]);
         let segment = view.segment_for(offset);
-        let file = match view.open_log(&segment) {
-            Ok((file, size)) => DamagedFile::new(Some(file), size),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => DamagedFile::new(None, 0),
-            Err(error) => return Err(error),
+        let expected = Expected {
+            log_start: self.start(),
+            segment: segment.base..segment.end,
+            has_gaps: self.has_gaps(),
+            epochs: self.epochs.clone(),
         };
-
-        let (earlier, rest) =
-            view.closed.split_at(view.closed.partition_point(|closed| closed.base < segment.base));
-        let measured = rest.first().and_then(|closed| closed.measured);
-        let previous_timestamp_ms = earlier.last().map(|closed| {
-            closed.measured.map_or(i64::MIN, |measured| measured.largest_timestamp_ms)
-        });
-
-        Ok(SegmentVerifier {
-            expected: Expected {
-                log_start: self.start(),
-                segment: segment.base..segment.end,
-                has_gaps: self.has_gaps(),
-                epochs: self.epochs.clone(),
-            },
-            known_bytes: measured.map_or(0, |measured| measured.bytes),
-            at: 0,
-            next: segment.base,
-            previous_timestamp_ms,
-            view,
-            segment,
-            file,
-        })
+        SegmentVerifier::new(view, expected)
     }
 }
 
@@ -149,6 +132,34 @@ impl Expected {
 }
 
 impl<E: Env> SegmentVerifier<E> {
+    /// A verifier at the start of the segment that `expected` names.
+    pub(super) fn new(view: LogView<E>, expected: Expected) -> io::Result<SegmentVerifier<E>> {
+        let segment = view.segment_for(expected.segment.start);
+        let file = match view.open_log(&segment) {
+            Ok((file, size)) => DamagedFile::new(Some(file), size),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => DamagedFile::new(None, 0),
+            Err(error) => return Err(error),
+        };
+
+        let (earlier, rest) =
+            view.closed.split_at(view.closed.partition_point(|closed| closed.base < segment.base));
+        let measured = rest.first().and_then(|closed| closed.measured);
+        let previous_timestamp_ms = earlier.last().map(|closed| {
+            closed.measured.map_or(i64::MIN, |measured| measured.largest_timestamp_ms)
+        });
+
+        Ok(SegmentVerifier {
+            expected,
+            known_bytes: measured.map_or(0, |measured| measured.bytes),
+            at: 0,
+            next: segment.base,
+            previous_timestamp_ms,
+            view,
+            segment,
+            file,
+        })
+    }
+
     pub fn size_bytes(&self) -> u64 {
         self.file.size()
     }
@@ -353,6 +364,7 @@ impl<E: Env> SegmentVerifier<E> {
 
         let end = position + u64::from(header.size_bytes());
         let following = match end == self.file.size() {
+            true if self.segment.end == UNKNOWN_END => header.next_offset(),
             true => self.segment.end,
             false => self.file.claim(end).await?.base,
         };

@@ -230,7 +230,8 @@ impl Partition {
 
         let mut excerpt = Excerpt::default();
         if is_in_log {
-            excerpt = self.read_excerpt(&mut verifier, offsets).await.ok()?;
+            let report = || self.report_corruption(offsets.start);
+            excerpt = verifier.read_excerpt(offsets.clone(), &report).await.ok()?;
         }
 
         let state = self.lock();
@@ -241,35 +242,6 @@ impl Partition {
             log_end: state.log.end(),
             is_whole: state.reported.is_empty(),
         })
-    }
-
-    async fn read_excerpt(
-        &self,
-        verifier: &mut SegmentVerifier<DynEnv>,
-        offsets: Range<Offset>,
-    ) -> io::Result<Excerpt> {
-        let limit = offsets.end.min(verifier.expected.segment.end);
-        let mut excerpt = Excerpt { end: offsets.start, ..Excerpt::default() };
-
-        verifier.seek(offsets.start).await;
-        while excerpt.end < limit && !self.env.reaches(Bound::CopyStepBytes, excerpt.batches.len())
-        {
-            match verifier.next_piece().await? {
-                Some(Piece::Batch(batch)) if batch.next_offset() <= offsets.start => {}
-                Some(Piece::Batch(batch)) if batch.base_offset() < limit => {
-                    excerpt.batches.extend_from_slice(&batch.to_bytes());
-                    excerpt.end = batch.next_offset();
-                }
-                Some(Piece::Batch(_)) | None => excerpt.end = limit,
-                Some(Piece::Hole(hole)) => {
-                    self.report_corruption(offsets.start);
-                    if hole.offsets.end > offsets.start {
-                        break;
-                    }
-                }
-            }
-        }
-        Ok(excerpt)
     }
 
     /// Whether this replica leads, and its batch at `offset` is intact. A follower may have refused

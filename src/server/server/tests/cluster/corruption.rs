@@ -55,8 +55,17 @@ impl Written {
         self.disk(id).flip_bit(Path::new(OLD), self.position(batch) + byte);
     }
 
+    fn has_stray(&self, id: usize) -> bool {
+        self.disk(id).paths().iter().any(|path| path.to_string_lossy().contains("-stray"))
+    }
+
     /// All three replicas become intact and in sync, and no log was quarantined for that.
     async fn expect_whole(&mut self) {
+        self.expect_all_records().await;
+        assert!(!(1..=3).any(|id| self.has_stray(id)));
+    }
+
+    async fn expect_all_records(&mut self) {
         let is_whole = |id| self.segment(id).starts_with(&self.intact);
         wait_until("all replicas are intact", || (1..=3).all(is_whole)).await;
         self.cluster.wait_for_isr(&self.old, 3).await;
@@ -64,9 +73,6 @@ impl Written {
         self.writer.write(&self.old, 2).await;
         let written = &self.writer.written;
         assert_eq!(self.cluster.read(&self.old, written.len()).await, *written);
-        for path in (1..=3).flat_map(|id| self.disk(id).paths()) {
-            assert!(!path.to_string_lossy().contains("-stray"), "{}", path.display());
-        }
     }
 
     async fn wait_for_hand_over(&self) {
@@ -218,5 +224,23 @@ fn a_leader_whose_uncommitted_batch_is_corrupt_hands_over_and_truncates_it() {
 
         test.wait_for_hand_over().await;
         test.expect_whole().await;
+    });
+}
+
+#[test]
+fn a_quarantined_log_gives_its_leader_the_last_good_copy_of_a_batch() {
+    run(async {
+        let mut test = Written::on(&[1, 2, 3], &[]).await;
+        test.corrupt(1, 4, RECORDS);
+
+        // Both followers lose the ends of their logs, and only one has the leader's bad batch intact.
+        for (id, batches) in [(2, 7), (3, 2)] {
+            let disk = test.cluster.stop(id).await;
+            disk.put(Path::new(OLD), test.intact[..test.position(batches)].to_vec());
+            test.cluster.start_node(id, disk);
+            wait_until("the short log is quarantined", || test.has_stray(id)).await;
+        }
+
+        test.expect_all_records().await;
     });
 }

@@ -1,0 +1,69 @@
+//! Reads the segments of a log without opening it: one that recovery refuses, or a stray one.
+//!
+//! Such a log may have the last intact copy of a batch. Nothing is known of its end or of its
+//! producers, so it serves no client, and the reader of its batches has to check their epochs.
+
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::env::Env;
+use crate::env::disk::Disk;
+use crate::log::active_segment::ActiveSegment;
+use crate::log::epochs::LeaderEpochs;
+use crate::log::patch::Excerpt;
+use crate::log::read::LogView;
+use crate::log::segment::{ClosedSegment, FileKind, parse_name};
+use crate::log::segments::Segments;
+use crate::log::verify::{Expected, SegmentVerifier, UNKNOWN_END};
+use crate::types::Offset;
+
+pub(crate) struct UnopenedLog<E: Env> {
+    /// All segments count as closed ones.
+    segments: Segments<E>,
+    /// Ascending.
+    bases: Vec<Offset>,
+    has_gaps: bool,
+}
+
+impl<E: Env> UnopenedLog<E> {
+    /// Lists the segments in `dir`, and changes nothing. With `has_gaps`, offsets may be missing
+    /// between batches.
+    pub fn list(env: &E, dir: &Path, has_gaps: bool) -> io::Result<UnopenedLog<E>> {
+        let entries = env.disk().list(dir)?;
+        let files = entries.iter().filter_map(|entry| parse_name(&entry.name));
+        let mut bases: Vec<Offset> = files
+            .filter(|(base, kind)| *kind == FileKind::Log && *base < UNKNOWN_END)
+            .map(|(base, _)| base)
+            .collect();
+        bases.sort_unstable();
+
+        let closed = bases.iter().map(|base| ClosedSegment::found(*base)).collect();
+        let active = ActiveSegment::new(UNKNOWN_END, 0);
+        let segments = Segments::new(env, dir, closed, active, Arc::default());
+        Ok(UnopenedLog { segments, bases, has_gaps })
+    }
+
+    /// The first intact batches of `offsets`. `None` if the log lacks the first of these offsets.
+    pub async fn read_intact(&self, offsets: Range<Offset>) -> io::Result<Option<Excerpt>> {
+        let Some(&base) = self.bases.iter().rfind(|base| **base <= offsets.start) else {
+            return Ok(None);
+        };
+
+        let mut verifier = self.verifier(base, LeaderEpochs::default())?;
+        let excerpt = verifier.read_excerpt(offsets, &|| {}).await?;
+        Ok(Some(excerpt).filter(|excerpt| !excerpt.batches.is_empty()))
+    }
+
+    fn verifier(&self, base: Offset, epochs: LeaderEpochs) -> io::Result<SegmentVerifier<E>> {
+        let view = self.view();
+        let segment = base..view.segment_for(base).end;
+        let expected = Expected { log_start: Offset(0), segment, has_gaps: self.has_gaps, epochs };
+        SegmentVerifier::new(view, expected)
+    }
+
+    fn view(&self) -> LogView<E> {
+        self.segments.view(UNKNOWN_END, [UNKNOWN_END; 2])
+    }
+}
