@@ -39,6 +39,7 @@ mod intact_copies;
 pub mod maintenance;
 pub mod open;
 mod quarantine;
+mod refill;
 pub mod relocate;
 mod repair;
 pub mod replicas;

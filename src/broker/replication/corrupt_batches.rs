@@ -1,11 +1,13 @@
 //! Repairs the segments that partitions report, one at a time in each directory (decision 0044).
 //!
 //! An attempt surveys the segment, fetches the batches of its holes from `sources`, and has a copy
-//! swapped in. What is left is logged and retried, and a leader tries a `hand_over`.
+//! swapped in. What is left is logged and retried, and a leader tries a `hand_over`. A log whose
+//! damage keeps it from opening is repaired by `unopened`.
 //!
 //! **Invariant.** The replica stays in the ISR, and keeps every intact batch.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::Arc;
 
 use ottla_base::{error, warn};
@@ -19,6 +21,7 @@ use crate::env::nonblocking::NodeMutex;
 use crate::log::cleaner::CleanError;
 use crate::log::patch::{Fit, Patch};
 use crate::log::segment::{FileKind, segment_path};
+use crate::log::verify::Hole;
 use crate::partition::corruption::Survey;
 use crate::partition::repair::{RepairError, SegmentRepair};
 use crate::peers::cluster::ClusterView;
@@ -29,6 +32,7 @@ use crate::types::Instant;
 mod hand_over;
 mod schedule;
 pub(crate) mod sources;
+mod unopened;
 
 const LOG_TARGET: &str = "ottla::broker::corrupt_batches";
 
@@ -82,7 +86,7 @@ impl BatchRepair {
             let hosted = self.storage.partitions.hosted(segment.0);
             match hosted.filter(|hosted| Arc::ptr_eq(&hosted.directory, &directory)) {
                 Some(hosted) => Box::pin(self.attempt(&hosted, segment, &mut schedule)).await,
-                None => self.on_settled(segment, 0, &mut schedule),
+                None => Box::pin(self.attempt_unopened(&directory, segment, &mut schedule)).await,
             }
         }
     }
@@ -113,9 +117,7 @@ impl BatchRepair {
         let mut sources = Sources::new(&self.cluster, &self.store, id);
         let error = match self.repair(hosted, &survey, &mut sources).await {
             Ok(fetched_bytes) => {
-                warn!(target: LOG_TARGET, %partition, %file, offset = %hole.offsets.start,
-                    cause = %hole.cause, places = survey.holes.len(), fetched_bytes,
-                    "corrupt batches replaced by intact copies: check the disk");
+                log_repaired(partition, &file, &survey, fetched_bytes);
                 return schedule.on_repaired(segment, self.now());
             }
             Err(error) => error,
@@ -126,11 +128,7 @@ impl BatchRepair {
         }
         let failure = schedule.on_failed(segment, survey.size_bytes, self.now());
         if failure.is_log_due {
-            error!(target: LOG_TARGET, %partition, %file, offset = %hole.offsets.start,
-                next_intact = %hole.offsets.end, position = hole.bytes.start,
-                position_end = hole.bytes.end, cause = %hole.cause, %error,
-                "corrupt batch cannot be repaired yet, and readers of this replica may stop there: \
-                start the other replicas, free disk space, or restore the file");
+            log_unrepaired(partition, &file, hole, &error);
         }
         if failure.is_lasting {
             self.unrepaired.lock().insert(segment, partition.to_string());
@@ -197,6 +195,21 @@ impl BatchRepair {
     fn now(&self) -> Instant {
         self.cluster.env.clock().now()
     }
+}
+
+fn log_repaired(partition: &dyn Display, file: &dyn Display, survey: &Survey, fetched_bytes: u64) {
+    let hole = survey.holes.first().expect("a segment without holes is not repaired");
+    warn!(target: LOG_TARGET, %partition, %file, offset = %hole.offsets.start,
+        cause = %hole.cause, places = survey.holes.len(), fetched_bytes,
+        "corrupt batches replaced by intact copies: check the disk");
+}
+
+fn log_unrepaired(partition: &dyn Display, file: &dyn Display, hole: &Hole, error: &RepairError) {
+    error!(target: LOG_TARGET, %partition, %file, offset = %hole.offsets.start,
+        next_intact = %hole.offsets.end, position = hole.bytes.start,
+        position_end = hole.bytes.end, cause = %hole.cause, %error,
+        "corrupt batch cannot be repaired yet, and readers of this replica may stop there: \
+        start the other replicas, free disk space, or restore the file");
 }
 
 /// Begins the patches of the holes that somebody can fill. Fails if a copy of the segment is useless.

@@ -1,7 +1,8 @@
 //! Mends damaged replicas from their peers.
 //!
 //! A log that lacks synced records is not opened. If another in-sync or eligible replica has everything, this
-//! one leaves the in-sync set, and others lead. Then its files are set aside, and it is copied anew. The only
+//! one leaves the in-sync set, and others lead. Unless `corrupt_batches` can fill its holes, its files are then
+//! set aside, where the repairs of other replicas still read them, and it is copied anew. The only
 //! copy of a partition is never touched, and no copy while the others may be damaged, too: they are asked before.
 
 use std::collections::BTreeMap;
@@ -61,6 +62,9 @@ impl ReplicaRepair {
             else {
                 continue;
             };
+            if log.awaits_repair {
+                continue;
+            }
             // One leader that does not answer is waited for, not each of thousands of partitions.
             if !self.has_whole_replica(partition.leader, &log.topic, log.index).await {
                 return;

@@ -19,6 +19,8 @@ use crate::log::segments::Segments;
 use crate::log::verify::{Expected, SegmentVerifier, UNKNOWN_END};
 use crate::types::Offset;
 
+pub(crate) mod refill;
+
 pub(crate) struct UnopenedLog<E: Env> {
     /// All segments count as closed ones.
     segments: Segments<E>,

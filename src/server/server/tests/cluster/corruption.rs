@@ -55,6 +55,16 @@ impl Written {
         self.disk(id).flip_bit(Path::new(OLD), self.position(batch) + byte);
     }
 
+    /// Kills all nodes, damages their disks, and starts them again.
+    async fn crash_all(&mut self, damage: impl Fn(&Written, usize, &MemoryDisk)) {
+        let disks = [1, 2, 3].map(|id| self.cluster.kill(id));
+        for (id, disk) in (1..).zip(disks) {
+            damage(self, id, &disk);
+            self.cluster.start_node(id, disk);
+        }
+        self.cluster.wait_until_ready().await;
+    }
+
     fn has_stray(&self, id: usize) -> bool {
         self.disk(id).paths().iter().any(|path| path.to_string_lossy().contains("-stray"))
     }
@@ -242,5 +252,21 @@ fn a_quarantined_log_gives_its_leader_the_last_good_copy_of_a_batch() {
         }
 
         test.expect_all_records().await;
+    });
+}
+
+#[test]
+fn replicas_of_which_none_can_be_opened_repair_each_other() {
+    run(async {
+        let checkpoints = ("log.flush.offset.checkpoint.interval.ms", "1000");
+        let mut test = Written::on(&[1, 2, 3], &[checkpoints]).await;
+        sleep(Duration::from_secs(3)).await;
+
+        test.crash_all(|test, id, disk| {
+            disk.flip_bit(Path::new(OLD), test.position(2 * id - 2) + MAGIC);
+        })
+        .await;
+
+        test.expect_whole().await;
     });
 }
