@@ -13,7 +13,7 @@ use ottla_base::{debug, warn};
 use crate::config::broker::BrokerConfig;
 use crate::directory::condition::DiskCondition;
 use crate::directory::error::{DirectoryError, io_error};
-use crate::directory::files::DirectoryFiles;
+use crate::directory::files::{DirectoryFiles, StoredOffsets};
 use crate::directory::flusher::{FlushCounts, Flusher};
 use crate::directory::health::Health;
 use crate::directory::metadata_offset::MetadataOffsetFile;
@@ -50,6 +50,9 @@ pub struct LogDirectory {
     /// A task holds this for reading while it writes here. A stop takes it for writing before it aborts the
     /// tasks, so that no task is aborted in the middle of a checkpoint.
     pub work: Arc<tokio::sync::RwLock<()>>,
+    /// The high watermarks that the start has read name only synced records. Those of Kafka and
+    /// of earlier releases may be further.
+    has_synced_high_watermarks: bool,
     written: NodeMutex<Written>,
     /// Held while the offsets of logs are collected, so that older ones cannot replace newer ones.
     gathering: Mutex<()>,
@@ -97,16 +100,23 @@ impl LogDirectory {
     ) -> Result<LogDirectory, DirectoryError> {
         let mut offsets = BTreeMap::new();
         let mut outdated = BTreeSet::new();
+        let mut foreign = BTreeSet::new();
         for which in OffsetCheckpoint::ALL {
-            let mut stored = read_checkpoint(&directory, which.file_name()).await?;
+            let file = read_checkpoint(&directory, which.file_name()).await?;
+            if file.as_ref().is_some_and(|file| file.is_foreign) {
+                foreign.insert(which);
+            }
+
+            let mut stored = file.map(|file| file.offsets);
             let copy = match which.copy_name() {
-                Some(name) => read_checkpoint(&directory, name).await?,
+                Some(name) => read_checkpoint(&directory, name).await?.map(|file| file.offsets),
                 None => None,
             };
 
             if which.copy_name().is_some() && stored != copy {
                 outdated.insert(which);
-                if directory.may_have_stale_copies().await? {
+                // Kafka and earlier releases leave the copies of checkpoints as they were.
+                if foreign.contains(&OffsetCheckpoint::RecoveryPoint) {
                     outdated.insert(OffsetCheckpoint::RecoveryPoint);
                 } else if stored.is_none() {
                     let path = directory.path().join(which.file_name());
@@ -121,7 +131,8 @@ impl LogDirectory {
         let metadata_offset =
             opened.map_err(io_error("read", &path.join(metadata_offset::FILE_NAME)))?;
 
-        let opened = LogDirectory::new(env, directory, offsets, metadata_offset);
+        let mut opened = LogDirectory::new(env, directory, offsets, metadata_offset);
+        opened.has_synced_high_watermarks = !foreign.contains(&OffsetCheckpoint::Replication);
         opened.written().unwritten = outdated;
         Ok(opened)
     }
@@ -153,6 +164,7 @@ impl LogDirectory {
             files: directory,
             flusher,
             metadata_offset,
+            has_synced_high_watermarks: false,
             written,
             work: Arc::default(),
             gathering: Mutex::default(),
@@ -316,7 +328,7 @@ impl LogDirectory {
 async fn read_checkpoint(
     directory: &DirectoryFiles,
     name: &str,
-) -> Result<Option<Offsets>, DirectoryError> {
+) -> Result<Option<StoredOffsets>, DirectoryError> {
     match directory.read_offsets_in(name).await {
         Err(error @ DirectoryError::Malformed { .. }) => {
             warn!(%error, "invalid checkpoint ignored: recovery takes longer");

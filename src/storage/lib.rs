@@ -26,6 +26,7 @@
 //!   decrease along it.
 //! - A full disk rejects appends and serves reads.
 //! - Damage below the recovery point is reported and never truncated, and no reader gets past it.
+//!   Damage below the checkpointed high watermark costs no intact batch.
 //! - No index or checkpoint decides unchecked what is deleted or visible (`log/checksums`), and
 //!   `log/derive` makes all indexes of a segment from its batches.
 //! - An open replica is never given up for damage, and a repair keeps every intact batch.
@@ -81,6 +82,9 @@
 //! 2. `log/verify` finds all holes of that segment. The crate `broker` fetches their batches, and
 //!    the pure `log/patch` checks them.
 //! 3. `log/cleaner/rewrite` copies the segment, and `storage/repair` swaps the copy in.
+//!
+//! If the damage keeps the log from opening, `log/unopened` reads its files, and `storage/refill`
+//! fills the holes before the next attempt.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(test), deny(clippy::unwrap_used))]

@@ -209,6 +209,7 @@ impl Partition {
     ) {
         let mut state = self.lock();
         assert!(state.changes.is_none(), "a log has one owner");
+        self.queue_early_surveys(&state, &changes);
         state.changes = Some(changes);
         state.isr_changes = Some(isr_changes);
         self.queue_isr_proposal(&state);

@@ -15,7 +15,7 @@ use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// Damage after the recovery point looks like a write that a power loss has torn.
+    /// Damage that no checkpoint has reached looks like a write that a power loss has torn.
     TornEnd,
     /// A leader has lost the end of its log without a trace, and its followers truncate to it.
     ShortLeader,
@@ -53,8 +53,8 @@ impl Limit {
             return None;
         }
 
-        let point = world.disk(node).with_volume(|volume| recovery_point(volume, name));
-        (lost.first()?.offset >= point.unwrap_or_default()).then_some(Limit::TornEnd)
+        let point = world.disk(node).with_volume(|volume| synced_end(volume, name));
+        (lost.first()?.offset >= point).then_some(Limit::TornEnd)
     }
 
     pub fn name(self) -> &'static str {
@@ -66,10 +66,15 @@ impl Limit {
     }
 }
 
-/// `None` if the checkpoint is missing or damaged. Then a start cannot know what was synced.
-fn recovery_point(volume: &Volume, name: &TopicPartition) -> Option<Offset> {
+/// How far the checkpoints that are intact say that the log was synced.
+fn synced_end(volume: &Volume, name: &TopicPartition) -> Offset {
     let dir = log_dir(volume, &name.to_string());
-    let file = volume.find(&dir.with_file_name(OffsetCheckpoint::RecoveryPoint.file_name()))?;
-    let offsets = parse_offsets(str::from_utf8(&volume.readable(file)).ok()?).ok()?;
-    offsets.get(name).copied()
+    let entry = |which: OffsetCheckpoint| {
+        let file = volume.find(&dir.with_file_name(which.file_name()))?;
+        let offsets = parse_offsets(str::from_utf8(&volume.readable(file)).ok()?).ok()?;
+        offsets.get(name).copied()
+    };
+    entry(OffsetCheckpoint::RecoveryPoint)
+        .max(entry(OffsetCheckpoint::Replication))
+        .unwrap_or_default()
 }

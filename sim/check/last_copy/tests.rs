@@ -387,11 +387,10 @@ fn the_store_is_a_copy_while_it_has_the_manifest_and_the_objects() {
 }
 
 #[test]
-fn recovery_may_cut_at_damage_only_after_the_recovery_point() {
-    let with_checkpoint = |text: &str| {
+fn recovery_may_cut_only_at_damage_that_no_checkpoint_has_reached() {
+    let with_checkpoint = |name: &str, text: &str| {
         passes(|bench| {
-            let path = Path::new("/data/recovery-point-offset-checkpoint");
-            let file = bench.disks[0].open(path, Open::New).unwrap();
+            let file = bench.disks[0].open(&Path::new("/data").join(name), Open::New).unwrap();
             file.write_at(0, &[IoSlice::new(text.as_bytes())]).unwrap();
 
             bench.lose_disk(1);
@@ -400,9 +399,11 @@ fn recovery_may_cut_at_damage_only_after_the_recovery_point() {
             bench.truncate(0, 1);
         })
     };
-    assert!(with_checkpoint("0\n1\norders 0 1\n"));
-    assert!(with_checkpoint("0\n5\norders 0 3\n"), "the checkpoint is damaged, too");
-    assert!(!with_checkpoint("0\n1\norders 0 3\n"));
+    for name in ["recovery-point-offset-checkpoint", "replication-offset-checkpoint"] {
+        assert!(with_checkpoint(name, "0\n1\norders 0 1\n"));
+        assert!(with_checkpoint(name, "0\n5\norders 0 3\n"), "the checkpoint is damaged, too");
+        assert!(!with_checkpoint(name, "0\n1\norders 0 3\n"));
+    }
 }
 
 #[test]

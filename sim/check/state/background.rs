@@ -163,7 +163,7 @@ impl LogFiles<'_> {
         let Replica { dir, start, end, durable_end, high_watermark, .. } = self.replica;
         for (which, wanted) in [
             (OffsetCheckpoint::RecoveryPoint, durable_end),
-            (OffsetCheckpoint::Replication, high_watermark),
+            (OffsetCheckpoint::Replication, high_watermark.min(durable_end)),
         ] {
             self.reaches(which.file_name(), self.checkpointed(which).max(*start), *wanted)?;
         }

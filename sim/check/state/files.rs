@@ -97,10 +97,8 @@ fn check_offset(
     let Some(&offset) = offsets.get(&name) else { return Ok(()) };
     let max = match which {
         OffsetCheckpoint::LogStart => replica.latest_start(),
-        // A follower is told what is committed, and may not have synced it yet.
-        OffsetCheckpoint::Replication if replica.without_flush || replica.has_followed => {
-            Offset(i64::MAX)
-        }
+        // The records of an emptied log need not be synced.
+        OffsetCheckpoint::Replication => replica.durable_end.max(replica.latest_start()),
         _ => replica.durable_end,
     };
     if offset > max {

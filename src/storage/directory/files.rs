@@ -53,6 +53,13 @@ pub struct FoundLog {
     pub path: PathBuf,
 }
 
+/// The contents of an offset checkpoint.
+pub(super) struct StoredOffsets {
+    pub offsets: Offsets,
+    /// Kafka or an earlier release has written these entries.
+    pub is_foreign: bool,
+}
+
 /// A clean shutdown: the last process closed every log and wrote every checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CleanShutdown {
@@ -254,26 +261,22 @@ impl DirectoryFiles {
     /// Reads the entries of a checkpoint file; there are none if it is missing or empty. If it is
     /// malformed, a caller may continue without entries, and recovery takes longer.
     pub async fn read_offsets(&self, which: OffsetCheckpoint) -> Result<Offsets, DirectoryError> {
-        Ok(self.read_offsets_in(which.file_name()).await?.unwrap_or_default())
-    }
-
-    /// Kafka and earlier releases leave the copies of checkpoints as they were.
-    pub(super) async fn may_have_stale_copies(&self) -> Result<bool, DirectoryError> {
-        let path = self.path.join(OffsetCheckpoint::RecoveryPoint.file_name());
-        let read = atomic_write::read(self.env.disk(), &path).await;
-        let contents = read.map_err(io_error("read", &path))?.unwrap_or_default();
-        Ok(offset_checkpoint::lacks_checksum(&String::from_utf8_lossy(&contents)))
+        let stored = self.read_offsets_in(which.file_name()).await?;
+        Ok(stored.map(|stored| stored.offsets).unwrap_or_default())
     }
 
     /// `None` if the file is missing or empty.
     pub(super) async fn read_offsets_in(
         &self,
         name: &str,
-    ) -> Result<Option<Offsets>, DirectoryError> {
+    ) -> Result<Option<StoredOffsets>, DirectoryError> {
         let path = self.path.join(name);
-        let text = read_text(self.env.disk(), &path).await?.filter(|text| !text.is_empty());
-        text.map(|text| offset_checkpoint::parse_offsets(&text).map_err(malformed(&path)))
-            .transpose()
+        let text = read_text(self.env.disk(), &path).await?;
+        let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(None) };
+
+        let offsets = offset_checkpoint::parse_offsets(&text).map_err(malformed(&path))?;
+        let is_foreign = !offsets.is_empty() && !offset_checkpoint::has_checksum(&text);
+        Ok(Some(StoredOffsets { offsets, is_foreign }))
     }
 
     /// Returns when the new contents are durable.

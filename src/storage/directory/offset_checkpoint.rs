@@ -25,7 +25,7 @@ pub enum OffsetCheckpoint {
     RecoveryPoint,
     /// The start of each log that starts within a segment.
     LogStart,
-    /// High watermarks. They may be out of date.
+    /// High watermarks, as far as their records are synced here. They may be out of date.
     Replication,
     /// The first offset that was not compacted yet.
     Cleaner,
@@ -83,9 +83,9 @@ pub fn render_offsets(offsets: &Offsets) -> String {
     text + &checksum
 }
 
-/// Whether Kafka or an earlier release has written these entries.
-pub(super) fn lacks_checksum(text: &str) -> bool {
-    !text.contains(CHECKSUM_TOPIC) && parse_offsets(text).is_ok_and(|offsets| !offsets.is_empty())
+/// Whether the last entry is our checksum. An earlier release that still has one sorts it first.
+pub(super) fn has_checksum(text: &str) -> bool {
+    text.lines().next_back().is_some_and(|entry| entry.starts_with(CHECKSUM_TOPIC))
 }
 
 fn checksum_entry(lines_before: &str) -> String {

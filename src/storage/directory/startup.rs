@@ -21,6 +21,7 @@ use crate::env::Env;
 use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::log::partition_metadata::{self, PARTITION_METADATA_FILE};
+use crate::log::verify::UNKNOWN_END;
 use crate::types::{BrokerEpoch, DirectoryId, NodeId, Offset, TopicId};
 
 /// The directory in which a log was found at startup, and its state.
@@ -30,6 +31,23 @@ pub struct LocatedLog {
     pub clean_shutdown: bool,
     /// The log was there when the broker started.
     pub found: bool,
+}
+
+impl LocatedLog {
+    /// The offset below which the batches of the log are known to have been synced.
+    pub(crate) fn synced_end(&self, name: &TopicPartition) -> Offset {
+        let checkpointed = self.directory.startup_offsets(name).unwrap_or_default();
+        let recovery_point = checkpointed.recovery_point;
+
+        if self.clean_shutdown && recovery_point == Offset(0) {
+            // A clean shutdown has synced all, and the entry that says how much may be lost.
+            UNKNOWN_END
+        } else if self.directory.has_synced_high_watermarks {
+            recovery_point.max(checkpointed.high_watermark)
+        } else {
+            recovery_point
+        }
+    }
 }
 
 /// The logs that were found at startup. Each partition takes its log; the remaining ones are stray. A topic may have

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::recovery::{CheckpointState, OpenError, RecoveryReport};
+use super::recovery::{CheckpointState, KnownState, OpenError, RecoveredLog, RecoveryReport};
 use super::{Log, LogConfig};
 use crate::env::erased::{Boxed, DynEnv};
 use crate::types::{Offset, TopicId};
@@ -24,6 +24,19 @@ impl Log<DynEnv> {
         now_ms: i64,
     ) -> Boxed<'_, Result<(Log<DynEnv>, RecoveryReport), OpenError>> {
         Box::pin(Log::open(env, dir, topic_id, config, known, now_ms))
+    }
+
+    /// As `Log::recover`.
+    #[inline(never)]
+    pub(crate) fn recover_boxed(
+        env: DynEnv,
+        dir: &Path,
+        topic_id: TopicId,
+        config: Arc<LogConfig>,
+        known: KnownState,
+        now_ms: i64,
+    ) -> Boxed<'_, Result<RecoveredLog<DynEnv>, OpenError>> {
+        Box::pin(Log::recover(env, dir, topic_id, config, known, now_ms))
     }
 
     /// As [`Log::create_anew`].

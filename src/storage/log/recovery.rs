@@ -25,6 +25,7 @@ use crate::log::read::{ReadError, ignore_unreadable};
 use crate::log::segment::{ClosedSegment, FileKind, segment_path};
 use crate::log::segments::Segments;
 use crate::log::unwritten_indexes::UnwrittenIndexes;
+use crate::log::verify::UNKNOWN_END;
 use crate::log::write_error::is_out_of_resources;
 use crate::log::{Log, LogConfig};
 use crate::types::{LeaderEpoch, Offset, TopicId};
@@ -60,6 +61,22 @@ pub struct CheckpointState {
     /// The caller opens many logs at once. It syncs the whole directory before and after that, so that no
     /// log has to sync its own files.
     pub synced_by_owner: bool,
+}
+
+/// All that a start knows of a replica's log.
+#[derive(Clone, Copy)]
+pub(crate) struct KnownState {
+    pub checkpoints: CheckpointState,
+    /// The batches below this offset were synced, if not their indexes. Damage there is no torn
+    /// write, so it must not cost the intact batches behind it.
+    pub synced_end: Offset,
+}
+
+pub(crate) struct RecoveredLog<E: Env> {
+    pub log: Log<E>,
+    pub report: RecoveryReport,
+    /// The segments in which recovery has kept a batch with a wrong checksum.
+    pub corrupt_segments: Vec<Offset>,
 }
 
 /// A report of what recovery has done.
@@ -134,13 +151,28 @@ impl<E: Env> Log<E> {
         known: CheckpointState,
         now_ms: i64,
     ) -> Result<(Log<E>, RecoveryReport), OpenError> {
-        let opening = Opening { env, dir, topic_id, config, known, now_ms };
-        let (mut log, report) = opening.run().await?;
+        let known = KnownState { checkpoints: known, synced_end: Offset(0) };
+        let recovered = Log::recover(env, dir, topic_id, config, known, now_ms).await?;
+        Ok((recovered.log, recovered.report))
+    }
+
+    /// As `open`, for a replica, whose corrupt batches can be repaired.
+    pub(super) async fn recover(
+        env: E,
+        dir: &Path,
+        topic_id: TopicId,
+        config: Arc<LogConfig>,
+        KnownState { checkpoints: known, synced_end }: KnownState,
+        now_ms: i64,
+    ) -> Result<RecoveredLog<E>, OpenError> {
+        let opening = Opening { env, dir, topic_id, config, known, synced_end, now_ms };
+        let mut corrupt_segments = Vec::new();
+        let (mut log, report) = opening.run(&mut corrupt_segments).await?;
         // The next checkpoint vouches for its start, and nothing else would flush it before.
         if report.created && known.log_start > Offset(0) && !known.synced_by_owner {
             log.flush().await.map_err(|error| opening.io(error))?;
         }
-        Ok((log, report))
+        Ok(RecoveredLog { log, report, corrupt_segments })
     }
 
     /// Creates an empty log at `start`, in place of what `dir` may have of an earlier one. An interrupted call
@@ -154,7 +186,7 @@ impl<E: Env> Log<E> {
         now_ms: i64,
     ) -> Result<Log<E>, OpenError> {
         let known = CheckpointState { log_start: start, ..CheckpointState::default() };
-        let opening = Opening { env, dir, topic_id, config, known, now_ms };
+        let opening = Opening { env, dir, topic_id, config, known, synced_end: Offset(0), now_ms };
         let listing = listing::list(&opening.env, dir, start..start)
             .await
             .map_err(|error| opening.io(error))?;
@@ -168,6 +200,8 @@ struct Opening<'a, E: Env> {
     topic_id: TopicId,
     config: Arc<LogConfig>,
     known: CheckpointState,
+    /// See `KnownState`.
+    synced_end: Offset,
     now_ms: i64,
 }
 
@@ -183,7 +217,10 @@ struct LoadedSegments<F> {
 }
 
 impl<E: Env> Opening<'_, E> {
-    async fn run(&self) -> Result<(Log<E>, RecoveryReport), OpenError> {
+    async fn run(
+        &self,
+        corrupt_segments: &mut Vec<Offset>,
+    ) -> Result<(Log<E>, RecoveryReport), OpenError> {
         let mut report = RecoveryReport::default();
         let listing = match listing::list(&self.env, self.dir, self.durable_offsets()).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -198,7 +235,7 @@ impl<E: Env> Opening<'_, E> {
             return self.create(report);
         }
         let recorded = self.read_checksums(&listing).await.map_err(|error| self.io(error))?;
-        let loaded = self.load(&listing, &recorded, &mut report).await?;
+        let loaded = self.load(&listing, &recorded, &mut report, corrupt_segments).await?;
         let (start, end) = (self.known.log_start, loaded.last.end);
         if end < start || (end == start && self.known.is_start_uncommitted) {
             // All its records were deleted. They may have diverged, so their producers are forgotten, too.
@@ -217,7 +254,11 @@ impl<E: Env> Opening<'_, E> {
     /// The metadata log needs no records below its recovery point, which is its snapshot.
     fn durable_offsets(&self) -> Range<Offset> {
         let CheckpointState { log_start, recovery_point, .. } = self.known;
-        log_start..if self.topic_id == TopicId::METADATA { log_start } else { recovery_point }
+        log_start..if self.topic_id == TopicId::METADATA {
+            log_start
+        } else {
+            recovery_point.max(self.synced_end)
+        }
     }
 
     fn has_gaps(&self) -> bool {
@@ -426,6 +467,11 @@ impl<E: Env> Opening<'_, E> {
 
     fn damaged(&self, at: Offset, segment: Offset, position: u64, what: String) -> OpenError {
         let durable_end = self.known.durable_end.max(self.known.recovery_point);
+        // A clean shutdown says that all was synced, and not how much that was.
+        let durable_end = match self.synced_end {
+            UNKNOWN_END => durable_end.max(at.plus(1)),
+            synced_end => durable_end.max(synced_end),
+        };
         OpenError::Damaged { dir: self.dir.to_owned(), durable_end, at, segment, position, what }
     }
 }

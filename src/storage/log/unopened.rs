@@ -16,7 +16,7 @@ use crate::log::patch::Excerpt;
 use crate::log::read::LogView;
 use crate::log::segment::{ClosedSegment, FileKind, parse_name};
 use crate::log::segments::Segments;
-use crate::log::verify::{Expected, SegmentVerifier, UNKNOWN_END};
+use crate::log::verify::{Expected, Piece, SegmentVerifier, UNKNOWN_END};
 use crate::types::Offset;
 
 pub(crate) mod refill;
@@ -56,6 +56,20 @@ impl<E: Env> UnopenedLog<E> {
         let mut verifier = self.verifier(base, LeaderEpochs::default())?;
         let excerpt = verifier.read_excerpt(offsets, &|| {}).await?;
         Ok(Some(excerpt).filter(|excerpt| !excerpt.batches.is_empty()))
+    }
+
+    /// Whether an intact batch lies at or after `position` of the segment at `base`, or in a later one.
+    pub async fn has_intact_batch_from(&self, base: Offset, position: u64) -> io::Result<bool> {
+        for &segment in self.bases.iter().filter(|segment| **segment >= base) {
+            let mut verifier = self.verifier(segment, LeaderEpochs::default())?;
+            while let Some(piece) = verifier.next_piece().await? {
+                let is_behind = segment > base || verifier.position() > position;
+                if is_behind && matches!(piece, Piece::Batch(_)) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     fn verifier(&self, base: Offset, epochs: LeaderEpochs) -> io::Result<SegmentVerifier<E>> {

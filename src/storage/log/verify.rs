@@ -20,7 +20,7 @@ mod damaged_file;
 mod excerpt;
 
 /// Stands for the end of a log that is not open, which no file records.
-pub(super) const UNKNOWN_END: Offset = Offset(i64::MAX);
+pub(crate) const UNKNOWN_END: Offset = Offset(i64::MAX);
 
 /// So many index entries are tried before a verifier begins at the start of the segment.
 const INDEX_ENTRIES_TRIED: usize = 8;

@@ -17,6 +17,7 @@ use crate::log::patch::{Excerpt, PatchRules};
 use crate::log::read::{FileSlice, ReadError};
 use crate::log::unopened::refill::RefillableHoles;
 use crate::log::verify::{Hole, Piece, SegmentVerifier};
+use crate::partition::changes::ChangedPartitions;
 use crate::partition::fetch::FetchError;
 use crate::partition::follower::ReplicaFetch;
 use crate::partition::replication::ReplicaTruncation;
@@ -151,10 +152,17 @@ impl Partition {
 
     pub(super) fn queue_survey(&self, state: &mut State, offset: Offset) {
         let (base, _) = state.log.segment_of(offset);
-        if let Some(changes) = &state.changes
-            && let Entry::Vacant(entry) = state.reported.withheld.entry(base)
-        {
+        if let Entry::Vacant(entry) = state.reported.withheld.entry(base) {
             entry.insert(Vec::new());
+            if let Some(changes) = &state.changes {
+                changes.add_reported((self.topic_id, self.index), base);
+            }
+        }
+    }
+
+    /// Passes on what was reported while the log was opened.
+    pub(super) fn queue_early_surveys(&self, state: &State, changes: &ChangedPartitions) {
+        for &base in state.reported.withheld.keys() {
             changes.add_reported((self.topic_id, self.index), base);
         }
     }

@@ -36,16 +36,26 @@ impl Partition {
         let mut state = self.lock();
         state.is_changed = false;
         let mut recovery_point = state.log.recovery_point();
+        let mut synced_end = state.log.durable_end();
         let mut log_start = state.log.start_to_checkpoint().max(state.replica.pending_log_start());
         if let Some(truncation) = &state.truncation {
             // If the sync of the new length fails, only a start that scans the segment sets that again.
             recovery_point = recovery_point.min(Offset((truncation.end_min.0 - 1).max(0)));
+            synced_end = synced_end.min(truncation.end_min);
             log_start = truncation.log_start.or(log_start);
         }
+
+        // A start takes damage below this entry for corruption, so it names only synced records. An
+        // emptied log has none to damage, and would forget its producers with a lower entry.
+        let mut high_watermark = state.replica.high_watermark();
+        if log_start != Some(state.log.end()) {
+            high_watermark = high_watermark.min(synced_end);
+        }
+
         (!state.is_deleted()).then(|| CheckpointOffsets {
             recovery_point,
             log_start,
-            high_watermark: state.replica.high_watermark(),
+            high_watermark,
             cleaned_end: state.log.cleaned_end(),
         })
     }

@@ -26,7 +26,7 @@ use crate::env::disk::Disk;
 use crate::env::erased::DynEnv;
 use crate::env::{Branches, Env, probe};
 use crate::log::Log;
-use crate::log::recovery::{CheckpointState, OpenError};
+use crate::log::recovery::{CheckpointState, KnownState, OpenError, RecoveredLog};
 use crate::log::write_error::{WriteError, is_out_of_resources};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::topic::{self, Topic};
@@ -65,6 +65,12 @@ impl LogToOpen {
     pub(super) fn name(&self) -> TopicPartition {
         TopicPartition::new(&*self.topic.name, self.index)
     }
+}
+
+struct OpenedLog {
+    log: Log<DynEnv>,
+    high_watermark: Offset,
+    corrupt_segments: Vec<Offset>,
 }
 
 /// Partitions to open. Each is opened only once, because two logs on the same files would overwrite each
@@ -271,7 +277,7 @@ impl Storage {
             return None;
         }
         let event = match self.open_log(topic, &name, located, config, synced_by_owner).await {
-            Ok((log, high_watermark)) => {
+            Ok(OpenedLog { log, high_watermark, corrupt_segments }) => {
                 let partition = Partition::new(
                     &self.env,
                     (topic.name.clone(), topic.id, index),
@@ -281,6 +287,7 @@ impl Storage {
                     config.clone(),
                     located.directory.flusher.clone(),
                 );
+                corrupt_segments.into_iter().for_each(|base| partition.report_corruption(base));
                 let registration = topic.partition(index).expect("it is being opened");
                 let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
                 partition.on_configured(config.clone(), expiration_ms);
@@ -337,7 +344,7 @@ impl Storage {
         located: &LocatedLog,
         config: &TopicConfig,
         synced_by_owner: bool,
-    ) -> Result<(Log<DynEnv>, Offset), OpenError> {
+    ) -> Result<OpenedLog, OpenError> {
         let directory = &located.directory;
         let path = directory.files.log_path(name);
         if let Some(offline) = directory.flusher.offline() {
@@ -361,13 +368,15 @@ impl Storage {
             epoch_max: None,
             synced_by_owner,
         };
+        let mut synced_end = located.synced_end(name);
         let mut high_watermark = checkpointed.high_watermark;
         let expiration_ms = i64::from(self.settings().config.producer_id_expiration_ms);
         let config = Arc::new(log_config(config, expiration_ms, self.env.random_u64()));
         let mut retried = false;
-        let (log, recovered, now_ms) = loop {
+        let (RecoveredLog { log, report: recovered, corrupt_segments }, now_ms) = loop {
             let (env, now_ms) = (self.env.clone(), self.env.clock().wall_ms());
-            match Log::open_boxed(env, &path, topic.id, config.clone(), known, now_ms).await {
+            let state = KnownState { checkpoints: known, synced_end };
+            match Log::recover_boxed(env, &path, topic.id, config.clone(), state, now_ms).await {
                 Err(why @ (OpenError::TopicIdMismatch { .. } | OpenError::Deleted { .. }))
                     if !retried =>
                 {
@@ -380,16 +389,18 @@ impl Storage {
                         .rename_log(name, LogState::Stray)
                         .map_err(|error| OpenError::Io { dir: path.clone(), error })?;
                     known = CheckpointState { synced_by_owner, ..CheckpointState::default() };
+                    synced_end = Offset(0);
                     high_watermark = Offset(0);
                     retried = true;
                 }
                 opened => {
-                    let (log, recovered) = opened?;
+                    let recovered = opened?;
+                    let log = &recovered.log;
                     let epoch = topic.partition(name.partition).map(|it| it.leader_epoch);
                     let follows = epoch.map_or(Ok(()), |epoch| log.epochs().check_follows(epoch));
                     follows
                         .map_err(|older| OpenError::StaleMetadata { dir: path.clone(), older })?;
-                    break (log, recovered, now_ms);
+                    break (recovered, now_ms);
                 }
             }
         };
@@ -398,7 +409,7 @@ impl Storage {
                 "log truncated after an unclean shutdown");
         }
         self.report_opened((topic.id, name.partition), &log, path, Some(now_ms));
-        Ok((log, high_watermark))
+        Ok(OpenedLog { log, high_watermark, corrupt_segments })
     }
 
     /// This log is used for the partition from now on. `expired_at_ms` is set if idle producers were removed just

@@ -42,7 +42,7 @@ impl Storage {
         let checkpointed = log.located.directory.startup_offsets(&log.name()).unwrap_or_default();
         let known = KnownOffsets {
             recovery_point: checkpointed.recovery_point,
-            synced_end: checkpointed.recovery_point,
+            synced_end: log.located.synced_end(&log.name()),
             epoch_max: registration.leader_epoch,
         };
 

@@ -2,7 +2,7 @@
 //!
 //! | Durable step | A start after it finds |
 //! |---|---|
-//! | 1. The recovery point falls below the cut. If all segments go, the new start is checkpointed | the old log |
+//! | 1. The recovery point and the high watermark fall to the cut. If all segments go, the new start is checkpointed | the old log |
 //! | 2. Later segments are removed, the last one first | a log that ends at or after the cut |
 //! | 3. The segment with the cut is shortened, and synced | the new log |
 //!
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use ottla_base::{info, warn};
 
+use crate::directory::LogDirectory;
 use crate::directory::disk_errors::Remedy;
 use crate::env::Env;
 use crate::env::clock::Clock;
@@ -56,6 +57,21 @@ impl Storage {
         partition.end_skip(epoch);
     }
 
+    /// Step 1. New records will take the offsets behind the cut, and must not pass for synced ones.
+    async fn checkpoint_for_truncation(
+        &self,
+        directory: &LogDirectory,
+        partition: &Partition,
+        truncation: ReplicaTruncation,
+    ) -> CheckpointOutcome {
+        let (ReplicaTruncation::To(cut) | ReplicaTruncation::FullyAndStartAt(cut)) = truncation;
+        if cut < partition.high_watermark() {
+            self.rewrite_checkpoints(directory).await
+        } else {
+            self.write_recovery_checkpoints(directory, &[]).await
+        }
+    }
+
     /// Removes records that the leader does not have. First the checkpoints are prepared for a crash meanwhile.
     /// Returns the truncation if it has to wait for disk space, or for a repair.
     pub async fn truncate_replica(
@@ -72,7 +88,7 @@ impl Storage {
         loop {
             let working = directory.work.read().await;
             partition.begin_truncation(fetch, truncation);
-            match self.write_recovery_checkpoints(&directory, &[]).await {
+            match self.checkpoint_for_truncation(&directory, partition, truncation).await {
                 CheckpointOutcome::Written => match partition.truncate(fetch, truncation).await {
                     Ok(()) => {
                         let (offset, whole_log) = match truncation {

@@ -29,6 +29,10 @@ pub struct LoadedSegment {
     pub file_bytes: u64,
     /// The offset after the last batch; the base of an empty segment.
     pub end: Offset,
+    /// As `end`, but before the last batch if that follows a gap. Its offset may be corrupt then.
+    pub certain_end: Offset,
+    /// A synced batch with a wrong checksum is among the valid ones, and waits for its repair.
+    pub has_corrupt_batch: bool,
     pub first_timestamp_ms: Option<i64>,
     pub index: SegmentIndex,
     /// Why the valid part ends before the end of the file.
@@ -44,6 +48,10 @@ pub struct ScanPolicy {
     pub gaps: bool,
     /// Later leader epochs are ignored.
     pub epoch_max: LeaderEpoch,
+    /// A wrong checksum below this offset is no torn write.
+    pub synced_end: Offset,
+    /// Where the segment after the scanned one begins.
+    pub next_base: Option<Offset>,
 }
 
 /// The index entry at which to begin.
@@ -108,6 +116,8 @@ pub async fn load_tail<E: Env>(
         size,
         file_bytes,
         end,
+        certain_end: end,
+        has_corrupt_batch: false,
         first_timestamp_ms,
         index,
         invalid,
@@ -134,6 +144,8 @@ pub async fn scan_segment<E: Env>(
     let mut scanner = BatchScanner::thorough(log.clone(), started_at, valid_bytes);
     let first_timestamp_ms = first_timestamp(&log, file_bytes).await?;
     let mut end = entry.start;
+    let mut certain_end = end;
+    let mut has_corrupt_batch = false;
     let mut invalid = None;
     while invalid.is_none() {
         match scanner.header().await? {
@@ -146,8 +158,11 @@ pub async fn scan_segment<E: Env>(
                     break;
                 }
                 if let Err(error) = scanner.verify(&batch).await? {
-                    invalid = Some(error.to_string());
-                    break;
+                    if !may_await_repair(&mut scanner, &batch, trust).await? {
+                        invalid = Some(error.to_string());
+                        break;
+                    }
+                    has_corrupt_batch = true;
                 }
                 // The next start trusts an entry below the recovery point. A power loss could keep a new one in
                 // the offset index, and take its timestamp from the time index.
@@ -156,6 +171,7 @@ pub async fn scan_segment<E: Env>(
                     if is_indexed { u32::MAX } else { config.index_interval_bytes };
                 entry.take(&batch, base, scanner.at(), interval_bytes);
                 learn_epoch(&batch, epochs, trust.epoch_max);
+                certain_end = if batch.base_offset() > end { end } else { batch.next_offset() };
                 end = batch.next_offset();
                 scanner.skip(&batch);
             }
@@ -172,11 +188,36 @@ pub async fn scan_segment<E: Env>(
         size,
         file_bytes,
         end,
+        certain_end,
+        has_corrupt_batch,
         first_timestamp_ms,
         index,
         invalid,
         scanned_bytes,
     })
+}
+
+/// Whether the batch at the scanner's position, whose checksum is wrong, stays in the log. It must
+/// have been synced, and what follows it must confirm its length and its offsets.
+async fn may_await_repair<F: File>(
+    scanner: &mut BatchScanner<F>,
+    batch: &BatchHeader,
+    trust: ScanPolicy,
+) -> io::Result<bool> {
+    if batch.next_offset() > trust.synced_end {
+        return Ok(false);
+    }
+
+    let position = scanner.at();
+    scanner.skip(batch);
+    let following = match scanner.header().await? {
+        Step::Batch(next) => Some(next.base_offset()),
+        Step::End => trust.next_base,
+        Step::Invalid(_) => None,
+    };
+    scanner.seek(position);
+
+    Ok(following == Some(batch.next_offset()))
 }
 
 /// Reads the epochs, up to `max`, of the batches of a segment that begin below `end`. Another segment begins at
@@ -295,6 +336,8 @@ impl LoadedSegment {
             size: 0,
             file_bytes: 0,
             end: base,
+            certain_end: base,
+            has_corrupt_batch: false,
             first_timestamp_ms: None,
             index: SegmentIndex::default(),
             invalid: None,

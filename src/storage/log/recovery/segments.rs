@@ -19,6 +19,7 @@ use crate::log::index::SegmentIndex;
 use crate::log::producer_state::ProducerStates;
 use crate::log::read::{ReadError, ignore_unreadable};
 use crate::log::segment::{ClosedSegment, FileKind, segment_path};
+use crate::log::unopened::UnopenedLog;
 use crate::log::write_error::is_disk_full;
 use crate::types::{LeaderEpoch, Offset, TopicId};
 
@@ -35,6 +36,7 @@ impl<E: Env> Opening<'_, E> {
         listing: &LogFiles,
         recorded: &LogChecksums,
         report: &mut RecoveryReport,
+        corrupt_segments: &mut Vec<Offset>,
     ) -> Result<LoadedSegments<FileOf<E>>, OpenError> {
         let all: Vec<(Offset, SegmentFiles)> =
             listing.segments.iter().map(|(base, files)| (*base, *files)).collect();
@@ -59,8 +61,9 @@ impl<E: Env> Opening<'_, E> {
                     self.known.log_start.max(all[0].0) >= self.known.recovery_point;
                 let mut found =
                     if is_scanned_whole { LeaderEpochs::default() } else { epochs.clone() };
-                let (count, last, index_files) =
-                    self.scan_all(&all, listing.changed, &mut found, report).await?;
+                let (count, last, index_files) = self
+                    .scan_all(&all, listing.changed, &mut found, report, corrupt_segments)
+                    .await?;
                 if found.latest().is_some() {
                     epochs = found;
                 }
@@ -297,12 +300,15 @@ impl<E: Env> Opening<'_, E> {
         listing_changed: bool,
         epochs: &mut LeaderEpochs,
         report: &mut RecoveryReport,
+        corrupt_segments: &mut Vec<Offset>,
     ) -> Result<(usize, LoadedSegment, Vec<FileOf<E>>), OpenError> {
         let point = self.known.recovery_point;
         let trust = ScanPolicy {
             recovery_point: point,
             gaps: self.has_gaps(),
             epoch_max: self.epoch_max(),
+            synced_end: self.synced_end,
+            next_base: None,
         };
         let first = all.partition_point(|(base, _)| *base <= point).saturating_sub(1);
         for (n, (base, files)) in all[..first].iter().enumerate() {
@@ -330,6 +336,8 @@ impl<E: Env> Opening<'_, E> {
                 }
             }
             let config = &self.config;
+            let next_base = all.get(first + scanned.len() + 1).map(|(next, _)| *next);
+            let trust = ScanPolicy { next_base, ..trust };
             let loaded =
                 load::scan_segment(&self.env, self.dir, *base, *files, config, trust, epochs).await;
             scanned.push(loaded.map_err(|error| self.io_in_segment(*base, error))?);
@@ -337,6 +345,11 @@ impl<E: Env> Opening<'_, E> {
         let count = first + scanned.len();
         let last = scanned.last().expect("the segment of the recovery point was scanned");
         self.check_undamaged(last)?;
+        if last.invalid.is_some() || count < all.len() {
+            self.check_cut(last).await?;
+        }
+        let corrupt = scanned.iter().filter(|loaded| loaded.has_corrupt_batch);
+        corrupt_segments.extend(corrupt.map(|loaded| loaded.base));
         let finished = self.finish_scan(&mut scanned, &all[count..], report).await;
         let index_files = finished.map_err(|error| self.io(error))?;
         // The names of segments that begin past the recovery point may not be durable either.
@@ -396,10 +409,30 @@ impl<E: Env> Opening<'_, E> {
         if last.end >= needed || needed <= self.known.log_start {
             return Ok(());
         }
+        Err(self.damaged_after(last))
+    }
+
+    /// Refuses a cut after `last` that would remove intact batches because of damage among the
+    /// synced ones. This replica may have their last copy.
+    async fn check_cut(&self, last: &LoadedSegment) -> Result<(), OpenError> {
+        if last.certain_end >= self.synced_end || self.synced_end <= self.known.log_start {
+            return Ok(());
+        }
+
+        let files = UnopenedLog::list(&self.env, self.dir, self.has_gaps());
+        let files = files.map_err(|error| self.io(error))?;
+        match files.has_intact_batch_from(last.base, last.size).await {
+            Ok(true) => Err(self.damaged_after(last)),
+            Ok(false) => Ok(()),
+            Err(error) => Err(self.io(error)),
+        }
+    }
+
+    fn damaged_after(&self, last: &LoadedSegment) -> OpenError {
         let what = last.invalid.clone().unwrap_or_else(|| {
             format!("the records end here, and no {:020}.log continues them", last.end.0)
         });
-        Err(self.damaged(last.end, last.base, last.size, what))
+        self.damaged(last.end, last.base, last.size, what)
     }
 
     /// Removes an incomplete end and the segments after it, and writes the indexes of the segments that are

@@ -6,6 +6,7 @@ use super::*;
 use crate::log::checksums::CHECKSUMS_FILE;
 use crate::log::epochs::LeaderEpochs;
 use crate::log::read::ReadError;
+use crate::log::recovery::{KnownState, RecoveredLog};
 use crate::log::retention::SegmentSummary;
 use crate::log::segment::{FileKind, segment_path};
 use crate::log::txn_index::AbortedTxn;
@@ -276,5 +277,52 @@ fn a_missing_segment_passes_neither_for_retention_nor_for_compaction() {
             let read = log.read(&request).unwrap().resolve().await;
             assert!(matches!(read, Err(ReadError::Damaged { base: Offset(0), .. })));
         }
+    });
+}
+
+/// Opens the log after a crash that came before its first checkpoint.
+async fn recover(
+    stored: &Stored,
+    synced_end: Offset,
+) -> Result<RecoveredLog<MemoryEnv>, OpenError> {
+    let env = memory();
+    stored.files.iter().for_each(|(path, bytes)| env.disk().put(path, bytes.clone()));
+    let known = KnownState { checkpoints: CheckpointState::default(), synced_end };
+    Log::recover(env, Path::new(DIR), ID, Arc::new(small()), known, 0).await
+}
+
+#[test]
+fn a_corrupt_record_ends_the_log_only_if_it_may_be_a_torn_write() {
+    run(async {
+        let mut stored = Stored::new().await;
+        stored.flip_in_first_batch(200);
+
+        let torn = recover(&stored, Offset(0)).await.unwrap();
+        assert_eq!((torn.log.end(), torn.corrupt_segments), (Offset(0), vec![]));
+
+        let synced = recover(&stored, Offset(1)).await.unwrap();
+        assert_eq!(synced.log.end(), stored.known.durable_end);
+        assert_eq!(synced.corrupt_segments, [Offset(0)]);
+    });
+}
+
+#[test]
+fn a_first_segment_that_vanishes_before_the_first_recovery_point_is_missed() {
+    run(async {
+        let stored = Stored::new().await.without("00000.log");
+        let recovered = recover(&stored, Offset(1)).await;
+        assert!(matches!(recovered, Err(OpenError::Damaged { segment: Offset(0), .. })));
+    });
+}
+
+#[test]
+fn a_synced_end_that_is_lost_with_nothing_intact_behind_it_is_cut() {
+    run(async {
+        let mut stored = Stored::new().await;
+        let end = stored.known.durable_end;
+        let is_segment = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "log");
+        stored.files.iter_mut().rfind(|(path, _)| is_segment(path)).unwrap().1.pop();
+
+        assert_eq!(recover(&stored, end).await.unwrap().log.end(), Offset(end.0 - 1));
     });
 }

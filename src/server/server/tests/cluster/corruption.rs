@@ -270,3 +270,40 @@ fn replicas_of_which_none_can_be_opened_repair_each_other() {
         test.expect_whole().await;
     });
 }
+
+/// By then the high watermarks are checkpointed, and the recovery points are not.
+const HIGH_WATERMARKS_CHECKPOINTED: Duration = Duration::from_secs(7);
+
+#[test]
+fn damage_behind_the_recovery_points_of_all_replicas_costs_no_record() {
+    run(async {
+        for byte in [OFFSET, LENGTH, EPOCH, MAGIC, RECORDS] {
+            let mut test = Written::on(&[1, 2, 3], &[]).await;
+            sleep(HIGH_WATERMARKS_CHECKPOINTED).await;
+
+            test.crash_all(|test, id, disk| {
+                disk.flip_bit(Path::new(OLD), test.position(2 * id - 2) + byte);
+            })
+            .await;
+
+            test.expect_whole().await;
+        }
+    });
+}
+
+#[test]
+fn the_only_copy_keeps_the_intact_batches_behind_damage_that_was_synced() {
+    run(async {
+        for byte in [OFFSET, LENGTH, MAGIC, RECORDS] {
+            let mut test = Written::on(&[1], &[]).await;
+            sleep(HIGH_WATERMARKS_CHECKPOINTED).await;
+
+            test.corrupt(1, 4, byte);
+            let damaged = test.segment(1);
+            test.crash_all(|_, _, _| {}).await;
+
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(test.segment(1), damaged, "byte {byte}");
+        }
+    });
+}
