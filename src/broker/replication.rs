@@ -5,5 +5,6 @@ pub(crate) mod corrupt_batches;
 pub(crate) mod damaged_replicas;
 mod directory_assignments;
 pub(crate) mod isr;
+pub(crate) mod moved_logs;
 pub(crate) mod replica_fetchers;
 pub(crate) mod scrubber;

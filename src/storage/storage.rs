@@ -23,7 +23,7 @@ use crate::partition::Partition;
 use crate::partition::cut::CutGate;
 use crate::partition::isr_changes::IsrChanges;
 use crate::partition::replica::confirmation::LastStop;
-use crate::storage::delete::Deletions;
+use crate::storage::delete::{Deletions, MovedLog};
 use crate::storage::ended_epochs::EndedEpochs;
 use crate::storage::replicas::Replicas;
 use crate::storage::throttle::ReplicationThrottle;
@@ -32,7 +32,7 @@ use crate::types::NodeId;
 mod apply;
 mod checkpoint;
 mod clean;
-mod delete;
+pub mod delete;
 mod ended_epochs;
 mod health;
 mod intact_copies;
@@ -74,6 +74,8 @@ pub enum Change<'a> {
     LogStart(&'a Partition),
     /// A move has ended, and the replica was not served for a moment. It may be another `Partition` now.
     Moved(&'a TopicPartition),
+    /// These replicas have left for other brokers, and their files are the owner's to remove.
+    MovedAway(Vec<MovedLog>),
     /// A directory has become suspect, impaired, healthy or offline.
     Health,
     /// Writes to an impaired directory hang, and with them the threads of some requests.

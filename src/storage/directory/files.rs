@@ -168,6 +168,17 @@ impl DirectoryFiles {
         Ok(renamed)
     }
 
+    /// Renames a deleted log, whose files are all there, to a stray one. `sync_names` makes this durable.
+    pub(crate) fn keep_deleted_log(
+        &self,
+        deleted: &Path,
+        name: &TopicPartition,
+    ) -> io::Result<PathBuf> {
+        let stray = self.new_path(name, LogState::Stray);
+        self.env.disk().rename(deleted, &stray)?;
+        Ok(stray)
+    }
+
     /// A path that was never used, for a directory of this log in `state`.
     pub(crate) fn new_path(&self, name: &TopicPartition, state: LogState) -> PathBuf {
         assert!(state != LogState::Live, "a log in use keeps its name");

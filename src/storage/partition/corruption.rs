@@ -150,6 +150,12 @@ impl Partition {
         self.queue_survey(&mut self.lock(), offset);
     }
 
+    /// Whether a segment was reported, and not found intact since.
+    pub(crate) fn has_reported_segment(&self) -> bool {
+        // A partition with a report is not packed.
+        self.lock_if_unpacked().is_some_and(|state| !state.reported.is_empty())
+    }
+
     pub(super) fn queue_survey(&self, state: &mut State, offset: Offset) {
         let (base, _) = state.log.segment_of(offset);
         if let Entry::Vacant(entry) = state.reported.withheld.entry(base) {

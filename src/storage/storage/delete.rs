@@ -6,9 +6,12 @@
 //! | 1. The checkpoints lose the entries of the log | a stray log, which it quarantines |
 //! | 2. The log is renamed to `-delete` | a deleted log, which it removes |
 //! | 3. Its files are removed | nothing |
+//!
+//! The owner of the storage takes step 3 for a partition that lives on elsewhere (`MovedLog`).
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -39,10 +42,36 @@ struct Removal {
     topic_id: TopicId,
     name: TopicPartition,
     rename_to: LogState,
+    /// The partition lives on, on other brokers.
+    is_moved: bool,
     /// Set if it was open: tasks may still use its files.
     partition: Option<Arc<Partition>>,
     /// Set if a blocked write has kept the partition from being closed.
     pending_close: Option<Unavailable>,
+}
+
+/// The renamed log of a partition that has moved to other brokers. It may have the last good copy of
+/// a batch, which only those brokers can say.
+#[must_use = "it is removed or kept"]
+pub struct MovedLog {
+    pub id: TopicIdPartition,
+    name: TopicPartition,
+    directory: Arc<LogDirectory>,
+    path: PathBuf,
+    delay: Duration,
+}
+
+impl MovedLog {
+    pub fn remove(self) {
+        self.directory.files.remove_log_later(self.path, self.delay);
+    }
+
+    /// Makes it a stray log, which repairs read and nothing removes. Returns its path.
+    pub async fn keep(self) -> io::Result<PathBuf> {
+        let stray = self.directory.files.keep_deleted_log(&self.path, &self.name)?;
+        self.directory.sync_names().await?;
+        Ok(stray)
+    }
 }
 
 /// How many deletions are under way for each name. No log may take such a name, not even one of another topic.
@@ -118,6 +147,7 @@ impl Storage {
                         topic_id,
                         name,
                         rename_to: LogState::Deleted,
+                        is_moved: image.partition(topic_id, log.index).is_some(),
                         partition: None,
                         pending_close: None,
                     }),
@@ -150,6 +180,7 @@ impl Storage {
                 topic_id: id.0,
                 name,
                 rename_to: LogState::Deleted,
+                is_moved: matches!(why, Unavailable::MovedAway),
                 partition: Some(partition),
                 pending_close: (!is_responsive).then(|| why.clone()),
             };
@@ -194,6 +225,7 @@ impl Storage {
                         topic_id,
                         name,
                         rename_to,
+                        is_moved: image.partition(id.0, id.1).is_some(),
                         partition: None,
                         pending_close: None,
                     });
@@ -255,8 +287,8 @@ impl Storage {
             }
         }
 
-        let is_done =
-            self.forget_logs(&directory, &logs).await && rename_logs(&directory, &logs).await;
+        let is_done = self.forget_logs(&directory, &logs).await
+            && rename_logs(&self, &directory, &logs).await;
         for Removal { topic_id, name, rename_to, .. } in &logs {
             match is_done {
                 true => self.partitions.apply(
@@ -300,14 +332,22 @@ impl Storage {
 }
 
 /// Steps 2 and 3. Returns false if some of the logs may still have their names after a restart.
-async fn rename_logs(directory: &LogDirectory, logs: &[Removal]) -> bool {
+async fn rename_logs(storage: &Storage, directory: &Arc<LogDirectory>, logs: &[Removal]) -> bool {
     let (mut deleted, mut is_complete) = (Vec::with_capacity(logs.len()), true);
-    for Removal { name, rename_to, partition, .. } in logs {
+    let mut moved = Vec::new();
+    for Removal { topic_id, name, rename_to, is_moved, partition, .. } in logs {
         if let Some(partition) = partition {
             partition.wait_until_unused().await;
         }
         let delay = partition.as_deref().map_or(Duration::ZERO, Partition::file_delete_delay);
         match directory.files.rename_log(name, *rename_to) {
+            Ok(path) if *rename_to == LogState::Deleted && *is_moved => moved.push(MovedLog {
+                id: (*topic_id, name.partition),
+                name: name.clone(),
+                directory: directory.clone(),
+                path,
+                delay,
+            }),
             Ok(path) if *rename_to == LogState::Deleted => deleted.push((path, delay)),
             Ok(path) => warn!(log = %name, renamed = %path.display(), "stray log renamed"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -326,6 +366,9 @@ async fn rename_logs(directory: &LogDirectory, logs: &[Removal]) -> bool {
     }
     for (path, delay) in deleted {
         directory.files.remove_log_later(path, delay);
+    }
+    if !moved.is_empty() {
+        storage.report(Change::MovedAway(moved));
     }
     is_complete
 }

@@ -3,6 +3,7 @@
 //! A log that cannot be opened, and one that was quarantined, may have the last good copy of a batch.
 //! So both are read where the open replica has nothing to give. Neither is changed.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,7 @@ use crate::log::patch::Excerpt;
 use crate::log::unopened::UnopenedLog;
 use crate::partition::corruption::ReplicaExcerpt;
 use crate::storage::Storage;
+use crate::storage::open::LogToOpen;
 use crate::storage::topic_configs::TopicConfigs;
 use crate::types::{Offset, TopicId, TopicIdPartition};
 
@@ -37,6 +39,16 @@ impl Storage {
         let Some(excerpt) = self.read_unopened(id, offsets).await else { return of_replica };
         let log_end = of_replica.map_or(Offset(0), |found| found.log_end);
         Some(ReplicaExcerpt { excerpt, log_end, is_whole: false })
+    }
+
+    /// Those of `ids` whose replicas here may need batches from elsewhere.
+    pub fn damaged_among(&self, mut ids: Vec<TopicIdPartition>) -> Vec<TopicIdPartition> {
+        let unopened: BTreeSet<_> = self.partitions.damaged().iter().map(LogToOpen::id).collect();
+        ids.retain(|id| match self.partitions.get(*id) {
+            Some(partition) => !partition.disk().is_blocked() && partition.has_reported_segment(),
+            None => unopened.contains(id),
+        });
+        ids
     }
 
     async fn read_unopened(&self, id: TopicIdPartition, offsets: Range<Offset>) -> Option<Excerpt> {

@@ -1,4 +1,5 @@
-//! Fetches intact batches for a repair: from the other replicas, and then from the object store.
+//! Fetches intact batches for a repair: from the other replicas, from the object store, and last from
+//! the other brokers, on which a former replica may have left a stray log.
 //!
 //! A Fetch cannot do that. Followers serve it only to consumers, who need ACLs on the topic, and it
 //! fails behind a corrupt header. Kafka and earlier releases refuse the call, and are no source.
@@ -27,17 +28,31 @@ type StoreRead = Pin<Box<dyn Future<Output = Option<Excerpt>> + Send>>;
 pub(super) struct Sources<'a> {
     cluster: &'a ClusterView,
     id: TopicIdPartition,
-    peers: Vec<NodeId>,
-    store: Option<&'a StoreReader>,
+    /// In the order in which they are asked.
+    sources: Vec<Source>,
+    store: &'a StoreReader,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Peer(NodeId),
+    Store,
 }
 
 impl<'a> Sources<'a> {
     pub fn new(cluster: &'a ClusterView, store: &'a StoreReader, id: TopicIdPartition) -> Self {
         let image = cluster.image();
-        let registration = image.partition(id.0, id.1);
-        let mut peers = registration.map(|known| known.replicas.clone()).unwrap_or_default();
-        peers.retain(|peer| *peer != cluster.node && image.active_epoch(*peer).is_some());
-        Sources { cluster, id, peers, store: Some(store) }
+        let replicas = image.partition(id.0, id.1).map_or(&[][..], |known| &known.replicas);
+        let others = image.brokers.keys().filter(|broker| !replicas.contains(broker));
+
+        let mut sources: Vec<Source> = replicas.iter().copied().map(Source::Peer).collect();
+        sources.push(Source::Store);
+        sources.extend(others.copied().map(Source::Peer));
+        sources.retain(|source| match *source {
+            Source::Peer(peer) => peer != cluster.node && image.active_epoch(peer).is_some(),
+            Source::Store => true,
+        });
+        Sources { cluster, id, sources, store }
     }
 
     /// Adds the next batches to `patch`, from the first source whose copy it accepts.
@@ -49,10 +64,12 @@ impl<'a> Sources<'a> {
         let missing = patch.missing().expect("a complete patch is not extended");
         let mut refusal = PatchError::NoCopy(missing.start);
 
-        for peer in self.peers.clone().into_iter().map(Some).chain([None]) {
-            let excerpt = match peer {
-                Some(peer) => self.ask_peer(peer, missing.clone()).await.map(|reply| reply.excerpt),
-                None => self.ask_store(missing.clone()).await,
+        for source in self.sources.clone() {
+            let excerpt = match source {
+                Source::Peer(peer) => {
+                    self.ask_peer(peer, missing.clone()).await.map(|reply| reply.excerpt)
+                }
+                Source::Store => self.ask_store(missing.clone()).await,
             };
             match excerpt.map(|excerpt| patch.add(excerpt, rules)) {
                 Some(Ok(())) => return Ok(()),
@@ -68,23 +85,28 @@ impl<'a> Sources<'a> {
         peer: NodeId,
         offsets: Range<Offset>,
     ) -> Option<ReplicaExcerpt> {
-        let address = self.cluster.address_of(peer).filter(|_| self.peers.contains(&peer))?;
+        if !self.sources.contains(&Source::Peer(peer)) {
+            return None;
+        }
+
+        let address = self.cluster.address_of(peer)?;
         let call = PeerCall::Batches(self.id, offsets);
         match self.cluster.call_peer(&address, "corrupt-batches", call, PEER_WAIT_MAX).await {
             Ok(PeerReply::Batches(reply)) => Some(reply),
             Ok(_) => None,
             Err(_) => {
-                self.peers.retain(|other| *other != peer);
+                self.sources.retain(|source| *source != Source::Peer(peer));
                 None
             }
         }
     }
 
     async fn ask_store(&mut self, offsets: Range<Offset>) -> Option<Excerpt> {
-        let store = self.store.take()?;
-        let reading = store(self.id, offsets);
-        let excerpt = self.cluster.env.clock().timeout(STORE_WAIT_MAX, reading).await.ok()?;
-        self.store = Some(store);
-        excerpt
+        let reading = (self.store)(self.id, offsets);
+        let read = self.cluster.env.clock().timeout(STORE_WAIT_MAX, reading).await;
+        if read.is_err() {
+            self.sources.retain(|source| *source != Source::Store);
+        }
+        read.ok()?
     }
 }

@@ -307,3 +307,32 @@ fn the_only_copy_keeps_the_intact_batches_behind_damage_that_was_synced() {
         }
     });
 }
+
+#[test]
+fn a_move_keeps_the_removed_replica_only_if_one_that_stays_has_known_damage() {
+    run(async {
+        for is_damaged in [false, true] {
+            let options = [SCRUBBED, ("log.segment.delete.delay.ms", "0")];
+            let test = Written::on(&[1, 2], &options).await;
+
+            // Without room the leader cannot repair the batch before the move.
+            test.disk(1).set_fault(|path| {
+                (path.extension()? == "cleaned").then_some(std::io::ErrorKind::StorageFull)
+            });
+            if is_damaged {
+                test.corrupt(1, 4, RECORDS);
+            }
+            sleep(Duration::from_secs(3)).await;
+
+            test.cluster.begin_move(&test.old, &[1]).await;
+            wait_until("the replica has left", || test.segment(2).is_empty()).await;
+            sleep(Duration::from_secs(3)).await;
+            let has_files =
+                test.disk(2).paths().iter().any(|path| path.to_string_lossy().contains("old-0"));
+            assert_eq!((has_files, test.has_stray(2)), (is_damaged, is_damaged));
+
+            test.disk(1).set_fault(|_| None);
+            wait_until("the leader is intact", || test.segment(1) == test.intact).await;
+        }
+    });
+}
