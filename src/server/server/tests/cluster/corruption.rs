@@ -336,3 +336,22 @@ fn a_move_keeps_the_removed_replica_only_if_one_that_stays_has_known_damage() {
         }
     });
 }
+
+#[test]
+fn the_only_copy_is_truncated_at_its_damage_when_the_checkpoints_lose_its_lines() {
+    run(async {
+        let mut test = Written::on(&[1], &[]).await;
+        sleep(HIGH_WATERMARKS_CHECKPOINTED).await;
+        test.corrupt(1, 4, MAGIC);
+        test.crash_all(|_, _, _| {}).await;
+
+        let disk = test.cluster.stop(1).await;
+        for name in ["recovery-point-offset-checkpoint", "replication-offset-checkpoint"] {
+            disk.put(&Path::new("/disk/data").join(name), b"0\n0\n".to_vec());
+        }
+        test.cluster.start_node(1, disk);
+
+        let read = timeout(PATIENCE, test.cluster.read(&test.old, 4)).await;
+        assert_eq!(read.expect("the log is opened"), test.writer.written[..4]);
+    });
+}
