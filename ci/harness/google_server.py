@@ -8,6 +8,7 @@ import contextlib
 import http.server
 import json
 import threading
+import time
 import urllib.parse
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -41,8 +42,12 @@ class Blob:
 class GoogleServer(http.server.ThreadingHTTPServer):
     request_queue_size = 256
 
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, handler: type["Handler"], write_seconds: float) -> None:
+        super().__init__(("127.0.0.1", 0), handler)
+        # Google allows one write a second to a name. Refused writes do not count.
+        self.write_seconds = write_seconds
+        self.next_write: dict[str, float] = {}
+        self.throttled = 0
         self.lock = threading.Lock()
         self.blobs: dict[str, Blob] = {}
         self.requests = 0
@@ -95,6 +100,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return Response(400)
         if wanted != current:
             return Response(412)
+        if time.monotonic() < self.server.next_write.get(key, 0):
+            self.server.throttled += 1
+            return Response(429)
+        self.server.next_write[key] = time.monotonic() + self.server.write_seconds
 
         # Real ones are times in microseconds.
         self.server.blobs[key] = Blob(body, 10**15 + self.server.requests)
@@ -126,8 +135,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def started() -> Iterator[GoogleServer]:
-    with GoogleServer() as server:
+def started(handler: type[Handler] = Handler, write_seconds: float = 0) -> Iterator[GoogleServer]:
+    with GoogleServer(handler, write_seconds) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
             yield server

@@ -25,6 +25,11 @@ use crate::metrics::Counter;
 
 const ATTEMPTS: u32 = 3;
 const BACKOFF: Duration = Duration::from_millis(100);
+/// Google's store and Cloudflare's take only one write to a name in this time.
+pub const REWRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// A write to a name that is used again is retried at least this long. Other brokers may be
+/// waiting for their turn at the same name.
+const REWRITE_RETRY_TIME: Duration = REWRITE_INTERVAL.saturating_mul(3);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{object}: {cause}")]
@@ -195,7 +200,9 @@ impl Bucket {
     ) -> Result<ObjectVersion, RemoteError> {
         let bytes = parts.iter().map(|part| part.len() as u64).sum();
         let call = || self.store.put(key, parts.clone(), condition.clone());
-        let version = self.call(key, &self.meters.put, bytes, &call).await?;
+        let retry_time = if is_written_once(key) { Duration::ZERO } else { REWRITE_RETRY_TIME };
+
+        let version = self.call_for(retry_time, key, &self.meters.put, bytes, &call).await?;
         self.meters.put.bytes.add(bytes);
         Ok(version)
     }
@@ -242,8 +249,7 @@ impl Bucket {
         range: Option<Range<u64>>,
         decode: impl FnOnce(Bytes) -> Result<T, ObjectError> + Clone + Send + 'static,
     ) -> Result<Inspected<T>, RemoteError> {
-        let has_records = key.rsplit('/').next().and_then(ObjectId::parse).is_some();
-        let whole_bytes = if has_records { OBJECT_BYTES.into() } else { 0 };
+        let whole_bytes = if is_written_once(key) { OBJECT_BYTES.into() } else { 0 };
         let expected_bytes = range.as_ref().map_or(whole_bytes, |range| range.end - range.start);
         let call = || self.store.get(key, range.clone());
 
@@ -362,7 +368,21 @@ impl Bucket {
         bytes: u64,
         call: &(dyn Fn() -> StoreCall<'a, T> + Sync),
     ) -> Result<T, RemoteError> {
-        let (clock, mut attempt) = (self.env.clock(), 1);
+        self.call_for(Duration::ZERO, key, meters, bytes, call).await
+    }
+
+    /// Gives up when it has made `ATTEMPTS` attempts, and `retry_time` is over.
+    async fn call_for<'a, T: Send>(
+        &self,
+        retry_time: Duration,
+        key: &str,
+        meters: &CallMeters,
+        bytes: u64,
+        call: &(dyn Fn() -> StoreCall<'a, T> + Sync),
+    ) -> Result<T, RemoteError> {
+        let clock = self.env.clock();
+        let retry_end = clock.now().after(retry_time);
+        let mut attempt = 1;
         loop {
             meters.requests.add(1);
             let turn = meters.link.turn(bytes).await;
@@ -385,15 +405,23 @@ impl Bucket {
             meters
                 .errors
                 .add(matches!(error, StoreError::Unknown(_) | StoreError::Denied(_)).into());
-            if attempt == ATTEMPTS || !matches!(error, StoreError::Unknown(_)) {
+            let is_last = attempt == ATTEMPTS && clock.now() >= retry_end;
+            if is_last || !matches!(error, StoreError::Unknown(_)) {
                 return Err(self.error(key, error));
             }
             clock
                 .sleep(BACKOFF * attempt * (50 + (self.env.random_u64() % 100) as u32) / 100)
                 .await;
-            attempt += 1;
+
+            // Further attempts get neither longer pauses nor more patience.
+            attempt = ATTEMPTS.min(attempt + 1);
         }
     }
+}
+
+/// Whether the key is that of a segment or a pack, whose name no other object ever gets.
+fn is_written_once(key: &str) -> bool {
+    key.rsplit('/').next().and_then(ObjectId::parse).is_some()
 }
 
 fn open_store(env: &DynEnv, options: &StoreOptions) -> Result<Arc<dyn Store>, RemoteError> {

@@ -17,7 +17,6 @@ use crate::tiers::tiering::{TICK_MAX, TICK_MIN, TierError, Tiering};
 use crate::types::{Instant, LeaderEpoch, TopicIdPartition};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-const ROOM_PROBE_KEY: &str = "reserve-probe";
 
 #[derive(Default)]
 struct RoomProbe {
@@ -79,15 +78,17 @@ impl Tiering {
 
         if errors > 0 {
             bucket.load::<StoreIdentity>(IDENTITY_KEY).await?;
-            let written = async {
-                bucket.put_reserve(RESERVE_KEY).await?;
-                bucket.put_reserve(ROOM_PROBE_KEY).await
+
+            // A store may throttle the writes to a name that all brokers share, and is not full.
+            let own_key = format!("reserve-probe-{}", self.cluster.node.0);
+            let refusal = match refill_reserve(bucket).await? {
+                None => bucket.put_reserve(&own_key).await.err(),
+                refusal => refusal,
             };
-            let refusal = written.await.err();
-            bucket.delete(if refusal.is_some() { RESERVE_KEY } else { ROOM_PROBE_KEY }).await?;
+            bucket.delete(if refusal.is_some() { RESERVE_KEY } else { &own_key }).await?;
             self.state().full = refusal;
-        } else if !bucket.exists(RESERVE_KEY).await? {
-            bucket.put_reserve(RESERVE_KEY).await?;
+        } else if let Some(refusal) = refill_reserve(bucket).await? {
+            return Err(refusal);
         }
         probe.put_errors = Some(bucket.meters.put.errors.get());
         Ok(())
@@ -132,4 +133,15 @@ impl Tiering {
         }
         Ok(self.set_cluster_option(RESTORE_SOURCES.name, None).await?)
     }
+}
+
+/// Writes the reserve if it is missing. Returns the error of that write if it is still missing.
+async fn refill_reserve(bucket: &Bucket) -> Result<Option<RemoteError>, RemoteError> {
+    if bucket.exists(RESERVE_KEY).await? {
+        return Ok(None);
+    }
+    let Err(refusal) = bucket.put_reserve(RESERVE_KEY).await else { return Ok(None) };
+
+    // Another broker may have been first.
+    Ok((!bucket.exists(RESERVE_KEY).await?).then_some(refusal))
 }

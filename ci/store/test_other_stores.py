@@ -1,0 +1,48 @@
+"""Stores that differ from Amazon's."""
+
+import google_server
+from clusters import wait_until
+from commands import metric, ottla
+
+from .conftest import BACKUP, TIERED, URL, consumed, create, source, wait_until_offloaded
+
+
+def test_records_leave_the_disk_at_one_write_a_second_to_a_name(new):
+    with google_server.started(write_seconds=1) as server:
+        store = {URL: "gs://bucket/prefix", **google_server.options(server.server_port)}
+        node = new(store | BACKUP | {"backup.interval.ms": 10_000}).start()
+        create(node, "t", TIERED)
+        ottla(node, "produce", "t", stdin="a\n")
+        node.kill()
+
+        # The upload follows the claim of the new leader at once.
+        ottla(node.start(), "produce", "t", stdin="b\n")
+        wait_until_offloaded(node, "t")
+        assert consumed(node, "t") == "a\nb\n"
+        assert "wait until the store has room" not in node.log.read_text()
+
+        ottla(node, "backup", "now")
+        ottla(None, "backup", "verify", *source(store))
+
+
+def test_a_store_that_throttles_the_name_of_the_reserve_is_not_full(new):
+    class Busy(google_server.Handler):
+        def put(self, key, body):
+            is_busy = key == "prefix/reserve" and key in self.server.blobs
+            return google_server.Response(429) if is_busy else super().put(key, body)
+
+        def respond(self, body):
+            if self.command == "DELETE":
+                deleted.append(self.path)
+            return super().respond(body)
+
+    deleted = []
+    with google_server.started(Busy, write_seconds=1) as server:
+        node = new({URL: "gs://bucket/prefix", **google_server.options(server.server_port)}).start()
+        wait_until(lambda: "prefix/reserve" in server.blobs)
+
+        # Only a failed write makes the broker ask whether the store is full.
+        server.write_seconds = 2
+        wait_until(lambda: server.throttled and len(deleted) > 1)
+        assert all("probe" in path for path in deleted)
+        wait_until(lambda: metric(node, "ottla_object_store_failing") == 0)
