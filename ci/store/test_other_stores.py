@@ -25,6 +25,26 @@ def test_records_leave_the_disk_at_one_write_a_second_to_a_name(new):
         ottla(None, "backup", "verify", *source(store))
 
 
+def test_a_backlog_of_segments_shares_the_writes_of_its_manifest(new):
+    with google_server.started(write_seconds=1) as server:
+        store = {URL: "gs://bucket/prefix", **google_server.options(server.server_port)}
+        node = new(store | {"object.store.merge.segments": 0}).start()
+        create(node, "t", {"segment.bytes": 1 << 20})
+        records = "".join(f"{number:0600000}\n" for number in range(12))
+        for record in records.splitlines():
+            ottla(node, "produce", "t", stdin=record)
+        assert len(list(node.data.glob("t-0/*.log"))) == 12
+
+        ottla(node, "config", "set", "--topic", "t", *(f"{key}={value}" for key, value in TIERED.items()))
+        wait_until_offloaded(node, "t")
+        assert consumed(node, "t") == records
+
+        # The name of an object begins with the revision of the manifest that has added it.
+        names = [key.split("/")[-1] for key in list(server.blobs) if "/topics/" in key and not key.endswith("manifest")]
+        assert len({name.split("-")[0] for name in names}) < len(names) == 12
+        ottla(None, "backup", "verify", *source(store))
+
+
 def test_a_store_that_throttles_the_name_of_the_reserve_is_not_full(new):
     class Busy(google_server.Handler):
         def put(self, key, body):

@@ -13,7 +13,7 @@ use crate::env::{Branches, Env};
 use crate::partition::fetch::FetchError;
 use crate::partition::upload::{LocalBatches, LocalLog};
 use crate::remote::block::{RemoteBlock, RemoteIndex, SegmentFooter};
-use crate::remote::bucket::split_damage;
+use crate::remote::bucket::{REWRITE_INTERVAL, split_damage};
 use crate::remote::format::{Stored, folder_of};
 use crate::remote::identity::IDENTITY_KEY;
 use crate::remote::manifest::{Manifest, RemoteSegment};
@@ -67,12 +67,10 @@ impl Tiering {
             _ if is_stopped => return self.copy_restored(claim).await,
             _ if is_halved => self.replace_all(claim, log).await,
             None => return self.copy_restored(claim).await,
-            Some(end) => {
-                match self.append_segment(claim, manifest.next(), end, manifest.is_tiered).await {
-                    Err(TierError::Compacted) => self.replace_all(claim, log).await,
-                    next => next,
-                }
-            }
+            Some(end) => match self.append_due(claim, log, end).await {
+                Err(TierError::Compacted) => self.replace_all(claim, log).await,
+                next => next,
+            },
         };
         // The next claim makes the objects of a failed upload garbage.
         let next = uploaded.inspect_err(|_| *claim.version = None)?;
@@ -94,6 +92,28 @@ impl Tiering {
         }
         let bytes = claim.led.partition.bytes_between(log, manifest.end..log.stable_end).await?;
         Ok((manifest.end < wanted_end || bytes >= eager_bytes(manifest)).then_some(log.stable_end))
+    }
+
+    /// Stores the segment that ends at `end`, and a backlog of closed ones after it. They share a
+    /// swap, because a store that limits the swaps would otherwise limit the bytes a second.
+    async fn append_due(
+        &self,
+        claim: &Claim<'_>,
+        log: &LocalLog,
+        mut end: Offset,
+    ) -> Result<Manifest, TierError> {
+        let swap_at = self.now().after(REWRITE_INTERVAL);
+        let mut next = claim.manifest.next();
+        loop {
+            next = self.append_segment(claim, next, end, claim.manifest.is_tiered).await?;
+
+            let may_go_on = self.now() < swap_at
+                && !self.copy_throttle.is_exceeded(self.copy_rate(), self.now());
+            match closed_end(&next, log, self.cluster.env.clock().wall_ms()) {
+                Some(later) if may_go_on => end = later,
+                _ => return Ok(next),
+            }
+        }
     }
 
     pub(super) async fn replace_all(
