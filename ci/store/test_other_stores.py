@@ -1,10 +1,15 @@
 """Stores that differ from Amazon's."""
 
+import hashlib
+
 import google_server
+import pytest
+import s3_server
 from clusters import wait_until
 from commands import metric, ottla
 
 from .conftest import BACKUP, TIERED, URL, consumed, create, source, wait_until_offloaded
+from .test_trouble import refused_start
 
 
 def test_records_leave_the_disk_at_one_write_a_second_to_a_name(new):
@@ -66,3 +71,39 @@ def test_a_store_that_throttles_the_name_of_the_reserve_is_not_full(new):
         wait_until(lambda: server.throttled and len(deleted) > 1)
         assert all("probe" in path for path in deleted)
         wait_until(lambda: metric(node, "ottla_object_store_failing") == 0)
+
+
+def etag(body):
+    return f'"{hashlib.md5(body).hexdigest()}"'
+
+
+def s3_model(matches):
+    """An S3 server that compares If-Match with the ETag of an object by `matches`."""
+
+    class Handler(google_server.Handler):
+        def put(self, key, body):
+            old = self.server.blobs.get(key)
+            if old and "If-None-Match" in self.headers:
+                return google_server.Response(412)
+            if "If-Match" in self.headers and not (old and matches(self.headers["If-Match"], etag(old.body))):
+                return google_server.Response(412)
+
+            self.server.blobs[key] = google_server.Blob(body, 0)
+            return google_server.Response(200, headers={"ETag": etag(body)})
+
+        def get(self, blob):
+            response = super().get(blob)
+            response.headers["ETag"] = etag(blob.body)
+            return response
+
+    return google_server.started(Handler)
+
+
+@pytest.mark.parametrize(
+    ("matches", "cause"),
+    [(lambda sent, own: False, "refuses If-Match"), (lambda sent, own: True, "ignores If-Match")],
+    ids=["never", "always"],
+)
+def test_a_store_that_compares_versions_wrongly_is_refused(tmp_path, matches, cause):
+    with s3_model(matches) as server:
+        assert cause in refused_start({URL: "s3://bucket/p", **s3_server.options(server.server_port)}, tmp_path)

@@ -62,6 +62,10 @@ pub enum RemoteCause {
     )]
     IgnoresConditions,
     #[error(
+        "the store refuses If-Match with the current version of an object, so no manifest could be changed; check that no proxy changes ETags, or use a store with conditional writes"
+    )]
+    RefusesSwaps,
+    #[error(
         "it has seen later metadata than this cluster has, so a disk is an old copy or a clone; nothing is read, written or deleted. Start from the newest disks, restore to a new prefix, or run `ottla backup repair --accept-older-cluster`"
     )]
     LaterMetadata,

@@ -156,27 +156,46 @@ impl Bucket {
             .map(drop)
     }
 
-    /// Sends two writes that the store must refuse.
+    /// Sends two writes that the store must refuse, and one that it must take. All brokers may do
+    /// that at once.
     pub async fn check_conditions(&self) -> Result<(), RemoteError> {
+        self.takes_probe(PutCondition::IfAbsent).await?;
+        self.require_refusal(PutCondition::IfAbsent).await?;
+
+        // A refusal is right if the version has changed. Then the swap of another broker was taken.
+        let version = self.probe_version().await?;
+        if !self.takes_probe(PutCondition::IfVersion(version.clone())).await?
+            && self.probe_version().await? == version
+        {
+            return Err(self.error("", RemoteCause::RefusesSwaps));
+        }
+
         // Google's versions are numbers, and there 0 stands for an absent object.
         let is_google = self.url().starts_with("gs:");
-        let wrong =
-            ObjectVersion(if is_google { "1".to_owned() } else { format!("\"{:032}\"", 0) });
-        for (condition, must_fail) in [
-            (PutCondition::IfAbsent, false),
-            (PutCondition::IfAbsent, true),
-            (PutCondition::IfVersion(wrong), true),
-        ] {
-            match self.put(PROBE_KEY, vec![object_header(b'-')], condition).await {
-                Ok(_) if must_fail => {
-                    self.delete(PROBE_KEY).await?;
-                    return Err(self.error("", RemoteCause::IgnoresConditions));
-                }
-                Err(error) if !error.is(&StoreError::PreconditionFailed) => return Err(error),
-                _ => {}
-            }
+        let wrong = if is_google { "1".to_owned() } else { format!("\"{:032}\"", 0) };
+        self.require_refusal(PutCondition::IfVersion(ObjectVersion(wrong))).await
+    }
+
+    async fn require_refusal(&self, condition: PutCondition) -> Result<(), RemoteError> {
+        if !self.takes_probe(condition).await? {
+            return Ok(());
         }
-        Ok(())
+
+        self.delete(PROBE_KEY).await?;
+        Err(self.error("", RemoteCause::IgnoresConditions))
+    }
+
+    /// Whether the store takes a write with this condition.
+    async fn takes_probe(&self, condition: PutCondition) -> Result<bool, RemoteError> {
+        match self.put(PROBE_KEY, vec![object_header(b'-')], condition).await {
+            Err(error) if error.is(&StoreError::PreconditionFailed) => Ok(false),
+            written => written.map(|_| true),
+        }
+    }
+
+    async fn probe_version(&self) -> Result<ObjectVersion, RemoteError> {
+        let ((), version) = self.get(PROBE_KEY, None, |_| Ok(())).await?;
+        Ok(version)
     }
 }
 
