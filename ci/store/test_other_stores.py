@@ -101,9 +101,29 @@ def s3_model(matches):
 
 @pytest.mark.parametrize(
     ("matches", "cause"),
-    [(lambda sent, own: False, "refuses If-Match"), (lambda sent, own: True, "ignores If-Match")],
-    ids=["never", "always"],
+    [
+        (lambda sent, own: False, "refuses If-Match"),
+        (lambda sent, own: True, "ignores If-Match"),
+        (lambda sent, own: '"' not in sent, "ignores If-Match"),
+    ],
+    ids=["never", "always", "always without quotes"],
 )
 def test_a_store_that_compares_versions_wrongly_is_refused(tmp_path, matches, cause):
     with s3_model(matches) as server:
         assert cause in refused_start({URL: "s3://bucket/p", **s3_server.options(server.server_port)}, tmp_path)
+
+
+def test_a_store_that_wants_its_etags_without_quotes_works_for_brokers_and_commands(new):
+    with s3_model(lambda sent, own: f'"{sent}"' == own) as server:
+        store = {URL: "s3://bucket/p", **s3_server.options(server.server_port)}
+        node = new(store | BACKUP).start()
+        create(node, "t", TIERED)
+        ottla(node, "produce", "t", stdin="a\n")
+        wait_until_offloaded(node, "t")
+        assert consumed(node, "t") == "a\n"
+
+        ottla(node, "backup", "now")
+        node.kill()
+        ottla(None, "backup", "verify", *source(store))
+        ottla(None, "backup", "delete", *source(store), "--all", "--yes")
+        ottla(None, "backup", "list", *source(store), code=3)

@@ -1,6 +1,6 @@
 //! The real object stores: those of three clouds, and a directory.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::Handle;
 
@@ -37,5 +37,5 @@ pub(super) fn open(runtime: &Handle, options: &StoreOptions) -> Result<Arc<dyn S
             ));
         }
     };
-    Ok(Arc::new(CloudStore { provider, prefix: prefix.to_owned() }))
+    Ok(Arc::new(CloudStore { provider, prefix: prefix.to_owned(), etag_form: OnceLock::new() }))
 }

@@ -3,6 +3,7 @@
 //! **Invariant.** Without keys the library asks the cloud's metadata service. Only `Role` builds a client without them.
 
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -46,6 +47,15 @@ pub(super) trait Provider: Send + Sync + 'static {
 pub(super) struct CloudStore {
     pub provider: Box<dyn Provider>,
     pub prefix: String,
+    /// How the store wants an ETag in If-Match. The first swap that it takes shows that.
+    pub etag_form: OnceLock<EtagForm>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum EtagForm {
+    AsReceived,
+    /// Some versions of Ceph's gateway send an ETag in quotes, and refuse it with them.
+    Unquoted,
 }
 
 /// They are the caller's.
@@ -71,6 +81,69 @@ impl CloudStore {
     fn version(&self, e_tag: Option<String>, version: Option<String>) -> ObjectVersion {
         ObjectVersion(self.provider.version(UpdateVersion { e_tag, version }).unwrap_or_default())
     }
+
+    async fn swap(
+        &self,
+        key: &str,
+        parts: &[Bytes],
+        version: &str,
+    ) -> Result<ObjectVersion, StoreError> {
+        let unquoted = version.trim_matches('"');
+        match self.etag_form.get() {
+            Some(EtagForm::Unquoted) => return self.write(key, parts, update(unquoted)).await,
+            Some(EtagForm::AsReceived) => return self.write(key, parts, update(version)).await,
+            None => {}
+        }
+
+        match self.write(key, parts, update(version)).await {
+            Err(StoreError::PreconditionFailed) if unquoted != version => {}
+            written => {
+                return written.inspect(|_| _ = self.etag_form.set(EtagForm::AsReceived));
+            }
+        }
+
+        // Only the refusal of a current version is a reason to try the other form.
+        match self.get(key, Some(0..1)).await {
+            Ok((_, current)) if current.0 == version => {}
+            Ok(_) | Err(StoreError::NotFound) => return Err(StoreError::PreconditionFailed),
+            Err(error) => return Err(error),
+        }
+        let written = self.write(key, parts, update(unquoted)).await;
+        written.inspect(|_| _ = self.etag_form.set(EtagForm::Unquoted))
+    }
+
+    async fn write(
+        &self,
+        key: &str,
+        parts: &[Bytes],
+        mode: PutMode,
+    ) -> Result<ObjectVersion, StoreError> {
+        let creates = mode == PutMode::Create;
+        let mut options = PutOptions::from(mode);
+        if let Some(checksum) = self.provider.checksum(parts) {
+            options.extensions.insert(checksum);
+        }
+
+        let path = self.path(key)?;
+        let payload = parts.iter().cloned().collect();
+        match self.provider.client().put_opts(&path, payload, options).await {
+            Ok(stored) => Ok(self.version(stored.e_tag, stored.version)),
+            Err(Error::AlreadyExists { source, .. })
+                if creates && self.provider.proves_existence(&*source) =>
+            {
+                Err(StoreError::PreconditionFailed)
+            }
+            Err(Error::NotFound { .. }) => {
+                Err(StoreError::Unknown("the bucket does not exist".to_owned()))
+            }
+            Err(error) => Err(failed(error)),
+        }
+    }
+}
+
+fn update(version: &str) -> PutMode {
+    let version = Some(version.to_owned());
+    PutMode::Update(UpdateVersion { e_tag: version.clone(), version })
 }
 
 impl Store for CloudStore {
@@ -80,33 +153,11 @@ impl Store for CloudStore {
         parts: Vec<Bytes>,
         condition: PutCondition,
     ) -> StoreCall<'a, ObjectVersion> {
-        let creates = condition == PutCondition::IfAbsent;
-        let mut options = PutOptions::from(match condition {
-            PutCondition::Always => PutMode::Overwrite,
-            PutCondition::IfAbsent => PutMode::Create,
-            PutCondition::IfVersion(ObjectVersion(version)) => PutMode::Update(UpdateVersion {
-                e_tag: Some(version.clone()),
-                version: Some(version),
-            }),
-        });
-        if let Some(checksum) = self.provider.checksum(&parts) {
-            options.extensions.insert(checksum);
-        }
-
         Box::pin(async move {
-            let path = self.path(key)?;
-            match self.provider.client().put_opts(&path, parts.into_iter().collect(), options).await
-            {
-                Ok(stored) => Ok(self.version(stored.e_tag, stored.version)),
-                Err(Error::AlreadyExists { source, .. })
-                    if creates && self.provider.proves_existence(&*source) =>
-                {
-                    Err(StoreError::PreconditionFailed)
-                }
-                Err(Error::NotFound { .. }) => {
-                    Err(StoreError::Unknown("the bucket does not exist".to_owned()))
-                }
-                Err(error) => Err(failed(error)),
+            match condition {
+                PutCondition::Always => self.write(key, &parts, PutMode::Overwrite).await,
+                PutCondition::IfAbsent => self.write(key, &parts, PutMode::Create).await,
+                PutCondition::IfVersion(version) => self.swap(key, &parts, &version.0).await,
             }
         })
     }
