@@ -9,6 +9,7 @@ from clusters import wait_until
 from commands import metric, ottla
 
 from .conftest import BACKUP, TIERED, URL, consumed, create, source, wait_until_offloaded
+from .test_mistakes import SWEEPS, wait_for_sweeps
 from .test_trouble import refused_start
 
 
@@ -127,3 +128,29 @@ def test_a_store_that_wants_its_etags_without_quotes_works_for_brokers_and_comma
         ottla(None, "backup", "verify", *source(store))
         ottla(None, "backup", "delete", *source(store), "--all", "--yes")
         ottla(None, "backup", "list", *source(store), code=3)
+
+
+def test_the_empty_folders_of_a_deleted_topic_are_no_damage_and_get_no_objects(new, folder, tmp_path):
+    node = new(folder | SWEEPS).start()
+    create(node, "t", TIERED)
+    ottla(node, "produce", "t", stdin="a\n")
+    wait_until_offloaded(node, "t")
+
+    # A directory keeps a folder that has another one.
+    [partition] = tmp_path.glob("store/topics/*/0")
+    (partition / "stays").mkdir()
+    ottla(node, "topic", "delete", "t", "--yes")
+    wait_until(lambda: not any(path.is_file() for path in partition.parent.rglob("*")))
+    create(node, "other", TIERED)
+    ottla(node, "produce", "other", stdin="b\n")
+    wait_until_offloaded(node, "other")
+    wait_for_sweeps(node)
+
+    changed = [path.stat().st_mtime_ns for path in (partition, partition.parent)]
+    ottla(None, "backup", "verify", *source(folder))
+    ottla(None, "backup", "repair", *source(folder))
+    wait_for_sweeps(node)
+    node.kill()
+    wait_for_sweeps(node.start())
+    assert [path.stat().st_mtime_ns for path in (partition, partition.parent)] == changed
+    assert "never knew" not in node.log.read_text()

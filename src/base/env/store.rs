@@ -5,7 +5,7 @@
 //! 3. The condition of a `put` is checked atomically with the write. Equal contents may have equal versions.
 //! 4. A call is one attempt. It may take any time, or never end. Deadlines and retries are the caller's.
 //! 5. A change that failed with `Unknown`, or was dropped, may have happened, or may happen at any later time.
-//! 6. A listing may be out of date, incomplete, and in any order.
+//! 6. A listing may be out of date, incomplete, and in any order. It may name empty folders.
 //! 7. The bytes of a `get` may be short or corrupt.
 
 use std::future::Future;

@@ -100,6 +100,9 @@ struct TieringState {
     unknown_topics: Quarantine<TopicId>,
     /// Of deleted topics: the last restore point that may have each.
     tombstones: BTreeMap<TopicId, u64>,
+    /// Folders of topics that the store still lists without objects, each with the number of the
+    /// sweep that looks into it next.
+    empty_folders: BTreeMap<TopicId, u64>,
     /// These have been tiered, with this store, since before this process began.
     long_tiered: BTreeSet<TopicId>,
     /// The store may have objects of later metadata than this broker's mark shows.
@@ -195,6 +198,7 @@ impl Tiering {
                 known_topics: BTreeSet::new(),
                 unknown_topics: Quarantine::default(),
                 tombstones: BTreeMap::new(),
+                empty_folders: BTreeMap::new(),
                 long_tiered: BTreeSet::new(),
                 is_mark_due: true,
                 thinned_end: 0,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::block::RemoteIndex;
 use super::bucket::{Bucket, RemoteError, split_damage};
 use super::format::{
-    ObjectError, ObjectId, PACKS, Stored, TOMBSTONE, TOPICS, folder_of, manifest_key,
+    MANIFEST, ObjectError, ObjectId, PACKS, Stored, TOMBSTONE, TOPICS, folder_of, manifest_key,
 };
 use super::manifest::{Manifest, RemoteSegment};
 use super::page_reader::OpenedManifest;
@@ -73,6 +73,7 @@ impl Bucket {
             .cold_collect())
     }
 
+    /// Those with a folder. In some stores that stays when its objects are deleted.
     pub(super) async fn list_partitions(&self) -> Result<Vec<TopicIdPartition>, RemoteError> {
         let mut all = Vec::new();
         for topic in self.list_topics().await? {
@@ -82,6 +83,25 @@ impl Bucket {
             );
         }
         Ok(all)
+    }
+
+    /// Whether the folder of a topic has more than empty folders.
+    pub async fn has_objects_of(&self, topic: TopicId) -> Result<bool, RemoteError> {
+        for name in self.list_all(&format!("{TOPICS}/{topic}")).await? {
+            let has_objects = match name.parse() {
+                Ok(index) => self.has_objects_in((topic, index)).await?,
+                Err(_) => name == TOMBSTONE,
+            };
+            if has_objects {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn has_objects_in(&self, id: TopicIdPartition) -> Result<bool, RemoteError> {
+        let names = self.list_all(&folder_of(id)).await?;
+        Ok(names.iter().any(|name| name == MANIFEST || ObjectId::parse(name).is_some()))
     }
 
     pub async fn list_objects(
@@ -329,6 +349,14 @@ impl Bucket {
         }
         let manifest = match self.inspect::<Manifest>(&manifest_key(id)).await?.value {
             Ok(manifest) => manifest,
+            // No broker expects a manifest there, so the folder is the rest of a deleted topic.
+            Err(error)
+                if error.is(&StoreError::NotFound)
+                    && marked_revision == 0
+                    && !self.has_objects_in(id).await? =>
+            {
+                return Ok(report);
+            }
             Err(error) => return Ok(TierReport { damage: vec![error], ..report }),
         };
         if manifest.revision < marked_revision {

@@ -70,6 +70,11 @@ impl Bucket {
         // The manifest is read last, so it is at most one upload behind the listing.
         let listed = self.list_objects(id).await?;
         let Inspected { value, version } = self.inspect::<Manifest>(&manifest_key(id)).await?;
+        if version.is_none() && listed.is_empty() {
+            // An empty folder is as good as none, and has nothing to rebuild a manifest from.
+            return Ok(None);
+        }
+
         let point = newest.partitions.get(&id).cloned().unwrap_or_default();
         let last_serial = listed.last().map_or(0, |object| object.serial);
         let reached = point.revisions.1.max(last_serial.saturating_sub(1)).max(marked_revision);

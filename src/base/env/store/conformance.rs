@@ -24,7 +24,7 @@ pub async fn check(store: &dyn Store, many: usize) -> Result<(), StoreError> {
         store.delete("a/b/c").await?;
         assert_eq!(store.get("a/b/c", Some(0..1)).await, Err(NotFound));
     }
-    assert_eq!(names(store, "a").await?, ["swapped"], "a folder goes with its last object");
+    assert!(names(store, "a/b").await?.is_empty(), "a deleted object is not listed");
     let all: Vec<String> = (0..many).map(|number| format!("{number:05}")).collect();
     for name in &all {
         store.put(&format!("many/{name}"), body(name), Always).await?;

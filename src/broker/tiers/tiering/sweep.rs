@@ -18,6 +18,7 @@ use crate::remote::deletion::{KeptRevisions, PointRetention, Quarantine};
 use crate::remote::format::{MANIFEST, ObjectId, Stored, TOMBSTONE, TOPICS, folder_of};
 use crate::remote::identity::IDENTITY_KEY;
 use crate::remote::point::RestorePoint;
+use crate::tiers::tiering::garbage::FULL_SWEEP_EVERY;
 use crate::tiers::tiering::{TierError, Tiering, backup_switch};
 use crate::types::cold::ColdCollect;
 use crate::types::{TopicId, TopicIdPartition};
@@ -111,6 +112,7 @@ impl Tiering {
             let mut state = self.state();
             state.known_topics.retain(|id| topics.contains(id) || image.topic_by_id(*id).is_some());
             state.tombstones.retain(|id, _| topics.contains(id));
+            state.empty_folders.retain(|id, _| topics.contains(id));
             state.catalog_damage = damage.clone();
             state.is_mark_due = true;
             state.sweep = Arc::new(Sweep {
@@ -287,10 +289,15 @@ impl Tiering {
         }
 
         let mut unknown = BTreeSet::new();
-        for &id in &absent {
+        for id in absent.clone() {
             let is_known = self.state().known_topics.contains(&id);
             let has_tombstone = self.state().tombstones.contains_key(&id);
-            if !is_known && !has_tombstone && !bucket.exists(&tombstone_key(id)).await? {
+            let was_emptied = self.state().empty_folders.contains_key(&id);
+            let is_unknown = !is_known && !has_tombstone;
+
+            if (was_emptied || is_unknown) && self.is_folder_empty(bucket, sweep, id).await? {
+                absent.remove(&id);
+            } else if is_unknown && !bucket.exists(&tombstone_key(id)).await? {
                 unknown.insert(id);
             }
         }
@@ -315,9 +322,30 @@ impl Tiering {
                 let mut state = self.state();
                 state.known_topics.remove(&id);
                 state.is_mark_due = true;
+                state.empty_folders.insert(id, sweep.number + 1);
             }
         }
         Ok(())
+    }
+
+    /// Azure with a hierarchical namespace keeps such folders for ever, so each is listed rarely.
+    async fn is_folder_empty(
+        &self,
+        bucket: &Bucket,
+        sweep: &Sweep,
+        id: TopicId,
+    ) -> Result<bool, RemoteError> {
+        if self.state().empty_folders.get(&id).is_some_and(|due| sweep.number < *due) {
+            return Ok(true);
+        }
+
+        let is_empty = !bucket.has_objects_of(id).await?;
+        if is_empty {
+            self.state().empty_folders.insert(id, sweep.number + FULL_SWEEP_EVERY);
+        } else {
+            self.state().empty_folders.remove(&id);
+        }
+        Ok(is_empty)
     }
 
     /// The first call for a deleted topic notes the last point that may have it. While that stays, no call asks the store.
