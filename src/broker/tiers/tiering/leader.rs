@@ -55,6 +55,8 @@ pub(crate) struct ManifestStatus {
     pub(super) read_ends: [Option<Offset>; 4],
     /// The number of the last sweep, and the revision then.
     pub(super) swept: (u64, u64),
+    /// The number of the sweep in which this leader has last replaced an outdated copy.
+    pub(super) replaced_in_sweep: u64,
     pub(super) may_have_orphans: bool,
     pub(super) listing: ListingDebt,
     pub(super) deletions: Deletions,

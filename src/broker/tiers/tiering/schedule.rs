@@ -9,6 +9,32 @@ use crate::types::Offset;
 /// Each upload rewrites the manifest. So segments grow with their number, and that costs below 1 % of their bytes.
 const BYTES_PER_LISTED_SEGMENT: u64 = 8 << 10;
 
+/// Which copy of a compacted log may stay for now, although it has records that the log has lost.
+#[derive(Clone, Copy)]
+pub enum KeptCopy {
+    Any,
+    /// One that is younger than the oldest restore point, which has this revision. Points keep
+    /// each replaced copy, so more frequent replacements would multiply the size of the backup.
+    AddedAfter {
+        revision: u64,
+    },
+    None,
+}
+
+/// Whether the copy of a compacted log must be replaced. The disk has `local_bytes` at its offsets.
+pub fn is_copy_outdated(manifest: &Manifest, local_bytes: u64, keeps: KeptCopy) -> bool {
+    let Some(first) = manifest.segments.first() else { return false };
+    let may_stay = match keeps {
+        KeptCopy::Any => true,
+        KeptCopy::AddedAfter { revision } => first.added > revision,
+        KeptCopy::None => false,
+    };
+
+    // A cleaning that removes a small record may also make the log larger, by its delete horizons.
+    let lacks_cleaning = manifest.bytes() != local_bytes;
+    manifest.bytes() > 2 * local_bytes || (lacks_cleaning && !may_stay)
+}
+
 fn bytes_min(manifest: &Manifest) -> u64 {
     (manifest.segments.len() + manifest.retired.len()) as u64 * BYTES_PER_LISTED_SEGMENT
 }
@@ -88,6 +114,20 @@ mod tests {
     use super::*;
     use crate::config::topic::TopicConfig;
     use crate::log::retention::SegmentSummary;
+    use crate::remote::manifest::RemoteSegment;
+
+    #[test]
+    fn a_copy_is_replaced_when_its_log_is_halved_or_when_it_is_old_and_lacks_a_cleaning() {
+        let segments = vec![RemoteSegment { bytes: 100, added: 7, ..RemoteSegment::default() }];
+        let manifest = Manifest { segments, ..Manifest::default() };
+        let outdated =
+            |keeps| [49, 99, 100, 101].map(|len| is_copy_outdated(&manifest, len, keeps));
+
+        assert_eq!(outdated(KeptCopy::Any), [true, false, false, false]);
+        assert_eq!(outdated(KeptCopy::AddedAfter { revision: 6 }), [true, false, false, false]);
+        assert_eq!(outdated(KeptCopy::AddedAfter { revision: 7 }), [true, true, false, true]);
+        assert_eq!(outdated(KeptCopy::None), [true, true, false, true]);
+    }
 
     #[test]
     fn a_segment_is_due_when_it_is_closed_stable_and_past_its_lag() {

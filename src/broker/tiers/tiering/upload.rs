@@ -1,7 +1,8 @@
 //! Uploads records as segments: first their objects, then the manifest that names them.
 //!
 //! Compacted records never continue older segments, which may have the values of tombstones that are gone. Such a
-//! log is uploaded whole, and replaces them. So is one that compaction has halved.
+//! log is uploaded whole, and replaces them. So is one that compaction has halved, and one whose
+//! copy has kept for long enough what compaction has removed.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,7 +21,9 @@ use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::remote::parallel::try_each;
 use crate::remote::writer::ObjectWriter;
 use crate::tiers::tiering::leader::{Claim, LedManifest};
-use crate::tiers::tiering::schedule::{closed_end, eager_bytes, rewrites_max, segment_bytes_max};
+use crate::tiers::tiering::schedule::{
+    KeptCopy, closed_end, eager_bytes, is_copy_outdated, rewrites_max, segment_bytes_max,
+};
 use crate::tiers::tiering::{TierError, Tiering};
 use crate::types::Offset;
 use crate::types::bound::{Bound, Work};
@@ -52,7 +55,7 @@ impl Tiering {
         claim: &mut Claim<'_>,
         log: &LocalLog,
     ) -> Result<bool, TierError> {
-        let (partition, manifest) = (&claim.led.partition, claim.manifest.clone());
+        let partition = &claim.led.partition;
         self.check_room()?;
         let is_stopped = !self.backs_up(partition) && log.config.remote_log_copy_disable;
         if is_stopped {
@@ -60,12 +63,10 @@ impl Tiering {
         } else if self.copy_throttle.is_exceeded(self.copy_rate(), self.now()) {
             return Ok(true);
         }
-        let may_replace = !manifest.is_tiered && log.has_gaps;
-        let is_halved = may_replace
-            && manifest.bytes() > 2 * partition.bytes_between(log, log.start..manifest.end).await?;
+        let is_replacement_due = self.is_replacement_due(claim, log).await?;
         let uploaded = match self.due_end(claim, log).await? {
             _ if is_stopped => return self.copy_restored(claim).await,
-            _ if is_halved => self.replace_all(claim, log).await,
+            _ if is_replacement_due => self.replace_all(claim, log).await,
             None => return self.copy_restored(claim).await,
             Some(end) => match self.append_due(claim, log, end).await {
                 Err(TierError::Compacted) => self.replace_all(claim, log).await,
@@ -74,7 +75,38 @@ impl Tiering {
         };
         // The next claim makes the objects of a failed upload garbage.
         let next = uploaded.inspect_err(|_| *claim.version = None)?;
-        claim.commit_replacement(next).await.map(|()| true)
+        claim.commit_replacement(next).await?;
+
+        if is_replacement_due {
+            let sweep = self.state().sweep.number;
+            claim.led.status().replaced_in_sweep = sweep;
+        }
+        Ok(true)
+    }
+
+    /// Whether the copy of a compacted log is to be uploaded again as a whole.
+    async fn is_replacement_due(
+        &self,
+        claim: &Claim<'_>,
+        log: &LocalLog,
+    ) -> Result<bool, TierError> {
+        let Claim { led, manifest, .. } = claim;
+        if manifest.is_tiered || !log.has_gaps {
+            return Ok(false);
+        }
+        let local_bytes = led.partition.bytes_between(log, log.start..manifest.end).await?;
+
+        // The points tell the age of the copy, which a restart or an election does not reset.
+        let sweep = self.state().sweep.clone();
+        let oldest_revision = sweep.kept_revisions(led.id()).oldest;
+        let keeps = if sweep.number <= led.status().replaced_in_sweep {
+            KeptCopy::Any
+        } else if self.backs_up(&led.partition) {
+            KeptCopy::AddedAfter { revision: oldest_revision }
+        } else {
+            KeptCopy::None
+        };
+        Ok(is_copy_outdated(manifest, local_bytes, keeps))
     }
 
     async fn due_end(
