@@ -11,6 +11,7 @@ import brokers
 import google_server
 import pytest
 import s3_server
+import seaweed_server
 from clusters import Cluster, ask, partitions, wait_until
 from commands import flags, ottla, rows
 
@@ -41,6 +42,12 @@ def s3():
 def bucket(s3):
     """The options of a node for an unused prefix."""
     return {URL: f"s3://bucket/{uuid.uuid4()}", **s3_server.options(s3.port)}
+
+
+@pytest.fixture
+def seaweed():
+    with seaweed_server.started() as server:
+        yield {URL: "s3://bucket/prefix", **s3_server.options(server.port)}
 
 
 @pytest.fixture(scope="package")

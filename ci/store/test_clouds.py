@@ -14,7 +14,7 @@ KEY_ID = "object.store.access.key.id"
 SECRET = "object.store.secret.access.key"
 
 
-@pytest.fixture(params=["bucket", "azure", "google"])
+@pytest.fixture(params=["bucket", "seaweed", "azure", "google"])
 def cloud(request):
     return on_loopback(request.getfixturevalue(request.param))
 
@@ -32,7 +32,7 @@ def test_a_cloud_keeps_the_promises_of_a_store(cloud):
     assert subprocess.call([program, cloud[URL], cloud["object.store.endpoint"], cloud.get(KEY_ID, ""), cloud[SECRET]]) == 0
 
 
-@pytest.mark.parametrize(("first", "second"), [("bucket", "azure"), ("azure", "google"), ("google", "bucket")])
+@pytest.mark.parametrize(("first", "second"), [("bucket", "azure"), ("azure", "google"), ("google", "bucket"), ("seaweed", "bucket")])
 def test_a_backup_is_restored_into_another_cloud(new, request, first, second):
     backup = request.getfixturevalue(first)
     own = request.getfixturevalue(second)
