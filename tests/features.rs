@@ -7,6 +7,7 @@ mod console;
 mod metrics;
 mod queues;
 mod quotas;
+mod redrives;
 mod schemas;
 mod security;
 mod tiers;

@@ -10,9 +10,9 @@ mod status;
 
 const EXAMPLES: &str = "\
 Examples:
-  ottla queue                           all queues
-  ottla queue describe workers          each partition of one
-  ottla queue redrive workers           send its dead letters back";
+  ottla queue                            all queues
+  ottla queue describe workers           each partition of one
+  ottla queue redrive workers --to jobs  send its dead letters back";
 
 const COLUMNS: &str = "\
 Columns:

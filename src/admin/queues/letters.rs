@@ -11,10 +11,12 @@ use crate::client::queue::journal::Journal;
 use crate::client::queue::letters::DeadLetter;
 use crate::cluster::PartitionId;
 use crate::options::{self, Resource};
+use crate::protocol::error::ErrorCode;
 use crate::protocol::queue::header;
+use crate::security::acl::{AclFilter, ResourceType};
 use crate::types::Instant;
 use crate::types::cold::ColdCollect;
-use crate::{Admin, Error};
+use crate::{Admin, Error, acls};
 
 const TOPIC_OPTION: &str = "errors.deadletterqueue.topic.name";
 const NEWEST_MAX: usize = 50;
@@ -49,6 +51,20 @@ pub async fn topic_of(admin: &Admin, group: &str) -> Result<Option<String>, Erro
         options::describe(admin, &Resource::Group(group.to_owned()), Some(&[TOPIC_OPTION])).await?;
     let name = settings.into_iter().find_map(|setting| setting.value);
     Ok(name.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()))
+}
+
+/// The topics that a redrive may write to although its operator has named none: those of the
+/// queue, in a cluster where every user may write to them anyway.
+///
+/// `None` in a cluster with ACLs. There a user who may only describe a topic can subscribe the
+/// group to it, and write letters that name it.
+pub async fn implied_targets(admin: &Admin, queue: &Queue) -> Result<Option<Vec<String>>, Error> {
+    let few = AclFilter { resource_type: ResourceType::Cluster, ..acls::ALL };
+    match acls::describe(admin, &[few]).await {
+        Err(error) if error.is(ErrorCode::SecurityDisabled) => Ok(Some(queue.topics())),
+        Err(error) if error.is(ErrorCode::ClusterAuthorizationFailed) => Ok(None),
+        described => described.map(|_| None),
+    }
 }
 
 impl Letters {

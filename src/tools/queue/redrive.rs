@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use ottla_admin::Admin;
 use ottla_admin::queues::{Queue, letters};
 use ottla_client::client::queue::letters::{DeadLetter, DeadLetters, Origin};
 use ottla_os::TokioEnv;
@@ -17,8 +18,8 @@ use crate::session::Session;
 const EXAMPLES: &str = "\
 Examples:
   ottla queue redrive workers --dry-run                 count the letters, and change nothing
-  ottla queue redrive workers
-  ottla queue redrive workers --where 'value.shop == 7'
+  ottla queue redrive workers --to orders
+  ottla queue redrive workers --to orders --where 'value.shop == 7'
 
 A letter becomes a new record in the partition that it came from, which all groups of the topic get. The topic
 DEAD-LETTER-TOPIC.redriven notes what was sent, so the command may be interrupted and repeated.";
@@ -31,6 +32,9 @@ const CHOSEN_BYTES_MAX: usize = 4 << 20;
 pub struct Arguments {
     /// The share group whose dead letters are sent back
     group: String,
+    /// A topic that letters may go back to; may be repeated. A cluster with ACLs needs it [default: the topics of the group]
+    #[arg(long, value_name = "TOPIC")]
+    to: Vec<String>,
     /// Only the letters for which this CEL expression is true; see below
     #[arg(long = "where", value_name = "EXPRESSION", value_parser = filter::checked)]
     filter: Option<String>,
@@ -57,7 +61,7 @@ struct Redrive<'a> {
     what: String,
     letters: DeadLetters<TokioEnv>,
     filter: Option<Filter>,
-    /// Those of the group. Whoever may write a letter must not reach other topics by it.
+    /// Whoever may write a letter must not reach other topics by it.
     topics: Vec<String>,
     /// Those of them that need `--overwrite`.
     protected: Vec<String>,
@@ -78,10 +82,12 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
     let topic =
         topic.ok_or_else(|| missing("the group has no errors.deadletterqueue.topic.name"))?;
 
+    let topics = targets(&admin, arguments, &queue, &what).await?;
     let mut protected = Vec::new();
-    for name in queue.topics() {
-        if !arguments.overwrite && client.is_compacted(&name).await.map_err(failed(&what))? {
-            protected.push(name);
+    for name in &topics {
+        let what = format!("{what} to '{name}'");
+        if !arguments.overwrite && client.is_compacted(name).await.map_err(failed(&what))? {
+            protected.push(name.clone());
         }
     }
 
@@ -94,7 +100,7 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
         letters: letters
             .ok_or_else(|| missing(&format!("their topic '{topic}' does not exist")))?,
         filter: arguments.filter.as_deref().map(Filter::new),
-        topics: queue.topics(),
+        topics,
         protected,
         unseen: 0,
         rows: BTreeMap::new(),
@@ -120,6 +126,29 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
     redrive.tally.finish()
 }
 
+/// The topics that letters may go to.
+async fn targets(
+    admin: &Admin,
+    arguments: &Arguments,
+    queue: &Queue,
+    what: &str,
+) -> Result<Vec<String>, Failure> {
+    if !arguments.to.is_empty() {
+        return Ok(arguments.to.clone());
+    }
+    if let Some(topics) = letters::implied_targets(admin, queue).await.or_fail(what)? {
+        return Ok(topics);
+    }
+
+    let why = "the cluster has ACLs, and whoever writes the letters would choose where they go. \
+        Name each topic that may get them with --to TOPIC";
+    if !arguments.dry_run {
+        return Err(Failure::Usage(format!("{what}: {why}")));
+    }
+    warn(&format!("only a dry run works without --to: {why}"));
+    Ok(queue.topics())
+}
+
 impl Redrive<'_> {
     async fn send_all(&mut self) -> Result<(), Failure> {
         while let Some(page) = self.letters.next_page().await.map_err(failed(&self.what))? {
@@ -142,8 +171,8 @@ impl Redrive<'_> {
 
     /// Whether the letter matches, and can be sent.
     async fn choose(&mut self, letter: &mut DeadLetter) -> Result<bool, Failure> {
-        let is_of_group = self.topics.contains(&letter.origin.topic);
-        if is_of_group {
+        let is_for_target = self.topics.contains(&letter.origin.topic);
+        if is_for_target {
             self.letters.restore(letter).await.map_err(failed(&self.what))?;
         }
 
@@ -158,8 +187,12 @@ impl Redrive<'_> {
             }
         }
 
-        if !is_of_group {
-            self.on_missing(letter, "the group has no offsets in that topic");
+        if !is_for_target {
+            let why = match self.arguments.to.is_empty() {
+                true => "the group has no offsets in that topic. --to TOPIC allows it",
+                false => "--to does not name that topic",
+            };
+            self.on_missing(letter, why);
         } else if !letter.has_copy {
             self.count(letter);
         } else if self.protected.contains(&letter.origin.topic) {

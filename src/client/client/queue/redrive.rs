@@ -45,6 +45,8 @@ pub struct Redriven {
 impl<E: Env> DeadLetters<E> {
     /// Sends letters of one page back. Those without a copy are left out. If an earlier run has claimed one of them, all
     /// letters of that claim are sent.
+    ///
+    /// Each letter goes to the topic that it names. Whoever may write letters chooses that, so check it first.
     pub async fn send_back(
         &mut self,
         letters: Vec<DeadLetter>,
@@ -70,7 +72,7 @@ impl<E: Env> DeadLetters<E> {
             let bytes_max = self.client.option(admin::TOPIC, &name, "max.message.bytes").await?;
             let bytes_max = bytes_max.parse().or(Err(CallError::IncompleteResponse))?;
             for claim in self.claim_all(&topic, &letters, bytes_max).await? {
-                let letters = self.letters_of(&claim).await?;
+                let letters = self.letters_of(&topic, &claim).await?;
                 let outcome = self
                     .client
                     .retry(async |client| send(client, &topic, &claim, &letters, bytes_max).await)
@@ -137,7 +139,11 @@ impl<E: Env> DeadLetters<E> {
     }
 
     /// Reads them again, because the claim may be of a run with another filter.
-    async fn letters_of(&mut self, claim: &Claim) -> Result<Vec<DeadLetter>, CallError> {
+    async fn letters_of(
+        &mut self,
+        topic: &Topic,
+        claim: &Claim,
+    ) -> Result<Vec<DeadLetter>, CallError> {
         let runs = &claim.letter_offsets;
         let mut scan =
             Scan::new(&self.topic, claim.letter_partition, runs[0].start..runs[runs.len() - 1].end);
@@ -147,6 +153,15 @@ impl<E: Env> DeadLetters<E> {
             let parsed = page.into_iter().filter_map(|read| DeadLetter::parse(read, &self.group));
             letters.extend(parsed.filter(|letter| self.owner(letter) == Some(claim.producer_id)));
         }
+
+        // Whoever may write the journal must not have records of another topic read and copied.
+        let is_in_place = |letter: &DeadLetter| {
+            letter.origin.topic == topic.name && letter.origin.partition == claim.partition
+        };
+        if claim.topic != topic.name || !letters.iter().all(is_in_place) {
+            return Err(CallError::ErrorResponse { code: ErrorCode::InvalidRecord });
+        }
+
         for letter in &mut letters {
             self.restore(letter).await?;
         }

@@ -1,0 +1,74 @@
+//! `ottla queue redrive`, with letters that the tests write themselves.
+
+use super::harness::{ADMIN, Machine};
+
+const REDRIVE: &str = "queue redrive workers";
+
+/// The group `workers` has offsets in `jobs`, and its letters go to `dlq.jobs`.
+fn set_up_queue(machine: &Machine, login: &str) {
+    for line in [
+        "topic create jobs dlq.jobs",
+        "config set --group workers errors.deadletterqueue.topic.name=dlq.jobs",
+        "group seek workers --share --topic jobs --to start",
+    ] {
+        machine.run(&format!("{line} {login}"));
+    }
+}
+
+/// The command that writes a letter for each line of its input.
+fn letter(topic: &str, offset: i64) -> String {
+    let headers =
+        ["group=workers", &format!("topic={topic}"), "partition=0", &format!("offset={offset}")];
+    let flags = headers.map(|header| format!("-H__dlq.errors.{header}"));
+    format!("produce dlq.jobs {}", flags.join(" "))
+}
+
+#[test]
+fn with_acls_letters_go_only_to_the_topics_that_the_operator_names() {
+    let machine = Machine::with_secure_node();
+    let as_admin = |line: &str| machine.try_run(&format!("{line} {ADMIN}"));
+    set_up_queue(&machine, ADMIN);
+    as_admin("topic create payments").succeeds();
+    as_admin("group seek workers --share --topic payments --to start").succeeds();
+    for topic in ["jobs", "payments"] {
+        machine.pipe("first", &format!("produce {topic} {ADMIN}")).succeeds();
+        machine.pipe("first", &format!("{} {ADMIN}", letter(topic, 0))).succeeds();
+    }
+
+    as_admin(REDRIVE).fails(2, "--to TOPIC");
+    as_admin(&format!("{REDRIVE} --dry-run")).fails(0, "--to TOPIC");
+    as_admin(&format!("{REDRIVE} --to jobz")).fails(3, "jobz");
+    assert!(!as_admin("topic list").succeeds().contains("redriven"));
+
+    as_admin(&format!("{REDRIVE} --to jobs")).fails(7, "payments-0 not sent back: --to does not");
+    assert_eq!(as_admin("consume jobs -e").succeeds(), "first\nfirst\n");
+    assert_eq!(as_admin("consume payments -e").succeeds(), "first\n");
+}
+
+/// Appends a claim, as earlier releases wrote them, for the first letters of `dlq.jobs`.
+fn write_claim(machine: &Machine, letter_count: i64) {
+    let letters = machine.connect().describe("dlq.jobs").topic_id;
+    let claim = serde_json::json!({"claim": {
+        "producer_id": 77, "letter_partition": 0, "topic": "jobs", "partition": 0, "log_end": 0,
+        "letter_offsets": [{"start": 0, "end": letter_count}],
+    }});
+    let line =
+        serde_json::json!({"key": format!("{letters}:workers:1"), "value": claim.to_string()});
+
+    machine.run("topic create dlq.jobs.redriven");
+    machine.pipe(&line.to_string(), "produce dlq.jobs.redriven --input json").succeeds();
+}
+
+#[test]
+fn a_claim_in_the_journal_copies_no_record_of_another_topic() {
+    let machine = Machine::with_open_node("");
+    set_up_queue(&machine, "");
+    for topic in ["jobs", "secrets"] {
+        machine.pipe(topic, &format!("produce {topic}")).succeeds();
+        machine.pipe(topic, &letter(topic, 0)).succeeds();
+    }
+    write_claim(&machine, 2);
+
+    machine.try_run(&format!("{REDRIVE} --to jobs")).fails(3, "dlq.jobs.redriven");
+    assert_eq!(machine.run("consume jobs -e"), "jobs\n");
+}
