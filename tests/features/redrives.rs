@@ -69,6 +69,30 @@ fn a_claim_in_the_journal_copies_no_record_of_another_topic() {
     }
     write_claim(&machine, 2);
 
-    machine.try_run(&format!("{REDRIVE} --to jobs")).fails(3, "dlq.jobs.redriven");
-    assert_eq!(machine.run("consume jobs -e"), "jobs\n");
+    machine.try_run(&format!("{REDRIVE} --to jobs")).fails(7, "secrets-0 not sent back");
+    assert_eq!(machine.run("consume jobs -e"), "jobs\njobs\n");
+}
+
+#[test]
+fn a_letter_that_its_topic_refuses_blocks_no_other_even_in_the_claim_of_an_earlier_run() {
+    let machine = Machine::with_open_node("");
+    set_up_queue(&machine, "");
+    let large = Vec::from_iter((0..999).map(|_| rand::random::<u32>().to_string())).concat();
+    let jobs = ["a", "b", "c", &large, "d", "e"];
+    machine.connect().append("jobs", &jobs);
+    for (offset, job) in (0..).zip(jobs) {
+        machine.pipe(job, &letter("jobs", offset)).succeeds();
+    }
+    write_claim(&machine, 6);
+    machine.run("config set --topic jobs max.message.bytes=2000");
+
+    // The released letters of that claim obey the filter.
+    machine.run(&format!("{REDRIVE} --where offset==1"));
+    machine.try_run(REDRIVE).fails(7, "offset 3 of jobs-0 not sent back: MESSAGE_TOO_LARGE");
+    machine.try_run(REDRIVE).fails(1, "offset 3 of jobs-0");
+    assert_eq!(machine.run("consume jobs -e -o 6"), "b\na\nc\nd\ne\n");
+
+    machine.run("config unset --topic jobs max.message.bytes");
+    machine.run(REDRIVE);
+    assert_eq!(machine.run("consume jobs -e -o 11"), format!("{large}\n"));
 }

@@ -1,6 +1,6 @@
 //! Which dead letters have been sent back: a topic with one partition, beside that of the letters (decision 0093).
 //!
-//! **Invariant.** A letter belongs to the first claim in the journal that names it.
+//! **Invariant.** A letter belongs to the first claim in the journal that names it, until that claim is released.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,13 @@ const OPTIONS: &[(&str, &str)] =
 #[serde(rename_all = "snake_case")]
 pub(super) enum Entry {
     Claim(Claim),
-    Sent { producer_id: i64 },
+    Sent {
+        producer_id: i64,
+    },
+    /// The partition has not stored the batch, and never will. Its letters may be claimed again.
+    Released {
+        producer_id: i64,
+    },
 }
 
 /// Letters that go back as the only batch of a producer.
@@ -64,6 +70,13 @@ pub(super) struct Claims {
 struct Owner {
     end: i64,
     producer_id: i64,
+}
+
+impl Claim {
+    pub fn has(&self, letter_offset: i64) -> bool {
+        let index = self.letter_offsets.partition_point(|run| run.end <= letter_offset);
+        self.letter_offsets.get(index).is_some_and(|run| run.contains(&letter_offset))
+    }
 }
 
 impl Journal {
@@ -207,11 +220,25 @@ impl Claims {
         match entry {
             Entry::Claim(claim) => self.add(claim),
             Entry::Sent { producer_id } => drop(self.unsent.remove(&producer_id)),
+            Entry::Released { producer_id } => self.release(producer_id),
+        }
+    }
+
+    /// A claim that was sent stays.
+    fn release(&mut self, producer_id: i64) {
+        let Some(claim) = self.unsent.remove(&producer_id) else { return };
+        for run in claim.letter_offsets {
+            self.owners.remove(&(claim.letter_partition, run.start));
         }
     }
 
     fn add(&mut self, mut claim: Claim) {
         let Claim { producer_id, letter_partition, .. } = claim;
+        if self.unsent.contains_key(&producer_id) {
+            // A repetition must not take letters that were released since: its batch may be stored.
+            return;
+        }
+
         let named = claim.letter_offsets.into_iter().flatten().take(PAGE_RECORDS);
         claim.letter_offsets =
             runs(named.filter(|offset| self.owner(letter_partition, *offset).is_none()));

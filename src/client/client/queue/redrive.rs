@@ -2,7 +2,7 @@
 //!
 //! 1. A claim in the journal binds some letters to a new producer id.
 //! 2. Their records are produced as its first batch. A partition stores that once, whoever sends it.
-//! 3. The journal notes that they were sent.
+//! 3. The journal notes that they were sent. If the topic refuses the records, it releases the claim, and smaller ones follow.
 //!
 //! Any run may finish the claim of any other one, so runs may be interrupted, and may overlap.
 
@@ -42,6 +42,19 @@ pub struct Redriven {
     pub outcome: Result<(), CallError>,
 }
 
+/// The partition that some letters go to.
+struct Target {
+    topic: Topic,
+    partition: u32,
+    bytes_max: usize,
+}
+
+/// An unsent claim, with those of its letters that still exist.
+struct Claimed {
+    claim: Claim,
+    letters: Vec<DeadLetter>,
+}
+
 impl<E: Env> DeadLetters<E> {
     /// Sends letters of one page back. Those without a copy are left out. If an earlier run has claimed one of them, all
     /// letters of that claim are sent.
@@ -71,79 +84,154 @@ impl<E: Env> DeadLetters<E> {
 
             let bytes_max = self.client.option(admin::TOPIC, &name, "max.message.bytes").await?;
             let bytes_max = bytes_max.parse().or(Err(CallError::IncompleteResponse))?;
-            for claim in self.claim_all(&topic, &letters, bytes_max).await? {
-                let letters = self.letters_of(&topic, &claim).await?;
-                let outcome = self
-                    .client
-                    .retry(async |client| send(client, &topic, &claim, &letters, bytes_max).await)
-                    .await;
-                if outcome.is_ok() {
-                    self.journal
-                        .append(&mut self.client, &Entry::Sent { producer_id: claim.producer_id })
-                        .await?;
-                }
-                all.push(Redriven { letters, outcome });
-            }
+            all.extend(self.send_to(&Target { topic, partition, bytes_max }, letters).await?);
         }
         Ok(all)
     }
 
-    /// Claims the letters that nobody has. Returns the unsent claims that they belong to.
-    async fn claim_all(
+    /// Sends letters of one partition of their topic, in their order. Each refusal halves the next
+    /// batch, until the letter that it is about is alone.
+    async fn send_to(
         &mut self,
-        topic: &Topic,
-        letters: &[DeadLetter],
-        bytes_max: usize,
-    ) -> Result<Vec<Claim>, CallError> {
-        let mut owners = Vec::new();
-        for (index, letter) in letters.iter().enumerate() {
-            if self.owner(letter).is_none() {
-                let count = fitting(&letters[index..], bytes_max.min(BATCH_BYTES_MAX));
-                self.claim(topic, &letters[index..index + count]).await?;
+        target: &Target,
+        mut rest: Vec<DeadLetter>,
+    ) -> Result<Vec<Redriven>, CallError> {
+        let mut all = Vec::new();
+        let mut count_max = PAGE_RECORDS;
+        while !rest.is_empty() {
+            let count = fitting(&rest, target.bytes_max.min(BATCH_BYTES_MAX)).min(count_max);
+            let Some(Claimed { claim, letters }) = self.claim_first(target, &rest[..count]).await?
+            else {
+                let claims = self.journal.claims();
+                rest.retain(|letter| {
+                    !claims.is_sent(letter.consumed.partition, letter.consumed.offset.0)
+                });
+                continue;
+            };
+
+            let outcome = self.finish(target, &claim, &letters).await?;
+            match &outcome {
+                Ok(()) => count_max = PAGE_RECORDS.min(2 * count_max),
+                Err(error) if is_of_content(error) && letters.len() > 1 => {
+                    count_max = letters.len() / 2;
+                    continue;
+                }
+                Err(_) => {}
             }
 
-            let owner = self.owner(letter).ok_or(CallError::IncompleteResponse)?;
-            if !owners.contains(&owner) {
-                owners.push(owner);
-            }
+            rest.retain(|letter| !claim.has(letter.consumed.offset.0));
+            all.push(Redriven { letters, outcome });
         }
-        Ok(owners
-            .iter()
-            .filter_map(|owner| self.journal.claims().unsent.get(owner))
-            .cloned()
-            .collect())
+        Ok(all)
     }
 
-    async fn claim(&mut self, topic: &Topic, letters: &[DeadLetter]) -> Result<(), CallError> {
+    /// Claims these letters, unless the first one has a claim. Returns the claim of the first one,
+    /// or `None` if that is sent or released by now.
+    async fn claim_first(
+        &mut self,
+        target: &Target,
+        letters: &[DeadLetter],
+    ) -> Result<Option<Claimed>, CallError> {
+        let mut own = None;
+        if self.owner(&letters[0]).is_none() {
+            own = Some(self.claim(&target.topic, letters).await?);
+        }
+
+        let owner = self.owner(&letters[0]).ok_or(CallError::IncompleteResponse)?;
+        let Some(claim) = self.journal.claims().unsent.get(&owner).cloned() else {
+            return Ok(None);
+        };
+        if own != Some(owner) {
+            return self.take_over(target, claim).await;
+        }
+
+        let won = letters.iter().filter(|letter| claim.has(letter.consumed.offset.0));
+        let letters = won.cloned().collect();
+        Ok(Some(Claimed { claim, letters }))
+    }
+
+    /// Reads the letters of another run's claim, which may have had another filter. Releases a
+    /// claim that must not be sent.
+    async fn take_over(
+        &mut self,
+        target: &Target,
+        claim: Claim,
+    ) -> Result<Option<Claimed>, CallError> {
+        let mut letters = self.letters_of(&claim).await?;
+
+        // Whoever may write the journal must not have records of another topic read and copied.
+        let is_target =
+            |topic: &str, partition| topic == target.topic.name && partition == target.partition;
+        let is_in_place = is_target(&claim.topic, claim.partition)
+            && letters
+                .iter()
+                .all(|letter| is_target(&letter.origin.topic, letter.origin.partition));
+        if !is_in_place {
+            return self.release(&claim).await.map(|()| None);
+        }
+
+        for letter in &mut letters {
+            self.restore(letter).await?;
+        }
+        Ok(Some(Claimed { claim, letters }))
+    }
+
+    /// Sends the batch of a claim, and notes a final result in the journal. The inner error is that
+    /// of the batch.
+    async fn finish(
+        &mut self,
+        target: &Target,
+        claim: &Claim,
+        letters: &[DeadLetter],
+    ) -> Result<Result<(), CallError>, CallError> {
+        let outcome =
+            self.client.retry(async |client| send(client, target, claim, letters).await).await;
+
+        match outcome {
+            Ok(()) => {}
+            Err(error) if !is_of_content(&error) => return Ok(Err(error)),
+            // An earlier attempt may have been stored just before the rules of the topic changed.
+            Err(_) if is_stored(&mut self.client, &target.topic, claim).await? => {}
+            Err(refusal) => return self.release(claim).await.map(|()| Err(refusal)),
+        }
+
+        let sent = Entry::Sent { producer_id: claim.producer_id };
+        self.journal.append(&mut self.client, &sent).await.map(Ok)
+    }
+
+    async fn release(&mut self, claim: &Claim) -> Result<(), CallError> {
+        let released = Entry::Released { producer_id: claim.producer_id };
+        self.journal.append(&mut self.client, &released).await
+    }
+
+    /// Returns the producer id of the new claim.
+    async fn claim(&mut self, topic: &Topic, letters: &[DeadLetter]) -> Result<i64, CallError> {
         let request =
             InitProducerIdRequest { transactional_id: None, ..InitProducerIdRequest::default() };
         let producer_id = self.client.retry(async |client| {
             let response = client.call(None, &request).await?;
             check_error_code(response.error_code).map(|()| response.producer_id)
         });
+        let producer_id = producer_id.await?;
 
         let partition = letters[0].origin.partition;
         let claim = Claim {
-            producer_id: producer_id.await?,
+            producer_id,
             letter_partition: letters[0].consumed.partition,
             letter_offsets: runs(letters.iter().map(|letter| letter.consumed.offset.0)),
             topic: topic.name.clone(),
             partition,
             log_end: self.client.offset_at(topic, partition, Position::End).await?,
         };
-        self.journal.append(&mut self.client, &Entry::Claim(claim)).await
+        self.journal.append(&mut self.client, &Entry::Claim(claim)).await?;
+        Ok(producer_id)
     }
 
     fn owner(&self, letter: &DeadLetter) -> Option<i64> {
         self.journal.claims().owner(letter.consumed.partition, letter.consumed.offset.0)
     }
 
-    /// Reads them again, because the claim may be of a run with another filter.
-    async fn letters_of(
-        &mut self,
-        topic: &Topic,
-        claim: &Claim,
-    ) -> Result<Vec<DeadLetter>, CallError> {
+    async fn letters_of(&mut self, claim: &Claim) -> Result<Vec<DeadLetter>, CallError> {
         let runs = &claim.letter_offsets;
         let mut scan =
             Scan::new(&self.topic, claim.letter_partition, runs[0].start..runs[runs.len() - 1].end);
@@ -153,20 +241,20 @@ impl<E: Env> DeadLetters<E> {
             let parsed = page.into_iter().filter_map(|read| DeadLetter::parse(read, &self.group));
             letters.extend(parsed.filter(|letter| self.owner(letter) == Some(claim.producer_id)));
         }
-
-        // Whoever may write the journal must not have records of another topic read and copied.
-        let is_in_place = |letter: &DeadLetter| {
-            letter.origin.topic == topic.name && letter.origin.partition == claim.partition
-        };
-        if claim.topic != topic.name || !letters.iter().all(is_in_place) {
-            return Err(CallError::ErrorResponse { code: ErrorCode::InvalidRecord });
-        }
-
-        for letter in &mut letters {
-            self.restore(letter).await?;
-        }
         Ok(letters)
     }
+}
+
+/// Whether the topic refuses these records, whoever sends them, and may take others.
+fn is_of_content(error: &CallError) -> bool {
+    matches!(
+        error,
+        CallError::ErrorResponse {
+            code: ErrorCode::InvalidRecord
+                | ErrorCode::MessageTooLarge
+                | ErrorCode::RecordListTooLarge
+        }
+    )
 }
 
 /// How many of the letters fit into a batch. At least one.
@@ -181,11 +269,11 @@ fn fitting(letters: &[DeadLetter], bytes_max: usize) -> usize {
 
 async fn send<E: Env>(
     client: &mut Client<E>,
-    topic: &Topic,
+    target: &Target,
     claim: &Claim,
     letters: &[DeadLetter],
-    bytes_max: usize,
 ) -> Result<(), CallError> {
+    let Target { ref topic, bytes_max, .. } = *target;
     if !letters.iter().any(|letter| letter.has_copy) || is_stored(client, topic, claim).await? {
         return Ok(());
     }

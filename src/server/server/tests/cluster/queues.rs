@@ -38,14 +38,18 @@ impl Queue {
     }
 
     async fn configure(&self, name: &str, value: &str) {
+        self.set_option((ConfigResource::GROUP, GROUP), name, value).await;
+    }
+
+    async fn set_option(&self, (kind, resource): (i8, &'static str), name: &str, value: &str) {
         let option = AlterableConfig {
             name: Text::new(name),
             config_operation: 0,
             value: Some(Text::new(value)),
         };
         let resources = vec![AlterConfigsResource {
-            resource_type: ConfigResource::GROUP,
-            resource_name: GROUP.into(),
+            resource_type: kind,
+            resource_name: resource.into(),
             configs: vec![option],
         }];
         let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
@@ -319,15 +323,24 @@ fn a_cancelled_poll_gives_its_records_back() {
     });
 }
 
-async fn redrive(queue: &Queue) {
+/// Returns the offsets of the records that were not sent back.
+async fn try_redrive(queue: &Queue) -> Vec<i64> {
+    let mut failed = Vec::new();
     let mut letters =
         DeadLetters::open(queue.cluster.client(), GROUP, "dlq.jobs").await.unwrap().unwrap();
     while let Some(mut page) = letters.next_page().await.unwrap() {
         for letter in &mut page {
             letters.restore(letter).await.unwrap();
         }
-        letters.send_back(page).await.unwrap().into_iter().for_each(|batch| batch.outcome.unwrap());
+        let batches = letters.send_back(page).await.unwrap();
+        let refused = batches.into_iter().filter(|batch| batch.outcome.is_err());
+        failed.extend(refused.flat_map(|batch| batch.letters).map(|letter| letter.origin.offset));
     }
+    failed
+}
+
+async fn redrive(queue: &Queue) {
+    assert_eq!(try_redrive(queue).await, [0; 0]);
 }
 
 /// Drops the work when it has waited so often. Returns whether it has finished before.
@@ -362,6 +375,41 @@ fn redrives_that_are_interrupted_or_overlap_send_each_letter_once() {
         assert_eq!(queue.drain(Acknowledge::Reject).await, jobs);
 
         tokio::join!(Box::pin(redrive(&queue)), Box::pin(redrive(&queue)));
+        assert_eq!(queue.drain(Acknowledge::Accept).await, jobs);
+    });
+}
+
+#[test]
+fn redrives_that_are_interrupted_or_overlap_send_all_but_the_refused_letters_once() {
+    run(async {
+        let queue = Queue::start(1).await;
+        queue.keep_letters(&[]).await;
+        let job = |offset: u8| vec![offset; if offset % 5 == 2 { 1 } else { 2 }];
+        let mut producer = Producer::new(queue.cluster.client(), ProducerOptions::default());
+        producer.init_producer_id().await.unwrap();
+        let records = Vec::from_iter((0..10).map(|offset| NewRecord {
+            timestamp_ms: 1_767_225_600_000,
+            key: (job(offset).len() == 2).then(|| job(offset).into()),
+            value: Some(job(offset).into()),
+            ..NewRecord::default()
+        }));
+        let mut requests = [vec![producer.build_batch(&queue.topic, 0, records)]];
+        producer.deliver(&mut requests).await;
+
+        let mut jobs = queue.drain(Acknowledge::Reject).await;
+        jobs.retain(|job| job.len() == 2);
+        assert_eq!(jobs.len(), 8);
+        // A compacted topic refuses the records without a key.
+        queue.set_option((ConfigResource::TOPIC, "jobs"), "cleanup.policy", "compact").await;
+
+        let mut waits = 1;
+        while !interrupt(async { drop(try_redrive(&queue).await) }, waits).await {
+            waits += 1 + waits / 16;
+        }
+        assert_eq!(queue.drain(Acknowledge::Reject).await, jobs);
+
+        let (first, _) = tokio::join!(Box::pin(try_redrive(&queue)), Box::pin(try_redrive(&queue)));
+        assert_eq!(first, [2, 7]);
         assert_eq!(queue.drain(Acknowledge::Accept).await, jobs);
     });
 }
