@@ -96,3 +96,25 @@ fn a_letter_that_its_topic_refuses_blocks_no_other_even_in_the_claim_of_an_earli
     machine.run(REDRIVE);
     assert_eq!(machine.run("consume jobs -e -o 11"), format!("{large}\n"));
 }
+
+#[test]
+fn a_deleted_record_that_may_have_been_aborted_goes_back_only_with_a_flag() {
+    let machine = Machine::with_open_node("");
+    set_up_queue(&machine, "");
+    // The topic was created again, and has another record at the first offset.
+    machine.connect().append("jobs", &["other"]);
+    machine.pipe("unmarked", &letter("jobs", 0)).succeeds();
+    for (value, header) in [("transactional", true), ("plain", false)] {
+        let line = format!("{} -H__dlq.errors.transactional={header}", letter("jobs", 9));
+        machine.pipe(value, &line).succeeds();
+    }
+    write_claim(&machine, 3);
+
+    machine.try_run(&format!("{REDRIVE} --dry-run")).fails(7, "--assume-committed");
+    machine.try_run(REDRIVE).fails(7, "--assume-committed");
+    machine.try_run(REDRIVE).fails(4, "--assume-committed");
+    assert_eq!(machine.run("consume jobs -e -o 1"), "plain\n");
+
+    machine.run(&format!("{REDRIVE} --assume-committed"));
+    assert_eq!(machine.run("consume jobs -e -o 2"), "unmarked\ntransactional\n");
+}

@@ -94,6 +94,7 @@ impl Application {
                 ("topic", TOPIC),
                 ("partition", &write.partition.to_string()),
                 ("offset", "0"),
+                ("transactional", "false"),
             ];
             headers.extend(origin.map(|(name, value)| Header {
                 key: format!("__dlq.errors.{name}").into(),

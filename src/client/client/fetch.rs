@@ -164,7 +164,7 @@ impl<E: Env> Client<E> {
         answer
     }
 
-    async fn send_fetch(
+    pub(super) async fn send_fetch(
         &mut self,
         node: Option<NodeId>,
         request: &FetchRequest,

@@ -4,8 +4,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::aborted::AbortedTransactions;
 use super::consumer::ConsumedRecord;
-use super::fetch::{FetchOptions, leader};
+use super::fetch::{FetchOptions, FetchTarget, fetched_partitions, leader};
+use super::fetch_session::request_without_session;
 use super::offsets::{Isolation, Position};
 use super::{CallError, Client, Topic, admin, check_error_code};
 use crate::env::Env;
@@ -13,6 +15,7 @@ use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::describe_configs_request::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
+use crate::protocol::messages::fetch_response::AbortedTransaction;
 use crate::protocol::messages::produce_request::{
     PartitionProduceData, ProduceRequest, TopicProduceData,
 };
@@ -35,6 +38,24 @@ struct Scan {
     topic: Topic,
     partition: u32,
     remaining: Range<i64>,
+    isolation: Isolation,
+    /// Those of the last fetch.
+    aborted: Vec<AbortedTransaction>,
+}
+
+/// What has become of the transaction of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    /// Also a record without a transaction.
+    Committed,
+    Aborted,
+    /// Its own transaction or an earlier one is open, so a broker does not tell yet.
+    Undecided,
+}
+
+struct ScannedRecord {
+    consumed: ConsumedRecord,
+    outcome: Outcome,
 }
 
 impl<E: Env> Client<E> {
@@ -113,11 +134,19 @@ impl<E: Env> Client<E> {
         partition: u32,
         position: Position,
     ) -> Result<i64, CallError> {
+        self.offset_with(topic, partition, position, Isolation::ReadUncommitted).await
+    }
+
+    async fn offset_with(
+        &mut self,
+        topic: &Topic,
+        partition: u32,
+        position: Position,
+        isolation: Isolation,
+    ) -> Result<i64, CallError> {
         let found = self.retry(async |client| {
             let topic = client.refreshed(topic).await?;
-            client
-                .resolve_with(&topic, Some(&[partition]), position, Isolation::ReadUncommitted)
-                .await
+            client.resolve_with(&topic, Some(&[partition]), position, isolation).await
         });
         found.await?.get(&partition).map(|offset| offset.0).ok_or(CallError::IncompleteResponse)
     }
@@ -125,7 +154,8 @@ impl<E: Env> Client<E> {
 
 impl Scan {
     fn new(topic: &Topic, partition: u32, remaining: Range<i64>) -> Scan {
-        Scan { topic: topic.clone(), partition, remaining }
+        let isolation = Isolation::ReadUncommitted;
+        Scan { topic: topic.clone(), partition, remaining, isolation, aborted: Vec::new() }
     }
 
     /// `None` at the end.
@@ -149,9 +179,14 @@ impl Scan {
 
     async fn fetch<E: Env>(&mut self, client: &mut Client<E>) -> Result<Vec<Batch>, CallError> {
         let topic = client.refreshed(&self.topic).await?;
-        let fetched = client
-            .fetch(&topic, self.partition, Offset(self.remaining.start), &FetchOptions::default())
-            .await?;
+        let wanted = [FetchTarget::new(&topic, self.partition, Offset(self.remaining.start))];
+        let mut request = request_without_session(&wanted, &FetchOptions::default());
+        request.isolation_level = self.isolation.level();
+
+        let response = client.send_fetch(leader(&topic, self.partition)?, &request).await?;
+        let served = fetched_partitions(response, &wanted).pop();
+        let fetched = served.ok_or(CallError::IncompleteResponse)?.fetched;
+        let fetched = fetched.map_err(|code| CallError::ErrorResponse { code })?;
         let batches = fetched.batches()?;
 
         // A quota, a download from the store or a new leader may hold the records back.
@@ -159,6 +194,7 @@ impl Scan {
             .last()
             .ok_or(CallError::ErrorResponse { code: ErrorCode::OffsetNotAvailable })?;
         self.remaining.start = last.next_offset().0;
+        self.aborted = fetched.aborted;
         Ok(batches)
     }
 
@@ -167,12 +203,31 @@ impl Scan {
         &mut self,
         client: &mut Client<E>,
     ) -> Result<Option<Vec<ConsumedRecord>>, CallError> {
+        let page = self.next_scanned(client).await?;
+        Ok(page.map(|page| page.into_iter().map(|scanned| scanned.consumed).collect()))
+    }
+
+    /// `None` at the end. The records of aborted transactions are among them.
+    async fn next_scanned<E: Env>(
+        &mut self,
+        client: &mut Client<E>,
+    ) -> Result<Option<Vec<ScannedRecord>>, CallError> {
         let wanted = self.remaining.clone();
         let Some(batches) = self.next_batches(client).await? else { return Ok(None) };
 
         let mut page = Vec::new();
         let mut bytes = 0;
-        for batch in batches.iter().filter(|batch| !batch.is_control()) {
+        let mut aborted = AbortedTransactions::new(&self.aborted);
+        for batch in &batches {
+            let outcome = match self.isolation {
+                Isolation::ReadUncommitted if batch.is_transactional() => Outcome::Undecided,
+                _ if aborted.is_committed(batch.header()) => Outcome::Committed,
+                _ => Outcome::Aborted,
+            };
+            if batch.is_control() {
+                continue;
+            }
+
             for record in batch.records(DECOMPRESSED_BYTES_MAX) {
                 let record = record?;
                 let offset = batch.offset_of(&record);
@@ -181,14 +236,15 @@ impl Scan {
                 }
 
                 bytes += record.size_bytes();
-                page.push(ConsumedRecord {
+                let consumed = ConsumedRecord {
                     topic: self.topic.name.as_str().into(),
                     topic_id: self.topic.id,
                     partition: self.partition,
                     offset,
                     timestamp_ms: batch.timestamp_ms_of(&record),
                     record,
-                });
+                };
+                page.push(ScannedRecord { consumed, outcome });
                 if page.len() == PAGE_RECORDS || bytes >= PAGE_BYTES {
                     self.remaining.start = offset.0 + 1;
                     return Ok(Some(page));

@@ -1,11 +1,11 @@
 //! `ottla queue redrive`: chooses dead letters, has them sent back, and counts the outcomes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use ottla_admin::Admin;
 use ottla_admin::queues::{Queue, letters};
-use ottla_client::client::queue::letters::{DeadLetter, DeadLetters, Origin};
+use ottla_client::client::queue::letters::{DeadLetter, DeadLetters, Obstacle, Origin};
 use ottla_os::TokioEnv;
 use serde::Serialize;
 
@@ -41,18 +41,33 @@ pub struct Arguments {
     /// Also send letters to a compacted topic, where they replace newer records with their keys
     #[arg(long)]
     overwrite: bool,
+    /// Also send letters whose records may have been aborted, if those are deleted and cannot be checked
+    #[arg(long)]
+    assume_committed: bool,
     /// Show what would be sent, and change nothing
     #[arg(long)]
     dry_run: bool,
 }
 
 /// The letters of one partition.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Row {
     topic: String,
     partition: u32,
     sent: u64,
     failed: u64,
+    /// The causes that have got their line. `None` stands for the errors of requests.
+    #[serde(skip)]
+    reported: BTreeSet<Option<Cause>>,
+}
+
+/// Why the command does not try to send a letter.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    OtherTopic,
+    NoCopy,
+    Compacted,
+    Obstacle(Obstacle),
 }
 
 struct Redrive<'a> {
@@ -94,11 +109,16 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
     let stopped =
         format!("the redrive from '{topic}', with its journal '{topic}.redriven', has stopped");
     let letters = DeadLetters::open(client, group, &topic).await.map_err(failed(&stopped))?;
+    let mut letters =
+        letters.ok_or_else(|| missing(&format!("their topic '{topic}' does not exist")))?;
+    if arguments.assume_committed {
+        letters.assume_committed();
+    }
+
     let mut redrive = Redrive {
         arguments,
         what: stopped,
-        letters: letters
-            .ok_or_else(|| missing(&format!("their topic '{topic}' does not exist")))?,
+        letters,
         filter: arguments.filter.as_deref().map(Filter::new),
         topics,
         protected,
@@ -172,7 +192,7 @@ impl Redrive<'_> {
     /// Whether the letter matches, and can be sent.
     async fn choose(&mut self, letter: &mut DeadLetter) -> Result<bool, Failure> {
         let is_for_target = self.topics.contains(&letter.origin.topic);
-        if is_for_target {
+        if is_for_target && !letter.has_copy {
             self.letters.restore(letter).await.map_err(failed(&self.what))?;
         }
 
@@ -187,23 +207,18 @@ impl Redrive<'_> {
             }
         }
 
-        if !is_for_target {
-            let why = match self.arguments.to.is_empty() {
-                true => "the group has no offsets in that topic. --to TOPIC allows it",
-                false => "--to does not name that topic",
-            };
-            self.on_missing(letter, why);
+        let cause = if !is_for_target {
+            Cause::OtherTopic
         } else if !letter.has_copy {
-            self.count(letter);
+            Cause::NoCopy
         } else if self.protected.contains(&letter.origin.topic) {
-            let why = "the topic is compacted, so it could replace a newer record. --overwrite allows that";
-            self.on_failed(std::slice::from_ref(letter), |what| Failure::Request {
-                code: CONFLICT,
-                line: format!("{what}: {why}"),
-            });
+            Cause::Compacted
         } else {
-            return Ok(true);
-        }
+            self.letters.restore(letter).await.map_err(failed(&self.what))?;
+            let Some(obstacle) = self.letters.obstacle(letter) else { return Ok(true) };
+            Cause::Obstacle(obstacle)
+        };
+        self.on_withheld(letter, cause);
         Ok(false)
     }
 
@@ -216,7 +231,7 @@ impl Redrive<'_> {
         for batch in self.letters.send_back(chosen).await.map_err(failed(&self.what))? {
             match batch.outcome {
                 Ok(()) => batch.letters.iter().for_each(|letter| self.count(letter)),
-                Err(error) => self.on_failed(&batch.letters, |what| failed(what)(error)),
+                Err(error) => self.on_failed(&batch.letters, None, |what| failed(what)(error)),
             }
         }
         Ok(())
@@ -224,23 +239,41 @@ impl Redrive<'_> {
 
     fn count(&mut self, letter: &DeadLetter) {
         if !letter.has_copy {
-            return self.on_missing(letter, "its letter has no copy, and the record was deleted");
+            return self.on_withheld(letter, Cause::NoCopy);
         }
         self.row(&letter.origin).sent += 1;
         self.tally.add(Ok(()));
     }
 
-    fn on_missing(&mut self, letter: &DeadLetter, why: &str) {
-        self.on_failed(std::slice::from_ref(letter), |what| Failure::Request {
-            code: NOT_FOUND,
-            line: format!("{what}: {why}"),
-        });
+    fn on_withheld(&mut self, letter: &DeadLetter, cause: Cause) {
+        let (code, why) = match cause {
+            Cause::OtherTopic if self.arguments.to.is_empty() => {
+                (NOT_FOUND, "the group has no offsets in that topic. --to TOPIC allows it".into())
+            }
+            Cause::OtherTopic => (NOT_FOUND, "--to does not name that topic".into()),
+            Cause::NoCopy => {
+                (NOT_FOUND, "its letter has no copy, and the record was deleted".into())
+            }
+            Cause::Compacted => {
+                let why = "the topic is compacted, so it could replace a newer record";
+                (CONFLICT, format!("{why}. --overwrite allows that"))
+            }
+            Cause::Obstacle(obstacle) => (CONFLICT, format!("{obstacle}. {}", advice(obstacle))),
+        };
+
+        let explain = |what: &str| Failure::Request { code, line: format!("{what}: {why}") };
+        self.on_failed(std::slice::from_ref(letter), Some(cause), explain);
     }
 
-    /// Only the first failure in a partition gets a line.
-    fn on_failed(&mut self, letters: &[DeadLetter], explain: impl FnOnce(&str) -> Failure) {
+    /// Only the first failure of each cause in a partition gets a line.
+    fn on_failed(
+        &mut self,
+        letters: &[DeadLetter],
+        cause: Option<Cause>,
+        explain: impl FnOnce(&str) -> Failure,
+    ) {
         let Some(DeadLetter { origin, .. }) = letters.first() else { return };
-        if self.row(origin).failed == 0 {
+        if self.row(origin).reported.insert(cause) {
             let Origin { topic, partition, offset, .. } = origin;
             self.tally.add(Err(explain(&format!(
                 "offset {offset} of {topic}-{partition} not sent back"
@@ -250,7 +283,17 @@ impl Redrive<'_> {
     }
 
     fn row(&mut self, Origin { topic, partition, .. }: &Origin) -> &mut Row {
-        let new = || Row { topic: topic.clone(), partition: *partition, sent: 0, failed: 0 };
+        let new = || Row { topic: topic.clone(), partition: *partition, ..Row::default() };
         self.rows.entry((topic.clone(), *partition)).or_insert_with(new)
+    }
+}
+
+fn advice(obstacle: Obstacle) -> &'static str {
+    match obstacle {
+        Obstacle::Aborted => {
+            "With share.isolation.level=read_committed a group gets no such records"
+        }
+        Obstacle::Undecided => "Repeat the command when that has ended",
+        Obstacle::MaybeAborted => "--assume-committed sends it",
     }
 }

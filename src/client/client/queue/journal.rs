@@ -46,6 +46,9 @@ pub(super) struct Claim {
     pub partition: u32,
     /// The end of that partition before the claim.
     pub log_end: i64,
+    /// Whether its run has made sure that the records were committed.
+    #[serde(default)]
+    pub is_checked: bool,
 }
 
 /// The entries for one group.
@@ -277,6 +280,7 @@ mod tests {
                 topic: "jobs".to_owned(),
                 partition: 0,
                 log_end: 0,
+                is_checked: true,
             })
         };
         let mut claims = Claims::default();

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use super::Scan;
 use super::journal::Journal;
+use super::{Outcome, Scan, ScannedRecord};
 use crate::client::consumer::ConsumedRecord;
-use crate::client::offsets::Position;
+use crate::client::offsets::{Isolation, Position};
 use crate::client::{CallError, Client, Topic};
 use crate::env::Env;
 use crate::protocol::queue::header;
@@ -20,6 +20,28 @@ pub struct DeadLetter {
     pub origin: Origin,
     /// Whether it has the key, the value and the headers of the record.
     pub has_copy: bool,
+    lookup: Lookup,
+}
+
+/// What is known of the record of a letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lookup {
+    Pending,
+    Known(Outcome),
+    /// Its topic no longer has it.
+    Deleted,
+}
+
+/// Why a letter with a copy is not sent back.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Obstacle {
+    #[error("its transaction was aborted")]
+    Aborted,
+    #[error("its transaction, or an earlier one of its partition, is still open")]
+    Undecided,
+    #[error("the record was deleted, so it is unknown whether it was committed")]
+    MaybeAborted,
 }
 
 /// Where the record was.
@@ -42,7 +64,8 @@ pub struct DeadLetters<E: Env> {
     /// One for each partition that remains.
     scans: VecDeque<Scan>,
     /// The last page that `restore` has read. The next letters are often of its records.
-    originals: Vec<ConsumedRecord>,
+    originals: Vec<ScannedRecord>,
+    assumes_committed: bool,
 }
 
 impl DeadLetter {
@@ -78,12 +101,19 @@ impl DeadLetter {
             || record.value.is_some()
             || header::of_producer(record).next().is_some();
         let has_copy = has_content && text(header::COPY_OMITTED).is_none();
-        Some(DeadLetter { consumed, origin, has_copy })
+
+        // The letters of Kafka and of earlier releases lack this header.
+        let is_plain = text(header::TRANSACTIONAL).as_deref() == Some("false");
+        let lookup =
+            if has_copy && is_plain { Lookup::Known(Outcome::Committed) } else { Lookup::Pending };
+        Some(DeadLetter { consumed, origin, has_copy, lookup })
     }
 
     /// `found` is at its offset, but the topic may have been created again.
     fn may_be_of(&self, found: &ConsumedRecord) -> bool {
+        let own = &self.consumed.record;
         match self.origin.topic_id {
+            _ if self.has_copy => own.key == found.record.key && own.value == found.record.value,
             Some(id) => id == found.topic_id,
             None => found.timestamp_ms <= self.consumed.timestamp_ms,
         }
@@ -122,6 +152,7 @@ impl<E: Env> DeadLetters<E> {
             journal,
             scans,
             originals: Vec::new(),
+            assumes_committed: false,
         }))
     }
 
@@ -140,41 +171,70 @@ impl<E: Env> DeadLetters<E> {
         Ok(None)
     }
 
-    /// Gives a letter without a copy one, if its record is still in its topic.
+    /// Lets a letter go back although its record may have been aborted, if its topic no longer has that record.
+    pub fn assume_committed(&mut self) {
+        self.assumes_committed = true;
+    }
+
+    /// Gives a letter without a copy one, if its record is still in its topic. It also finds out whether that record
+    /// was committed.
     pub async fn restore(&mut self, letter: &mut DeadLetter) -> Result<(), CallError> {
-        if letter.has_copy {
+        if letter.lookup != Lookup::Pending {
             return Ok(());
         }
-
         if self.original(&letter.origin).is_none() {
-            let Origin { ref topic, partition, offset, .. } = letter.origin;
-            let topic = self.client.find_topic(topic).await?;
-            let Some(topic) = topic.filter(|topic| (partition as usize) < topic.leaders.len())
-            else {
-                return Ok(());
-            };
-
-            let start = self.client.offset_at(&topic, partition, Position::Start).await?;
-            if offset < start {
-                return Ok(());
-            }
-            let end = self.client.offset_at(&topic, partition, Position::End).await?;
-            let mut scan = Scan::new(&topic, partition, offset..end);
-            self.originals = scan.next_records(&mut self.client).await?.unwrap_or_default();
+            self.read_originals(&letter.origin).await?;
         }
 
-        if let Some(original) = self.original(&letter.origin)
-            && letter.may_be_of(original)
-        {
-            letter.set_copy(&original.record);
+        let found = self.original(&letter.origin).filter(|found| letter.may_be_of(&found.consumed));
+        letter.lookup = found.map_or(Lookup::Deleted, |found| Lookup::Known(found.outcome));
+        if let Some(found) = found.filter(|_| !letter.has_copy) {
+            letter.set_copy(&found.consumed.record);
         }
         Ok(())
     }
 
-    fn original(&self, origin: &Origin) -> Option<&ConsumedRecord> {
-        let index =
-            self.originals.binary_search_by_key(&origin.offset, |read| read.offset.0).ok()?;
+    /// For a letter that has a copy after `restore`.
+    #[doc(hidden)]
+    pub fn obstacle(&self, letter: &DeadLetter) -> Option<Obstacle> {
+        match letter.lookup {
+            Lookup::Known(Outcome::Committed) => None,
+            Lookup::Known(Outcome::Aborted) => Some(Obstacle::Aborted),
+            Lookup::Known(Outcome::Undecided) => Some(Obstacle::Undecided),
+            Lookup::Deleted if self.assumes_committed => None,
+            Lookup::Deleted | Lookup::Pending => Some(Obstacle::MaybeAborted),
+        }
+    }
+
+    /// Reads a page from `origin` on, if its partition has that offset.
+    async fn read_originals(&mut self, origin: &Origin) -> Result<(), CallError> {
+        let Origin { ref topic, partition, offset, .. } = *origin;
+        let client = &mut self.client;
+        let topic = client.find_topic(topic).await?;
+        let Some(topic) = topic.filter(|topic| (partition as usize) < topic.leaders.len()) else {
+            return Ok(());
+        };
+        if offset < client.offset_at(&topic, partition, Position::Start).await? {
+            return Ok(());
+        }
+
+        // Beyond the last stable offset only the records without a transaction are decided.
+        for isolation in [Isolation::ReadCommitted, Isolation::ReadUncommitted] {
+            let end = client.offset_with(&topic, partition, Position::End, isolation).await?;
+            if offset < end {
+                let mut scan = Scan { isolation, ..Scan::new(&topic, partition, offset..end) };
+                self.originals = scan.next_scanned(client).await?.unwrap_or_default();
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn original(&self, origin: &Origin) -> Option<&ScannedRecord> {
+        let offset_of = |scanned: &ScannedRecord| scanned.consumed.offset.0;
+        let index = self.originals.binary_search_by_key(&origin.offset, offset_of).ok()?;
         let found = &self.originals[index];
-        (*found.topic == origin.topic && found.partition == origin.partition).then_some(found)
+        let ConsumedRecord { topic, partition, .. } = &found.consumed;
+        (**topic == origin.topic && *partition == origin.partition).then_some(found)
     }
 }

@@ -7,11 +7,12 @@
 //! Any run may finish the claim of any other one, so runs may be interrupted, and may overlap.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 use bytes::Bytes;
 
 use super::journal::{Claim, Entry, runs};
-use super::letters::{DeadLetter, DeadLetters};
+use super::letters::{DeadLetter, DeadLetters, Obstacle};
 use super::{PAGE_RECORDS, Scan};
 use crate::client::offsets::Position;
 use crate::client::{CallError, Client, Topic, admin, check_error_code};
@@ -57,7 +58,7 @@ struct Claimed {
 
 impl<E: Env> DeadLetters<E> {
     /// Sends letters of one page back. Those without a copy are left out. If an earlier run has claimed one of them, all
-    /// letters of that claim are sent.
+    /// letters of that claim are sent. A letter whose record is not known to be committed gets an error as its outcome.
     ///
     /// Each letter goes to the topic that it names. Whoever may write letters chooses that, so check it first.
     pub async fn send_back(
@@ -65,13 +66,20 @@ impl<E: Env> DeadLetters<E> {
         letters: Vec<DeadLetter>,
     ) -> Result<Vec<Redriven>, CallError> {
         let mut by_target = BTreeMap::<_, Vec<_>>::new();
-        for letter in letters.into_iter().filter(|letter| letter.has_copy) {
+        let mut all = Vec::new();
+        for mut letter in letters.into_iter().filter(|letter| letter.has_copy) {
+            self.restore(&mut letter).await?;
+            if let Some(obstacle) = self.obstacle(&letter) {
+                let outcome = Err(io::Error::other(obstacle).into());
+                all.push(Redriven { letters: vec![letter], outcome });
+                continue;
+            }
+
             let key =
                 (letter.consumed.partition, letter.origin.topic.clone(), letter.origin.partition);
             by_target.entry(key).or_default().push(letter);
         }
 
-        let mut all = Vec::new();
         for ((_, name, partition), letters) in by_target {
             let topic = self.client.find_topic(&name).await?;
             let Some(topic) = topic.filter(|topic| (partition as usize) < topic.leaders.len())
@@ -173,6 +181,20 @@ impl<E: Env> DeadLetters<E> {
         for letter in &mut letters {
             self.restore(letter).await?;
         }
+
+        // An earlier release has claimed its letters without a look at their transactions.
+        let is_uncommitted = |letter: &DeadLetter| match self.obstacle(letter) {
+            Some(Obstacle::Aborted) => true,
+            Some(Obstacle::Undecided | Obstacle::MaybeAborted) => {
+                letter.has_copy && !claim.is_checked
+            }
+            None => false,
+        };
+        if letters.iter().any(is_uncommitted)
+            && !is_stored(&mut self.client, &target.topic, &claim).await?
+        {
+            return self.release(&claim).await.map(|()| None);
+        }
         Ok(Some(Claimed { claim, letters }))
     }
 
@@ -222,6 +244,7 @@ impl<E: Env> DeadLetters<E> {
             topic: topic.name.clone(),
             partition,
             log_end: self.client.offset_at(topic, partition, Position::End).await?,
+            is_checked: true,
         };
         self.journal.append(&mut self.client, &Entry::Claim(claim)).await?;
         Ok(producer_id)

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::letter::Omission;
+use super::letter::{Omission, RecordCopy};
 use super::{BYTES_MAX, LetterError};
 use crate::partition::fetch::{FetchError, FetchParams, read_bytes};
 use crate::protocol::records::batch::Batch;
-use crate::protocol::records::record::{Header, Record};
+use crate::protocol::records::record::Header;
 use crate::queues::share_partitions::task::Task;
 use crate::security::budget::Spender;
 use crate::tiers::tiering::read::Wanted;
@@ -17,7 +17,7 @@ const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 /// Of one record in memory, with its decoded headers.
 const COPY_BYTES_MAX: usize = 64 << 20;
 
-type Copies = Vec<Result<Record, Omission>>;
+type Copies = Vec<Result<RecordCopy, Omission>>;
 
 /// Returns the copies for the first of `offsets`, which ascend. There is at least one.
 pub(super) async fn read(task: &Task, offsets: Vec<i64>) -> Result<Copies, LetterError> {
@@ -74,7 +74,8 @@ fn collect(mut bytes: Bytes, offsets: &[i64], copies: &mut Copies) -> Result<(),
             let Ok(index) = offsets.binary_search(&batch.offset_of(&record).0) else { continue };
             let size = record.size_bytes() + record.headers.iter().len() * size_of::<Header>();
             copies.resize(index, Err(Omission::Deleted));
-            copies.push(if size <= COPY_BYTES_MAX { Ok(record) } else { Err(Omission::TooLarge) });
+            let copy = RecordCopy { record, is_transactional: batch.is_transactional() };
+            copies.push(if size <= COPY_BYTES_MAX { Ok(copy) } else { Err(Omission::TooLarge) });
 
             total_bytes += size;
             if total_bytes > BYTES_MAX || copies.len() == offsets.len() {

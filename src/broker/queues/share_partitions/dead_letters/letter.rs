@@ -17,7 +17,13 @@ const CONTEXT_BYTES: usize = 450;
 #[derive(Clone)]
 pub(super) struct Letter {
     pub due: DueLetters,
-    pub copy: Result<Record, Omission>,
+    pub copy: Result<RecordCopy, Omission>,
+}
+
+#[derive(Clone)]
+pub(super) struct RecordCopy {
+    pub record: Record,
+    pub is_transactional: bool,
 }
 
 /// Why a letter has no copy.
@@ -55,7 +61,7 @@ impl Letter {
     }
 
     pub fn copy_bytes(&self) -> usize {
-        self.copy.as_ref().map_or(0, Record::size_bytes)
+        self.copy.as_ref().map_or(0, |copy| copy.record.size_bytes())
     }
 
     /// Why it lacks the copy that its group wants.
@@ -88,7 +94,7 @@ impl Origin {
     fn record(&self, letter: &Letter) -> NewRecord {
         let ShareKey { group, partition, .. } = &self.key;
         let mut record = NewRecord { timestamp_ms: self.now_ms, ..NewRecord::default() };
-        if let Ok(copy) = &letter.copy {
+        if let Ok(RecordCopy { record: copy, .. }) = &letter.copy {
             record.key = copy.key.clone();
             record.value = copy.value.clone();
             // The record may be a letter itself, and must not grow with each round.
@@ -108,8 +114,9 @@ impl Origin {
         add(header::GROUP, group.to_string());
         add(header::DELIVERY_COUNT, letter.due.delivery_count.to_string());
         add(header::MESSAGE, message.to_owned());
-        if letter.copy.is_err() {
-            add(header::TOPIC_ID, self.key.topic.to_string());
+        match &letter.copy {
+            Ok(copy) => add(header::TRANSACTIONAL, copy.is_transactional.to_string()),
+            Err(_) => add(header::TOPIC_ID, self.key.topic.to_string()),
         }
 
         // A compacted topic refuses a record without a key, and deletes one without a value.
@@ -143,13 +150,14 @@ mod tests {
             Origin { key, topic: "dlq.t".to_owned(), now_ms: 0, is_for_compacted_topic: false };
         let letter_of = |record: Record| {
             let due = DueLetters { offsets: 7..8, delivery_count: 1, cause: Cause::Rejected };
-            let batch = origin.batch(&[Letter { due, copy: Ok(record) }], Codec::None);
+            let copy = Ok(RecordCopy { record, is_transactional: false });
+            let batch = origin.batch(&[Letter { due, copy }], Codec::None);
             Batch::parse(&batch).unwrap().records(1 << 20).next().unwrap().unwrap()
         };
 
         let headers = vec![Header { key: "trace".into(), value: None }].into();
         let first = letter_of(Record { headers, ..Record::default() });
-        assert_eq!(first.headers.iter().len(), 7);
+        assert_eq!(first.headers.iter().len(), 8);
         assert_eq!(letter_of(first.clone()), first);
     }
 }

@@ -1,5 +1,6 @@
 //! Share groups on a topic whose partitions have several leaders.
 
+use super::transactions::Transactional;
 use super::*;
 use crate::client::queue::letters::DeadLetters;
 use crate::client::share::{Acknowledge, ShareConsumer, ShareRecord};
@@ -412,4 +413,32 @@ fn redrives_that_are_interrupted_or_overlap_send_all_but_the_refused_letters_onc
         assert_eq!(first, [2, 7]);
         assert_eq!(queue.drain(Acknowledge::Accept).await, jobs);
     });
+}
+
+#[test]
+fn only_committed_records_go_back_with_and_without_copies() {
+    for copies in ["true", "false"] {
+        run(async {
+            let queue = Queue::start(1).await;
+            queue.keep_letters(&[]).await;
+            queue.configure("errors.deadletterqueue.copy.record.enable", copies).await;
+
+            let mut writer = Transactional::begin(&queue.cluster, "writer").await;
+            for (value, commits) in [("aborted", false), ("committed", true)] {
+                writer.produce(&queue.topic, value).await;
+                writer.end(commits).await;
+            }
+            writer.produce(&queue.topic, "open").await;
+            queue.add(0, ["plain"]).await;
+            assert_eq!(queue.drain(Acknowledge::Reject).await.len(), 4);
+
+            assert_eq!(try_redrive(&queue).await, [0, 4]);
+            assert_eq!(queue.drain(Acknowledge::Accept).await, ["committed", "plain"]);
+
+            writer.end(true).await;
+            sleep(SECOND).await;
+            assert_eq!(try_redrive(&queue).await, [0]);
+            assert_eq!(queue.drain(Acknowledge::Accept).await, ["open"]);
+        });
+    }
 }

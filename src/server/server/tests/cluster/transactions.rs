@@ -15,7 +15,7 @@ use crate::protocol::records::batch::Batch;
 use crate::protocol::records::build;
 use crate::types::ProducerId;
 
-struct Transactional {
+pub(super) struct Transactional {
     id: Text,
     client: Client<MemoryEnv>,
     producer: (i64, i16),
@@ -28,7 +28,7 @@ impl Transactional {
         Transactional { id: Text::new(id), client, producer: (-1, -1), sequences }
     }
 
-    async fn begin(cluster: &Cluster, id: &str) -> Transactional {
+    pub(super) async fn begin(cluster: &Cluster, id: &str) -> Transactional {
         let mut new = Transactional::new(cluster, id);
         let begun = new.ask(None, &new.init_request(), |response| response.error_code).await;
         assert_eq!(begun.error_code, 0, "{begun:?}");
@@ -89,7 +89,7 @@ impl Transactional {
         (found.error_code == 0).then_some(NodeId(found.node_id))
     }
 
-    async fn produce(&mut self, topic: &Topic, value: &str) {
+    pub(super) async fn produce(&mut self, topic: &Topic, value: &str) {
         let (id, epoch) = self.producer;
         let sequence = self.sequences.entry(topic.name.clone()).or_default();
         let base_sequence = std::mem::replace(sequence, *sequence + 1);
@@ -120,7 +120,7 @@ impl Transactional {
         assert_eq!(produced.responses[0].partition_responses[0].error_code, 0, "{produced:?}");
     }
 
-    async fn end(&mut self, committed: bool) {
+    pub(super) async fn end(&mut self, committed: bool) {
         let (producer_id, producer_epoch) = self.producer;
         let transactional_id = self.id.clone();
         let request = EndTxnRequest { transactional_id, producer_id, producer_epoch, committed };
