@@ -1,6 +1,9 @@
 //! `ottla queue redrive`, with letters that the tests write themselves.
 
+use serde_json::json;
+
 use super::harness::{ADMIN, Machine};
+use crate::single_broker::harness::eventually;
 
 const REDRIVE: &str = "queue redrive workers";
 
@@ -46,17 +49,18 @@ fn with_acls_letters_go_only_to_the_topics_that_the_operator_names() {
 }
 
 /// Appends a claim, as earlier releases wrote them, for the first letters of `dlq.jobs`.
-fn write_claim(machine: &Machine, letter_count: i64) {
-    let letters = machine.connect().describe("dlq.jobs").topic_id;
-    let claim = serde_json::json!({"claim": {
+/// Returns the beginning of the keys of such entries.
+fn write_claim(machine: &Machine, letter_count: i64) -> String {
+    let prefix = format!("{}:workers", machine.connect().describe("dlq.jobs").topic_id);
+    let claim = json!({"claim": {
         "producer_id": 77, "letter_partition": 0, "topic": "jobs", "partition": 0, "log_end": 0,
         "letter_offsets": [{"start": 0, "end": letter_count}],
     }});
-    let line =
-        serde_json::json!({"key": format!("{letters}:workers:1"), "value": claim.to_string()});
+    let line = json!({"key": format!("{prefix}:1"), "value": claim.to_string()});
 
     machine.run("topic create dlq.jobs.redriven");
     machine.pipe(&line.to_string(), "produce dlq.jobs.redriven --input json").succeeds();
+    prefix
 }
 
 #[test]
@@ -117,4 +121,56 @@ fn a_deleted_record_that_may_have_been_aborted_goes_back_only_with_a_flag() {
 
     machine.run(&format!("{REDRIVE} --assume-committed"));
     assert_eq!(machine.run("consume jobs -e -o 2"), "unmarked\ntransactional\n");
+}
+
+/// The topic `jobs` has the records `a`, `b` and `c`, and each has a letter.
+fn machine_with_backup() -> Machine {
+    let mut machine = Machine::new();
+    let store = machine.store();
+    machine.start(&format!(
+        "-D object.store.url={store} -D backup.enable=true -D backup.hold.max.ms=10000"
+    ));
+    set_up_queue(&machine, "");
+
+    let jobs = ["a", "b", "c"];
+    machine.connect().append("jobs", &jobs);
+    for (offset, job) in (0..).zip(jobs) {
+        machine.pipe(job, &letter("jobs", offset)).succeeds();
+    }
+    machine
+}
+
+fn delete_and_restore_letters(machine: &Machine) {
+    eventually("a point has the letters", || machine.try_run("backup now").code == Some(0));
+    machine.run("topic delete dlq.jobs --yes");
+    machine.run(&format!("restore --from {} --topic dlq.jobs", machine.store()));
+}
+
+#[test]
+fn restored_letters_that_were_sent_are_not_sent_again_although_their_offsets_have_changed() {
+    let machine = machine_with_backup();
+    machine.run(&format!("{REDRIVE} --where offset==1"));
+    machine.run("topic trim dlq.jobs --before 1 --yes");
+    delete_and_restore_letters(&machine);
+
+    assert!(machine.run("queue list --json").contains(r#""dead":1,"#));
+    machine.run(REDRIVE);
+    assert_eq!(machine.run("consume jobs -e -o 3"), "b\nc\n");
+}
+
+#[test]
+fn the_journal_of_an_earlier_release_counts_before_and_after_a_restore_of_the_letters() {
+    let machine = machine_with_backup();
+    let prefix = write_claim(&machine, 3);
+    let sent = json!({"key": format!("{prefix}:2"), "value": r#"{"sent":{"producer_id":77}}"#});
+    machine.pipe(&sent.to_string(), "produce dlq.jobs.redriven --input json").succeeds();
+    assert!(machine.run(REDRIVE).contains("no dead letters"));
+
+    delete_and_restore_letters(&machine);
+    machine.pipe("b", &letter("jobs", 1)).succeeds();
+    machine.try_run(REDRIVE).fails(7, "--assume-unsent");
+    assert_eq!(machine.run("consume jobs -e -o 3"), "b\n");
+
+    machine.run(&format!("{REDRIVE} --assume-unsent --where offset==2"));
+    assert_eq!(machine.run("consume jobs -e -o 3"), "b\nc\n");
 }

@@ -93,7 +93,7 @@ impl Letters {
             let all = logs.range(&entries)?;
             journal.check_start(all.start)?;
             logs.read(&entries, all, &mut |entry| {
-                journal.apply(&entry.record)?;
+                journal.apply(&entry)?;
                 Ok(ControlFlow::Continue(()))
             })
             .await?;

@@ -23,6 +23,7 @@ use crate::protocol::records::batch::Batch;
 use crate::protocol::wire::{Records, Text};
 use crate::types::Offset;
 
+mod history;
 #[doc(hidden)]
 pub mod journal;
 pub mod letters;

@@ -44,6 +44,9 @@ pub struct Arguments {
     /// Also send letters whose records may have been aborted, if those are deleted and cannot be checked
     #[arg(long)]
     assume_committed: bool,
+    /// Also send letters of a restored dead-letter topic that may have been sent before
+    #[arg(long)]
+    assume_unsent: bool,
     /// Show what would be sent, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -113,6 +116,9 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
         letters.ok_or_else(|| missing(&format!("their topic '{topic}' does not exist")))?;
     if arguments.assume_committed {
         letters.assume_committed();
+    }
+    if arguments.assume_unsent {
+        letters.assume_unsent();
     }
 
     let mut redrive = Redrive {
@@ -295,5 +301,6 @@ fn advice(obstacle: Obstacle) -> &'static str {
         }
         Obstacle::Undecided => "Repeat the command when that has ended",
         Obstacle::MaybeAborted => "--assume-committed sends it",
+        Obstacle::MaybeSent => "--assume-unsent sends it",
     }
 }

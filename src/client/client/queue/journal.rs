@@ -1,14 +1,18 @@
 //! Which dead letters have been sent back: a topic with one partition, beside that of the letters (decision 0093).
 //!
-//! **Invariant.** A letter belongs to the first claim in the journal that names it, until that claim is released.
+//! **Invariant.** A letter belongs to the first claim in the journal that names it, until that
+//! claim is released.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::history::{Earlier, History, OriginRun};
+use super::letters::DeadLetter;
 use super::{PAGE_RECORDS, Scan};
+use crate::client::consumer::ConsumedRecord;
 use crate::client::offsets::Position;
 use crate::client::{CallError, Client, Topic};
 use crate::env::Env;
@@ -36,7 +40,7 @@ pub(super) enum Entry {
 }
 
 /// Letters that go back as the only batch of a producer.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Claim {
     pub producer_id: i64,
     pub letter_partition: u32,
@@ -49,6 +53,9 @@ pub(super) struct Claim {
     /// Whether its run has made sure that the records were committed.
     #[serde(default)]
     pub is_checked: bool,
+    /// The records of the letters. Earlier releases have not named them.
+    #[serde(default)]
+    pub origins: Vec<OriginRun>,
 }
 
 /// The entries for one group.
@@ -56,19 +63,29 @@ pub(super) struct Claim {
 pub struct Journal {
     name: String,
     topic: Option<Topic>,
-    /// Begins the keys of the group's records. With the id of the letters' topic, because a new one has other letters at the same offsets.
-    key: String,
+    /// The key of an entry begins with the id of the letters' topic, because a new one has other
+    /// letters at the same offsets.
+    letters_id: String,
+    group: String,
     read_end: i64,
     claims: Claims,
+    /// The entries with other ids.
+    history: History,
+    /// The producer id of each claim, and the unique end of its key.
+    seen_claims: BTreeSet<(i64, String)>,
 }
 
 #[derive(Default)]
 pub(super) struct Claims {
-    /// By the partition and the first offset of a run of letters.
-    owners: BTreeMap<(u32, i64), Owner>,
+    /// By the partition and the offset of a letter.
+    owners: Owners<u32>,
     /// By producer id.
     pub unsent: BTreeMap<i64, Claim>,
 }
+
+/// The claims that offsets belong to, by a key and the first offset of each run.
+#[derive(Default)]
+pub(super) struct Owners<K>(BTreeMap<(K, i64), Owner>);
 
 struct Owner {
     end: i64,
@@ -89,9 +106,16 @@ impl Journal {
 
     /// Before any entry is read.
     pub fn new(letters: &Topic, group: &str) -> Journal {
-        let name = Journal::topic_name(&letters.name);
-        let key = format!("{}:{group}", letters.id);
-        Journal { name, topic: None, key, read_end: 0, claims: Claims::default() }
+        Journal {
+            name: Journal::topic_name(&letters.name),
+            topic: None,
+            letters_id: letters.id.to_string(),
+            group: group.to_owned(),
+            read_end: 0,
+            claims: Claims::default(),
+            history: History::default(),
+            seen_claims: BTreeSet::new(),
+        }
     }
 
     pub fn check_start(&self, log_start: i64) -> Result<(), CallError> {
@@ -107,14 +131,36 @@ impl Journal {
     }
 
     /// Takes the next record of its topic.
-    pub fn apply(&mut self, record: &Record) -> Result<(), CallError> {
-        if has_key(record, &self.key) {
-            // To skip an entry could send its letters twice.
-            let entry = serde_json::from_slice(record.value.as_deref().unwrap_or_default());
-            self.claims
-                .apply(entry.or(Err(CallError::ErrorResponse { code: ErrorCode::InvalidRecord }))?);
+    pub fn apply(&mut self, read: &ConsumedRecord) -> Result<(), CallError> {
+        let Some(key) = EntryKey::of(&read.record).filter(|key| key.group == self.group) else {
+            return Ok(());
+        };
+
+        // To skip an entry could send its letters twice.
+        let entry = serde_json::from_slice(read.record.value.as_deref().unwrap_or_default());
+        let entry = entry.or(Err(CallError::ErrorResponse { code: ErrorCode::InvalidRecord }))?;
+
+        // The retry of an append must not take letters that were released in between.
+        if let Entry::Claim(claim) = &entry
+            && !self.seen_claims.insert((claim.producer_id, key.unique.to_owned()))
+        {
+            return Ok(());
+        }
+
+        if key.letters_id == self.letters_id {
+            self.claims.apply(entry);
+        } else {
+            self.history.apply(entry, read.timestamp_ms);
         }
         Ok(())
+    }
+
+    /// What became of a letter before its topic was restored. A claim since then has settled that.
+    pub(super) fn earlier(&self, letter: &DeadLetter) -> Earlier {
+        match self.claims.owner(letter.consumed.partition, letter.consumed.offset.0) {
+            Some(_) => Earlier::Unsent,
+            None => self.history.of(letter),
+        }
     }
 
     pub async fn open<E: Env>(
@@ -145,11 +191,12 @@ impl Journal {
         client: &mut Client<E>,
         entry: &Entry,
     ) -> Result<(), CallError> {
+        let prefix = format!("{}:{}", self.letters_id, self.group);
         let mut batch = BatchBuilder::new(BatchOptions::default());
         batch.push(NewRecord {
             timestamp_ms: client.env.clock().wall_ms(),
             // Unique, so that compaction would remove nothing.
-            key: Some(format!("{}:{:x}", self.key, client.env.random_u64()).into()),
+            key: Some(format!("{prefix}:{:x}", client.env.random_u64()).into()),
             value: Some(serde_json::to_vec(entry).expect("it has only names and numbers").into()),
             headers: Vec::new(),
         });
@@ -176,16 +223,26 @@ impl Journal {
     ) -> Result<(), CallError> {
         let mut scan = Scan::new(topic, 0, self.read_end..end);
         while let Some(page) = scan.next_records(client).await? {
-            page.iter().try_for_each(|read| self.apply(&read.record))?;
+            page.iter().try_for_each(|read| self.apply(read))?;
         }
         self.read_end = end;
         Ok(())
     }
 }
 
-fn has_key(record: &Record, key: &str) -> bool {
-    let whole = record.key.as_deref().and_then(|whole| str::from_utf8(whole).ok());
-    whole.and_then(|whole| whole.rsplit_once(':')).is_some_and(|(own, _)| own == key)
+struct EntryKey<'a> {
+    letters_id: &'a str,
+    group: &'a str,
+    unique: &'a str,
+}
+
+impl EntryKey<'_> {
+    fn of(record: &Record) -> Option<EntryKey<'_>> {
+        let key = str::from_utf8(record.key.as_deref()?).ok()?;
+        let (letters_id, rest) = key.split_once(':')?;
+        let (group, unique) = rest.rsplit_once(':')?;
+        Some(EntryKey { letters_id, group, unique })
+    }
 }
 
 async fn create<E: Env>(client: &mut Client<E>, name: &str) -> Result<Topic, CallError> {
@@ -210,9 +267,7 @@ fn not_known_yet(error: CallError) -> CallError {
 impl Claims {
     /// The producer id of the claim that a letter belongs to.
     pub fn owner(&self, partition: u32, offset: i64) -> Option<i64> {
-        let (_, owner) =
-            self.owners.range((partition, i64::MIN)..=(partition, offset)).next_back()?;
-        (offset < owner.end).then_some(owner.producer_id)
+        self.owners.get(partition, offset)
     }
 
     pub fn is_sent(&self, partition: u32, offset: i64) -> bool {
@@ -231,27 +286,48 @@ impl Claims {
     fn release(&mut self, producer_id: i64) {
         let Some(claim) = self.unsent.remove(&producer_id) else { return };
         for run in claim.letter_offsets {
-            self.owners.remove(&(claim.letter_partition, run.start));
+            self.owners.remove(claim.letter_partition, &run);
         }
     }
 
     fn add(&mut self, mut claim: Claim) {
         let Claim { producer_id, letter_partition, .. } = claim;
-        if self.unsent.contains_key(&producer_id) {
-            // A repetition must not take letters that were released since: its batch may be stored.
-            return;
-        }
-
         let named = claim.letter_offsets.into_iter().flatten().take(PAGE_RECORDS);
-        claim.letter_offsets =
-            runs(named.filter(|offset| self.owner(letter_partition, *offset).is_none()));
-
-        for run in &claim.letter_offsets {
-            self.owners.insert((letter_partition, run.start), Owner { end: run.end, producer_id });
-        }
+        claim.letter_offsets = self.owners.add(letter_partition, named, producer_id);
         if !claim.letter_offsets.is_empty() {
             self.unsent.insert(producer_id, claim);
         }
+    }
+}
+
+impl<K: Copy + Ord> Owners<K> {
+    /// The producer id of the claim.
+    pub fn get(&self, key: K, offset: i64) -> Option<i64> {
+        let (_, owner) = self.0.range((key, i64::MIN)..=(key, offset)).next_back()?;
+        (offset < owner.end).then_some(owner.producer_id)
+    }
+
+    /// Gives a claim those of the offsets that have no owner, and returns them in order.
+    pub fn add(
+        &mut self,
+        key: K,
+        offsets: impl Iterator<Item = i64>,
+        producer_id: i64,
+    ) -> Vec<Range<i64>> {
+        // An entry that no redrive has written may have them in any order.
+        let free: BTreeSet<i64> =
+            offsets.filter(|offset| self.get(key, *offset).is_none()).collect();
+
+        let won = runs(free.into_iter());
+        for run in &won {
+            self.0.insert((key, run.start), Owner { end: run.end, producer_id });
+        }
+        won
+    }
+
+    /// `add` has returned this run.
+    pub fn remove(&mut self, key: K, run: &Range<i64>) {
+        self.0.remove(&(key, run.start));
     }
 }
 
@@ -269,19 +345,12 @@ pub(super) fn runs(offsets: impl Iterator<Item = i64>) -> Vec<Range<i64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::{Offset, TopicId};
 
     #[test]
     fn the_first_claim_wins_and_its_repetition_changes_nothing() {
         let claim = |producer_id, offsets: Range<i64>| {
-            Entry::Claim(Claim {
-                producer_id,
-                letter_partition: 0,
-                letter_offsets: runs(offsets),
-                topic: "jobs".to_owned(),
-                partition: 0,
-                log_end: 0,
-                is_checked: true,
-            })
+            Entry::Claim(Claim { producer_id, letter_offsets: runs(offsets), ..Claim::default() })
         };
         let mut claims = Claims::default();
         for entry in
@@ -293,5 +362,45 @@ mod tests {
         assert_eq!(claims.unsent[&8].letter_offsets, [0..2, 4..6]);
         assert_eq!(Vec::from_iter((0..9).filter(|offset| claims.is_sent(0, *offset))), [2, 3]);
         assert_eq!(claims.owner(1, 2), None);
+    }
+
+    #[test]
+    fn a_repeated_claim_takes_no_letters_that_were_released_after_its_batch() {
+        let letters = Topic {
+            name: "dlq".to_owned(),
+            id: TopicId::ZERO,
+            leaders: Vec::new(),
+            leader_epochs: Vec::new(),
+        };
+        let mut journal = Journal::new(&letters, "a:group");
+        let claim = |producer_id, offsets: Range<i64>| {
+            Entry::Claim(Claim { producer_id, letter_offsets: runs(offsets), ..Claim::default() })
+        };
+
+        for (unique, entry) in [
+            (1, claim(7, 0..2)),
+            (2, claim(8, 0..4)),
+            (3, Entry::Sent { producer_id: 8 }),
+            (4, Entry::Released { producer_id: 7 }),
+            (2, claim(8, 0..4)),
+        ] {
+            let record = Record {
+                key: Some(format!("{}:a:group:{unique}", letters.id).into()),
+                value: Some(serde_json::to_vec(&entry).unwrap().into()),
+                ..Record::default()
+            };
+            let read = ConsumedRecord {
+                topic: "journal".into(),
+                topic_id: TopicId::ZERO,
+                partition: 0,
+                offset: Offset(0),
+                timestamp_ms: 0,
+                record,
+            };
+            journal.apply(&read).unwrap();
+        }
+
+        let owners = [0, 1, 2, 3].map(|offset| journal.claims.owner(0, offset));
+        assert_eq!(owners, [None, None, Some(8), Some(8)]);
     }
 }

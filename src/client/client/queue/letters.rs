@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::history::Earlier;
 use super::journal::Journal;
 use super::{Outcome, Scan, ScannedRecord};
 use crate::client::consumer::ConsumedRecord;
@@ -42,6 +43,10 @@ pub enum Obstacle {
     Undecided,
     #[error("the record was deleted, so it is unknown whether it was committed")]
     MaybeAborted,
+    #[error(
+        "the topic of its letter was restored, and the journal does not tell whether it was sent before that"
+    )]
+    MaybeSent,
 }
 
 /// Where the record was.
@@ -65,7 +70,10 @@ pub struct DeadLetters<E: Env> {
     scans: VecDeque<Scan>,
     /// The last page that `restore` has read. The next letters are often of its records.
     originals: Vec<ScannedRecord>,
+    /// The last start of a log that `restore` has found above a record.
+    log_start: Option<Origin>,
     assumes_committed: bool,
+    assumes_unsent: bool,
 }
 
 impl DeadLetter {
@@ -75,7 +83,7 @@ impl DeadLetter {
         if journal.claims().is_sent(read.partition, read.offset.0) {
             return None;
         }
-        DeadLetter::parse(read, group)
+        DeadLetter::parse(read, group).filter(|letter| journal.earlier(letter) != Earlier::Sent)
     }
 
     /// `None` if the record is no letter of this group.
@@ -152,7 +160,9 @@ impl<E: Env> DeadLetters<E> {
             journal,
             scans,
             originals: Vec::new(),
+            log_start: None,
             assumes_committed: false,
+            assumes_unsent: false,
         }))
     }
 
@@ -171,13 +181,20 @@ impl<E: Env> DeadLetters<E> {
         Ok(None)
     }
 
-    /// Lets a letter go back although its record may have been aborted, if its topic no longer has that record.
+    /// Lets a letter go back although its record may have been aborted, if its topic no longer has
+    /// that record.
     pub fn assume_committed(&mut self) {
         self.assumes_committed = true;
     }
 
-    /// Gives a letter without a copy one, if its record is still in its topic. It also finds out whether that record
-    /// was committed.
+    /// Lets a letter of a restored topic go back although it may have been sent, if the journal
+    /// does not tell.
+    pub fn assume_unsent(&mut self) {
+        self.assumes_unsent = true;
+    }
+
+    /// Gives a letter without a copy one, if its record is still in its topic. It also finds out
+    /// whether that record was committed.
     pub async fn restore(&mut self, letter: &mut DeadLetter) -> Result<(), CallError> {
         if letter.lookup != Lookup::Pending {
             return Ok(());
@@ -197,6 +214,10 @@ impl<E: Env> DeadLetters<E> {
     /// For a letter that has a copy after `restore`.
     #[doc(hidden)]
     pub fn obstacle(&self, letter: &DeadLetter) -> Option<Obstacle> {
+        if !self.assumes_unsent && self.journal.earlier(letter) == Earlier::Unknown {
+            return Some(Obstacle::MaybeSent);
+        }
+
         match letter.lookup {
             Lookup::Known(Outcome::Committed) => None,
             Lookup::Known(Outcome::Aborted) => Some(Obstacle::Aborted),
@@ -209,12 +230,21 @@ impl<E: Env> DeadLetters<E> {
     /// Reads a page from `origin` on, if its partition has that offset.
     async fn read_originals(&mut self, origin: &Origin) -> Result<(), CallError> {
         let Origin { ref topic, partition, offset, .. } = *origin;
+        let is_deleted = |start: &Origin| {
+            start.topic == *topic && start.partition == partition && offset < start.offset
+        };
+        if self.log_start.as_ref().is_some_and(is_deleted) {
+            return Ok(());
+        }
+
         let client = &mut self.client;
         let topic = client.find_topic(topic).await?;
         let Some(topic) = topic.filter(|topic| (partition as usize) < topic.leaders.len()) else {
             return Ok(());
         };
-        if offset < client.offset_at(&topic, partition, Position::Start).await? {
+        let start = client.offset_at(&topic, partition, Position::Start).await?;
+        if offset < start {
+            self.log_start = Some(Origin { offset: start, ..origin.clone() });
             return Ok(());
         }
 

@@ -2,7 +2,8 @@
 //!
 //! 1. A claim in the journal binds some letters to a new producer id.
 //! 2. Their records are produced as its first batch. A partition stores that once, whoever sends it.
-//! 3. The journal notes that they were sent. If the topic refuses the records, it releases the claim, and smaller ones follow.
+//! 3. The journal notes that they were sent. If the topic refuses the records, it releases the
+//!    claim, and smaller ones follow.
 //!
 //! Any run may finish the claim of any other one, so runs may be interrupted, and may overlap.
 
@@ -11,6 +12,7 @@ use std::io;
 
 use bytes::Bytes;
 
+use super::history::OriginRun;
 use super::journal::{Claim, Entry, runs};
 use super::letters::{DeadLetter, DeadLetters, Obstacle};
 use super::{PAGE_RECORDS, Scan};
@@ -58,9 +60,11 @@ struct Claimed {
 
 impl<E: Env> DeadLetters<E> {
     /// Sends letters of one page back. Those without a copy are left out. If an earlier run has claimed one of them, all
-    /// letters of that claim are sent. A letter whose record is not known to be committed gets an error as its outcome.
+    /// letters of that claim are sent. A letter whose record is not known to be committed gets an
+    /// error as its outcome.
     ///
-    /// Each letter goes to the topic that it names. Whoever may write letters chooses that, so check it first.
+    /// Each letter goes to the topic that it names. Whoever may write letters chooses that, so
+    /// check it first.
     pub async fn send_back(
         &mut self,
         letters: Vec<DeadLetter>,
@@ -188,7 +192,7 @@ impl<E: Env> DeadLetters<E> {
             Some(Obstacle::Undecided | Obstacle::MaybeAborted) => {
                 letter.has_copy && !claim.is_checked
             }
-            None => false,
+            Some(Obstacle::MaybeSent) | None => false,
         };
         if letters.iter().any(is_uncommitted)
             && !is_stored(&mut self.client, &target.topic, &claim).await?
@@ -245,6 +249,7 @@ impl<E: Env> DeadLetters<E> {
             partition,
             log_end: self.client.offset_at(topic, partition, Position::End).await?,
             is_checked: true,
+            origins: OriginRun::of(letters),
         };
         self.journal.append(&mut self.client, &Entry::Claim(claim)).await?;
         Ok(producer_id)
