@@ -120,7 +120,7 @@ impl Filter {
             let names_schema = Frame::find(&consumed.record, Part::Value)
                 .is_some_and(|frame| frame.may_have_schema());
             let advice = if skip.is_not_json() && names_schema {
-                ". It may have a schema: use `ottla consume --decode`"
+                ". It may have a schema: use --decode"
             } else {
                 ""
             };

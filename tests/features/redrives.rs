@@ -174,3 +174,22 @@ fn the_journal_of_an_earlier_release_counts_before_and_after_a_restore_of_the_le
     machine.run(&format!("{REDRIVE} --assume-unsent --where offset==2"));
     assert_eq!(machine.run("consume jobs -e -o 3"), "b\nc\n");
 }
+
+#[test]
+fn a_filter_sees_the_fields_of_a_letter_with_a_schema_which_goes_back_unchanged() {
+    let machine = Machine::with_open_node("--schema-registry 127.0.0.1:0");
+    set_up_queue(&machine, "");
+    let schema = r#"{"type":"record","name":"Job","fields":[{"name":"shop","type":"int"}]}"#;
+    std::fs::write(machine.path("job.avsc"), schema).unwrap();
+    for topic in ["jobs", "dlq.jobs"] {
+        machine.run(&format!("schema register {topic}-value job.avsc"));
+    }
+    for (offset, job) in (0..).zip([r#"{"shop":6}"#, r#"{"shop":7}"#]) {
+        machine.pipe(job, "produce jobs --schema").succeeds();
+        machine.pipe(job, &format!("{} --schema", letter("jobs", offset))).succeeds();
+    }
+
+    machine.run(&format!("{REDRIVE} --where value.shop==7 --decode"));
+    assert_eq!(machine.run("consume jobs -e -o 2 --decode"), "{\"shop\":7}\n");
+    assert_eq!(machine.run("consume jobs -e -o 2"), machine.run("consume jobs -n 1 -o 1"));
+}

@@ -9,10 +9,12 @@ use ottla_client::client::queue::letters::{DeadLetter, DeadLetters, Obstacle, Or
 use ottla_os::TokioEnv;
 use serde::Serialize;
 
+use crate::decoding::{Decoding, Shown};
 use crate::failure::Failure;
 use crate::filter::{self, Filter};
 use crate::output::warn;
 use crate::refusal::{CONFLICT, NOT_FOUND, OrFail, Tally, failed};
+use crate::registry::RegistryFlags;
 use crate::session::Session;
 
 const EXAMPLES: &str = "\
@@ -38,6 +40,11 @@ pub struct Arguments {
     /// Only the letters for which this CEL expression is true; see below
     #[arg(long = "where", value_name = "EXPRESSION", value_parser = filter::checked)]
     filter: Option<String>,
+    /// Let --where see keys and values with a schema, and integers, as JSON; they go back unchanged
+    #[arg(long, requires = "filter")]
+    decode: bool,
+    #[command(flatten)]
+    registry: RegistryFlags,
     /// Also send letters to a compacted topic, where they replace newer records with their keys
     #[arg(long)]
     overwrite: bool,
@@ -79,6 +86,7 @@ struct Redrive<'a> {
     what: String,
     letters: DeadLetters<TokioEnv>,
     filter: Option<Filter>,
+    decoding: Option<Decoding>,
     /// Whoever may write a letter must not reach other topics by it.
     topics: Vec<String>,
     /// Those of them that need `--overwrite`.
@@ -109,6 +117,11 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
         }
     }
 
+    let mut decoding = None;
+    if arguments.decode {
+        decoding = Some(Decoding::new(arguments.registry.open(client.env(), &admin).await?));
+    }
+
     let stopped =
         format!("the redrive from '{topic}', with its journal '{topic}.redriven', has stopped");
     let letters = DeadLetters::open(client, group, &topic).await.map_err(failed(&stopped))?;
@@ -126,6 +139,7 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
         what: stopped,
         letters,
         filter: arguments.filter.as_deref().map(Filter::new),
+        decoding,
         topics,
         protected,
         unseen: 0,
@@ -203,9 +217,10 @@ impl Redrive<'_> {
         }
 
         if let Some(filter) = &mut self.filter {
-            let mut matching = vec![letter.consumed.clone()];
+            let mut matching =
+                Shown::all(vec![letter.consumed.clone()], self.decoding.as_mut()).await?;
             filter
-                .apply(&mut matching, |record| std::borrow::Cow::Borrowed(record))
+                .apply(&mut matching, Shown::visible)
                 .map_err(|error| Failure::Other(format!("{}: {error}", self.what)))?;
             if matching.is_empty() {
                 self.unseen += u64::from(!letter.has_copy);
