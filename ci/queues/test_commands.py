@@ -130,7 +130,7 @@ def test_a_redrive_takes_no_record_of_a_later_topic(cluster):
     fill(cluster, 1)
 
     assert [row["sent"] for row in rows(cluster, "queue", "redrive", "workers", code=3)] == [0, 0, 0]
-    assert "only the headers of 3 letters" in ottla(cluster, "queue", "redrive", "workers", "--where", 'text == "job"').stderr
+    assert "saw only the headers" in ottla(cluster, "queue", "redrive", "workers", "--where", 'text == "job"', code=3).stderr
 
 
 def test_a_redrive_refuses_a_compacted_topic_and_a_journal_that_has_lost_records(cluster):

@@ -26,6 +26,8 @@ pub struct InFlight {
 pub mod header {
     use crate::records::record::{Header, Record};
 
+    /// Begins the name of each.
+    pub const PREFIX: &str = "__dlq.errors.";
     pub const TOPIC: &str = "__dlq.errors.topic";
     pub const PARTITION: &str = "__dlq.errors.partition";
     pub const OFFSET: &str = "__dlq.errors.offset";
@@ -43,6 +45,6 @@ pub mod header {
 
     /// The headers that no broker has added.
     pub fn of_producer(record: &Record) -> impl Iterator<Item = Header> + use<> {
-        record.headers.iter().filter(|header| !header.key.starts_with(b"__dlq.errors."))
+        record.headers.iter().filter(|header| !header.key.starts_with(PREFIX.as_bytes()))
     }
 }

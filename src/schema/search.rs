@@ -148,6 +148,12 @@ impl Query {
         self.words.is_some()
     }
 
+    /// Whether it looks at the key, at the value, or at a header for which `is_wanted` holds.
+    #[doc(hidden)]
+    pub fn reads_content(&self, is_wanted: fn(&str) -> bool) -> bool {
+        self.words.is_some() || self.slots.has_content(is_wanted)
+    }
+
     /// What must be decoded of a record before it is evaluated.
     #[doc(hidden)]
     pub fn wanted(&self) -> Wanted {

@@ -35,6 +35,8 @@ pub struct Filter {
     read: usize,
     has_matched: bool,
     not_json: usize,
+    /// Those of them that name a schema, and so may have the fields that the filter asks for.
+    pub undecoded: usize,
     /// Skipped for any other reason.
     without_result: usize,
     has_warned_of_types: bool,
@@ -56,6 +58,7 @@ impl Filter {
             has_matched: false,
             read: 0,
             not_json: 0,
+            undecoded: 0,
             without_result: 0,
             has_warned_of_types: false,
         }
@@ -93,6 +96,11 @@ impl Filter {
         Ok(())
     }
 
+    /// Whether it looks at the key, at the value, or at a header for which `is_wanted` holds.
+    pub fn reads_content(&self, is_wanted: fn(&str) -> bool) -> bool {
+        self.query.reads_content(is_wanted)
+    }
+
     /// Says how many records were skipped, if the warnings so far have not named them all.
     pub fn finish(self) {
         if self.is_bare_text && self.read > 0 && !self.has_matched {
@@ -112,18 +120,17 @@ impl Filter {
 
     /// Warns of the first one at once: a misspelt field matches nothing.
     fn on_skipped(&mut self, consumed: &ConsumedRecord, skip: &Skip) {
+        let is_undecoded = skip.is_not_json()
+            && Frame::find(&consumed.record, Part::Value)
+                .is_some_and(|frame| frame.may_have_schema());
+        self.undecoded += usize::from(is_undecoded);
+
         let count = if skip.is_not_json() { &mut self.not_json } else { &mut self.without_result };
         *count += 1;
 
         if *count == 1 {
             let ConsumedRecord { topic, partition, offset, .. } = consumed;
-            let names_schema = Frame::find(&consumed.record, Part::Value)
-                .is_some_and(|frame| frame.may_have_schema());
-            let advice = if skip.is_not_json() && names_schema {
-                ". It may have a schema: use --decode"
-            } else {
-                ""
-            };
+            let advice = if is_undecoded { ". It may have a schema: use --decode" } else { "" };
             output::warn(&format!(
                 "skipping offset {offset} of {topic}-{partition}, and other records that --where has no result for: {}{advice}",
                 self.query.explain(skip)

@@ -189,7 +189,23 @@ fn a_filter_sees_the_fields_of_a_letter_with_a_schema_which_goes_back_unchanged(
         machine.pipe(job, &format!("{} --schema", letter("jobs", offset))).succeeds();
     }
 
+    machine.try_run(&format!("{REDRIVE} --where value.shop==7")).fails(3, "it needs --decode");
     machine.run(&format!("{REDRIVE} --where value.shop==7 --decode"));
     assert_eq!(machine.run("consume jobs -e -o 2 --decode"), "{\"shop\":7}\n");
     assert_eq!(machine.run("consume jobs -e -o 2"), machine.run("consume jobs -n 1 -o 1"));
+}
+
+#[test]
+fn a_filter_that_asks_about_a_deleted_record_fails_the_command() {
+    let machine = Machine::with_open_node("");
+    set_up_queue(&machine, "");
+    let without_copy = format!("{} -H__dlq.errors.copy.omitted=deleted", letter("jobs", 0));
+    machine.pipe("x", &without_copy).succeeds();
+
+    for filter in ["tea", "value.shop==7", r#"headers.trace=="a""#] {
+        machine.try_run(&format!("{REDRIVE} --where {filter}")).fails(3, "saw only the headers");
+    }
+    for filter in ["offset>0", r#"headers["__dlq.errors.topic"]=="other""#] {
+        machine.run(&format!("{REDRIVE} --where {filter}"));
+    }
 }

@@ -74,6 +74,15 @@ impl Slots {
         self.all.is_empty()
     }
 
+    /// Whether one is of the key, of the value, or of a header for which `is_wanted` holds.
+    pub fn has_content(&self, is_wanted: fn(&str) -> bool) -> bool {
+        self.all.iter().any(|slot| match slot {
+            Slot::Topic | Slot::Partition | Slot::Offset | Slot::Timestamp => false,
+            Slot::Header(name) => is_wanted(name),
+            _ => true,
+        })
+    }
+
     pub fn wanted(&self) -> decoder::Wanted {
         let of_part = |tree: &Wanted, wholes: &[Slot]| match wholes
             .iter()

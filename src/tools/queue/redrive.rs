@@ -7,6 +7,7 @@ use ottla_admin::Admin;
 use ottla_admin::queues::{Queue, letters};
 use ottla_client::client::queue::letters::{DeadLetter, DeadLetters, Obstacle, Origin};
 use ottla_os::TokioEnv;
+use ottla_protocol::queue::header;
 use serde::Serialize;
 
 use crate::decoding::{Decoding, Shown};
@@ -76,8 +77,18 @@ struct Row {
 enum Cause {
     OtherTopic,
     NoCopy,
+    OnlyHeaders,
+    Undecoded,
     Compacted,
     Obstacle(Obstacle),
+}
+
+/// What `--where` says of a letter.
+enum Verdict {
+    Match,
+    NoMatch,
+    /// The filter could not see what it asks about, so the letter may be a wanted one.
+    Unseen(Cause),
 }
 
 struct Redrive<'a> {
@@ -91,8 +102,6 @@ struct Redrive<'a> {
     topics: Vec<String>,
     /// Those of them that need `--overwrite`.
     protected: Vec<String>,
-    /// Letters that the filter has left out without seeing their records.
-    unseen: u64,
     rows: BTreeMap<(String, u32), Row>,
     tally: Tally,
 }
@@ -142,7 +151,6 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
         decoding,
         topics,
         protected,
-        unseen: 0,
         rows: BTreeMap::new(),
         tally: Tally::default(),
     };
@@ -157,11 +165,8 @@ pub async fn run(session: Session, arguments: &Arguments) -> Result<(), Failure>
         &["topic", "partition", "sent", "failed"],
         &Vec::from_iter(redrive.rows.into_values()),
     )?;
-    if redrive.unseen > 0 {
-        warn(&format!(
-            "--where saw only the headers of {} letters: they have no copy, and their records were deleted",
-            redrive.unseen
-        ));
+    if let Some(filter) = redrive.filter {
+        filter.finish();
     }
     redrive.tally.finish()
 }
@@ -216,31 +221,44 @@ impl Redrive<'_> {
             self.letters.restore(letter).await.map_err(failed(&self.what))?;
         }
 
-        if let Some(filter) = &mut self.filter {
-            let mut matching =
-                Shown::all(vec![letter.consumed.clone()], self.decoding.as_mut()).await?;
-            filter
-                .apply(&mut matching, Shown::visible)
-                .map_err(|error| Failure::Other(format!("{}: {error}", self.what)))?;
-            if matching.is_empty() {
-                self.unseen += u64::from(!letter.has_copy);
-                return Ok(false);
+        let cause = match self.evaluate(letter).await? {
+            Verdict::NoMatch => return Ok(false),
+            // The letter could not be sent to that topic, whatever the filter would say.
+            Verdict::Unseen(_) if !is_for_target => return Ok(false),
+            Verdict::Unseen(cause) => cause,
+            Verdict::Match if !is_for_target => Cause::OtherTopic,
+            Verdict::Match if !letter.has_copy => Cause::NoCopy,
+            Verdict::Match if self.protected.contains(&letter.origin.topic) => Cause::Compacted,
+            Verdict::Match => {
+                self.letters.restore(letter).await.map_err(failed(&self.what))?;
+                let Some(obstacle) = self.letters.obstacle(letter) else { return Ok(true) };
+                Cause::Obstacle(obstacle)
             }
-        }
-
-        let cause = if !is_for_target {
-            Cause::OtherTopic
-        } else if !letter.has_copy {
-            Cause::NoCopy
-        } else if self.protected.contains(&letter.origin.topic) {
-            Cause::Compacted
-        } else {
-            self.letters.restore(letter).await.map_err(failed(&self.what))?;
-            let Some(obstacle) = self.letters.obstacle(letter) else { return Ok(true) };
-            Cause::Obstacle(obstacle)
         };
         self.on_withheld(letter, cause);
         Ok(false)
+    }
+
+    async fn evaluate(&mut self, letter: &DeadLetter) -> Result<Verdict, Failure> {
+        let Some(filter) = &mut self.filter else { return Ok(Verdict::Match) };
+        let undecoded = filter.undecoded;
+
+        let mut matching =
+            Shown::all(vec![letter.consumed.clone()], self.decoding.as_mut()).await?;
+        filter
+            .apply(&mut matching, Shown::visible)
+            .map_err(|error| Failure::Other(format!("{}: {error}", self.what)))?;
+
+        let is_of_producer = |name: &str| !name.starts_with(header::PREFIX);
+        Ok(if !matching.is_empty() {
+            Verdict::Match
+        } else if !letter.has_copy && filter.reads_content(is_of_producer) {
+            Verdict::Unseen(Cause::OnlyHeaders)
+        } else if filter.undecoded > undecoded {
+            Verdict::Unseen(Cause::Undecoded)
+        } else {
+            Verdict::NoMatch
+        })
     }
 
     async fn send(&mut self, chosen: Vec<DeadLetter>) -> Result<(), Failure> {
@@ -274,6 +292,14 @@ impl Redrive<'_> {
             Cause::OtherTopic => (NOT_FOUND, "--to does not name that topic".into()),
             Cause::NoCopy => {
                 (NOT_FOUND, "its letter has no copy, and the record was deleted".into())
+            }
+            Cause::OnlyHeaders => {
+                let why = "--where saw only the headers of its letter: the record was deleted";
+                (NOT_FOUND, why.into())
+            }
+            Cause::Undecoded => {
+                let why = "--where saw none of its fields: it needs --decode, and its schema";
+                (NOT_FOUND, why.into())
             }
             Cause::Compacted => {
                 let why = "the topic is compacted, so it could replace a newer record";
