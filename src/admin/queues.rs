@@ -129,6 +129,8 @@ pub async fn measure(
     }
 
     let mut counts = Counts::total(&partitions);
+    let others = letters.as_ref().and_then(Letters::count_others);
+    counts.dead = counts.dead.zip(others).map(|(own, others)| own + others);
     counts.oldest_ms.take_if(|_| !knows_all_ages);
     Ok(Status { members: queue.members, topics, counts, partitions, letters, gaps: survey.gaps })
 }

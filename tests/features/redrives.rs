@@ -209,3 +209,14 @@ fn a_filter_that_asks_about_a_deleted_record_fails_the_command() {
         machine.run(&format!("{REDRIVE} --where {filter}"));
     }
 }
+
+#[test]
+fn the_letters_of_a_topic_without_offsets_count_as_dead() {
+    let machine = Machine::with_open_node("");
+    set_up_queue(&machine, "");
+    for topic in ["jobs", "former"] {
+        machine.pipe("job", &letter(topic, 0)).succeeds();
+    }
+
+    assert!(machine.run("queue list --json").contains(r#""dead":2,"#));
+}

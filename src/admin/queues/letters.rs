@@ -31,6 +31,9 @@ pub struct Letters {
     /// For each partition of the queue.
     #[serde(skip)]
     counts: BTreeMap<PartitionId, u64>,
+    /// Those of partitions in which the group has no offsets, or none that the user may see.
+    #[serde(skip)]
+    others: u64,
 }
 
 #[derive(Serialize)]
@@ -70,11 +73,15 @@ pub async fn implied_targets(admin: &Admin, queue: &Queue) -> Result<Option<Vec<
 impl Letters {
     pub(super) fn new(topic: Option<String>, queue: &Queue) -> Letters {
         let counts = queue.progress.keys().map(|id| (id.clone(), 0)).cold_collect();
-        Letters { topic, is_complete: false, newest: Vec::new(), counts }
+        Letters { topic, is_complete: false, newest: Vec::new(), counts, others: 0 }
     }
 
     pub(super) fn count(&self, id: &PartitionId) -> Option<u64> {
         self.counts.get(id).copied().filter(|_| self.is_complete)
+    }
+
+    pub(super) fn count_others(&self) -> Option<u64> {
+        self.is_complete.then_some(self.others)
     }
 
     pub(super) async fn read(
@@ -116,6 +123,7 @@ impl Letters {
     fn include(&mut self, DeadLetter { consumed, origin, .. }: DeadLetter) {
         let Some(count) = self.counts.get_mut(&(origin.topic.clone(), origin.partition as i32))
         else {
+            self.others += 1;
             return;
         };
         *count += 1;
