@@ -6,6 +6,7 @@ import pytest
 from clusters import partitions, wait_until
 from commands import flags, metric, ottla, ottla_json, rows
 from confluent_kafka import KafkaException, Producer
+from confluent_kafka.admin import AdminClient, NewTopic
 
 from .conftest import BACKUP, TIERED, URL, consumed, create, leader, next_point, source, wait_until_offloaded
 
@@ -168,3 +169,49 @@ def test_a_complete_point_that_is_asked_for_after_a_failed_last_one_has_all_reco
     node = new({})
     ottla(None, "restore", *source(folder), "--data-dir", node.data)
     assert consumed(node.start(), "t") == "a\n"
+
+
+def place(cluster, topic, replicas, options=None):
+    """Creates a topic with these brokers for each partition."""
+    admin = AdminClient({"bootstrap.servers": cluster.address, "log_level": 0})
+    admin.create_topics([NewTopic(topic, len(replicas), replica_assignment=replicas, config=options or {})])[topic].result(60)
+
+
+def point_now(target):
+    """The number of a complete point that begins after this call."""
+    made = []
+    wait_until(lambda: made.extend(rows(target, "backup", "now", code=None)) or made)
+    return made[0]["point"]
+
+
+def test_a_restored_topic_ends_each_transaction_as_its_coordinator_did(new, folder):
+    cluster = new(folder | BACKUP | {"offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1}, 3).start()
+    ottla(cluster, "cluster", "health", "--wait", "60s")
+    place(cluster, "ledger", [[1, 2], [1, 3]], {"min.insync.replicas": "2"})
+    first = cluster.nodes[1]
+
+    producers = {}
+    for name in ("paid", "open"):
+        options = {"bootstrap.servers": first.address, "transactional.id": name, "transaction.timeout.ms": 600_000, "log_level": 0}
+        producers[name] = Producer(options)
+        producers[name].init_transactions(60)
+        producers[name].begin_transaction()
+        producers[name].produce("ledger", f"debit-{name}", partition=0)
+        producers[name].produce("ledger", f"credit-{name}", partition=1)
+        assert producers[name].flush(60) == 0
+    ottla(first, "produce", "ledger", "-p", 1, stdin="later\n")
+
+    # Without its follower, partition 1 cannot commit the marker.
+    cluster.nodes[3].stop()
+    producers["paid"].commit_transaction(60)
+    wait_until(lambda: consumed(first, "ledger") == "debit-paid\n")
+    restore = ["restore", *source(folder), "--point", point_now(first), "--topic", "ledger", "--as", "copy"]
+
+    expected = ["credit-paid", "debit-paid", "later"]
+    running = new({}).start()
+    ottla(running, *restore)
+    assert sorted(consumed(running, "copy").split()) == expected
+
+    alone = new({})
+    ottla(None, *restore, "--data-dir", alone.data)
+    assert sorted(consumed(alone.start(), "copy").split()) == expected

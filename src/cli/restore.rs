@@ -104,8 +104,8 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
         return session::run(flags, async |session| {
             let reader =
                 source.open(&session.client.env().clone(), &start, Wanted::Topic(old)).await?;
-            let logs = topic::find_logs(&reader, old, arguments.skip_damaged).await?;
-            topic::restore(session, &reader, &logs, (old, new)).await
+            let stored = topic::find(&reader, old, arguments.skip_damaged).await?;
+            topic::restore(session, &reader, &stored, (old, new)).await
         });
     }
     restore_node(arguments, start, names)

@@ -10,6 +10,7 @@ use ottla_client::client::offsets::Position;
 use ottla_config::config::builder::StartupConfig;
 use ottla_config::config::store::StoreUrl;
 use ottla_os::TokioEnv;
+use ottla_server::server::restore::transactions::needed_coordinator_topic;
 use ottla_storage::remote::bucket::{Bucket, split_damage};
 use ottla_storage::remote::catalog::Catalog;
 use ottla_storage::remote::point::RestorePoint;
@@ -168,13 +169,9 @@ impl Source {
         wanted: Wanted<'_>,
     ) -> Result<PointReader, Failure> {
         let reader = PointReader::open(&points.bucket, point).await.map_err(store_failure)?;
-        let is_wanted = |id: &TopicIdPartition| wanted.has(&reader, id.0);
-        let stale: Vec<String> = reader
-            .point
-            .stale
-            .iter()
-            .copied()
-            .filter(is_wanted)
+        let stale: Vec<String> = wanted
+            .stale_partitions(&reader, &reader.point)
+            .into_iter()
             .map(|id| partition_name(&reader, id))
             .collect();
         if stale.is_empty() {
@@ -193,7 +190,7 @@ impl Source {
         }
 
         let advice = format!("{partial}; --point {} takes it all the same", reader.point.id.number);
-        let earlier = points.last_without_stale(&reader.point, &is_wanted).await?;
+        let earlier = points.last_without_stale(&reader, wanted).await?;
         let earlier = earlier.ok_or_else(|| not_found(advice.clone()))?;
         output::warn(&advice);
         PointReader::open(&points.bucket, earlier).await.map_err(store_failure)
@@ -208,12 +205,23 @@ impl<'a> Wanted<'a> {
         }
     }
 
-    fn has(self, reader: &PointReader, id: TopicId) -> bool {
-        let name = reader.image.topic_by_id(id).map(|topic| &*topic.name);
+    /// The partitions that the restore needs and `point` lacks. `reader` tells the names of topics.
+    fn stale_partitions(self, reader: &PointReader, point: &RestorePoint) -> Vec<TopicIdPartition> {
+        let id_of = |name: &str| reader.image.topic(name).map(|topic| topic.id);
+        let mut stale = point.stale.clone();
+
         match self {
-            Wanted::Topic(wanted) => name == Some(wanted),
-            Wanted::AllBut(names) => name.is_none_or(|name| !names.contains(name)),
+            Wanted::Topic(name) => {
+                let topic = id_of(name);
+                let coordinator = topic.and_then(|id| needed_coordinator_topic(reader, point, id));
+                stale.retain(|(id, _)| [topic, coordinator].contains(&Some(*id)));
+            }
+            Wanted::AllBut(names) => {
+                let unwanted: Vec<TopicId> = names.iter().filter_map(|name| id_of(name)).collect();
+                stale.retain(|(id, _)| !unwanted.contains(id));
+            }
         }
+        stale
     }
 }
 
@@ -244,14 +252,15 @@ impl Points {
 
     async fn last_without_stale(
         &self,
-        partial: &RestorePoint,
-        is_wanted: &dyn Fn(&TopicIdPartition) -> bool,
+        reader: &PointReader,
+        wanted: Wanted<'_>,
     ) -> Result<Option<RestorePoint>, Failure> {
+        let partial = &reader.point;
         let mut numbers = (self.catalog.first..partial.id.number).rev().take(PARTIAL_POINTS_MAX);
         while let Some(point) =
             self.bucket.readable_point(&mut numbers).await.map_err(store_failure)?
         {
-            if !point.stale.iter().any(is_wanted) {
+            if wanted.stale_partitions(reader, &point).is_empty() {
                 return Ok(Some(point));
             }
         }

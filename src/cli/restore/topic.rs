@@ -17,6 +17,8 @@ use ottla_os::TokioEnv;
 use ottla_protocol::error::ErrorCode;
 use ottla_protocol::records::batch::Batch;
 use ottla_protocol::records::build::NewRecord;
+use ottla_server::server::restore::transactions::CommitDecisions;
+use ottla_storage::remote::bucket::RemoteError;
 use ottla_storage::remote::point_reader::{PointReader, StoredLog};
 use serde_json::json;
 
@@ -41,11 +43,18 @@ const OPTIONS: [(&str, &str); 3] = [
     ("message.timestamp.before.max.ms", "9223372036854775807"),
 ];
 
-pub async fn find_logs(
+/// What a point has of one topic.
+pub struct StoredTopic {
+    logs: Vec<StoredLog>,
+    decisions: CommitDecisions,
+}
+
+/// Finds all damage that shows without the topic's records, before anything is created.
+pub async fn find(
     reader: &PointReader,
     name: &str,
     skips_damaged: bool,
-) -> Result<Vec<StoredLog>, Failure> {
+) -> Result<StoredTopic, Failure> {
     if reader.image.is_excluded_from_backup(name) {
         let line = format!(
             "{} has no records of topic {name}: backup.exclude.topics names it",
@@ -54,22 +63,17 @@ pub async fn find_logs(
         return Err(Failure::Request { code: NOT_FOUND, line });
     }
 
-    let topic = reader.image.topic(name).expect("the point was chosen for it").id;
-    if !skips_damaged {
-        return reader.logs(&|id| id.0 == topic).await.map_err(store_failure).map_err(with_remedy);
-    }
-
-    let mut logs = reader.logs_with_holes(&|id| id.0 == topic).await.map_err(store_failure)?;
-    for log in &mut logs {
-        *log = reader.salvage(log, log.cut.start).await.map_err(store_failure)?;
-    }
-    Ok(logs)
+    let topic = reader.image.topic(name).expect("the point was chosen for it");
+    let failure = |error: RemoteError| with_remedy(store_failure(error));
+    let decisions = CommitDecisions::read(reader, topic, skips_damaged).await.map_err(failure)?;
+    let logs = reader.logs_of_topic(topic.id, skips_damaged).await.map_err(failure)?;
+    Ok(StoredTopic { logs, decisions })
 }
 
 pub async fn restore(
     mut session: Session,
     reader: &PointReader,
-    logs: &[StoredLog],
+    StoredTopic { logs, decisions }: &StoredTopic,
     (old, new): (&str, &str),
 ) -> Result<(), Failure> {
     let what = &format!("topic {new} cannot be restored");
@@ -113,7 +117,7 @@ pub async fn restore(
         writer.producer.init_producer_id().await.map_err(failed(what))?;
         for log in logs {
             let (hidden, mut batches) = (
-                reader.uncommitted(log).await.map_err(store_failure)?,
+                decisions.uncommitted(reader, log).await.map_err(store_failure)?,
                 reader.batches(log, log.cut.start),
             );
             while let Some(mut some) = batches.next().await.map_err(store_failure)? {
@@ -130,7 +134,8 @@ pub async fn restore(
     };
     let (records, id) = (copying.await.map_err(partly)?, reader.point.id);
     drop(bar);
-    let missing = missing_records(reader, logs, &BTreeSet::new());
+    let mut missing = missing_records(reader, logs, &BTreeSet::new());
+    missing.extend(missing_records(reader, &decisions.damaged, &BTreeSet::new()));
     if output.json {
         output.object(&json!({"point": id.number, "time_ms": id.time_ms, "topic": new, "records": records, "missing": missing}))?;
     }

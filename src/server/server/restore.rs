@@ -29,11 +29,13 @@ use crate::security::sasl::scram_argument;
 use crate::server::node::RunError;
 use crate::server::restore::layout::{RestoreLayout, RestoreOptions};
 use crate::server::restore::logs::{LogWriter, write_offset_files};
+use crate::server::restore::transactions::CommitDecisions;
 use crate::server::store::given_cluster_id;
 use crate::types::NodeId;
 
 pub mod layout;
 mod logs;
+pub mod transactions;
 
 /// Each holds about one object in memory.
 const LOGS_AT_ONCE: usize = 16;
@@ -64,7 +66,7 @@ pub struct Restored {
     pub cluster_id: String,
     /// The topics whose older records stay in the store.
     pub tiered_topics: usize,
-    /// The logs of this node that have holes.
+    /// The logs that this node has read, and that have holes.
     pub damaged: Vec<StoredLog>,
 }
 
@@ -96,6 +98,7 @@ async fn write_directories(
     let layout = RestoreLayout::new(&reader.point, &reader.image, options, config)
         .with_facts(config, &sources);
     let cluster_id = given_cluster_id(start).unwrap_or(&layout.id).to_owned();
+    let decisions = read_decisions(reader, options).await?;
     let mut logs = find_logs(reader, &layout, options, node).await?;
     if let Some(own) = &own {
         let store_id = layout.id.clone();
@@ -122,6 +125,7 @@ async fn write_directories(
         layout: &layout,
         start,
         own: own.as_ref(),
+        decisions: decisions.as_ref(),
         on_read: &|bytes| on_progress(bytes, total),
     };
     let directories = config.data_dirs();
@@ -150,6 +154,7 @@ async fn write_directories(
         disk.sync_dir(path).await.map_err(disk_error(path))?;
     }
     logs.retain(|log| !log.holes.is_empty());
+    logs.extend(decisions.into_iter().flat_map(|decisions| decisions.damaged));
     Ok(Restored { cluster_id, tiered_topics: layout.tiered.len(), damaged: logs })
 }
 
@@ -184,9 +189,18 @@ async fn check_log(
         return reader.salvage(log, layout.local_start(log)).await;
     }
 
-    let missing = reader.bucket.missing_objects(log.id, &log.segments).await?;
-    let error = log.holes.first().map(|hole| &hole.error).or(missing.values().next());
-    error.map_or_else(|| Ok(log.clone()), |error| Err(error.clone()))
+    reader.require_whole(log).await.map(|()| log.clone())
+}
+
+/// `None` for a whole cluster, whose coordinators end the open transactions.
+async fn read_decisions(
+    reader: &PointReader,
+    options: &RestoreOptions,
+) -> Result<Option<CommitDecisions>, RemoteError> {
+    match options.topic.as_ref().and_then(|(name, _)| reader.image.topic(name)) {
+        Some(topic) => CommitDecisions::read(reader, topic, options.skips_damaged).await.map(Some),
+        None => Ok(None),
+    }
 }
 
 /// With `--cluster-id`, only this keeps the logs of one point from being served under the metadata of another.

@@ -154,6 +154,12 @@ impl RestorePoint {
     }
 }
 
+impl CutOffsets {
+    pub fn has_open_transaction(self) -> bool {
+        self.stable_end < self.end
+    }
+}
+
 impl PartitionPoint {
     pub fn has_packs(&self) -> bool {
         self.segments_end < self.cut.end

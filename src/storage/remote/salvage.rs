@@ -7,9 +7,34 @@ use std::collections::BTreeSet;
 
 use super::bucket::{RemoteError, split_damage};
 use super::point_reader::{Hole, PointReader, StoredLog};
-use crate::types::Offset;
+use crate::types::{Offset, TopicId};
 
 impl PointReader {
+    /// The logs of one topic. Only with `skips_damaged` do they have holes. Without it, a missing
+    /// segment is an error here, and a corrupt one when it is read.
+    pub async fn logs_of_topic(
+        &self,
+        topic: TopicId,
+        skips_damaged: bool,
+    ) -> Result<Vec<StoredLog>, RemoteError> {
+        let mut logs = self.logs_with_holes(&|id| id.0 == topic).await?;
+        for log in &mut logs {
+            if skips_damaged {
+                *log = self.salvage(log, log.cut.start).await?;
+            } else {
+                self.require_whole(log).await?;
+            }
+        }
+        Ok(logs)
+    }
+
+    /// Fails if the log has a hole, or lacks a segment. No records are read.
+    pub async fn require_whole(&self, log: &StoredLog) -> Result<(), RemoteError> {
+        let missing = self.bucket.missing_objects(log.id, &log.segments).await?;
+        let error = log.holes.first().map(|hole| &hole.error).or(missing.values().next());
+        error.map_or(Ok(()), |error| Err(error.clone()))
+    }
+
     /// Returns the log with all its holes. If it is intact, the segments below `from` are only looked up, and not read.
     pub async fn salvage(&self, log: &StoredLog, from: Offset) -> Result<StoredLog, RemoteError> {
         let is_intact = from > log.cut.start

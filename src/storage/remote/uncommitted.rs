@@ -8,10 +8,17 @@ use crate::protocol::records::batch::BatchHeader;
 use crate::remote::bucket::RemoteError;
 use crate::remote::format::folder_of;
 use crate::remote::point_reader::{PointReader, StoredLog};
-use crate::types::{Offset, ProducerId};
+use crate::types::{Offset, ProducerId, ProducerIdAndEpoch};
 
-/// The first offset of each aborted or open transaction, by its producer and its last offset.
+/// The first offset of each transaction that is not committed, by its producer and its last offset.
 pub struct UncommittedBatches(BTreeMap<(ProducerId, Offset), Offset>);
+
+/// The transactions of the batches that no index covers.
+struct LogTail {
+    aborted: UncommittedBatches,
+    /// The transactions without a marker, by their first offsets.
+    open: BTreeMap<Offset, ProducerIdAndEpoch>,
+}
 
 impl UncommittedBatches {
     pub fn contains(&self, batch: &BatchHeader) -> bool {
@@ -30,10 +37,21 @@ impl UncommittedBatches {
 }
 
 impl PointReader {
-    /// Below the last stable offset the indexes have the answer. Only the later batches are read.
-    pub async fn uncommitted(&self, log: &StoredLog) -> Result<UncommittedBatches, RemoteError> {
-        let (mut found, mut producers) =
-            (UncommittedBatches(BTreeMap::new()), ProducerStates::default());
+    /// A transaction without a marker may be committed all the same. `is_committed` tells what its
+    /// coordinator had decided.
+    pub async fn uncommitted(
+        &self,
+        log: &StoredLog,
+        is_committed: &(dyn Fn(ProducerIdAndEpoch) -> bool + Sync),
+    ) -> Result<UncommittedBatches, RemoteError> {
+        let LogTail { aborted: mut found, open } = self.read_tail(log).await?;
+        for (first, producer) in open {
+            if !is_committed(producer) {
+                found.add(producer.id, first, log.cut.end);
+            }
+        }
+
+        // Below the last stable offset the indexes have the answer.
         let has_indexes = log.decided_end() > log.cut.start;
         for segment in if has_indexes { &log.segments[..] } else { &[] } {
             let index = self
@@ -43,6 +61,24 @@ impl PointReader {
                 .await?;
             index.aborted.iter().for_each(|it| found.add(it.producer, it.first, it.last));
         }
+        Ok(found)
+    }
+
+    /// The producers whose transactions have no marker in `log`, in the order of their first records.
+    pub async fn open_transactions(
+        &self,
+        log: &StoredLog,
+    ) -> Result<Vec<ProducerIdAndEpoch>, RemoteError> {
+        if !log.cut.has_open_transaction() {
+            return Ok(Vec::new());
+        }
+
+        Ok(self.read_tail(log).await?.open.into_values().collect())
+    }
+
+    async fn read_tail(&self, log: &StoredLog) -> Result<LogTail, RemoteError> {
+        let mut aborted = UncommittedBatches(BTreeMap::new());
+        let mut producers = ProducerStates::default();
         let mut batches = self.batches(log, log.decided_end());
         while let Some(some) = batches.next().await? {
             for batch in some {
@@ -50,19 +86,20 @@ impl PointReader {
                     .and_then(|marker| producers.on_marker(&batch, marker))
                 {
                     Some(ended) if ended.aborted => {
-                        found.add(ended.producer, ended.first, ended.last)
+                        aborted.add(ended.producer, ended.first, ended.last)
                     }
                     _ if batch.is_control() => {}
                     _ => producers.on_data_batch(&batch),
                 }
             }
         }
+
+        let mut open = BTreeMap::new();
         for (id, producer) in producers.iter() {
-            producer
-                .current_txn_first_offset()
-                .into_iter()
-                .for_each(|first| found.add(id, first, log.cut.end));
+            if let Some(first) = producer.current_txn_first_offset() {
+                open.insert(first, ProducerIdAndEpoch { id, epoch: producer.epoch() });
+            }
         }
-        Ok(found)
+        Ok(LogTail { aborted, open })
     }
 }

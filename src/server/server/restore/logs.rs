@@ -24,11 +24,13 @@ use crate::log::recovery::CheckpointState;
 use crate::log::write_error::WriteError;
 use crate::metadata::image::ConfigResource;
 use crate::partition::maintenance::log_config;
+use crate::protocol::records::batch::Batch;
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::format::{ObjectError, folder_of, manifest_key};
 use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::remote::point_reader::{PointReader, StoredLog};
 use crate::server::restore::layout::RestoreLayout;
+use crate::server::restore::transactions::CommitDecisions;
 use crate::types::cold::ColdCollect;
 use crate::types::{LeaderEpoch, Offset};
 
@@ -38,6 +40,8 @@ pub(super) struct LogWriter<'a> {
     pub start: &'a StartupConfig,
     /// The store of the new cluster.
     pub own: Option<&'a Bucket>,
+    /// Only for a topic that is restored without its cluster.
+    pub decisions: Option<&'a CommitDecisions>,
     pub on_read: &'a (dyn Fn(u64) + Sync),
 }
 
@@ -92,6 +96,12 @@ impl LogWriter<'_> {
                 .error(&folder_of(stored.id), ObjectError::Corrupt)
                 .into());
         }
+        for batch in self.closing_batches(stored).await? {
+            let batch = batch.at_offset(log.end(), stored.cut.leader_epoch);
+            log.append_as_follower(&[batch], LeaderEpoch(i32::MAX), now_ms)
+                .map_err(|error| failed(&error))?;
+            log.on_high_watermark(log.end());
+        }
         log.raise_start(start);
         checkpoint(&mut log, |log| log.begin_close(false)).await.map_err(disk_error(&path))?;
         // Without a manifest the leader would miss the records below its start.
@@ -110,6 +120,15 @@ impl LogWriter<'_> {
                 cleaned_end,
             },
         ))
+    }
+
+    /// The batches that follow the stored ones. They are the same on each replica.
+    async fn closing_batches(&self, stored: &StoredLog) -> Result<Vec<Batch>, RemoteError> {
+        let Some(decisions) = self.decisions else { return Ok(Vec::new()) };
+
+        let markers = decisions.markers(self.reader, stored).await?;
+        let time_ms = self.reader.point.id.time_ms;
+        Ok(markers.into_iter().map(|marker| marker.to_batch(time_ms)).collect())
     }
 
     /// The node of each replica writes the same one.
