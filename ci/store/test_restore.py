@@ -2,6 +2,7 @@
 
 import shutil
 
+import brokers
 import pytest
 from clusters import partitions, wait_until
 from commands import flags, metric, ottla, ottla_json, rows
@@ -9,6 +10,7 @@ from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from .conftest import BACKUP, TIERED, URL, consumed, create, leader, next_point, source, wait_until_offloaded
+from .test_deployments import configure
 
 
 @pytest.mark.parametrize("begun", ["before", "after"])
@@ -215,3 +217,72 @@ def test_a_restored_topic_ends_each_transaction_as_its_coordinator_did(new, fold
     alone = new({})
     ottla(None, *restore, "--data-dir", alone.data)
     assert sorted(consumed(alone.start(), "copy").split()) == expected
+
+
+def restore_node(node, folder, point, code=0):
+    """With the cluster id that the node also gets if it starts empty."""
+    config = ["--config", node.directory / "server.properties"]
+    return ottla(None, "restore", *source(folder), *config, "--point", point, "--cluster-id", brokers.CLUSTER_ID, code=code)
+
+
+@pytest.fixture
+def spread(new, folder):
+    """A point with a record in each partition of `single`, which has one replica, and in `triple`."""
+    old = new(folder | BACKUP, 3).start()
+    ottla(old, "cluster", "health", "--wait", "60s")
+    place(old, "single", [[1], [2], [3]])
+    place(old, "triple", [[3, 1, 2]])
+    for topic, partition in [("single", 0), ("single", 1), ("single", 2), ("triple", 0)]:
+        ottla(old, "produce", topic, "-p", partition, stdin="a\n")
+
+    point = point_now(old)
+    old.discard()
+    return point
+
+
+@pytest.mark.parametrize("lacks", ["all", "a directory"])
+def test_a_broker_without_its_restored_logs_is_a_replaced_disk(new, folder, spread, lacks):
+    cluster = new({}, 3)
+    third = cluster.nodes[3]
+    for node in (1, 2):
+        restore_node(cluster.nodes[node], folder, spread)
+    if lacks == "a directory":
+        configure(third, {"log.dirs": f"{third.data},{third.data}2"})
+        restore_node(third, folder, spread)
+        configure(third, {"log.dirs": third.data})
+
+    cluster.start().wait_until_in_sync("triple")
+    assert consumed(cluster, "triple") == "a\n"
+    wait_until(lambda: [partitions(third, "single")[index]["leader_id"] for index in range(3)] == [1, 2, -1])
+    assert "lacks the logs of its cluster's restore" in third.log.read_text()
+    ottla(cluster, "cluster", "health", code=10)
+
+
+def test_a_node_is_restored_after_the_others_have_started_but_not_after_it_has_run(new, folder, spread, tmp_path):
+    cluster = new({URL: folder[URL] + "-new"}, 3)
+    third = cluster.nodes.pop(3)
+    for node in cluster.nodes.values():
+        restore_node(node, folder, spread)
+    cluster.start()
+    wait_until((tmp_path / "store-new/brokers/1").exists)
+
+    restore_node(third, folder, spread)
+    cluster.nodes[3] = third
+    ottla(cluster.start(), "cluster", "health", "--wait", "60s")
+    assert consumed(cluster, "single") == "a\n" * 3
+
+    wait_until((tmp_path / "store-new/brokers/3").exists)
+    third.kill()
+    shutil.rmtree(third.data)
+    assert "is in use" in restore_node(third, folder, spread, code=4).stderr
+
+
+def test_a_restored_node_does_not_join_a_cluster_that_empty_nodes_have_begun(new, folder, spread):
+    cluster = new({}, 3)
+    third = cluster.nodes.pop(3)
+    restore_node(third, folder, spread)
+    cluster.start()
+
+    refused = ottla(None, "serve", "--config", third.directory / "server.properties", code=65)
+    assert "was restored, and its cluster was not" in refused.stderr
+    assert (third.data / "single-2").exists()

@@ -77,6 +77,13 @@ impl Subscription {
         self.committed.wait_for(|image| image.provenance.end >= end).await.is_ok()
     }
 
+    /// The committed image, as soon as it has the first records of the cluster. A follower may catch
+    /// up before the first active controller has written them. `None` if the controller has stopped.
+    pub async fn wait_for_first_records(&mut self) -> Option<Arc<MetadataImage>> {
+        let image = self.committed.wait_for(|image| !image.features.is_empty()).await.ok()?;
+        Some(image.clone())
+    }
+
     /// The next image, and its changes since the previous one. `None` if the controller has stopped.
     pub async fn next(&mut self) -> Option<(MetadataDelta, Arc<MetadataImage>)> {
         let last = &self.last;

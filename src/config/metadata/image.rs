@@ -215,6 +215,11 @@ impl BrokerRegistration {
         addresses.collect::<Vec<_>>().join(", ")
     }
 
+    /// A restore has registered this broker, and no process has done so since.
+    pub fn has_never_run(&self) -> bool {
+        self.epoch.0 == 0 && self.endpoints.is_empty()
+    }
+
     /// An active broker may lead partitions and be in an ISR.
     pub fn is_active(&self) -> bool {
         !self.fenced && !self.in_controlled_shutdown

@@ -45,6 +45,10 @@ use crate::types::{BrokerEpoch, DirectoryId, NodeId};
 #[cfg(test)]
 mod tests;
 
+/// The `previous_broker_epoch` of a broker that a restore has registered, if it lacks the restored
+/// logs. Other controllers take it for a crash, as they do -1.
+pub const EPOCH_WITHOUT_RESTORE: i64 = -2;
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 enum RegistrationError {
     #[error("broker {} belongs to cluster {theirs}, this is {ours}", id.0)]
@@ -139,14 +143,16 @@ fn restart_changes(
     broker_presence.has_crashed = before.is_none_or(|it| it.epoch.0 != *previous_broker_epoch);
     broker_presence.syncs_by_default = syncs_by_default(context, request);
     // A restore registers brokers that have never run, and syncs their logs.
-    broker_presence.has_crashed &=
-        !before.is_some_and(|it| it.epoch.0 == 0 && it.endpoints.is_empty());
+    let is_first_start = before.is_some_and(|broker| broker.has_never_run());
+    broker_presence.has_crashed &= !is_first_start;
+    let lacks_restore = is_first_start && *previous_broker_epoch == EPOCH_WITHOUT_RESTORE;
     // Its disk tells of a clean stop before its last start, so it is a backup.
     let is_backup = before.is_some_and(|it| (0..it.epoch.0).contains(previous_broker_epoch));
     // A broker tells late where it has put a replica, or moved it. So any one may have been on the old disk.
     let is_new = |id| !directories.contains(id) && !is_assigned(context.image, *id);
-    let has_other_disks =
-        !lost.is_empty() || (!directories.is_empty() && log_dirs.iter().any(is_new));
+    let has_other_disks = lacks_restore
+        || !lost.is_empty()
+        || (!directories.is_empty() && log_dirs.iter().any(is_new));
     // Nothing is known of the disks of a broker that an operator had removed.
     broker_presence.has_lost_records = before.is_none() || is_backup || has_other_disks;
     let mut records = Vec::new();

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 
 use super::health::Stage;
 use super::monitor::{Monitor, Supervisor};
+use super::restore::origin;
 use super::security::{NodeSecurity, SecurityError};
 use super::{BoundListener, Limits, ListenError, Server, audit, bind, format};
 use crate::broker::Broker;
@@ -38,6 +39,7 @@ use crate::env::clock::Clock;
 use crate::env::erased::{Boxed, DynEnv};
 use crate::env::nonblocking::never_blocking;
 use crate::log::LogConfig;
+use crate::metadata::handle::Subscription;
 use crate::metadata::image::{Endpoint, MetadataImage};
 use crate::protocol::messages::broker_registration_request::BrokerRegistrationRequest;
 use crate::protocol::wire::Text;
@@ -399,13 +401,13 @@ async fn start_on(
         registration::register_controller(env, &handle, id, incarnation_id, &controllers).await?;
     }
     if membership.is_broker {
+        let registration = with_origin(registration, &broker, &mut updates).await?;
         let (epoch, at) = registration::register(env, &handle, registration.clone()).await?;
         // With older metadata, logs of newer topics would look stray.
         require_published(updates.wait_until_committed(at).await)?;
         monitor.set_stage(Stage::RecoveringLogs);
         broker.start(Some(epoch), updates, publisher, disks.logs);
         require_published(published.wait_until_published(at).await)?;
-        super::restore::check_restore_id(&broker).await?;
         monitor.set_stage(Stage::Unfencing);
         let had_elr = broker.image().elr_enabled();
         serve_clients(&broker, &server, for_clients, registration).await?;
@@ -420,6 +422,18 @@ async fn start_on(
         directory.files.remove_log_later(path, Duration::ZERO);
     }
     Ok(Node { ready, metadata, membership, quorum, broker, server, shutdown_grace })
+}
+
+/// Compares the directories with the restore that the cluster comes from, if any.
+async fn with_origin(
+    mut registration: BrokerRegistrationRequest,
+    broker: &Broker,
+    updates: &mut Subscription,
+) -> Result<BrokerRegistrationRequest, RunError> {
+    let image = updates.wait_for_first_records().await.ok_or(RunError::Unpublished)?;
+    let settings = broker.settings();
+    origin::check(broker.env().disk(), &settings.config, &image, &mut registration).await?;
+    Ok(registration)
 }
 
 fn require_published(has_arrived: bool) -> Result<(), RunError> {

@@ -3,7 +3,7 @@
 //!
 //! | Durable step | A start after it |
 //! |---|---|
-//! | 1. Each log directory gets the folder `restore.unfinished`, is formatted, and gets the file `restore.id` | is refused |
+//! | 1. Each log directory gets the folder `restore.unfinished`, is formatted, and gets the files of `origin` | is refused |
 //! | 2. The logs are written, the manifests in the new store, and the checkpoints | is refused |
 //! | 3. The metadata is written, as the bootstrap snapshot | is refused |
 //! | 4. The folders of step 1 are removed | serves |
@@ -12,17 +12,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::format::{self, FirstVoters};
-use crate::broker::Broker;
 use crate::config::builder::{ExpectedCluster, StartupConfig};
 use crate::controller::driver;
-use crate::directory::error::{DirectoryError, UNFINISHED_RESTORE};
+use crate::directory::error::UNFINISHED_RESTORE;
 use crate::directory::startup;
 use crate::env::Env;
 use crate::env::disk::Disk;
-use crate::env::erased::Boxed;
-use crate::log::atomic_write::{self, write_atomically};
+use crate::env::erased::{Boxed, DynEnv};
 use crate::remote::bucket::{Bucket, RemoteError};
-use crate::remote::identity::{IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
+use crate::remote::identity::{BROKERS, IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
 use crate::remote::parallel::try_at_once;
 use crate::remote::point_reader::{PointReader, StoredLog};
 use crate::security::sasl::scram_argument;
@@ -35,11 +33,11 @@ use crate::types::NodeId;
 
 pub mod layout;
 mod logs;
+pub(super) mod origin;
 pub mod transactions;
 
 /// Each holds about one object in memory.
 const LOGS_AT_ONCE: usize = 16;
-const ID_FILE: &str = "restore.id";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
@@ -50,7 +48,7 @@ pub enum RestoreError {
     )]
     SameStore(String),
     #[error(
-        "{0} is in use; restore all nodes with the same --point and flags before one starts, or take a new prefix. Nothing was changed"
+        "{0} is in use; restore each node with the same --point and flags before its first start, or take a new prefix. Nothing was changed"
     )]
     StoreInUse(String),
     #[error(transparent)]
@@ -103,22 +101,11 @@ async fn write_directories(
     if let Some(own) = &own {
         let store_id = layout.id.clone();
         let identity = StoreIdentity { cluster_id: cluster_id.clone(), store_id, is_used: false };
-        take_store(own, &reader.bucket, identity).await?;
+        take_store(own, &reader.bucket, identity, node).await?;
     }
     let start =
         &StartupConfig { cluster: ExpectedCluster::Exactly(cluster_id.clone()), ..start.clone() };
-    // Formatted first, a directory would start as an empty cluster after a crash.
-    for path in &paths {
-        disk.create_dir_all(&path.join(UNFINISHED_RESTORE)).map_err(disk_error(path))?;
-        disk.sync_dir(path).await.map_err(disk_error(path))?;
-    }
-    startup::format(env, config, &start.cluster, voters.directory_of(node))
-        .await
-        .map_err(RunError::from)?;
-    for path in &paths {
-        let written = write_atomically(disk, &path.join(ID_FILE), layout.id.as_bytes()).await;
-        written.map_err(|error| disk_error(path)(error.into_io()))?;
-    }
+    format_unfinished(env, start, voters, &layout.id).await?;
     let total = logs.iter().map(|it| it.bytes_from(layout.local_start(it))).sum();
     let writer = LogWriter {
         reader,
@@ -156,6 +143,31 @@ async fn write_directories(
     logs.retain(|log| !log.holes.is_empty());
     logs.extend(decisions.into_iter().flat_map(|decisions| decisions.damaged));
     Ok(Restored { cluster_id, tiered_topics: layout.tiered.len(), damaged: logs })
+}
+
+async fn format_unfinished(
+    env: &DynEnv,
+    start: &StartupConfig,
+    voters: &FirstVoters,
+    restore_id: &str,
+) -> Result<(), RestoreError> {
+    let disk = env.disk();
+    let config = &start.config;
+    let paths = startup::paths(config);
+
+    // Formatted first, a directory would start as an empty cluster after a crash.
+    for path in &paths {
+        disk.create_dir_all(&path.join(UNFINISHED_RESTORE)).map_err(disk_error(path))?;
+        disk.sync_dir(path).await.map_err(disk_error(path))?;
+    }
+
+    let metadata_id = voters.directory_of(NodeId(config.node_id));
+    startup::format(env, config, &start.cluster, metadata_id).await.map_err(RunError::from)?;
+    for path in &paths {
+        let marked = origin::mark_directory(disk, path, restore_id, config).await;
+        marked.map_err(|error| disk_error(path)(error.into_io()))?;
+    }
+    Ok(())
 }
 
 /// The logs of this node. A missing segment is noticed also if it would stay in the store.
@@ -203,19 +215,6 @@ async fn read_decisions(
     }
 }
 
-/// With `--cluster-id`, only this keeps the logs of one point from being served under the metadata of another.
-pub(super) async fn check_restore_id(broker: &Broker) -> Result<(), DirectoryError> {
-    let Some(expected) = broker.image().restore_id().map(str::to_owned) else { return Ok(()) };
-    for path in startup::paths(&broker.settings().config) {
-        // A directory that was added later has no such file, and one that cannot be read is offline.
-        let found = atomic_write::read(broker.env().disk(), &path.join(ID_FILE)).await;
-        if found.ok().flatten().is_some_and(|found| found != expected) {
-            return Err(DirectoryError::OtherRestore { path });
-        }
-    }
-    Ok(())
-}
-
 fn check_empty(disk: &impl Disk, path: &Path) -> Result<(), RestoreError> {
     match disk.list(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(disk_error(path)(error)),
@@ -230,6 +229,7 @@ async fn take_store(
     own: &Bucket,
     source: &Bucket,
     identity: StoreIdentity,
+    node: NodeId,
 ) -> Result<(), RestoreError> {
     if own.url() == source.url() {
         return Err(RestoreError::SameStore(own.url().to_owned()));
@@ -242,7 +242,13 @@ async fn take_store(
             own.create_identity(&identity.cluster_id, identity.store_id.clone()).await?
         }
     };
-    if found == identity { Ok(()) } else { Err(RestoreError::StoreInUse(own.url().to_owned())) }
+
+    // The other nodes may have started without this one. Its mark shows whether it has run, too.
+    let is_of_this_restore = StoreIdentity { is_used: false, ..found } == identity;
+    if !is_of_this_restore || own.exists(&format!("{BROKERS}/{}", node.0)).await? {
+        return Err(RestoreError::StoreInUse(own.url().to_owned()));
+    }
+    Ok(())
 }
 
 fn disk_error(path: &Path) -> impl Fn(io::Error) -> RestoreError {

@@ -39,6 +39,12 @@ pub enum DirectoryError {
     )]
     OtherRestore { path: PathBuf },
     #[error(
+        "{} was restored, and its cluster was not: other nodes have begun it with empty disks. \
+         Empty the directories of all nodes, and restore each of them before one starts",
+        path.display()
+    )]
+    ClusterNotRestored { path: PathBuf },
+    #[error(
         "{} belongs to cluster {found}, {expected} expected. Start the node with the cluster it \
          belongs to, or choose another directory",
         path.display()
