@@ -152,5 +152,11 @@ def next_point(store):
     return found[0]
 
 
+def last_complete(store):
+    """The flag for the last complete point. Brokers that are killed one by one may leave partial ones after it."""
+    points = rows(None, "backup", "list", "-n", 100, *source(store))
+    return ["--point", next(point["point"] for point in points if point["state"] == "complete")]
+
+
 def files(directory):
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}

@@ -20,6 +20,7 @@ from .conftest import (
     URL,
     consumed,
     create,
+    last_complete,
     lines,
     listed,
     next_point,
@@ -77,10 +78,11 @@ def test_an_exactly_once_loop_survives_the_loss_of_all_disks(new, store, nodes, 
         node.kill()
     old.discard()
 
-    assert ottla_json(None, "backup", "verify", *source(store))["ok"]
+    point = last_complete(store)
+    assert ottla_json(None, "backup", "verify", *source(store), *point)["ok"]
     restored = new(store | BACKUP | acls | {URL: store[URL] + "-new"}, nodes)
     for node in restored.nodes.values():
-        ottla(None, "restore", "--from", store[URL], "--config", node.directory / "server.properties")
+        ottla(None, "restore", "--from", store[URL], *point, "--config", node.directory / "server.properties")
     ottla(restored.start(), "cluster", "health", "--wait", "60s")
     assert all(before) and settings(restored) == before
     assert "54321" in ottla(restored, "config", "get", "--topic", "out").stdout

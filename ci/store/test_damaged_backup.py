@@ -6,7 +6,7 @@ import pytest
 from clusters import wait_until
 from commands import metric, ottla, rows
 
-from .conftest import BACKUP, TIERED, consumed, create, leader, next_point, source, wait_until_offloaded
+from .conftest import BACKUP, TIERED, consumed, create, last_complete, leader, next_point, source, wait_until_offloaded
 
 FAST = BACKUP | {"backup.interval.ms": 200, "backup.retention.ms": 4000, "object.store.sweep.interval.ms": 100}
 
@@ -139,5 +139,5 @@ def test_the_next_leader_repairs_the_backup_while_one_node_of_three_is_down(new,
         if it.runs():
             it.kill()
     second = new({})
-    ottla(None, "restore", *source(folder), "--data-dir", second.data)
+    ottla(None, "restore", *source(folder), *last_complete(folder), "--data-dir", second.data)
     assert consumed(second.start(), "t") == "a\nb\n"

@@ -1,5 +1,6 @@
 """A long history stays small: segments are merged, and restore points thinned out. All that is left can be restored."""
 
+import itertools
 import urllib.parse
 
 import google_server
@@ -95,6 +96,14 @@ def test_each_point_that_thinning_leaves_has_its_records(new, folder, tmp_path):
         name = f"t{point['point']}"
         ottla(target, "restore", *source(folder), "--at", point["time_ms"], "--topic", "t", "--as", name)
         assert consumed(target, name) == lines(0, point["offsets"])
+
+    # A gap that thinning has left is no loss, and a lost point beside it is one.
+    gaps = [(earlier, later) for later, earlier in itertools.pairwise(listed) if earlier["point"] + 1 < later["point"]]
+    earlier, later = next(gap for gap in gaps if gap[0]["state"] == gap[1]["state"] == "complete")
+    ottla(None, "backup", "verify", *source(folder), "--at", later["time_ms"] - 1)
+    (tmp_path / f"store/points/{later['point']:012}").unlink()
+    refused = ottla(None, "restore", *source(folder), "--at", later["time_ms"] + 1, "--data-dir", new({}).data, code=4)
+    assert f"--point {earlier['point']} " in refused.stderr
 
 
 def expiring_history(new, folder, count):

@@ -174,6 +174,7 @@ def test_a_command_rebuilds_the_manifest_and_the_catalog(new, folder, root):
     wait_for_problem(node.start(), "ottla backup repair")
 
     assert len(rows(None, "backup", "repair", *source(folder))) == 2
+    next_point(folder)
     ottla(None, "backup", "verify", *source(folder))
     ottla(node, "cluster", "health", "--wait", "60s")
     assert consumed(node, "t") == "a\nb\n"

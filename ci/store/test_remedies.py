@@ -7,9 +7,7 @@ import socketserver
 import threading
 import time
 
-import crc32c
 import pytest
-import zstandard
 from clusters import wait_until
 from commands import flags, metric, ottla, ottla_json, rows
 from confluent_kafka import Producer
@@ -214,20 +212,6 @@ def test_a_transaction_that_a_restore_has_left_hanging_is_found_and_aborted(new,
     assert consumed(node, "t") == "later\n"
 
 
-def delay_point(path, minutes):
-    """Its time is the second number of the compressed body."""
-
-    def varint(value):
-        return bytes([value]) if value < 128 else bytes([value & 127 | 128]) + varint(value >> 7)
-
-    whole = path.read_bytes()
-    plain = zstandard.decompress(whole[12:])
-    at = len(varint(int(path.name)))
-    zigzag = sum((byte & 127) << 7 * index for index, byte in enumerate(plain[at : at + 6]))
-    body = zstandard.compress(plain[:at] + varint(zigzag + 2 * minutes * 60_000) + plain[at + 6 :])
-    path.write_bytes(whole[:8] + crc32c.crc32c(body).to_bytes(4) + body)
-
-
 def test_the_operator_chooses_between_an_old_complete_point_and_a_new_partial_one(new, folder, root):
     node = with_tiers(new(folder | BACKUP | SWEEPS))
     ottla(node, "produce", "other", stdin="early\n")
@@ -240,9 +224,8 @@ def test_the_operator_chooses_between_an_old_complete_point_and_a_new_partial_on
     wait_until(lambda: rows(None, "backup", "list", "-n", 1, *source(folder))[0]["offsets"] == 3)
     node.kill()
     (root / "away").rename(lost)
-    newest = rows(None, "backup", "list", "-n", 1, *source(folder))[0]["point"]
-    delay_point(root / f"points/{newest:012}", 16)
 
+    assert "is partial" in ottla(None, "backup", "verify", *source(folder), code=10).stderr
     advice = ottla(None, "restore", *source(folder), "--data-dir", new({}).data, code=4).stderr.splitlines()[-1]
     points = [part.split()[0] for part in advice.split("--point ")[1:]]
     for point, records in zip(points, ["early\n", "early\nlate\n"], strict=True):

@@ -122,7 +122,7 @@ def test_verify_fails_if_the_newest_point_is_corrupt(new, folder, tmp_path):
 
     corrupt(max(tmp_path.glob("store/points/*")))
     [problem] = ottla_json(None, "backup", "verify", *source(folder), code=10)["problems"]
-    assert "are missing or corrupt" in problem
+    assert "is missing or corrupt" in problem
 
 
 def test_a_point_on_request_has_a_segment_that_was_lost_just_before(new, folder, tmp_path):

@@ -16,12 +16,12 @@ use ottla_storage::remote::point::{PointId, RestorePoint};
 use ottla_tools::cluster::health::still_needed;
 use serde_json::json;
 
-use self::source::{Points, Source, Store, Wanted};
+use self::source::{Points, Source, Store, Wanted, lost_points};
 use super::failure::Failure;
 use super::refusal::{CHECK_FAILED, NO_ANSWER, NOT_ALLOWED, NOT_FOUND, failed};
 use super::session::{self, Flags, Session};
 use super::table::{Printer, size};
-use super::{progress, storage};
+use super::{output, progress, storage};
 
 mod repair;
 pub mod source;
@@ -93,6 +93,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
         Command::List { source, limit, quick, json } => {
             with_store(&source.store, *json, async |points, output| {
                 let listed = read_points(points, source.find(points).await?, *limit).await?;
+                warn_of_lost_points(source, points, &listed).await?;
                 let damage = if *quick {
                     None
                 } else {
@@ -165,6 +166,27 @@ async fn read_points(
     Ok(all)
 }
 
+/// Such points have no row, because their times are unknown. `listed` begins with the newest.
+async fn warn_of_lost_points(
+    source: &Source,
+    points: &Points,
+    listed: &[RestorePoint],
+) -> Result<(), Failure> {
+    let mut lines = Vec::new();
+    if let Some(newest) = listed.first() {
+        lines.extend(source.lost_after(points, newest.id).await?);
+    }
+
+    // A gap before a point of an earlier release would take a listing of the packs.
+    for pair in listed.windows(2).filter(|pair| pair[0].thinned_from.is_some()) {
+        lines.extend(lost_points(pair[0].unexplained_gap(pair[1].id.number)));
+    }
+    for line in &lines {
+        output::warn(line);
+    }
+    Ok(())
+}
+
 /// `damage` is `None` if the objects were not looked up.
 async fn list(
     points: &Points,
@@ -206,16 +228,15 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
     let mut reader = None;
     let mut only_partial = None;
     if points.catalog.last().is_some() || !source.takes_newest() {
-        let newest = source.find(points).await?;
-        if source.takes_newest() && Some(newest.id.number) < points.catalog.last() {
-            problems
-                .insert(format!("the points after {} are missing or corrupt", name_of(newest.id)));
-        }
-
-        match source.complete(points, newest, Wanted::AllBut(&BTreeSet::new())).await {
+        let last = source.find(points).await?;
+        match source.choose(points, last, Wanted::AllBut(&BTreeSet::new())).await {
+            Ok(choice) => {
+                problems.extend(choice.steps_back);
+                reader = Some(choice.reader);
+            }
             Err(Failure::Data(line)) => _ = problems.insert(line),
             Err(failure) if failure.code() == NOT_FOUND => only_partial = Some(failure),
-            opened => reader = Some(opened?),
+            Err(failure) => return Err(failure),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The backup and its restore, with a directory as the object store.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::harness::Machine;
 use crate::single_broker::harness::eventually;
@@ -77,4 +77,70 @@ fn a_corrupt_backup_is_reported_and_not_restored() {
 
     machine.try_run(&format!("backup verify --from {store}")).fails(10, "corrupt");
     machine.try_run(&format!("restore --from {store} --data-dir data")).fails(65, "corrupt");
+}
+
+/// A node that makes a point only when it is asked to.
+fn machine_with_backup() -> Machine {
+    let mut machine = Machine::new();
+    let store = machine.store();
+    let backup = "-D backup.enable=true -D backup.interval.ms=3600000 -D backup.hold.max.ms=10000";
+    machine.start(&format!("-D object.store.url={store} {backup}"));
+    machine
+}
+
+struct Point {
+    number: u64,
+    time_ms: i64,
+}
+
+impl Point {
+    fn make(machine: &Machine) -> Point {
+        let mut made = String::new();
+        eventually("a point is complete", || {
+            made = machine.try_run("backup now --json").stdout;
+            !made.is_empty()
+        });
+
+        let made: serde_json::Value = serde_json::from_str(&made).unwrap();
+        Point {
+            number: made["point"].as_u64().unwrap(),
+            time_ms: made["time_ms"].as_i64().unwrap(),
+        }
+    }
+
+    fn path(&self, machine: &Machine) -> PathBuf {
+        machine.path(&format!("store/points/{:012}", self.number))
+    }
+}
+
+#[test]
+fn no_command_steps_back_over_a_lost_point_and_succeeds() {
+    let mut machine = machine_with_backup();
+    let from = format!("--from {}", machine.store());
+    let mut wire = machine.connect();
+    wire.create("orders", 1, &[]);
+    let [first, second, third] = ORDERS.map(|order| {
+        wire.append("orders", &[order]);
+        Point::make(&machine)
+    });
+    machine.run("topic delete orders --yes");
+    let last = Point::make(&machine);
+    machine.kill();
+
+    let restore = |flags: &str| machine.try_run(&format!("restore {from} --data-dir new {flags}"));
+    let choice = |point: &Point| format!("--point {} ", point.number);
+
+    fs::write(third.path(&machine), "corrupt").unwrap();
+    restore(&format!("--at {}", third.time_ms)).fails(4, &choice(&second));
+    restore("--topic orders").fails(4, &choice(&second));
+    let verify = format!("backup verify {from} --at {}", third.time_ms);
+    machine.try_run(&verify).fails(10, "missing or corrupt");
+    assert!(machine.try_run(&format!("backup list {from}")).stderr.contains("missing or corrupt"));
+
+    for point in [&second, &last] {
+        fs::remove_file(point.path(&machine)).unwrap();
+    }
+    restore("").fails(4, &choice(&first));
+    assert!(!machine.path("new").exists());
+    restore(&choice(&first)).succeeds();
 }

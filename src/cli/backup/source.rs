@@ -1,6 +1,10 @@
 //! The flags that name a store and a restore point, and the choice of that point.
+//!
+//! **Invariant.** No command takes an older point than the flags ask for and succeeds, whether the
+//! newer one is partial, corrupt or lost. Only `--point` chooses such a step back.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use clap::Args;
 use ottla_admin::words::plural;
@@ -13,7 +17,7 @@ use ottla_os::TokioEnv;
 use ottla_server::server::restore::transactions::needed_coordinator_topic;
 use ottla_storage::remote::bucket::{Bucket, split_damage};
 use ottla_storage::remote::catalog::Catalog;
-use ottla_storage::remote::point::RestorePoint;
+use ottla_storage::remote::point::{PointId, RestorePoint};
 use ottla_storage::remote::point_reader::PointReader;
 
 use super::{name_of, not_found};
@@ -24,8 +28,6 @@ use crate::refusal::CONFLICT;
 use crate::storage::Configuration;
 use crate::{output, position, progress};
 
-/// A restore does not go further back for a complete point without being told to.
-const FALLBACK_MS_MAX: i64 = 15 * 60_000;
 /// So many partial points are searched for one that has the wanted topics.
 const PARTIAL_POINTS_MAX: usize = 100;
 const EXAMPLES_MAX: usize = 3;
@@ -62,6 +64,31 @@ pub enum Wanted<'a> {
 pub struct Points {
     pub bucket: Bucket,
     pub catalog: Catalog,
+}
+
+/// The point that the flags lead to.
+pub struct Choice {
+    pub reader: PointReader,
+    /// Why the flags may mean a newer point than that of `reader`.
+    pub steps_back: Vec<String>,
+    /// The newer point that was passed over because it is partial.
+    partial: Option<PointId>,
+}
+
+/// The end of a search backwards for a topic.
+struct TopicSearch {
+    found: Option<PointReader>,
+    /// The points that the search could not look into.
+    unseen: Vec<String>,
+}
+
+/// `None` if there are no such points.
+pub fn lost_points(numbers: Range<u64>) -> Option<String> {
+    let last = numbers.clone().next_back()?;
+    Some(match numbers.start {
+        first if first == last => format!("point {first} is missing or corrupt"),
+        first => format!("points {first} to {last} are missing or corrupt"),
+    })
 }
 
 pub fn time(text: &str) -> Result<i64, String> {
@@ -116,13 +143,23 @@ impl Source {
             )));
         };
 
-        if self.takes_newest() && Some(point.id.number) < catalog.last() {
-            output::warn(&format!("the points after {} are missing or corrupt", name_of(point.id)));
-        }
         Ok(point)
     }
 
-    /// For a restore. Without a time or a number, a topic that was deleted is sought in earlier points.
+    /// Names the lost points after `found` that the flags may mean. Their times are lost with them.
+    pub async fn lost_after(
+        &self,
+        points: &Points,
+        found: PointId,
+    ) -> Result<Option<String>, Failure> {
+        if self.point.is_some() || self.at == Some(found.time_ms) {
+            return Ok(None);
+        }
+
+        points.lost_after(found.number).await
+    }
+
+    /// For a restore. It refuses each step back, and names the points to choose from.
     pub async fn open(
         &self,
         env: &TokioEnv,
@@ -130,79 +167,99 @@ impl Source {
         wanted: Wanted<'_>,
     ) -> Result<PointReader, Failure> {
         let points = self.store.open(env, start).await?;
-        let mut newest = self.find(&points).await?;
-        if let Wanted::Topic(name) = wanted
-            && self.takes_newest()
-        {
-            let found = points.last_with_topic(newest, name, None).await?;
-            let found = found.ok_or_else(|| {
-                not_found(format!("no restore point has a topic {}", quoted(name)))
-            })?;
-            points.warn_of_earlier_topic(&found, name).await?;
-            newest = found.point;
+        let last = self.find(&points).await?;
+        let Choice { reader, steps_back, partial } = self.choose(&points, last, wanted).await?;
+        if steps_back.is_empty() {
+            return Ok(reader);
         }
 
-        let newest_id = newest.id;
-        let reader = self.complete(&points, newest, wanted).await?;
-        let id = reader.point.id;
-        if newest_id.time_ms - id.time_ms > FALLBACK_MS_MAX {
-            let line = format!(
-                "the last complete point is {}, which is much older: choose --point {} or --point {}",
-                name_of(id),
-                id.number,
-                newest_id.number
-            );
-            return Err(Failure::Request { code: CONFLICT, line });
+        let complete = reader.point.id;
+        let mut line = format!(
+            "{}. Nothing was changed; choose --point {} for the last complete one, {}",
+            steps_back.join("; "),
+            complete.number,
+            name_of(complete)
+        );
+        if let Some(partial) = partial {
+            line.push_str(&format!(", or --point {} for the partial one", partial.number));
         }
-
-        match wanted.names().into_iter().find(|name| reader.image.topic(name).is_none()) {
-            Some(name) => Err(not_found(format!("{} has no topic {}", name_of(id), quoted(name)))),
-            None => Ok(reader),
-        }
+        Err(Failure::Request { code: CONFLICT, line })
     }
 
-    /// The last point up to this one that has all wanted partitions, unless the flags name the point.
-    pub async fn complete(
+    /// The last point up to `last` that has all wanted partitions, unless the flags name the
+    /// point. Without a time or a number, a topic that was deleted is sought in earlier points.
+    pub async fn choose(
         &self,
         points: &Points,
-        point: RestorePoint,
+        last: RestorePoint,
         wanted: Wanted<'_>,
-    ) -> Result<PointReader, Failure> {
-        let reader = PointReader::open(&points.bucket, point).await.map_err(store_failure)?;
-        let stale: Vec<String> = wanted
-            .stale_partitions(&reader, &reader.point)
-            .into_iter()
-            .map(|id| partition_name(&reader, id))
-            .collect();
-        if stale.is_empty() {
-            return Ok(reader);
+    ) -> Result<Choice, Failure> {
+        let mut steps_back = Vec::from_iter(self.lost_after(points, last.id).await?);
+
+        let reader = match wanted {
+            Wanted::Topic(name) if self.takes_newest() => {
+                let search = points.last_with_topic(last, name, None).await?;
+                steps_back.extend(search.unseen);
+                let Some(found) = search.found else {
+                    steps_back.push(format!("no restore point has a topic {}", quoted(name)));
+                    return Err(not_found(steps_back.join("; ")));
+                };
+                points.warn_of_earlier_topic(&found, name).await?;
+                found
+            }
+            _ => points.read(last).await?,
+        };
+        if let Some(name) = wanted.absent_topic(&reader) {
+            let point = name_of(reader.point.id);
+            steps_back.push(format!("{point} has no topic {}", quoted(name)));
+            return Err(not_found(steps_back.join("; ")));
         }
 
-        let partial = format!(
-            "{} is partial: it lacks the last records of {}, such as {}, and may tear transactions",
-            name_of(reader.point.id),
-            plural(stale.len(), "partition"),
-            stale[..stale.len().min(EXAMPLES_MAX)].join(", ")
-        );
+        let Some(lack) = wanted.lack(&reader) else {
+            return Ok(Choice { reader, steps_back, partial: None });
+        };
         if self.point.is_some() {
-            output::warn(&partial);
-            return Ok(reader);
+            output::warn(&lack);
+            return Ok(Choice { reader, steps_back, partial: None });
         }
 
-        let advice = format!("{partial}; --point {} takes it all the same", reader.point.id.number);
-        let earlier = points.last_without_stale(&reader, wanted).await?;
-        let earlier = earlier.ok_or_else(|| not_found(advice.clone()))?;
-        output::warn(&advice);
-        PointReader::open(&points.bucket, earlier).await.map_err(store_failure)
+        steps_back.push(lack);
+        let partial = reader.point.id;
+        if let Some(earlier) = points.last_without_stale(&reader, wanted).await? {
+            let reader = points.read(earlier).await?;
+            if wanted.absent_topic(&reader).is_none() {
+                return Ok(Choice { reader, steps_back, partial: Some(partial) });
+            }
+        }
+        steps_back.push(format!("--point {} takes it all the same", partial.number));
+        Err(not_found(steps_back.join("; ")))
     }
 }
 
 impl<'a> Wanted<'a> {
-    fn names(self) -> Vec<&'a str> {
+    /// A topic that the flags name, and the point does not have.
+    fn absent_topic(self, reader: &PointReader) -> Option<&'a str> {
+        let is_absent = |name: &&str| reader.image.topic(name).is_none();
         match self {
-            Wanted::Topic(name) => vec![name],
-            Wanted::AllBut(names) => names.iter().map(String::as_str).collect(),
+            Wanted::Topic(name) => Some(name).filter(is_absent),
+            Wanted::AllBut(names) => names.iter().map(String::as_str).find(is_absent),
         }
+    }
+
+    /// Says what the point lacks, if it is partial for these topics.
+    fn lack(self, reader: &PointReader) -> Option<String> {
+        let stale = self.stale_partitions(reader, &reader.point);
+        if stale.is_empty() {
+            return None;
+        }
+
+        let examples = stale.iter().take(EXAMPLES_MAX).map(|id| partition_name(reader, *id));
+        Some(format!(
+            "{} is partial: it lacks the last records of {}, such as {}, and may tear transactions",
+            name_of(reader.point.id),
+            plural(stale.len(), "partition"),
+            Vec::from_iter(examples).join(", ")
+        ))
     }
 
     /// The partitions that the restore needs and `point` lacks. `reader` tells the names of topics.
@@ -233,6 +290,15 @@ impl Points {
             .await
             .map_err(store_failure)?;
         oldest.ok_or_else(|| self.none())
+    }
+
+    async fn read(&self, point: RestorePoint) -> Result<PointReader, Failure> {
+        PointReader::open(&self.bucket, point).await.map_err(store_failure)
+    }
+
+    async fn lost_after(&self, number: u64) -> Result<Option<String>, Failure> {
+        let lost = self.bucket.lost_points_after(self.catalog, number).await;
+        Ok(lost_points(lost.map_err(store_failure)?))
     }
 
     async fn numbered(&self, number: u64) -> Result<RestorePoint, Failure> {
@@ -273,8 +339,9 @@ impl Points {
         from: RestorePoint,
         name: &str,
         other_than: Option<TopicId>,
-    ) -> Result<Option<PointReader>, Failure> {
+    ) -> Result<TopicSearch, Failure> {
         let bar = progress::items(self.catalog.end - self.catalog.first).with_message("searching");
+        let mut unseen = Vec::new();
         let mut next = Some(from);
         while let Some(point) = next {
             let end = point.metadata.serial.min(point.id.number);
@@ -287,15 +354,18 @@ impl Points {
                         .topic(name)
                         .is_some_and(|topic| Some(topic.id) != other_than) =>
                 {
-                    return Ok(Some(reader));
+                    return Ok(TopicSearch { found: Some(reader), unseen });
                 }
                 Ok(_) => {}
-                Err(error) => output::warn(&format!("{error}; its points are passed over")),
+                Err(error) => unseen.push(format!("{error}, so its points cannot be read")),
             }
             bar.set_position(self.catalog.end - end);
             next = self.bucket.point_before(self.catalog, end).await.map_err(store_failure)?;
+            if let Some(earlier) = next.as_ref().filter(|earlier| earlier.id.number + 1 < end) {
+                unseen.extend(self.lost_after(earlier.id.number).await?);
+            }
         }
-        Ok(None)
+        Ok(TopicSearch { found: None, unseen })
     }
 
     /// A client may have created a deleted topic again.
@@ -304,7 +374,7 @@ impl Points {
         let is_in_all_points =
             self.oldest().await?.partitions.keys().any(|(topic, _)| Some(*topic) == id);
         if !is_in_all_points
-            && let Some(earlier) = self.last_with_topic(reader.point.clone(), name, id).await?
+            && let Some(earlier) = self.last_with_topic(reader.point.clone(), name, id).await?.found
         {
             let last = earlier.point.id;
             output::warn(&format!(

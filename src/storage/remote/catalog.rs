@@ -2,6 +2,7 @@
 //! are thinned out, lost or corrupt, a listing shows the next one.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -261,6 +262,40 @@ impl Bucket {
         Ok(None)
     }
 
+    /// The points right after this number that are missing or corrupt, and were not thinned out.
+    pub async fn lost_points_after(
+        &self,
+        catalog: Catalog,
+        number: u64,
+    ) -> Result<Range<u64>, RemoteError> {
+        let Some(next) = self.readable_point(&mut (number + 1..catalog.end)).await? else {
+            return Ok(number + 1..catalog.end);
+        };
+
+        let gap = next.unexplained_gap(number);
+        if !gap.is_empty() && next.thinned_from.is_none() && self.looks_thinned(&gap, &next).await?
+        {
+            return Ok(Range::default());
+        }
+        Ok(gap)
+    }
+
+    /// An earlier release has not recorded its thinning. That has made the point after the gap
+    /// self-contained, and has deleted the others with their packs.
+    async fn looks_thinned(
+        &self,
+        gap: &Range<u64>,
+        next: &RestorePoint,
+    ) -> Result<bool, RemoteError> {
+        let has_corrupt_point = self.list_points().await?.iter().any(|number| gap.contains(number));
+        if has_corrupt_point || !next.is_self_contained() {
+            return Ok(false);
+        }
+
+        let packs = self.packs_below(gap.end).await?;
+        Ok(packs.iter().all(|pack| pack.serial < gap.start || *pack == next.metadata))
+    }
+
     /// The last complete point up to this one that can be read.
     pub async fn complete_point(
         &self,
@@ -318,14 +353,42 @@ mod tests {
     use super::*;
     use crate::config::broker::BrokerConfig;
     use crate::env::erased::DynEnv;
+    use crate::env::store::PutCondition;
+
+    fn bucket_in(dir: &tempfile::TempDir) -> Bucket {
+        let env = DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
+        let url = format!("file://{}", dir.path().display());
+        Bucket::open(&env, &url, &BrokerConfig::default(), &Default::default()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_gap_is_a_loss_unless_thinning_explains_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let bucket = bucket_in(&dir);
+        let points = [(0, Some(0)), (3, Some(1)), (6, Some(5)), (9, None), (12, None), (15, None)];
+        for (number, thinned_from) in points {
+            let id = PointId { number, time_ms: 0 };
+            let point = RestorePoint { id, thinned_from, ..RestorePoint::default() };
+            bucket.swap(&point_key(number), &Arc::new(point), None).await.unwrap();
+        }
+        let pack_of_lost_point = ObjectId { serial: 10, ..ObjectId::default() }.key(PACKS);
+        for key in [pack_of_lost_point, point_key(13)] {
+            bucket.put(&key, vec!["garbage".into()], PutCondition::Always).await.unwrap();
+        }
+
+        let catalog = Catalog { first: 0, end: 17 };
+        let expected: [(u64, &[u64]); 6] =
+            [(0, &[]), (3, &[4]), (6, &[]), (9, &[10, 11]), (12, &[13, 14]), (15, &[16])];
+        for (number, lost) in expected {
+            let found = bucket.lost_points_after(catalog, number).await.unwrap();
+            assert_eq!(Vec::from_iter(found), lost, "after {number}");
+        }
+    }
 
     #[tokio::test]
     async fn lost_points_and_a_clock_that_was_ahead_hide_no_other_point() {
         let dir = tempfile::tempdir().unwrap();
-        let env = DynEnv::new(TokioEnv::new(tokio::runtime::Handle::current()));
-        let url = format!("file://{}", dir.path().display());
-        let bucket =
-            Bucket::open(&env, &url, &BrokerConfig::default(), &Default::default()).unwrap();
+        let bucket = bucket_in(&dir);
         for (number, time_ms) in
             [(0, 0), (1, 10), (3, 30), (4, 9000), (5, 9010), (6, 60), (8, 80), (9, 90)]
         {

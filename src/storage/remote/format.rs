@@ -8,7 +8,7 @@ use std::io::Read;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::protocol::records;
 use crate::types::TopicIdPartition;
@@ -98,6 +98,13 @@ fn header_of(kind: u8, format: u16) -> Bytes {
 
 pub(super) fn append_encoded(value: &impl Serialize, plain: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(value, plain).expect("a vector takes all")
+}
+
+/// Reads a field before which the object of an earlier release ends. That release ignores it.
+pub(super) fn appended_field<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    rest: D,
+) -> Result<Option<T>, D::Error> {
+    Ok(Option::deserialize(rest).unwrap_or_default())
 }
 
 /// The name of an object that never changes. The objects of one upload differ only in `part`.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use siphasher::sip128::SipHasher;
 
 use super::bucket::{Bucket, RemoteCause, RemoteError};
@@ -43,7 +43,7 @@ pub struct BrokerMark {
     /// Of the tiered manifests that it has written.
     pub revisions: BTreeMap<TopicIdPartition, u64>,
     /// Of the last batch of that metadata. Old disks use offsets and epochs a second time, for other batches.
-    #[serde(deserialize_with = "appended_field")]
+    #[serde(deserialize_with = "super::format::appended_field")]
     pub metadata_crc: Option<u32>,
 }
 
@@ -84,11 +84,6 @@ fn highest_revisions(
         }
     }
     highest
-}
-
-/// The object of an earlier release ends before this field.
-fn appended_field<'de, D: Deserializer<'de>>(rest: D) -> Result<Option<u32>, D::Error> {
-    Ok(Option::deserialize(rest).unwrap_or_default())
 }
 
 impl Bucket {

@@ -5,13 +5,13 @@
 //! blocks that are new since the previous one.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::block::RemoteBlock;
-use super::format::{ObjectId, Stored};
+use super::format::{ObjectId, Stored, appended_field};
 use super::manifest::{Manifest, RemoteSegment};
 use crate::log::epochs::LeaderEpochs;
 use crate::metadata::image::{MetadataImage, Provenance};
@@ -41,6 +41,10 @@ pub struct RestorePoint {
     pub next_producer_id: i64,
     /// Without those that never had a record.
     pub partitions: BTreeMap<TopicIdPartition, PartitionPoint>,
+    /// The points from this number up to this point are thinned out. Any other absent point is
+    /// lost. `None` in a point of an earlier release.
+    #[serde(deserialize_with = "appended_field")]
+    pub thinned_from: Option<u64>,
 }
 
 /// A partition on its leader, at the instant of a restore point.
@@ -118,6 +122,7 @@ impl RestorePoint {
             id,
             metadata,
             next_producer_id: image.next_producer_id,
+            thinned_from: Some(id.number),
             ..RestorePoint::default()
         };
         for topic in image.topics.values() {
@@ -135,6 +140,11 @@ impl RestorePoint {
         point.last_complete =
             if point.stale.is_empty() { Some(id) } else { previous.last_complete };
         point
+    }
+
+    /// The numbers between the point `earlier` and this one that no thinning is known to explain.
+    pub fn unexplained_gap(&self, earlier: u64) -> Range<u64> {
+        earlier + 1..self.thinned_from.unwrap_or(self.id.number)
     }
 
     /// Neither this point nor a later one needs an earlier point, or its packs.

@@ -1,7 +1,8 @@
 //! Deletes the restore points between two that stay.
 //!
 //! 1. The later one gets a pack of its own, with all records that it had in the packs of earlier points.
-//! 2. That is read back, and the point is replaced by one that lists it.
+//! 2. That is read back, and the point is replaced by one that lists it. It also records the
+//!    thinning, so that a restore can tell the gap from a loss.
 //! 3. A sweep later, because a restore may be reading it, the points between are deleted
 //!    from the last to the first, each before its packs.
 //!
@@ -40,6 +41,14 @@ pub enum ThinningStep {
     Late,
 }
 
+/// The later of two points that stay.
+#[derive(Clone, Copy)]
+pub struct NextKept {
+    pub number: u64,
+    /// No point from this number on was lost before it could be thinned out.
+    pub thinned_from: u64,
+}
+
 struct Repacking<'a> {
     bucket: &'a Bucket,
     writer: ObjectWriter,
@@ -65,13 +74,19 @@ impl Bucket {
     pub async fn thin_between(
         &self,
         earlier: &RestorePoint,
-        later: u64,
+        next: NextKept,
         packs: &BTreeSet<ObjectId>,
     ) -> Result<ThinningStep, RemoteError> {
+        let later = next.number;
         let found = self.inspect::<RestorePoint>(&point_key(later)).await?;
-        let kept = found.value?;
+        let mut kept = found.value?;
         if self.is_late_point(&kept).await? {
             return Ok(ThinningStep::Late);
+        }
+
+        let is_recorded = kept.thinned_from.is_some_and(|from| from <= next.thinned_from);
+        if !is_recorded {
+            kept.thinned_from = Some(next.thinned_from);
         }
         if !kept.is_self_contained() {
             self.make_self_contained(kept, found.version).await?;
@@ -83,6 +98,10 @@ impl Bucket {
         let losses = self.pack_losses(&Vec::from_iter(earlier.packing_points()), 0).await?;
         if let Some(loss) = losses.into_iter().find(|loss| loss.spoils(earlier)) {
             return Err(loss.error);
+        }
+
+        if !is_recorded {
+            self.swap(&point_key(later), &Arc::new(kept.clone()), found.version).await?;
         }
 
         let needed = blocks_by_pack(&kept);
@@ -329,7 +348,8 @@ mod tests {
 
         assert_eq!(bucket.point_to_keep(catalog, 3).await.unwrap(), Some(first.clone()));
         assert_eq!(bucket.point_to_keep(catalog, 5).await.unwrap(), Some(kept));
-        let step = bucket.thin_between(&first, 3, &BTreeSet::new()).await.unwrap();
+        let next = NextKept { number: 3, thinned_from: 2 };
+        let step = bucket.thin_between(&first, next, &BTreeSet::new()).await.unwrap();
         assert!(matches!(step, ThinningStep::Late));
 
         let damaged = bucket.damaged_points(&[late, last.clone()]).await.unwrap();

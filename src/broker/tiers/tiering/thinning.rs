@@ -9,7 +9,7 @@ use crate::remote::bucket::{Bucket, RemoteError, split_damage};
 use crate::remote::catalog::Catalog;
 use crate::remote::deletion::Thinning;
 use crate::remote::point::{PointId, RestorePoint};
-use crate::remote::thinning::ThinningStep;
+use crate::remote::thinning::{NextKept, ThinningStep};
 use crate::tiers::tiering::{TierError, Tiering};
 
 /// After this time a long backlog waits for the next sweep.
@@ -55,7 +55,7 @@ impl Tiering {
             };
             let Some(next) = pass.next_kept(bucket, &kept).await? else { break };
 
-            if next > kept.id.number + 1 {
+            if next.number > kept.id.number + 1 {
                 if packs.is_none() {
                     packs = Some(bucket.packs_below(pass.last_old.number + 1).await?);
                 }
@@ -66,9 +66,9 @@ impl Tiering {
                     Err(damage) => self.warn("thinning restore points", &damage.into()),
                 }
             }
-            from = next;
+            from = next.number;
             if !must_return {
-                self.state().thinned_end = next;
+                self.state().thinned_end = next.number;
             }
         }
 
@@ -117,17 +117,27 @@ impl Pass {
         self,
         bucket: &Bucket,
         kept: &RestorePoint,
-    ) -> Result<Option<u64>, RemoteError> {
+    ) -> Result<Option<NextKept>, RemoteError> {
         if self.rules.is_same_interval(kept.id, self.last_old) {
             return Ok(None);
         }
 
+        let mut previous = kept.id.number;
+        let mut thinned_from = previous + 1;
+
         // Without a listing, which may lack the point that is to stay.
         for number in kept.id.number + 1..=self.last_old.number {
-            let point = split_damage(bucket.point(number).await)?;
-            if point.is_ok_and(|point| self.rules.keeps(kept, &point, self.last_complete)) {
-                return Ok(Some(number));
+            let Ok(point) = split_damage(bucket.point(number).await)? else { continue };
+
+            // Points that are lost within the interval of `kept` would not have stayed.
+            let gap = point.unexplained_gap(previous);
+            if !gap.is_empty() && !self.rules.is_same_interval(kept.id, point.id) {
+                thinned_from = gap.end;
             }
+            if self.rules.keeps(kept, &point, self.last_complete) {
+                return Ok(Some(NextKept { number, thinned_from }));
+            }
+            previous = number;
         }
         Ok(None)
     }
