@@ -6,10 +6,10 @@ import brokers
 import pytest
 from clusters import partitions, wait_until
 from commands import flags, metric, ottla, ottla_json, rows
-from confluent_kafka import KafkaException, Producer
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from .conftest import BACKUP, TIERED, URL, consumed, create, leader, next_point, source, wait_until_offloaded
+from .conftest import BACKUP, TIERED, URL, consumed, create, leader, lines, next_point, source, wait_until_offloaded
 from .test_deployments import configure
 
 
@@ -286,3 +286,44 @@ def test_a_restored_node_does_not_join_a_cluster_that_empty_nodes_have_begun(new
     refused = ottla(None, "serve", "--config", third.directory / "server.properties", code=65)
     assert "was restored, and its cluster was not" in refused.stderr
     assert (third.data / "single-2").exists()
+
+
+@pytest.mark.parametrize("point_is", ["complete", "partial"])
+def test_no_group_is_ahead_of_a_partition_whose_end_the_point_does_not_know(new, folder, point_is):
+    old = new(folder | BACKUP | {"backup.interval.ms": 3_600_000, "offsets.topic.num.partitions": 1}, 3).start()
+    first = old.nodes[1]
+    ottla(old, "cluster", "health", "--wait", "60s")
+    if point_is == "complete":
+        ottla(old, "config", "set", "--all-brokers", "backup.exclude.topics=known,unreported")
+
+    def write_and_read(topic):
+        ottla(first, "produce", topic, stdin=lines(0, 10))
+        assert ottla(first, "consume", topic, "-g", topic, "-e").stdout == lines(0, 10)
+
+    place(old, "known", [[3]])
+    write_and_read("known")
+    point_now(first)
+    place(old, "unreported", [[3]])
+    for topic in ("known", "unreported"):
+        write_and_read(topic)
+
+    old.nodes[3].kill()
+    wait_until(lambda: partitions(first, "known")[0]["leader_id"] == -1)
+    if point_is == "complete":
+        point = point_now(first)
+    else:
+        ottla(first, "backup", "now", code=10)
+        point = rows(None, "backup", "list", "-n", 1, *source(folder))[0]["point"]
+
+    node = new({})
+    done = ottla_json(None, "restore", *source(folder), "--point", point, "--data-dir", node.data, code=7 if point_is == "complete" else 0)
+    if point_is == "complete":
+        assert [(gap["topic"], gap["start"], gap["end"] >= 20) for gap in done["missing"]] == [("known", 0, True), ("unreported", 0, True)]
+
+    node.start()
+    for topic in ("known", "unreported"):
+        ottla(node, "produce", topic, stdin=lines(100, 130))
+        consumer = Consumer({"bootstrap.servers": node.address, "group.id": topic, "auto.offset.reset": "error", "log_level": 0})
+        consumer.assign([TopicPartition(topic, 0)])
+        assert [message.value() for message in consumer.consume(30, 60)] == [b"%d" % number for number in range(100, 130)]
+        consumer.close()

@@ -18,7 +18,7 @@ use ottla_server::server::restore::layout::RestoreOptions;
 use ottla_server::server::restore::{RestoreError, Restored, restore};
 use serde_json::json;
 
-use self::missing::{fail_if_any, missing_records, with_remedy, without_backup};
+use self::missing::{damaged_records, excluded_records, fail_if_any, with_remedy};
 use super::backup::name_of;
 use super::backup::source::{Source, Wanted};
 use super::failure::Failure;
@@ -147,12 +147,13 @@ fn restore_node(
         .map_err(restore_failure)?;
     let (bytes, id, node) = (bar.position(), reader.point.id, start.config.node_id);
     drop(bar);
-    let mut missing = missing_records(&reader, &damaged, &options.excluded);
     let mut not_backed_up: Vec<&str> =
         reader.image.topics.values().map(|topic| &*topic.name).collect();
     not_backed_up.retain(|topic| reader.image.is_excluded_from_backup(topic));
     not_backed_up.retain(|name| topic.as_deref().is_none_or(|only| only == *name));
-    missing.extend(without_backup(&reader, &not_backed_up));
+    let emptied = options.excluded.iter().map(String::as_str).chain(not_backed_up.iter().copied());
+    let mut missing = excluded_records(&reader, &emptied.cold_collect());
+    missing.extend(damaged_records(&reader, &damaged));
     let mut output = Printer::new(flags.json, Box::new(io::stdout()));
     if output.json {
         output.object(&json!({

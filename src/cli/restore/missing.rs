@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use ottla_base::types::TopicId;
+use ottla_server::server::restore::layout::OFFSET_JUMP;
 use ottla_storage::remote::point_reader::{PointReader, StoredLog};
 use serde::Serialize;
 
@@ -19,29 +20,13 @@ pub struct MissingRecords {
     reason: String,
 }
 
-pub fn missing_records(
-    reader: &PointReader,
-    logs: &[StoredLog],
-    excluded: &BTreeSet<String>,
-) -> Vec<MissingRecords> {
+/// The holes of these logs.
+pub fn damaged_records(reader: &PointReader, logs: &[StoredLog]) -> Vec<MissingRecords> {
     let name = |id: TopicId| {
         reader.image.topic_by_id(id).map(|topic| topic.name.to_string()).unwrap_or_default()
     };
 
     let mut all = Vec::new();
-    for (&(id, partition), point) in &reader.point.partitions {
-        let topic = name(id);
-        if excluded.contains(&topic) && point.cut.start < point.cut.end {
-            let reason = "it is excluded".to_owned();
-            all.push(MissingRecords {
-                topic,
-                partition,
-                start: point.cut.start.0,
-                end: point.cut.end.0,
-                reason,
-            });
-        }
-    }
     for log in logs {
         all.extend(log.holes.iter().map(|hole| MissingRecords {
             topic: name(log.id.0),
@@ -54,19 +39,39 @@ pub fn missing_records(
     all
 }
 
-/// The records of the topics that `backup.exclude.topics` names. The point does not know where those began.
-pub fn without_backup(reader: &PointReader, topics: &[&str]) -> Vec<MissingRecords> {
+/// The records of topics that come back empty, because of `--exclude` or `backup.exclude.topics`.
+pub fn excluded_records(reader: &PointReader, topics: &BTreeSet<&str>) -> Vec<MissingRecords> {
+    let PointReader { point, image, .. } = reader;
+    let unknown_ends = point.unknown_ends(image);
+
     let mut all = Vec::new();
-    for topic in topics.iter().filter_map(|name| reader.image.topic(name)) {
-        let partitions = reader.point.partitions.range((topic.id, 0)..=(topic.id, i32::MAX));
-        let written = partitions.filter(|(_, point)| point.cut.end.0 > 0);
-        all.extend(written.map(|(&(_, partition), point)| MissingRecords {
-            topic: topic.name.to_string(),
-            partition,
-            start: 0,
-            end: point.cut.end.0,
-            reason: "backup.exclude.topics names it".to_owned(),
-        }));
+    for topic in topics.iter().filter_map(|name| image.topic(name)) {
+        let has_backup = !image.is_excluded_from_backup(&topic.name);
+        for (&partition, _) in topic.partitions.iter() {
+            let id = (topic.id, partition);
+            let cut = point.partitions.get(&id).map(|known| known.cut).unwrap_or_default();
+
+            // The point does not know where a partition without a backup began.
+            let start = if has_backup { cut.start.0 } else { 0 };
+            let mut end = cut.end.0;
+            let mut reason =
+                if has_backup { "it is excluded" } else { "backup.exclude.topics names it" }
+                    .to_owned();
+            if unknown_ends.contains(&id) {
+                end += i64::from(OFFSET_JUMP);
+                reason.push_str(", and its true end is unknown");
+            }
+
+            if start < end {
+                all.push(MissingRecords {
+                    topic: topic.name.to_string(),
+                    partition,
+                    start,
+                    end,
+                    reason,
+                });
+            }
+        }
     }
     all
 }

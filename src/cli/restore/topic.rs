@@ -1,7 +1,7 @@
 //! Produces the committed records of one topic of a restore point into a new topic. They keep their partitions,
 //! order, times and headers. Their offsets begin at 0, without gaps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::slice;
 
 use ottla_admin::topics::{Creation, NewTopic};
@@ -26,7 +26,7 @@ use crate::backup::name_of;
 use crate::backup::store_failure;
 use crate::failure::Failure;
 use crate::refusal::{NOT_FOUND, PARTLY_DONE, failed, refused};
-use crate::restore::missing::{fail_if_any, missing_records, with_remedy};
+use crate::restore::missing::{damaged_records, fail_if_any, with_remedy};
 use crate::session::Session;
 use crate::{output, progress};
 
@@ -134,8 +134,8 @@ pub async fn restore(
     };
     let (records, id) = (copying.await.map_err(partly)?, reader.point.id);
     drop(bar);
-    let mut missing = missing_records(reader, logs, &BTreeSet::new());
-    missing.extend(missing_records(reader, &decisions.damaged, &BTreeSet::new()));
+    let mut missing = damaged_records(reader, logs);
+    missing.extend(damaged_records(reader, &decisions.damaged));
     if output.json {
         output.object(&json!({"point": id.number, "time_ms": id.time_ms, "topic": new, "records": records, "missing": missing}))?;
     }

@@ -191,9 +191,7 @@ fn check_patterns(list: &str) -> Result<(), String> {
     let is_valid = |pattern: &str| has_only(pattern, "._-*") && pattern.matches('*').count() <= 1;
     match list.split(',').map(str::trim).all(is_valid) {
         true => Ok(()),
-        false => {
-            Err("write names of topics, each with at most one *: scratch,*-repartition".to_owned())
-        }
+        false => Err("write names of topics, each with at most one *: scratch,debug-*".to_owned()),
     }
 }
 

@@ -22,6 +22,7 @@ use crate::env::erased::{Boxed, DynEnv};
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::identity::{BROKERS, IDENTITY_KEY, RESERVE_KEY, StoreIdentity};
 use crate::remote::parallel::try_at_once;
+use crate::remote::point::CutOffsets;
 use crate::remote::point_reader::{PointReader, StoredLog};
 use crate::security::sasl::scram_argument;
 use crate::server::node::RunError;
@@ -184,7 +185,15 @@ async fn find_logs(
             .is_some_and(|partition| partition.replicas.contains(&node))
     };
     let logs = reader.logs_with_holes(&is_here).await?;
-    try_at_once(LOGS_AT_ONCE, &logs, |log| check_log(reader, layout, options, log)).await
+    let mut logs =
+        try_at_once(LOGS_AT_ONCE, &logs, |log| check_log(reader, layout, options, log)).await?;
+
+    // No leader has ever reported these partitions, but they may have had records.
+    let unreported = layout.jumping.iter().filter(|id| !reader.point.partitions.contains_key(id));
+    for &id in unreported.filter(|id| is_here(**id)) {
+        logs.push(StoredLog::empty(id, CutOffsets::default()));
+    }
+    Ok(logs)
 }
 
 async fn check_log(

@@ -4,7 +4,7 @@
 //! records of a partition are in the segments of its manifest, and after those in packs. Each point lists only the
 //! blocks that are new since the previous one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
@@ -45,6 +45,10 @@ pub struct RestorePoint {
     /// lost. `None` in a point of an earlier release.
     #[serde(deserialize_with = "appended_field")]
     pub thinned_from: Option<u64>,
+    /// The partitions of excluded topics that had no leader that took part. They make no point
+    /// partial, and may have grown beyond their ends here. `None` in a point of an earlier release.
+    #[serde(deserialize_with = "appended_field")]
+    pub stale_excluded: Option<Vec<TopicIdPartition>>,
 }
 
 /// A partition on its leader, at the instant of a restore point.
@@ -125,18 +129,24 @@ impl RestorePoint {
             thinned_from: Some(id.number),
             ..RestorePoint::default()
         };
+        let mut stale_excluded = Vec::new();
         for topic in image.topics.values() {
             let is_excluded = image.is_excluded_from_backup(&topic.name);
             for (&index, registration) in topic.partitions.iter() {
                 let id = (topic.id, index);
                 let report = reports.remove(&(id, registration.leader_epoch));
-                point.stale.extend((report.is_none() && !is_excluded).then_some(id));
+                match report {
+                    None if is_excluded => stale_excluded.push(id),
+                    None => point.stale.push(id),
+                    Some(_) => {}
+                }
                 let known =
                     report.or_else(|| previous.partitions.get(&id).map(PartitionPoint::unchanged));
                 let known = known.map(|known| if is_excluded { known.emptied() } else { known });
                 point.partitions.extend(known.filter(|it| it.revisions.1 > 0).map(|it| (id, it)));
             }
         }
+        point.stale_excluded = Some(stale_excluded);
         point.last_complete =
             if point.stale.is_empty() { Some(id) } else { previous.last_complete };
         point
@@ -145,6 +155,23 @@ impl RestorePoint {
     /// The numbers between the point `earlier` and this one that no thinning is known to explain.
     pub fn unexplained_gap(&self, earlier: u64) -> Range<u64> {
         earlier + 1..self.thinned_from.unwrap_or(self.id.number)
+    }
+
+    /// The partitions that may have had more records than this point says. Its groups may have
+    /// committed the offsets of those. `image` is the metadata of this point.
+    pub fn unknown_ends(&self, image: &MetadataImage) -> BTreeSet<TopicIdPartition> {
+        let mut unknown: BTreeSet<TopicIdPartition> = self.stale.iter().copied().cold_collect();
+        if let Some(excluded) = &self.stale_excluded {
+            unknown.extend(excluded);
+            return unknown;
+        }
+
+        for topic in
+            image.topics.values().filter(|topic| image.is_excluded_from_backup(&topic.name))
+        {
+            unknown.extend(topic.partitions.iter().map(|(&index, _)| (topic.id, index)));
+        }
+        unknown
     }
 
     /// Neither this point nor a later one needs an earlier point, or its packs.

@@ -19,11 +19,16 @@ use crate::protocol::messages::MetadataRecord;
 use crate::remote::point::RestorePoint;
 use crate::remote::point_reader::StoredLog;
 use crate::types::cold::ColdCollect;
-use crate::types::{BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId, Uuid};
+use crate::types::{
+    BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition, Uuid,
+};
 
 /// Clients may know epochs and producer ids from after the restore point.
 const EPOCH_JUMP: i32 = 10_000;
 const PRODUCER_ID_JUMP: i64 = 1_000_000_000;
+/// A partition whose end is unknown goes on so many offsets later, because groups may be ahead of
+/// its last known end. One batch can span them.
+pub const OFFSET_JUMP: i32 = 2_000_000_000;
 /// They name the brokers of the old cluster.
 const DROPPED_OPTIONS: [&str; 2] =
     ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
@@ -48,6 +53,8 @@ pub(super) struct RestoreLayout {
     pub image: MetadataImage,
     /// The topics whose older records stay in the store.
     pub tiered: BTreeSet<TopicId>,
+    /// The partitions that go on after `OFFSET_JUMP`.
+    pub jumping: BTreeSet<TopicIdPartition>,
 }
 
 impl RestoreLayout {
@@ -69,7 +76,9 @@ impl RestoreLayout {
             next_producer_id: point.next_producer_id + PRODUCER_ID_JUMP,
             ..old.clone()
         };
-        let mut layout = RestoreLayout { id: id.to_string(), image, tiered: BTreeSet::new() };
+        let jumping = jumping_partitions(point, old);
+        let mut layout =
+            RestoreLayout { id: id.to_string(), image, tiered: BTreeSet::new(), jumping };
         for (resource, overrides) in old
             .configs
             .iter()
@@ -173,6 +182,15 @@ impl RestoreLayout {
         let merged = log.segments.last().filter(|last| last.is_rewritten());
         log.decided_end().min(merged.map_or(log.cut.end, |last| last.start.max(log.cut.start)))
     }
+}
+
+/// No group reads the topics of the coordinators and of the registry.
+fn jumping_partitions(point: &RestorePoint, old: &MetadataImage) -> BTreeSet<TopicIdPartition> {
+    let has_groups = |name: &str| !Topic::is_internal(name) && old.registry_owner(name).is_none();
+
+    let mut jumping = point.unknown_ends(old);
+    jumping.retain(|(id, _)| old.topic_by_id(*id).is_some_and(|topic| has_groups(&topic.name)));
+    jumping
 }
 
 fn layout_id(point: &RestorePoint, options: &RestoreOptions, store: Option<&String>) -> Uuid {

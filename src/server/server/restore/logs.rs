@@ -25,11 +25,12 @@ use crate::log::write_error::WriteError;
 use crate::metadata::image::ConfigResource;
 use crate::partition::maintenance::log_config;
 use crate::protocol::records::batch::Batch;
+use crate::protocol::records::build::{BatchBuilder, BatchOptions};
 use crate::remote::bucket::{Bucket, RemoteError};
 use crate::remote::format::{ObjectError, folder_of, manifest_key};
 use crate::remote::manifest::{Manifest, RemoteSegment};
 use crate::remote::point_reader::{PointReader, StoredLog};
-use crate::server::restore::layout::RestoreLayout;
+use crate::server::restore::layout::{OFFSET_JUMP, RestoreLayout};
 use crate::server::restore::transactions::CommitDecisions;
 use crate::types::cold::ColdCollect;
 use crate::types::{LeaderEpoch, Offset};
@@ -124,11 +125,22 @@ impl LogWriter<'_> {
 
     /// The batches that follow the stored ones. They are the same on each replica.
     async fn closing_batches(&self, stored: &StoredLog) -> Result<Vec<Batch>, RemoteError> {
-        let Some(decisions) = self.decisions else { return Ok(Vec::new()) };
-
-        let markers = decisions.markers(self.reader, stored).await?;
         let time_ms = self.reader.point.id.time_ms;
-        Ok(markers.into_iter().map(|marker| marker.to_batch(time_ms)).collect())
+        let mut batches = Vec::new();
+        if let Some(decisions) = self.decisions {
+            let markers = decisions.markers(self.reader, stored).await?;
+            batches.extend(markers.into_iter().map(|marker| marker.to_batch(time_ms)));
+        }
+
+        // A batch without records keeps the offsets of groups within the log. A later log start
+        // would reset the groups, and with `latest` they would skip new records.
+        if self.layout.jumping.contains(&stored.id) {
+            let mut jump = BatchBuilder::new(BatchOptions::default());
+            jump.max_timestamp_ms(time_ms);
+            jump.extend_to(OFFSET_JUMP - 1);
+            batches.push(jump.build_batch());
+        }
+        Ok(batches)
     }
 
     /// The node of each replica writes the same one.
