@@ -268,6 +268,7 @@ impl SecondCluster {
         let options = RestoreOptions {
             brokers: self.plan.brokers().map(id_of).cold_collect(),
             downloads: self.planned().downloads,
+            starts_fast: !self.planned().downloads,
             ..RestoreOptions::default()
         };
 

@@ -47,9 +47,12 @@ pub struct Arguments {
     /// The node ids of all brokers of the new cluster [default: its voters]
     #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     broker_ids: Vec<i32>,
-    /// Put all records on the disks, also if the new cluster has an object store
+    /// Put all records on the disks, also those of tiered topics
     #[arg(long)]
     download: bool,
+    /// Leave the older records of all topics in the store; that makes the topics tiered for good
+    #[arg(long, conflicts_with = "download")]
+    fast_start: bool,
     /// Restore these topics without their records, and exit with 7
     #[arg(long, value_name = "TOPIC,...", value_delimiter = ',', value_parser = topic_name, conflicts_with = "topic")]
     exclude: Vec<String>,
@@ -93,6 +96,7 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
         names.as_ref().filter(|_| source.store.configuration.data_dir.is_none())
     {
         if arguments.download
+            || arguments.fast_start
             || !arguments.broker_ids.is_empty()
             || arguments.cluster_id.is_some()
             || arguments.voter_flags.is_given()
@@ -121,15 +125,12 @@ fn restore_node(
     let options = RestoreOptions {
         brokers: brokers(&arguments.broker_ids, &start, &voters)?,
         downloads: arguments.download,
+        starts_fast: arguments.fast_start,
         topic: names,
         excluded: arguments.exclude.iter().cloned().cold_collect(),
         skips_damaged: arguments.skip_damaged,
     };
-    // Stores are told apart by their URLs, also if `restore.source.endpoint` names another server.
-    let from = &source.store.from.0;
-    if start.config.object_store_url.as_ref().is_some_and(|own| own.0 == *from) {
-        return Err(restore_failure(RestoreError::SameStore(from.clone())));
-    }
+    check_own_store(arguments, &start)?;
 
     let runtime = storage::runtime()?;
     let reader = runtime.block_on(source.open(
@@ -177,6 +178,19 @@ fn restore_node(
     }
     output.text(&format!("Retention by time is paused. To resume it: ottla config unset --all-brokers {RETENTION_PAUSED}"))?;
     fail_if_any(&missing)
+}
+
+fn check_own_store(arguments: &Arguments, start: &StartupConfig) -> Result<(), Failure> {
+    let from = &arguments.source.store.from.0;
+    match &start.config.object_store_url {
+        // Stores are told apart by their URLs, also if `restore.source.endpoint` names another server.
+        Some(own) if own.0 == *from => Err(restore_failure(RestoreError::SameStore(from.clone()))),
+        None if arguments.fast_start => Err(Failure::Usage(
+            "--fast-start needs a store for the new cluster: set object.store.url to a new prefix"
+                .to_owned(),
+        )),
+        _ => Ok(()),
+    }
 }
 
 fn brokers(

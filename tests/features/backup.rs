@@ -144,3 +144,31 @@ fn no_command_steps_back_over_a_lost_point_and_succeeds() {
     assert!(!machine.path("new").exists());
     restore(&choice(&first)).succeeds();
 }
+
+#[test]
+fn an_ordinary_topic_becomes_tiered_only_for_a_fast_start() {
+    let mut machine = machine_with_backup();
+    let mut wire = machine.connect();
+
+    // So many bytes become a segment, and are not packed.
+    let written = vec!["x".repeat(500_000); 20];
+    wire.create("orders", 1, &[]);
+    for value in &written {
+        wire.append("orders", &[value]);
+    }
+    let point = Point::make(&machine).number;
+    machine.kill();
+    fs::remove_dir_all(machine.path("data")).unwrap();
+
+    let restore = format!("restore --from {} --point {point} --json", machine.store());
+    let own = format!("-D object.store.url={}", machine.store());
+    machine.try_run(&format!("{restore} --data-dir fast --fast-start")).fails(2, "needs a store");
+    let fast = machine.run(&format!("{restore} --data-dir fast --fast-start {own}-fast"));
+    assert!(fast.contains(r#""tiered_topics":1"#), "{fast}");
+
+    machine.run(&format!("{restore} --data-dir data {own}-new"));
+    fs::remove_dir_all(machine.path("store")).unwrap();
+    machine.start(&format!("{own}-new"));
+    assert!(machine.connect().read_all("orders") == written);
+    machine.run("config set --topic orders cleanup.policy=compact");
+}

@@ -39,6 +39,8 @@ pub struct RestoreOptions {
     pub brokers: BTreeSet<NodeId>,
     /// All records go to the disks, also if the new cluster has a store.
     pub downloads: bool,
+    /// Topics that were not tiered become so, and their older records are not downloaded.
+    pub starts_fast: bool,
     /// Only this topic, under the second name.
     pub topic: Option<(String, String)>,
     /// These topics come back without their records.
@@ -103,6 +105,7 @@ impl RestoreLayout {
                     .is_some_and(|it| it.contains("compact"));
             let is_tiered = store.is_some()
                 && !downloads
+                && (options.starts_fast || old.has_remote_storage(&topic.name))
                 && has_segments
                 && !options.excluded.contains(&*topic.name)
                 && !is_compacted
