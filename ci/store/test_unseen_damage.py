@@ -75,6 +75,20 @@ def test_the_old_prefix_is_needed_while_a_manifest_of_the_new_one_is_lost(restor
     assert ottla_json(restored, "cluster", "health", code=10)["needed_stores"] == [folder[URL]]
 
 
+def test_an_unread_manifest_counts_as_uncopied_if_the_restore_has_noted_no_sources(restored, tmp_path):
+    (tmp_path / "store-new").rename(tmp_path / "unmounted")
+    # The metadata is then as release 0.2 has left it.
+    ottla(restored.start(), "config", "unset", "--all-brokers", "restore.id", "restore.source.urls")
+    restored.stop()
+    assert metric(restored.start(), "ottla_restore_uncopied_bytes") > 0
+
+    shutil.rmtree(tmp_path / "store-new", ignore_errors=True)
+    (tmp_path / "unmounted").rename(tmp_path / "store-new")
+    wait_until(lambda: metric(restored, "ottla_restore_uncopied_bytes") == 0)
+    shutil.rmtree(tmp_path / "store")
+    assert consumed(restored, "t") == "a\nb\n"
+
+
 def test_a_trim_ends_the_copying_of_a_corrupt_old_prefix(restored, tmp_path):
     corrupt(min(tmp_path.glob("store/topics/*/0/0*")))
     restored.start()

@@ -7,7 +7,7 @@
 pub mod acls;
 pub mod apply;
 pub mod authorizer;
-mod backup_options;
+pub mod backup_options;
 pub mod credentials;
 pub mod delta;
 pub mod events;

@@ -7,6 +7,9 @@ use crate::config::store::{
 use crate::metadata::image::{ConfigResource, MetadataImage};
 use crate::metadata::topic::Topic;
 
+/// A restore raises each leader epoch by so much, because clients may know epochs from after its point.
+pub const RESTORE_EPOCH_JUMP: i32 = 10_000;
+
 impl MetadataImage {
     pub fn backup_exclude_topics(&self) -> Option<&str> {
         self.cluster_option(EXCLUDED_TOPICS.name)

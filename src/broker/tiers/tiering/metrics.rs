@@ -1,8 +1,10 @@
 //! The metrics of the object store, with Kafka's names where it has some.
 
+use crate::metadata::backup_options::RESTORE_EPOCH_JUMP;
 use crate::metrics::exposition::{Exposition, Kind, Labels};
 use crate::remote::bucket::Bucket;
 use crate::tiers::tiering::Tiering;
+use crate::types::TopicIdPartition;
 
 const PREFIX: &str = "kafka_server_brokertopicmetrics_remote";
 const OF_TOPICS: [(&str, &str); 6] = [
@@ -68,8 +70,39 @@ impl Tiering {
         out.gauge(
             "ottla_restore_uncopied_bytes",
             "Bytes that only the store has from which this cluster was restored. At least 1 until all brokers have copied theirs.",
-            uncopied.max(self.cluster.image().restore_source_urls().next().is_some().into()),
+            uncopied.max(self.may_need_other_store().into()),
         );
+    }
+
+    /// Whether records may be uncopied that the manifests of this broker do not show.
+    fn may_need_other_store(&self) -> bool {
+        let image = self.cluster.image();
+        let is_loaded = !image.features.is_empty();
+        if !is_loaded || image.restore_source_urls().next().is_some() {
+            return true;
+        }
+        if image.restore_id().is_some() {
+            return false;
+        }
+
+        // A restore of release 0.2 has noted no sources, and shows only in the leader epochs.
+        let mut tiered =
+            image.topics.values().filter(|topic| image.has_remote_storage(&topic.name));
+        tiered.any(|topic| {
+            topic.partitions.iter().any(|(&index, partition)| {
+                let may_be_restored = partition.leader_epoch.0 >= RESTORE_EPOCH_JUMP;
+                may_be_restored
+                    && partition.leader.is_none_or(|leader| {
+                        leader == self.cluster.node && !self.has_read_manifest((topic.id, index))
+                    })
+            })
+        })
+    }
+
+    fn has_read_manifest(&self, id: TopicIdPartition) -> bool {
+        let Some(led) = self.state().led.get(&id).cloned() else { return false };
+        let status = led.status();
+        status.manifest.is_some() || status.unclaimed.is_some()
     }
 
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {

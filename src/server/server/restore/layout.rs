@@ -12,6 +12,7 @@ use crate::config::store::{
     STORE_ID, TIERED,
 };
 use crate::controller::features;
+use crate::metadata::backup_options::RESTORE_EPOCH_JUMP;
 use crate::metadata::image::{BrokerRegistration, ConfigOverrides, ConfigResource, MetadataImage};
 use crate::metadata::image_writer;
 use crate::metadata::topic::{DIRECTORY_UNASSIGNED, PartitionRegistration, Topic};
@@ -23,8 +24,7 @@ use crate::types::{
     BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId, TopicIdPartition, Uuid,
 };
 
-/// Clients may know epochs and producer ids from after the restore point.
-const EPOCH_JUMP: i32 = 10_000;
+/// Clients may know producer ids from after the restore point.
 const PRODUCER_ID_JUMP: i64 = 1_000_000_000;
 /// A partition whose end is unknown goes on so many offsets later, because groups may be ahead of
 /// its last known end. One batch can span them.
@@ -240,7 +240,7 @@ fn place(
         directories: vec![DIRECTORY_UNASSIGNED; replicas.len()],
         isr: replicas.clone(),
         replicas,
-        leader_epoch: LeaderEpoch(old.leader_epoch.0.saturating_add(EPOCH_JUMP)),
+        leader_epoch: LeaderEpoch(old.leader_epoch.0.saturating_add(RESTORE_EPOCH_JUMP)),
         ..PartitionRegistration::default()
     }
 }
