@@ -122,10 +122,23 @@ def test_verify_finds_what_the_manifests_and_points_do_not_show(new, folder, tmp
 
     assert f"{manifest}: the object is missing" in problem_after(lambda: shutil.rmtree(manifest.parent.parent))
     assert "cluster: the object is corrupt" in problem_after(lambda: corrupt(root / "cluster"))
+    assert "cluster: the object is missing" in problem_after((root / "cluster").unlink)
     assert "has gone back" in problem_after(lambda: manifest.write_bytes(older))
     ottla(None, "backup", "repair", *source(folder))
     ottla(None, "backup", "verify", *source(folder))
     assert consumed(node.start(), "t") == "a\nb\n"
+
+
+def test_intact_tiers_do_not_pass_for_a_backup_that_is_gone(new, folder, tmp_path):
+    node = new(folder | ON_REQUEST).start()
+    create(node, "t", TIERED)
+    offload(node, "a\n")
+    node.stop()
+
+    shutil.rmtree(tmp_path / "store/points")
+    (tmp_path / "store/backup").unlink()
+    [problem] = ottla_json(None, "backup", "verify", *source(folder), code=10)["problems"]
+    assert "no restore point" in problem
 
 
 def test_verify_fails_if_the_newest_point_is_corrupt(new, folder, tmp_path):

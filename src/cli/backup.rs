@@ -10,7 +10,7 @@ use ottla_base::types::cold::ColdCollect;
 use ottla_base::types::date;
 use ottla_client::client::store::{PointOutcome, backup_now};
 use ottla_os::TokioEnv;
-use ottla_storage::remote::bucket::{RemoteCause, RemoteError, split_damage};
+use ottla_storage::remote::bucket::{RemoteCause, RemoteError};
 use ottla_storage::remote::identity::{IDENTITY_KEY, StoreIdentity};
 use ottla_storage::remote::point::{PointId, RestorePoint};
 use ottla_tools::cluster::health::still_needed;
@@ -260,9 +260,8 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
         let tiers = points.bucket.verify_tiers(&logs, &|bytes| bar.inc(bytes)).await;
         let tiers = tiers.map_err(store_failure)?;
         problems.extend(tiers.damage.iter().map(ToString::to_string));
-        let identity = split_damage(points.bucket.find::<StoreIdentity>(IDENTITY_KEY).await)
-            .map_err(store_failure)?;
-        problems.extend(identity.err().map(|error| error.to_string()));
+        let has_contents = reader.is_some() || tiers.partitions > 0;
+        problems.extend(problems_of_store(points, has_contents).await?);
         needed.extend(tiers.sources);
         if tiers.partitions > 0 {
             let partitions = plural(tiers.partitions, "partition");
@@ -295,4 +294,27 @@ async fn verify(source: &Source, points: &Points, mut output: Printer) -> Result
         true => verified.iter().try_for_each(|line| output.text(line)),
         false => Err(Failure::Several { code: CHECK_FAILED, lines: Vec::from_iter(problems) }),
     }
+}
+
+/// What is wrong with the store apart from its records. One without contents may be no store at all.
+async fn problems_of_store(points: &Points, has_contents: bool) -> Result<Vec<String>, Failure> {
+    let Points { bucket, catalog } = points;
+    let mut problems = Vec::new();
+
+    let identity = bucket.inspect::<StoreIdentity>(IDENTITY_KEY).await.map_err(store_failure)?;
+    if let Err(error) = identity.value
+        && (has_contents || !error.is(&StoreError::NotFound))
+    {
+        problems.push(error.to_string());
+    }
+
+    // Intact tiers must not pass for a backup whose points are all gone.
+    if has_contents && catalog.last().is_none() {
+        let packs = bucket.packs_below(u64::MAX).await.map_err(store_failure)?;
+        if packs.last().is_some_and(|pack| pack.serial >= catalog.first) {
+            problems
+                .push(format!("{} has the packs of a backup, and no restore point", bucket.url()));
+        }
+    }
+    Ok(problems)
 }
