@@ -180,6 +180,15 @@ def test_a_command_rebuilds_the_manifest_and_the_catalog(new, folder, root):
     assert consumed(node, "t") == "a\nb\n"
 
 
+def test_a_repair_reports_a_folder_that_is_gone(new, folder, root):
+    with_tiers(new(folder | BACKUP)).stop()
+    [lost] = root.glob("topics/*")
+    shutil.rmtree(lost)
+
+    done = ottla(None, "backup", "repair", *source(folder), code=7)
+    assert str(lost) in done.stderr and "no repair" not in done.stdout
+
+
 def test_a_repair_gives_up_records_only_when_it_is_told_to(new, folder, root):
     node = with_tiers(new(folder | BACKUP))
     offload(node, "b\n")

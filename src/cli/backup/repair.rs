@@ -54,11 +54,8 @@ pub struct Delete {
 }
 
 impl Repair {
-    pub async fn run(
-        &self,
-        Points { bucket, .. }: &Points,
-        mut output: Printer,
-    ) -> Result<(), Failure> {
+    pub async fn run(&self, points: &Points, mut output: Printer) -> Result<(), Failure> {
+        let bucket = &points.bucket;
         if !bucket.exists(IDENTITY_KEY).await.map_err(store_failure)? {
             return Err(not_found(format!(
                 "{} is no store of a cluster: check the URL",
@@ -98,13 +95,17 @@ impl Repair {
             }
             rows.push(json!({"object": key, "start": repair.offsets.start.0, "end": repair.offsets.end.0, "written": writes}));
         }
+        let has_nothing_left = lines.is_empty() && (rows.is_empty() || !self.dry_run);
+        if has_nothing_left {
+            lines.extend(loss_beyond_repair(points).await?);
+        }
         drop(bar);
 
         output.rows(&["object", "start", "end", "written"], &rows)?;
         if self.accept_older_cluster {
             bucket.accept_older_cluster().await.map_err(store_failure)?;
             output.text("The store accepts its cluster as that is now.")?;
-        } else if rows.is_empty() {
+        } else if rows.is_empty() && lines.is_empty() {
             output.text("The manifests and the list of points need no repair.")?;
         }
         if lines.is_empty() { Ok(()) } else { Err(Failure::Several { code: PARTLY_DONE, lines }) }
@@ -155,6 +156,19 @@ impl Delete {
             )),
         }
     }
+}
+
+/// A manifest is rebuilt from the objects that are there, so a repair does not see a lost folder,
+/// nor the lost end of one. The newest point shows those.
+async fn loss_beyond_repair(points: &Points) -> Result<Option<String>, Failure> {
+    let Points { bucket, catalog } = points;
+    let newest = bucket.point_before(*catalog, catalog.end).await.map_err(store_failure)?;
+    let mut lacking =
+        bucket.points_without_segments(newest.as_slice()).await.map_err(store_failure)?;
+
+    Ok(lacking.pop_first().map(|(number, error)| {
+        format!("point {number} still needs {error}; put the objects back, or restore with --skip-damaged")
+    }))
 }
 
 /// Looks at the oldest point that stays, and at the last complete one.
