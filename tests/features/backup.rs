@@ -172,3 +172,13 @@ fn an_ordinary_topic_becomes_tiered_only_for_a_fast_start() {
     assert!(machine.connect().read_all("orders") == written);
     machine.run("config set --topic orders cleanup.policy=compact");
 }
+
+#[test]
+fn a_repeated_deletion_ends_one_that_was_interrupted_after_the_points() {
+    let machine = machine_that_lost_its_disk();
+    let delete = format!("backup delete --from {} --all --yes", machine.store());
+    fs::remove_dir_all(machine.path("store/points")).unwrap();
+
+    machine.run(&delete);
+    machine.try_run(&delete).fails(3, "has no restore point");
+}

@@ -115,9 +115,14 @@ impl Repair {
 impl Delete {
     pub async fn run(&self, points: &Points, mut output: Printer) -> Result<(), Failure> {
         let Points { bucket, catalog } = points;
-        let oldest = points.oldest().await?;
+        if catalog.last().is_none() {
+            return Err(points.none());
+        }
+
+        // `--all` reads no point, so it also ends a deletion that was interrupted.
         let mut kept = None;
         if let Some(time_ms) = self.before {
+            let oldest = points.oldest().await?;
             let last = bucket
                 .point_at(*catalog, time_ms)
                 .await
