@@ -65,7 +65,9 @@ fn a_restore_brings_back_the_records_the_options_and_the_offsets_of_groups() {
     assert_eq!(machine.run("consume orders -g billing -e"), "second order\nthird order\n");
     assert_eq!(wire.append("orders", &["after the restore"]), 3);
 
-    machine.run(&format!("restore --from {store} --topic orders --as copy"));
+    let copy = format!("restore --from {store} --topic orders --as copy");
+    machine.run(&copy);
+    machine.try_run(&copy).fails(4, "was interrupted, it is incomplete");
     assert_eq!(wire.read_all("copy"), ORDERS);
 }
 

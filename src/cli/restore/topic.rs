@@ -25,7 +25,7 @@ use serde_json::json;
 use crate::backup::name_of;
 use crate::backup::store_failure;
 use crate::failure::Failure;
-use crate::refusal::{NOT_FOUND, PARTLY_DONE, failed, refused};
+use crate::refusal::{CONFLICT, NOT_FOUND, PARTLY_DONE, failed, refused};
 use crate::restore::missing::{damaged_records, fail_if_any, with_remedy};
 use crate::session::Session;
 use crate::{output, progress};
@@ -91,7 +91,7 @@ pub async fn restore(
             output::warn(&format!("topic {new} is restored without its option {name}"));
         }
     }
-    create(&mut session, new, stored, &options).await.map_err(failed(what))?;
+    create(&mut session, new, stored, &options).await.map_err(|error| not_created(what, error))?;
     let Session { mut client, mut output, timeout, .. } = session;
     let bytes_max = options
         .get("max.message.bytes")
@@ -142,6 +142,17 @@ pub async fn restore(
     let restored = format!("{} of {}", plural(records, "record"), name_of(id));
     output.text(&format!("Restored {restored} into topic {new}, with retention.ms=-1."))?;
     fail_if_any(&missing)
+}
+
+/// A topic that exists must not pass for the result of an earlier run.
+fn not_created(what: &str, error: CallError) -> Failure {
+    match error {
+        CallError::ErrorResponse { code: code @ ErrorCode::TopicAlreadyExists } => {
+            let advice = "If a restore of it was interrupted, it is incomplete. Delete it, or choose another name with --as";
+            Failure::Request { code: CONFLICT, line: format!("{what}: {code}. {advice}") }
+        }
+        other => failed(what)(other),
+    }
 }
 
 /// With the replicas and the tiers of `stored`, as far as this cluster can have them.
