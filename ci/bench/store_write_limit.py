@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import brokers
 import google_server
-from commands import flags, metric, ottla
+from commands import flags, get, http_url, ottla
 from confluent_kafka import Producer
 
 MB = 1_000_000
@@ -46,9 +46,15 @@ SCENARIOS = [
 ]
 
 
+def stored_bytes(node: brokers.Ottla) -> float:
+    """The metric is absent until the partition has a manifest."""
+    lines = get(f"{http_url(node)}/metrics")[1].splitlines()
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(f'{STORED}{{topic="load"'))
+
+
 def produce(node: brokers.Ottla, bytes_per_second: float, seconds: int) -> tuple[float, float]:
     """Returns the time that it took, and the most acknowledged bytes that the store has lacked."""
-    producer = Producer({"bootstrap.servers": node.address, "enable.idempotence": True})
+    producer = Producer({"bootstrap.servers": node.address, "enable.idempotence": True, "log_level": 0})
     value = os.urandom(RECORD_BYTES)
     total = int(bytes_per_second * seconds / RECORD_BYTES)
     began = time.monotonic()
@@ -62,7 +68,7 @@ def produce(node: brokers.Ottla, bytes_per_second: float, seconds: int) -> tuple
         sent = due
         assert producer.flush(60) == 0
 
-        backlog_max = max(backlog_max, sent * RECORD_BYTES - metric(node, STORED))
+        backlog_max = max(backlog_max, sent * RECORD_BYTES - stored_bytes(node))
         time.sleep(0.1)
     return time.monotonic() - began, backlog_max
 
@@ -100,7 +106,8 @@ def main() -> None:
         all_keep_up &= keeps_up
 
         figures = f"{result.megabytes_per_second:.1f} | {result.backlog_bytes_max / MB:.0f} | {result.throttled_writes}"
-        print(f"| {scenario.name} | {figures} | {'yes' if keeps_up else 'no'} |", flush=True)
+        verdict = ("yes" if keeps_up else "no") if has_rate else "unknown: the producer missed its rate"
+        print(f"| {scenario.name} | {figures} | {verdict} |", flush=True)
     sys.exit(0 if all_keep_up else 1)
 
 
