@@ -14,6 +14,8 @@ const AVRO: &str = r#"{"type":"record","name":"Order","fields":[{"name":"total",
 const PROTOBUF: &str =
     "syntax = \"proto3\";\nmessage Other {}\nmessage Order { int32 total = 1; }\n";
 const JSON_SCHEMA: &str = r#"{"type":"object","properties":{"total":{"type":"integer"}}}"#;
+const SHOP_LOGIN: &str = "-X security.protocol=SASL_SSL -X ssl.ca.location=security/ca.pem \
+    -X sasl.mechanism=SCRAM-SHA-512 -X sasl.username=shop -X sasl.password=right";
 const ORDERS: &str = "{\"total\":5}\n{\"total\":500}\n";
 
 fn register(machine: &Machine, subject: &str, file: &str, text: &str) -> Value {
@@ -184,6 +186,35 @@ fn the_listener_has_the_logins_and_acls_of_the_node() {
     as_shop("POST /subjects/secret/versions").refuses(403, "schema:secret");
     as_shop("DELETE /subjects/orders-value").refuses(403, "Delete");
     assert!(machine.read("node.err").contains("RegisterSchema"));
+}
+
+#[test]
+fn a_refused_record_tells_nothing_of_a_schema_that_its_producer_may_not_read() {
+    let mut machine = Machine::new();
+    machine.run(&format!("security init --node {}", machine.address()));
+    machine.serve("--config security/node1/server.properties --cluster-id secure");
+    machine.pipe("right\n", &format!("user add shop --password-stdin {ADMIN}")).succeeds();
+    machine.run(&format!("acl allow --user shop --topic own --operation write {ADMIN}"));
+    fs::write(machine.path("a.avsc"), AVRO).unwrap();
+    machine.run(&format!("schema register Order a.avsc {ADMIN}"));
+    machine.run(&format!("topic create own -c confluent.value.schema.validation=true {ADMIN}"));
+
+    let produce = |login: &str| {
+        machine.pipe(&framed(1, b"\x80"), &format!("produce own --input json {login}"))
+    };
+    for (strategy, detail) in
+        [("TopicRecordNameStrategy", "own-Order"), ("RecordNameStrategy", "Order.total")]
+    {
+        machine.run(&format!(
+            "config set --topic own schema.validation.mode=payload {ADMIN} \
+             confluent.value.subject.name.strategy=io.confluent.kafka.serializers.subject.{strategy}"
+        ));
+        produce(ADMIN).fails(1, detail);
+
+        let refused = produce(SHOP_LOGIN);
+        assert!(!refused.stderr.contains("Order"), "{}", refused.stderr);
+        refused.fails(1, "the reason needs Describe");
+    }
 }
 
 #[test]

@@ -35,11 +35,20 @@ pub struct Report {
 pub struct Violation {
     pub index: u32,
     pub why: String,
+    /// The schema whose names `why` may quote. A producer that may not read it must not get `why`.
+    pub reveals: Option<Arc<Resolved>>,
 }
 
 impl Report {
     pub fn is_clean(&self) -> bool {
         self.missing.is_empty() && self.violation_count == 0
+    }
+
+    fn add(&mut self, violation: Violation) {
+        self.violation_count += 1;
+        if self.violations.len() < REPORTED_MAX {
+            self.violations.push(violation);
+        }
     }
 }
 
@@ -62,6 +71,7 @@ struct Accepted {
 enum Refusal {
     Missing(SchemaKey),
     Invalid(String),
+    Revealing(String, Arc<Resolved>),
 }
 
 pub fn check(
@@ -87,11 +97,9 @@ pub fn check(
         match checked {
             Ok(()) => {}
             Err(Refusal::Missing(key)) => _ = report.missing.insert(key),
-            Err(Refusal::Invalid(why)) => {
-                report.violation_count += 1;
-                if report.violations.len() < REPORTED_MAX {
-                    report.violations.push(Violation { index, why });
-                }
+            Err(Refusal::Invalid(why)) => report.add(Violation { index, why, reveals: None }),
+            Err(Refusal::Revealing(why, schema)) => {
+                report.add(Violation { index, why, reveals: Some(schema) })
             }
         }
         if report.missing.len() >= MISSING_MAX {
@@ -133,12 +141,15 @@ impl PartCheck<'_> {
             },
         };
 
-        let invalid =
-            |why: String| Refusal::Invalid(format!("the {part} with schema {key}: {why}"));
+        let line = |why: String| format!("the {part} with schema {key}: {why}");
+        let invalid = |why: String| Refusal::Revealing(line(why), resolved.clone());
         let message =
             frame.message(resolved.content.format).unwrap_or_else(|| frame.without_path());
         if self.last.as_ref().is_none_or(|last| last.key != key || last.path != message.path) {
-            self.check_subject(&resolved, &message.path).map_err(invalid)?;
+            self.check_subject(&resolved, &message.path).map_err(|why| match self.strategy {
+                NameStrategy::Topic => Refusal::Invalid(line(why)),
+                NameStrategy::Record | NameStrategy::TopicRecord => invalid(why),
+            })?;
             let path = message.path.clone();
             self.last = Some(Accepted { key, path, resolved: resolved.clone() });
         }

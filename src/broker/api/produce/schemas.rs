@@ -29,6 +29,7 @@ const SCHEMAS_PER_BATCH_MAX: usize = 1000;
 /// The client id of a broker begins so.
 const NODE_CLIENT_ID: &str = "node-";
 const TAKES_DEAD_LETTERS: &str = "errors.deadletterqueue.group.enable";
+const HIDDEN_REASON: &str = "the record does not pass with the schema that it names: the reason needs Describe on a subject of that schema";
 
 type Known = BTreeMap<SchemaKey, Option<Arc<Resolved>>>;
 
@@ -84,7 +85,7 @@ pub(super) async fn check(
 
     match checked {
         _ if rules.mode == ValidationMode::Report => Ok(()),
-        Ok(report) if count > 0 && !partition.has_batch(batch) => Err(refusal(report)),
+        Ok(report) if count > 0 && !partition.has_batch(batch) => Err(refusal(ctx, report)),
         Ok(_) => Ok(()),
         // Every client retries after this code, and knows that nothing was stored.
         Err(error) => Err(ProduceFailure {
@@ -112,7 +113,7 @@ async fn examine(
         }
         if known.len() >= SCHEMAS_PER_BATCH_MAX {
             let why = format!("the batch names more than {SCHEMAS_PER_BATCH_MAX} schemas");
-            report.violations.push(validation::Violation { index: 0, why });
+            report.violations.push(validation::Violation { index: 0, why, reveals: None });
             return Ok(Report { violation_count: 1, ..report });
         }
 
@@ -145,7 +146,17 @@ async fn walk(
     ctx.broker.request_turns(ctx.client.spender()).run(work).await
 }
 
-fn refusal(report: Report) -> ProduceFailure {
+fn refusal(ctx: &RequestContext, mut report: Report) -> ProduceFailure {
+    // Anybody who owns a topic can name any id there, so a reason must not show what is in a
+    // schema that the registry would not show.
+    let access = ctx.access(ApiKey::Produce);
+    let is_hidden = |schema: &Resolved| !ctx.broker.schemas().may_explain(&access, schema);
+    for violation in &mut report.violations {
+        if violation.reveals.as_deref().is_some_and(is_hidden) {
+            violation.why = HIDDEN_REASON.to_owned();
+        }
+    }
+
     let first = report.violations.first().map_or("", |violation| &violation.why);
     let message = format!(
         "{} of the batch's records fail the validation of schemas; {first}",

@@ -54,6 +54,17 @@ impl Schemas {
         self.cluster.settings().layers.schema_registry_external_url().is_some()
     }
 
+    /// Whether a refusal of a record may tell this user what is in the schema.
+    pub(crate) fn may_explain(&self, access: &Access, schema: &Resolved) -> bool {
+        if !self.has_external() {
+            return may_read(access, schema);
+        }
+
+        // Another registry names no readers. The console shows all its schemas to these users.
+        let may_describe = |subject: &String| access::allows(access, Operation::Describe, subject);
+        access.allows_cluster(Operation::Describe) || schema.subjects.iter().any(may_describe)
+    }
+
     /// A copy that needs no question to the registry.
     pub(crate) fn fresh(&self, key: SchemaKey) -> Option<Arc<Resolved>> {
         match self.cache.get(key, self.cluster.env.clock().now()) {
