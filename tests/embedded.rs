@@ -277,7 +277,7 @@ fn each_node_serves_the_schema_registry_at_a_url_that_outlives_a_restart() {
 
     for url in urls.split(',') {
         let response = post(url);
-        assert!(response.ends_with(r#"{"id":1}"#), "{response}");
+        assert!(response.contains(r#""id":1,"#), "{response}");
     }
     cluster.restart().unwrap();
     assert_eq!(cluster.schema_registry_url(), Some(urls));

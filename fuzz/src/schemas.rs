@@ -77,12 +77,7 @@ pub fn registry(data: &[u8]) {
     let target = String::from_utf8_lossy(lines[0]).into_owned();
     let body = String::from_utf8_lossy(lines[lines.len() - 1]).into_owned();
     for method in [Method::Get, Method::Post, Method::Put, Method::Delete] {
-        let _ = registry.read_offline(&Call {
-            method,
-            target: target.clone(),
-            body: body.clone(),
-            accepts_unknown: true,
-        });
+        let _ = registry.read_offline(&Call::with_text(method, target.clone(), body.clone()));
     }
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use ottla::env::Env;
 use ottla::env::clock::Clock;
 use ottla::env::net::{Conn, Net};
-use ottla::schema::rest::ACCEPTS_UNKNOWN;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::net::address_of;
@@ -52,7 +51,7 @@ pub async fn send<E: Env>(
     Request { port, method, path, body }: Request<'_>,
 ) -> Result<Response, Unanswered> {
     let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{ACCEPTS_UNKNOWN}: true\r\n\
+        "{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
          content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );

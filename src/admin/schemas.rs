@@ -101,8 +101,7 @@ pub async fn ask<T: DeserializeOwned>(registry: &dyn Registry, call: Call) -> Re
 }
 
 async fn ask_for_body(registry: &dyn Registry, target: String) -> Result<Body, Error> {
-    let call = Call { accepts_unknown: true, ..Call::get(target) };
-    Body::parse(&registry.call(&call).await?).map_err(unreadable)
+    Body::parse(&registry.call(&Call::get(target)).await?).map_err(unreadable)
 }
 
 pub async fn subjects(registry: &dyn Registry, with_deleted: bool) -> Result<Vec<String>, Error> {

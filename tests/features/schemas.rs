@@ -180,7 +180,7 @@ fn the_listener_has_the_logins_and_acls_of_the_node() {
         .registry("GET /subjects", &[&basic("right"), "Origin: http://other.example"], "")
         .refuses(403, "web page");
 
-    assert_eq!(as_shop("POST /subjects/orders-value/versions").json(), json!({"id": 2}));
+    assert_eq!(as_shop("POST /subjects/orders-value/versions").json()["id"], 2);
     assert_eq!(as_shop("GET /subjects").json(), json!(["orders-value"]));
     as_shop("GET /schemas/ids/1").refuses(403, "Describe");
     as_shop("POST /subjects/secret/versions").refuses(403, "schema:secret");

@@ -54,18 +54,14 @@ impl<E: Env> Actor<'_, E> {
         self.compare(served.expect("it is judged"), &replayed, &live);
     }
 
-    fn compare(&self, mut served: Value, replayed: &Value, live: &[Value]) {
+    fn compare(&self, served: Value, replayed: &Value, live: &[Value]) {
         let is_same_version = |one: &Value, other: &Value| {
             one["subject"] == other["subject"] && one["version"] == other["version"]
         };
         let is_live = |version: &Value| live.iter().any(|entry| is_same_version(entry, version));
 
-        let mut agrees = true;
-        for entry in served.as_array_mut().into_iter().flatten() {
-            let members = entry.as_object_mut().expect("an entry is an object");
-            members.remove("guid");
-            agrees &= members.remove("deleted").is_none() == is_live(entry);
-        }
+        let mut entries = served.as_array().into_iter().flatten();
+        let agrees = entries.all(|entry| entry["deleted"].is_null() == is_live(entry));
         if !agrees || served != *replayed {
             let evidence = format!(
                 "the registry serves {served}, and its log has {replayed}, of which {live:?} are live"

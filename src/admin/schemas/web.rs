@@ -66,12 +66,10 @@ impl<E: Env> WebRegistry<E> {
             .method(call.method.name())
             .uri(format!("{}{}", self.base_path, call.target))
             .header(ACCEPT, rest::CONTENT_TYPE)
+            .header(ACCEPTS_UNKNOWN, "true")
             .header(CONTENT_TYPE, rest::CONTENT_TYPE);
         if let Some(authorization) = &self.authorization {
             head = head.header(AUTHORIZATION, authorization.expose());
-        }
-        if call.accepts_unknown {
-            head = head.header(ACCEPTS_UNKNOWN, "true");
         }
         let request = head
             .body(call.body.clone().into())

@@ -209,7 +209,7 @@ impl Schemas {
         access::check_any(&access, schema.readers.iter().map(String::as_str))?;
         Ok(match view.is_bare {
             true => schema.content.text.clone(),
-            false => read::body(&schema.content, schema.guid, view).to_string(),
+            false => read::body(&schema.content, schema.guid).to_string(),
         })
     }
 

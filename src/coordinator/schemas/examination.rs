@@ -195,7 +195,7 @@ impl Examination {
                         && numbers.version.is_none_or(|own| own == *number)
                 };
                 if let Some(found) = live.filter(fits) {
-                    return Ok(Verdict::Answer(self.registered(found)));
+                    return Ok(Verdict::Answer(self.entry(found)));
                 }
 
                 if !self.mode.is_read_only() {
@@ -234,13 +234,6 @@ impl Examination {
     fn entry(&self, (number, version): &(i32, Version)) -> Output {
         let place = Place { subject: self.submission.subject.clone(), version: *number };
         Output::entry(place, version.clone(), self.submission.view, self.sources.clone())
-    }
-
-    fn registered(&self, found: &(i32, Version)) -> Output {
-        match self.submission.view.accepts_unknown {
-            true => self.entry(found),
-            false => json!({"id": found.1.id}).into(),
-        }
     }
 
     /// Those with the exact text come first, and the newest among equals.

@@ -33,7 +33,6 @@ enum Shape {
     },
     Many {
         versions: Vec<(Place, Version)>,
-        view: View,
     },
 }
 
@@ -69,38 +68,38 @@ impl Output {
                 }
 
                 let mut json = match place {
-                    Some(place) => entry(&place, &version, content, view),
-                    None => body(content, version.guid, view),
+                    Some(place) => entry(&place, &version, content),
+                    None => body(content, version.guid),
                 };
                 if let Some(max_id) = max_id {
                     json["maxId"] = max_id.into();
                 }
                 Ok(json.to_string())
             }
-            Shape::Many { versions, view } => {
-                let entries = versions.iter().map(|(place, version)| {
-                    entry(place, version, &version.content, view).to_string()
-                });
+            Shape::Many { versions } => {
+                let entries = versions
+                    .iter()
+                    .map(|(place, version)| entry(place, version, &version.content).to_string());
                 Ok(format!("[{}]", Vec::from_iter(entries).join(",")))
             }
         }
     }
 }
 
-pub fn body(content: &Content, guid: Guid, view: View) -> Value {
+/// Every response has the GUID. A serializer that names schemas in headers and gets none writes
+/// records that nobody can read.
+pub fn body(content: &Content, guid: Guid) -> Value {
     let mut json = Value::from(members(content));
-    if view.accepts_unknown {
-        json["guid"] = guid.to_string().into();
-    }
+    json["guid"] = guid.to_string().into();
     json
 }
 
-fn entry(place: &Place, version: &Version, content: &Content, view: View) -> Value {
-    let mut json = body(content, version.guid, view);
+fn entry(place: &Place, version: &Version, content: &Content) -> Value {
+    let mut json = body(content, version.guid);
     json["subject"] = json!(*place.subject);
     json["version"] = place.version.into();
     json["id"] = version.id.into();
-    if view.accepts_unknown && version.is_deleted {
+    if version.is_deleted {
         json["deleted"] = true.into();
     }
     json
@@ -143,9 +142,7 @@ pub(super) fn answer(store: &Store, read: &Read, access: &Access) -> Result<Outp
             json!(store.problems()).into()
         }
         Read::Subjects(listing) => reader.subjects(listing).into(),
-        Read::Entries { listing, latest_only, view } => {
-            reader.entries(listing, *latest_only, *view)?
-        }
+        Read::Entries { listing, latest_only } => reader.entries(listing, *latest_only)?,
         Read::Versions { subject, listing } => reader.versions(subject, listing)?.into(),
         Read::Version { subject, number, shown, view } => {
             let (place, version) = reader.version(subject, *number, *shown)?;
@@ -181,6 +178,11 @@ pub(super) fn answer(store: &Store, read: &Read, access: &Access) -> Result<Outp
             let places = users
                 .map(|(place, _)| json!({"subject": *place.subject, "version": place.version}));
             page(places, listing).into()
+        }
+        Read::IdsOfSchema { key } => {
+            let ids =
+                BTreeSet::from_iter(reader.users(*key)?.iter().map(|(_, version)| version.id));
+            Value::from_iter(ids.into_iter().map(|id| json!({"context": ".", "id": id}))).into()
         }
         Read::Config { scope, or_global } => {
             reader.check_setting(
@@ -266,7 +268,7 @@ impl<'a> Reader<'a> {
         page(names.map(|name| &**name), listing)
     }
 
-    fn entries(&self, listing: &Listing, latest_only: bool, view: View) -> Result<Output, Error> {
+    fn entries(&self, listing: &Listing, latest_only: bool) -> Result<Output, Error> {
         let of_subject = |subject: &'a Arc<str>| {
             let shown = || {
                 self.store
@@ -294,7 +296,7 @@ impl<'a> Reader<'a> {
             }
             versions.push((place, version));
         }
-        Ok(Output(Shape::Many { versions, view }))
+        Ok(Output(Shape::Many { versions }))
     }
 
     fn versions(&self, subject: &Arc<str>, listing: &Listing) -> Result<Value, Error> {

@@ -1,7 +1,5 @@
 //! Gives an accepted schema its id and its version.
 
-use serde_json::json;
-
 use super::examination::{Accepted, Basis};
 use super::read::Output;
 use super::record::{Entry, Place, StoredSchema};
@@ -42,15 +40,10 @@ impl Registry {
 
         let named = format!("id {id} as version {} of subject {}", place.version, quoted(subject));
         let change = is_new.then_some(Change { action: "RegisterSchema", subject: named });
-        let view = accepted.submission.view;
-        let json = match self.store.version(&place).filter(|_| view.accepts_unknown) {
-            Some(version) => {
-                let mut sources = Sources::new();
-                self.store.add_sources(&version.content, &mut sources);
-                Output::entry(place, version.clone(), view, sources)
-            }
-            None => json!({"id": id}).into(),
-        };
+        let version = self.store.version(&place).expect("it was there, or has been written");
+        let mut sources = Sources::new();
+        self.store.add_sources(&version.content, &mut sources);
+        let json = Output::entry(place, version.clone(), accepted.submission.view, sources);
         Ok(Some(Answer { json, change }))
     }
 

@@ -38,7 +38,6 @@ pub enum Read {
     Entries {
         listing: Listing,
         latest_only: bool,
-        view: View,
     },
     Versions {
         subject: Arc<str>,
@@ -67,6 +66,9 @@ pub enum Read {
     VersionsOfSchema {
         key: SchemaKey,
         listing: Listing,
+    },
+    IdsOfSchema {
+        key: SchemaKey,
     },
     Config {
         scope: Scope,
@@ -142,7 +144,6 @@ pub struct View {
     pub form: Option<Form>,
     /// Only its text.
     pub is_bare: bool,
-    pub accepts_unknown: bool,
 }
 
 impl Request {
@@ -211,11 +212,9 @@ impl Parts<'_> {
         Ok(Some(match *segments {
             ["problems"] => Read::Problems,
             ["subjects"] => Read::Subjects(self.listing()?),
-            ["schemas"] => Read::Entries {
-                listing: self.listing()?,
-                latest_only: self.flag("latestOnly")?,
-                view: self.view(),
-            },
+            ["schemas"] => {
+                Read::Entries { listing: self.listing()?, latest_only: self.flag("latestOnly")? }
+            }
             ["subjects", name, "versions"] => {
                 Read::Versions { subject: subject(name)?, listing: self.listing()? }
             }
@@ -242,6 +241,7 @@ impl Parts<'_> {
                         let view = View { is_bare: !rest.is_empty(), ..self.view() };
                         Read::Schema { key, view, with_max_id: self.flag("fetchMaxId")? }
                     }
+                    ["ids"] if kind == "guids" => Read::IdsOfSchema { key },
                     ["subjects"] => Read::SubjectsOfSchema { key, listing: self.listing()? },
                     ["versions"] => Read::VersionsOfSchema { key, listing: self.listing()? },
                     _ => return Ok(None),
@@ -376,7 +376,7 @@ impl Parts<'_> {
             Some("resolved") => Some(Form::Resolved),
             _ => None,
         };
-        View { form, is_bare: false, accepts_unknown: self.call.accepts_unknown }
+        View { form, is_bare: false }
     }
 }
 

@@ -98,8 +98,10 @@ impl Leader {
         self.send(method, target, json!({}))
     }
 
+    /// The id of the response, or its `error_code`.
     fn register(&mut self, subject: &str, body: Value) -> Value {
-        self.send(Post, &format!("/subjects/{subject}/versions"), body)
+        let response = self.send(Post, &format!("/subjects/{subject}/versions"), body);
+        response.get("id").map_or(response.clone(), |id| json!({"id": id}))
     }
 }
 
@@ -122,8 +124,27 @@ fn equal_content_has_one_id_and_a_repetition_adds_no_version() {
 
     assert_eq!(leader.ask(Get, "/subjects/a/versions/"), json!([1]));
     assert_eq!(leader.ask(Get, "/schemas/ids/1/subjects"), json!(["a", "b/c"]));
-    let entry = json!({"subject": "a", "version": 1, "id": 1, "schema": "\"string\""});
+    let guid = "095d71cf-1255-6b9d-5e33-0ad575b3df5d";
+    let entry =
+        json!({"subject": "a", "version": 1, "id": 1, "schema": "\"string\"", "guid": guid});
     assert_eq!(leader.ask(Get, "/subjects/a/versions/latest?deleted=False"), entry);
+}
+
+/// Java 8 asks for no further fields, and needs the GUID if it names schemas in headers.
+#[test]
+fn every_response_about_a_schema_has_its_guid() {
+    let mut leader = Leader::new();
+    let entry = leader.send(Post, "/subjects/s/versions?normalize=false", record("a"));
+    let guid = entry["guid"].as_str().unwrap();
+    assert_eq!(leader.ask(Get, &format!("/schemas/guids/{guid}"))["schema"], entry["schema"]);
+
+    assert_eq!(leader.send(Post, "/subjects/s/versions?normalize=false", record("a")), entry);
+    assert_eq!(leader.send(Post, "/subjects/s?normalize=false&deleted=false", record("a")), entry);
+    assert_eq!(leader.ask(Get, "/subjects/s/versions/latest"), entry);
+    assert_eq!(leader.ask(Get, "/schemas/ids/1?fetchMaxId=false&subject=s")["guid"], guid);
+
+    let ids = leader.ask(Get, &format!("/schemas/guids/{guid}/ids"));
+    assert_eq!(ids, json!([{"context": ".", "id": 1}]));
 }
 
 #[test]

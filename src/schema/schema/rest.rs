@@ -10,7 +10,7 @@ use super::json::{Comments, Json};
 use super::model::quoted;
 
 pub const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";
-/// With this header a client takes fields that older ones fail on.
+/// Some registries, such as earlier releases of this one, send a GUID only with this header.
 pub const ACCEPTS_UNKNOWN: &str = "confluent-accept-unknown-properties";
 /// Begins the Envelope in which a Kafka connection carries a `Call`. No request of Kafka begins so.
 pub const SCHEMAS_MARK: &[u8] = b"\xff\xffschemas1";
@@ -33,7 +33,9 @@ pub struct Call {
     /// The path and the query.
     pub target: String,
     pub body: String,
-    pub accepts_unknown: bool,
+    /// Always true, and never read. Nodes of earlier releases expect it in the encoding, and send
+    /// a GUID only if it is set.
+    accepts_unknown: bool,
 }
 
 /// The JSON of a success, or an error.
@@ -103,11 +105,15 @@ impl Call {
     }
 
     pub fn without_body(method: Method, target: String) -> Call {
-        Call { method, target, body: String::new(), accepts_unknown: false }
+        Call::with_text(method, target, String::new())
     }
 
     pub fn with_body(method: Method, target: String, body: &Value) -> Call {
-        Call { body: body.to_string(), ..Call::without_body(method, target) }
+        Call::with_text(method, target, body.to_string())
+    }
+
+    pub fn with_text(method: Method, target: String, body: String) -> Call {
+        Call { method, target, body, accepts_unknown: true }
     }
 }
 
@@ -276,7 +282,7 @@ fn reference(item: &Json) -> Option<Reference> {
     })
 }
 
-/// The members that a request, a response and a record have for this content. Old clients fail on unknown ones.
+/// The members that a request, a response and a record have for this content.
 pub fn members(content: &Content) -> Map<String, Value> {
     let mut members = Map::new();
     members.insert("schema".to_owned(), content.text.as_str().into());

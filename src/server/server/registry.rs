@@ -17,7 +17,7 @@ use crate::console::sessions::{Proof, User as Login};
 use crate::coordination::schemas::User;
 use crate::http::gate::{self, Closed};
 use crate::http::message::{self, Body, Request, Response};
-use crate::schema::rest::{ACCEPTS_UNKNOWN, CONTENT_TYPE, Call, Error, Method, Reply, code};
+use crate::schema::rest::{CONTENT_TYPE, Call, Error, Method, Reply, code};
 use crate::security::budget::{
     Budget, CONSOLE_ATTEMPTS, REGISTRY_LOGINS, REGISTRY_REQUESTS, Spender,
 };
@@ -208,13 +208,7 @@ fn call_of(request: &Request) -> Result<Call, Error> {
         method.ok_or_else(|| Error::new(code::WRONG_METHOD, "use GET, POST, PUT or DELETE"))?;
     let body = std::str::from_utf8(&request.body)
         .map_err(|_| Error::new(code::BAD_REQUEST, "the body is not UTF-8"))?;
-    let accepts = request.head.headers.get(ACCEPTS_UNKNOWN);
+    let target = request.head.uri.path_and_query().map_or("/", |target| target.as_str());
 
-    Ok(Call {
-        method,
-        target: request.head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned(),
-        body: body.to_owned(),
-        accepts_unknown: accepts
-            .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true")),
-    })
+    Ok(Call::with_text(method, target.to_owned(), body.to_owned()))
 }
