@@ -14,6 +14,7 @@ use self::protobuf::Protobuf;
 
 mod avro;
 pub mod content;
+pub mod contract;
 pub mod decoder;
 pub mod frame;
 mod internal;

@@ -39,7 +39,7 @@ pub(super) enum Key {
 pub(super) struct StoredSchema {
     pub id: i32,
     pub content: Arc<Content>,
-    /// Only if another registry has given it one that we do not compute.
+    /// `None` stands for that of the content.
     pub guid: Option<Guid>,
     pub is_deleted: bool,
 }
@@ -217,17 +217,26 @@ impl StoredSchema {
         value["version"] = place.version.into();
         value["id"] = self.id.into();
         value["deleted"] = self.is_deleted.into();
-        if let Some(guid) = self.guid {
+
+        // A leader of an earlier release computes the former GUID, and learns ours from here.
+        let is_computed_otherwise = self.content.former_guid().is_some();
+        if let Some(guid) = self.guid.or(is_computed_otherwise.then(|| self.content.guid())) {
             value["guid"] = guid.to_string().into();
         }
         value
     }
 
     fn parse(value: &Body) -> Option<StoredSchema> {
+        let content = value.content().ok()?;
+        let has_metadata = value.has("metadata");
+        let has_rule_set = value.has("ruleSet");
+        let implied =
+            (has_metadata || has_rule_set).then(|| content.guid_with(has_metadata, has_rule_set));
+
         Some(StoredSchema {
             id: value.number("id").ok()??,
-            content: Arc::new(value.content().ok()?),
-            guid: value.text("guid").ok()?.and_then(Guid::parse),
+            content: Arc::new(content),
+            guid: value.text("guid").ok()?.and_then(Guid::parse).or(implied),
             is_deleted: value.flag("deleted").ok()?.unwrap_or(false),
         })
     }

@@ -43,7 +43,7 @@ pub(super) struct Store {
     /// None is empty.
     pub subjects: BTreeMap<Arc<str>, Versions>,
     by_id: Index<i32>,
-    /// By the GUID that we compute, and by one that was imported.
+    /// By each of `Version::guids`.
     by_guid: Index<Guid>,
     /// The versions that refer to one.
     referrers: Index<Place>,
@@ -96,6 +96,11 @@ impl Version {
     /// The first one gives a key its schema. If another registry has used an id twice, it served the later one.
     pub fn precedence(&self) -> impl Ord + use<> {
         (self.id, Reverse(self.order))
+    }
+
+    /// All GUIDs that records may name it by. They may repeat. `computed` is that of its content.
+    fn guids(&self, computed: Guid) -> impl Iterator<Item = Guid> {
+        [self.guid, computed].into_iter().chain(self.content.former_guid())
     }
 
     pub fn stored(&self) -> StoredSchema {
@@ -166,8 +171,6 @@ impl Store {
         let computed = content.guid();
         let guid = schema.guid.unwrap_or(computed);
         self.by_id.insert(schema.id, place);
-        self.by_guid.insert(computed, place);
-        self.by_guid.insert(guid, place);
         content.references.iter().for_each(|to| self.referrers.insert(to.into(), place));
 
         self.insertions += 1;
@@ -179,6 +182,7 @@ impl Store {
             order: self.insertions,
             identity,
         };
+        version.guids(computed).for_each(|guid| self.by_guid.insert(guid, place));
         self.subjects.entry(place.subject.clone()).or_default().insert(place.version, version);
     }
 
@@ -190,8 +194,7 @@ impl Store {
         }
 
         self.by_id.remove(&version.id, place);
-        self.by_guid.remove(&version.content.guid(), place);
-        self.by_guid.remove(&version.guid, place);
+        version.guids(version.content.guid()).for_each(|guid| self.by_guid.remove(&guid, place));
         version.content.references.iter().for_each(|to| self.referrers.remove(&to.into(), place));
     }
 

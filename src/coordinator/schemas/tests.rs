@@ -265,6 +265,41 @@ fn what_is_left_out_is_refused_by_name() {
     );
 }
 
+/// Version 1 of the subject, as another registry has written it.
+fn adopted(subject: &str, value: Value) -> Record {
+    let key = format!(r#"{{"keytype":"SCHEMA","subject":"{subject}","version":1,"magic":1}}"#);
+    stored(&key, Some(value))
+}
+
+fn tags() -> Value {
+    json!({"properties": {"owner": "billing"}, "tags": {"R.a": ["PII"]}})
+}
+
+#[test]
+fn a_schema_with_metadata_has_confluents_guid_and_is_found_by_its_former_one() {
+    // The MD5 of the text, the byte 1 and `R.aPIIownerbilling`.
+    const GUID: &str = "95bc18a4-f35f-4494-a205-e9273a7bc7ce";
+    // The MD5 of the text and the JSON of the metadata.
+    const FORMER_GUID: &str = "2760f2b2-c641-f2b5-7293-ea489b301095";
+    // The MD5 of the text and the byte 1.
+    const GUID_WITH_EMPTY_METADATA: &str = "1d1d1f70-2ee5-5e03-8ce5-4f3b6703c50f";
+
+    let records = vec![
+        adopted("a", json!({"id": 1, "schema": "\"int\"", "metadata": tags()})),
+        adopted("b", json!({"id": 2, "schema": "\"int\"", "metadata": {}})),
+    ];
+    let mut leader = Leader::load(records, "");
+    leader.ask(Delete, "/subjects/a/versions/1");
+    leader.ask(Delete, "/subjects/b/versions/1");
+
+    let mut next = leader.after_compaction();
+    for guid in [GUID, FORMER_GUID] {
+        let found = next.ask(Get, &format!("/schemas/guids/{guid}"));
+        assert_eq!((&found["metadata"], &found["guid"]), (&tags(), &json!(GUID)));
+    }
+    assert_eq!(next.ask(Get, "/schemas/ids/2")["guid"], GUID_WITH_EMPTY_METADATA);
+}
+
 #[test]
 fn a_deleted_schema_of_an_older_writer_stays_deleted() {
     let value =

@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
 
+use super::contract::{Metadata, RuleSet};
 use super::model::{Import, Invalid, Strictness};
 use super::{Format, Schema};
 
@@ -53,7 +54,41 @@ pub struct Resolved {
 }
 
 impl Content {
+    /// As Confluent's registry and its clients compute it.
     pub fn guid(&self) -> Guid {
+        self.guid_with(self.metadata.is_some(), self.rule_set.is_some())
+    }
+
+    /// Confluent's registry also marks metadata and rules that are there and empty, which this
+    /// content does not keep.
+    pub fn guid_with(&self, has_metadata: bool, has_rule_set: bool) -> Guid {
+        const PRESENT: [u8; 1] = [1];
+
+        let mut hash = self.hash_of_schema();
+        if has_metadata {
+            hash.update(PRESENT);
+            hash.update(Metadata::parse(self.metadata.as_deref()).hashed_bytes());
+        }
+        if has_rule_set {
+            hash.update(PRESENT);
+            hash.update(RuleSet::parse(self.rule_set.as_deref()).hashed_bytes());
+        }
+        Guid(hash.finalize().into())
+    }
+
+    /// The other GUID that earlier releases gave to content with metadata or rules. Records in
+    /// topics still name it.
+    pub fn former_guid(&self) -> Option<Guid> {
+        if self.metadata.is_none() && self.rule_set.is_none() {
+            return None;
+        }
+
+        let mut hash = self.hash_of_schema();
+        self.metadata.iter().chain(&self.rule_set).for_each(|json| hash.update(json));
+        Some(Guid(hash.finalize().into()))
+    }
+
+    fn hash_of_schema(&self) -> Md5 {
         let mut hash = Md5::new();
         hash.update(&self.text);
         for reference in &self.references {
@@ -61,8 +96,7 @@ impl Content {
             hash.update(&reference.subject);
             hash.update(reference.version.to_be_bytes());
         }
-        self.metadata.iter().chain(&self.rule_set).for_each(|json| hash.update(json));
-        Guid(hash.finalize().into())
+        hash
     }
 
     /// About its memory.

@@ -4,10 +4,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::Format;
 use super::content::{Content, Reference};
 use super::json::{Comments, Json};
 use super::model::quoted;
+use super::{Format, contract};
 
 pub const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 /// Some registries, such as earlier releases of this one, send a GUID only with this header.
@@ -211,10 +211,10 @@ impl Body {
 
         // In the form that `members` writes, so that a replay gives the same content.
         let stored = |name| {
-            let json = self.get(name).filter(|value| !is_blank(value)).map(Json::compact);
+            let json = self.get(name).map(Json::compact);
             let value = json.map(|json| serde_json::from_str::<Value>(&json)).transpose();
             let value = value.map_err(|error| invalid(format!("{name}: {error}")))?;
-            Ok(value.as_ref().map(Value::to_string))
+            Ok(value.as_ref().filter(|value| says_something(value)).map(Value::to_string))
         };
         let text = text.to_owned();
         Ok(Content {
@@ -270,6 +270,15 @@ fn is_blank(value: &Json) -> bool {
         Json::Array(items) => items.is_empty(),
         Json::Object(members) => members.iter().all(|(_, member)| is_blank(member)),
         Json::Bool(true) | Json::Number(_) => false,
+    }
+}
+
+/// For metadata or a rule set. A property says something even if its value is empty.
+fn says_something(value: &Value) -> bool {
+    match value {
+        Value::Object(members) => !members.values().all(contract::is_empty),
+        Value::String(text) => !text.is_empty(),
+        other => !contract::is_empty(other),
     }
 }
 
