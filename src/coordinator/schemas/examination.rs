@@ -1,5 +1,6 @@
 //! Parses a submitted schema, and compares it with a copy of its subject. It needs no lock.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use ring::digest::{Context, SHA256};
@@ -13,6 +14,7 @@ use super::settings::{Config, Level, Mode};
 use super::store::{Sources, Store, Version, imports_of};
 use crate::metadata::authorizer::Access;
 use crate::schema::content::{Content, Resolved};
+use crate::schema::contract::{Contract, Metadata};
 use crate::schema::model::{Form, Roles, Strictness, quoted};
 use crate::schema::rest::{Error, code};
 use crate::schema::{Format, Schema};
@@ -24,7 +26,7 @@ const COMPARED_BYTES_MAX: usize = 64 << 20;
 type Digest = [u8; 32];
 
 /// Equal for the spellings of one schema. It is computed from the text, and never stored.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Identity {
     plain: Digest,
     normalized: Digest,
@@ -75,10 +77,34 @@ impl Basis {
 }
 
 impl Identity {
-    fn of(schema: &Schema) -> Identity {
+    fn of(resolved: &Resolved) -> Result<Identity, String> {
+        let schema = resolved.schema().map_err(|error| error.0)?;
         let of_form = |form| digest([schema.text(form).as_bytes()]);
-        Identity { plain: of_form(Form::Resolved), normalized: of_form(Form::ResolvedNormalized) }
+        Ok(Identity {
+            plain: of_form(Form::Resolved),
+            normalized: of_form(Form::ResolvedNormalized),
+        })
     }
+}
+
+impl Version {
+    /// Or why its text cannot be parsed. `sources` has all that the version refers to.
+    pub(super) fn identity(&self, sources: &Sources) -> &Result<Identity, String> {
+        let compute = || {
+            let imports = imports_of(&self.content, sources)?;
+            Identity::of(&Resolved::new((*self.content).clone(), imports))
+        };
+        self.identity.get_or_init(|| Box::new(compute()))
+    }
+}
+
+fn has_live(versions: &[&(i32, Version)]) -> bool {
+    versions.iter().any(|(_, version)| !version.is_deleted)
+}
+
+fn has_same_references(one: &Content, other: &Content) -> bool {
+    one.references.len() == other.references.len()
+        && one.references.iter().all(|reference| other.references.contains(reference))
 }
 
 fn digest<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Digest {
@@ -160,15 +186,17 @@ impl Examination {
     }
 
     pub fn run(self) -> Result<Verdict, Error> {
-        let content = &self.submission.content;
-        let is_registration = matches!(self.submission.purpose, Purpose::Register(_));
-        let is_import = is_registration && self.mode == Mode::Import;
-        let resolved = self.resolve(content).map_err(invalid)?;
-        // What is there already must be found, even if it would be refused today.
-        let schema = resolved.schema().map_err(invalid)?;
-        let normalizes =
-            !is_import && (self.submission.normalize || self.config.normalize == Some(true));
-        let same = self.same_versions(schema, normalizes);
+        let resolved = self.resolve(&self.submission.content).map_err(invalid)?;
+        if let Purpose::Register(numbers) = self.submission.purpose
+            && self.mode == Mode::Import
+        {
+            // The other registry has accepted the schema, and records name it. So it is stored
+            // unread, as a replay would store it.
+            return Ok(self.accept(numbers, &resolved, None));
+        }
+
+        let next = self.with_inherited_contract();
+        let same = self.same_versions(&resolved, &next)?;
         let live = same.iter().find(|(_, version)| !version.is_deleted);
 
         match self.submission.purpose {
@@ -188,7 +216,6 @@ impl Examination {
                 }
                 Ok(Verdict::Answer(json.into()))
             }
-            Purpose::Register(numbers) if is_import => Ok(self.accept(numbers, &resolved, None)),
             Purpose::Register(numbers) => {
                 let fits = |(number, version): &&&(i32, Version)| {
                     numbers.id.is_none_or(|id| id == version.id)
@@ -201,18 +228,43 @@ impl Examination {
                 if !self.mode.is_read_only() {
                     self.check_compatible(&resolved.parse(Strictness::New).map_err(invalid)?)?;
                 }
-                let text = schema.text(if normalizes { Form::Normalized } else { Form::Served });
-                let stored = Resolved::new(
-                    Content { text, ..(**content).clone() },
-                    resolved.imports.clone(),
-                );
+                let form = if self.normalizes() { Form::Normalized } else { Form::Served };
+                let text = resolved.schema().map_err(invalid)?.text(form);
+                let stored = Resolved::new(Content { text, ..next }, resolved.imports.clone());
+
                 // The references of a soft-deleted version may be deleted, too.
-                let mut earlier = same.iter().map(|(_, version)| version);
-                let earlier =
-                    earlier.find(|version| version.content.references == content.references);
+                let contract = Contract::of(&stored.content);
+                let earlier = same.iter().map(|(_, version)| version).find(|version| {
+                    version.content.references == stored.content.references
+                        && contract.finds(&version.content)
+                });
                 Ok(self.accept(numbers, &stored, earlier.cloned()))
             }
         }
+    }
+
+    fn normalizes(&self) -> bool {
+        self.submission.normalize || self.config.normalize == Some(true)
+    }
+
+    /// The submitted content, with the metadata and the rules of the latest version where the
+    /// request has omitted them. An application that has only the schema's file must not drop them.
+    fn with_inherited_contract(&self) -> Content {
+        let mut content = (*self.submission.content).clone();
+        let Some((_, latest)) = self.versions.iter().rfind(|(_, version)| !version.is_deleted)
+        else {
+            return content;
+        };
+
+        if self.submission.omitted.metadata {
+            let next = self.versions.last().map_or(1, |(number, _)| number.saturating_add(1));
+            let stored = latest.content.metadata.as_deref();
+            content.metadata = stored.map(|stored| Metadata::inherited(stored, next));
+        }
+        if self.submission.omitted.rule_set {
+            content.rule_set.clone_from(&latest.content.rule_set);
+        }
+        content
     }
 
     fn accept(&self, numbers: Numbers, stored: &Resolved, earlier: Option<Version>) -> Verdict {
@@ -236,35 +288,65 @@ impl Examination {
         Output::entry(place, version.clone(), self.submission.view, self.sources.clone())
     }
 
-    /// Those with the exact text come first, and the newest among equals.
-    fn same_versions(&self, schema: &Schema, normalizes: bool) -> Vec<&(i32, Version)> {
-        let own = &self.submission.content;
-        let identity = Identity::of(schema);
+    /// The versions that the submission stands for, the best first, and the newest among equals.
+    /// The search ends with the first kind of likeness that a live version has.
+    fn same_versions(
+        &self,
+        resolved: &Resolved,
+        next: &Content,
+    ) -> Result<Vec<&(i32, Version)>, Error> {
+        let own = &resolved.content;
         let is_inline = own.format == Format::Avro && own.references.is_empty();
+        let own_identity = OnceCell::new();
 
-        let is_same = |version: &Version| {
-            let other = &version.content;
-            let has_same_references = own.references.len() == other.references.len()
-                && own.references.iter().all(|reference| other.references.contains(reference));
-            if (own.format, &own.metadata, &own.rule_set)
-                != (other.format, &other.metadata, &other.rule_set)
-                || !(has_same_references || is_inline)
+        let mut same = Vec::new();
+        for contract in [Contract::of(own), Contract::of(next).of_any_version()] {
+            let candidates = Vec::from_iter(self.versions.iter().rev().filter(|(_, version)| {
+                let other = &version.content;
+                own.format == other.format
+                    && (is_inline || has_same_references(own, other))
+                    && contract.finds(other)
+            }));
+
+            // A stored text is found without the parser, which may not understand it.
+            let mut found = candidates.clone();
+            found.retain(|(_, version)| {
+                version.content.text == own.text && has_same_references(own, &version.content)
+            });
+            if !has_live(&found)
+                && let Some(identity) = own_identity.get_or_init(|| Identity::of(resolved).ok())
             {
-                return false;
+                found.extend(self.respelled(identity, &candidates));
             }
 
-            let compute = || Some(Identity::of(self.resolve(other).ok()?.schema().ok()?));
-            version.identity.get_or_init(compute).is_some_and(|theirs| {
-                theirs.plain == identity.plain
-                    || (normalizes && theirs.normalized == identity.normalized)
-            })
-        };
-        let (mut exact, others): (Vec<_>, Vec<_>) =
-            self.versions.iter().rev().partition(|(_, version)| version.content == *own);
-        if exact.iter().all(|(_, version)| version.is_deleted) {
-            exact.extend(others.into_iter().filter(|(_, version)| is_same(version)));
+            same.extend(found);
+            if has_live(&same) {
+                break;
+            }
         }
-        exact
+
+        if same.is_empty() {
+            resolved.schema().map_err(invalid)?;
+        }
+        Ok(same)
+    }
+
+    /// The candidates that are another spelling of the schema with this identity.
+    fn respelled<'a>(
+        &self,
+        own: &Identity,
+        candidates: &[&'a (i32, Version)],
+    ) -> Vec<&'a (i32, Version)> {
+        let mut plain = Vec::new();
+        for &candidate in candidates {
+            let Ok(theirs) = candidate.1.identity(&self.sources) else { continue };
+            if theirs.plain == own.plain
+                || (self.normalizes() && theirs.normalized == own.normalized)
+            {
+                plain.push(candidate);
+            }
+        }
+        plain
     }
 
     fn check_compatible(&self, schema: &Schema) -> Result<(), Error> {

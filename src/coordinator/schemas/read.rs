@@ -13,6 +13,7 @@ use super::{Registry, access};
 use crate::metadata::authorizer::Access;
 use crate::schema::Format;
 use crate::schema::content::{Content, Guid, Resolved, SchemaKey};
+use crate::schema::contract::Metadata;
 use crate::schema::model::{Form, quoted};
 use crate::schema::rest::{Error, Reply, code, members};
 use crate::security::acl::Operation;
@@ -34,6 +35,13 @@ enum Shape {
     Many {
         versions: Vec<(Place, Version)>,
     },
+    /// The first of the versions that has the properties. Their metadata is parsed outside the lock.
+    FirstWith {
+        versions: Vec<(Place, Version)>,
+        properties: Vec<(String, String)>,
+        view: View,
+        sources: Sources,
+    },
 }
 
 impl From<Value> for Output {
@@ -53,7 +61,7 @@ impl Output {
         match &self.0 {
             Shape::Json(_) => false,
             Shape::One { view, .. } => view.form.is_some(),
-            Shape::Many { .. } => true,
+            Shape::Many { .. } | Shape::FirstWith { .. } => true,
         }
     }
 
@@ -75,6 +83,20 @@ impl Output {
                     json["maxId"] = max_id.into();
                 }
                 Ok(json.to_string())
+            }
+            Shape::FirstWith { versions, properties, view, sources } => {
+                let has_all = |(_, version): &(Place, Version)| {
+                    let metadata = Metadata::parse(version.content.metadata.as_deref());
+                    properties
+                        .iter()
+                        .all(|(name, value)| metadata.property(name) == Some(value.as_str()))
+                };
+                let absent = || {
+                    Error::new(code::NO_SCHEMA, "Schema not found: no version has this metadata")
+                };
+
+                let (place, version) = versions.into_iter().find(has_all).ok_or_else(absent)?;
+                Output::entry(place, version, view, sources).render()
             }
             Shape::Many { versions } => {
                 let entries = versions
@@ -147,6 +169,9 @@ pub(super) fn answer(store: &Store, read: &Read, access: &Access) -> Result<Outp
         Read::Version { subject, number, shown, view } => {
             let (place, version) = reader.version(subject, *number, *shown)?;
             Output::entry(place, version.clone(), *view, reader.sources(version, *view))
+        }
+        Read::VersionWith { subject, properties, shown, view } => {
+            reader.version_with(subject, properties, *shown, *view)?
         }
         Read::Referrers { subject, number, listing } => {
             let (place, _) = reader.version(subject, *number, Shown::All)?;
@@ -328,6 +353,28 @@ impl<'a> Reader<'a> {
             access::check(self.access, Operation::Describe, subject)?;
         }
         found
+    }
+
+    fn version_with(
+        &self,
+        subject: &Arc<str>,
+        properties: &[(String, String)],
+        shown: Shown,
+        view: View,
+    ) -> Result<Output, Error> {
+        access::check(self.access, Operation::Describe, subject)?;
+        find_version(self.store, subject, Number::Latest, shown)?;
+
+        let mut versions = Vec::new();
+        let mut sources = Sources::new();
+        for (number, version) in self.store.versions(subject).rev() {
+            if shown.includes(version.is_deleted) {
+                sources.extend(self.sources(version, view));
+                versions
+                    .push((Place { subject: subject.clone(), version: number }, version.clone()));
+            }
+        }
+        Ok(Output(Shape::FirstWith { versions, properties: properties.to_vec(), view, sources }))
     }
 
     /// Not empty.

@@ -1,12 +1,14 @@
 //! Gives an accepted schema its id and its version.
 
+use std::sync::Arc;
+
 use super::examination::{Accepted, Basis};
 use super::read::Output;
 use super::record::{Entry, Place, StoredSchema};
 use super::settings::Mode;
 use super::store::Sources;
 use super::{Answer, Registry, RegistryContext};
-use crate::schema::content::SchemaKey;
+use crate::schema::content::{Content, SchemaKey};
 use crate::schema::model::{TEXT_BYTES_MAX, quoted};
 use crate::schema::rest::{Error, code};
 use crate::security::audit::Change;
@@ -95,7 +97,9 @@ impl Registry {
         }
 
         // An adopted text may have another spelling than ours.
-        let contents = [&accepted.content, &accepted.submission.content];
+        let text = accepted.submission.content.text.clone();
+        let as_submitted = Arc::new(Content { text, ..(*accepted.content).clone() });
+        let contents = [&accepted.content, &as_submitted];
         let users =
             contents.iter().flat_map(|content| self.store.users(SchemaKey::Guid(content.guid())));
         let equal = users

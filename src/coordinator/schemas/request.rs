@@ -49,6 +49,13 @@ pub enum Read {
         shown: Shown,
         view: View,
     },
+    /// The latest version whose metadata has all these properties.
+    VersionWith {
+        subject: Arc<str>,
+        properties: Vec<(String, String)>,
+        shown: Shown,
+        view: View,
+    },
     Referrers {
         subject: Arc<str>,
         number: Number,
@@ -84,9 +91,17 @@ pub enum Read {
 pub struct Submission {
     pub subject: Arc<str>,
     pub content: Arc<Content>,
+    pub omitted: Omitted,
     pub normalize: bool,
     pub view: View,
     pub purpose: Purpose,
+}
+
+/// What a request leaves to the latest version. One that sends an empty object wants none.
+#[derive(Clone, Copy)]
+pub struct Omitted {
+    pub metadata: bool,
+    pub rule_set: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -218,6 +233,12 @@ impl Parts<'_> {
             ["subjects", name, "versions"] => {
                 Read::Versions { subject: subject(name)?, listing: self.listing()? }
             }
+            ["subjects", name, "metadata"] => Read::VersionWith {
+                subject: subject(name)?,
+                properties: self.properties()?,
+                shown: self.shown()?,
+                view: self.view(),
+            },
             ["subjects", name, "versions", version, "referencedby"] => Read::Referrers {
                 subject: subject(name)?,
                 number: number(version)?,
@@ -293,6 +314,7 @@ impl Parts<'_> {
         Ok(Some(Submission {
             subject: subject(name)?,
             content: Arc::new(content),
+            omitted: Omitted { metadata: !body.has("metadata"), rule_set: !body.has("ruleSet") },
             normalize,
             view: self.view(),
             purpose,
@@ -330,6 +352,17 @@ impl Parts<'_> {
     fn parameter(&self, name: &str) -> Option<&str> {
         let found = self.query.iter().find(|(own, _)| own == name);
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
+    }
+
+    /// The first `key` goes with the first `value`, and so on.
+    fn properties(&self) -> Result<Vec<(String, String)>, Error> {
+        let all = |name: &'static str| {
+            self.query.iter().filter(move |(own, _)| own == name).map(|(_, value)| value.clone())
+        };
+        if all("key").count() != all("value").count() {
+            return Err(Error::new(code::BAD_REQUEST, "the query needs one value for each key"));
+        }
+        Ok(all("key").zip(all("value")).collect())
     }
 
     /// Python writes `False`.

@@ -30,8 +30,8 @@ pub(super) struct Version {
     pub is_deleted: bool,
     /// Of its record among the others.
     order: u64,
-    /// The first examination that needs it computes it. `None` if the text cannot be parsed.
-    pub identity: Arc<OnceLock<Option<Identity>>>,
+    /// The first examination that needs it computes it, or finds why the text cannot be parsed.
+    pub identity: Arc<OnceLock<Box<Result<Identity, String>>>>,
 }
 
 pub(super) type Versions = BTreeMap<i32, Version>;

@@ -301,6 +301,44 @@ fn a_schema_with_metadata_has_confluents_guid_and_is_found_by_its_former_one() {
 }
 
 #[test]
+fn a_request_without_metadata_or_rules_takes_those_of_the_latest_version() {
+    let rules = json!({"domainRules": [{"name": "check", "type": "CEL", "expr": "true"}]});
+    let with = |fields, metadata: Value| json!({"schema": record(fields)["schema"], "metadata": metadata, "ruleSet": rules});
+    let mut leader = Leader::new();
+    leader.register("s", with("abc", tags()));
+
+    assert_eq!(leader.send(Post, "/subjects/s", record("abc"))["id"], 1);
+    assert_eq!(leader.register("s", record("abc")), json!({"id": 1}));
+    assert_eq!(leader.register("s", record("ab")), json!({"id": 2}));
+    let latest = leader.ask(Get, "/subjects/s/versions/latest");
+    assert_eq!((&latest["metadata"], &latest["ruleSet"]), (&tags(), &rules));
+
+    // An empty object asks for none.
+    assert_eq!(leader.register("s", with("a", json!({}))), json!({"id": 3}));
+    assert!(leader.ask(Get, "/subjects/s/versions/3")["metadata"].is_null());
+
+    assert_eq!(leader.ask(Get, "/subjects/s/metadata?key=owner&value=billing"), latest);
+    assert_eq!(leader.ask(Get, "/subjects/s/metadata?key=owner&value=sales"), 40403);
+    assert_eq!(leader.ask(Get, "/subjects/s/metadata?key=owner"), 400);
+}
+
+#[test]
+fn a_text_that_cannot_be_parsed_is_imported_and_found() {
+    let body = json!({"schemaType": "PROTOBUF", "schema": "edition = \"2023\"; message M {}"});
+    let mut leader = Leader::new();
+    assert_eq!(leader.register("s", body.clone()), 42201);
+
+    let mut imported = body.clone();
+    imported["id"] = 7.into();
+    leader.send(Put, "/mode", json!({"mode": "IMPORT"}));
+    assert_eq!(leader.register("s", imported), json!({"id": 7}));
+    leader.send(Put, "/mode", json!({"mode": "READWRITE"}));
+
+    assert_eq!(leader.send(Post, "/subjects/s", body.clone())["id"], 7);
+    assert_eq!(leader.register("s", body), json!({"id": 7}));
+}
+
+#[test]
 fn a_deleted_schema_of_an_older_writer_stays_deleted() {
     let value =
         |subject| Some(json!({"subject": subject, "version": 1, "id": 5, "schema": "\"int\""}));

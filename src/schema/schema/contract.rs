@@ -5,6 +5,8 @@
 
 use serde_json::{Map, Value};
 
+use super::content::Content;
+
 /// The property in which Confluent's registry repeats the number of the version.
 const VERSION_PROPERTY: &str = "confluent:version";
 /// In the order in which a GUID covers them.
@@ -21,6 +23,33 @@ pub struct Metadata(Map<String, Value>);
 #[derive(Debug, PartialEq, Eq)]
 pub struct RuleSet(Map<String, Value>);
 
+/// The metadata and the rules that a request asks for.
+pub struct Contract {
+    metadata: Metadata,
+    rule_set: RuleSet,
+}
+
+impl Contract {
+    pub fn of(content: &Content) -> Contract {
+        Contract {
+            metadata: Metadata::parse(content.metadata.as_deref()),
+            rule_set: RuleSet::parse(content.rule_set.as_deref()),
+        }
+    }
+
+    /// The same, whatever the number of the version is.
+    pub fn of_any_version(mut self) -> Contract {
+        self.metadata.forget_version();
+        self
+    }
+
+    /// Whether a version with this content has what the request asks for.
+    pub fn finds(&self, stored: &Content) -> bool {
+        let stored = Contract::of(stored);
+        self.rule_set == stored.rule_set && self.metadata.finds(stored.metadata)
+    }
+}
+
 impl Metadata {
     pub fn parse(stored: Option<&str>) -> Metadata {
         let mut members = object(stored);
@@ -34,14 +63,18 @@ impl Metadata {
 
     /// Whether a request with this metadata means a version that has `stored`. The request need
     /// not know the number of the version.
-    pub fn finds(&self, mut stored: Metadata) -> bool {
-        if self.property(VERSION_PROPERTY).is_none()
-            && let Some(Value::Object(properties)) = stored.0.get_mut("properties")
-        {
-            properties.remove(VERSION_PROPERTY);
-            stored.0.retain(|_, member| !is_empty(member));
+    fn finds(&self, mut stored: Metadata) -> bool {
+        if self.property(VERSION_PROPERTY).is_none() {
+            stored.forget_version();
         }
         *self == stored
+    }
+
+    fn forget_version(&mut self) {
+        if let Some(Value::Object(properties)) = self.0.get_mut("properties") {
+            properties.remove(VERSION_PROPERTY);
+            self.0.retain(|_, member| !is_empty(member));
+        }
     }
 
     /// The JSON that the version with this number inherits from `stored`.
