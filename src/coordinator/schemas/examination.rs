@@ -30,6 +30,8 @@ type Digest = [u8; 32];
 pub(super) struct Identity {
     plain: Digest,
     normalized: Digest,
+    /// Karapace stores a text with sorted keys, and finds it by a text in any order.
+    has_sorted_keys: bool,
 }
 
 /// The state that an examination has seen. Its result counts only while this is the same.
@@ -83,6 +85,7 @@ impl Identity {
         Ok(Identity {
             plain: of_form(Form::Resolved),
             normalized: of_form(Form::ResolvedNormalized),
+            has_sorted_keys: resolved.content.has_sorted_keys(),
         })
     }
 }
@@ -337,16 +340,20 @@ impl Examination {
         own: &Identity,
         candidates: &[&'a (i32, Version)],
     ) -> Vec<&'a (i32, Version)> {
-        let mut plain = Vec::new();
+        let mut same = Vec::new();
+        let mut sorted = Vec::new();
         for &candidate in candidates {
             let Ok(theirs) = candidate.1.identity(&self.sources) else { continue };
-            if theirs.plain == own.plain
-                || (self.normalizes() && theirs.normalized == own.normalized)
-            {
-                plain.push(candidate);
+            let is_reordered = theirs.normalized == own.normalized;
+            if theirs.plain == own.plain || (is_reordered && self.normalizes()) {
+                same.push(candidate);
+            } else if is_reordered && theirs.has_sorted_keys {
+                sorted.push(candidate);
             }
         }
-        plain
+
+        same.extend(sorted);
+        same
     }
 
     fn check_compatible(&self, schema: &Schema) -> Result<(), Error> {

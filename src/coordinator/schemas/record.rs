@@ -181,7 +181,9 @@ impl Entry {
         if key == Key::Noop {
             return Some(Entry::Noop);
         }
-        let Some(value) = &record.value else {
+
+        // Karapace deletes with an empty value.
+        let Some(value) = record.value.as_ref().filter(|value| !value.is_empty()) else {
             return Some(Entry::Tombstone(key, Bytes::copy_from_slice(&record.key)));
         };
 

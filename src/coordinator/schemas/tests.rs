@@ -339,6 +339,27 @@ fn a_text_that_cannot_be_parsed_is_imported_and_found() {
 }
 
 #[test]
+fn karapaces_sorted_texts_are_found_in_any_order_and_its_empty_values_delete() {
+    let avro = |text: &str| json!({"id": 1, "schema": text});
+    let json_schema = |text: &str| json!({"id": 2, "schemaType": "JSON", "schema": text});
+    let purged = adopted("purged", json!({"id": 3, "schema": "\"int\"", "deleted": true}));
+    let records = vec![
+        adopted("a", avro(r#"{"logicalType":"decimal","precision":9,"scale":2,"type":"bytes"}"#)),
+        adopted("j", json_schema(r#"{"title":"T","type":"object"}"#)),
+        purged.clone(),
+        Record { value: Some("".into()), ..purged },
+    ];
+    let mut leader = Leader::load(records, "");
+
+    let file = avro(r#"{"type":"bytes","scale":2,"precision":9,"logicalType":"decimal"}"#);
+    assert_eq!(leader.send(Post, "/subjects/a", file)["id"], 1);
+    let file = json_schema(r#"{"type":"object","title":"T"}"#);
+    assert_eq!(leader.register("j", file), json!({"id": 2}));
+    assert_eq!(leader.ask(Get, "/subjects?deleted=true"), json!(["a", "j"]));
+    assert_eq!(leader.ask(Get, "/problems"), json!([]));
+}
+
+#[test]
 fn a_deleted_schema_of_an_older_writer_stays_deleted() {
     let value =
         |subject| Some(json!({"subject": subject, "version": 1, "id": 5, "schema": "\"int\""}));

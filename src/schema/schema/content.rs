@@ -8,6 +8,7 @@ use md5::{Digest, Md5};
 use serde::{Deserialize, Serialize};
 
 use super::contract::{Metadata, RuleSet};
+use super::json::{Comments, Json};
 use super::model::{Import, Invalid, Strictness};
 use super::{Format, Schema};
 
@@ -86,6 +87,15 @@ impl Content {
         let mut hash = self.hash_of_schema();
         self.metadata.iter().chain(&self.rule_set).for_each(|json| hash.update(json));
         Some(Guid(hash.finalize().into()))
+    }
+
+    /// Whether the text is JSON in which the members of each object are sorted by name.
+    pub fn has_sorted_keys(&self) -> bool {
+        Json::parse(&self.text, Comments::Refused).is_ok_and(|json| {
+            let mut sorted = json.clone();
+            sorted.sort();
+            sorted == json
+        })
     }
 
     fn hash_of_schema(&self) -> Md5 {
