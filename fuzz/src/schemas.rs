@@ -44,6 +44,10 @@ fn check_format(format: Format, data: &[u8]) {
         assert_eq!(again.text(Form::Served), served, "printing keeps the identity");
     }
 
+    let value = Some([b"\0\0\0\0\x01", rest].concat().into());
+    let record = Record { value, ..Record::default() };
+    Frame::find(&record, Part::Value).expect("it has a prefix").message(&schema);
+
     let _ = schema.validate(rest, &[]);
     let mut json = Vec::new();
     if schema.decode(rest, &[], &Selection::All, &mut json).is_ok() {
@@ -83,7 +87,7 @@ pub fn registry(data: &[u8]) {
 
 fn check_record(record: &Record) {
     for part in [Part::Key, Part::Value] {
-        Frame::find(record, part).and_then(|frame| frame.message(Format::Protobuf));
+        Frame::find(record, part);
         for topic in INTERNAL_TOPICS {
             let _ = Decoder::default().decode(topic, record, part, &Selection::All);
         }

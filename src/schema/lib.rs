@@ -17,7 +17,7 @@
 //! 1. `schema/model` has the trait that `schema/avro`, `schema/protobuf` and `schema/json_schema`
 //!    implement. `Schema` is any of the three.
 //! 2. `schema/frame` finds the schema that a record names. `schema/decoder` makes JSON of the
-//!    record, and `schema/validation` checks a whole batch.
+//!    record, and `schema/validation` checks a whole batch within one `schema/budget`.
 //! 3. `schema/rest` has the calls and the errors of the registry's API.
 //! 4. `search/compile` checks a filter, and `search/fields` reads the parts of a record that it
 //!    names.

@@ -6,13 +6,16 @@
 use serde::{Deserialize, Serialize};
 
 use self::avro::Avro;
+use self::budget::Budget;
 use self::json_schema::JsonSchema;
 use self::model::{
     Dialect, Encoded, Finding, Form, Import, Invalid, Policy, Roles, Selection, Strictness,
+    Validity,
 };
 use self::protobuf::Protobuf;
 
 mod avro;
+pub mod budget;
 pub mod content;
 pub mod contract;
 pub mod decoder;
@@ -142,6 +145,22 @@ impl Schema {
         json: &mut Vec<u8>,
     ) -> Result<(), Invalid> {
         each_format!(self, dialect => dialect.decode(payload, message, selection, json))
+    }
+
+    pub fn check(&self, payload: &[u8], message: &[u32], budget: &mut Budget) -> Validity {
+        each_format!(self, dialect => dialect.check(payload, message, budget))
+    }
+
+    pub fn validation_gap(&self) -> Option<&str> {
+        each_format!(self, dialect => dialect.validation_gap())
+    }
+
+    /// Whether a Protobuf file has a message at these indexes. Other formats have no indexes.
+    pub fn has_message(&self, message: &[u32]) -> bool {
+        match &self.0 {
+            Parsed::Protobuf(file) => file.has_message(message),
+            Parsed::Avro(_) | Parsed::Json(_) => message.is_empty(),
+        }
     }
 
     pub fn validate(&self, payload: &[u8], message: &[u32]) -> Result<(), Invalid> {

@@ -109,6 +109,39 @@ fn a_topic_validates_ids_or_payloads_or_only_counts() {
 }
 
 #[test]
+fn a_batch_has_one_budget_and_what_it_leaves_unchecked_is_admitted_and_counted() {
+    let machine = Machine::with_open_node("");
+    machine.run("topic create t -p 1 -c confluent.value.schema.validation=true -c schema.validation.mode=payload");
+    let unchecked = || {
+        let metrics = machine.get("/metrics").body;
+        let line = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("ottla_schema_unchecked_records_total "));
+        line.unwrap().parse::<u64>().unwrap()
+    };
+
+    // One value takes 16,000 subschemas, which a batch can afford a few times.
+    let mut levels = json!({"d13": {"type": "integer"}});
+    for level in 0..13 {
+        let next = json!({"$ref": format!("#/definitions/d{}", level + 1)});
+        levels[format!("d{level}")] = json!({"allOf": [next, next]});
+    }
+    register(
+        &machine,
+        "t-value",
+        "j.json",
+        &json!({"$ref": "#/definitions/d0", "definitions": levels}).to_string(),
+    );
+    machine.pipe(&framed(1, b"1"), "produce t --input json").succeeds();
+    machine.pipe(&framed(1, b"1.5"), "produce t --input json").fails(1, "the type must be integer");
+    assert_eq!(unchecked(), 0);
+
+    let many = vec![framed(1, b"1"); 2_000].join("\n");
+    machine.pipe(&many, "produce t --input json").succeeds();
+    assert!((1..2_000).contains(&unchecked()));
+}
+
+#[test]
 fn the_topic_of_another_registry_stays_ordinary_until_it_is_adopted() {
     let machine = Machine::with_open_node(LISTEN);
     machine.run("topic create _schemas -p 1 -c cleanup.policy=compact");

@@ -83,6 +83,7 @@ pub struct SchemaMeters {
     pub requests: Counter,
     pub failures: Counter,
     pub invalid_records: Counter,
+    pub unchecked_records: Counter,
 }
 
 /// Who has sent a call.
@@ -378,7 +379,7 @@ impl Schemas {
     }
 
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {
-        let SchemaMeters { requests, failures, invalid_records } = &self.meters;
+        let SchemaMeters { requests, failures, invalid_records, unchecked_records } = &self.meters;
         out.counter(
             "ottla_schema_requests_total",
             "Requests to the schema registry that this node has answered.",
@@ -392,6 +393,8 @@ impl Schemas {
         let help =
             "Produced records without a valid schema, whether they were refused or only counted.";
         out.counter("ottla_schema_invalid_records_total", help, invalid_records.get());
+        let help = "Produced records that were admitted although validation could not check them.";
+        out.counter("ottla_schema_unchecked_records_total", help, unchecked_records.get());
 
         let is_responsive = !self.coordinator.has_blocked_shard();
         let counts = is_responsive

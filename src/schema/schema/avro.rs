@@ -16,9 +16,11 @@ mod scalar;
 mod types;
 mod wire;
 
+use super::budget::Budget;
 use super::json::{Comments, Json};
 use super::model::{
     Dialect, Encoded, Finding, Form, Import, Invalid, Policy, Roles, Selection, Strictness,
+    Validity,
 };
 use types::Schema;
 
@@ -59,8 +61,8 @@ impl Dialect for Avro {
         decode::decode(&self.schema, payload, selection, json)
     }
 
-    fn validate(&self, payload: &[u8], _message: &[u32]) -> Result<(), Invalid> {
-        decode::validate(&self.schema, payload)
+    fn check(&self, payload: &[u8], _message: &[u32], budget: &mut Budget) -> Validity {
+        Validity::of(decode::validate(&self.schema, payload, budget), budget)
     }
 
     fn encode(&self, json: &str, _message: Option<&str>) -> Result<Encoded, Invalid> {
@@ -68,7 +70,7 @@ impl Dialect for Avro {
         let payload = encode::encode(&self.schema, &value, json.len())?;
 
         // A payload beyond the limits of the decoder would be refused by a topic that validates.
-        decode::validate(&self.schema, &payload)?;
+        decode::validate(&self.schema, &payload, &mut Budget::unlimited())?;
         Ok(Encoded { message: Vec::new(), payload })
     }
 

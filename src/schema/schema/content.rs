@@ -130,6 +130,11 @@ impl Resolved {
         parsed.as_ref().map_err(Invalid::clone)
     }
 
+    /// `schema` for a caller that needs no reason.
+    pub fn parsed(&self) -> Option<&Schema> {
+        self.parsed.get_or_init(|| self.parse(Strictness::Stored)).as_ref().ok()
+    }
+
     pub fn parse(&self, strictness: Strictness) -> Result<Schema, Invalid> {
         let import = |(name, text): &(String, String)| Import {
             name: name.clone(),

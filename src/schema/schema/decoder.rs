@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::content::{Resolved, SchemaKey};
-use super::frame::{Frame, Message, Part};
+use super::frame::{Frame, Part};
 use super::model::{Invalid, Selection};
 use super::{Format, internal};
 use crate::protocol::layouts::layouts_of;
@@ -154,19 +154,10 @@ fn by_schema(
     selection: &Selection,
 ) -> Result<Vec<u8>, Invalid> {
     let schema = resolved.schema()?;
-    let decode = |message: Message<'_>| {
-        let mut json = Vec::with_capacity(64);
-        schema.decode(message.payload, &message.path, selection, &mut json).map(|()| json)
-    };
+    let message = frame.message(schema);
 
-    // KafkaJS's client writes no indexes.
-    match frame.message(schema.format()).map(decode) {
-        Some(Err(error)) if schema.format() == Format::Protobuf => {
-            decode(frame.without_path()).map_err(|_| error)
-        }
-        Some(decoded) => decoded,
-        None => decode(frame.without_path()),
-    }
+    let mut json = Vec::with_capacity(64);
+    schema.decode(message.payload, &message.path, selection, &mut json).map(|()| json)
 }
 
 /// As Java's serializers write them. No text begins with one of these two bytes.

@@ -1,8 +1,8 @@
 //! How a key or a value names its schema: in five bytes before the payload, or in a header.
 
-use super::Format;
 use super::content::{Guid, SchemaKey};
 use super::model::{DEPTH_MAX, Encoded};
+use super::{Format, Schema};
 use crate::protocol::records::record::Record;
 
 const BY_ID: u8 = 0;
@@ -71,21 +71,33 @@ impl<'a> Frame<'a> {
         self.schema > SchemaKey::Id(0)
     }
 
-    /// `None` if a Protobuf record has no valid indexes.
-    pub fn message(&self, format: Format) -> Option<Message<'a>> {
-        match (format, &self.header_rest) {
-            (Format::Avro | Format::Json, _) => Some(self.without_path()),
-            (Format::Protobuf, Some(rest)) if rest.is_empty() => Some(self.without_path()),
-            (Format::Protobuf, Some(rest)) => {
-                Some(Message { path: split_path(rest)?.path, payload: self.rest })
-            }
-            (Format::Protobuf, None) => split_path(self.rest),
-        }
+    /// Whether a header names the schema. Then the bytes are certainly no number.
+    pub fn is_in_header(&self) -> bool {
+        self.header_rest.is_some()
     }
 
-    /// For Protobuf: the first message, as a writer means it that writes no indexes.
-    pub fn without_path(&self) -> Message<'a> {
-        Message { path: Vec::new(), payload: self.rest }
+    /// The payload, and for Protobuf the indexes of its message.
+    ///
+    /// KafkaJS's client writes no indexes, and means the first message. Its payload begins with the
+    /// tag of a field, which reads as a count of four indexes or more. So such a count is believed
+    /// only if the schema has a message at those indexes.
+    pub fn message(&self, schema: &Schema) -> Message<'a> {
+        const TAG_MIN: u8 = 8;
+
+        let whole = Message { path: Vec::new(), payload: self.rest };
+        if schema.format() != Format::Protobuf {
+            return whole;
+        }
+        if let Some(indexes) = &self.header_rest {
+            // No file has a message at the highest index, so malformed indexes name none.
+            let malformed = || if indexes.is_empty() { Vec::new() } else { vec![u32::MAX] };
+            let path = split_path(indexes).map_or_else(malformed, |message| message.path);
+            return Message { path, ..whole };
+        }
+
+        let may_be_tag = self.rest.first().is_some_and(|first| *first >= TAG_MIN);
+        let indexed = split_path(self.rest);
+        indexed.filter(|message| !may_be_tag || schema.has_message(&message.path)).unwrap_or(whole)
     }
 }
 
@@ -142,6 +154,25 @@ pub fn write(id: i32, format: Format, encoded: &Encoded) -> Vec<u8> {
 mod tests {
     use super::*;
     use crate::protocol::records::record::Header;
+    use crate::schema::model::Strictness;
+
+    fn protobuf() -> Schema {
+        let text = "syntax = \"proto3\"; message Payment { int32 cents = 1; string card = 2; }";
+        Schema::parse(Format::Protobuf, text, &[], Strictness::New).unwrap()
+    }
+
+    #[test]
+    fn a_payload_without_indexes_is_the_first_message_whatever_its_values_are() {
+        let schema = protobuf();
+        for cents in 1..=127 {
+            let payload = [&[8, cents][..], b"\x12\x04visa"].concat();
+            let value = Some([b"\0\0\0\0\x07", &payload[..]].concat().into());
+            let record = Record { value, ..Record::default() };
+
+            let message = Frame::find(&record, Part::Value).unwrap().message(&schema);
+            assert_eq!((message.path, message.payload), (Vec::new(), &payload[..]));
+        }
+    }
 
     #[test]
     fn the_path_of_a_message_is_read_as_it_was_written() {
@@ -154,7 +185,7 @@ mod tests {
 
             let record = Record { value: Some(value.into()), ..Record::default() };
             let frame = Frame::find(&record, Part::Value).unwrap();
-            let message = frame.message(Format::Protobuf).unwrap();
+            let message = frame.message(&protobuf());
             assert_eq!(
                 (frame.schema, message.path, message.payload),
                 (SchemaKey::Id(7), path, &b"x"[..])
@@ -169,7 +200,7 @@ mod tests {
         let record = Record { value: Some("\0\0\0\0\x07".into()), headers, ..Record::default() };
 
         let frame = Frame::find(&record, Part::Value).unwrap();
-        let message = frame.message(Format::Protobuf).unwrap();
+        let message = frame.message(&protobuf());
         assert_eq!(frame.schema, SchemaKey::Guid(Guid([9; 16])));
         assert_eq!((message.path, message.payload.len()), (vec![1], 5));
         assert!(Frame::find(&record, Part::Key).is_none());

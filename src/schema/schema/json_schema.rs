@@ -1,13 +1,14 @@
 //! JSON Schema, drafts 4 to 2020-12.
 //!
 //! A schema and its imports are read into one `Graph`, in which references are resolved and drafts do not differ.
-//! Comparisons work on that graph. boon validates records, and it sees only a schema that is generated from the graph:
-//! it cannot be interrupted, so it must do exactly the work that `cost` has bounded before.
+//! Comparisons and the validation of records work on that graph. boon cannot be interrupted, so it
+//! only checks formats and metaschemas, whose cost is known beforehand.
 
 mod compare;
-mod cost;
 mod document;
 mod graph;
+mod instance;
+mod library;
 mod link;
 mod number;
 mod pattern;
@@ -18,11 +19,13 @@ mod violation;
 
 use self::compare::Tolerance;
 use self::graph::Graph;
-use self::validator::Validator;
+use self::instance::Instance;
+use self::library::Library;
+use super::budget::Budget;
 use super::json::{Comments, Json};
 use super::model::{
     Dialect, Encoded, Finding, Form, Import, Invalid, Policy, Roles, Selection, Strictness,
-    checked_text,
+    Validity, checked_text,
 };
 
 #[derive(Debug)]
@@ -30,8 +33,7 @@ pub struct JsonSchema {
     served: String,
     title: Option<String>,
     graph: Graph,
-    /// Or why records cannot be checked.
-    validator: Result<Validator, String>,
+    library: Library,
 }
 
 impl Dialect for JsonSchema {
@@ -46,14 +48,11 @@ impl Dialect for JsonSchema {
         let mut graph = read::graph(json, imports)?;
         link::link(&mut graph);
 
-        let validator = match (&graph.defect, &graph.unsupported) {
-            (Some(defect), _) if strictness == Strictness::New => {
-                return Err(Invalid(defect.clone()));
-            }
-            (Some(reason), _) | (None, Some(reason)) => Err(reason.clone()),
-            (None, None) => Validator::new(&graph),
-        };
-        Ok(JsonSchema { served, title, graph, validator })
+        if let Some(defect) = graph.defect.as_ref().filter(|_| strictness == Strictness::New) {
+            return Err(Invalid(defect.clone()));
+        }
+        let library = Library::new(&graph);
+        Ok(JsonSchema { served, title, graph, library })
     }
 
     fn text(&self, form: Form) -> String {
@@ -100,15 +99,21 @@ impl Dialect for JsonSchema {
         document::compact(payload, json)
     }
 
-    fn validate(&self, payload: &[u8], _message: &[u32]) -> Result<(), Invalid> {
-        match &self.validator {
-            Ok(validator) => {
-                validator.validate(&self.graph, &document::parse(payload)?, payload.len())
-            }
-            Err(reason) => {
-                Err(Invalid(format!("records cannot be checked with this schema: {reason}")))
-            }
+    fn check(&self, payload: &[u8], _message: &[u32], budget: &mut Budget) -> Validity {
+        let record = match Instance::parse(payload, budget) {
+            Ok(record) => record,
+            Err(why) => return Validity::of(Err(why), budget),
+        };
+
+        if self.graph.defect.is_some() || self.graph.unsupported.is_some() {
+            return Validity::Unchecked;
         }
+        validator::check(&self.graph, &self.library, &record, budget)
+    }
+
+    fn validation_gap(&self) -> Option<&str> {
+        let Graph { defect, unsupported, gap, .. } = &self.graph;
+        defect.as_deref().or(unsupported.as_deref()).or(gap.as_deref())
     }
 
     fn encode(&self, json: &str, _message: Option<&str>) -> Result<Encoded, Invalid> {
@@ -120,9 +125,7 @@ impl Dialect for JsonSchema {
     }
 
     fn size_bytes(&self) -> usize {
-        // boon has its own copy of the graph, which is somewhat larger.
-        let copies = if self.validator.is_ok() { 3 } else { 1 };
-        self.served.len() + copies * self.graph.size_bytes()
+        self.served.len() + self.graph.size_bytes()
     }
 }
 

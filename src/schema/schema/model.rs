@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::budget::Budget;
+
 /// Of one schema's text.
 pub const TEXT_BYTES_MAX: usize = 1_000_000;
 /// Of the types in a schema, and of the values in a record.
@@ -63,6 +65,15 @@ pub enum Policy {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);
+
+/// What validation finds of one payload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Validity {
+    Valid,
+    Invalid(Invalid),
+    /// The budget is spent, or the answer depends on a part of the schema that we cannot evaluate.
+    Unchecked,
+}
 
 /// Why a reader cannot read all that a writer may write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,8 +136,22 @@ pub trait Dialect: fmt::Debug + Send + Sync + Sized {
         json: &mut Vec<u8>,
     ) -> Result<(), Invalid>;
 
-    /// Whether the payload is a value of this schema.
-    fn validate(&self, payload: &[u8], message: &[u32]) -> Result<(), Invalid>;
+    /// Whether the payload is a value of this schema. The caller pays for one pass over its bytes,
+    /// and all other work is taken from `budget`.
+    fn check(&self, payload: &[u8], message: &[u32], budget: &mut Budget) -> Validity;
+
+    /// `check` for a payload on its own. What could not be checked passes.
+    fn validate(&self, payload: &[u8], message: &[u32]) -> Result<(), Invalid> {
+        match self.check(payload, message, &mut Budget::for_bytes(payload.len())) {
+            Validity::Invalid(why) => Err(why),
+            Validity::Valid | Validity::Unchecked => Ok(()),
+        }
+    }
+
+    /// The first part of the schema by which records cannot be checked.
+    fn validation_gap(&self) -> Option<&str> {
+        None
+    }
 
     /// The reverse of `decode`. `message` is the name of a Protobuf message, if it is not the first one.
     fn encode(&self, json: &str, message: Option<&str>) -> Result<Encoded, Invalid>;
@@ -138,6 +163,17 @@ pub trait Dialect: fmt::Debug + Send + Sync + Sized {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}; {}", self.path, self.problem, self.remedy)
+    }
+}
+
+impl Validity {
+    /// Of a walk that also fails when its budget is spent.
+    pub(super) fn of(walked: Result<(), Invalid>, budget: &Budget) -> Validity {
+        match walked {
+            Ok(()) => Validity::Valid,
+            Err(_) if budget.is_spent() => Validity::Unchecked,
+            Err(why) => Validity::Invalid(why),
+        }
     }
 }
 

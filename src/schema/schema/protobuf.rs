@@ -23,10 +23,11 @@ mod types;
 mod well_known;
 pub mod wire;
 
+use super::budget::Budget;
 use super::json::{Comments, Json};
 use super::model::{
     Dialect, Encoded, Finding, Form, Import, Invalid, Policy, Roles, Selection, Strictness,
-    checked_text, quoted,
+    Validity, checked_text, quoted,
 };
 use names::Names;
 use print::Order;
@@ -104,8 +105,11 @@ impl Dialect for Protobuf {
         decode::decode(&self.types, self.message_at(message)?, payload, selection, json)
     }
 
-    fn validate(&self, payload: &[u8], message: &[u32]) -> Result<(), Invalid> {
-        payload::validate(&self.types, self.message_at(message)?, payload)
+    fn check(&self, payload: &[u8], message: &[u32], budget: &mut Budget) -> Validity {
+        let message = self.message_at(message);
+        let walked =
+            message.and_then(|message| payload::validate(&self.types, message, payload, budget));
+        Validity::of(walked, budget)
     }
 
     fn encode(&self, json: &str, message: Option<&str>) -> Result<Encoded, Invalid> {
@@ -116,7 +120,7 @@ impl Dialect for Protobuf {
         let message = self.message_at(&position)?;
 
         let payload = encode::encode(&self.types, message, &Json::parse(json, Comments::Refused)?)?;
-        payload::validate(&self.types, message, &payload)?;
+        payload::validate(&self.types, message, &payload, &mut Budget::unlimited())?;
         Ok(Encoded { message: position, payload })
     }
 
@@ -126,6 +130,11 @@ impl Dialect for Protobuf {
 }
 
 impl Protobuf {
+    pub(super) fn has_message(&self, position: &[u32]) -> bool {
+        let position = if position.is_empty() { &[0] } else { position };
+        self.types.positions.contains_key(position)
+    }
+
     fn build(text: &str, imports: &[Import], strictness: Strictness) -> Result<Protobuf, Invalid> {
         let mut linked = link::link(text, imports)?;
         let types = Types::new(&linked.sources());

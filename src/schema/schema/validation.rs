@@ -1,11 +1,17 @@
 //! Whether the records of a batch have the schemas that their topic demands.
+//!
+//! One pass checks which schemas the records name. Payloads are checked in a second pass, once all
+//! schemas are at hand, so that a batch spends its budget once. A record that cannot be checked is
+//! admitted, and counted.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::budget::Budget;
 use super::content::{Resolved, SchemaKey};
 use super::frame::{Frame, Part};
-use super::model::quoted;
+use super::model::{Validity, quoted};
 use crate::config::schemas::{NameStrategy, SchemaRules, ValidationMode};
 use crate::protocol::records::batch::Batch;
 use crate::protocol::records::record::Record;
@@ -15,6 +21,15 @@ const MISSING_MAX: usize = 16;
 const REPORTED_MAX: usize = 100;
 /// The batch has passed the limits of its topic.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
+
+/// A budget goes by the size of the records, but by no more than this multiple of the batch's own
+/// size. Otherwise a small request that compresses well could buy seconds.
+const COMPRESSION_RATIO_MAX: usize = 16;
+/// Up to this size of the records the ratio does not count.
+const ANY_RATIO_BYTES: usize = 1 << 20;
+/// What a payload takes of the budget beside its bytes, and what putting a violation into words takes.
+const PAYLOAD_STEPS: usize = 10;
+const VIOLATION_STEPS: usize = 150;
 
 pub enum Lookup {
     /// Not known here. The registry must be asked.
@@ -29,6 +44,11 @@ pub struct Report {
     /// The first ones.
     pub violations: Vec<Violation>,
     pub violation_count: u64,
+    /// Whether a violation may go away with a newer state of the registry. An id never changes its
+    /// schema, so a wrong payload stays wrong.
+    pub depends_on_registry: bool,
+    /// The records that are admitted although they could not be checked.
+    pub unchecked_count: u64,
 }
 
 #[derive(Debug)]
@@ -41,14 +61,7 @@ pub struct Violation {
 
 impl Report {
     pub fn is_clean(&self) -> bool {
-        self.missing.is_empty() && self.violation_count == 0
-    }
-
-    fn add(&mut self, violation: Violation) {
-        self.violation_count += 1;
-        if self.violations.len() < REPORTED_MAX {
-            self.violations.push(violation);
-        }
+        self.missing.is_empty() && self.violation_count == 0 && self.unchecked_count == 0
     }
 }
 
@@ -57,21 +70,40 @@ struct PartCheck<'a> {
     topic: &'a str,
     part: Part,
     strategy: NameStrategy,
-    checks_payload: bool,
-    /// Most batches have one schema.
-    last: Option<Accepted>,
+    /// `None` for one that the registry does not have. Most batches have one schema.
+    schemas: BTreeMap<SchemaKey, Option<Named>>,
 }
 
-struct Accepted {
-    key: SchemaKey,
-    path: Vec<u32>,
+/// A schema that the batch names.
+struct Named {
     resolved: Arc<Resolved>,
+    /// By the indexes of a message.
+    memberships: BTreeMap<Vec<u32>, Membership>,
+}
+
+/// Whether a schema is registered under the subject that the strategy demands.
+#[derive(Clone)]
+enum Membership {
+    Member,
+    /// The strategy needs the name of the record, and the schema cannot be parsed.
+    Unknown,
+    /// With the reason.
+    Outsider(Arc<str>),
+}
+
+/// What one key or value comes to. Violations are put into words only if they are reported.
+enum Outcome {
+    Passed,
+    Unchecked,
+    Missing(SchemaKey),
+    Refused(Refusal),
 }
 
 enum Refusal {
-    Missing(SchemaKey),
-    Invalid(String),
-    Revealing(String, Arc<Resolved>),
+    NoFrame,
+    Absent(SchemaKey),
+    Subject(SchemaKey, Arc<str>),
+    Payload(SchemaKey, String),
 }
 
 pub fn check(
@@ -80,28 +112,63 @@ pub fn check(
     rules: &SchemaRules,
     lookup: &mut dyn FnMut(SchemaKey) -> Lookup,
 ) -> Report {
-    let checks_payload = rules.mode != ValidationMode::Id;
-    let mut checks =
-        [(Part::Key, rules.key), (Part::Value, rules.value)].map(|(part, strategy)| {
-            Some(PartCheck { topic, part, strategy: strategy?, checks_payload, last: None })
-        });
+    let strategies = [(Part::Key, rules.key), (Part::Value, rules.value)];
+    let mut checks = Vec::from_iter(strategies.into_iter().filter_map(|(part, strategy)| {
+        Some(PartCheck { topic, part, strategy: strategy?, schemas: BTreeMap::new() })
+    }));
 
+    let mut record_bytes = 0;
+    let report = walk(batch, &mut checks, |check, record| {
+        record_bytes += check.part.of(record).map_or(0, |bytes| bytes.len());
+        check.check(record, lookup, None)
+    });
+
+    let is_refused = report.violation_count > 0 && rules.mode != ValidationMode::Report;
+    if rules.mode == ValidationMode::Id || is_refused || !report.missing.is_empty() {
+        return report;
+    }
+
+    let sent_bytes = batch.size_bytes() as usize;
+    let bytes_max = ANY_RATIO_BYTES.max(COMPRESSION_RATIO_MAX * sent_bytes);
+    let mut budget = Budget::for_bytes(record_bytes.min(bytes_max));
+    walk(batch, &mut checks, |check, record| check.check(record, lookup, Some(&mut budget)))
+}
+
+fn walk(
+    batch: &Batch,
+    checks: &mut [PartCheck<'_>],
+    mut check_part: impl FnMut(&mut PartCheck<'_>, &Record) -> Outcome,
+) -> Report {
     let mut report = Report::default();
-    for (index, record) in (0..).zip(batch.records(DECOMPRESSED_BYTES_MAX)) {
-        let checked = match record {
-            Ok(record) => {
-                checks.iter_mut().flatten().try_for_each(|part| part.check(&record, lookup))
+    'records: for (index, record) in (0..).zip(batch.records(DECOMPRESSED_BYTES_MAX)) {
+        let record = match record {
+            Ok(record) => record,
+            Err(error) => {
+                report.violation_count += 1;
+                report.violations.push(Violation { index, why: error.to_string(), reveals: None });
+                break;
             }
-            Err(error) => Err(Refusal::Invalid(error.to_string())),
         };
-        match checked {
-            Ok(()) => {}
-            Err(Refusal::Missing(key)) => _ = report.missing.insert(key),
-            Err(Refusal::Invalid(why)) => report.add(Violation { index, why, reveals: None }),
-            Err(Refusal::Revealing(why, schema)) => {
-                report.add(Violation { index, why, reveals: Some(schema) })
+
+        let mut is_unchecked = false;
+        for check in checks.iter_mut() {
+            match check_part(check, &record) {
+                Outcome::Passed => {}
+                Outcome::Unchecked => is_unchecked = true,
+                Outcome::Missing(key) => _ = report.missing.insert(key),
+                Outcome::Refused(refusal) => {
+                    report.violation_count += 1;
+                    report.depends_on_registry |=
+                        matches!(refusal, Refusal::Absent(_) | Refusal::Subject(..));
+                    if report.violations.len() < REPORTED_MAX {
+                        report.violations.push(check.violation(index, &refusal));
+                    }
+                    continue 'records;
+                }
             }
         }
+
+        report.unchecked_count += u64::from(is_unchecked);
         if report.missing.len() >= MISSING_MAX {
             break;
         }
@@ -110,71 +177,127 @@ pub fn check(
 }
 
 impl PartCheck<'_> {
+    /// Checks the payload, too, if it gets a budget.
     fn check(
         &mut self,
         record: &Record,
         lookup: &mut dyn FnMut(SchemaKey) -> Lookup,
-    ) -> Result<(), Refusal> {
+        budget: Option<&mut Budget>,
+    ) -> Outcome {
         if self.part.of(record).is_none() {
-            return Ok(());
+            return Outcome::Passed;
         }
-        let part = self.part.name();
         let Some(frame) = Frame::find(record, self.part) else {
-            let why =
-                format!("the {part} names no schema: use a serializer of the schema registry");
-            return Err(Refusal::Invalid(why));
+            return Outcome::Refused(Refusal::NoFrame);
         };
 
         let key = frame.schema;
-        let needs_message = self.checks_payload || self.strategy != NameStrategy::Topic;
-        let resolved = match self.last.as_ref().filter(|last| last.key == key) {
-            Some(_) if !needs_message => return Ok(()),
-            Some(last) => last.resolved.clone(),
-            None => match lookup(key) {
-                Lookup::Found(resolved) => resolved,
-                Lookup::Missing => return Err(Refusal::Missing(key)),
-                Lookup::Absent => {
-                    let why =
-                        format!("the {part} names schema {key}, which the registry does not have");
-                    return Err(Refusal::Invalid(why));
-                }
-            },
+        let named = match self.schemas.entry(key) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(vacant) => vacant.insert(match lookup(key) {
+                Lookup::Found(resolved) => Some(Named { resolved, memberships: BTreeMap::new() }),
+                Lookup::Absent => None,
+                Lookup::Missing => return Outcome::Missing(key),
+            }),
         };
+        let Some(named) = named else { return Outcome::Refused(Refusal::Absent(key)) };
 
-        let line = |why: String| format!("the {part} with schema {key}: {why}");
-        let invalid = |why: String| Refusal::Revealing(line(why), resolved.clone());
-        let message =
-            frame.message(resolved.content.format).unwrap_or_else(|| frame.without_path());
-        if self.last.as_ref().is_none_or(|last| last.key != key || last.path != message.path) {
-            self.check_subject(&resolved, &message.path).map_err(|why| match self.strategy {
-                NameStrategy::Topic => Refusal::Invalid(line(why)),
-                NameStrategy::Record | NameStrategy::TopicRecord => invalid(why),
-            })?;
-            let path = message.path.clone();
-            self.last = Some(Accepted { key, path, resolved: resolved.clone() });
-        }
+        // The default strategy needs no parsed schema, so ids are checked without the parser.
+        let path = match self.strategy {
+            NameStrategy::Topic => Vec::new(),
+            _ => {
+                named.resolved.parsed().map(|schema| frame.message(schema).path).unwrap_or_default()
+            }
+        };
+        let membership = named.memberships.entry(path).or_insert_with_key(|path| {
+            membership(&named.resolved, path, self.strategy, self.topic, self.part)
+        });
 
-        if self.checks_payload {
-            let schema = resolved.schema().map_err(|error| invalid(error.0))?;
-            schema.validate(message.payload, &message.path).map_err(|error| invalid(error.0))?;
+        match (membership, budget) {
+            (Membership::Outsider(why), _) => Outcome::Refused(Refusal::Subject(key, why.clone())),
+            (Membership::Unknown, _) => Outcome::Unchecked,
+            (Membership::Member, None) => Outcome::Passed,
+            (Membership::Member, Some(budget)) => check_payload(&named.resolved, &frame, budget),
         }
-        Ok(())
     }
 
-    fn check_subject(&self, resolved: &Resolved, path: &[u32]) -> Result<(), String> {
-        let record_name = || {
-            let name = resolved.schema().map_err(|error| error.0)?.record_name(path);
-            name.ok_or_else(|| "it has no name, which the strategy for subjects needs".to_owned())
-        };
-        let subject = match self.strategy {
-            NameStrategy::Topic => format!("{}-{}", self.topic, self.part.name()),
-            NameStrategy::Record => record_name()?,
-            NameStrategy::TopicRecord => format!("{}-{}", self.topic, record_name()?),
+    fn violation(&self, index: u32, refusal: &Refusal) -> Violation {
+        let part = self.part.name();
+        let why = match refusal {
+            Refusal::NoFrame => {
+                format!("the {part} names no schema: use a serializer of the schema registry")
+            }
+            Refusal::Absent(key) => {
+                format!("the {part} names schema {key}, which the registry does not have")
+            }
+            Refusal::Subject(key, why) => format!("the {part} with schema {key}: {why}"),
+            Refusal::Payload(key, why) => format!("the {part} with schema {key}: {why}"),
         };
 
-        match resolved.subjects.contains(&subject) {
-            true => Ok(()),
-            false => Err(format!("it is not registered under the subject {}", quoted(&subject))),
+        let reveals = match refusal {
+            Refusal::NoFrame | Refusal::Absent(_) => None,
+            Refusal::Subject(..) if self.strategy == NameStrategy::Topic => None,
+            Refusal::Subject(key, _) | Refusal::Payload(key, _) => {
+                let named =
+                    self.schemas[key].as_ref().expect("only a known schema gives such a refusal");
+                Some(named.resolved.clone())
+            }
+        };
+        Violation { index, why, reveals }
+    }
+}
+
+fn membership(
+    resolved: &Resolved,
+    path: &[u32],
+    strategy: NameStrategy,
+    topic: &str,
+    part: Part,
+) -> Membership {
+    let prefix = if strategy == NameStrategy::Record { String::new() } else { format!("{topic}-") };
+    let name = match strategy {
+        NameStrategy::Topic => Some(part.name().to_owned()),
+        NameStrategy::Record | NameStrategy::TopicRecord => match resolved.parsed() {
+            Some(schema) => schema.record_name(path),
+            None if resolved.subjects.iter().any(|subject| subject.starts_with(&prefix)) => {
+                return Membership::Unknown;
+            }
+            None => return Membership::Outsider("it has no subject of this topic".into()),
+        },
+    };
+
+    let Some(name) = name else {
+        return Membership::Outsider(
+            "it has no name, which the strategy for subjects needs".into(),
+        );
+    };
+    let subject = prefix + &name;
+    if resolved.subjects.contains(&subject) {
+        return Membership::Member;
+    }
+    Membership::Outsider(
+        format!("it is not registered under the subject {}", quoted(&subject)).into(),
+    )
+}
+
+fn check_payload(resolved: &Resolved, frame: &Frame<'_>, budget: &mut Budget) -> Outcome {
+    if budget.is_spent() {
+        return Outcome::Unchecked;
+    }
+    let Some(schema) = resolved.parsed() else { return Outcome::Unchecked };
+
+    let message = frame.message(schema);
+    if budget.spend(PAYLOAD_STEPS + message.payload.len()).is_err() {
+        return Outcome::Unchecked;
+    }
+
+    match schema.check(message.payload, &message.path, budget) {
+        Validity::Valid => Outcome::Passed,
+        Validity::Unchecked => Outcome::Unchecked,
+        Validity::Invalid(why) => {
+            // The violation stands, also if its words have taken the last steps.
+            _ = budget.spend(VIOLATION_STEPS);
+            Outcome::Refused(Refusal::Payload(frame.schema, why.0))
         }
     }
 }

@@ -75,13 +75,18 @@ pub(super) async fn check(
     }
 
     let mut checked = examine(ctx, &partition.topic, batch, rules, Freshness::Recent).await;
-    if checked.as_ref().is_ok_and(|report| report.violation_count > 0)
+    if checked.as_ref().is_ok_and(|report| report.depends_on_registry)
         && rules.mode != ValidationMode::Report
     {
         checked = examine(ctx, &partition.topic, batch, rules, Freshness::Confirmed).await;
     }
     let count = checked.as_ref().map_or(0, |report| report.violation_count);
     ctx.broker.schemas().meters.invalid_records.add(count);
+    if let Ok(report) = &checked
+        && (count == 0 || rules.mode == ValidationMode::Report)
+    {
+        ctx.broker.schemas().meters.unchecked_records.add(report.unchecked_count);
+    }
 
     match checked {
         _ if rules.mode == ValidationMode::Report => Ok(()),
@@ -108,7 +113,8 @@ async fn examine(
     let mut known = Known::new();
     loop {
         let mut report = walk(ctx, topic, batch, rules, (known.clone(), freshness)).await;
-        if report.missing.is_empty() || report.violation_count > 0 {
+        let is_refused = report.violation_count > 0 && rules.mode != ValidationMode::Report;
+        if report.missing.is_empty() || is_refused {
             return Ok(report);
         }
         if known.len() >= SCHEMAS_PER_BATCH_MAX {

@@ -7,6 +7,7 @@ use super::defaults::non_finite_word;
 use super::logical::{self, Logical};
 use super::types::{Enum, Kind, Record, Schema, Type, TypeId};
 use super::wire::{Malformed, Reader};
+use crate::schema::budget::{Budget, Spent};
 use crate::schema::model::{DECODED_BYTES_MAX, DEPTH_MAX, Invalid, Selection};
 
 /// A null or an empty record takes no bytes, so the size of a payload does not bound the work. It may have this many
@@ -14,12 +15,16 @@ use crate::schema::model::{DECODED_BYTES_MAX, DEPTH_MAX, Invalid, Selection};
 pub(super) const FREE_VALUES_MAX: u64 = 10_000;
 const VALUES_PER_BYTE_MAX: u64 = 16;
 
-pub(super) fn validate(schema: &Schema, payload: &[u8]) -> Result<(), Invalid> {
+pub(super) fn validate(
+    schema: &Schema,
+    payload: &[u8],
+    budget: &mut Budget,
+) -> Result<(), Invalid> {
     if schema.is_bare_bytes() {
         return Ok(());
     }
 
-    let mut decoder = Decoder::new(schema, payload, 0);
+    let mut decoder = Decoder::new(schema, payload, 0, budget);
     let result = decoder.skip(schema.root, 0);
     decoder.finish(payload, result)
 }
@@ -30,7 +35,8 @@ pub(super) fn decode(
     selection: &Selection,
     json: &mut Vec<u8>,
 ) -> Result<(), Invalid> {
-    let mut decoder = Decoder::new(schema, payload, json.len() + DECODED_BYTES_MAX);
+    let mut budget = Budget::unlimited();
+    let mut decoder = Decoder::new(schema, payload, json.len() + DECODED_BYTES_MAX, &mut budget);
     let result = if schema.is_bare_bytes() {
         write_binary(&schema[schema.root], std::mem::take(&mut decoder.reader.rest), json);
         Ok(())
@@ -52,6 +58,7 @@ enum Fault {
     TooDeep,
     TooManyValues,
     TooLarge,
+    Spent,
 }
 
 struct Decoder<'a> {
@@ -59,17 +66,25 @@ struct Decoder<'a> {
     reader: Reader<'a>,
     /// How many more fields and items the payload may have.
     value_budget: u64,
+    /// That of the whole batch.
+    budget: &'a mut Budget,
     json_len_max: usize,
     /// The fields around a fault. Each adds itself while the fault is returned.
     fields_outwards: Vec<&'a str>,
 }
 
 impl<'a> Decoder<'a> {
-    fn new(schema: &'a Schema, payload: &'a [u8], json_len_max: usize) -> Self {
+    fn new(
+        schema: &'a Schema,
+        payload: &'a [u8],
+        json_len_max: usize,
+        budget: &'a mut Budget,
+    ) -> Self {
         Decoder {
             schema,
             reader: Reader { rest: payload },
             value_budget: values_max(payload),
+            budget,
             json_len_max,
             fields_outwards: Vec::new(),
         }
@@ -246,7 +261,7 @@ impl<'a> Decoder<'a> {
 
     fn spend(&mut self, values: u64) -> Result<(), Fault> {
         self.value_budget = self.value_budget.checked_sub(values).ok_or(Fault::TooManyValues)?;
-        Ok(())
+        self.budget.spend(1 + values as usize).map_err(|Spent| Fault::Spent)
     }
 
     fn check_size(&self, json: &[u8]) -> Result<(), Fault> {
@@ -262,6 +277,7 @@ impl<'a> Decoder<'a> {
 
         let len = payload.len();
         let problem = match fault {
+            Fault::Spent => return Err(Spent.into()),
             Fault::Malformed(malformed) => malformed.describe().to_owned(),
             Fault::Branch => "the union has no branch of this index".to_owned(),
             Fault::Symbol => "the enum has no symbol of this index".to_owned(),

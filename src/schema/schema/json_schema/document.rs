@@ -1,10 +1,10 @@
-//! The JSON of records: checked against the limits, made compact, or parsed for validation.
+//! The JSON of records: checked against the limits, and made compact.
 
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::number;
-use crate::schema::json::{Comments, Json};
+use crate::schema::json::Json;
 use crate::schema::model::{DECODED_BYTES_MAX, DEPTH_MAX, Invalid};
 
 /// Of a record that is validated. A parsed value takes many times the memory of its text.
@@ -13,21 +13,29 @@ const VALUES_MAX: usize = 500_000;
 /// Appends the payload without white space. Digits and escapes stay as they are.
 pub(super) fn compact(payload: &[u8], json: &mut Vec<u8>) -> Result<(), Invalid> {
     let text = text(payload)?;
-    serde_json::from_str::<IgnoredAny>(text)
-        .map_err(|error| Invalid(format!("the record is not JSON: {error}")))?;
+    check_syntax(text)?;
 
     json.reserve(text.len());
     scan(text, |byte| json.push(byte)).map(|_| ())
 }
 
-pub(super) fn parse(payload: &[u8]) -> Result<Value, Invalid> {
+/// The text of a record that may be validated, and an upper bound on the number of its values.
+pub(super) fn checked(payload: &[u8]) -> Result<(&str, usize), Invalid> {
     let text = text(payload)?;
-    if scan(text, |_| ())? > VALUES_MAX {
+    let values = scan(text, |_| ())?;
+    if values > VALUES_MAX {
         return Err(Invalid(format!(
             "the record has more than {VALUES_MAX} values, the limit for validation"
         )));
     }
-    Json::parse(text, Comments::Refused).map(value)
+
+    check_syntax(text)?;
+    Ok((text, values))
+}
+
+fn check_syntax(text: &str) -> Result<(), Invalid> {
+    let parsed = serde_json::from_str::<IgnoredAny>(text);
+    parsed.map(drop).map_err(|error| Invalid(format!("the record is not JSON: {error}")))
 }
 
 /// With sorted names, and with one representation for equal numbers.

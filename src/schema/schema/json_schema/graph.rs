@@ -13,11 +13,12 @@ pub(super) struct Graph {
     pub patterns: Patterns,
     /// The first reason to refuse the schema, if it is new.
     pub defect: Option<String>,
-    /// The first valid construct with which records cannot be checked.
+    /// The first valid construct with which no record can be checked.
     pub unsupported: Option<String>,
+    /// The first keyword that cannot be evaluated. It concerns only the values that reach it.
+    pub gap: Option<String>,
     /// Subschemas that apply to the same value form a cycle or exceed a limit, so they must not be expanded.
     pub is_tangled: bool,
-    pub has_unevaluated: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,8 +53,6 @@ pub(super) struct Node {
     pub alias: Option<NodeId>,
     /// The properties that have one possible string. They distinguish the branches of a union.
     pub tags: BTreeMap<String, String>,
-    /// It has no subschema, and nothing else refers to it.
-    pub is_inline: bool,
 }
 
 /// The keywords that have no subschema.
@@ -211,6 +210,12 @@ impl Rules {
     }
 }
 
+impl Count {
+    pub fn allows(self, count: usize) -> bool {
+        (self.min..=self.max.unwrap_or(u64::MAX)).contains(&(count as u64))
+    }
+}
+
 impl Types {
     pub const NONE: Types = Types(0);
     pub const NULL: Types = Types(1);
@@ -241,12 +246,16 @@ impl Types {
         match value {
             Value::Null => Types::NULL,
             Value::Bool(_) => Types::BOOLEAN,
-            Value::Number(number) if super::number::float(number).fract() == 0.0 => Types::INTEGER,
-            Value::Number(_) => Types::FRACTION,
+            Value::Number(number) => Types::of_number(number),
             Value::String(_) => Types::STRING,
             Value::Array(_) => Types::ARRAY,
             Value::Object(_) => Types::OBJECT,
         }
+    }
+
+    pub fn of_number(number: &Number) -> Types {
+        let is_whole = !number.is_f64() || super::number::float(number).fract() == 0.0;
+        if is_whole { Types::INTEGER } else { Types::FRACTION }
     }
 
     pub fn names(self) -> Vec<&'static str> {

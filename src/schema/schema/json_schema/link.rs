@@ -28,26 +28,13 @@ pub(super) fn link(graph: &mut Graph) {
         }
     }
 
-    let mut uses = vec![0_usize; graph.nodes.len()];
-    for child in
-        graph.nodes.iter().filter(|node| node.alias.is_none()).flat_map(|node| node.children())
-    {
-        uses[graph.target(child.id).0] += 1;
-    }
-    for (index, uses) in uses.into_iter().enumerate() {
+    for index in 0..graph.nodes.len() {
         graph.nodes[index].tags = tags(graph, NodeId(index));
-
-        let node = &mut graph.nodes[index];
-        node.is_inline = uses == 1 && node.children().next().is_none();
-        graph.has_unevaluated |= node.unevaluated_properties.or(node.unevaluated_items).is_some();
     }
 }
 
 /// Each node after its children. The nodes from which a cycle can be reached are missing.
-pub(super) fn children_first(
-    graph: &Graph,
-    children: impl Fn(NodeId) -> Vec<NodeId>,
-) -> Vec<NodeId> {
+fn children_first(graph: &Graph, children: impl Fn(NodeId) -> Vec<NodeId>) -> Vec<NodeId> {
     let ids = (0..graph.nodes.len()).map(NodeId);
     let mut parents = vec![Vec::new(); graph.nodes.len()];
     let mut waiting = vec![0_usize; graph.nodes.len()];

@@ -1,16 +1,22 @@
 //! The regular expressions of a schema: translated from ECMA-262 to the `regex` crate's syntax, and measured.
 //!
-//! boon has a translation of its own, which takes quadratic time. It finds nothing to do in ours.
+//! Other registries use the dialects of Java and Python. So a pattern that we cannot compile is a
+//! gap in validation, and only one that is malformed in any dialect, or explodes, is refused.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use regex::Regex;
+use regex_automata::hybrid::dfa::DFA;
+use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_syntax::ast::ErrorKind;
 use regex_syntax::hir::{Class, Hir, HirKind, Look};
 
 const PATTERN_BYTES_MAX: usize = 4096;
 const NESTING_MAX: u32 = 40;
-/// Of the automata of all patterns in a schema, with each use of a pattern.
+/// Of one pattern, with its repetitions written out.
+const POSITIONS_MAX: u64 = 1_000_000;
+/// Of the automata of all patterns in a schema.
 const STATES_MAX: u64 = 500_000;
 /// What the smallest pattern costs. A schema can so have about 2,000.
 const STATES_MIN: u64 = 200;
@@ -25,8 +31,10 @@ pub(super) struct Patterns {
 
 #[derive(Debug)]
 pub(super) struct Pattern {
-    pub translated: String,
-    /// Only for `patternProperties`.
+    translated: String,
+    /// For records.
+    pub automaton: Arc<DFA>,
+    /// For comparisons, which only match the names of `patternProperties`.
     pub regex: Option<Regex>,
     size: Size,
     /// A search reads no more of a text.
@@ -42,8 +50,8 @@ pub(super) enum Subject {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
     Invalid(String),
-    /// It is valid, but cannot be matched in linear time.
-    Unsupported(&'static str),
+    /// It may be valid, but we cannot match it.
+    Unsupported(String),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -55,22 +63,22 @@ struct Size {
 
 impl Patterns {
     pub fn add(&mut self, source: &str, subject: Subject) -> Result<(), Refusal> {
-        // Patterns that fail are charged, too.
-        self.charge(STATES_MIN)?;
         if !self.by_source.contains_key(source) {
-            let classes = source.matches(r"\p").count() + source.matches(r"\P").count();
-            self.charge((source.len() + 100 * classes) as u64)?;
-            self.by_source.insert(source.to_owned(), Pattern::new(source)?);
+            let pattern = self.compile(source)?;
+            self.by_source.insert(source.to_owned(), pattern);
         }
-        self.charge(self.by_source[source].size.states)?;
 
-        let pattern = self.by_source.get_mut(source).expect("the pattern was inserted");
-        if subject == Subject::Names && pattern.regex.is_none() {
-            let regex = Regex::new(&pattern.translated);
-            pattern.regex =
-                Some(regex.map_err(|_| Refusal::Invalid("is too large: simplify it".to_owned()))?);
+        let pattern = &self.by_source[source];
+        let needs_regex = subject == Subject::Names && pattern.regex.is_none();
+        if needs_regex && self.charge(STATES_MIN + pattern.size.states).is_ok() {
+            let pattern = self.by_source.get_mut(source).expect("the pattern was inserted");
+            pattern.regex = Regex::new(&pattern.translated).ok();
         }
         Ok(())
+    }
+
+    pub fn count(&self) -> usize {
+        self.by_source.len()
     }
 
     /// `None` if it was refused.
@@ -79,39 +87,50 @@ impl Patterns {
     }
 
     pub fn size_bytes(&self) -> usize {
-        self.states.min(STATES_MAX) as usize * STATE_BYTES
+        self.states as usize * STATE_BYTES
     }
 
-    fn charge(&mut self, states: u64) -> Result<(), Refusal> {
-        self.states = self.states.saturating_add(states);
-        if self.states > STATES_MAX {
-            let limit = format!("exceeds the limit of {STATES_MAX} states for all patterns");
-            return Err(Refusal::Invalid(format!(
-                "{limit}: use fewer, or maxLength instead of long repetitions"
-            )));
-        }
-        Ok(())
-    }
-}
-
-impl Pattern {
-    fn new(source: &str) -> Result<Pattern, Refusal> {
+    fn compile(&mut self, source: &str) -> Result<Pattern, Refusal> {
+        // Patterns that fail are charged, too.
+        let classes = source.matches(r"\p").count() + source.matches(r"\P").count();
+        self.charge(STATES_MIN + (source.len().min(PATTERN_BYTES_MAX) + 100 * classes) as u64)?;
         if source.len() > PATTERN_BYTES_MAX {
-            return Err(Refusal::Invalid(format!(
-                "has more than {PATTERN_BYTES_MAX} bytes: shorten it"
-            )));
+            return Err(Refusal::Unsupported(format!("has more than {PATTERN_BYTES_MAX} bytes")));
         }
         let translated = translate(source)?;
 
         let mut parser = regex_syntax::ParserBuilder::new().nest_limit(NESTING_MAX).build();
         let hir = parser.parse(&translated).map_err(|error| refusal(&error))?;
+        let size = size(&hir);
+        if size.positions > POSITIONS_MAX {
+            let problem = format!("has more than {POSITIONS_MAX} states with its repetitions");
+            return Err(Refusal::Invalid(format!("{problem}: use maxLength instead")));
+        }
+        self.charge(size.states)?;
+
+        let automaton =
+            automaton(&hir).ok_or_else(|| Refusal::Unsupported("is too large".to_owned()))?;
         let is_anchored = hir.properties().look_set_prefix().contains(Look::Start);
         let reach_bytes =
             hir.properties().maximum_len().filter(|_| is_anchored).unwrap_or(usize::MAX);
-        Ok(Pattern { translated, regex: None, size: size(&hir), reach_bytes })
+        Ok(Pattern { translated, automaton: Arc::new(automaton), regex: None, size, reach_bytes })
     }
 
-    /// Of a search in the worst case, in the steps of `cost`.
+    /// What does not fit is not charged, so that one large pattern leaves room for the others.
+    fn charge(&mut self, states: u64) -> Result<(), Refusal> {
+        let sum = self.states.saturating_add(states);
+        if sum > STATES_MAX {
+            let problem = format!("exceeds the limit of {STATES_MAX} states for all patterns");
+            return Err(Refusal::Unsupported(problem));
+        }
+
+        self.states = sum;
+        Ok(())
+    }
+}
+
+impl Pattern {
+    /// Of a search in the worst case, in steps of some tens of nanoseconds.
     pub fn steps(&self, text: &str) -> u64 {
         let bytes = text.len().min(self.reach_bytes) as u64;
         4 + bytes.saturating_mul(self.size.positions) / 4
@@ -136,25 +155,45 @@ fn literal_prefix(source: &str) -> &str {
     &rest[..end.saturating_sub(usize::from(is_quantified))]
 }
 
+/// Its states are built while it searches.
+fn automaton(hir: &Hir) -> Option<DFA> {
+    let config = thompson::Config::new().which_captures(WhichCaptures::None);
+    let nfa = thompson::Compiler::new().configure(config).build_from_hir(hir).ok()?;
+
+    let config = DFA::config().unicode_word_boundary(true).skip_cache_capacity_check(true);
+    DFA::builder().configure(config).build_from_nfa(nfa).ok()
+}
+
 fn refusal(error: &regex_syntax::Error) -> Refusal {
-    let reason = match error {
+    let problem = match error {
         regex_syntax::Error::Parse(error) => match error.kind() {
-            ErrorKind::UnsupportedLookAround => {
-                return Refusal::Unsupported("looks ahead or behind");
+            ErrorKind::UnsupportedLookAround => "looks ahead or behind".to_owned(),
+            ErrorKind::UnsupportedBackreference => "has a backreference".to_owned(),
+            kind @ (ErrorKind::NestLimitExceeded(_)
+            | ErrorKind::GroupUnclosed
+            | ErrorKind::GroupUnopened
+            | ErrorKind::ClassUnclosed
+            | ErrorKind::RepetitionCountInvalid) => {
+                return Refusal::Invalid(format!(
+                    "is not a regular expression of ECMA-262: {kind}"
+                ));
             }
-            ErrorKind::UnsupportedBackreference => {
-                return Refusal::Unsupported("has a backreference");
-            }
-            kind => kind.to_string(),
+            kind => format!("has a syntax that is not supported: {kind}"),
         },
-        regex_syntax::Error::Translate(error) => error.kind().to_string(),
-        _ => "unknown syntax".to_owned(),
+        regex_syntax::Error::Translate(error) => {
+            format!("has a syntax that is not supported: {}", error.kind())
+        }
+        _ => "has a syntax that is not supported".to_owned(),
     };
-    Refusal::Invalid(format!("is not a regular expression of ECMA-262: {reason}"))
+    Refusal::Unsupported(problem)
 }
 
 fn translate(source: &str) -> Result<String, Refusal> {
     check_flags(source)?;
+    // What follows Java's `\Q` is no syntax, so it need not be balanced.
+    if source.contains(r"\Q") {
+        return Err(Refusal::Unsupported("quotes text as Java does".to_owned()));
+    }
 
     let mut out = String::new();
     let mut is_in_class = false;
@@ -227,10 +266,14 @@ fn check_flags(source: &str) -> Result<(), Refusal> {
             if flags.contains('i')
                 && (!source.is_ascii() || wide.iter().any(|set| source.contains(set)))
             {
-                return Err(Refusal::Unsupported("ignores the case of characters beyond ASCII"));
+                return Err(Refusal::Unsupported(
+                    "ignores the case of characters beyond ASCII".to_owned(),
+                ));
             }
             if flags.contains('x') || group[end..].starts_with(['U', 'R']) {
-                return Err(Refusal::Invalid("has a flag that ECMA-262 does not have".to_owned()));
+                return Err(Refusal::Unsupported(
+                    "has a flag that ECMA-262 does not have".to_owned(),
+                ));
             }
         }
     }
@@ -282,6 +325,7 @@ fn size(hir: &Hir) -> Size {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::schema::budget::Budget;
 
     #[test]
     fn a_pattern_means_what_it_means_in_javascript() {
@@ -295,8 +339,9 @@ mod tests {
             (r"(?i)^[a-c]\b", "B é", "Bb"),
         ];
         for (source, matching, other) in cases {
-            let regex = Regex::new(&Pattern::new(source).unwrap().translated).unwrap();
-            assert!(regex.is_match(matching) && !regex.is_match(other), "{source}");
+            let pattern = Patterns::default().compile(source).unwrap();
+            let search = |text| Budget::unlimited().search(&pattern.automaton, text).unwrap();
+            assert_eq!([search(matching), search(other)], [Some(true), Some(false)], "{source}");
         }
     }
 

@@ -63,7 +63,11 @@ pub(super) fn graph(schema: Json, imports: &[Import]) -> Result<Graph, Invalid> 
     let mut index = Index::new(&schema, &documents);
     let root = index.root();
 
-    let graph = Graph { defect: index.defect.take(), ..Graph::default() };
+    let graph = Graph {
+        defect: index.defect.take(),
+        unsupported: index.unsupported.take(),
+        ..Graph::default()
+    };
     let mut reader = Reader {
         index,
         graph,
@@ -207,6 +211,19 @@ impl<'a> Reader<'a> {
                 node.rules.metaschema = Some(draft);
                 return Ok(());
             }
+            // Other registries fetch it, or leave that to their clients.
+            None if reference.starts_with("http://") || reference.starts_with("https://") => {
+                node.rules.opaque.push_str(&format!(
+                    "{}:{},",
+                    self.keyword,
+                    Value::from(reference)
+                ));
+                self.mark_gap(&format!(
+                    "names {}, which is not among the references",
+                    quoted(reference)
+                ));
+                return Ok(());
+            }
             None => {
                 let remedy = "correct it, or register that schema and list it under references";
                 return Err(format!("names {}, which is not found: {remedy}", quoted(reference)));
@@ -248,7 +265,7 @@ impl<'a> Reader<'a> {
     fn pattern(&mut self, source: &str, subject: Subject) {
         match self.graph.patterns.add(source, subject) {
             Ok(()) => {}
-            Err(Refusal::Unsupported(problem)) => self.mark_unsupported(problem),
+            Err(Refusal::Unsupported(problem)) => self.mark_gap(&problem),
             Err(Refusal::Invalid(problem)) => {
                 self.mark_defect(&format!("the pattern {}", quoted(source)), &problem)
             }
@@ -312,6 +329,12 @@ impl<'a> Reader<'a> {
         if self.graph.unsupported.is_none() {
             self.graph.unsupported =
                 Some(format!("{} at {} {problem}", self.keyword, self.pointer()));
+        }
+    }
+
+    fn mark_gap(&mut self, problem: &str) {
+        if self.graph.gap.is_none() {
+            self.graph.gap = Some(format!("{} at {} {problem}", self.keyword, self.pointer()));
         }
     }
 

@@ -47,6 +47,8 @@ pub(super) struct Index<'a> {
     /// How many resources have each dynamic anchor. A `$recursiveAnchor` has the empty name.
     dynamic_uses: BTreeMap<&'a str, usize>,
     pub defect: Option<String>,
+    /// Why no record can be checked.
+    pub unsupported: Option<String>,
 }
 
 struct Resource<'a> {
@@ -147,9 +149,8 @@ impl<'a> Index<'a> {
         };
 
         known_draft(name).or_else(imported).unwrap_or_else(|| {
-            let name = quoted(name);
-            let remedy = "use draft 4, 6, 7, 2019-09 or 2020-12, such as http://json-schema.org/draft-07/schema#";
-            self.defect.get_or_insert(format!("the $schema {name} is unknown: {remedy}"));
+            // It may change what any keyword means.
+            self.unsupported.get_or_insert(format!("the $schema {} is unknown", quoted(name)));
             default
         })
     }

@@ -20,7 +20,14 @@ fn refusal(text: impl ToString) -> String {
 }
 
 fn accepts(schema: &JsonSchema, record: impl ToString) -> bool {
-    schema.validate(record.to_string().as_bytes(), &[]).is_ok()
+    let validity = check(schema, record);
+    assert_ne!(validity, Validity::Unchecked, "{}", schema.served);
+    validity == Validity::Valid
+}
+
+fn check(schema: &JsonSchema, record: impl ToString) -> Validity {
+    let text = record.to_string();
+    schema.check(text.as_bytes(), &[], &mut Budget::for_bytes(text.len()))
 }
 
 fn violation(schema: &JsonSchema, record: impl ToString) -> String {
@@ -70,8 +77,7 @@ fn each_draft_has_its_own_keywords_under_all_its_spellings() {
 #[test]
 fn a_stored_schema_with_a_defect_prints_and_compares_and_says_why_it_cannot_validate() {
     let cases = [
-        (json!({"$schema": "http://json-schema.org/draft-03/schema#"}), "draft-03"),
-        (json!({"pattern": "\\Qa.b\\E"}), "not a regular expression"),
+        (json!({"pattern": "(a"}), "not a regular expression"),
         (
             json!({"properties": {"a": {"required": true}}}),
             r##"required at "#/properties/a" must be an array"##,
@@ -88,9 +94,73 @@ fn a_stored_schema_with_a_defect_prints_and_compares_and_says_why_it_cannot_vali
         let stored = JsonSchema::parse(&text.to_string(), &[], Strictness::Stored).unwrap();
         assert_eq!(stored.text(Form::Served), text.to_string());
         assert_eq!(stored.cannot_read(&stored, ROLES, Policy::Strict), []);
-        assert!(violation(&stored, 1).contains(reason));
+        assert!(stored.validation_gap().unwrap().contains(reason));
+        assert_eq!(check(&stored, 1), Validity::Unchecked);
     }
-    assert!(violation(&parse(json!({"pattern": "^(?!x)"})), 1).contains("looks ahead"));
+}
+
+#[test]
+fn what_only_validation_needs_is_accepted_and_leaves_records_unchecked() {
+    let cases = [
+        (json!({"$schema": "http://example.com/self-describing/1-0-0#"}), "$schema"),
+        (json!({"$ref": "https://example.com/name.json"}), "not among the references"),
+        (json!({"pattern": "^(?!x)"}), "looks ahead"),
+        (json!({"pattern": r"^\p{Alnum}+$"}), "not supported"),
+        (json!({"pattern": r"\Q(a\E"}), "as Java does"),
+        (json!({"pattern": r"^[\p{L} ]{1,255}$"}), "states"),
+    ];
+    for (text, reason) in cases {
+        let schema = parse(&text);
+        assert!(schema.validation_gap().unwrap().contains(reason), "{text}");
+        assert_eq!(check(&schema, json!("a")), Validity::Unchecked, "{text}");
+        assert!(violation(&schema, "no JSON").contains("not JSON"));
+    }
+}
+
+#[test]
+fn a_keyword_that_cannot_be_evaluated_decides_nothing() {
+    let unknown = json!({"pattern": "(?=a)"});
+    let schema = parse(json!({"$schema": DRAFT_2020, "properties": {
+        "not": {"not": unknown},
+        "any": {"anyOf": [unknown, {"maxLength": 1}]},
+        "one": {"oneOf": [unknown, {"maxLength": 1}]},
+        "if": {"if": unknown, "then": false},
+        "names": {"patternProperties": {"(?=a)": {}}, "additionalProperties": false},
+        "rest": {"anyOf": [{"properties": {"a": unknown}}, {}], "unevaluatedProperties": false},
+        "count": {"type": "integer"},
+    }}));
+
+    for record in [
+        json!({"not": "a"}),
+        json!({"any": "ab"}),
+        json!({"one": "a"}),
+        json!({"if": "a"}),
+        json!({"names": {"a": 1}}),
+        json!({"rest": {"a": "a"}}),
+    ] {
+        assert_eq!(check(&schema, &record), Validity::Unchecked, "{record}");
+    }
+    assert!(accepts(&schema, json!({"any": "a", "count": 1})));
+    assert!(!accepts(&schema, json!({"any": "ab", "count": "1"})));
+}
+
+#[test]
+fn small_valid_records_are_checked_and_pass() {
+    let countries = Vec::from_iter((0..250).map(|index| json!({"const": format!("C{index}")})));
+    let cases = [
+        (json!({"pattern": "^.{1,4000}$"}), json!("a".repeat(1_300)), json!("")),
+        (json!({"items": {"oneOf": countries}}), json!(vec!["C7"; 300]), json!(["D"])),
+        (json!({"pattern": r"^[\p{L} ]{1,50}$"}), json!("Zoë Ørsted"), json!("R2")),
+        (json!({"multipleOf": 0.3}), json!(0.9), json!(0.4)),
+        (json!({"format": "date"}), json!("2024-02-29"), json!("2023-02-29")),
+    ];
+    for (text, valid, invalid) in cases {
+        let schema = parse(&text);
+        assert!(accepts(&schema, valid) && !accepts(&schema, invalid), "{text}");
+    }
+
+    assert!(accepts(&parse(json!({"format": "iri"})), json!("https://bücher.example/")));
+    assert!(accepts(&parse(json!({"format": "uri-template"})), json!("/orders{?page}")));
 }
 
 #[test]
@@ -156,8 +226,10 @@ fn no_name_is_resolved_through_a_file() {
         json!({"$schema": url.as_str()}),
         json!({"$id": url.join("other.json").unwrap().as_str(), "items": {"$ref": path.file_name().unwrap().to_str()}}),
     ];
-    let results =
-        texts.map(|text| JsonSchema::parse(&text.to_string(), &[], Strictness::New).is_ok());
+    let results = texts.map(|text| {
+        let parsed = JsonSchema::parse(&text.to_string(), &[], Strictness::New);
+        parsed.is_ok_and(|schema| schema.validation_gap().is_none())
+    });
     std::fs::remove_file(&path).unwrap();
 
     assert!(is_loadable);

@@ -1,306 +1,259 @@
-//! Validates records with boon, against a flat schema of draft 2020-12 that is generated from the graph.
+//! Validates a record by walking it beside the graph, and pays for each step from a budget.
 //!
-//! boon never sees a user's `$ref`, `$id` or `$schema`. Its time to compile them is quadratic, its check against the
-//! metaschema recurses deeply, and it may panic when it reports a cycle.
+//! A keyword that we cannot evaluate neither passes nor fails. The walk goes on, because another
+//! keyword may still refuse the record, or another branch may accept it.
+//!
+//! This file has the keywords whose subschemas apply to the same value. `children` has those for
+//! items and members, and `rules` those without a subschema.
 
-use std::error::Error;
-use std::fmt;
+mod children;
+mod rules;
 
-use boon::{Compiler, Draft, Format, SchemaIndex, Schemas, SchemeUrlLoader};
-use serde_json::{Map, Number, Value, json};
+use super::graph::{Graph, Node, NodeId};
+use super::instance::Instance;
+use super::library::Library;
+use super::violation::{Problem, Violation};
+use crate::schema::budget::{Budget, Spent};
+use crate::schema::model::Validity;
 
-use super::cost::{self, Pass};
-use super::graph::{Graph, Key, Node, NodeId, Rules, Types};
-use super::number::{self, Decimal};
-use super::{link, violation};
-use crate::schema::model::Invalid;
+/// For applying a subschema to a value.
+const VISIT_STEPS: usize = 3;
+/// Of the recursion. A record of the greatest depth may pass three subschemas at each level.
+const LEVELS_MAX: usize = 200;
 
-/// Only a name. boon does not check a schema of this host against the metaschema, and ours needs no check.
-pub(super) const URL: &str = "https://json-schema.org/generated";
-/// Of the subschemas that boon must compile in one call, because they lead to a recursion. That time is quadratic.
-const RECURSIVE_MAX: usize = 5_000;
+/// What a value comes to that has not failed. The lesser of two is their conjunction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Pass {
+    Unknown,
+    Valid,
+}
 
-macro_rules! steps {
-    ($($exponent:literal)*) => {
-        &[$(
-            Format { name: concat!("1e", $exponent), func: check_step::<1, { $exponent }> },
-            Format { name: concat!("5e", $exponent), func: check_step::<5, { $exponent }> },
-        )*]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stop {
+    /// `Walk::violation` has the reason.
+    Invalid,
+    Spent,
+}
+
+type Outcome = Result<Pass, Stop>;
+
+/// Which items or members of a value some subschema has evaluated. It is empty unless a keyword
+/// `unevaluated*` asks for that.
+type Marks = [bool];
+
+struct Walk<'a> {
+    graph: &'a Graph,
+    library: &'a Library,
+    budget: &'a mut Budget,
+    /// The last one.
+    violation: Violation<'a>,
+    /// How often a keyword could not be evaluated.
+    unknown_count: u64,
+    level: usize,
+}
+
+pub(super) fn check(
+    graph: &Graph,
+    library: &Library,
+    record: &Instance<'_>,
+    budget: &mut Budget,
+) -> Validity {
+    assert!(!graph.is_tangled, "a graph with a cycle for the same value is not walked");
+    let mut walk = Walk {
+        graph,
+        library,
+        budget,
+        violation: Violation::default(),
+        unknown_count: 0,
+        level: 0,
     };
+
+    match walk.visit(Graph::ROOT, record, &mut []) {
+        Ok(Pass::Valid) => Validity::Valid,
+        Ok(Pass::Unknown) | Err(Stop::Spent) => Validity::Unchecked,
+        Err(Stop::Invalid) => Validity::Invalid(walk.violation.explain()),
+    }
 }
 
-/// boon divides doubles, and so refuses 19.99 as a multiple of 0.01. A format is the only way to give it a check of
-/// ours, and a format has no parameter.
-const STEPS: &[Format] = steps!(-12 -11 -10 -9 -8 -7 -6 -5 -4 -3 -2 -1 0 1 2 3 4 5 6 7 8 9);
-
-pub(super) struct Validator {
-    schemas: Schemas,
-    root: SchemaIndex,
-    /// The root within `not`, where boon stops early and builds no details.
-    negation: SchemaIndex,
-}
-
-impl Validator {
-    pub fn new(graph: &Graph) -> Result<Validator, String> {
-        assert!(!graph.is_tangled, "boon gets no schema with a cycle for the same value");
-        let root = graph.target(Graph::ROOT);
-        let is_defined =
-            |id: &NodeId| *id == root || graph.target(*id) == *id && !graph.node(*id).is_inline;
-        let defined: Vec<NodeId> = (0..graph.nodes.len()).map(NodeId).filter(is_defined).collect();
-
-        // boon searches a list of all that one call compiles, so each call gets as little as possible.
-        let mut order = link::children_first(graph, |id| {
-            graph.nodes[id.0].children().map(|child| child.id).collect()
-        });
-        order.retain(is_defined);
-        let size = |ids: &[NodeId]| ids.iter().map(|id| linked_size(graph, *id)).sum::<usize>();
-        if size(&defined) - size(&order) > RECURSIVE_MAX {
-            return Err(format!(
-                "more than {RECURSIVE_MAX} subschemas take part in a recursion or lead to one"
-            ));
+impl<'a> Walk<'a> {
+    fn visit(&mut self, id: NodeId, value: &'a Instance<'a>, marks: &mut Marks) -> Outcome {
+        self.budget.spend(VISIT_STEPS)?;
+        let node = self.graph.node(id);
+        if self.level == LEVELS_MAX || !node.rules.opaque.is_empty() {
+            return Ok(self.unknown());
         }
+        let own = self.rules(node, value)?;
 
-        let mut definitions: Map<String, Value> =
-            defined.iter().map(|id| (id.0.to_string(), schema(graph, *id))).collect();
-        definitions.insert("negation".to_owned(), json!({ "not": reference(root) }));
-        let document =
-            Value::Object(Map::from_iter([("$defs".to_owned(), Value::Object(definitions))]));
-
-        // The errors of boon name places in the generated schema, which would mislead.
-        let failure = |_| "a pattern is too large: simplify it".to_owned();
-        let mut compiler = compiler();
-        compiler.add_resource(URL, document).map_err(failure)?;
-
-        let mut schemas = Schemas::new();
-        let mut compile = |pointer: String| {
-            compiler.compile(&format!("{URL}#/$defs/{pointer}"), &mut schemas).map_err(failure)
+        self.level += 1;
+        let inner = match unevaluated_of(node, value) {
+            Some(rest) => self.with_unevaluated(node, rest, value, marks),
+            None => self.subschemas(node, value, marks),
         };
-        for &id in &defined {
-            for pointer in child_pointers(graph, id, |child| child.is_inline) {
-                compile(pointer)?;
-            }
-        }
-        for id in order {
-            for pointer in child_pointers(graph, id, |child| !child.is_inline) {
-                compile(pointer)?;
-            }
-            compile(id.0.to_string())?;
-        }
-        let root = compile(root.0.to_string())?;
-        let negation = compile("negation".to_owned())?;
-        Ok(Validator { schemas, root, negation })
+        self.level -= 1;
+        Ok(own.min(inner?))
     }
 
-    /// `bytes` is the size of the record's text.
-    pub fn validate(&self, graph: &Graph, record: &Value, bytes: usize) -> Result<(), Invalid> {
-        cost::check(graph, record, bytes, Pass::Verdict)?;
-        if self.schemas.validate(record, self.negation).is_err() {
-            return Ok(());
-        }
-
-        let unexplained = || {
-            Invalid(
-                "the record does not match the schema, at a place too costly to find".to_owned(),
-            )
+    fn subschemas(
+        &mut self,
+        node: &'a Node,
+        value: &'a Instance<'a>,
+        marks: &mut Marks,
+    ) -> Outcome {
+        let mut pass = match value {
+            Instance::Array(items) => self.items(node, items, marks)?,
+            Instance::Object(members) => self.members(node, members, marks)?,
+            _ => Pass::Valid,
         };
-        cost::check(graph, record, bytes, Pass::Explanation).map_err(|_| unexplained())?;
-        match self.schemas.validate(record, self.root) {
-            Err(error) => Err(violation::first(graph, &error)),
-            Ok(()) => Err(unexplained()),
+
+        for &part in &node.all_of {
+            pass = pass.min(self.visit(part, value, marks)?);
         }
-    }
-}
-
-impl fmt::Debug for Validator {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Validator").finish_non_exhaustive()
-    }
-}
-
-fn compiler() -> Compiler {
-    let mut compiler = Compiler::new();
-    // The default loader reads files. This one knows no scheme.
-    compiler.use_loader(Box::new(SchemeUrlLoader::new()));
-    compiler.set_default_draft(Draft::V2020_12);
-    compiler.enable_format_assertions();
-    STEPS.iter().for_each(|step| compiler.register_format(*step));
-    compiler
-}
-
-/// How many of boon's subschemas a node needs beside its inline children.
-fn linked_size(graph: &Graph, id: NodeId) -> usize {
-    let node = graph.node(id);
-    let references = node.children().filter(|child| !graph.node(child.id).is_inline).count();
-    1 + references + 2 * node.tags.len().min(cost::TAGS_MAX)
-}
-
-/// The places of the wanted children under the keywords that may have many.
-fn child_pointers(graph: &Graph, id: NodeId, is_wanted: fn(&Node) -> bool) -> Vec<String> {
-    let node = graph.node(id);
-    let mut pointers = Vec::new();
-    for (keyword, map) in
-        [("properties", &node.properties), ("dependentSchemas", &node.dependent_schemas)]
-    {
-        for (name, _) in map.iter().filter(|(_, child)| is_wanted(graph.node(**child))) {
-            let token = name.replace('~', "~0").replace('/', "~1").replace('%', "%25");
-            pointers.push(format!("{}/{keyword}/{token}", id.0));
-        }
-    }
-
-    let lists = [
-        ("prefixItems", &node.prefix_items),
-        ("allOf", &node.all_of),
-        ("anyOf", &node.any_of),
-        ("oneOf", &node.one_of),
-    ];
-    for (keyword, list) in lists {
-        let wanted = (0..list.len()).filter(|index| is_wanted(graph.node(list[*index])));
-        pointers.extend(wanted.map(|index| format!("{}/{keyword}/{index}", id.0)));
-    }
-    pointers
-}
-
-fn reference(id: NodeId) -> Value {
-    json!({ "$ref": format!("#/$defs/{}", id.0) })
-}
-
-fn schema(graph: &Graph, id: NodeId) -> Value {
-    let node = graph.node(id);
-    if node.accepts_none() {
-        return Value::Bool(false);
-    }
-
-    let mut out = rules(graph, &node.rules);
-    for (index, child) in node.children().enumerate() {
-        let target = graph.target(child.id);
-        let subschema =
-            if graph.node(target).is_inline { schema(graph, target) } else { reference(target) };
-        match child.key {
-            Key::Whole => out[child.keyword] = subschema,
-            Key::Listed => push(&mut out[child.keyword], subschema),
-            Key::Name(source) if child.keyword == "patternProperties" => {
-                let mut pattern = translated(graph, source).to_owned();
-                if out[child.keyword].get(&pattern).is_some() {
-                    // Two spellings of one pattern need two keys.
-                    pattern.push_str(&format!("(?:){{{index}}}"));
+        if let Instance::Object(members) = value {
+            for (name, &dependent) in &node.dependent_schemas {
+                if self.member(members, name)?.is_some() {
+                    pass = pass.min(self.visit(dependent, value, marks)?);
                 }
-                out[child.keyword][pattern] = subschema;
             }
-            Key::Name(name) => out[child.keyword][name] = subschema,
+        }
+        if !node.any_of.is_empty() {
+            pass = pass.min(self.union(Union::Any, &node.any_of, value, marks)?);
+        }
+        if !node.one_of.is_empty() {
+            pass = pass.min(self.union(Union::One, &node.one_of, value, marks)?);
+        }
+        if let Some(negated) = node.not {
+            match self.attempt(negated, value, &mut [])? {
+                Some(Pass::Valid) => return Err(self.fail(Problem::Not)),
+                Some(Pass::Unknown) => pass = Pass::Unknown,
+                None => {}
+            }
+        }
+        if let Some(condition) = node.condition {
+            pass = pass.min(self.conditional(node, condition, value, marks)?);
+        }
+        Ok(pass)
+    }
+
+    fn union(
+        &mut self,
+        kind: Union,
+        branches: &[NodeId],
+        value: &'a Instance<'a>,
+        marks: &mut Marks,
+    ) -> Outcome {
+        let mut matching = None;
+        let mut has_unknown = false;
+        // If only one branch has the value's type, its violation says more than the union's.
+        let mut closest = Violation::default();
+        let mut close_count = 0;
+
+        for (index, &branch) in branches.iter().enumerate() {
+            match (self.attempt(branch, value, marks)?, matching) {
+                // Further branches could only add marks.
+                (Some(Pass::Valid), _) if kind == Union::Any && marks.is_empty() => {
+                    return Ok(Pass::Valid);
+                }
+                (Some(Pass::Valid), Some(first)) if kind == Union::One => {
+                    return Err(self.fail(Problem::TwoBranches(first, index)));
+                }
+                (Some(Pass::Valid), _) => matching = Some(index),
+                (Some(Pass::Unknown), _) => has_unknown = true,
+                (None, _) if self.violation.is_wrong_type() => {}
+                (None, _) => {
+                    std::mem::swap(&mut closest, &mut self.violation);
+                    close_count += 1;
+                }
+            }
+        }
+
+        match matching {
+            Some(_) if kind == Union::Any || !has_unknown => Ok(Pass::Valid),
+            _ if has_unknown => Ok(Pass::Unknown),
+            _ if close_count == 1 => {
+                self.violation = closest;
+                Err(Stop::Invalid)
+            }
+            _ => Err(self.fail(Problem::NoBranch(if kind == Union::Any {
+                "anyOf"
+            } else {
+                "oneOf"
+            }))),
         }
     }
 
-    // boon checks dependencies before properties. So it leaves the wrong branch of a union before it descends.
-    for (name, tag) in node.tags.iter().take(cost::TAGS_MAX) {
-        out["dependencies"][name] = json!({ "properties": { name: { "const": tag } } });
-    }
-    if let Some(step) = node.rules.multiple_of.as_ref().and_then(multiple_of) {
-        push(&mut out["allOf"], step);
-    }
-    if node.contains.is_some() {
-        out["minContains"] = node.rules.contains_count.min.into();
-    }
-    out
-}
-
-fn rules(graph: &Graph, rules: &Rules) -> Value {
-    let mut out = json!({});
-    if rules.types != Types::ALL {
-        out["type"] = rules.types.names().into();
-    }
-    if let Some(constants) = &rules.constants {
-        out["enum"] = constants.iter().map(|constant| constant.value.clone()).collect();
-    }
-    if let Some(bound) = &rules.minimum {
-        out[if bound.is_exclusive { "exclusiveMinimum" } else { "minimum" }] =
-            bound.value.clone().into();
-    }
-    if let Some(bound) = &rules.maximum {
-        out[if bound.is_exclusive { "exclusiveMaximum" } else { "maximum" }] =
-            bound.value.clone().into();
+    fn conditional(
+        &mut self,
+        node: &Node,
+        condition: NodeId,
+        value: &'a Instance<'a>,
+        marks: &mut Marks,
+    ) -> Outcome {
+        let consequence = match self.attempt(condition, value, marks)? {
+            Some(Pass::Valid) => node.then,
+            Some(Pass::Unknown) => return Ok(Pass::Unknown),
+            None => node.otherwise,
+        };
+        consequence.map_or(Ok(Pass::Valid), |id| self.visit(id, value, marks))
     }
 
-    let counts = [
-        ("Length", rules.length),
-        ("Items", rules.item_count),
-        ("Contains", rules.contains_count),
-        ("Properties", rules.property_count),
-    ];
-    for (noun, count) in counts {
-        if count.min > 0 {
-            out[format!("min{noun}")] = count.min.into();
-        }
-        if let Some(max) = count.max {
-            out[format!("max{noun}")] = max.into();
+    /// Applies a subschema that may fail, which gives `None`. Only a valid one leaves its marks.
+    fn attempt(
+        &mut self,
+        id: NodeId,
+        value: &'a Instance<'a>,
+        marks: &mut Marks,
+    ) -> Result<Option<Pass>, Spent> {
+        let mut own_marks = self.new_marks(marks.len())?;
+        match self.visit(id, value, &mut own_marks) {
+            Ok(Pass::Valid) => {
+                marks.iter_mut().zip(own_marks).for_each(|(mark, own)| *mark |= own);
+                Ok(Some(Pass::Valid))
+            }
+            Ok(Pass::Unknown) => Ok(Some(Pass::Unknown)),
+            Err(Stop::Invalid) => Ok(None),
+            Err(Stop::Spent) => Err(Spent),
         }
     }
 
-    if let Some(source) = &rules.pattern {
-        out["pattern"] = translated(graph, source).into();
+    fn new_marks(&mut self, len: usize) -> Result<Vec<bool>, Spent> {
+        self.budget.spend(if len == 0 { 1 } else { 5 + len / 8 })?;
+        Ok(vec![false; len])
     }
-    // boon takes quadratic time for the format `regex`. A name that begins with a digit may be one of `STEPS`.
-    let is_checked = |format: &&str| *format != "regex" && format.starts_with(char::is_alphabetic);
-    if let Some(format) = rules.format.as_deref().filter(is_checked) {
-        out["format"] = format.into();
+
+    fn fail(&mut self, problem: Problem<'a>) -> Stop {
+        self.violation.path_outwards.clear();
+        self.violation.problem = problem;
+        Stop::Invalid
     }
-    if rules.has_unique_items {
-        out["uniqueItems"] = true.into();
+
+    fn unknown(&mut self) -> Pass {
+        self.unknown_count += 1;
+        Pass::Unknown
     }
-    if !rules.required.is_empty() {
-        out["required"] = json!(rules.required);
-    }
-    if !rules.dependent_required.is_empty() {
-        out["dependentRequired"] = json!(rules.dependent_required);
-    }
-    if let Some(draft) = rules.metaschema {
-        out["$ref"] = metaschema(draft).into();
-    }
-    out
 }
 
-/// It never refuses a multiple. For a step like 0.3 it only checks the number of decimal places.
-fn multiple_of(step: &Number) -> Option<Value> {
-    let decimal = Decimal::of(step);
-    let is_exact_in_binary = (number::float(step) * 1024.0).fract() == 0.0;
-    let digits = if decimal.digits.is_multiple_of(5) { 5 } else { 1 };
-    let name = format!("{digits}e{}", decimal.exponent);
-
-    let has_format = STEPS.iter().any(|format| format.name == name);
-    if has_format && (decimal.digits == digits || !is_exact_in_binary) {
-        return Some(json!({ "format": name }));
-    }
-    is_exact_in_binary.then(|| json!({ "multipleOf": step }))
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Union {
+    Any,
+    One,
 }
 
-fn check_step<const DIGITS: u128, const EXPONENT: i32>(
-    value: &Value,
-) -> Result<(), Box<dyn Error>> {
-    let step = Decimal { digits: DIGITS, exponent: EXPONENT };
+impl From<Spent> for Stop {
+    fn from(_: Spent) -> Stop {
+        Stop::Spent
+    }
+}
+
+/// The subschema for the items or members of this value that no other one evaluates.
+fn unevaluated_of(node: &Node, value: &Instance<'_>) -> Option<NodeId> {
     match value {
-        Value::Number(number) if !Decimal::of(number).is_multiple_of(step) => {
-            Err("not a multiple".into())
-        }
-        _ => Ok(()),
+        Instance::Array(_) => node.unevaluated_items,
+        Instance::Object(_) => node.unevaluated_properties,
+        _ => None,
     }
 }
 
-fn translated<'a>(graph: &'a Graph, source: &str) -> &'a str {
-    &graph.patterns.get(source).expect("a graph without a defect has all its patterns").translated
-}
-
-fn push(list: &mut Value, item: Value) {
-    match list {
-        Value::Array(items) => items.push(item),
-        _ => *list = Value::Array(vec![item]),
-    }
-}
-
-fn metaschema(draft: Draft) -> &'static str {
-    match draft {
-        Draft::V4 => "http://json-schema.org/draft-04/schema",
-        Draft::V6 => "http://json-schema.org/draft-06/schema",
-        Draft::V7 => "http://json-schema.org/draft-07/schema",
-        Draft::V2019_09 => "https://json-schema.org/draft/2019-09/schema",
-        _ => "https://json-schema.org/draft/2020-12/schema",
-    }
+/// For finding a name among `count` others.
+fn search_steps(name: &str, count: usize) -> usize {
+    (1 + count.max(1).ilog2() as usize) * (1 + name.len() / 64)
 }

@@ -17,6 +17,7 @@ use super::payload::{self, Occurrence};
 use super::types::{Field, Message, Types};
 use super::wire::Raw;
 use super::{builtin, literal, source};
+use crate::schema::budget::Budget;
 use crate::schema::model::{Invalid, Strictness, quoted};
 
 /// What has options.
@@ -137,7 +138,7 @@ impl<'a> Interpreter<'a> {
             }
         }
         if self.strictness == Strictness::New {
-            payload::validate(self.types, message, &bytes)?;
+            payload::validate(self.types, message, &bytes, &mut Budget::unlimited())?;
         }
 
         let statements = self.statements(message, owner.scope, &bytes)?.into_iter().chain(verbatim);

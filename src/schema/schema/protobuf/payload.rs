@@ -7,6 +7,7 @@ use prost_reflect::prost_types::field_descriptor_proto::Type;
 use super::names::keyword;
 use super::types::{Field, Message, Types, is_number};
 use super::wire::{self, Raw, Reader};
+use crate::schema::budget::Budget;
 use crate::schema::model::{DEPTH_MAX, Invalid};
 
 /// Of one message that is decoded, without those of the messages in it. Each takes 32 bytes meanwhile.
@@ -43,11 +44,16 @@ impl<'a> Occurrence<'a> {
     }
 }
 
-pub(super) fn validate(types: &Types, message: &Message, bytes: &[u8]) -> Result<(), Invalid> {
-    match check(types, message, bytes, 1)? {
+pub(super) fn validate(
+    types: &Types,
+    message: &Message,
+    bytes: &[u8],
+    budget: &mut Budget,
+) -> Result<(), Invalid> {
+    match check_within(types, message, bytes, 1, budget)? {
         Required::Present => Ok(()),
         // A message may come in several parts, which need the required fields only together.
-        Required::Doubtful => check_required(types, message, &[Occurrence::whole(bytes)]),
+        Required::Doubtful => check_required(types, message, &[Occurrence::whole(bytes)], budget),
     }
 }
 
@@ -58,6 +64,16 @@ pub(super) fn check(
     bytes: &[u8],
     depth: usize,
 ) -> Result<Required, Invalid> {
+    check_within(types, message, bytes, depth, &mut Budget::unlimited())
+}
+
+fn check_within(
+    types: &Types,
+    message: &Message,
+    bytes: &[u8],
+    depth: usize,
+    budget: &mut Budget,
+) -> Result<Required, Invalid> {
     if depth > DEPTH_MAX {
         return Err(wire::too_deep());
     }
@@ -66,13 +82,14 @@ pub(super) fn check(
     let mut required = BTreeSet::new();
     each_value(message, bytes, &mut |occurrence| {
         let field = &message.fields[occurrence.field];
+        budget.spend(steps(field, occurrence.raw))?;
         if field.is_required() {
             required.insert(occurrence.field);
         }
 
         let content = occurrence.raw.bytes();
         if let Some(inner) = types.message_of(field) {
-            if check(types, inner, content, depth + 1)? == Required::Doubtful {
+            if check_within(types, inner, content, depth + 1, budget)? == Required::Doubtful {
                 verdict = Required::Doubtful;
             }
         } else if field.kind == Type::String && field.is_proto3 && str::from_utf8(content).is_err()
@@ -150,21 +167,29 @@ fn check_required(
     types: &Types,
     message: &Message,
     parts: &[Occurrence<'_>],
+    budget: &mut Budget,
 ) -> Result<(), Invalid> {
+    // Each level reads the bytes of its values again, and sorts them.
+    budget.spend(10 + parts.iter().map(|part| 1 + part.raw.bytes().len()).sum::<usize>())?;
     let occurrences = collect(message, parts)?;
+    budget.spend(4 * occurrences.len())?;
+
     let mut required_count = 0;
     for values in occurrences.chunk_by(|a, b| a.field == b.field) {
         let field = &message.fields[values[0].field];
         required_count += usize::from(field.is_required());
         if let Some(inner) = types.message_of(field) {
             let parts_each = if field.is_repeated() { 1 } else { values.len() };
-            values.chunks(parts_each).try_for_each(|parts| check_required(types, inner, parts))?;
+            values
+                .chunks(parts_each)
+                .try_for_each(|parts| check_required(types, inner, parts, budget))?;
         }
     }
     if required_count == message.required_count {
         return Ok(());
     }
 
+    budget.spend(message.fields.len())?;
     let is_missing = |(index, field): &(usize, &Field)| {
         field.is_required()
             && occurrences.binary_search_by_key(index, |occurrence| occurrence.field).is_err()
@@ -172,6 +197,17 @@ fn check_required(
     let (_, missing) =
         message.fields.iter().enumerate().find(is_missing).expect("fewer came than are required");
     Err(Invalid(format!("{}.{}: the required field is missing", message.name, missing.name)))
+}
+
+/// What one value takes of a budget.
+fn steps(field: &Field, raw: Raw<'_>) -> usize {
+    match raw {
+        // A group has no length, so each group around it has scanned its bytes, too.
+        Raw::Group(body) => 6 + body.len(),
+        _ if field.kind == Type::Message || field.is_required() => 6,
+        _ if field.is_packed => 1,
+        _ => 3,
+    }
 }
 
 /// Unpacks packed fields, and skips unknown ones.

@@ -105,7 +105,16 @@ proptest! {
     }
 
     #[test]
-    fn the_generated_schema_accepts_what_the_original_does(text in schema(), records in vec(record(), 12)) {
+    fn validation_agrees_with_boon(
+        mut text in schema(),
+        rest in proptest::option::of(schema()),
+        records in vec(record(), 24),
+    ) {
+        if let Some(rest) = rest {
+            text["$schema"] = "https://json-schema.org/draft/2019-09/schema".into();
+            text["unevaluatedProperties"] = rest;
+        }
+
         let mut compiler = boon::Compiler::new();
         let mut schemas = boon::Schemas::new();
         compiler.set_default_draft(boon::Draft::V7);
@@ -116,6 +125,16 @@ proptest! {
         for record in records {
             prop_assert_eq!(accepts(&schema, &record), schemas.validate(&record, original).is_ok(), "{}", record);
         }
+    }
+
+    #[test]
+    fn decoding_and_encoding_again_keeps_the_value(record in record()) {
+        let schema = parse(true);
+        let mut json = Vec::new();
+        schema.decode(format!("{record:#}").as_bytes(), &[], &Selection::All, &mut json).unwrap();
+
+        let again = schema.encode(str::from_utf8(&json).unwrap(), None).unwrap();
+        prop_assert_eq!(again.payload, record.to_string().into_bytes());
     }
 
     #[test]
@@ -157,7 +176,8 @@ proptest! {
             prop_assert_eq!(schema.cannot_read(&schema, ROLES, Policy::Strict), []);
             let findings = schema.cannot_read(&parse(&text), ROLES, Policy::Lenient);
             prop_assert!(findings.iter().all(|finding| finding.path.starts_with('$')));
-            prop_assert_eq!(accepts(&schema, &record), schema.encode(&record.to_string(), None).is_ok());
+            let is_refused = matches!(check(&schema, &record), Validity::Invalid(_));
+            prop_assert_eq!(is_refused, schema.encode(&record.to_string(), None).is_err());
         }
     }
 }

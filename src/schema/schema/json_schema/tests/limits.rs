@@ -43,14 +43,17 @@ fn deep_cyclic_and_exponential_schemas_are_refused() {
 }
 
 #[test]
-fn huge_patterns_and_too_many_are_refused() {
+fn exploding_patterns_are_refused_and_costly_ones_are_not_evaluated() {
     assert!(refusal(json!({"pattern": "((a{999}){999}){999}"})).contains("states"));
-    assert!(refusal(json!({"pattern": r"\d".repeat(3_000)})).contains("4096 bytes"));
     assert!(refusal(json!({"pattern": nested(100, "(", "a", ")")})).contains("nested"));
-    assert!(refusal(json!({"allOf": vec![json!({"pattern": "a"}); 2_500]})).contains("states"));
+
+    let long = parse(json!({"pattern": r"\d".repeat(3_000)}));
+    assert!(long.validation_gap().unwrap().contains("4096 bytes"));
+    let many = Vec::from_iter((0..2_500).map(|index| json!({"pattern": format!("a{index}")})));
+    assert!(parse(json!({"allOf": many})).validation_gap().unwrap().contains("states"));
 
     let slow = parse(json!({"pattern": "[ab]*a[ab]{2000}c"}));
-    assert!(violation(&slow, json!("ab".repeat(10_000))).contains("steps"));
+    assert_eq!(check(&slow, json!("ab".repeat(10_000))), Validity::Unchecked);
 }
 
 #[test]
@@ -66,12 +69,20 @@ fn the_deepest_validation_and_comparison_fit_the_stack() {
         let union =
             parse(json!({"type": "object", "properties": {"a": {"oneOf": [{"$ref": "#"}]}}}));
         let record = |depth| nested(depth, r#"{"a":"#, "1", "}");
-        assert!(violation(&union, record(33)).contains("does not match"));
-        assert!(violation(&union, record(34)).contains("136 levels"));
+        assert!(violation(&union, record(64)).contains("does not match"));
 
-        let meta = parse(json!({"$ref": DRAFT_2020}));
-        assert!(violation(&meta, nested(32, r#"{"not":"#, "1", "}")).contains("does not match"));
-        assert!(violation(&meta, nested(33, r#"{"not":"#, "1", "}")).contains("136 levels"));
+        // The metaschema is reached at the greatest depth of our own walk.
+        let mut text = chain(190, |next| json!({"items": next}), json!({}));
+        text["definitions"]["d40"] = json!({"$ref": DRAFT_2020});
+        for index in 0..40 {
+            let link = text["definitions"][format!("d{index}")].take();
+            text["definitions"][format!("d{index}")] =
+                json!({"anyOf": [{"anyOf": [{"anyOf": [link]}]}]});
+        }
+        let meta = parse(text);
+        let record = |depth| nested(40, "[", &nested(depth, r#"{"not":"#, "1", "}"), "]");
+        assert!(violation(&meta, record(15)).contains("not a valid JSON Schema"));
+        assert_eq!(check(&meta, record(16)), Validity::Unchecked);
 
         for link in [
             |next| json!({"properties": {"a": next}}),
@@ -88,23 +99,21 @@ fn the_deepest_validation_and_comparison_fit_the_stack() {
 }
 
 #[test]
-fn records_that_make_validation_exponential_or_quadratic_are_refused() {
+fn records_that_would_make_validation_exponential_or_quadratic_end_early() {
     let branch = json!({"items": {"$ref": "#"}});
-    assert!(
-        violation(&parse(json!({"oneOf": [branch, branch]})), nested(30, "[", "", "]"))
-            .contains("steps")
-    );
+    let doubling = parse(json!({"allOf": [branch, branch]}));
+    assert_eq!(check(&doubling, nested(30, "[", "", "]")), Validity::Unchecked);
 
-    // These differ only in their nesting, which boon's hash ignores.
+    // These differ only in their nesting.
     let shape = |index: usize| {
         (0..12).map(|bit| if index >> bit & 1 == 1 { json!([[]]) } else { json!([]) }).collect()
     };
     let unique = parse(json!({"uniqueItems": true}));
-    assert!(violation(&unique, Value::Array((0..1_500).map(shape).collect())).contains("steps"));
+    assert!(accepts(&unique, Value::Array((0..1_000).map(shape).collect())));
     assert!(violation(&unique, json!(vec![0; 5_000])).contains("are equal"));
 
     let listed = parse(json!({"items": {"enum": (0..5_000).collect::<Vec<_>>()}}));
-    assert!(violation(&listed, json!(vec![1; 10_000])).contains("steps"));
+    assert!(accepts(&listed, json!(vec![1; 10_000])));
     assert!(violation(&listed, format!("[{}1]", "1,".repeat(500_000))).contains("500000 values"));
 }
 
