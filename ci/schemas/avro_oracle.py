@@ -4,6 +4,7 @@ import copy
 import hashlib
 import json
 import random
+import re
 import subprocess
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -267,12 +268,20 @@ def differences(pairs: dict[int, Json], answers: list[Json], backend: Backend) -
     """Where the backend disagrees with Java's answers."""
     for (seed, pair), java in zip(pairs.items(), answers, strict=True):
         own = backend(pair)
+        if any(is_valid_since_1_12(java[side], own[side]) for side in ("old", "new")):
+            continue
         for side in ("old", "new"):
             for difference in text_differences(java[side], own[side]):
                 yield f"seed {seed}, {side}: {difference}\n  of {pair[side]}"
         for verdict in ("backward", "forward"):
             if java.get(verdict) != own.get(verdict):
                 yield f"seed {seed}, {verdict}: Java {java.get(verdict)}, the backend {own.get(verdict)}\n  of {pair}"
+
+
+def is_valid_since_1_12(java: Json, own: Json) -> bool:
+    """The oracle has Avro 1.11, in which a union's default is of its first branch, and a type is defined before its use."""
+    is_accepted = "served" in own and "served" not in java
+    return is_accepted and re.search(r"Invalid default for field .* not a \[|Undefined name|not a defined name", java["error"]) is not None
 
 
 def text_differences(java: Json, own: Json) -> Iterator[str]:

@@ -73,7 +73,7 @@ MISTAKES = [
     "enum X { A = 0; } enum Y { A = 0; }",
     "enum X { A = 0; reserved -1 to 1; }",
     "repeated string x = 900 [packed = true];",
-    "LABEL int32 x = 900 [(missing) = 1];",
+    "LABEL int32 x = 900 [missing = 1];",
     "LABEL int32 x = 900 [deprecated = 1];",
     "LABEL int32 x = 900 [deprecated = true, deprecated = true];",
     'LABEL int32 x = 900 [default = "a"];',
@@ -81,7 +81,7 @@ MISTAKES = [
     "LABEL int32 x = 900 [(shared.field_mark) = { missing: 1 }];",
     "LABEL int32 x = 900 [(shared.field_mark) = { on: true code: 1 }];",
     "LABEL int32 x = 900 [(shared.field_mark).steps = 1.5];",
-    "LABEL int32 x = 900 [(shared.file_mark) = {}];",
+    "LABEL int32 x = 900 [(shared.field_mark).missing = 1];",
     "extend shared.Mark { LABEL int32 x = 900; }",
     "message shared {} LABEL shared.Mark x = 900;",
     # It has no labels, because in proto2 protoc would accept it and Python would not.

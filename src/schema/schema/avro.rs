@@ -1,5 +1,5 @@
 //! Avro: its schemas, their resolution, and its binary encoding. Texts and verdicts are those of Java's Avro 1.11
-//! under Confluent's client (decision 0080).
+//! under Confluent's client (decision 0080). What Avro 1.12 accepts beyond that is accepted, too.
 //!
 //! Pure, with its submodules.
 

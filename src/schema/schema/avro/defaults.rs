@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use super::types::{Kind, Schema, TypeId};
 use crate::schema::json::Json;
+use crate::schema::model::COMPARISON_STEPS_MAX;
 
 pub(super) fn integer<T: FromStr>(json: &Json) -> Option<T> {
     let Json::Number(digits) = json else { return None };
@@ -53,62 +54,90 @@ pub(super) fn of_field(kind: &Kind, written: &Json) -> Json {
     finite.map_or_else(|| written.clone(), java_number)
 }
 
-/// Whether Java accepts the default of a field. It checks neither symbols nor the size of a fixed, and it knows no
-/// value of a record whose fields it is still reading.
-pub(super) fn is_valid(schema: &Schema, id: TypeId, value: &Json, open_records: &[TypeId]) -> bool {
-    match (&schema[id].kind, value) {
-        (Kind::Float | Kind::Double, Json::String(word)) => non_finite(word).is_some(),
-        _ => fits(schema, id, value, open_records),
-    }
-}
-
 /// The default in a normalised text: its numbers have the type that the schema gives them, and its objects are sorted.
-pub(super) fn normalized(schema: &Schema, id: TypeId, default: &Json) -> Json {
+pub(super) fn normalized(check: &mut Check<'_>, id: TypeId, default: &Json) -> Json {
     let mut value = default.clone();
-    convert(schema, id, &mut value);
+    convert(check, id, &mut value);
     value.sort();
     value
 }
 
-fn fits(schema: &Schema, id: TypeId, value: &Json, open_records: &[TypeId]) -> bool {
-    let inner_fits = |inner: TypeId, value: &Json| fits(schema, inner, value, open_records);
-    match (&schema[id].kind, value) {
-        (Kind::Null, Json::Null)
-        | (Kind::Boolean, Json::Bool(_))
-        | (Kind::Float | Kind::Double, Json::Number(_))
-        | (Kind::Bytes | Kind::String | Kind::Enum(_) | Kind::Fixed(_), Json::String(_)) => true,
-        (Kind::Int, _) => integer::<i32>(value).is_some(),
-        (Kind::Long, _) => integer::<i64>(value).is_some(),
-        (Kind::Union(branches), _) => {
-            branches.first().is_some_and(|first| inner_fits(*first, value))
+/// Checks the defaults of one schema.
+pub(super) struct Check<'a> {
+    schema: &'a Schema,
+    /// Trying the branches of nested unions can take exponential time. What is left when these
+    /// are spent passes.
+    steps_remaining: u64,
+    /// The records around the field whose default is checked.
+    open_records: Vec<TypeId>,
+}
+
+impl<'a> Check<'a> {
+    pub fn new(schema: &'a Schema) -> Check<'a> {
+        Check { schema, steps_remaining: COMPARISON_STEPS_MAX, open_records: Vec::new() }
+    }
+
+    /// Whether Java accepts the default of a field. It checks neither symbols nor the size of a
+    /// fixed, and it knows no value of a record around the field. Since Avro 1.12 the default of a
+    /// union may be of any branch.
+    pub fn is_valid(&mut self, id: TypeId, value: &Json, open_records: &[TypeId]) -> bool {
+        open_records.clone_into(&mut self.open_records);
+        match (&self.schema[id].kind, value) {
+            (Kind::Float | Kind::Double, Json::String(word)) => non_finite(word).is_some(),
+            _ => self.fits(id, value),
         }
-        (Kind::Array(element), Json::Array(items)) => {
-            items.iter().all(|item| inner_fits(*element, item))
+    }
+
+    fn fits(&mut self, id: TypeId, value: &Json) -> bool {
+        let width = match value {
+            Json::Object(members) => members.len(),
+            Json::Number(digits) => digits.len() / 16,
+            _ => 0,
+        };
+        self.steps_remaining = self.steps_remaining.saturating_sub(1 + width as u64);
+        if self.steps_remaining == 0 {
+            return true;
         }
-        (Kind::Map(element), Json::Object(members)) => {
-            members.iter().all(|(_, value)| inner_fits(*element, value))
-        }
-        (Kind::Record(record), Json::Object(members)) if !open_records.contains(&id) => {
-            // The defaults of absent fields were checked with those fields. Following them could take exponential time.
-            let mut required_count = 0;
-            for (name, value) in members {
-                let Some(field) = record.field(name) else { continue };
-                if !inner_fits(field.type_id, value) {
-                    return false;
-                }
-                required_count += usize::from(field.default.is_none());
+
+        match (&self.schema[id].kind, value) {
+            (Kind::Null, Json::Null)
+            | (Kind::Boolean, Json::Bool(_))
+            | (Kind::Float | Kind::Double, Json::Number(_))
+            | (Kind::Bytes | Kind::String | Kind::Enum(_) | Kind::Fixed(_), Json::String(_)) => {
+                true
             }
-            required_count == record.required_count
+            (Kind::Int, _) => integer::<i32>(value).is_some(),
+            (Kind::Long, _) => integer::<i64>(value).is_some(),
+            (Kind::Union(branches), _) => branches.iter().any(|branch| self.fits(*branch, value)),
+            (Kind::Array(element), Json::Array(items)) => {
+                items.iter().all(|item| self.fits(*element, item))
+            }
+            (Kind::Map(element), Json::Object(members)) => {
+                members.iter().all(|(_, value)| self.fits(*element, value))
+            }
+            (Kind::Record(record), Json::Object(members)) if !self.open_records.contains(&id) => {
+                // The defaults of absent fields are checked with those fields. Following them could take exponential time.
+                let mut required_count = 0;
+                for (name, value) in members {
+                    let Some(field) = record.field(name) else { continue };
+                    if !self.fits(field.type_id, value) {
+                        return false;
+                    }
+                    required_count += usize::from(field.default.is_none());
+                }
+                required_count == record.required_count
+            }
+            _ => false,
         }
-        _ => false,
     }
 }
 
-fn convert(schema: &Schema, id: TypeId, value: &mut Json) {
+fn convert(check: &mut Check<'_>, id: TypeId, value: &mut Json) {
+    let schema = check.schema;
     match (&schema[id].kind, &mut *value) {
         (Kind::Union(branches), _) => {
-            if let Some(first) = branches.first() {
-                convert(schema, *first, value);
+            if let Some(branch) = branches.iter().find(|branch| check.fits(**branch, value)) {
+                convert(check, *branch, value);
             }
         }
         (kind @ (Kind::Float | Kind::Double), Json::Number(digits)) => {
@@ -125,15 +154,15 @@ fn convert(schema: &Schema, id: TypeId, value: &mut Json) {
             *text = latin1(text).map(char::from).collect();
         }
         (Kind::Array(element), Json::Array(items)) => {
-            items.iter_mut().for_each(|item| convert(schema, *element, item));
+            items.iter_mut().for_each(|item| convert(check, *element, item));
         }
         (Kind::Map(element), Json::Object(members)) => {
-            members.iter_mut().for_each(|(_, value)| convert(schema, *element, value));
+            members.iter_mut().for_each(|(_, value)| convert(check, *element, value));
         }
         (Kind::Record(record), Json::Object(members)) => {
             for (name, value) in members {
                 if let Some(field) = record.field(name) {
-                    convert(schema, field.type_id, value);
+                    convert(check, field.type_id, value);
                 }
             }
         }

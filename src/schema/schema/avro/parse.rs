@@ -15,6 +15,9 @@ use crate::schema::model::{DEPTH_MAX, Import, Invalid, Strictness, checked_text,
 /// Of a name, a namespace, a symbol or an alias. It bounds what comparing two of them costs.
 pub(super) const NAME_BYTES_MAX: usize = 512;
 
+/// Of the types that are used and not yet defined. Each holds a message with its path.
+const AWAITED_MAX: usize = 1_000;
+
 const TYPE_MEMBERS: [&str; 10] =
     ["type", "name", "namespace", "doc", "aliases", "fields", "symbols", "items", "values", "size"];
 const FIELD_MEMBERS: [&str; 6] = ["name", "type", "doc", "default", "order", "aliases"];
@@ -37,6 +40,9 @@ pub(super) fn parse(
         text_strictness: Strictness::Stored,
         path: Vec::new(),
         open_records: Vec::new(),
+        awaited: BTreeMap::new(),
+        has_forward_uses: false,
+        unchecked_defaults: Vec::new(),
     };
 
     for import in imports {
@@ -48,9 +54,10 @@ pub(super) fn parse(
     parser.text(text)?;
 
     let mut schema = parser.schema;
-    if !imports.is_empty() && !is_shallow_inline(&schema, schema.root, 0, &mut BTreeSet::new()) {
+    let is_rearranged = !imports.is_empty() || parser.has_forward_uses;
+    if is_rearranged && !is_shallow_inline(&schema, schema.root, 0, &mut BTreeSet::new()) {
         return Err(Invalid(format!(
-            "with its references the schema nests deeper than {DEPTH_MAX} levels: flatten it"
+            "with its references written out the schema nests deeper than {DEPTH_MAX} levels: flatten it"
         )));
     }
     schema.size_bytes += schema.types.capacity() * size_of::<Type>();
@@ -66,6 +73,23 @@ struct Parser {
     path: Vec<String>,
     /// The records whose fields are being read.
     open_records: Vec<TypeId>,
+    /// The types that this text has used, and not yet defined.
+    awaited: BTreeMap<Name, Awaited>,
+    has_forward_uses: bool,
+    /// They are checked at the end of the text, when all types are known.
+    unchecked_defaults: Vec<FieldDefault>,
+}
+
+struct Awaited {
+    id: TypeId,
+    /// For its first use, if no definition follows.
+    error: Invalid,
+}
+
+struct FieldDefault {
+    /// The records around the field. The last one has it.
+    open_records: Vec<TypeId>,
+    index: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -83,6 +107,36 @@ impl Parser {
         self.schema.size_bytes += size_bytes(&json);
         self.schema.imported_end = TypeId(self.schema.types.len());
         self.schema.root = self.any_type(&json, Scope { space: &Arc::from(""), depth: 0 })?;
+
+        if let Some(undefined) = self.awaited.values().min_by_key(|awaited| awaited.id) {
+            return Err(undefined.error.clone());
+        }
+        self.check_defaults()
+    }
+
+    fn check_defaults(&mut self) -> Result<(), Invalid> {
+        let mut check = defaults::Check::new(&self.schema);
+        for FieldDefault { open_records, index } in std::mem::take(&mut self.unchecked_defaults) {
+            let owner = &self.schema[*open_records.last().expect("a field is in a record")];
+            let Kind::Record(record) = &owner.kind else {
+                unreachable!("only records have fields")
+            };
+            let field = &record.fields[index];
+
+            if let Some(default) = field
+                .default
+                .as_ref()
+                .filter(|default| !check.is_valid(field.type_id, default, &open_records))
+            {
+                return Err(Invalid(format!(
+                    "{}.{}: the default {} is no value of {}: change it, or remove it",
+                    owner.branch_name(),
+                    field.name,
+                    quoted(&default.compact()),
+                    self.schema.describe(field.type_id)
+                )));
+            }
+        }
         Ok(())
     }
 
@@ -96,20 +150,39 @@ impl Parser {
     }
 
     /// A name that its namespace lacks may be that of a type of no namespace.
-    fn resolve(&self, written: &str, scope: Scope<'_>) -> Result<TypeId, Invalid> {
+    fn resolve(&mut self, written: &str, scope: Scope<'_>) -> Result<TypeId, Invalid> {
         let found = primitive(written).or_else(|| self.find(written, scope.space));
-        found.or_else(|| self.find(written, &Arc::from(""))).ok_or_else(|| self.undefined(written))
+        let found = found.or_else(|| self.find(written, &Arc::from("")));
+        found.map_or_else(|| self.await_definition(written, scope), Ok)
     }
 
     fn find(&self, written: &str, space: &Arc<str>) -> Option<TypeId> {
         self.schema.names.get(&Name::new(written, space)).copied()
     }
 
-    fn undefined(&self, written: &str) -> Invalid {
-        self.error(&format!(
-            "the type {} is not defined: define it before its first use, or add a reference",
+    /// Since Avro 1.12 a type may be used before its definition, which then takes this id.
+    fn await_definition(&mut self, written: &str, scope: Scope<'_>) -> Result<TypeId, Invalid> {
+        let name = Name::new(written, scope.space);
+        if let Some(awaited) = self.awaited.get(&name) {
+            return Ok(awaited.id);
+        }
+
+        let error = self.error(&format!(
+            "the type {} is not defined: define it, or add a reference",
             quoted(written)
-        ))
+        ));
+        if self.awaited.len() == AWAITED_MAX {
+            return Err(error);
+        }
+
+        let id = self.add(placeholder(Definition {
+            name: name.clone(),
+            doc: None,
+            aliases: Vec::new(),
+        }));
+        self.awaited.insert(name, Awaited { id, error });
+        self.has_forward_uses = true;
+        Ok(id)
     }
 
     fn union(&mut self, written: &[Json], scope: Scope<'_>) -> Result<TypeId, Invalid> {
@@ -139,7 +212,10 @@ impl Parser {
             _ => match PRIMITIVES.into_iter().find(|kind| kind.word() == word) {
                 Some(kind) => kind,
                 // For `{"type": "Name"}`, Java looks only in the enclosing namespace.
-                None => return self.find(word, scope.space).ok_or_else(|| self.undefined(word)),
+                None => {
+                    let found = self.find(word, scope.space);
+                    return found.map_or_else(|| self.await_definition(word, scope), Ok);
+                }
             },
         };
 
@@ -221,8 +297,13 @@ impl Parser {
             }
         }
 
-        let definition = Some(Box::new(definition));
-        let id = self.add(Type { definition, ..Type::plain(Kind::Record(Box::default())) });
+        let id = match self.awaited.remove(&name) {
+            Some(Awaited { id, .. }) => {
+                self.schema.types[id.0] = placeholder(definition);
+                id
+            }
+            None => self.add(placeholder(definition)),
+        };
         self.schema.names.insert(name, id);
         Ok(id)
     }
@@ -241,6 +322,11 @@ impl Parser {
             let field = self.field(written, name, type_id)?;
             self.path.pop();
 
+            if field.default.is_some() && self.text_strictness == Strictness::New {
+                let open_records = self.open_records.clone();
+                self.unchecked_defaults
+                    .push(FieldDefault { open_records, index: record.fields.len() });
+            }
             record.required_count += usize::from(field.default.is_none());
             record.fields.push(field);
         }
@@ -258,20 +344,6 @@ impl Parser {
 
         let kind = &self.schema[type_id].kind;
         let default = json.get("default").map(|written| defaults::of_field(kind, written));
-        if let Some(default) = &default
-            && self.text_strictness == Strictness::New
-            && !defaults::is_valid(&self.schema, type_id, default, &self.open_records)
-        {
-            let remedy = match kind {
-                Kind::Union(_) => "change it, or make its type the first branch",
-                _ => "change it, or remove it",
-            };
-            return Err(self.error(&format!(
-                "the default {} is no value of {}: {remedy}",
-                quoted(&default.compact()),
-                self.schema.describe(type_id)
-            )));
-        }
 
         Ok(Field {
             name: name.to_owned(),
@@ -430,6 +502,11 @@ fn is_shallow_inline<'a>(
         Kind::Union(branches) => branches.iter().all(|branch| is_shallow(*branch, depth)),
         _ => true,
     }
+}
+
+/// A named type whose content is not read yet.
+fn placeholder(definition: Definition) -> Type {
+    Type { definition: Some(Box::new(definition)), ..Type::plain(Kind::Record(Box::default())) }
 }
 
 /// Java ignores a member of another type.

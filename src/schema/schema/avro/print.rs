@@ -16,8 +16,14 @@ const TYPE_WORDS: [&str; 14] = [
 ];
 
 pub(super) fn text(schema: &Schema, form: Form) -> String {
-    let mut printer =
-        Printer { schema, form, defined: BTreeSet::new(), record_depth: 0, text: String::new() };
+    let mut printer = Printer {
+        schema,
+        form,
+        defaults: defaults::Check::new(schema),
+        defined: BTreeSet::new(),
+        record_depth: 0,
+        text: String::new(),
+    };
     printer.any_type(schema.root, &Arc::from(""));
     printer.text
 }
@@ -25,6 +31,7 @@ pub(super) fn text(schema: &Schema, form: Form) -> String {
 struct Printer<'a> {
     schema: &'a Schema,
     form: Form,
+    defaults: defaults::Check<'a>,
     defined: BTreeSet<&'a Name>,
     record_depth: usize,
     text: String,
@@ -148,7 +155,7 @@ impl<'a> Printer<'a> {
 
         if let Some(default) = &field.default {
             let text = if self.is_normalized() {
-                defaults::normalized(self.schema, field.type_id, default).compact()
+                defaults::normalized(&mut self.defaults, field.type_id, default).compact()
             } else {
                 default.compact()
             };

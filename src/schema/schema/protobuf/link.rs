@@ -37,6 +37,8 @@ struct Linker {
     /// For each linked file, itself and all that it imports publicly, also through others.
     exports: BTreeMap<String, BTreeSet<String>>,
     definitions: usize,
+    /// The imports without a reference. They count as empty files.
+    unknown_imports: Vec<String>,
 }
 
 impl Linked {
@@ -107,12 +109,15 @@ impl Linker {
         let file = match imports.iter().find(|import| import.name == name) {
             Some(import) => source::read(&import.text, &mut self.definitions)
                 .map_err(|error| in_file(name, error))?,
-            None => builtin::common(name).ok_or_else(|| {
-                Invalid(format!(
-                    "the import {} is unknown: register it, and add a reference of that name",
-                    quoted(name)
-                ))
-            })?,
+            None => match builtin::common(name) {
+                Some(file) => file,
+                // Most such files only declare options. A type from one is missed when it is linked.
+                None if self.unknown_imports.len() < IMPORTS_MAX => {
+                    self.unknown_imports.push(name.to_owned());
+                    FileDescriptorProto::default()
+                }
+                None => return Err(Invalid(unknown_import(name))),
+            },
         };
         let file = FileDescriptorProto { name: Some(name.to_owned()), ..file };
         Ok(Source { file, is_standard: false, is_visible: false })
@@ -147,8 +152,12 @@ impl Linker {
         };
         if let Err(error) = self.pool.add_file_descriptor_proto(skeleton) {
             let place = line(places.as_ref(), error.path()).map(|line| format!("line {line}: "));
+            let unknown = self.unknown_imports.iter().find(|name| visible.contains(*name));
+            let hint = unknown.map(|name| format!("; {}", unknown_import(name)));
             return Err(Invalid(
-                place.unwrap_or_default() + &source::shortened(&error.to_string()),
+                place.unwrap_or_default()
+                    + &source::shortened(&error.to_string())
+                    + &hint.unwrap_or_default(),
             ));
         }
 
@@ -157,6 +166,10 @@ impl Linker {
         copy_names(resolved, file);
         Ok(visible)
     }
+}
+
+fn unknown_import(name: &str) -> String {
+    format!("the import {} is unknown: register it, and add a reference of that name", quoted(name))
 }
 
 fn in_file(name: &str, error: Invalid) -> Invalid {

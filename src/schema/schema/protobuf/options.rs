@@ -125,7 +125,10 @@ impl<'a> Interpreter<'a> {
             }
             match self.assign(message, owner.scope, &option, &mut assigned) {
                 Ok(value) => bytes.extend(value),
-                Err(_) if self.strictness == Strictness::Stored => {
+                Err(_)
+                    if self.strictness == Strictness::Stored
+                        || is_undeclared(message, owner.scope, &option) =>
+                {
                     verbatim.push(format!(
                         "{} = {}",
                         written_name(&option),
@@ -231,6 +234,13 @@ impl<'a> Interpreter<'a> {
         }
         Ok(statements)
     }
+}
+
+/// Whether the option is a custom one that no import declares. Other registries keep it as text.
+fn is_undeclared(options: &Message, scope: &str, option: &UninterpretedOption) -> bool {
+    let first = &option.name[0];
+    let declared = option_values::extension(options, scope, &first.name_part);
+    first.is_extension && !declared.is_some_and(|field| field.is_visible)
 }
 
 fn written_name(option: &UninterpretedOption) -> String {

@@ -86,11 +86,39 @@ fn an_invalid_schema_is_refused_with_its_place() {
 
 #[test]
 fn a_stored_schema_may_have_odd_names_and_defaults() {
-    for fields in [field("a-b", "'int'"), field("a", "['null','int'],'default':1")] {
+    for fields in [field("a-b", "'int'"), field("a", "['null','int'],'default':'one'")] {
         let text = json(&record("R", &fields));
         assert!(Avro::parse(&text, &[], Strictness::New).is_err());
         assert_eq!(Avro::parse(&text, &[], Strictness::Stored).unwrap().text(Form::Served), text);
     }
+}
+
+#[test]
+fn a_default_may_be_of_any_branch_and_a_type_may_precede_its_definition() {
+    for union in ["['null','string'],'default':'none'", "['string','null'],'default':null"] {
+        let text = record("R", &field("a", union));
+        assert_eq!(parsed(&text).text(Form::Served), json(&text));
+    }
+
+    let state = "{'type':'enum','name':'S','symbols':['X']}";
+    let fields = |was: &str, now: &str| {
+        record("R", &[field("was", &format!("{was},'default':'X'")), field("now", now)].join(","))
+    };
+    assert_eq!(parsed(&fields("'S'", state)).text(Form::Served), json(&fields(state, "'S'")));
+
+    // Each type is defined where it is first used, which must not nest without a bound.
+    let link =
+        |level: usize| record(&format!("T{level}"), &field("next", &format!("'T{}'", level + 1)));
+    let links = Vec::from_iter((0..100).map(link).chain([record("T100", "")]));
+    assert!(refusal(&format!("[{}]", links.join(","))).contains("deeper than 64"));
+}
+
+#[test]
+fn a_default_with_exponentially_many_readings_is_checked_within_a_bound() {
+    let next = field("next", "['A','B']");
+    let default = "{'next':".repeat(100) + "1" + &"}".repeat(100);
+    let union = format!("[{},{}],'default':{default}", record("A", &next), record("B", &next));
+    assert!(parsed(&record("R", &field("a", &union))).text(Form::Normalized).contains("default"));
 }
 
 #[test]

@@ -72,7 +72,10 @@ fn imports_come_in_both_forms_and_through_public_imports() {
     assert!(Protobuf::parse(&text, &imports, Strictness::New).unwrap_err().0.contains("Far"));
     imports[2] = import("2", "import \"3\";");
     assert!(Protobuf::parse(&text, &imports, Strictness::New).unwrap_err().0.contains("cycle"));
-    assert!(refusal("import \"Cargo.toml\";").contains("add a reference"));
+    assert!(
+        refusal("import \"Cargo.toml\"; message M { optional N n = 1; }")
+            .contains("add a reference")
+    );
 }
 
 #[test]
@@ -84,9 +87,27 @@ fn a_refusal_names_the_place_or_the_feature() {
 }
 
 #[test]
-fn a_stored_schema_keeps_options_that_nothing_declares() {
-    let text = proto3("message M { int32 a = 1 [(far.rule) = { min: 1 }]; reserved 1; }");
+fn options_that_nothing_declares_are_kept_and_their_imports_need_no_reference() {
+    let schema = parse(&proto3(
+        "import \"far/rules.proto\"; option (far.all) = true;
+         message M { int32 a = 1 [(far.rule) = { min: 1 }, (far.use) = REQUIRED]; }",
+    ));
+    let served = schema.text(Form::Served);
+    for part in [
+        "import \"far/rules.proto\";",
+        "(far.all) = true",
+        "(far.rule) = { min : 1 }",
+        "= REQUIRED",
+    ] {
+        assert!(served.contains(part), "{served}");
+    }
+    assert_eq!(parse(&served).text(Form::Served), served);
+    assert_eq!(decode(&schema, b"\x08\x01").unwrap(), r#"{"a":1}"#);
+}
+
+#[test]
+fn a_stored_schema_need_not_keep_the_rules_of_the_language() {
+    let text = proto3("message M { int32 a = 1 [deprecated = 1]; reserved 1; }");
     assert!(Protobuf::parse(&text, &[], Strictness::New).is_err());
-    let stored = Protobuf::parse(&text, &[], Strictness::Stored).unwrap();
-    assert!(stored.text(Form::Served).contains("[(far.rule) = { min : 1 }]"));
+    assert!(Protobuf::parse(&text, &[], Strictness::Stored).is_ok());
 }
