@@ -24,6 +24,7 @@ use crate::types::Offset;
 pub mod access;
 mod change;
 pub mod examination;
+mod problems;
 pub mod read;
 pub mod record;
 mod registration;

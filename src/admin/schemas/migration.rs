@@ -63,7 +63,17 @@ pub async fn adopt(admin: &Admin) -> Result<bool, crate::Error> {
 
 /// One line for each thing that the registry cannot serve as the former one did.
 pub async fn problems(registry: &dyn Registry) -> Result<Vec<String>, Error> {
-    ask(registry, Call::get("/problems".to_owned())).await
+    /// The registry parses every schema, and each attempt goes on where the last one timed out.
+    const ATTEMPTS_MAX: usize = 30;
+
+    let call = Call::get("/problems?skipValidation=true".to_owned());
+    for _ in 1..ATTEMPTS_MAX {
+        match ask(registry, call.clone()).await {
+            Err(error) if error.error_code == code::TIMED_OUT => {}
+            answered => return answered,
+        }
+    }
+    ask(registry, call).await
 }
 
 /// Copies all versions and levels. It may be repeated, and then adds what is new. `on_progress` gets the versions that

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use super::problems::Problems;
 use super::record::{Place, Scope};
 use super::request::{Listing, Number, Read, Shown, View};
 use super::store::{Sources, Store, Version, imports_of};
@@ -25,6 +26,7 @@ pub struct Output(Shape);
 
 enum Shape {
     Json(Value),
+    Problems(Problems),
     One {
         place: Option<Place>,
         version: Version,
@@ -61,13 +63,14 @@ impl Output {
         match &self.0 {
             Shape::Json(_) => false,
             Shape::One { view, .. } => view.form.is_some(),
-            Shape::Many { .. } | Shape::FirstWith { .. } => true,
+            Shape::Many { .. } | Shape::FirstWith { .. } | Shape::Problems(_) => true,
         }
     }
 
     pub fn render(self) -> Reply {
         match self.0 {
             Shape::Json(json) => Ok(json.to_string()),
+            Shape::Problems(problems) => Ok(json!(problems.lines()).to_string()),
             Shape::One { place, version, view, sources, max_id } => {
                 let converted = converted(&version.content, view, &sources)?;
                 let content = converted.as_ref().unwrap_or(&version.content);
@@ -159,9 +162,9 @@ impl Registry {
 pub(super) fn answer(store: &Store, read: &Read, access: &Access) -> Result<Output, Error> {
     let reader = Reader { store, access };
     Ok(match read {
-        Read::Problems => {
+        Read::Problems { lists_gaps } => {
             access::check_cluster(access, Operation::DescribeConfigs)?;
-            json!(store.problems()).into()
+            Output(Shape::Problems(Problems::of(store, *lists_gaps)))
         }
         Read::Subjects(listing) => reader.subjects(listing).into(),
         Read::Entries { listing, latest_only } => reader.entries(listing, *latest_only)?,

@@ -33,7 +33,9 @@ pub enum Request {
 
 pub enum Read {
     /// Confluent's registry does not have it.
-    Problems,
+    Problems {
+        lists_gaps: bool,
+    },
     Subjects(Listing),
     Entries {
         listing: Listing,
@@ -225,7 +227,7 @@ fn no_route(method: Method, segments: &[&str]) -> Error {
 impl Parts<'_> {
     fn read(&self, segments: &[&str]) -> Result<Option<Read>, Error> {
         Ok(Some(match *segments {
-            ["problems"] => Read::Problems,
+            ["problems"] => Read::Problems { lists_gaps: !self.flag("skipValidation")? },
             ["subjects"] => Read::Subjects(self.listing()?),
             ["schemas"] => {
                 Read::Entries { listing: self.listing()?, latest_only: self.flag("latestOnly")? }

@@ -20,7 +20,6 @@ use crate::types::Offset;
 
 /// What a version, a setting or a retired id takes beside its text.
 pub(super) const VERSION_BYTES: usize = 600;
-const PROBLEMS_MAX: usize = 100;
 
 #[derive(Clone, Debug)]
 pub(super) struct Version {
@@ -369,7 +368,14 @@ impl Store {
             let [one, other] = [first, other].map(|place| quoted(&place.subject));
             Some(format!("id {id} stands for different schemas in {one} and {other}, and the later one is served"))
         });
-        unreadable.into_iter().chain(ambiguous).take(PROBLEMS_MAX).collect()
+        let shared_guids = self.by_guid.0.iter().filter_map(|(guid, places)| {
+            let text = |place| &self.indexed(place).content.text;
+            let first = places.first()?;
+            let other = places.iter().find(|place| text(place) != text(first))?;
+            let [one, other] = [first, other].map(|place| quoted(&place.subject));
+            Some(format!("the GUID {guid} stands for different schemas in {one} and {other}, and the lower id is served"))
+        });
+        unreadable.into_iter().chain(ambiguous).chain(shared_guids).collect()
     }
 
     pub fn counts(&self) -> Counts {

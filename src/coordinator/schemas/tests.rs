@@ -360,6 +360,28 @@ fn karapaces_sorted_texts_are_found_in_any_order_and_its_empty_values_delete() {
 }
 
 #[test]
+fn what_cannot_be_parsed_or_checked_is_listed_as_a_problem() {
+    let dangling = json!([{"name": "R", "subject": "gone", "version": 1}]);
+    let records = vec![
+        adopted("fine", json!({"id": 1, "schema": "\"int\""})),
+        adopted("new", json!({"id": 2, "schemaType": "PROTOBUF", "schema": "edition = \"2023\";"})),
+        adopted("orphan", json!({"id": 3, "schema": "\"R\"", "references": dangling})),
+        adopted(
+            "regex",
+            json!({"id": 4, "schemaType": "JSON", "schema": r#"{"pattern":"(?=a)"}"#}),
+        ),
+    ];
+    let mut leader = Leader::load(records, "");
+
+    let lines: Vec<String> = serde_json::from_value(leader.ask(Get, "/problems")).unwrap();
+    assert_eq!(lines.len(), 3, "{lines:?}");
+    for (line, reason) in lines.iter().zip(["editions", "does not exist", "looks ahead"]) {
+        assert!(line.contains(reason), "{line}");
+    }
+    assert_eq!(leader.ask(Get, "/problems?skipValidation=true"), json!(lines[..2]));
+}
+
+#[test]
 fn a_deleted_schema_of_an_older_writer_stays_deleted() {
     let value =
         |subject| Some(json!({"subject": subject, "version": 1, "id": 5, "schema": "\"int\""}));
