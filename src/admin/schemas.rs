@@ -39,6 +39,9 @@ pub struct Entry {
     pub guid: Option<Guid>,
     #[serde(skip)]
     pub content: Content,
+    /// Not every other registry says so.
+    #[serde(skip)]
+    pub is_deleted: bool,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -141,6 +144,7 @@ pub async fn entry(
         id: number("id")?,
         guid: body.text("guid").map_err(unreadable)?.and_then(Guid::parse),
         content,
+        is_deleted: body.is_set("deleted"),
     })
 }
 

@@ -126,7 +126,9 @@ impl Registry {
             .iter()
             .filter_map(|record| record.value.as_ref())
             .map(|value| store::VERSION_BYTES + value.len());
-        if entries.iter().any(Entry::is_growth) {
+        // An import also adds versions that are deleted already.
+        let is_new_version = |entry: &Entry| matches!(entry, Entry::Schema(place, _) if self.store.version(place).is_none());
+        if entries.iter().any(|entry| entry.is_growth() || is_new_version(entry)) {
             ctx.reserve(Growth { bytes: bytes.sum(), is_new: false }).map_err(not_stored)?;
         }
 

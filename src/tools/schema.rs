@@ -46,7 +46,8 @@ const IMPORT_EXAMPLES: &str = "\
 Examples:
   ottla schema import --from http://registry:8081
 
-It may be repeated, and then adds what is new. Meanwhile the registry takes no other schemas.";
+It may be repeated, and then adds what is new. Meanwhile the registry takes no other schemas.
+The exit code is 7 if this registry does not serve all that the source does.";
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = EXAMPLES)]

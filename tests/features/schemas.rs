@@ -276,3 +276,44 @@ fn an_import_weakens_neither_the_level_nor_the_mode() {
     target.registry("PUT /mode", &[JSON], r#"{"mode":"READONLY"}"#).json();
     import().fails(1, "read-only");
 }
+
+#[test]
+fn a_repeated_import_brings_back_nothing_that_was_deleted_here_and_says_so() {
+    let [source, target] = [LISTEN, LISTEN].map(Machine::with_open_node);
+    let import = || target.try_run(&format!("schema import --from {}", source.registry_url()));
+    import().fails(7, "lists no schema");
+
+    for (subject, text) in
+        [("s", "\"int\""), ("s", "\"long\""), ("purged", AVRO), ("old", "\"null\"")]
+    {
+        register(&source, subject, "a.avsc", text);
+    }
+    import().succeeds();
+
+    source.run("schema delete old --yes");
+    target.run("schema delete s --version 2 --yes");
+    import().fails(7, "version 2 of \"s\" (id 2): it was deleted here");
+    target.run("schema delete purged --permanent --yes");
+    import().fails(7, "deleted here for good");
+
+    assert_eq!(target.registry("GET /subjects", &[], "").json(), json!(["s"]));
+    assert_eq!(target.registry("GET /subjects/s/versions", &[], "").json(), json!([1]));
+}
+
+#[test]
+fn an_import_says_that_its_login_does_not_see_all_of_the_source() {
+    let mut source = Machine::new();
+    source.run(&format!("security init --node {}", source.address()));
+    source
+        .serve(&format!("--config security/node1/server.properties --cluster-id secure {LISTEN}"));
+    source.pipe("right\n", &format!("user add shop --password-stdin {ADMIN}")).succeeds();
+    source.run(&format!("acl allow --user shop --topic orders --operation describe {ADMIN}"));
+    for (subject, text) in [("orders-value", AVRO), ("secret", "\"int\"")] {
+        fs::write(source.path("a.avsc"), text).unwrap();
+        source.run(&format!("schema register {subject} a.avsc {ADMIN}"));
+    }
+
+    let url = source.registry_url().replace("://", "://shop:right@");
+    let target = Machine::with_open_node("");
+    target.try_run(&format!("schema import --from {url}")).fails(7, "the id 2 in no subject");
+}

@@ -13,6 +13,8 @@ use crate::schema::model::quoted;
 use crate::schema::rest::{Call, Error, Method, code, escaped, members};
 use crate::{Admin, cluster};
 
+mod verification;
+
 /// In it Confluent's registry and Karapace elect their writer.
 const REGISTRY_GROUP: &str = "schema-registry";
 const LEVEL: &str = "compatibilityLevel";
@@ -22,13 +24,15 @@ const COPIED_SETTINGS: [&str; 3] = [LEVEL, "normalize", "compatibilityPolicy"];
 pub struct Imported {
     pub subjects: usize,
     pub versions: usize,
-    /// One line for each version or setting that was not copied.
+    /// One line for each version or setting that was not copied, or is not served as by the source.
     pub failures: Vec<String>,
 }
 
-struct Copy {
-    entry: Entry,
-    is_deleted: bool,
+/// One version of one subject.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Place<'a> {
+    subject: &'a str,
+    version: i32,
 }
 
 /// Gives `_schemas` to the built-in registry. Returns false if it has it already.
@@ -76,8 +80,8 @@ pub async fn problems(registry: &dyn Registry) -> Result<Vec<String>, Error> {
     ask(registry, call).await
 }
 
-/// Copies all versions and levels. It may be repeated, and then adds what is new. `on_progress` gets the versions that
-/// are done, and all.
+/// Copies all versions and levels, and then checks them against the source. It may be repeated, and
+/// then adds what is new. `on_progress` gets the versions that are done, and all.
 pub async fn import(
     from: &dyn Registry,
     to: &dyn Registry,
@@ -92,44 +96,11 @@ pub async fn import(
     }
 
     let names = subjects(from, true).await?;
-    let copies = in_order_of_references(read_all(from, &names).await?);
+    let entries = in_order_of_references(read_all(from, &names).await?);
     let mut imported = Imported { subjects: names.len(), ..Imported::default() };
 
     set_mode(to, "IMPORT", "force").await?;
-    let mut stored = Vec::new();
-    let mut places = BTreeSet::new();
-    for (done, copy) in copies.iter().enumerate() {
-        on_progress(done, copies.len());
-        // Its subject and version may stand for another schema here.
-        let mut references = copy.entry.content.references.iter();
-        let written = match references.find(|to| !places.contains(&(&to.subject, to.version))) {
-            None => write(to, &copy.entry).await,
-            Some(lacking) => {
-                let message = format!(
-                    "it refers to version {} of {}, which was not imported",
-                    lacking.version,
-                    quoted(&lacking.subject)
-                );
-                Err(Error::new(code::INVALID_SCHEMA, message))
-            }
-        };
-        if imported.note(written, || named(&copy.entry))? {
-            imported.versions += 1;
-            stored.push(copy);
-            places.insert((&copy.entry.subject, copy.entry.version));
-        }
-    }
-
-    for Copy { entry, .. } in stored.into_iter().rev().filter(|copy| copy.is_deleted) {
-        let target = format!("/subjects/{}/versions/{}", escaped(&entry.subject), entry.version);
-        match to.call(&Call::without_body(Method::Delete, target)).await {
-            Err(error) if error.error_code == code::VERSION_DELETED => {}
-            deleted => {
-                _ = imported
-                    .note(deleted.map(drop), || format!("the deletion of {}", named(entry)))?
-            }
-        }
-    }
+    let refused = copy_versions(to, &entries, &mut imported, on_progress).await?;
 
     // A deletion removes the settings of its subject, so these come last.
     for path in
@@ -140,7 +111,66 @@ pub async fn import(
     }
     // The source may have had higher ids, which it has forgotten or has not shown.
     set_mode(to, "READWRITE", "skipIds").await?;
+
+    verification::verify(from, to, &refused, &mut imported).await?;
     Ok(imported)
+}
+
+/// Returns the versions that were refused.
+async fn copy_versions<'a>(
+    to: &dyn Registry,
+    entries: &'a [Entry],
+    imported: &mut Imported,
+    on_progress: &(dyn Fn(usize, usize) + Sync),
+) -> Result<BTreeSet<Place<'a>>, Error> {
+    let mut stored = BTreeSet::new();
+    let mut refused = BTreeSet::new();
+    let mut deleted_since = Vec::new();
+    for (done, entry) in entries.iter().enumerate() {
+        on_progress(done, entries.len());
+
+        // Its subject and version may stand for another schema here.
+        let mut references = entry.content.references.iter();
+        let written = match references
+            .find(|to| !stored.contains(&Place { subject: &to.subject, version: to.version }))
+        {
+            None => write(to, entry).await,
+            Some(lacking) => {
+                let message = format!(
+                    "it refers to version {} of {}, which was not imported",
+                    lacking.version,
+                    quoted(&lacking.subject)
+                );
+                Err(Error::new(code::INVALID_SCHEMA, message))
+            }
+        };
+        if entry.is_deleted && written.as_ref().is_ok_and(|here| here["deleted"] != true) {
+            deleted_since.push(entry);
+        }
+
+        if imported.note(written.map(drop), || named(entry))? {
+            imported.versions += 1;
+            stored.insert(Place::of(entry));
+        } else {
+            refused.insert(Place::of(entry));
+        }
+    }
+
+    // The source has deleted these since an earlier import. Those that refer to others go first.
+    for entry in deleted_since.into_iter().rev() {
+        let target = format!("/subjects/{}/versions/{}", escaped(&entry.subject), entry.version);
+        let deleted = to.call(&Call::without_body(Method::Delete, target)).await;
+        if !imported.note(deleted.map(drop), || format!("the deletion of {}", named(entry)))? {
+            refused.insert(Place::of(entry));
+        }
+    }
+    Ok(refused)
+}
+
+impl<'a> Place<'a> {
+    fn of(entry: &'a Entry) -> Place<'a> {
+        Place { subject: &entry.subject, version: entry.version }
+    }
 }
 
 impl Imported {
@@ -163,31 +193,29 @@ fn named(entry: &Entry) -> String {
     format!("version {} of {} (id {})", entry.version, quoted(&entry.subject), entry.id)
 }
 
-async fn read_all(from: &dyn Registry, names: &[String]) -> Result<Vec<Copy>, Error> {
-    let mut copies = Vec::new();
+async fn read_all(from: &dyn Registry, names: &[String]) -> Result<Vec<Entry>, Error> {
+    let mut entries = Vec::new();
     for subject in names {
         let live = match versions(from, subject, false).await {
             Err(error) if error.status() == 404 => Vec::new(),
             live => live?,
         };
         for version in versions(from, subject, true).await? {
-            copies.push(Copy {
-                entry: entry(from, subject, Some(version)).await?,
-                is_deleted: !live.contains(&version),
-            });
+            let is_deleted = !live.contains(&version);
+            entries.push(Entry { is_deleted, ..entry(from, subject, Some(version)).await? });
         }
     }
-    Ok(copies)
+    Ok(entries)
 }
 
 /// Those whose references are missing or cyclic come last, and fail.
-fn in_order_of_references(mut pending: Vec<Copy>) -> Vec<Copy> {
-    pending.sort_by_key(|copy| copy.entry.id);
+fn in_order_of_references(mut pending: Vec<Entry>) -> Vec<Entry> {
+    pending.sort_by_key(|entry| entry.id);
     let mut placed = BTreeSet::new();
     let mut ordered = Vec::new();
     loop {
         let count = ordered.len();
-        ordered.extend(pending.extract_if(.., |Copy { entry, .. }| {
+        ordered.extend(pending.extract_if(.., |entry| {
             let is_ready = entry
                 .content
                 .references
@@ -208,14 +236,16 @@ async fn set_mode(to: &dyn Registry, mode: &str, flag: &str) -> Result<(), Error
         .map(drop)
 }
 
-async fn write(to: &dyn Registry, entry: &Entry) -> Result<(), Error> {
+/// Returns the version as the registry has it now.
+async fn write(to: &dyn Registry, entry: &Entry) -> Result<Value, Error> {
     let mut body = Value::from(members(&entry.content));
     body["id"] = entry.id.into();
     body["version"] = entry.version.into();
     body["guid"] = json!(entry.guid.map(|guid| guid.to_string()));
+    body["deleted"] = entry.is_deleted.into();
 
     let target = format!("/subjects/{}/versions", escaped(&entry.subject));
-    to.call(&Call::with_body(Method::Post, target, &body)).await.map(drop)
+    ask(to, Call::with_body(Method::Post, target, &body)).await
 }
 
 /// A setting that we do not have is sent along, so that it is refused by name.

@@ -34,7 +34,8 @@ impl Registry {
             _ => self.numbered(accepted, ctx)?,
         };
         let id = schema.id;
-        let is_new = self.store.version(&place).is_none_or(|known| known.is_deleted);
+        let may_revive = accepted.numbers.is_deleted.is_none();
+        let is_new = self.store.version(&place).is_none_or(|known| known.is_deleted && may_revive);
         if is_new {
             self.check_room(accepted)?;
             self.write(vec![Entry::Schema(place.clone(), schema)], ctx)?;
@@ -146,6 +147,15 @@ impl Registry {
             return Err(Error::new(code::NOT_PERMITTED, message));
         }
 
+        if accepted.numbers.is_deleted.is_some()
+            && users.is_empty()
+            && self.store.retired.contains_key(&id)
+        {
+            let message =
+                format!("the schema with id {id} was deleted here for good, and stays so");
+            return Err(Error::new(code::VERSION_DELETED, message));
+        }
+
         let own =
             users.iter().find(|(place, version)| place.subject == *subject && !version.is_deleted);
         let place = match (accepted.numbers.version, own) {
@@ -164,6 +174,7 @@ impl Registry {
         }
 
         let guid = accepted.numbers.guid.filter(|guid| *guid != accepted.content.guid());
-        Ok((place, StoredSchema { id, content: accepted.content.clone(), guid, is_deleted: false }))
+        let is_deleted = accepted.numbers.is_deleted.unwrap_or(false);
+        Ok((place, StoredSchema { id, content: accepted.content.clone(), guid, is_deleted }))
     }
 }

@@ -123,6 +123,8 @@ pub struct Numbers {
     pub id: Option<i32>,
     pub version: Option<i32>,
     pub guid: Option<Guid>,
+    /// A request that says this wants the version written once, so it undoes no deletion here.
+    pub is_deleted: Option<bool>,
 }
 
 pub enum Change {
@@ -296,6 +298,7 @@ impl Parts<'_> {
                 id: body.number("id")?.filter(|id| *id > 0),
                 version: body.number("version")?.filter(|version| *version > 0),
                 guid: body.text("guid")?.and_then(Guid::parse),
+                is_deleted: body.flag("deleted")?,
             }),
             _ => {
                 let against = segments.get(4).map(|text| number(text)).transpose()?;
