@@ -36,6 +36,7 @@ pub struct Decoding {
     /// Then it is not asked about what may be an integer.
     has_failed: bool,
     has_warned: bool,
+    has_warned_of_guess: bool,
 }
 
 impl Shown {
@@ -84,7 +85,13 @@ impl DecodedParts {
 
 impl Decoding {
     pub fn new(registry: Box<dyn Registry>) -> Decoding {
-        Decoding { decoder: Decoder::default(), registry, has_failed: false, has_warned: false }
+        Decoding {
+            decoder: Decoder::default(),
+            registry,
+            has_failed: false,
+            has_warned: false,
+            has_warned_of_guess: false,
+        }
     }
 
     pub async fn decode(
@@ -116,6 +123,10 @@ impl Decoding {
             }
         };
 
+        if let Some(guess) = self.decoder.first_guess().filter(|_| !self.has_warned_of_guess) {
+            output::warn(guess);
+            self.has_warned_of_guess = true;
+        }
         if decoded.is_none()
             && !self.has_warned
             && let Some(frame) = Frame::find(record, part).filter(Frame::may_have_schema)
@@ -135,7 +146,12 @@ impl Decoding {
             return Ok(None);
         }
 
-        match schemas::resolve(&*self.registry, key).await {
+        // The subjects tell a short record from an integer. A GUID is in a header, which leaves no doubt.
+        let resolved = match key {
+            SchemaKey::Id(_) => schemas::resolve_with_subjects(&*self.registry, key).await,
+            SchemaKey::Guid(_) => schemas::resolve(&*self.registry, key).await,
+        };
+        match resolved {
             Ok(resolved) => Ok(resolved.map(Into::into)),
             Err(error) if may_be_integer => {
                 self.has_failed = true;

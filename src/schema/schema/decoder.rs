@@ -1,7 +1,7 @@
 //! Keys and values as JSON, for people and for filters: those with a schema, integers, and those of internal topics.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
@@ -25,6 +25,8 @@ pub struct Decoder {
     bytes: usize,
     /// Of the schema that was added last, so that the key and the value of one record stay together.
     last: Option<SchemaKey>,
+    /// About the first key or value that could be read in two ways.
+    first_guess: OnceLock<String>,
 }
 
 /// The caller must `add` this schema, and call again.
@@ -50,6 +52,15 @@ pub enum Origin {
 pub struct Wanted {
     pub key: Option<Selection>,
     pub value: Option<Selection>,
+}
+
+/// What a schema has to do with the topic of a record that fits it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Claim {
+    OfTopic,
+    /// Its subject is the name of its record, so any topic may use it.
+    OfAnyTopic,
+    None,
 }
 
 impl Decoder {
@@ -90,15 +101,35 @@ impl Decoder {
             return Ok(json.map(|json| Decoded { json, origin: Origin::InternalTopic }));
         }
 
-        if let Some(frame) = Frame::find(record, part).filter(Frame::may_have_schema)
-            && let Some(resolved) = self.schemas.get(&frame.schema).ok_or(Missing(frame.schema))?
-            && let Ok(json) = by_schema(resolved, &frame, selection)
-        {
-            let origin = Origin::Schema(resolved.content.format, frame.schema);
-            return Ok(Some(Decoded { json, origin }));
+        let as_integer =
+            |number: i64| Decoded { json: number.to_string().into(), origin: Origin::Integer };
+        let Some(frame) = Frame::find(record, part).filter(Frame::may_have_schema) else {
+            return Ok(integer(bytes).map(as_integer));
+        };
+
+        let key = frame.schema;
+        let resolved = self.schemas.get(&key).ok_or(Missing(key))?.as_deref();
+        let decoded = resolved.and_then(|resolved| {
+            let json = by_schema(resolved, &frame, selection).ok()?;
+            Some(Decoded { json, origin: Origin::Schema(resolved.content.format, key) })
+        });
+
+        // Eight bytes are also a long, and then only the subjects of the schema can decide.
+        let Some(number) = integer(bytes).filter(|_| !frame.is_in_header()) else {
+            return Ok(decoded);
+        };
+        let claim = resolved
+            .filter(|_| decoded.is_some())
+            .map_or(Claim::None, |resolved| claim(resolved, &frame, topic, part));
+        if claim != Claim::OfTopic {
+            self.first_guess.get_or_init(|| guess(claim, topic, part, key));
         }
-        Ok(integer(bytes)
-            .map(|number| Decoded { json: number.to_string().into(), origin: Origin::Integer }))
+        Ok(if claim == Claim::None { Some(as_integer(number)) } else { decoded })
+    }
+
+    /// A warning, once bytes have been shown in one of two possible ways.
+    pub fn first_guess(&self) -> Option<&str> {
+        self.first_guess.get().map(String::as_str)
     }
 
     /// The record as a filter should see it. `None` if that is the record itself.
@@ -148,6 +179,32 @@ impl Origin {
     }
 }
 
+fn claim(resolved: &Resolved, frame: &Frame<'_>, topic: &str, part: Part) -> Claim {
+    let has = |subject: String| resolved.subjects.contains(&subject);
+    if has(format!("{topic}-{}", part.name())) {
+        return Claim::OfTopic;
+    }
+
+    match resolved.parsed().and_then(|schema| schema.record_name(&frame.message(schema).path)) {
+        Some(name) if has(format!("{topic}-{name}")) => Claim::OfTopic,
+        Some(name) if resolved.subjects.contains(&name) => Claim::OfAnyTopic,
+        _ => Claim::None,
+    }
+}
+
+fn guess(claim: Claim, topic: &str, part: Part, key: SchemaKey) -> String {
+    let part = part.name();
+    if claim == Claim::OfAnyTopic {
+        return format!(
+            "a {part} of eight bytes in {topic} is shown by schema {key}, as may others, but it could be an integer"
+        );
+    }
+    format!(
+        "a {part} of eight bytes in {topic} is shown as an integer, as may others, but it could name schema {key}: \
+         the registry has no such schema under the subject {topic}-{part} that fits it"
+    )
+}
+
 fn by_schema(
     resolved: &Resolved,
     frame: &Frame<'_>,
@@ -186,10 +243,36 @@ mod tests {
         assert_eq!(shown(&decoder, b"\0\0\0\0\x01\x04ab"), Err(Missing(SchemaKey::Id(1))));
 
         let content = Content { text: "\"string\"".into(), ..Content::default() };
-        decoder.add(SchemaKey::Id(1), Some(Arc::new(Resolved::new(content, Vec::new()))));
+        let mut resolved = Resolved::new(content, Vec::new());
+        resolved.subjects.insert("orders-value".to_owned());
+        decoder.add(SchemaKey::Id(1), Some(Arc::new(resolved)));
         assert_eq!(shown(&decoder, b"\0\0\0\0\x01\x04ab"), Ok(Some("\"ab\"".into())));
         assert_eq!(shown(&decoder, b"\0\0\0\0\x01\0\0\x01"), Ok(Some("16777217".into())));
         assert_eq!(shown(&decoder, b"\0\0\0\0\x01\x04abc"), Ok(None));
+    }
+
+    #[test]
+    fn eight_bytes_are_a_record_only_by_a_schema_of_their_topic_and_a_guess_has_a_warning() {
+        let record = r#"{"type":"record","name":"Key","fields":[{"name":"id","type":"int"}]}"#;
+        for (subject, expected, is_guess) in [
+            (Some("orders-value"), r#"{"id":100000}"#, false),
+            (Some("orders-Key"), r#"{"id":100000}"#, false),
+            (Some("Key"), r#"{"id":100000}"#, true),
+            (Some("users-value"), "29399564", true),
+            (None, "29399564", true),
+        ] {
+            let source = subject.map(|subject| {
+                let content = Content { text: record.into(), ..Content::default() };
+                let mut resolved = Resolved::new(content, Vec::new());
+                resolved.subjects.insert(subject.to_owned());
+                Arc::new(resolved)
+            });
+            let mut decoder = Decoder::default();
+            decoder.add(SchemaKey::Id(1), source);
+
+            assert_eq!(shown(&decoder, b"\0\0\0\0\x01\xc0\x9a\x0c"), Ok(Some(expected.into())));
+            assert_eq!(decoder.first_guess().is_some(), is_guess, "{subject:?}");
+        }
     }
 
     #[test]

@@ -106,7 +106,12 @@ impl<'a> Decoding<'a> {
         loop {
             match decode(&self.decoder) {
                 Err(Missing(key)) => self.add(key, (self.cached)(key).ok_or(Missing(key))?),
-                decoded => return decoded,
+                decoded => {
+                    if self.warning.is_none() {
+                        self.warning = self.decoder.first_guess().map(str::to_owned);
+                    }
+                    return decoded;
+                }
             }
         }
     }
