@@ -14,6 +14,7 @@ mod print;
 mod resolution;
 mod scalar;
 mod types;
+mod unions;
 mod wire;
 
 use super::budget::Budget;

@@ -6,6 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::defaults::non_finite_word;
 use super::logical::{self, Logical};
 use super::types::{Enum, Kind, Record, Schema, Type, TypeId};
+use super::unions::{self, Naming};
 use super::wire::{Malformed, Reader};
 use crate::schema::budget::{Budget, Spent};
 use crate::schema::model::{DECODED_BYTES_MAX, DEPTH_MAX, Invalid, Selection};
@@ -132,6 +133,40 @@ impl<'a> Decoder<'a> {
         self.check_size(json)?;
 
         let chosen = self.chosen(id)?;
+        let Kind::Union(branches) = &self.schema[id].kind else {
+            return self.write_plain(chosen, selection, depth, json);
+        };
+
+        match unions::naming(self.schema, branches, chosen, self.reader.rest) {
+            Naming::Plain => self.write_plain(chosen, selection, depth, json)?,
+            Naming::Named => {
+                let name = chosen.branch_name();
+                let inner = selection.of_field(&name).unwrap_or(&Selection::All);
+                open_named(&name, json);
+                self.write_plain(chosen, inner, depth, json)?;
+                json.push(b'}');
+            }
+            Naming::IfMistakable => {
+                let start = json.len();
+                self.write_plain(chosen, selection, depth, json)?;
+                if unions::is_taken_by_other(self.schema, branches, chosen, &json[start..]) {
+                    let value = json.split_off(start);
+                    open_named(&chosen.branch_name(), json);
+                    json.extend(value);
+                    json.push(b'}');
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write_plain(
+        &mut self,
+        chosen: &'a Type,
+        selection: &Selection,
+        depth: usize,
+        json: &mut Vec<u8>,
+    ) -> Result<(), Fault> {
         match &chosen.kind {
             Kind::Null => json.extend_from_slice(b"null"),
             Kind::Boolean => write_scalar(&self.reader.boolean()?, json),
@@ -317,6 +352,13 @@ fn values_max(payload: &[u8]) -> u64 {
 fn close(bracket: u8, json: &mut Vec<u8>) {
     json.pop_if(|last| *last == b',');
     json.push(bracket);
+}
+
+/// Begins the object that names the branch of a union.
+fn open_named(name: &str, json: &mut Vec<u8>) {
+    json.push(b'{');
+    write_scalar(name, json);
+    json.push(b':');
 }
 
 fn write_scalar<T: serde::Serialize + ?Sized>(value: &T, json: &mut Vec<u8>) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::scalar::{self, Notation};
 use super::types::{Kind, Record, Schema, Type, TypeId};
+use super::unions::{self, is_called};
 use super::wire::{write_bytes, write_size};
 use crate::schema::json::Json;
 use crate::schema::model::{DECODED_BYTES_MAX, DEPTH_MAX, Invalid, quoted};
@@ -208,8 +209,8 @@ impl<'a> Encoder<'a> {
         Err(closest.unwrap_or_else(|| self.mismatch(id, value)))
     }
 
-    /// The branches that may fit, the best first. Avro's own wrapping comes last, because a map or a record that the
-    /// decoder wrote can look the same.
+    /// The branches that may fit, the best first. Avro's own wrapping comes first where the decoder
+    /// uses it. Elsewhere it comes last, because a map or a record can look the same.
     fn candidates(
         &self,
         branches: &[TypeId],
@@ -232,8 +233,13 @@ impl<'a> Encoder<'a> {
         if let Json::Object(members) = value
             && let [(name, value)] = members.as_slice()
         {
-            let named = types.filter(|(_, branch)| is_called(branch, name));
-            choices.extend(named.map(|(index, _)| Choice { index, value }));
+            // A full name goes before the simple name of a type in a namespace.
+            let mut named = Vec::from_iter(types.filter(|(_, branch)| is_called(branch, name)));
+            named.sort_by_key(|(_, branch)| branch.branch_name() != *name);
+
+            let place = if unions::may_name(self.schema, branches) { 0 } else { choices.len() };
+            choices
+                .splice(place..place, named.into_iter().map(|(index, _)| Choice { index, value }));
         }
         choices
     }
@@ -308,16 +314,6 @@ fn rank(branch: &Type, value: &Json) -> Option<u8> {
         (Kind::Map(_), Json::Object(_)) => Some(1),
         (Kind::Record(_), Json::Object(_)) => Some(2),
         _ => scalar::rank(branch, value),
-    }
-}
-
-/// By its full name or its simple one.
-fn is_called(branch: &Type, written: &str) -> bool {
-    let Some(name) = branch.name() else { return branch.kind.word() == written };
-    match written.strip_suffix(&name.simple) {
-        Some("") => true,
-        Some(prefix) => prefix.strip_suffix('.') == Some(&name.space),
-        None => false,
     }
 }
 

@@ -66,6 +66,41 @@ fn samples() -> impl Strategy<Value = Sample> {
     })
 }
 
+/// Branches whose values look alike as JSON, each with a payload.
+fn alike_branches() -> Vec<(String, Vec<u8>)> {
+    let of_one_field = |name: &str, only: &str| record(name, &field(only, "'long'"));
+    let fixed = |name: &str, rest: &str| format!("{{'type':'fixed','name':'{name}',{rest}}}");
+    let map = "{'type':'map','values':'long'}";
+
+    let branches: [(String, &[u8]); 24] = [
+        ("'null'".into(), b""),
+        ("'int'".into(), b"\x0e"),
+        ("{'type':'int','logicalType':'date'}".into(), b"\x00"),
+        ("'long'".into(), b"\x0e"),
+        ("{'type':'long','logicalType':'time-micros'}".into(), b"\x01"),
+        ("'float'".into(), &7_f32.to_le_bytes()),
+        ("'float'".into(), &f32::INFINITY.to_le_bytes()),
+        ("'double'".into(), &7_f64.to_le_bytes()),
+        ("'string'".into(), b"\x08YWJj"),
+        ("'string'".into(), b"\x141970-01-01"),
+        ("'string'".into(), b"\x10Infinity"),
+        ("'bytes'".into(), b"\x06abc"),
+        ("{'type':'bytes','logicalType':'decimal','precision':4}".into(), b"\x02\x07"),
+        (fixed("F", "'size':3"), b"abc"),
+        (fixed("D", "'size':1,'logicalType':'decimal','precision':2"), b"\x07"),
+        ("{'type':'enum','name':'E','symbols':['YWJj']}".into(), b"\x00"),
+        ("{'type':'enum','name':'b.E','symbols':['YWJj']}".into(), b"\x00"),
+        (of_one_field("a.R", "x"), b"\x0e"),
+        (of_one_field("R", "x"), b"\x0e"),
+        (of_one_field("L", "long"), b"\x0e"),
+        (map.into(), b"\x02\x02x\x0e\x00"),
+        (map.into(), b"\x02\x08long\x0e\x00"),
+        (map.into(), b"\x00"),
+        ("{'type':'array','items':'long'}".into(), b"\x00"),
+    ];
+    branches.into_iter().map(|(text, payload)| (text, payload.to_vec())).collect()
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 128,
@@ -92,6 +127,29 @@ proptest! {
         let schema = parsed(&sample.schema);
         let payload = encoded(&schema, &sample.value).unwrap();
         prop_assert_eq!(decoded(&schema, &payload), Ok(json(&sample.value)));
+    }
+
+    #[test]
+    fn decoding_and_encoding_again_keeps_the_value_and_the_branch(
+        candidates in proptest::sample::subsequence(alike_branches(), 2..12).prop_shuffle(),
+    ) {
+        // A union has each type without a name once.
+        let mut texts = Vec::new();
+        let mut payloads = Vec::new();
+        for (text, payload) in candidates {
+            texts.push(text);
+            if Avro::parse(&json(&format!("[{}]", texts.join(","))), &[], Strictness::New).is_ok() {
+                payloads.push([vec![2 * payloads.len() as u8], payload].concat());
+            } else {
+                texts.pop();
+            }
+        }
+
+        let schema = parsed(&format!("[{}]", texts.join(",")));
+        for payload in payloads {
+            let shown = decoded(&schema, &payload).unwrap();
+            prop_assert_eq!(encoded(&schema, &shown), Ok(payload), "{} of {:?}", shown, texts);
+        }
     }
 
     #[test]

@@ -91,11 +91,27 @@ fn encoding_chooses_the_branch_that_keeps_the_value() {
         ("0.123456789012", 2),
         ("9007199254740993", 3),
         ("'abcd'", 4),
-        ("{'string':'a'}", 5),
+        ("{'string':'a'}", 4),
+        ("{'other':'a'}", 5),
         ("{'double':1}", 2),
     ] {
         assert_eq!(encoded(&schema, value).unwrap()[0], 2 * index, "{value}");
     }
+}
+
+#[test]
+fn a_value_names_its_branch_only_if_it_could_be_taken_for_another() {
+    let event = |name| record(name, &field("order", "'long'"));
+    let events = format!("['null',{},{}]", event("shop.Paid"), event("shop.Cancelled"));
+    assert_both_ways(&events, &[0], "null");
+    assert_both_ways(&events, &[2, 14], "{'shop.Paid':{'order':7}}");
+    assert_both_ways(&events, &[4, 14], "{'shop.Cancelled':{'order':7}}");
+    assert_both_ways(&format!("['null',{}]", event("Paid")), &[2, 14], "{'order':7}");
+
+    assert_both_ways("['int','long']", &[0, 14], "7");
+    assert_both_ways("['int','long']", &[2, 14], "{'long':7}");
+    assert_both_ways("['string','bytes']", b"\x02\x04ab", "{'bytes':'YWI='}");
+    assert_both_ways("['string','long','double']", b"\x00\x02a", "'a'");
 }
 
 #[test]
@@ -128,7 +144,9 @@ fn branches_that_differ_late_take_no_exponential_time() {
         |innermost: &str| "{'next':".repeat(64) + innermost + &",'x':'b'}".repeat(63) + ",'x':1}";
 
     let payload = encoded(&schema, &value("null")).unwrap();
-    assert_eq!(decoded(&schema, &payload), Ok(json(&value("null"))));
+    let named = decoded(&schema, &payload).unwrap();
+    assert_eq!(named.matches(r#"{"B":"#).count(), 63);
+    assert_eq!(encoded(&schema, &named), Ok(payload));
     assert!(encoded(&schema, &value("7")).unwrap_err().0.contains("7 is no value"));
     assert!(encoded(&schema, &value("{'next':null,'x':1}")).unwrap_err().0.contains("64 levels"));
 }
