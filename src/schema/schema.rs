@@ -18,6 +18,7 @@ mod avro;
 pub mod budget;
 pub mod content;
 pub mod contract;
+mod decimal;
 pub mod decoder;
 pub mod frame;
 mod internal;

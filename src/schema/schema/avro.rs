@@ -3,7 +3,6 @@
 //!
 //! Pure, with its submodules.
 
-mod decimal;
 mod decode;
 mod defaults;
 mod encode;

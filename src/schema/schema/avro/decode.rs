@@ -9,6 +9,7 @@ use super::types::{Enum, Kind, Record, Schema, Type, TypeId};
 use super::unions::{self, Naming};
 use super::wire::{Malformed, Reader};
 use crate::schema::budget::{Budget, Spent};
+use crate::schema::decimal::is_number;
 use crate::schema::model::{DECODED_BYTES_MAX, DEPTH_MAX, Invalid, Selection};
 
 /// A null or an empty record takes no bytes, so the size of a payload does not bound the work. It may have this many
@@ -383,9 +384,7 @@ fn write_integer(declared: &Type, number: i64, json: &mut Vec<u8>) {
 
 fn write_binary(declared: &Type, bytes: &[u8], json: &mut Vec<u8>) {
     match declared.logical {
-        Some(Logical::Decimal(decimal)) if super::decimal::is_number(bytes) => {
-            decimal.write(bytes, json)
-        }
+        Some(Logical::Decimal(decimal)) if is_number(bytes) => decimal.write(bytes, json),
         Some(Logical::Uuid) => logical::write_uuid(bytes, json),
         _ => {
             json.push(b'"');

@@ -2,8 +2,9 @@
 
 use time::{Date, Month};
 
-use super::decimal::{Decimal, write_digits};
+use super::defaults::integer;
 use super::types::Kind;
+use crate::schema::decimal::{Decimal, write_digits};
 use crate::schema::json::Json;
 
 const UUID_BYTES: usize = 16;
@@ -55,7 +56,7 @@ impl Logical {
     /// The specification ignores a logical type that is unknown, or does not suit its type.
     pub fn of(kind: &Kind, json: &Json) -> Option<Logical> {
         match (json.get("logicalType")?.as_str()?, kind) {
-            ("decimal", _) => Decimal::of(kind, json).map(Logical::Decimal),
+            ("decimal", _) => decimal_of(kind, json).map(Logical::Decimal),
             ("uuid", Kind::String | Kind::Fixed(UUID_BYTES)) => Some(Logical::Uuid),
             ("duration", Kind::Fixed(12)) => Some(Logical::Duration),
             (name, Kind::Int | Kind::Long) => {
@@ -146,6 +147,21 @@ impl Unit {
     fn per_day(self) -> i64 {
         DAY_SECONDS * self.per_second()
     }
+}
+
+/// `None` if the properties are invalid. The specification then ignores the logical type.
+fn decimal_of(kind: &Kind, json: &Json) -> Option<Decimal> {
+    let natural = |json| u32::try_from(integer::<i32>(json)?).ok();
+    let precision = natural(json.get("precision")?)?;
+    let scale = json.get("scale").map_or(Some(0), natural)?;
+
+    let precision_max = match kind {
+        Kind::Bytes => f64::INFINITY,
+        Kind::Fixed(size) => std::f64::consts::LOG10_2 * (8.0 * *size as f64 - 1.0),
+        _ => return None,
+    };
+    let is_valid = precision > 0 && f64::from(precision) <= precision_max && scale <= precision;
+    is_valid.then_some(Decimal { precision, scale })
 }
 
 pub(super) fn write_uuid(bytes: &[u8], json: &mut Vec<u8>) {

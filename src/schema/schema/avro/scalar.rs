@@ -3,11 +3,11 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::decimal;
 use super::defaults::{integer, latin1, non_finite};
 use super::logical::{Logical, parse_uuid};
 use super::types::{Kind, Type};
 use super::wire::{write_bytes, write_long, write_size};
+use crate::schema::decimal;
 use crate::schema::json::Json;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -61,23 +61,41 @@ impl Decoder<'_> {
             Some(WellKnown::Transparent) => {
                 self.field(&message.fields[0], &values, &Selection::All)?
             }
-            Some(WellKnown::Value) => match values.first() {
-                Some(first) => {
-                    self.field(&message.fields[first.field], &values, &Selection::All)?
+            Some(WellKnown::Value) => match values.last() {
+                // The string "NaN" would be another member of the oneof.
+                Some(Occurrence { raw: Raw::Fixed64(bits), .. })
+                    if !f64::from_bits(*bits).is_finite() =>
+                {
+                    return Err(Invalid(format!("{}: JSON has no such number", message.name)));
+                }
+                Some(member) => {
+                    self.field(&message.fields[member.field], &values, &Selection::All)?
                 }
                 None => self.json.extend_from_slice(b"null"),
             },
             Some(WellKnown::Any) if !values.is_empty() => self.any(&values)?,
+            Some(WellKnown::Decimal) => match as_number(&values) {
+                Some(number) => self.json.extend(number),
+                None => self.object(message, &values, selection)?,
+            },
             other => match other.and_then(|kind| as_text(kind, &values)) {
                 Some(text) => self.string(&text)?,
-                None => {
-                    self.json.push(b'{');
-                    self.members(message, &values, selection)?;
-                    self.json.push(b'}');
-                }
+                None => self.object(message, &values, selection)?,
             },
         }
         self.depth -= 1;
+        Ok(())
+    }
+
+    fn object(
+        &mut self,
+        message: &Message,
+        values: &[Occurrence<'_>],
+        selection: &Selection,
+    ) -> Result<(), Invalid> {
+        self.json.push(b'{');
+        self.members(message, values, selection)?;
+        self.json.push(b'}');
         Ok(())
     }
 
@@ -266,6 +284,12 @@ fn last<'a>(values: &[Occurrence<'a>], field: usize) -> Raw<'a> {
     values.iter().rfind(|value| value.field == field).map_or(Raw::Varint(0), |value| value.raw)
 }
 
+fn as_number(values: &[Occurrence<'_>]) -> Option<Vec<u8>> {
+    let precision = last(values, 1).bits() as u32;
+    let scale = last(values, 2).bits() as i32;
+    well_known::decimal_number(last(values, 0).bytes(), precision, scale)
+}
+
 fn as_text(kind: WellKnown, values: &[Occurrence<'_>]) -> Option<String> {
     let time =
         Time { seconds: last(values, 0).bits() as i64, nanos: last(values, 1).bits() as i32 };
@@ -278,6 +302,6 @@ fn as_text(kind: WellKnown, values: &[Occurrence<'_>]) -> Option<String> {
                 .map(|value| well_known::mask_path(str::from_utf8(value.raw.bytes()).ok()?));
             Some(paths.collect::<Option<Vec<_>>>()?.join(","))
         }
-        WellKnown::Any | WellKnown::Value | WellKnown::Transparent => None,
+        WellKnown::Any | WellKnown::Value | WellKnown::Transparent | WellKnown::Decimal => None,
     }
 }

@@ -65,6 +65,10 @@ impl<'a> Encoder<'a> {
                 let expected = || self.expected("a duration such as \"1.5s\"", json);
                 body = time(Time::from_duration(text).ok_or_else(expected)?);
             }
+            (Some(WellKnown::Decimal), Json::Number(text) | Json::String(text)) => {
+                body = well_known::decimal_message(text)
+                    .ok_or_else(|| self.expected("a decimal", json))?;
+            }
             (_, Json::Object(members)) => body = self.members(message, members, None)?,
             _ => return Err(self.expected(&message.name, json)),
         }

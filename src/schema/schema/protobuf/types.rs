@@ -7,7 +7,7 @@ use prost_reflect::prost_types::{DescriptorProto, EnumDescriptorProto, FieldDesc
 
 use super::link::Source;
 use super::names::{self, Declared, join, lower_camel};
-use super::well_known::WellKnown;
+use super::well_known::{WellKnown, is_decimal};
 
 #[derive(Debug, Default)]
 pub(super) struct Types {
@@ -143,11 +143,13 @@ impl Types {
         for Declared { name, message, .. } in messages {
             self.add_enums(source, name, &message.enum_type);
             self.message_names.insert(name.clone(), self.messages.len());
+
+            let standard = WellKnown::of(name).filter(|_| source.is_standard);
             self.messages.push(Message {
                 name: name.clone(),
                 oneofs: message.oneof_decl.iter().map(|oneof| oneof.name().to_owned()).collect(),
                 is_map_entry: is_map_entry(message),
-                well_known: WellKnown::of(name).filter(|_| source.is_standard),
+                well_known: standard.or(is_decimal(name, message).then_some(WellKnown::Decimal)),
                 ..Message::default()
             });
         }

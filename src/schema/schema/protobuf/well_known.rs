@@ -1,10 +1,15 @@
 //! The types of `google/protobuf/*` that have a JSON of their own: <https://protobuf.dev/programming-guides/json/>.
+//! Confluent's decimal has one, too.
 
 use std::ops::RangeInclusive;
 
+use prost_reflect::prost_types::DescriptorProto;
+use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 use time::{Date, Month, OffsetDateTime};
 
 use super::names::lower_camel;
+use super::wire::Raw;
+use crate::schema::decimal::{self, Decimal};
 
 pub(super) const NULL_VALUE: &str = "google.protobuf.NullValue";
 /// The member of an `Any` that names its type.
@@ -26,6 +31,8 @@ pub(super) enum WellKnown {
     Value,
     /// It is written as its only field: the wrappers, `Struct` and `ListValue`.
     Transparent,
+    /// `confluent.type.Decimal`, in which Kafka Connect writes its decimals. It is a number.
+    Decimal,
 }
 
 /// A timestamp or a duration.
@@ -49,6 +56,53 @@ impl WellKnown {
             _ => return None,
         })
     }
+}
+
+/// Whether the message is Confluent's decimal. A reference may bring a file of its own for it.
+pub(super) fn is_decimal(name: &str, message: &DescriptorProto) -> bool {
+    let fields = message.field.iter().map(|field| (field.number(), field.r#type(), field.label()));
+    let expected = [(1, Type::Bytes), (2, Type::Uint32), (3, Type::Int32)];
+    name == "confluent.type.Decimal"
+        && fields.eq(expected.map(|(number, kind)| (number, kind, Label::Optional)))
+}
+
+/// The number of a decimal. `None` if it has none, or if readers would round it to its precision.
+pub(super) fn decimal_number(unscaled: &[u8], precision: u32, scale: i32) -> Option<Vec<u8>> {
+    if !decimal::is_number(unscaled) {
+        return None;
+    }
+
+    let mut number = Vec::new();
+    Decimal { precision, scale: 0 }.write(unscaled, &mut number);
+    let digit_count = number.iter().filter(|byte| byte.is_ascii_digit()).count();
+    if digit_count > decimal::DIGITS_MAX || (1..digit_count).contains(&(precision as usize)) {
+        return None;
+    }
+
+    match u32::try_from(scale) {
+        Ok(scale) => {
+            number.clear();
+            Decimal { precision, scale }.write(unscaled, &mut number);
+        }
+        Err(_) => number.extend(format!("e{}", scale.unsigned_abs()).bytes()),
+    }
+    Some(number)
+}
+
+/// The fields of the decimal with the digits and the scale of this number. It sets no limit on the precision.
+pub(super) fn decimal_message(number: &str) -> Option<Vec<u8>> {
+    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let places = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+    let places = u32::try_from(places).ok()?;
+    let unscaled = Decimal { precision: u32::MAX, scale: places }.parse(mantissa)?;
+    let scale = i128::from(places).checked_sub(exponent.parse().ok()?)?;
+
+    let mut body = Vec::new();
+    Raw::Bytes(&unscaled).write(1, &mut body);
+    if scale != 0 {
+        Raw::from_integer(Type::Int32, scale)?.write(3, &mut body);
+    }
+    Some(body)
 }
 
 impl Time {

@@ -1,6 +1,7 @@
 //! Records to JSON and back.
 
 use super::*;
+use crate::schema::protobuf::wire::Raw;
 
 fn round_trip(schema: &Protobuf, json: &str) -> String {
     decode(schema, &schema.encode(json, None).unwrap().payload).unwrap()
@@ -108,4 +109,54 @@ fn well_known_types_have_their_own_json() {
         round_trip(&schema, r#"{"t":"1970-01-01T00:00:00.5+01:30"}"#),
         r#"{"t":"1969-12-31T22:30:00.500Z"}"#
     );
+}
+
+#[test]
+fn confluents_decimal_is_a_number_with_all_its_digits() {
+    let schema = parse(&proto3(
+        "import \"confluent/type/decimal.proto\"; message M { confluent.type.Decimal d = 1; }",
+    ));
+    assert_eq!(
+        decode(&schema, b"\x0a\x08\x0a\x02\x2f\x12\x10\x05\x18\x02").unwrap(),
+        r#"{"d":120.50}"#
+    );
+
+    // Readers round the last one to two digits, so it is not the number 120.50.
+    let rounded = r#"{"value":"LxI=","precision":2,"scale":2}"#;
+    for number in
+        ["120.50", "-0.001", "0", "12e3", "7e-400", "123456789012345678901234567890.5", rounded]
+    {
+        let json = format!(r#"{{"d":{number}}}"#);
+        assert_eq!(round_trip(&schema, &json), json);
+    }
+}
+
+proptest::proptest! {
+    /// The members of the oneof have values that look alike, also their defaults.
+    #[test]
+    fn decoding_and_encoding_again_keeps_the_value_and_the_member_of_a_oneof(
+        member in 1..=8_u32,
+        number in proptest::prop_oneof![0..2_u64, proptest::num::u64::ANY],
+        text in "[a-z0-9]{0,4}",
+    ) {
+        let schema = parse(&proto3(
+            "message M { oneof o { int64 a = 1; uint64 b = 2; sint64 c = 3; fixed64 d = 4;
+             string e = 5; bytes f = 6; Paid g = 7; Cancelled h = 8; } }
+             message Paid { optional uint64 order = 1; } message Cancelled { optional uint64 order = 1; }",
+        ));
+        let mut event = Vec::new();
+        Raw::Varint(number).write(1, &mut event);
+
+        let raw = match member {
+            1..=3 => Raw::Varint(number),
+            4 => Raw::Fixed64(number),
+            5 | 6 => Raw::Bytes(text.as_bytes()),
+            _ => Raw::Bytes(&event),
+        };
+        let mut payload = Vec::new();
+        raw.write(member, &mut payload);
+
+        let shown = decode(&schema, &payload).unwrap();
+        proptest::prop_assert_eq!(schema.encode(&shown, None).unwrap().payload, payload);
+    }
 }

@@ -1,13 +1,9 @@
 //! Decimals: a big-endian integer in two's complement, and a scale. In JSON they are numbers with all their digits.
 
-use super::defaults::integer;
-use super::types::Kind;
-use crate::schema::json::Json;
-
 /// Converting takes quadratic time, so a longer value stays bytes.
 pub(super) const BYTES_MAX: usize = 128;
 /// That many bytes hold each number of these digits, and some of one more.
-const DIGITS_MAX: usize = 307;
+pub(super) const DIGITS_MAX: usize = 307;
 const LIMB_DIGITS: usize = 9;
 const LIMB_BASE: u64 = 1_000_000_000;
 const LIMBS_MAX: usize = (DIGITS_MAX + 1).div_ceil(LIMB_DIGITS);
@@ -24,21 +20,6 @@ pub(super) fn is_number(bytes: &[u8]) -> bool {
 }
 
 impl Decimal {
-    /// `None` if the properties are invalid. The specification then ignores the logical type.
-    pub fn of(kind: &Kind, json: &Json) -> Option<Decimal> {
-        let natural = |json| u32::try_from(integer::<i32>(json)?).ok();
-        let precision = natural(json.get("precision")?)?;
-        let scale = json.get("scale").map_or(Some(0), natural)?;
-
-        let precision_max = match kind {
-            Kind::Bytes => f64::INFINITY,
-            Kind::Fixed(size) => std::f64::consts::LOG10_2 * (8.0 * *size as f64 - 1.0),
-            _ => return None,
-        };
-        let is_valid = precision > 0 && f64::from(precision) <= precision_max && scale <= precision;
-        is_valid.then_some(Decimal { precision, scale })
-    }
-
     pub fn write(self, bytes: &[u8], json: &mut Vec<u8>) {
         assert!(is_number(bytes), "other values stay bytes");
         if bytes[0] >= 0x80 {
