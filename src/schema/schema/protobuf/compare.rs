@@ -1,18 +1,16 @@
 //! Whether one schema reads the records of another. Fields are matched by number, and messages by name.
 //!
-//! A message is compared once, and the entry of a map once for each field. So the limit on definitions bounds the work.
+//! An imported message may move to another package, because no record names it. A pair of messages is
+//! compared once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 
+use super::Protobuf;
 use super::names::{join, keyword};
 use super::types::{Field, Message, Types, is_number};
-use super::{DEFINITIONS_MAX, Protobuf};
 use crate::schema::model::{COMPARISON_STEPS_MAX, FINDINGS_MAX, Finding, Roles};
-
-/// A field is visited as the reader's and as the writer's, and a map also for its key and its value.
-const _: () = assert!(4 * DEFINITIONS_MAX as u64 <= COMPARISON_STEPS_MAX);
 
 const NEW_NUMBER: &str = "keep the field as it was, and add another with a new number";
 
@@ -26,10 +24,17 @@ struct Comparison<'a> {
     reader: &'a Types,
     writer: &'a Types,
     roles: Roles<'a>,
-    /// The writer's messages that are still to be compared.
-    queue: VecDeque<&'a Message>,
-    queued: BTreeSet<&'a str>,
+    /// The messages that are still to be compared.
+    queue: VecDeque<Pair<'a>>,
+    /// The reader's name and the writer's.
+    queued: BTreeSet<[&'a str; 2]>,
     verdict: Verdict,
+}
+
+struct Pair<'a> {
+    /// `None` if the reader has no such message.
+    read: Option<&'a Message>,
+    written: &'a Message,
 }
 
 /// Where the writer has a field that the reader has in a oneof.
@@ -59,9 +64,24 @@ pub(super) fn compare(reader: &Protobuf, writer: &Protobuf, roles: Roles<'_>) ->
 
     // The entry of a map comes and goes with its field.
     let own = writer.types.positions.values().map(|&index| &writer.types.messages[index]);
-    own.filter(|message| !message.is_map_entry).for_each(|message| comparison.enqueue(message));
-    while let Some(written) = comparison.queue.pop_front() {
-        match reader.types.message(&written.name) {
+    for written in own.filter(|message| !message.is_map_entry) {
+        comparison.enqueue(Pair { read: reader.types.message(&written.name), written });
+    }
+
+    let mut steps = 0;
+    while let Some(Pair { read, written }) = comparison.queue.pop_front() {
+        steps += 1 + written.fields.len() + read.map_or(0, |read| read.fields.len());
+        if steps as u64 > COMPARISON_STEPS_MAX {
+            let problem = format!("the comparison takes more than {COMPARISON_STEPS_MAX} steps");
+            comparison.refuse(
+                &written.name,
+                problem,
+                "move fewer messages to other packages at once",
+            );
+            break;
+        }
+
+        match read {
             Some(read) => comparison.message(read, written),
             None => {
                 let problem =
@@ -78,9 +98,9 @@ pub(super) fn compare(reader: &Protobuf, writer: &Protobuf, roles: Roles<'_>) ->
 }
 
 impl<'a> Comparison<'a> {
-    fn enqueue(&mut self, written: &'a Message) {
-        if self.queued.insert(&written.name) {
-            self.queue.push_back(written);
+    fn enqueue(&mut self, pair: Pair<'a>) {
+        if self.queued.insert([pair.read.map_or("", |read| &read.name), &pair.written.name]) {
+            self.queue.push_back(pair);
         }
     }
 
@@ -145,10 +165,15 @@ impl<'a> Comparison<'a> {
     fn value_types(&mut self, path: &str, read: &Field, written: &Field) {
         let read_type = type_name(self.reader, read);
         let written_type = type_name(self.writer, written);
-        let is_same = read.kind == written.kind && read_type == written_type;
         let message = self.writer.message_of(written);
-        if is_same {
-            message.into_iter().for_each(|message| self.enqueue(message));
+        let counterpart = self.reader.message_of(read);
+        let has_moved = message.zip(counterpart).is_some_and(|(old, new)| {
+            old.imported_name.is_some() && old.imported_name == new.imported_name
+        });
+        if read.kind == written.kind && (read_type == written_type || has_moved) {
+            if let Some(written) = message {
+                self.enqueue(Pair { read: counterpart, written });
+            }
             return;
         }
 
@@ -167,12 +192,25 @@ impl<'a> Comparison<'a> {
         let old_oneofs: BTreeSet<&str> =
             written.fields.iter().filter_map(|old| written.oneof_of(old)).collect();
 
+        // A oneof lives on under its name, or under another one with some of its members.
+        let is_in_oneof =
+            |old: &&Field| read.field(old.number).is_some_and(|field| field.oneof.is_some());
+        let renamed =
+            written.fields.iter().filter(is_in_oneof).filter_map(|old| written.oneof_of(old));
+        let kept_oneofs: BTreeSet<&str> = renamed.chain(read_oneofs.iter().copied()).collect();
+
         let mut origins = BTreeMap::new();
         for old in &written.fields {
             let path = join(&written.name, &old.name);
             let from = written.oneof_of(old);
             let to = read.field(old.number).and_then(|field| read.oneof_of(field));
-            if let Some(from) = from.filter(|from| read_oneofs.contains(from) && to != Some(from)) {
+
+            // A field that only leaves its oneof is still read.
+            let is_lost = |from: &&str| match to {
+                Some(to) => to != *from && read_oneofs.contains(from),
+                None => read.field(old.number).is_none() && kept_oneofs.contains(from),
+            };
+            if let Some(from) = from.filter(is_lost) {
                 let problem = format!(
                     "field {} is in the oneof {from} in {writer}, and not in {reader}",
                     old.number

@@ -22,6 +22,8 @@ pub(super) struct Types {
 #[derive(Debug, Default)]
 pub(super) struct Message {
     pub name: String,
+    /// Its name without the package, if it is of an import.
+    pub imported_name: Option<String>,
     /// As they are declared, then the extensions.
     pub fields: Vec<Field>,
     pub oneofs: Vec<String>,
@@ -66,8 +68,8 @@ impl Types {
         let mut types = Types::default();
         let declared: Vec<Vec<Declared<'_>>> =
             sources.iter().map(|source| names::messages(&source.file)).collect();
-        for (source, messages) in sources.iter().zip(&declared) {
-            types.declare(source, messages);
+        for (place, (source, messages)) in sources.iter().zip(&declared).enumerate() {
+            types.declare(source, messages, place + 1 < sources.len());
         }
 
         let mut index = 0;
@@ -138,7 +140,7 @@ impl Types {
             .sum()
     }
 
-    fn declare(&mut self, source: &Source, messages: &[Declared<'_>]) {
+    fn declare(&mut self, source: &Source, messages: &[Declared<'_>], is_import: bool) {
         self.add_enums(source, source.file.package(), &source.file.enum_type);
         for Declared { name, message, .. } in messages {
             self.add_enums(source, name, &message.enum_type);
@@ -147,6 +149,9 @@ impl Types {
             let standard = WellKnown::of(name).filter(|_| source.is_standard);
             self.messages.push(Message {
                 name: name.clone(),
+                imported_name: names::within(source.file.package(), name)
+                    .filter(|_| is_import)
+                    .map(str::to_owned),
                 oneofs: message.oneof_decl.iter().map(|oneof| oneof.name().to_owned()).collect(),
                 is_map_entry: is_map_entry(message),
                 well_known: standard.or(is_decimal(name, message).then_some(WellKnown::Decimal)),

@@ -43,6 +43,8 @@ fn each_rule_of_compatibility_holds() {
         ["oneof o { bool a = 1; bool b = 2; }", "oneof o { bool a = 1; bool c = 3; }", "M.b"],
         ["oneof o { bool a = 1; bool b = 2; }", "oneof renamed { bool a = 1; bool b = 2; }", ""],
         ["oneof o { bool a = 1; } bool b = 2;", "oneof o { bool a = 1; bool b = 2; }", "M.b"],
+        ["oneof o { bool a = 1; bool b = 2; }", "oneof renamed { bool a = 1; }", "M.b"],
+        ["oneof o { bool a = 1; bool b = 2; }", "oneof o { bool a = 1; } bool b = 2;", ""],
         ["bool a = 1;", "oneof o { bool a = 1; bool b = 2; }", ""],
         ["bool a = 1; optional bool b = 2;", "oneof o { bool a = 1; bool b = 2; }", "M.b"],
     ] {
@@ -64,6 +66,21 @@ fn a_change_in_a_reference_is_found_with_a_remedy() {
     );
     assert_eq!(schema("int32").doubts(&schema("int64"), ROLES).len(), 1);
     assert_eq!(schema("int64").doubts(&schema("int32"), ROLES), []);
+}
+
+#[test]
+fn an_imported_message_may_move_to_another_package_and_is_still_compared() {
+    let schema = |package: &str, kind: &str| {
+        let imports = [import(
+            "a",
+            &proto3(&format!("package {package}; message A {{ A a = 1; {kind} b = 2; }}")),
+        )];
+        let text = proto3(&format!("import \"a\"; message M {{ {package}.A a = 1; }}"));
+        Protobuf::parse(&text, &imports, Strictness::New).unwrap()
+    };
+    let old = schema("v1", "int64");
+    assert_eq!(schema("v2", "int64").cannot_read(&old, ROLES, Policy::Strict), []);
+    assert_eq!(schema("v2", "string").cannot_read(&old, ROLES, Policy::Strict)[0].path, "v2.A.b");
 }
 
 #[test]
