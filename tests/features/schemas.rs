@@ -142,6 +142,14 @@ fn a_batch_has_one_budget_and_what_it_leaves_unchecked_is_admitted_and_counted()
 }
 
 #[test]
+fn the_registry_names_its_cluster_and_its_version() {
+    let machine = Machine::with_open_node(&format!("{LISTEN} --cluster-id shop"));
+    let get = |path: &str| machine.registry(&format!("GET /v1/metadata/{path}"), &[], "").json();
+    assert_eq!(get("id")["scope"]["clusters"]["kafka-cluster"], "shop");
+    assert_eq!(get("version")["version"], env!("CARGO_PKG_VERSION"));
+}
+
+#[test]
 fn the_topic_of_another_registry_stays_ordinary_until_it_is_adopted() {
     let machine = Machine::with_open_node(LISTEN);
     machine.run("topic create _schemas -p 1 -c cleanup.policy=compact");

@@ -106,8 +106,12 @@ impl Broker {
             let meters = Arc::<Meters>::default();
             let fetchers = ReplicaFetchers::new(cluster.clone(), storage.clone(), meters.clone());
             let on_demand = OnDemandTopics::new(cluster.clone());
-            let coordinators =
-                Coordinators::new(cluster.clone(), storage.clone(), on_demand.clone());
+            let coordinators = Coordinators::new(
+                cluster.clone(),
+                storage.clone(),
+                on_demand.clone(),
+                disks.cluster_id(),
+            );
             let tiering = Tiering::new(&cluster, &storage, disks.cluster_id());
             Broker {
                 batch_repair: BatchRepair::new(

@@ -139,6 +139,7 @@ impl Coordinators {
         cluster: Arc<ClusterView>,
         storage: Arc<Storage>,
         on_demand: Arc<OnDemandTopics>,
+        cluster_id: &str,
     ) -> Arc<Self> {
         let (env, settings) = (&cluster.env, cluster.settings());
         Arc::new(Coordinators {
@@ -149,7 +150,7 @@ impl Coordinators {
             producer_ids: ProducerIds::default(),
             shares: share_state::share_coordinator(env, &settings.config),
             share_calls: RemoteCalls::new(env, &cluster.peers),
-            schemas: Schemas::new(&cluster, &on_demand),
+            schemas: Schemas::new(&cluster, cluster_id, &on_demand),
             on_demand,
             cluster,
             storage,

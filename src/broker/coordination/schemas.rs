@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use serde_json::json;
 use tokio::sync::OnceCell;
 
 use self::cache::SchemaCache;
@@ -65,6 +66,7 @@ pub(crate) type SchemaCoordinator = Coordinator<Registry, LedPartition>;
 
 pub struct Schemas {
     cluster: Arc<ClusterView>,
+    cluster_id: String,
     on_demand: Arc<OnDemandTopics>,
     pub(super) coordinator: Arc<SchemaCoordinator>,
     leadership: Confirmations,
@@ -109,7 +111,11 @@ enum Attempt<T> {
 }
 
 impl Schemas {
-    pub(super) fn new(cluster: &Arc<ClusterView>, on_demand: &Arc<OnDemandTopics>) -> Schemas {
+    pub(super) fn new(
+        cluster: &Arc<ClusterView>,
+        cluster_id: &str,
+        on_demand: &Arc<OnDemandTopics>,
+    ) -> Schemas {
         let options = Options {
             topic: TOPIC,
             machine: (),
@@ -120,6 +126,7 @@ impl Schemas {
         };
         Schemas {
             cluster: cluster.clone(),
+            cluster_id: cluster_id.to_owned(),
             on_demand: on_demand.clone(),
             coordinator: Arc::new(Coordinator::new(&cluster.env, options)),
             leadership: Confirmations::new(LEADER_CONFIRMATION_INTERVAL),
@@ -185,6 +192,7 @@ impl Schemas {
     async fn route(&self, user: &User, call: &Call) -> Reply {
         let request = match route(call)? {
             Route::Constant(json) => return Ok(json.to_owned()),
+            Route::ClusterId => return Ok(self.cluster_id_json()),
             Route::Request(request) => request,
         };
         if let Request::Read(Read::Schema {
@@ -197,6 +205,13 @@ impl Schemas {
         }
 
         self.retry(WAIT_MAX, || Box::pin(self.attempt(user, call, &request))).await
+    }
+
+    /// Tools tell registries apart by it. A cluster has one registry, which has Confluent's default name.
+    fn cluster_id_json(&self) -> String {
+        let clusters =
+            json!({"kafka-cluster": self.cluster_id, "schema-registry-cluster": "schema-registry"});
+        json!({"id": "", "scope": {"path": [], "clusters": clusters}}).to_string()
     }
 
     async fn serve_by_id(&self, user: &User, key: SchemaKey, view: View) -> Reply {

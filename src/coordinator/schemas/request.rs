@@ -10,6 +10,8 @@ use crate::schema::content::{Content, Guid, SchemaKey};
 use crate::schema::model::{Form, IMPORTS_MAX, quoted};
 use crate::schema::rest::{Body, Call, Error, Method, code};
 
+const VERSION: &str =
+    concat!(r#"{"version":""#, env!("CARGO_PKG_VERSION"), r#"","commitId":"unknown"}"#);
 const SUBJECT_BYTES_MAX: usize = 1000;
 /// What Confluent's registry has, and this one does not, by the first segment of its paths.
 const LEFT_OUT: [(&str, &str); 4] = [
@@ -22,6 +24,8 @@ const LEFT_OUT: [(&str, &str); 4] = [
 pub enum Route {
     /// The same in every registry.
     Constant(&'static str),
+    /// Each node knows the id of its cluster.
+    ClusterId,
     Request(Request),
 }
 
@@ -207,6 +211,8 @@ pub fn route(call: &Call) -> Result<Route, Error> {
         (Method::Get, ["schemas", "types"]) => {
             return Ok(Route::Constant(r#"["JSON","PROTOBUF","AVRO"]"#));
         }
+        (Method::Get, ["v1", "metadata", "id"]) => return Ok(Route::ClusterId),
+        (Method::Get, ["v1", "metadata", "version"]) => return Ok(Route::Constant(VERSION)),
         (Method::Get, _) => parts.read(segments)?.map(Request::Read),
         (Method::Post, _) => parts.submission(segments)?.map(Request::Submit),
         (Method::Put | Method::Delete, _) => parts.change(segments)?.map(Request::Change),

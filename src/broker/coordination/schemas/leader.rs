@@ -36,6 +36,7 @@ impl Schemas {
                 let attempt = match route(&call) {
                     Ok(Route::Request(request)) => self.decide(&user, &request).await,
                     Ok(Route::Constant(json)) => Attempt::Final(Ok(json.to_owned())),
+                    Ok(Route::ClusterId) => Attempt::Final(Ok(self.cluster_id_json())),
                     Err(error) => Attempt::Final(Err(error)),
                 };
 
