@@ -2,7 +2,8 @@
 
 Go, Node.js and Java are programs that respond to a line of JSON with another. A request has the registry's `urls`, the
 `topic`, and the schema. With a `value`, the program registers the schema and responds with `bytes` in base64; with
-`bytes`, it responds with the `value`. If the registry fails, it responds with its `status` and an `error`.
+`bytes`, it responds with the `value`. `headers` go with
+`bytes`, and `options` have the names of Java's. If the registry fails, it responds with its `status` and an `error`.
 """
 
 import base64
@@ -53,11 +54,14 @@ class Program:
     def __init__(self, command: list[str]) -> None:
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8")
 
-    def serialize(self, topic: Topic, value: Any) -> Record:
-        return Record(base64.b64decode(self.ask(topic, value=value)["bytes"]))
+    def serialize(self, topic: Topic, value: Any, options: dict[str, Any] | None = None) -> Record:
+        response = self.ask(topic, value=value, options=options or {})
+        headers = [(name, base64.b64decode(header)) for name, header in response.get("headers", [])]
+        return Record(base64.b64decode(response["bytes"]), headers)
 
     def deserialize(self, topic: Topic, record: Record) -> Any:
-        return self.ask(topic, bytes=base64.b64encode(record.value).decode())["value"]
+        headers = [(name, base64.b64encode(header).decode()) for name, header in record.headers]
+        return self.ask(topic, bytes=base64.b64encode(record.value).decode(), headers=headers)["value"]
 
     def ask(self, topic: Topic, **content: Any) -> Any:
         request = {
@@ -91,9 +95,9 @@ def go_command() -> list[str]:
     return [str(program)]
 
 
-def node_command() -> list[str]:
-    subprocess.run(["npm", "install", "--silent", "--no-package-lock", "--no-audit"], cwd=HERE / "node", check=True)
-    return ["node", str(HERE / "node/serializer.js")]
+def node_command(folder: str = "node") -> list[str]:
+    subprocess.run(["npm", "install", "--silent", "--no-package-lock", "--no-audit"], cwd=HERE / folder, check=True)
+    return ["node", str(HERE / folder / "serializer.js")]
 
 
 class Python:
