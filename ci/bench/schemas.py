@@ -1,18 +1,24 @@
 """What the schema registry costs: a look-up by id, a start, validation, and a search of Avro.
 
 Figures that are compared take short turns, and are medians of the node's CPU time. OTTLA=BINARY ci/python ci/bench/schemas.py
+With the argument `batches` it only validates batches of 1 MB, and exits with 1 if one costs more than its target.
 """
 
 import http.client
 import json
+import random
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from brokers import Ottla, free_ports
+from confluent_kafka import KafkaError, Producer
 
 PAIRS = 40
 LOOK_UPS = 1_000
@@ -20,6 +26,21 @@ STORED_SCHEMAS = 100_000
 PRODUCED_RECORDS = 20_000
 SEARCHED_RECORDS = 100_000
 TEXT_FIELDS = ["customer", "country", "item", "note"]
+BATCH_BYTES = 1_000_000
+BATCH_PAIRS = 7
+BATCH_MS_MAX = 50
+# Of a record in a batch, beside its payload: the id of its schema, and the record's own fields.
+RECORD_OVERHEAD_BYTES = 16
+
+
+@dataclass(frozen=True)
+class Load:
+    """A batch that is filled with one valid payload."""
+
+    name: str
+    format: str
+    schema: Any
+    payload: bytes
 
 
 class Node:
@@ -113,12 +134,122 @@ def measure_start(node: Node) -> None:
     print(f"a start with {STORED_SCHEMAS} schemas: {seconds:.2f} s, {node.broker.memory_mib():.0f} MiB")
 
 
+def json_load(name: str, schema: Any, value: Any) -> Load:
+    return Load(name, "json", schema, json.dumps(value, separators=(",", ":")).encode())
+
+
+def ordinary_loads() -> list[Load]:
+    """These should be checked in full."""
+    properties = {
+        "id": {"type": "string", "format": "uuid"},
+        "at": {"type": "string", "format": "date-time"},
+        "email": {"type": "string", "pattern": "^[a-z0-9.]{1,64}@[a-z0-9.]{1,255}$"},
+        "state": {"enum": ["new", "paid", "cancelled"]},
+        "total": {"type": "integer", "minimum": 0},
+        "note": {"type": "string", "maxLength": 200},
+    }
+    order = {
+        "id": "5f0c1a52-7d0e-4b0a-9a44-0c6f3f1d2e7b",
+        "at": "2030-01-31T12:00:00Z",
+        "email": "customer.17@shop.example",
+        "state": "paid",
+        "total": 120,
+        "note": "Please leave the parcel with a neighbour.",
+    }
+    closed = {"type": "object", "properties": properties, "required": list(properties), "additionalProperties": False}
+    proto = 'syntax = "proto3"; message Order { string item = 1; string note = 2; int64 total = 3; }'
+    return [
+        json_load("orders in JSON", closed, order),
+        Load("orders in Avro", "avro", json.loads(order_schema("Order")), b"\x14customer-1" * 4 + b"\x0e"),
+        Load("orders in Protobuf", "protobuf", proto, b"\0\x0a\x06kettle\x12\x0bby the door\x18\x07"),
+    ]
+
+
+def costly_loads() -> list[Load]:
+    """Each spends its budget on another kind of step."""
+    levels = {f"d{level}": {"allOf": [{"$ref": f"#/definitions/d{level + 1}"}] * 2} for level in range(13)}
+    doubling = {"$ref": "#/definitions/d0", "definitions": levels | {"d13": {"type": "integer"}}}
+    letters = "".join(random.Random(1).choices("ab", k=50_000))
+    names = {f"p{number}": 1 for number in range(2_000)}
+    nulls = {"type": "array", "items": "null"}
+    nested = 'syntax = "proto2"; message M { repeated M m = 1; repeated group G = 2 { optional M m = 3; } }'
+
+    def repeated(schema: Any) -> Any:
+        return {"allOf": [schema] * 100}
+
+    return [
+        json_load("the smallest records", {}, 1),
+        json_load("small objects", {}, [{"a": 1}] * 1_000),
+        json_load("fractions", {}, [0.5] * 1_000),
+        json_load("doubling references", doubling, 1),
+        json_load("a union of constants", {"items": {"oneOf": [{"const": f"C{n}"} for n in range(250)]}}, ["C7"] * 300),
+        json_load("a long enum", repeated({"items": {"enum": list(range(1_000))}}), [7] * 1_000),
+        json_load("a pattern with many states", {"not": {"pattern": "[ab]*a[ab]{20}c"}}, letters),
+        json_load("a pattern with large states", {"not": {"pattern": "[ab]*a[ab]{2000}c"}}, letters),
+        json_load("many patterns", {"allOf": [{"pattern": f"^[ab]*$|{n}"} for n in range(1_000)]}, letters[:100]),
+        json_load("formats", repeated({"format": "uri"}), "https://shop.example/a?b"),
+        json_load("decimal steps", repeated({"items": {"multipleOf": 0.01}}), [19.99] * 1_000),
+        json_load("unique items", repeated({"uniqueItems": True}), list(range(10_000))),
+        json_load("many properties", {"allOf": [{"properties": dict.fromkeys(names, True)}] * 20}, names),
+        json_load("a metaschema", {"$ref": "http://json-schema.org/draft-07/schema#"}, {"items": {"type": "string"}}),
+        Load("nulls in Avro", "avro", nulls, b"\xa0\x9c\x01\0"),
+        Load("empty messages in Protobuf", "protobuf", nested, b"\0" + b"\x0a\0\x13\x14" * 1_000),
+    ]
+
+
+def unchecked_records(node: Node) -> int:
+    lines = get(node.console_port, "/metrics").decode().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith("ottla_schema_unchecked_records_total "))
+
+
+def measure_batch(node: Node, producer: Producer, topic: str, load: Load) -> float:
+    """The milliseconds that validation adds to a batch."""
+    text = load.schema if isinstance(load.schema, str) else json.dumps(load.schema)
+    node.run("topic", "create", topic, "-p", "1", "-c", "confluent.value.schema.validation=true", "-c", "schema.validation.mode=payload")
+    node.run("schema", "register", f"{topic}-value", "-", "--format", load.format, given=text.encode())
+    schema_id: int = json.loads(get(node.registry_port, f"/subjects/{topic}-value/versions/1"))["id"]
+    value = b"\0" + schema_id.to_bytes(4) + load.payload
+    count = BATCH_BYTES // (len(load.payload) + RECORD_OVERHEAD_BYTES)
+
+    def send(destination: str) -> float:
+        errors: list[KafkaError | None] = []
+        producer.list_topics(destination)
+        before = node.broker.cpu_seconds()
+        for _ in range(count):
+            producer.produce(destination, value, partition=0, timestamp=1, on_delivery=lambda error, _: errors.append(error))
+        assert producer.flush(120) == 0 and not errors, errors[:1]
+        return float(node.broker.cpu_seconds() - before) * 1e3
+
+    # The first batch also parses the schema.
+    send(topic)
+    unchecked_before = unchecked_records(node)
+    added = statistics.median(send(topic) - send("unvalidated") for _ in range(BATCH_PAIRS))
+    unchecked = (unchecked_records(node) - unchecked_before) / (count * BATCH_PAIRS)
+    print(f"a batch of 1 MB, {load.name}: {added:.1f} ms, {unchecked:.0%} of {count} records not checked", flush=True)
+    return added
+
+
+def measure_batches(node: Node) -> None:
+    node.run("topic", "create", "unvalidated", "-p", "1")
+    one_batch = {"linger.ms": 60_000, "batch.size": 1_040_000, "message.max.bytes": 1_040_000, "batch.num.messages": 1_000_000}
+    producer = Producer({"bootstrap.servers": node.broker.address, "delivery.report.only.error": True, **one_batch})
+
+    loads = [*ordinary_loads(), *costly_loads()]
+    highest = max(measure_batch(node, producer, f"load-{number}", load) for number, load in enumerate(loads))
+    if highest > BATCH_MS_MAX:
+        sys.exit(f"a batch costs {highest:.1f} ms, and the target is {BATCH_MS_MAX} ms")
+
+
 def main() -> None:
-    for measures in [(measure_look_up, measure_validation, measure_search), (measure_start,)]:
+    groups: list[list[Callable[[Node], None]]] = [[measure_look_up, measure_validation, measure_search], [measure_start], [measure_batches]]
+    if sys.argv[1:] not in ([], ["batches"]):
+        sys.exit(__doc__)
+
+    for measures in groups[-1:] if sys.argv[1:] else groups:
         with tempfile.TemporaryDirectory() as directory:
             node = Node(Path(directory))
             try:
-                if measure_start not in measures:
+                if measure_look_up in measures:
                     node.run("schema", "register", "orders-value", "-", given=order_schema("Order").encode())
                 for measure in measures:
                     measure(node)
