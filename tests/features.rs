@@ -3,6 +3,7 @@
 mod harness;
 
 mod backup;
+mod checks;
 mod console;
 mod metrics;
 mod queues;

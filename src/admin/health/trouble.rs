@@ -94,16 +94,21 @@ impl Kind {
         serde_json::json!(self).as_str().expect("a kind is one word").to_owned()
     }
 
-    /// Whether the next node of a rolling restart must wait for its end. A restart makes the others no worse, and
-    /// is the remedy for some.
+    /// Whether the next node of a rolling restart must wait for the end of this trouble.
+    ///
+    /// A restart takes away a voter, a broker and its replicas. It makes no other trouble worse,
+    /// and is the remedy for some. A sick disk counts by the replicas that it puts out of sync.
     pub fn holds_up_restarts(self) -> bool {
-        !matches!(
+        matches!(
             self,
-            Kind::BackupOptions
-                | Kind::StoreDamaged
-                | Kind::TransactionBlocked
-                | Kind::CompactionFailing
-                | Kind::CertificateExpiring
+            Kind::Quorum
+                | Kind::BrokerDown
+                | Kind::VoterDown
+                | Kind::Offline
+                | Kind::UnderMinIsr
+                | Kind::Unreplicated
+                | Kind::ReplicaDamaged
+                | Kind::UnderReplicated
         )
     }
 
