@@ -147,6 +147,10 @@ impl Survey {
         cluster::active(&self.brokers).any(|id| id == node) && !self.unreachable.contains_key(&node)
     }
 
+    pub fn is_fenced(&self, node: i32) -> bool {
+        self.brokers.iter().any(|broker| broker.id == node && broker.is_fenced)
+    }
+
     /// Whether it is a broker, a voter or an observer of the quorum.
     pub fn has_node(&self, node: i32) -> bool {
         let observers = self.quorum.iter().flat_map(|quorum| &quorum.state.observers);

@@ -18,3 +18,21 @@ fn the_gate_of_a_restart_does_not_wait_for_a_store_that_the_restart_would_fix() 
     health().fails(CHECK_FAILED, "not healthy");
     assert!(machine.run("cluster health --wait=60s").contains("store_unusable"));
 }
+
+#[test]
+fn a_broker_that_does_not_answer_the_operator_is_judged_by_the_metadata() {
+    let [one, _two] = Machine::cluster("");
+    one.run("topic create orders --partitions 1 --replication-factor 2");
+    one.run("cluster health --wait=60s");
+
+    // Only one address may connect to broker 2 from now on, and no client has it.
+    let only_one = "max.connections.per.ip=0 max.connections.per.ip.overrides=127.255.0.1:9";
+    one.run(&format!("config set --broker 2 {only_one}"));
+    eventually("broker 2 is unreachable", || one.run("cluster describe").contains("unreachable"));
+    one.run("cluster can-stop 2");
+
+    one.run("config set --topic orders min.insync.replicas=2");
+    let refusal = one.try_run("cluster can-stop 2");
+    assert!(refusal.stdout.contains("under_min_isr"), "{refusal:?}");
+    refusal.fails(CHECK_FAILED, "must not be stopped");
+}

@@ -64,6 +64,31 @@ impl Machine {
         machine
     }
 
+    /// The flags for node `id` of a cluster. Its quorum is for the caller to name.
+    pub fn flags_of_node(&self, id: usize, roles: &str) -> String {
+        let mut listeners = format!("PLAINTEXT://{}", self.address());
+        if roles.contains("controller") {
+            listeners += &format!(",CONTROLLER://{}", self.controller_address());
+        }
+        format!(
+            "--data-dir data -D node.id={id} -D process.roles={roles} -D listeners={listeners} \
+             -D controller.listener.names=CONTROLLER"
+        )
+    }
+
+    /// Node 1 is the only voter, and the others are only brokers.
+    pub fn cluster<const N: usize>(flags: &str) -> [Machine; N] {
+        let mut machines: [Machine; N] = std::array::from_fn(|_| Machine::new());
+        let voters = format!("-D controller.quorum.voters=1@{}", machines[0].controller_address());
+
+        for (id, machine) in (1..).zip(&mut machines) {
+            let roles = if id == 1 { "broker,controller" } else { "broker" };
+            let own = machine.flags_of_node(id, roles);
+            machine.serve(&format!("{own} {voters} --cluster-id several {flags}"));
+        }
+        machines
+    }
+
     /// Starts a node without logins on the directory `data`.
     pub fn start(&mut self, flags: &str) {
         self.serve(&format!("--listen {} --data-dir data {flags}", self.address()));
@@ -92,6 +117,10 @@ impl Machine {
 
     pub fn address(&self) -> String {
         format!("{}:{}", self.host, first_port())
+    }
+
+    pub fn controller_address(&self) -> String {
+        format!("{}:{}", self.host, first_port() + 1)
     }
 
     pub fn connect(&self) -> Wire {

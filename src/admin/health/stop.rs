@@ -1,4 +1,7 @@
 //! What would go wrong if a node stopped now: the gate of a rolling restart.
+//!
+//! **Invariant.** The metadata alone says what the stop takes away. A broker that does not answer
+//! this client may serve all others, so a failed probe only makes the verdict stricter.
 
 use std::collections::BTreeMap;
 
@@ -38,9 +41,17 @@ impl Stop {
         }
 
         troubles.extend(self.of_quorum(survey));
+
+        // The controller has taken all work from a fenced broker.
+        if survey.is_fenced(node) {
+            return Ok(health);
+        }
+
         troubles.extend(self.of_partitions(admin, survey, &hosted).await?);
         if survey.is_up(node) {
             troubles.extend(self.of_hidden(admin, survey, partitions).await?);
+        } else if survey.unreachable.contains_key(&node) || !hosted.is_empty() {
+            troubles.extend(self.of_unreachable(admin, survey).await);
         }
         Ok(health)
     }
@@ -74,7 +85,7 @@ impl Stop {
             let replication = Replication {
                 replicas: partition.replicas.len(),
                 isr: partition.isr.clone(),
-                min_isr: min_isr.unwrap_or(1),
+                min_isr: min_isr.unwrap_or(partition.replicas.len()),
             };
             if let Some(kind) = self.impact(&replication, &|id| survey.is_up(id)) {
                 affected.entry(kind).or_default().push(partition.name());
@@ -117,10 +128,26 @@ impl Stop {
         Ok(troubles.collect())
     }
 
-    /// What a partition loses. A broker that is down may still be in the ISR, and does not count.
+    /// Only the broker itself counts its replicas in hidden topics. Without its answer, another
+    /// broker must confirm that no topic is hidden.
+    async fn of_unreachable(self, admin: &Admin, survey: &Survey) -> Option<Trouble> {
+        let reports = reports(admin, &Vec::from_iter(survey.up())).await;
+        if reports.values().flatten().flatten().any(|report| !report.hides_topics) {
+            return None;
+        }
+
+        let detail = format!(
+            "broker {} does not answer, and may serve topics that the user may not describe",
+            self.node
+        );
+        Some(Trouble::new(Kind::BrokerDown, detail).on(self.node))
+    }
+
+    /// What a partition loses. Another broker that is down may still be in the ISR, and does not
+    /// count.
     fn impact(self, partition: &Replication, is_up: &dyn Fn(i32) -> bool) -> Option<Kind> {
         let others = partition.isr.iter().filter(|&&id| id != self.node && is_up(id)).count();
-        if !partition.isr.contains(&self.node) || !is_up(self.node) {
+        if !partition.isr.contains(&self.node) {
             None
         } else if partition.replicas == 1 {
             (!self.accepts_unreplicated).then_some(Kind::Unreplicated)
@@ -153,6 +180,7 @@ mod tests {
         assert_eq!(of(3, &[1, 2, 3], 2, 0), None);
         assert_eq!(of(3, &[1, 2], 2, 0), Some(Kind::UnderMinIsr));
         assert_eq!(of(3, &[1, 2, 3], 2, 3), Some(Kind::UnderMinIsr), "not fenced yet");
+        assert_eq!(of(3, &[1, 2], 2, 1), Some(Kind::UnderMinIsr), "it may serve other clients");
         assert_eq!(of(3, &[1, 2], 1, 2), Some(Kind::Offline));
         assert_eq!(of(3, &[2], 2, 0), None, "it is out of sync anyway");
         assert_eq!(of(2, &[1, 2], 2, 0), Some(Kind::UnderMinIsr));
