@@ -85,9 +85,8 @@ impl Survey {
         let first = self.voters().to_vec();
         self.live_voters = first
             .iter()
-            .filter(|voter| self.is_up(voter.replica_id) && self.has_fetched_lately(voter))
+            .filter(|voter| voter.replica_id == leader || self.answers_as_broker(voter))
             .map(|voter| voter.replica_id)
-            .chain([leader])
             .cold_collect();
 
         let deadline = admin.now().after(FETCH_INTERVAL_MAX);
@@ -106,6 +105,16 @@ impl Survey {
             }
             self.quorum = Some(later);
         }
+    }
+
+    /// A node that has come back on a new disk answers under the id of the voter, and has no vote.
+    fn answers_as_broker(&self, voter: &ReplicaState) -> bool {
+        let mut observers = self.quorum.iter().flat_map(|quorum| &quorum.state.observers);
+        let has_successor = observers.any(|observer| {
+            observer.replica_id == voter.replica_id
+                && observer.last_fetch_timestamp >= voter.last_fetch_timestamp
+        });
+        self.is_up(voter.replica_id) && self.has_fetched_lately(voter) && !has_successor
     }
 
     fn is_settled(&self, voter: i32) -> bool {
@@ -172,5 +181,44 @@ impl Survey {
             (false, true) => "unreachable",
             (false, false) => "active",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::messages::describe_quorum_response::PartitionData;
+
+    fn fetched(replica_id: i32, last_fetch_timestamp: i64) -> ReplicaState {
+        ReplicaState { replica_id, last_fetch_timestamp, ..ReplicaState::default() }
+    }
+
+    fn with_observer(observer: ReplicaState) -> Survey {
+        let state = PartitionData {
+            leader_id: 1,
+            current_voters: vec![fetched(1, 9000), fetched(2, 8000)],
+            observers: vec![observer],
+            ..PartitionData::default()
+        };
+        let broker = RegisteredBroker { id: 2, address: "b".into(), rack: None, is_fenced: false };
+        Survey {
+            cluster_id: String::new(),
+            brokers: vec![broker],
+            unreachable: BTreeMap::new(),
+            quorum: Some(Quorum { state, nodes: Vec::new() }),
+            undisclosed: None,
+            live_voters: BTreeSet::new(),
+            backup_age_ms: None,
+            is_backup_behind: false,
+        }
+    }
+
+    #[test]
+    fn a_broker_on_a_new_disk_does_not_stand_for_the_voter_of_its_old_one() {
+        let voter = fetched(2, 8000);
+
+        assert!(!with_observer(fetched(2, 8900)).answers_as_broker(&voter));
+        assert!(with_observer(fetched(2, 100)).answers_as_broker(&voter), "a former disk");
+        assert!(with_observer(fetched(3, 8900)).answers_as_broker(&voter));
     }
 }
