@@ -20,6 +20,7 @@ pub mod trouble;
 
 /// Only the controller knows reassignments, and it may be down.
 const CONTROLLER_WAIT_MAX: Duration = Duration::from_secs(2);
+const OUT_OF_SYNC: &str = "with a replica out of sync";
 
 pub struct Health {
     pub survey: Survey,
@@ -183,18 +184,25 @@ impl Health {
             "without a leader that responds",
             offline,
         ));
-        self.troubles.extend(Trouble::of_partitions(
-            Kind::UnderReplicated,
-            "with a replica out of sync",
-            lacking,
-        ));
+        self.troubles.extend(Trouble::of_partitions(Kind::UnderReplicated, OUT_OF_SYNC, lacking));
+    }
+
+    /// Each broker counts for the whole cluster. Their metadata may differ, so the worst counts.
+    fn check_hidden(&mut self, reports: &[&Report]) {
+        let hidden = Vec::from_iter(reports.iter().filter_map(|report| report.hidden_faults));
+        if hidden.is_empty() && reports.iter().any(|report| report.hides_topics) {
+            let line = "some topics are not checked: that needs Describe on all topics";
+            self.warnings.push(line.to_owned());
+        }
+
+        let offline = hidden.iter().map(|faults| faults.offline).max().unwrap_or(0);
+        let lacking = hidden.iter().map(|faults| faults.under_replicated).max().unwrap_or(0);
+        self.troubles.extend(Trouble::of_hidden(Kind::Offline, "without a leader", offline));
+        self.troubles.extend(Trouble::of_hidden(Kind::UnderReplicated, OUT_OF_SYNC, lacking));
     }
 
     fn add_reports(&mut self, reports: Responses<Option<Report>>) {
-        if reports.values().flatten().flatten().any(|report| report.hides_topics) {
-            self.warnings
-                .push("some topics are not checked: that needs Describe on all topics".to_owned());
-        }
+        self.check_hidden(&Vec::from_iter(reports.values().flatten().flatten()));
 
         for (node, report) in reports {
             let troubles = match report {
@@ -236,11 +244,17 @@ impl Health {
 pub async fn reports(admin: &Admin, brokers: &[i32]) -> Responses<Option<Report>> {
     let requests = Vec::from_iter(brokers.iter().map(|&node| (node, Report::request(node))));
     let responses = admin.call_each(requests).await;
-    responses.into_iter().map(|(node, response)| (node, response.map(read_report))).cold_collect()
+    responses
+        .into_iter()
+        .map(|(node, response)| (node, response.and_then(read_report)))
+        .cold_collect()
 }
 
-fn read_report(response: DescribeConfigsResponse) -> Option<Report> {
+/// A report that cannot be read is an error, because it may name trouble.
+fn read_report(response: DescribeConfigsResponse) -> Result<Option<Report>, Error> {
     let mut options = response.results.into_iter().flat_map(|result| result.configs);
-    let text = options.find(|option| option.name == REPORT_KEY)?.value?;
-    serde_json::from_str(&text).ok()
+    let text = options.find(|option| option.name == REPORT_KEY).and_then(|option| option.value);
+
+    let report = text.map(|text| serde_json::from_str(&text)).transpose();
+    report.map_err(|error| Error::Unavailable(format!("its report cannot be read: {error}")))
 }

@@ -36,3 +36,28 @@ fn a_broker_that_does_not_answer_the_operator_is_judged_by_the_metadata() {
     assert!(refusal.stdout.contains("under_min_isr"), "{refusal:?}");
     refusal.fails(CHECK_FAILED, "must not be stopped");
 }
+
+/// All clients are the same user here, who may do everything but see the topics that it denies.
+const OPEN_ACLS: &str = "-D allow.everyone.if.no.acl.found=true \
+    -D authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+
+fn hide(machine: &Machine, topic: &str) {
+    machine.run(&format!("acl deny --user ANONYMOUS --operation describe --topic {topic}"));
+    eventually("the topic is hidden", || !machine.run("topic list").contains(topic));
+}
+
+#[test]
+fn health_fails_for_a_hidden_topic_without_a_leader() {
+    let [one, mut two] = Machine::cluster(OPEN_ACLS);
+    one.run("topic create secret --partitions 2 --replication-factor 1");
+    hide(&one, "secret");
+    one.run("cluster health --wait=60s");
+
+    two.kill();
+    eventually("broker 2 is fenced", || one.try_run("cluster unregister 2 --yes").code == Some(0));
+
+    let health = one.try_run("cluster health");
+    assert!(health.stdout.contains("1 partition without a leader, in topics"), "{health:?}");
+    assert!(!health.stdout.contains("secret"), "{health:?}");
+    health.fails(CHECK_FAILED, "not healthy");
+}

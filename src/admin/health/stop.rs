@@ -9,7 +9,6 @@ use super::trouble::{Kind, Replication, Trouble};
 use super::{Health, reports};
 use crate::cluster::Partition;
 use crate::survey::Survey;
-use crate::words::plural;
 use crate::{Admin, Error, disks, options};
 
 pub const MIN_ISR: &str = "min.insync.replicas";
@@ -117,14 +116,9 @@ impl Stop {
             }
         }
 
-        let troubles = affected.into_iter().map(|(kind, count)| {
-            let detail = format!(
-                "{} {}, in topics that the user may not describe",
-                plural(count, "partition"),
-                outcome(kind)
-            );
-            Trouble { count, ..Trouble::new(kind, detail) }
-        });
+        let troubles = affected
+            .into_iter()
+            .filter_map(|(kind, count)| Trouble::of_hidden(kind, outcome(kind), count));
         Ok(troubles.collect())
     }
 

@@ -64,6 +64,16 @@ pub struct Report {
     pub hides_topics: bool,
     /// The partitions of those topics on this broker: how many there are of each kind. `None` from an earlier release.
     pub hidden_partitions: Option<Vec<(Replication, usize)>>,
+    /// The partitions of those topics in the whole cluster that are in trouble. `None` from an
+    /// earlier release.
+    pub hidden_faults: Option<HiddenFaults>,
+}
+
+/// Numbers of partitions.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct HiddenFaults {
+    pub offline: usize,
+    pub under_replicated: usize,
 }
 
 /// What decides whether a partition can do without a broker.
@@ -172,6 +182,13 @@ impl Trouble {
     pub fn of_partitions(kind: Kind, what: &str, names: Vec<String>) -> Option<Trouble> {
         let count = names.len();
         let detail = format!("{} {what}: {}", plural(count, "partition"), examples(names));
+        (count > 0).then(|| Trouble { count, ..Trouble::new(kind, detail) })
+    }
+
+    /// As `of_partitions`, for partitions whose names the user may not see.
+    pub(super) fn of_hidden(kind: Kind, what: &str, count: usize) -> Option<Trouble> {
+        let partitions = plural(count, "partition");
+        let detail = format!("{partitions} {what}, in topics that the user may not describe");
         (count > 0).then(|| Trouble { count, ..Trouble::new(kind, detail) })
     }
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::admin::health::is_under_replicated;
 use crate::admin::health::stop::MIN_ISR;
-use crate::admin::health::trouble::{REPORT_KEY, Replication, Report};
+use crate::admin::health::trouble::{HiddenFaults, REPORT_KEY, Replication, Report};
 use crate::api::RequestContext;
 use crate::broker::trouble;
 use crate::metadata::authorizer::Access;
@@ -12,6 +13,7 @@ use crate::protocol::messages::describe_configs_response::{
 };
 use crate::protocol::wire::Text;
 use crate::security::acl::Operation;
+use crate::types::NodeId;
 
 const HIDDEN: &str = "(hidden without DescribeConfigs on the cluster)";
 
@@ -38,16 +40,28 @@ pub(super) async fn serve(ctx: &RequestContext, access: Access) -> DescribeConfi
     DescribeConfigsResponse { results: vec![result], ..DescribeConfigsResponse::default() }
 }
 
-/// So a user without a right to all topics can still be sure that this broker may stop.
+/// So a user without a right to all topics can still be sure that the cluster is healthy, and that
+/// this broker may stop.
 fn add_hidden(ctx: &RequestContext, access: &Access, report: &mut Report) {
     let image = ctx.broker.image();
     let settings = ctx.broker.settings();
     let mut counts = BTreeMap::<Replication, usize>::new();
+    let mut faults = HiddenFaults::default();
 
     for topic in
         image.topics.values().filter(|topic| !access.allows_topic(Operation::Describe, &topic.name))
     {
         report.hides_topics = true;
+        for partition in topic.partitions.values() {
+            let is_alive = |node: NodeId| image.broker(node).is_some_and(|broker| !broker.fenced);
+            let in_sync = partition.isr.iter().filter(|node| is_alive(**node)).count();
+            let adding = partition.adding_replicas.len();
+
+            faults.offline += usize::from(!partition.serving_leader().is_some_and(is_alive));
+            faults.under_replicated +=
+                usize::from(is_under_replicated(partition.replicas.len(), in_sync, adding));
+        }
+
         let own_min_isr =
             image.topic_config(&topic.name, MIN_ISR).and_then(|value| value.trim().parse().ok());
         let min_isr = own_min_isr.unwrap_or(settings.config.min_insync_replicas as usize);
@@ -63,6 +77,7 @@ fn add_hidden(ctx: &RequestContext, access: &Access, report: &mut Report) {
         }
     }
     report.hidden_partitions = Some(Vec::from_iter(counts));
+    report.hidden_faults = Some(faults);
 }
 
 /// They name URLs and listeners.

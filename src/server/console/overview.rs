@@ -54,7 +54,7 @@ pub(super) async fn describe(cluster: &Cluster) -> Outcome<Overview> {
     let disks = brokers::disks(cluster, &survey).await;
 
     let count = |kind| {
-        troubles.iter().find(|trouble| trouble.kind == kind).map_or(0, |trouble| trouble.count)
+        troubles.iter().filter(|trouble| trouble.kind == kind).map(|trouble| trouble.count).sum()
     };
     let mut overview = Overview {
         problems: troubles.iter().filter_map(|trouble| in_short(trouble, &troubles)).collect(),
