@@ -17,7 +17,7 @@
 //! 3. Each kind of resource has a file: `topics`, `options`, `groups`, `queues`, `transactions`,
 //!    `acls`, `users`, `quotas` and `schemas`.
 //! 4. `reassignment` plans and carries out moves of replicas, and `voters` changes the quorum.
-//!    `survey` finds out which nodes are up.
+//!    `survey` finds out which nodes are up, and `visibility` whether topics are hidden.
 //! 5. `health` joins what the metadata shows with what each broker reports (`broker/trouble`).
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types))]
@@ -64,6 +64,7 @@ pub mod survey;
 pub mod topics;
 pub mod transactions;
 pub mod users;
+pub mod visibility;
 pub mod voters;
 pub mod words;
 

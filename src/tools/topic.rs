@@ -8,6 +8,7 @@ use ottla_admin::health::Adding;
 use ottla_admin::options::Resource;
 use ottla_admin::options::effect::TopicChange;
 use ottla_admin::topics::{Creation, NewTopic};
+use ottla_admin::visibility;
 use ottla_base::types::cold::ColdSort;
 use ottla_client::client::offsets::LogRanges;
 use ottla_protocol::error::ErrorCode;
@@ -320,6 +321,7 @@ struct DescribedPartition {
 
 impl Describe {
     async fn run(mut self, mut session: Session) -> Result<(), Failure> {
+        let checks_all_topics = self.exit_code && self.names.is_empty();
         if self.regex {
             let internal = self.internal || self.under_replicated || self.unavailable;
             self.names =
@@ -366,6 +368,11 @@ impl Describe {
             Some(error) => {
                 output::warn(&format!("a leader gave no offsets: {error}"));
                 Ok(())
+            }
+            None if checks_all_topics => {
+                let advice = "Name the topics, or check the visible ones with --regex '.*'";
+                let checked = visibility::check_sees_all_topics(&session.admin, advice).await;
+                checked.or_fail("the check is incomplete")
             }
             None => Ok(()),
         }

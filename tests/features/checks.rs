@@ -61,3 +61,23 @@ fn health_fails_for_a_hidden_topic_without_a_leader() {
     assert!(!health.stdout.contains("secret"), "{health:?}");
     health.fails(CHECK_FAILED, "not healthy");
 }
+
+#[test]
+fn a_check_of_all_topics_does_not_pass_while_one_is_hidden() {
+    const NOT_ALLOWED: i32 = 6;
+
+    let machine = Machine::with_open_node(OPEN_ACLS);
+    machine.run("topic create orders");
+    machine.run("topic create secret");
+    let checks = ["topic describe --unavailable --exit-code", "txn find-hanging"];
+    for check in checks {
+        machine.run(check);
+    }
+
+    hide(&machine, "secret");
+    for check in checks {
+        machine.try_run(check).fails(NOT_ALLOWED, "Name the topics");
+        machine.run(&format!("{check} orders"));
+    }
+    machine.run("topic describe --unavailable --exit-code --regex .*");
+}

@@ -14,11 +14,9 @@ use crate::protocol::error::ErrorCode;
 use crate::quorum::NO_LEADER;
 use crate::survey::Survey;
 use crate::types::cold::{ColdCollect, ColdSort};
+use crate::visibility::ANY_TOPIC;
 use crate::words::{examples, joined, plural};
 use crate::{Admin, Error};
-
-/// No rule names this topic, so only a user who may describe all topics learns that it does not exist.
-const ANY_TOPIC: &str = "-any-topic-";
 
 pub struct Layout {
     pub survey: Survey,

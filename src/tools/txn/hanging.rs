@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use ottla_admin::only;
 use ottla_admin::transactions::hanging::{self, Search};
 use ottla_admin::words::plural;
+use ottla_admin::{only, visibility};
 use ottla_config::config::unit::duration;
 
 use crate::failure::Failure;
@@ -49,6 +49,11 @@ impl Find {
 
         session.output.rows(&COLUMNS, &found)?;
         if found.is_empty() {
+            if self.topics.is_empty() {
+                let advice = "Name the topics to search";
+                let checked = visibility::check_sees_all_topics(&session.admin, advice).await;
+                checked.or_fail("the search is incomplete")?;
+            }
             return session.output.text("no transaction hangs");
         }
         let line = format!(
