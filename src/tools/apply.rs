@@ -20,9 +20,9 @@ use serde::Serialize;
 use self::file::Wanted;
 use super::config::{self, Changes};
 use super::failure::Failure;
-use super::progress;
 use super::refusal::{CHECK_FAILED, CONFLICT, OrFail, Tally, check, failed};
 use super::session::{Caution, Flags, Session};
+use super::{freshness, progress};
 
 mod file;
 
@@ -96,7 +96,7 @@ pub async fn run(mut session: Session, arguments: Arguments) -> Result<(), Failu
     }
     steps.retain(|step| !step.rows.is_empty());
     if steps.is_empty() {
-        return session.output.text("the topics are as the file says");
+        return freshness::nothing_to_do(&mut session, "the topics are as the file says").await;
     }
     // So a mistake in the last topic changes none.
     for step in &steps {

@@ -11,6 +11,15 @@ pub fn stale() -> Failure {
     Failure::Request { code: NO_ANSWER, line }
 }
 
+/// Says that nothing is to be done. No change has shown that the metadata is current, so that is
+/// checked here.
+pub async fn nothing_to_do(session: &mut Session, line: &str) -> Result<(), Failure> {
+    if is_stale(&session.admin).await {
+        return Err(stale());
+    }
+    session.output.text(line)
+}
+
 /// Runs a command. One that `only_shows` what brokers know fails after its output if that may be stale.
 pub async fn guard(
     session: Session,

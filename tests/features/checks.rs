@@ -5,6 +5,7 @@ use std::fs;
 use super::harness::Machine;
 use crate::single_broker::harness::eventually;
 
+const NO_ANSWER: i32 = 5;
 const CHECK_FAILED: i32 = 10;
 
 #[test]
@@ -19,16 +20,20 @@ fn the_gate_of_a_restart_does_not_wait_for_a_store_that_the_restart_would_fix() 
     assert!(machine.run("cluster health --wait=60s").contains("store_unusable"));
 }
 
+/// Only one address may connect to broker 2 from now on, and no client has it.
+fn shut_out_of_broker_2(one: &Machine) {
+    let only_one = "max.connections.per.ip=0 max.connections.per.ip.overrides=127.255.0.1:9";
+    one.run(&format!("config set --broker 2 {only_one}"));
+    eventually("broker 2 is unreachable", || one.run("cluster describe").contains("unreachable"));
+}
+
 #[test]
 fn a_broker_that_does_not_answer_the_operator_is_judged_by_the_metadata() {
     let [one, _two] = Machine::cluster("");
     one.run("topic create orders --partitions 1 --replication-factor 2");
     one.run("cluster health --wait=60s");
 
-    // Only one address may connect to broker 2 from now on, and no client has it.
-    let only_one = "max.connections.per.ip=0 max.connections.per.ip.overrides=127.255.0.1:9";
-    one.run(&format!("config set --broker 2 {only_one}"));
-    eventually("broker 2 is unreachable", || one.run("cluster describe").contains("unreachable"));
+    shut_out_of_broker_2(&one);
     one.run("cluster can-stop 2");
 
     one.run("config set --topic orders min.insync.replicas=2");
@@ -80,4 +85,20 @@ fn a_check_of_all_topics_does_not_pass_while_one_is_hidden() {
         machine.run(&format!("{check} orders"));
     }
     machine.run("topic describe --unavailable --exit-code --regex .*");
+}
+
+#[test]
+fn a_broker_without_a_quorum_does_not_confirm_that_nothing_is_to_be_done() {
+    let [mut one, two] = Machine::cluster("");
+    fs::write(two.path("topics.toml"), "[topics.orders]\npartitions = 1\n").unwrap();
+    two.run("apply -f topics.toml");
+    let commands = ["apply -f topics.toml --exit-code", "cluster elect", "cluster upgrade"];
+    for command in commands {
+        two.run(command);
+    }
+
+    one.kill();
+    for command in commands {
+        two.try_run(&format!("{command} --timeout 1s")).fails(NO_ANSWER, "error: ");
+    }
 }

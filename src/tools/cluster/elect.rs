@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::reassignments::conclude;
 use crate::failure::Failure;
+use crate::freshness;
 use crate::partitions::{self, Selection, selection};
 use crate::refusal::OrFail;
 use crate::session::{Caution, Session};
@@ -41,7 +42,7 @@ impl Arguments {
         let mut due = partitions::selected(&session.admin, &self.topics, WHAT).await?;
         due.retain(|partition| election.is_due(partition));
         if due.is_empty() {
-            return session.output.text("no election is needed");
+            return freshness::nothing_to_do(session, "no election is needed").await;
         }
 
         let count = plural(due.len(), "partition");

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::escape::quoted;
 use crate::failure::Failure;
+use crate::freshness;
 use crate::refusal::{NOT_FOUND, check, failed};
 use crate::session::{Caution, Session};
 
@@ -93,7 +94,8 @@ impl Upgrade {
             }));
         }
         if changes.is_empty() {
-            return session.output.text("the features are at these levels already");
+            return freshness::nothing_to_do(session, "the features are at these levels already")
+                .await;
         }
         send(session, &changes, true, what).await?;
         let named: Vec<_> =
