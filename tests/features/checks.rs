@@ -102,3 +102,17 @@ fn a_broker_without_a_quorum_does_not_confirm_that_nothing_is_to_be_done() {
         two.try_run(&format!("{command} --timeout 1s")).fails(NO_ANSWER, "error: ");
     }
 }
+
+#[test]
+fn a_log_is_not_verified_by_a_checkpoint_that_cannot_be_read() {
+    let mut machine = Machine::with_open_node("");
+    machine.run("topic create orders");
+    machine.pipe("one\n", "produce orders").succeeds();
+    machine.kill();
+    machine.run("log verify data");
+
+    fs::write(machine.path("data/recovery-point-offset-checkpoint"), "0\n1\norders 0").unwrap();
+    let verified = machine.try_run("log verify data");
+    assert!(verified.stdout.contains("recovery-point-offset-checkpoint"), "{verified:?}");
+    verified.fails(CHECK_FAILED, "corrupt");
+}

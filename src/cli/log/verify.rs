@@ -35,9 +35,9 @@ struct Report {
     problem: Option<String>,
 }
 
-/// The recovery points of the log directory that was read last.
+/// The recovery points of the log directory that was read last, or why they cannot be read.
 #[derive(Default)]
-struct RecoveryPoints(Option<(PathBuf, Option<Offsets>)>);
+struct RecoveryPoints(Option<(PathBuf, Result<Offsets, String>)>);
 
 pub fn run(paths: &[PathBuf], output: &mut Printer) -> Result<(), Failure> {
     let logs = segment::find(paths)?;
@@ -59,20 +59,35 @@ pub fn run(paths: &[PathBuf], output: &mut Printer) -> Result<(), Failure> {
 }
 
 impl RecoveryPoints {
-    /// Everything below was synced.
-    fn of(&mut self, log: &Path) -> Option<i64> {
+    /// Everything below was synced. `None` if no checkpoint has this log.
+    fn of(&mut self, log: &Path) -> Option<Result<i64, String>> {
         let log = log.canonicalize().ok()?;
         let (name, directory) = (TopicPartition::parse(log.file_name()?.to_str()?)?, log.parent()?);
         if self.0.as_ref().is_none_or(|(known, _)| known != directory) {
-            let text =
-                fs::read_to_string(directory.join(OffsetCheckpoint::RecoveryPoint.file_name()));
-            self.0 = Some((directory.to_owned(), text.ok().and_then(|it| parse_offsets(&it).ok())));
+            self.0 = Some((directory.to_owned(), read_recovery_points(directory)));
         }
-        Some(self.0.as_ref()?.1.as_ref()?.get(&name)?.0)
+
+        match &self.0.as_ref()?.1 {
+            Ok(points) => points.get(&name).map(|point| Ok(point.0)),
+            Err(problem) => Some(Err(problem.clone())),
+        }
     }
 }
 
-fn verify(log: &Log, synced_end: Option<i64>, bar: &ProgressBar) -> Result<Report, Failure> {
+/// A log that was copied elsewhere has no checkpoint beside it.
+fn read_recovery_points(directory: &Path) -> Result<Offsets, String> {
+    match fs::read_to_string(directory.join(OffsetCheckpoint::RecoveryPoint.file_name())) {
+        Ok(text) => parse_offsets(&text).map_err(|error| error.to_string()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Offsets::new()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn verify(
+    log: &Log,
+    synced_end: Option<Result<i64, String>>,
+    bar: &ProgressBar,
+) -> Result<Report, Failure> {
     let mut report =
         Report { log: log.path.display().to_string(), state: "ok", ..Report::default() };
     for (at, path) in log.segments.iter().enumerate() {
@@ -92,10 +107,19 @@ fn verify(log: &Log, synced_end: Option<i64>, bar: &ProgressBar) -> Result<Repor
             read => read.map_err(unreadable(path))?,
         }
     }
-    if let Some(end) = synced_end.filter(|&end| end > report.end_offset) {
-        let problem =
-            format!("it ends at offset {}, and was synced up to {end}", report.end_offset);
-        report.fail(CORRUPT, &log.path, problem);
+
+    match synced_end {
+        Some(Ok(end)) if end > report.end_offset => {
+            let problem =
+                format!("it ends at offset {}, and was synced up to {end}", report.end_offset);
+            report.fail(CORRUPT, &log.path, problem);
+        }
+        Some(Err(why)) => {
+            let file = Path::new(OffsetCheckpoint::RecoveryPoint.file_name());
+            let problem = format!("{why}, so it is unknown whether the log has lost its end");
+            report.fail(CORRUPT, file, problem);
+        }
+        Some(Ok(_)) | None => {}
     }
     Ok(report)
 }
