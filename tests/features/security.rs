@@ -1,7 +1,10 @@
 //! TLS, logins and ACLs.
 
+use std::fs;
+
 use ottla::protocol::messages::api_versions_request::ApiVersionsRequest;
 use ottla::protocol::messages::metadata_request::MetadataRequest;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 use super::harness::{ADMIN, Machine};
 use crate::single_broker::harness::addresses::{first_port, new_host};
@@ -97,4 +100,43 @@ fn a_user_may_do_only_what_an_acl_allows() {
 
     let is_audit = |line: &str| line.contains("audit: refused") && line.contains("User:shop");
     eventually("the refusal is logged", || machine.read("node.err").lines().any(is_audit));
+}
+
+/// A certificate that ends at the start of this year.
+fn until_year(name: &str, year: i32, is_ca: IsCa) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.not_after = rcgen::date_time_ymd(year, 1, 1);
+    params.is_ca = is_ca;
+    params
+}
+
+#[test]
+fn a_certificate_ends_with_the_first_authority_up_to_the_trusted_one() {
+    let authority = |name, year| until_year(name, year, IsCa::Ca(BasicConstraints::Unconstrained));
+    let key = || KeyPair::generate().unwrap();
+    let root = CertifiedIssuer::self_signed(authority("root", 2010), key()).unwrap();
+    let issuer = CertifiedIssuer::signed_by(authority("issuer", 2020), key(), &root).unwrap();
+    let own_key = key();
+    let own = until_year("node", 2200, IsCa::NoCa).signed_by(&own_key, &issuer).unwrap();
+
+    for (trusted, year) in [(issuer.pem(), 2020), (root.pem(), 2010)] {
+        let mut machine = Machine::new();
+        let keystore = [own_key.serialize_pem(), own.pem(), issuer.pem(), root.pem()].concat();
+        fs::write(machine.path("node.pem"), keystore).unwrap();
+        fs::write(machine.path("ca.pem"), trusted).unwrap();
+        machine.serve(&format!(
+            "-D listeners=PLAINTEXT://{},SSL://{} -D ssl.keystore.location=node.pem \
+             -D ssl.keystore.type=PEM -D ssl.truststore.location=ca.pem -D ssl.truststore.type=PEM",
+            machine.address(),
+            machine.controller_address(),
+        ));
+
+        let end = rcgen::date_time_ymd(year, 1, 1).unix_timestamp();
+        let sample =
+            format!("ottla_certificate_expiry_timestamp_seconds{{listener=\"SSL\"}} {end}");
+        assert!(machine.get("/metrics").body.contains(&sample), "{sample}");
+        let health = machine.try_run("cluster health");
+        assert!(health.stdout.contains("an authority above the certificate"), "{health:?}");
+    }
 }

@@ -445,7 +445,8 @@ fn report(listener: &str, usage: &Usage, credentials: &Credentials, now_ms: i64)
              nsCertType is not for clients"
         );
     }
-    match credentials.summary().map(|it| (it.expires_at - now_ms / 1000).div_euclid(DAY)) {
+    let days_left = |validity: Validity| (validity.not_after - now_ms / 1000).div_euclid(DAY);
+    match credentials.validity().map(days_left) {
         Some(..0) => warn!(listener, "the certificate has expired"),
         Some(days @ 0..7) => warn!(listener, days, "the certificate expires soon"),
         _ => {}

@@ -119,10 +119,10 @@ fn of_certificate(listener: &str, validity: Validity, now: i64) -> Option<Troubl
         }
         _ => return None,
     };
-    Some(Trouble::new(
-        Kind::CertificateExpiring,
-        format!("the certificate of listener {listener} {when}"),
-    ))
+
+    let whose = if validity.is_of_authority { "an authority above " } else { "" };
+    let detail = format!("{whose}the certificate of listener {listener} {when}");
+    Some(Trouble::new(Kind::CertificateExpiring, detail))
 }
 
 #[cfg(test)]
@@ -132,7 +132,11 @@ mod tests {
     #[test]
     fn a_certificate_is_trouble_in_its_last_week_or_the_last_quarter_of_its_life() {
         let is_trouble = |life_hours: i64, remaining_hours: i64| {
-            let validity = Validity { not_before: 0, not_after: life_hours * HOUR_SECONDS };
+            let validity = Validity {
+                not_before: 0,
+                not_after: life_hours * HOUR_SECONDS,
+                is_of_authority: false,
+            };
             of_certificate("A", validity, (life_hours - remaining_hours) * HOUR_SECONDS).is_some()
         };
 

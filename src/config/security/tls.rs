@@ -95,6 +95,8 @@ pub struct Summary {
 pub struct Validity {
     pub not_before: i64,
     pub not_after: i64,
+    /// The certificate is that of an authority above the node's own.
+    pub is_of_authority: bool,
 }
 
 impl Credentials {
@@ -188,15 +190,29 @@ impl Credentials {
         config
     }
 
-    /// That of the node's own certificate.
+    /// That of the certificate which ends first in the node's own chain.
+    ///
+    /// The chain ends with the first trusted authority. Java ignores the dates of that one, but
+    /// OpenSSL does not.
     #[doc(hidden)]
     pub fn validity(&self) -> Option<Validity> {
-        let leaf = Certificate::parse(self.own.as_ref()?.cert.first()?)?;
-        let times = &leaf.x509.validity;
-        Some(Validity {
-            not_before: times.not_before.timestamp(),
-            not_after: times.not_after.timestamp(),
-        })
+        let mut chain = Vec::new();
+        for certificate in self.own.as_ref()?.cert.iter().filter_map(|der| Certificate::parse(der))
+        {
+            let anchor = self.trust.longest_lived_issuer_of(&certificate);
+            chain.push(certificate);
+            if let Some(anchor) = anchor {
+                chain.push(anchor);
+                break;
+            }
+        }
+
+        let validities = chain.iter().enumerate().map(|(depth, certificate)| Validity {
+            not_before: certificate.x509.validity.not_before.timestamp(),
+            not_after: certificate.x509.validity.not_after.timestamp(),
+            is_of_authority: depth > 0,
+        });
+        validities.min_by_key(|validity| validity.not_after)
     }
 
     pub fn summary(&self) -> Option<Summary> {

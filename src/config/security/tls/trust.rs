@@ -182,6 +182,13 @@ impl Trust {
         }
     }
 
+    /// While an authority is renewed, the truststore may have it twice.
+    pub fn longest_lived_issuer_of(&self, below: &Certificate<'_>) -> Option<Certificate<'_>> {
+        let signers =
+            self.issuers_of(below).into_iter().filter(|anchor| below.is_signed_by(anchor));
+        signers.max_by_key(|anchor| anchor.x509.validity.not_after.timestamp())
+    }
+
     fn issuers_of(&self, below: &Certificate<'_>) -> Vec<Certificate<'_>> {
         let named = self.anchors.iter().filter(|anchor| anchor.subject == below.canonical_issuer);
         let parsed = named.filter_map(|anchor| Certificate::parse(&anchor.der));
