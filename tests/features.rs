@@ -12,3 +12,4 @@ mod redrives;
 mod schemas;
 mod security;
 mod tiers;
+mod voters;

@@ -8,6 +8,8 @@ use crate::api::RequestContext;
 use crate::config::listener::ListenerRole;
 use crate::protocol::messages::add_raft_voter_request::AddRaftVoterRequest;
 use crate::protocol::messages::add_raft_voter_response::AddRaftVoterResponse;
+use crate::quorum::voters::VoterEndpoint;
+use crate::types::NodeId;
 
 pub async fn handle(ctx: RequestContext, request: AddRaftVoterRequest) -> AddRaftVoterResponse {
     let quorum = ctx.broker.quorum();
@@ -17,5 +19,14 @@ pub async fn handle(ctx: RequestContext, request: AddRaftVoterRequest) -> AddRaf
     {
         return response;
     }
-    quorum.add_voter(request).await
+
+    let image = ctx.broker.image();
+    let registration = image.controllers.get(&NodeId(request.voter_id));
+    let endpoints = registration.iter().flat_map(|controller| &controller.endpoints);
+    let registered = Vec::from_iter(endpoints.map(|at| VoterEndpoint {
+        name: at.name.to_string(),
+        host: at.host.to_string(),
+        port: at.port,
+    }));
+    quorum.add_voter(request, &registered).await
 }

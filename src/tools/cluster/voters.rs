@@ -16,7 +16,7 @@ use crate::session::{Caution, Session};
 
 pub const EXAMPLES: &str = "\
 Examples:
-  ottla cluster voters add 4 CONTROLLER://four.example.com:9093
+  ottla cluster voters add 4
   ottla cluster voters remove 1
 
 The cluster needs kraft.version=1: see `ottla cluster upgrade`. `ottla cluster describe` shows the voters.";
@@ -25,16 +25,16 @@ The cluster needs kraft.version=1: see `ottla cluster upgrade`. `ottla cluster d
 pub enum Command {
     /// Give a vote to a controller that runs, and has caught up as an observer
     #[command(
-        after_help = "Examples:\n  ottla cluster voters add 4 CONTROLLER://four.example.com:9093"
+        after_help = "Examples:\n  ottla cluster voters add 4\n  ottla cluster voters add 4 CONTROLLER://four.example.com:9093"
     )]
     Add {
         /// The node id of the controller
         #[arg(value_name = "NODE")]
         node: i32,
-        /// Where the other controllers reach it
-        #[arg(required = true, value_name = "LISTENER://HOST:PORT", value_parser = listener)]
+        /// Where the other controllers reach it [default: what it has registered]
+        #[arg(value_name = "LISTENER://HOST:PORT", value_parser = listener)]
         listeners: Vec<Listener>,
-        /// Show the new voter, and change nothing
+        /// Show the observer, without the leader's checks of its role and address, and change nothing
         #[arg(long)]
         dry_run: bool,
     },

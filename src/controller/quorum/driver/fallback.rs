@@ -40,7 +40,7 @@ impl Shared {
     }
 
     /// Whether the process there denies a wrong id. Kafka's controllers accept any, which then proves nothing.
-    async fn checks_identity(&self, peer: &Peer) -> bool {
+    pub(super) async fn checks_identity(&self, peer: &Peer) -> bool {
         let wrong = Peer { id: NodeId(peer.id.0 ^ 1), address: peer.address.clone() };
         self.try_address(&wrong).await.is_err_and(|error| error.is_other_node())
     }

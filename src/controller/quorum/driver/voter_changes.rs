@@ -6,15 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use ottla_base::info;
 
+use crate::client::CallError;
 use crate::client::any_request::AnyResponse;
 use crate::client::envelope::{self, Caller};
 use crate::client::pool::Peer;
 use crate::env::Env;
 use crate::env::clock::Clock;
+use crate::protocol::api::ApiKey;
 use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::add_raft_voter_request::AddRaftVoterRequest;
 use crate::protocol::messages::add_raft_voter_response::AddRaftVoterResponse;
 use crate::protocol::messages::api_versions_request::ApiVersionsRequest;
+use crate::protocol::messages::api_versions_response::ApiVersionsResponse;
 use crate::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
 use crate::protocol::messages::remove_raft_voter_response::RemoveRaftVoterResponse;
 use crate::protocol::messages::update_raft_voter_request::UpdateRaftVoterRequest;
@@ -27,9 +30,10 @@ use crate::quorum::driver::error::QuorumError;
 use crate::quorum::driver::{Quorum, Replica, Shared, format_voters};
 use crate::quorum::raft::messages::FetchCheck;
 use crate::quorum::raft::voter_changes::{KRaftVersion, VoterChange, VoterChangeError};
-use crate::quorum::voters::{Voter, VoterEndpoint, VoterSet};
+use crate::quorum::voters::{Voter, VoterEndpoint, VoterSet, endpoint_named};
 use crate::quorum::wire;
 use crate::quorum::wire::voter_changes::{self as messages, Refusal};
+use crate::types::address::format_address;
 use crate::types::{LeaderEpoch, Offset};
 
 /// How long a broker waits for the leader. The leader itself waits for a new voter and for the commit.
@@ -89,9 +93,14 @@ impl Quorum {
         answer.ok().map(|(_, response)| response)
     }
 
-    /// Adds a voter, if it has caught up and supports the kraft.version of the cluster.
-    pub async fn add_voter(&self, request: AddRaftVoterRequest) -> AddRaftVoterResponse {
-        let (code, message) = parts(self.try_add_voter(&request).await);
+    /// Adds a voter, if it is a controller, has caught up and supports the kraft.version of the
+    /// cluster. `registered` has the addresses in its registration as a controller, if it has one.
+    pub async fn add_voter(
+        &self,
+        request: AddRaftVoterRequest,
+        registered: &[VoterEndpoint],
+    ) -> AddRaftVoterResponse {
+        let (code, message) = parts(self.try_add_voter(&request, registered).await);
         AddRaftVoterResponse {
             error_code: code.code(),
             error_message: message,
@@ -99,15 +108,20 @@ impl Quorum {
         }
     }
 
-    async fn try_add_voter(&self, request: &AddRaftVoterRequest) -> Result<(), Refusal> {
+    async fn try_add_voter(
+        &self,
+        request: &AddRaftVoterRequest,
+        registered: &[VoterEndpoint],
+    ) -> Result<(), Refusal> {
         self.check_request(request.cluster_id.as_ref())?;
-        let (key, endpoints) = messages::read_add_request(request, self.shared.listener())?;
+        let (key, endpoints) =
+            messages::read_add_request(request, registered, self.shared.listener())?;
         let level = self.kraft_version().level;
         let mut voter = Voter { key, endpoints, kraft_versions: level..=level };
         // A change that is not allowed needs no question to the new voter.
         let now = self.shared.env.clock().now();
         self.shared.replica().raft.change_voters(&VoterChange::Add(voter.clone()), now)?;
-        voter.kraft_versions = self.ask_kraft_versions(&voter.endpoints[0]).await?;
+        voter.kraft_versions = self.examine_new_voter(&voter, registered).await?;
         let appended = self.change_voters(&VoterChange::Add(voter)).await?;
         match request.ack_when_committed {
             true => self.wait_until_committed(appended).await,
@@ -182,22 +196,62 @@ impl Quorum {
         }
     }
 
-    /// Asks a new voter which levels of kraft.version it supports.
-    async fn ask_kraft_versions(&self, to: &VoterEndpoint) -> Result<RangeInclusive<i16>, Refusal> {
-        let (name, version) = (Text::new("ottla"), Text::new(env!("CARGO_PKG_VERSION")));
+    /// Makes sure that the address leads to this controller, and returns the levels of
+    /// kraft.version that it supports.
+    ///
+    /// A broker fetches like any observer, and so would count for commits until the next election,
+    /// which it cannot take part in. By then no leader is left to remove it.
+    async fn examine_new_voter(
+        &self,
+        voter: &Voter,
+        registered: &[VoterEndpoint],
+    ) -> Result<RangeInclusive<i16>, Refusal> {
+        let given = &voter.endpoints[0];
+        let peer = Peer { id: voter.key.id, address: (given.host.clone(), given.port) };
+        let registered = endpoint_named(registered, self.shared.listener());
+        let refusal = |code, why: String| {
+            let known = registered.map_or_else(
+                || messages::not_registered(peer.id),
+                |at| format!("the controller has registered {}", format_address(&at.host, at.port)),
+            );
+            Refusal::new(code, format!("{why}; {known}"))
+        };
+        let wrong_address =
+            |why| refusal(ErrorCode::InvalidRequest, format!("the process at {peer} {why}"));
+
+        let versions = match self.ask_versions(&peer).await {
+            Ok(versions) => versions,
+            Err(error) if error.is_other_node() => return Err(wrong_address("is another node")),
+            Err(error) => {
+                let why = format!("the new voter does not answer: {error}");
+                return Err(refusal(ErrorCode::RequestTimedOut, why));
+            }
+        };
+        if versions.api_keys.iter().all(|api| api.api_key != ApiKey::Vote.code()) {
+            return Err(wrong_address("answers as a broker"));
+        }
+
+        // Kafka's controllers answer to any id, so only the registration says whose address it is.
+        let is_registered = registered
+            .is_some_and(|at| at.host.eq_ignore_ascii_case(&given.host) && at.port == given.port);
+        if !is_registered && !self.shared.checks_identity(&peer).await {
+            return Err(wrong_address("does not say which node it is"));
+        }
+
+        let mut features = versions.supported_features.iter();
+        let feature = features.find(|feature| &*feature.name == KRAFT_VERSION);
+        Ok(feature.map_or(0..=0, |feature| feature.min_version..=feature.max_version))
+    }
+
+    async fn ask_versions(&self, peer: &Peer) -> Result<ApiVersionsResponse, CallError> {
         let request = ApiVersionsRequest {
-            client_software_name: name,
-            client_software_version: version,
+            client_software_name: Text::new("ottla"),
+            client_software_version: Text::new(env!("CARGO_PKG_VERSION")),
             ..ApiVersionsRequest::default()
         };
-        let (address, limit) = ((to.host.clone(), to.port), self.shared.options.request_timeout);
-        let answer = self.shared.pool.call(&address, "vote", &request, limit).await;
-        let (_, response) = answer.map_err(|error| {
-            let message = format!("the new voter does not answer: {error}");
-            Refusal::new(ErrorCode::RequestTimedOut, message)
-        })?;
-        let feature = response.supported_features.iter().find(|it| &*it.name == KRAFT_VERSION);
-        Ok(feature.map_or(0..=0, |feature| feature.min_version..=feature.max_version))
+        let limit = self.shared.options.request_timeout;
+        let (_, response) = self.shared.pool.call_node(peer, "vote", &request, limit).await?;
+        Ok(response)
     }
 
     async fn change_voters(&self, change: &VoterChange) -> Result<Appended, Refusal> {

@@ -95,18 +95,31 @@ pub fn add_request(cluster_id: &str, voter: &Voter, timeout_ms: i32) -> AddRaftV
     }
 }
 
-/// Reads the new voter. The request does not have the versions that it supports.
+/// Reads the new voter. The request does not have the versions that it supports. If it has no
+/// addresses either, those count that the controller has `registered`.
 pub fn read_add_request(
     request: &AddRaftVoterRequest,
+    registered: &[VoterEndpoint],
     listener: &str,
 ) -> Result<(ReplicaKey, Vec<VoterEndpoint>), Refusal> {
     let voter = voter(request.voter_id, request.voter_directory_id)?;
+    if request.listeners.is_empty() {
+        if registered.is_empty() {
+            return Err(Refusal::new(ErrorCode::InvalidRequest, not_registered(voter.id)));
+        }
+        return Ok((voter, endpoints(registered.iter().cloned(), listener)?));
+    }
+
     let theirs = request.listeners.iter().map(|at| VoterEndpoint {
         name: at.name.to_string(),
         host: at.host.to_string(),
         port: at.port,
     });
     Ok((voter, endpoints(theirs, listener)?))
+}
+
+pub fn not_registered(node: NodeId) -> String {
+    format!("node {} has not registered as a controller: see its process.roles", node.0)
 }
 
 pub fn remove_request(cluster_id: &str, voter: ReplicaKey) -> RemoveRaftVoterRequest {

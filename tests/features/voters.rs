@@ -1,0 +1,32 @@
+//! Changes of the voters, and what the operator sees of them.
+
+use super::harness::Machine;
+use crate::single_broker::harness::eventually;
+
+const BOTH: &str = "broker,controller";
+
+#[test]
+fn only_a_controller_gets_a_vote_and_only_at_its_own_address() {
+    let [mut one, mut broker, mut controller] = [(); 3].map(|()| Machine::new());
+    // A controller would take a sole server with its own port on loopback for itself.
+    let servers = format!("{},{}", one.controller_address(), controller.controller_address());
+    let quorum = format!("-D controller.quorum.bootstrap.servers={servers} --cluster-id growing");
+    let first = format!("{} {quorum}", one.flags_of_node(1, BOTH));
+    one.run(&format!("storage format --standalone {first}"));
+    one.serve(&first);
+    broker.serve(&format!("{} {quorum}", broker.flags_of_node(2, "broker")));
+    controller.serve(&format!("{} {quorum}", controller.flags_of_node(3, BOTH)));
+
+    let add = |words: &str| one.try_run(&format!("cluster voters add {words}"));
+    let at_controller = format!("CONTROLLER://{}", controller.controller_address());
+    add("2").fails(1, "node 2 has not registered as a controller");
+    add(&format!("2 {at_controller}")).fails(1, "is another node");
+    add(&format!("2 CONTROLLER://{}", broker.address())).fails(1, "answers as a broker");
+    let at_client_port = add(&format!("3 CONTROLLER://{}", controller.address()));
+    at_client_port.fails(1, &format!("has registered {}", controller.controller_address()));
+
+    let voters = || one.run("cluster describe").matches("follower").count();
+    assert_eq!(voters(), 0);
+    add("3").succeeds();
+    eventually("node 3 is a voter", || voters() == 1);
+}
