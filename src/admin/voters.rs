@@ -2,6 +2,7 @@
 
 use super::survey::Survey;
 use super::{Admin, Error, check};
+use crate::protocol::error::ErrorCode;
 use crate::protocol::messages::add_raft_voter_request::{AddRaftVoterRequest, Listener};
 use crate::protocol::messages::remove_raft_voter_request::RemoveRaftVoterRequest;
 use crate::protocol::wire::Text;
@@ -52,6 +53,16 @@ impl Voter {
             let why =
                 format!("only {up} of the {remaining} other voters are up, which is no majority");
             return Err(Error::Conflict(why));
+        }
+
+        // Only the metadata log has the directories of voters.
+        if voter.replica_directory_id == DirectoryId::ZERO {
+            let why = "the voters are static, because kraft.version is 0. \
+                       Run `ottla cluster upgrade kraft.version=1` first";
+            return Err(Error::Refused {
+                code: ErrorCode::UnsupportedVersion,
+                message: Some(Text::new(why)),
+            });
         }
 
         let cluster_id = Some(Text::new(&survey.cluster_id));

@@ -30,3 +30,33 @@ fn only_a_controller_gets_a_vote_and_only_at_its_own_address() {
     add("3").succeeds();
     eventually("node 3 is a voter", || voters() == 1);
 }
+
+/// Three static voters. The last one starts when the others have given up on it and elected a leader.
+fn static_voters() -> [Machine; 3] {
+    let mut machines = [(); 3].map(|()| Machine::new());
+    let voters =
+        (1..).zip(&machines).map(|(id, node)| format!("{id}@{}", node.controller_address()));
+    let voters = Vec::from_iter(voters).join(",");
+    let quorum = format!("-D controller.quorum.voters={voters} --cluster-id static");
+
+    // Neither of the first two serves without the other.
+    let flags = |machine: &Machine, id| format!("{} {quorum}", machine.flags_of_node(id, BOTH));
+    for (id, machine) in (1..).zip(&machines) {
+        machine.run(&format!("storage format {}", flags(machine, id)));
+    }
+    let [one, two, three] = &mut machines;
+    std::thread::scope(|scope| {
+        scope.spawn(|| one.serve(&flags(one, 1)));
+        two.serve(&flags(two, 2));
+    });
+    three.serve(&flags(three, 3));
+    machines
+}
+
+#[test]
+fn a_static_voter_is_not_removed_and_the_error_says_why() {
+    let [one, _two, _three] = static_voters();
+    one.run("cluster health --wait=60s");
+
+    one.try_run("cluster voters remove 3 --yes").fails(1, "kraft.version is 0");
+}
