@@ -60,3 +60,12 @@ fn a_static_voter_is_not_removed_and_the_error_says_why() {
 
     one.try_run("cluster voters remove 3 --yes").fails(1, "kraft.version is 0");
 }
+
+#[test]
+fn no_voter_counts_as_unreachable_once_all_are_up() {
+    for machine in &static_voters() {
+        eventually("the gauge is 0", || {
+            machine.get("/metrics").body.contains("\nottla_quorum_unreachable_voters 0\n")
+        });
+    }
+}

@@ -68,7 +68,7 @@ impl Quorum {
                 counter.get(),
             );
         }
-        let help = "Voters that did not answer the last request of this node.";
+        let help = "Voters that this node needs, and that did not answer its last request.";
         out.gauge("ottla_quorum_unreachable_voters", help, self.unreachable_voters().len());
     }
 

@@ -253,6 +253,8 @@ impl Shared {
                     return Ok(());
                 }
                 replica.fetch_warning.on_success();
+                // A follower asks only its leader, so no later request would clear the others.
+                replica.unreachable.clear();
                 let high_watermark = fetched.high_watermark;
                 replica.raft.on_fetched(id, high_watermark, now, &mut replica.effects);
                 // More records may come with later fetches.

@@ -34,7 +34,7 @@ use crate::quorum::raft::messages::{self, FetchCheck, Response, ResponseBody};
 use crate::quorum::snapshot::SnapshotId;
 use crate::quorum::voters::VoterEndpoint;
 use crate::quorum::wire;
-use crate::types::{Instant, LeaderEpoch, Offset};
+use crate::types::{Instant, LeaderEpoch, NodeId, Offset};
 
 /// Bytes of a file that belong into a response.
 pub struct ResponseSlice {
@@ -165,6 +165,13 @@ impl Quorum {
             let check = replica.log_summary().check_fetch(fetch.offset, fetch.last_epoch);
             let at = (now, wall_ms);
             replica.raft.on_fetch(id, fetch, check, at, &mut replica.effects);
+            if replica.raft.is_leader() {
+                // A leader sends nothing to a voter that fetches, or to a node without a vote.
+                let voters = replica.raft.voters();
+                let is_missed =
+                    |node: NodeId| node != fetch.replica.id && voters.get(node).is_some();
+                replica.unreachable.retain(|node, _| is_missed(*node));
+            }
         });
         let Ok(mut response) = response.await else { return failed(ErrorCode::BrokerNotAvailable) };
         let agrees = |response: &Response| match response.result {
