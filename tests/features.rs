@@ -4,6 +4,7 @@ mod harness;
 
 mod backup;
 mod checks;
+mod commands;
 mod console;
 mod metrics;
 mod queues;

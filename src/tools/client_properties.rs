@@ -7,9 +7,12 @@ use ottla_config::config::properties::Property;
 use ottla_config::config::variable::VariableError;
 use ottla_config::config::{encoding, properties, variable};
 
+use self::merge::{canonical, merge};
 use super::failure::Failure;
 use super::session::{self, Flags};
 use super::{config_file, profile};
+
+pub mod merge;
 
 pub const SERVERS: &str = "bootstrap.servers";
 const JAAS_FILE: &str = "java.security.auth.login.config";
@@ -37,22 +40,22 @@ pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
     let single = of_flags(&flags.command_property)?;
     let names_cluster = flags.bootstrap_server.is_some()
         || flags.command_config.is_some()
-        || servers(&single).is_some();
+        || single.contains_key(SERVERS);
     let profile = match &flags.profile {
         None if !names_cluster => profile::current()?.inspect(|name| profile::announce(name)),
         named => named.clone(),
     };
     match profile {
-        Some(name) => found.extend(profile::read(&name)?),
+        Some(name) => merge(&mut found, profile::read(&name)?),
         None => profile::warn_if_overridden(),
     }
 
     if let Some(path) = &flags.command_config {
-        found.extend(read_file("--command-config", path)?);
+        merge(&mut found, read_file("--command-config", path)?);
     }
-    found.extend(single);
+    merge(&mut found, single);
 
-    if let Some(servers) = servers(&found).filter(|_| flags.bootstrap_server.is_none()) {
+    if let Some(servers) = found.get(SERVERS).filter(|_| flags.bootstrap_server.is_none()) {
         let brokers = session::brokers(servers)
             .map_err(|it| Failure::Config(vec![format!("bootstrap.servers: {it}")]));
         flags.bootstrap_server = Some(brokers?);
@@ -69,8 +72,11 @@ pub fn read(flags: &mut Flags) -> Result<BTreeMap<String, String>, Failure> {
     Ok(found)
 }
 
-pub fn servers(properties: &BTreeMap<String, String>) -> Option<&String> {
-    properties.get(SERVERS).or_else(|| properties.get("metadata.broker.list"))
+/// Whether a word of the command line is a property that names brokers, alone or after its flag.
+pub fn names_servers(word: &str) -> bool {
+    let mut flags = ["-X=", "-X", "--command-property="].into_iter();
+    let property = flags.find_map(|flag| word.strip_prefix(flag)).unwrap_or(word);
+    property.split_once('=').is_some_and(|(key, _)| canonical(key.trim()) == SERVERS)
 }
 
 /// An error begins with `role`.
@@ -84,14 +90,14 @@ pub fn read_file(role: &str, path: &Path) -> Result<BTreeMap<String, String>, Fa
     parse(&text).map_err(failed)
 }
 
-/// The values of `-X`.
+/// The values of `-X`. Of two for the same setting, the later one counts.
 pub fn of_flags(texts: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     let mut found = BTreeMap::new();
     for text in texts {
         // The text may be a password.
         let (key, value) =
             text.split_once('=').ok_or(Failure::Usage("-X takes KEY=VALUE".to_owned()))?;
-        found.insert(key.trim().to_owned(), value.to_owned());
+        found.insert(canonical(key.trim()).to_owned(), value.to_owned());
     }
     Ok(found)
 }

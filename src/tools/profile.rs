@@ -16,6 +16,8 @@ use ottla_base::types::cold::ColdSort;
 use ottla_config::config::encoding;
 use serde::Serialize;
 
+use super::client_properties::SERVERS;
+use super::client_properties::merge::merge;
 use super::escape::quoted;
 use super::failure::Failure;
 use super::refusal::{CONFLICT, NOT_FOUND, Tally};
@@ -27,7 +29,8 @@ const INCLUDE: &str = "command.config";
 const ENDING: &str = ".properties";
 const CURRENT_FILE: &str = "current";
 const VARIABLE: &str = "OTTLA_PROFILE";
-const CLUSTER_VARIABLES: [&str; 2] = ["OTTLA_BROKERS", "OTTLA_COMMAND_CONFIG"];
+const BROKERS_VARIABLE: &str = "OTTLA_BROKERS";
+const CLUSTER_VARIABLES: [&str; 2] = [BROKERS_VARIABLE, "OTTLA_COMMAND_CONFIG"];
 
 pub const EXAMPLES: &str = "\
 Examples:
@@ -105,16 +108,22 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     }
 }
 
-/// A flag ranks above the environment, so `--profile` hides the variables that name a cluster. No other thread may
-/// run yet.
+/// A flag ranks above the environment, so `--profile` hides the variables that name a cluster, and
+/// brokers in `-X` hide the variable with brokers. No other thread may run yet.
 pub fn hide_variables(words: &[OsString]) {
     let is_flag = |word: &OsString| word.to_string_lossy().split('=').next() == Some("--profile");
+    let names_servers = |word: &OsString| client_properties::names_servers(&word.to_string_lossy());
 
-    if words.iter().any(is_flag) {
-        for name in CLUSTER_VARIABLES {
-            // SAFETY: the caller has the only thread.
-            unsafe { env::remove_var(name) };
-        }
+    let hidden: &[&str] = if words.iter().any(is_flag) {
+        &CLUSTER_VARIABLES
+    } else if words.iter().any(names_servers) {
+        &[BROKERS_VARIABLE]
+    } else {
+        &[]
+    };
+    for name in hidden {
+        // SAFETY: the caller has the only thread.
+        unsafe { env::remove_var(name) };
     }
 }
 
@@ -150,19 +159,14 @@ fn resolve(
     mut own: BTreeMap<String, String>,
     path: &Path,
 ) -> Result<BTreeMap<String, String>, Failure> {
-    let mut all = match own.remove(INCLUDE) {
-        Some(included) => {
-            client_properties::read_file(INCLUDE, &directory()?.join(included.trim()))?
-        }
-        None => BTreeMap::new(),
-    };
-    if let Some(servers) = client_properties::servers(&own).cloned() {
-        own.insert(client_properties::SERVERS.to_owned(), servers);
+    let mut all = BTreeMap::new();
+    if let Some(included) = own.remove(INCLUDE) {
+        let included = directory()?.join(included.trim());
+        merge(&mut all, client_properties::read_file(INCLUDE, &included)?);
     }
-    all.extend(own);
+    merge(&mut all, own);
 
-    let servers = client_properties::servers(&all)
-        .ok_or_else(|| "it needs bootstrap.servers=HOST:PORT".to_owned());
+    let servers = all.get(SERVERS).ok_or_else(|| "it needs bootstrap.servers=HOST:PORT".to_owned());
     match servers.and_then(|servers| session::brokers(servers)) {
         Ok(_) => Ok(all),
         Err(problem) => {
@@ -204,7 +208,7 @@ impl Create {
     fn properties(&self) -> Result<BTreeMap<String, String>, Failure> {
         let mut properties = client_properties::of_flags(&self.command_property)?;
         if let Some(servers) = &self.bootstrap_server {
-            properties.insert(client_properties::SERVERS.to_owned(), servers.clone());
+            properties.insert(SERVERS.to_owned(), servers.clone());
         }
         if let Some(file) = &self.command_config {
             properties.insert(INCLUDE.to_owned(), file.display().to_string());
@@ -244,7 +248,7 @@ fn list(printer: &mut Printer) -> Result<(), Failure> {
         rows.push(Row {
             profile: name.to_owned(),
             current: current.as_deref() == Some(name),
-            brokers: properties.as_ref().ok().and_then(client_properties::servers).cloned(),
+            brokers: properties.as_ref().ok().and_then(|all| all.get(SERVERS)).cloned(),
             file: file.path().display().to_string(),
         });
         tally.add(properties.map(drop));

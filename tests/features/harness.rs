@@ -165,6 +165,7 @@ impl Machine {
             .current_dir(&self.dir)
             .env_clear()
             .env("OTTLA_BROKERS", self.address())
+            .env("XDG_CONFIG_HOME", self.dir.path())
             .stdin(File::open(stream("in")).unwrap())
             .stdout(File::create(stream("out")).unwrap())
             .stderr(File::create(stream("err")).unwrap())

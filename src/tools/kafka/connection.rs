@@ -52,7 +52,7 @@ impl AdminFlags {
     /// `controllers` is the value of `--bootstrap-controller`. The file is often shared with producers and
     /// consumers, so its other properties are no mistake.
     pub fn connection(&self, controllers: Option<&String>) -> Result<Connection, Error> {
-        let mut properties = Properties::load(self.command_config.as_deref(), &[])?;
+        let mut properties = Properties::of_client(self.command_config.as_deref(), &[])?;
         let servers = controllers.or(self.bootstrap_server.as_ref());
         let mut connection = Connection::new(servers, &mut properties)?;
         connection.is_to_controllers = controllers.is_some();

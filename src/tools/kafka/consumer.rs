@@ -171,7 +171,7 @@ pub fn run(matches: &ArgMatches) -> Result<(), Error> {
     let arguments: Arguments = arguments(matches);
     let formatter = Formatter::new(&arguments.format)?;
     let mut all =
-        Properties::load(arguments.command_config.as_deref(), &arguments.command_property)?;
+        Properties::of_client(arguments.command_config.as_deref(), &arguments.command_property)?;
     let connection = Connection::new(arguments.bootstrap_server.as_ref(), &mut all)?
         .with_default_client_id("console-consumer");
     let settings = arguments.settings(all)?;

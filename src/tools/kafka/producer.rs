@@ -122,7 +122,8 @@ struct Settings {
 
 impl Arguments {
     fn properties(&self) -> Result<Properties, Error> {
-        let mut all = Properties::load(self.command_config.as_deref(), &self.command_property)?;
+        let mut all =
+            Properties::of_client(self.command_config.as_deref(), &self.command_property)?;
         all.set("compression.type", self.compression_codec.as_ref());
         all.set("acks", self.request_required_acks.as_ref());
         all.set("batch.size", self.batch_size);

@@ -9,6 +9,7 @@ use std::str::FromStr;
 use ottla_config::config::{encoding, properties};
 
 use super::error::{Error, fail};
+use crate::client_properties::merge::merge;
 use crate::escape::quoted;
 use crate::output;
 
@@ -32,6 +33,14 @@ impl Properties {
             };
             all.insert(key.to_owned(), value.to_owned());
         }
+        Ok(Properties(all))
+    }
+
+    /// As `load`, for the properties of a client, which have several keys for some settings.
+    pub fn of_client(file: Option<&Path>, flags: &[String]) -> Result<Properties, Error> {
+        let mut all = BTreeMap::new();
+        merge(&mut all, Properties::load(file, &[])?.0);
+        merge(&mut all, Properties::load(None, flags)?.0);
         Ok(Properties(all))
     }
 

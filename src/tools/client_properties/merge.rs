@@ -1,0 +1,134 @@
+//! Lays one source of client properties over the earlier ones. Pure.
+//!
+//! Java and librdkafka have different keys for the same setting, and a client that gets both
+//! prefers one or uses both.
+//! **Invariant.** The later source wins, whatever key it uses.
+
+use std::collections::BTreeMap;
+
+use super::{JAAS_FILE, SERVERS};
+
+type Properties = BTreeMap<String, String>;
+
+const JAAS: &str = "sasl.jaas.config";
+const KEYSTORE: &str = "ssl.keystore.location";
+const CLIENT_ID: &str = "sasl.oauthbearer.client.credentials.client.id";
+const CLIENT_SECRET: &str = "sasl.oauthbearer.client.credentials.client.secret";
+
+/// Keys of librdkafka, each with Java's key for the same value.
+const SYNONYMS: [(&str, &str); 4] = [
+    ("metadata.broker.list", SERVERS),
+    ("sasl.mechanisms", "sasl.mechanism"),
+    ("sasl.oauthbearer.client.id", CLIENT_ID),
+    ("sasl.oauthbearer.client.secret", CLIENT_SECRET),
+];
+
+/// The ways to give the trusted authorities, the own key, and the own certificate.
+const ALTERNATIVES: [&[&str]; 3] = [
+    &["ssl.truststore.location", "ssl.truststore.certificates", "ssl.ca.location", "ssl.ca.pem"],
+    &[KEYSTORE, "ssl.keystore.key", "ssl.key.location", "ssl.key.pem"],
+    &[
+        KEYSTORE,
+        "ssl.keystore.certificate.chain",
+        "ssl.certificate.location",
+        "ssl.certificate.pem",
+    ],
+];
+
+/// Keys that name an account. A client ignores them if a JAAS module names one.
+const ACCOUNT_KEYS: [&str; 4] =
+    ["sasl.username", "sasl.password", "sasl.kerberos.principal", "sasl.kerberos.keytab"];
+
+/// Options of a JAAS module, each with the key that a client prefers to it.
+const JAAS_OPTIONS: [(&str, &str); 4] = [
+    ("clientId", CLIENT_ID),
+    ("clientSecret", CLIENT_SECRET),
+    ("scope", "sasl.oauthbearer.scope"),
+    ("serviceName", "sasl.kerberos.service.name"),
+];
+
+/// Java's key, if `key` is a synonym of one.
+pub fn canonical(key: &str) -> &str {
+    SYNONYMS.iter().find(|(synonym, _)| *synonym == key).map_or(key, |(_, java)| java)
+}
+
+/// The result has no synonyms. Where `later` has both keys of a setting, Java's counts.
+pub fn merge(earlier: &mut Properties, mut later: Properties) {
+    for (synonym, java) in SYNONYMS {
+        if let Some(value) = later.remove(synonym) {
+            later.entry(java.to_owned()).or_insert(value);
+        }
+    }
+
+    for key in replaced_by(&later) {
+        earlier.remove(key);
+    }
+    earlier.extend(later);
+}
+
+fn replaced_by(later: &Properties) -> Vec<&'static str> {
+    let has_any = |keys: &[&str]| keys.iter().any(|key| later.contains_key(*key));
+
+    let mut replaced = Vec::new();
+    for keys in ALTERNATIVES.into_iter().filter(|keys| has_any(keys)) {
+        replaced.extend(keys);
+    }
+    if has_any(&ACCOUNT_KEYS) || has_any(&[JAAS_FILE]) {
+        replaced.extend([JAAS, JAAS_FILE]);
+    }
+    if let Some(module) = later.get(JAAS) {
+        let given = JAAS_OPTIONS.into_iter().filter(|(option, _)| module.contains(option));
+        replaced.extend(given.map(|(_, key)| key));
+    }
+    replaced
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each source is a list of `KEY=VALUE`, and so is the result.
+    fn merged(sources: &[&str]) -> String {
+        let mut all = Properties::new();
+        for source in sources {
+            let pairs = source.split(' ').map(|pair| pair.split_once('=').unwrap());
+            merge(&mut all, pairs.map(|(key, value)| (key.into(), value.into())).collect());
+        }
+        Vec::from_iter(all.iter().map(|(key, value)| format!("{key}={value}"))).join(" ")
+    }
+
+    #[test]
+    fn the_later_source_wins_with_either_key() {
+        for (synonym, java) in SYNONYMS {
+            for (first, second) in [(synonym, java), (java, synonym)] {
+                let sources = [format!("{first}=old"), format!("{second}=new")];
+                assert_eq!(merged(&[&sources[0], &sources[1]]), format!("{java}=new"));
+            }
+        }
+    }
+
+    #[test]
+    fn a_later_store_or_account_replaces_one_of_another_form() {
+        for (earlier, later) in [
+            ("ssl.truststore.location=old", "ssl.ca.location=new"),
+            ("ssl.keystore.location=old", "ssl.certificate.location=new ssl.key.location=new"),
+            ("ssl.certificate.pem=old ssl.key.pem=old", "ssl.keystore.location=new"),
+            ("sasl.jaas.config=old", "sasl.password=new sasl.username=new"),
+            ("java.security.auth.login.config=old", "sasl.kerberos.principal=new"),
+            ("sasl.oauthbearer.client.id=old", "sasl.jaas.config=clientId=new"),
+        ] {
+            assert_eq!(merged(&[earlier, later]), later);
+        }
+    }
+
+    #[test]
+    fn what_a_later_source_does_not_set_stays() {
+        for (earlier, later) in [
+            ("sasl.password=old", "sasl.username=new"),
+            ("ssl.certificate.location=old", "ssl.key.pem=new"),
+            ("sasl.jaas.config=old", "sasl.mechanism=new"),
+        ] {
+            assert_eq!(merged(&[earlier, later]), format!("{earlier} {later}"));
+        }
+    }
+}
